@@ -45,14 +45,16 @@ fn configure_glibc() {
     let arenas = i32::try_from((cores / 4).clamp(2, 16)).unwrap_or(2);
     set_malloc_option("MALLOC_ARENA_MAX", libc::M_ARENA_MAX, arenas);
     set_malloc_option("MALLOC_TOP_PAD_", libc::M_TOP_PAD, ARENA_GROWTH_BYTES);
+    // The memory limit is not known yet, so zero selects the lower bounds.
     set_thresholds(0);
 }
 
+/// Sets the `mmap` and trim thresholds in proportion to `memory_bytes`.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn set_thresholds(memory_bytes: u64) {
-    let share = |divisor: u64, [min, max]: [u64; 2]| (memory_bytes / divisor).clamp(min, max) as i32;
-    set_malloc_option("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, share(64, MMAP_THRESHOLD_BOUNDS));
-    set_malloc_option("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, share(32, TRIM_THRESHOLD_BOUNDS));
+    let clamped_fraction = |divisor: u64, [min, max]: [u64; 2]| (memory_bytes / divisor).clamp(min, max) as i32;
+    set_malloc_option("MALLOC_MMAP_THRESHOLD_", libc::M_MMAP_THRESHOLD, clamped_fraction(64, MMAP_THRESHOLD_BOUNDS));
+    set_malloc_option("MALLOC_TRIM_THRESHOLD_", libc::M_TRIM_THRESHOLD, clamped_fraction(32, TRIM_THRESHOLD_BOUNDS));
 }
 
 /// Sets a `mallopt` parameter, unless the user has set `variable` or `GLIBC_TUNABLES`.

@@ -298,10 +298,10 @@ pub struct JobFileArgs {
     /// Job file (YAML or JSON)
     pub file: PathBuf,
     /// Overrides a job parameter, or any setting by its dotted path, such as as_of=2026-10-01 or train.trees=50
-    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Overrides the path of an input table
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]
     pub table: Vec<(String, String)>,
 }
 
@@ -506,22 +506,24 @@ pub fn parse() -> Result<CliArgs, ExitReason> {
     matches.and_then(|m| CliArgs::from_arg_matches(&m)).map_err(|error| {
         // The output may be closed, in which case there is nowhere to report the error.
         let _ = error.print();
+        // clap also reports `--help` and `--version` as errors, which it prints to standard output.
         if error.use_stderr() { ExitReason::Usage } else { ExitReason::Done }
     })
 }
 
 /// Returns a parser for the demo dataset names, which clap also uses in help, completions and errors.
 fn dataset_names() -> clap::builder::PossibleValuesParser {
-    let value = |d: &sheaf_demo_data::DemoDataset| clap::builder::PossibleValue::new(d.name).help(d.about);
-    sheaf_demo_data::DATASETS.iter().map(value).collect::<Vec<_>>().into()
+    let possible_value =
+        |dataset: &sheaf_demo_data::DemoDataset| clap::builder::PossibleValue::new(dataset.name).help(dataset.about);
+    sheaf_demo_data::DATASETS.iter().map(possible_value).collect::<Vec<_>>().into()
 }
 
 /// Returns help text that lists the default size of each dataset, followed by `examples`.
 fn help_with_dataset_sizes(examples: &str) -> String {
-    let line = |d: &sheaf_demo_data::DemoDataset| {
-        format!("\n  {:<16} {:>9} {}", d.name, number_format::count(d.default_size), d.size_noun)
+    let format_line = |dataset: &sheaf_demo_data::DemoDataset| {
+        format!("\n  {:<16} {:>9} {}", dataset.name, number_format::count(dataset.default_size), dataset.size_noun)
     };
-    let sizes: String = sheaf_demo_data::DATASETS.iter().map(line).collect();
+    let sizes: String = sheaf_demo_data::DATASETS.iter().map(format_line).collect();
     format!("Default sizes:{sizes}\n\n{examples}")
 }
 
@@ -530,7 +532,7 @@ fn parse_log_format(text: &str) -> Result<LogFormat, String> {
 }
 
 /// Parses a `NAME=VALUE` argument.
-fn pair(text: &str) -> Result<(String, String), String> {
+fn parse_name_value(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or_else(|| format!("expected NAME=VALUE, got `{text}`"))?;
     if name.is_empty() {
         return Err(format!("`{text}` has no name before the equals sign"));

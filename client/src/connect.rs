@@ -47,17 +47,17 @@ pub fn resolve_connection(args: &ConnectArgs) -> Result<ClusterConnection, Comma
 }
 
 fn resolve(args: &ConnectArgs, env: EnvLookup, contexts: &ContextFile) -> Result<ClusterConnection, CommandError> {
-    let flag_context = args.context.as_deref().map(|name| contexts.named(name)).transpose()?;
+    let flag_context = args.context.as_deref().map(|name| contexts.get_by_name(name)).transpose()?;
     let explicit_address = args.addr.clone().or_else(|| flag_context.map(|c| c.address.clone())).or_else(|| env("SHEAF_ADDR"));
-    let chosen = match (&explicit_address, flag_context) {
+    let selected_context = match (&explicit_address, flag_context) {
         (_, Some(context)) => Some(context),
         (Some(address), None) => contexts.find_by_address(address),
         (None, None) => match env("SHEAF_CONTEXT").or_else(|| contexts.current.clone()) {
-            Some(name) => Some(contexts.named(&name)?),
+            Some(name) => Some(contexts.get_by_name(&name)?),
             None => None,
         },
     };
-    let Some(address) = explicit_address.or_else(|| chosen.map(|c| c.address.clone())) else {
+    let Some(address) = explicit_address.or_else(|| selected_context.map(|c| c.address.clone())) else {
         let message =
             "no cluster is configured: start one with `sheaf coordinator`, or specify --addr HOST:PORT, SHEAF_ADDR or a context";
         return Err(CommandError::usage(message));
@@ -65,21 +65,21 @@ fn resolve(args: &ConnectArgs, env: EnvLookup, contexts: &ContextFile) -> Result
     // Credentials come from flags, else a context named by `--context`, else the environment, else the matching
     // context.
     let has_credentials = |c: &&ClusterContext| c.secret.is_some() || c.tls.is_some();
-    let trust = match (credentials_from_flags(&args.proof)?, flag_context.filter(has_credentials)) {
-        (Some(trust), _) => Some(trust),
+    let credentials = match (credentials_from_flags(&args.proof)?, flag_context.filter(has_credentials)) {
+        (Some(credentials), _) => Some(credentials),
         (None, Some(context)) => credentials_from_context(context),
-        (None, None) => credentials_from_env(env)?.or_else(|| chosen.and_then(credentials_from_context)),
+        (None, None) => credentials_from_env(env)?.or_else(|| selected_context.and_then(credentials_from_context)),
     };
-    let Some(trust) = trust else {
+    let Some(credentials) = credentials else {
         let message = format!(
             "no credentials for the cluster at {address}: specify --secret-file, or --tls-ca, --tls-cert and --tls-key, \
              or add a context"
         );
         return Err(CommandError::new(ExitReason::Denied, message));
     };
-    let namespace = env("SHEAF_NAMESPACE").or_else(|| chosen.and_then(|c| c.namespace.clone()));
-    let allow = chosen.map(|c| c.allow.clone()).unwrap_or_default();
-    let target = ConnectionTarget { address, trust };
+    let namespace = env("SHEAF_NAMESPACE").or_else(|| selected_context.and_then(|c| c.namespace.clone()));
+    let allow = selected_context.map(|c| c.allow.clone()).unwrap_or_default();
+    let target = ConnectionTarget { address, credentials };
     Ok(ClusterConnection { target, namespace: namespace.unwrap_or_else(|| "default".to_owned()), allow })
 }
 
@@ -163,45 +163,55 @@ mod tests {
         contexts
     }
 
-    fn resolved(args: ConnectArgs, env: &[(&str, &str)]) -> Result<(String, String, String), ExitReason> {
+    /// Resolves a connection and returns its address, secret and namespace.
+    fn resolve_for_test(args: ConnectArgs, env: &[(&str, &str)]) -> Result<(String, String, String), ExitReason> {
         let lookup = |name: &str| env.iter().find(|(n, _)| *n == name).map(|(_, v)| (*v).to_owned());
-        let place = resolve(&args, &lookup, &contexts()).map_err(|f| f.exit)?;
-        let ClusterCredentials::Secret(secret) = place.target.trust else { panic!("no secret") };
-        Ok((place.target.address, secret.expose().to_owned(), place.namespace))
+        let connection = resolve(&args, &lookup, &contexts()).map_err(|f| f.exit)?;
+        let ClusterCredentials::Secret(secret) = connection.target.credentials else { panic!("no secret") };
+        Ok((connection.target.address, secret.expose().to_owned(), connection.namespace))
     }
 
-    fn expect(address: &str, secret: &str, namespace: &str) -> Result<(String, String, String), ExitReason> {
+    fn expected_connection(address: &str, secret: &str, namespace: &str) -> Result<(String, String, String), ExitReason> {
         Ok((address.to_owned(), secret.to_owned(), namespace.to_owned()))
     }
 
-    fn addr(addr: &str) -> ConnectArgs {
+    fn address_args(addr: &str) -> ConnectArgs {
         ConnectArgs { addr: Some(addr.to_owned()), ..ConnectArgs::default() }
     }
 
-    fn named(name: &str) -> ConnectArgs {
+    fn context_args(name: &str) -> ConnectArgs {
         ConnectArgs { context: Some(name.to_owned()), ..ConnectArgs::default() }
     }
 
     #[test]
     fn flags_override_environment_and_contexts() {
-        assert_eq!(resolved(ConnectArgs::default(), &[]), expect("h:1", "first", "of-first"));
-        assert_eq!(resolved(ConnectArgs::default(), &[("SHEAF_CONTEXT", "two")]), expect("h:2", "second", "of-second"));
-        assert_eq!(resolved(ConnectArgs::default(), &[("SHEAF_ADDR", "h:2")]), expect("h:2", "second", "of-second"));
+        assert_eq!(resolve_for_test(ConnectArgs::default(), &[]), expected_connection("h:1", "first", "of-first"));
+        assert_eq!(
+            resolve_for_test(ConnectArgs::default(), &[("SHEAF_CONTEXT", "two")]),
+            expected_connection("h:2", "second", "of-second")
+        );
+        assert_eq!(
+            resolve_for_test(ConnectArgs::default(), &[("SHEAF_ADDR", "h:2")]),
+            expected_connection("h:2", "second", "of-second")
+        );
         let env = [("SHEAF_ADDR", "h:9"), ("SHEAF_SECRET", "third"), ("SHEAF_NAMESPACE", "n")];
-        assert_eq!(resolved(ConnectArgs::default(), &env), expect("h:9", "third", "n"));
-        assert_eq!(resolved(addr("h:2"), &[("SHEAF_ADDR", "h:9")]), expect("h:2", "second", "of-second"));
-        assert_eq!(resolved(named("two"), &env[..2]), expect("h:2", "second", "of-second"));
+        assert_eq!(resolve_for_test(ConnectArgs::default(), &env), expected_connection("h:9", "third", "n"));
+        assert_eq!(
+            resolve_for_test(address_args("h:2"), &[("SHEAF_ADDR", "h:9")]),
+            expected_connection("h:2", "second", "of-second")
+        );
+        assert_eq!(resolve_for_test(context_args("two"), &env[..2]), expected_connection("h:2", "second", "of-second"));
         // `--addr` overrides a context's address but keeps its credentials, as for an SSH tunnel.
-        let args = ConnectArgs { addr: Some("tunnel:1".into()), ..named("two") };
-        assert_eq!(resolved(args, &[]), expect("tunnel:1", "second", "of-second"));
+        let args = ConnectArgs { addr: Some("tunnel:1".into()), ..context_args("two") };
+        assert_eq!(resolve_for_test(args, &[]), expected_connection("tunnel:1", "second", "of-second"));
     }
 
     #[test]
     fn missing_settings_give_distinct_exit_codes() {
-        assert_eq!(resolved(named("three"), &[]), Err(ExitReason::NotFound));
-        assert_eq!(resolved(addr("h:9"), &[]), Err(ExitReason::Denied));
-        assert_eq!(resolved(addr("h:9"), &[("SHEAF_TLS_CA", "ca.pem")]), Err(ExitReason::Usage));
-        let nothing = resolve(&ConnectArgs::default(), &|_| None, &ContextFile::default()).unwrap_err();
-        assert!(nothing.exit == ExitReason::Usage && nothing.message.contains("sheaf coordinator"));
+        assert_eq!(resolve_for_test(context_args("three"), &[]), Err(ExitReason::NotFound));
+        assert_eq!(resolve_for_test(address_args("h:9"), &[]), Err(ExitReason::Denied));
+        assert_eq!(resolve_for_test(address_args("h:9"), &[("SHEAF_TLS_CA", "ca.pem")]), Err(ExitReason::Usage));
+        let error = resolve(&ConnectArgs::default(), &|_| None, &ContextFile::default()).unwrap_err();
+        assert!(error.exit == ExitReason::Usage && error.message.contains("sheaf coordinator"));
     }
 }

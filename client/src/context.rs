@@ -79,17 +79,17 @@ pub struct ContextTlsFiles {
 /// Returns the user's configuration directory: `SHEAF_CONFIG_DIR`, else `$XDG_CONFIG_HOME/sheaf`, else
 /// `~/.config/sheaf`.
 pub fn config_directory(env: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let set = |name: &str| env(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    set("SHEAF_CONFIG_DIR")
-        .or_else(|| set("XDG_CONFIG_HOME").map(|dir| dir.join("sheaf")))
-        .or_else(|| set("HOME").map(|dir| dir.join(".config/sheaf")))
+    let env_path = |name: &str| env(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    env_path("SHEAF_CONFIG_DIR")
+        .or_else(|| env_path("XDG_CONFIG_HOME").map(|dir| dir.join("sheaf")))
+        .or_else(|| env_path("HOME").map(|dir| dir.join(".config/sheaf")))
 }
 
 /// Returns the path of the context file.
 pub fn path(env: &dyn Fn(&str) -> Option<String>) -> Result<PathBuf, CommandError> {
-    let folder = config_directory(env)
+    let directory = config_directory(env)
         .ok_or_else(|| CommandError::usage("cannot locate the context file: set SHEAF_CONFIG_DIR or HOME"))?;
-    Ok(folder.join("contexts.json"))
+    Ok(directory.join("contexts.json"))
 }
 
 /// Reads the context file, after checking its permissions and owner. A missing file counts as empty.
@@ -101,6 +101,7 @@ pub fn read(file: &Path) -> Result<ContextFile, CommandError> {
         Err(e) => return Err(CommandError::new(ExitReason::Denied, format!("failed to read the context file {name}: {e}"))),
     };
     let mode = metadata.mode() & 0o777;
+    // Reject any permission for the group or for other users.
     if mode & 0o077 != 0 {
         let message = format!(
             "the context file {name} can be read by others (mode {mode:03o}), but it contains secrets; run `chmod 600 {name}`"
@@ -108,6 +109,7 @@ pub fn read(file: &Path) -> Result<ContextFile, CommandError> {
         return Err(CommandError::new(ExitReason::Denied, message));
     }
     let user_id = rustix::process::geteuid().as_raw();
+    // The root user may read another user's file.
     if metadata.uid() != user_id && user_id != 0 {
         let message =
             format!("the context file {name} belongs to user {}, not to you ({user_id}); set SHEAF_CONFIG_DIR", metadata.uid());
@@ -128,17 +130,17 @@ pub fn write(file: &Path, contexts: &ContextFile) -> Result<(), CommandError> {
     let failed =
         |e: String| CommandError::new(ExitReason::Failed, format!("failed to write the context file {}: {e}", file.display()));
     let text = serde_json::to_string_pretty(contexts).map_err(|e| failed(e.to_string()))?;
-    let folder = file.parent().unwrap_or_else(|| Path::new("."));
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|e| failed(e.to_string()))?;
+    let directory = file.parent().unwrap_or_else(|| Path::new("."));
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(|e| failed(e.to_string()))?;
     write_private(file, text.as_bytes()).map_err(|e| failed(e.to_string()))
 }
 
 /// Atomically writes a file that only its owner can read.
 pub fn write_private(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
     use std::io::Write as _;
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    let directory = file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     // `tempfile` creates files with mode 600.
-    let mut temporary = tempfile::NamedTempFile::new_in(folder)?;
+    let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
     temporary.write_all(bytes)?;
     temporary.as_file().sync_all()?;
     temporary.persist(file).map(drop).map_err(|e| e.error)
@@ -150,6 +152,7 @@ pub fn read_secret(file: &Path) -> Result<String, CommandError> {
     let metadata =
         std::fs::metadata(file).map_err(|e| CommandError::usage(format!("failed to read the secret file {name}: {e}")))?;
     let mode = metadata.mode() & 0o777;
+    // Reject any permission for the group or for other users.
     if mode & 0o077 != 0 {
         let message = format!("the secret file {name} can be read by others (mode {mode:03o}); run `chmod 600 {name}`");
         return Err(CommandError::new(ExitReason::Denied, message));
@@ -164,13 +167,13 @@ pub fn read_secret(file: &Path) -> Result<String, CommandError> {
 
 impl ContextFile {
     /// Returns the context with the given name.
-    pub fn named(&self, name: &str) -> Result<&ClusterContext, CommandError> {
+    pub fn get_by_name(&self, name: &str) -> Result<&ClusterContext, CommandError> {
         self.contexts.get(name).ok_or_else(|| {
-            let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
-            let hint = if known.is_empty() {
+            let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
+            let hint = if names.is_empty() {
                 "no contexts are saved".to_owned()
             } else {
-                format!("available contexts: {}", known.join(", "))
+                format!("available contexts: {}", names.join(", "))
             };
             CommandError::new(ExitReason::NotFound, format!("context `{name}` not found; {hint}"))
         })
@@ -179,14 +182,14 @@ impl ContextFile {
     /// Returns a context with the given address, preferring the current one.
     pub fn find_by_address(&self, address: &str) -> Option<&ClusterContext> {
         let current = self.current.as_ref().and_then(|name| self.contexts.get(name));
-        let wanted = normalize_address(address);
-        current.into_iter().chain(self.contexts.values()).find(|context| normalize_address(&context.address) == wanted)
+        let normalized = normalize_address(address);
+        current.into_iter().chain(self.contexts.values()).find(|context| normalize_address(&context.address) == normalized)
     }
 
     /// Adds or replaces a context. It becomes the current context if there is none.
     pub fn put(&mut self, name: &str, context: ClusterContext) -> Result<(), CommandError> {
-        let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(plain) {
+        let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(is_valid_char) {
             let message =
                 format!("invalid context name `{name}`: use at most {MAX_NAME_BYTES} letters, digits, `-`, `_` and `.`");
             return Err(CommandError::usage(message));
@@ -198,7 +201,7 @@ impl ContextFile {
 
     /// Removes a context. If it was the current one, there is no current context afterwards.
     pub fn remove(&mut self, name: &str) -> Result<(), CommandError> {
-        self.named(name)?;
+        self.get_by_name(name)?;
         self.contexts.remove(name);
         self.current.take_if(|current| current == name);
         Ok(())
@@ -225,8 +228,8 @@ mod tests {
 
     #[test]
     fn context_file_round_trips_and_is_private() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("deep/contexts.json");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("deep/contexts.json");
         assert_eq!(read(&file).unwrap().contexts.len(), 0);
         let mut contexts = read(&file).unwrap();
         contexts.put("prod", context("h:1")).unwrap();
@@ -250,7 +253,7 @@ mod tests {
         assert_eq!(contexts.find_by_address("h:1").map(|c| c.address.as_str()), Some("h:1"));
         contexts.put("here", context("127.0.0.1:7433")).unwrap();
         assert!(contexts.find_by_address("localhost:7433").is_some() && contexts.find_by_address("localhost:1").is_none());
-        assert_eq!(contexts.named("b").unwrap_err().exit, ExitReason::NotFound);
+        assert_eq!(contexts.get_by_name("b").unwrap_err().exit, ExitReason::NotFound);
         contexts.remove("a").unwrap();
         assert_eq!(contexts.current, None);
     }

@@ -77,8 +77,10 @@ pub struct EmbeddedCluster {
     secret: ClusterSecret,
     supervisors: JoinSet<anyhow::Result<()>>,
     stop: watch::Sender<ShutdownRequest>,
+    /// Receives the reason once the workers are in a crash loop.
     fatal_error: watch::Receiver<Option<String>>,
-    _state: ScratchDir,
+    /// Deletes the temporary state directory when dropped.
+    _state_dir: ScratchDir,
 }
 
 impl EmbeddedCluster {
@@ -92,39 +94,39 @@ impl EmbeddedCluster {
             state_is_scratch: true,
             store: options.store.clone(),
             stores: options.stores.clone(),
-            trust: ClusterCredentials::Secret(secret.clone()),
-            enrolling: None,
+            credentials: ClusterCredentials::Secret(secret.clone()),
+            enrollment: None,
             worker_timeout: Duration::from_secs(10),
-            running_jobs: options.running_jobs,
+            max_running_jobs: options.running_jobs,
             speculation: options.speculation,
             reduce_scatter: Default::default(),
             namespace_weights: Default::default(),
             namespace_limits: Default::default(),
             admin: None,
-            checkpoint_every: CHECKPOINT_EVERY,
+            checkpoint_interval: CHECKPOINT_EVERY,
             background: Default::default(),
         };
         let coordinator = Coordinator::start(coordinator).await?;
         coordinator.expect_workers(options.workers as usize);
-        let (give_up, given_up) = watch::channel(None);
-        let starter = WorkerLauncher {
+        let (fatal_error_sender, fatal_error_receiver) = watch::channel(None);
+        let launcher = WorkerLauncher {
             coordinator: coordinator.address,
             secret: secret.for_role(PeerRole::Worker),
-            spill: state.path().to_owned(),
+            spill_dir: state.path().to_owned(),
             pids: Mutex::new(vec![None; options.workers as usize]),
             crashes: Mutex::default(),
             progress: Box::new(coordinator.progress()),
-            give_up,
+            fatal_error: fatal_error_sender,
             options,
         };
-        let (starter, (stop, stopped)) = (Arc::new(starter), ShutdownSignal::manual());
-        let first: anyhow::Result<Vec<Child>> = (0..starter.options.workers).map(|slot| starter.spawn(slot)).collect();
-        let mut slots = JoinSet::new();
-        for (slot, child) in (0..).zip(first?) {
-            slots.spawn(supervise_worker(Arc::clone(&starter), slot, child, stopped.clone()));
+        let (launcher, (stop, stop_signal)) = (Arc::new(launcher), ShutdownSignal::manual());
+        let children: anyhow::Result<Vec<Child>> = (0..launcher.options.workers).map(|slot| launcher.spawn(slot)).collect();
+        let mut supervisors = JoinSet::new();
+        for (slot, child) in (0..).zip(children?) {
+            supervisors.spawn(supervise_worker(Arc::clone(&launcher), slot, child, stop_signal.clone()));
         }
-        starter.write_pids()?;
-        Ok(Self { coordinator, secret, supervisors: slots, stop, fatal_error: given_up, _state: state })
+        launcher.write_pids()?;
+        Ok(Self { coordinator, secret, supervisors, stop, fatal_error: fatal_error_receiver, _state_dir: state })
     }
 
     /// Returns the coordinator's address.
@@ -152,22 +154,22 @@ impl EmbeddedCluster {
     }
 
     async fn channel(&self) -> anyhow::Result<ClusterChannel> {
-        let trust = ClusterCredentials::Secret(self.secret.for_role(PeerRole::Client));
-        let target = ConnectionTarget { address: self.coordinator.address.to_string(), trust };
+        let credentials = ClusterCredentials::Secret(self.secret.for_role(PeerRole::Client));
+        let target = ConnectionTarget { address: self.coordinator.address.to_string(), credentials };
         Ok(connect(&target).await?)
     }
 
     /// Waits until the cluster has failed permanently, and returns the reason: either the workers are in a crash loop
     /// or the coordinator has stopped.
     pub async fn wait_for_failure(&mut self) -> String {
-        let given_up = async {
-            match self.fatal_error.wait_for(Option::is_some).await.ok().and_then(|why| why.clone()) {
-                Some(why) => why,
+        let crash_loop = async {
+            match self.fatal_error.wait_for(Option::is_some).await.ok().and_then(|message| message.clone()) {
+                Some(message) => message,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            why = given_up => why,
+            message = crash_loop => message,
             reason = self.coordinator.failed() => format!("the coordinator failed: {reason}"),
         }
     }
@@ -175,12 +177,12 @@ impl EmbeddedCluster {
     /// Stops the workers and the coordinator, and waits until all worker processes have exited.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         self.stop.send_replace(ShutdownRequest::Immediate);
-        let mut ended = Ok(());
-        while let Some(slot) = self.supervisors.join_next().await {
-            ended = ended.and(slot.context("stop a worker").flatten());
+        let mut result = Ok(());
+        while let Some(joined) = self.supervisors.join_next().await {
+            result = result.and(joined.context("stop a worker").flatten());
         }
         self.coordinator.stop().await?;
-        ended
+        result
     }
 }
 
@@ -189,31 +191,33 @@ struct WorkerLauncher {
     coordinator: SocketAddr,
     secret: ClusterSecret,
     /// The run's temporary directory. Spill files of killed workers are deleted with it.
-    spill: PathBuf,
+    spill_dir: PathBuf,
     options: EmbeddedOptions,
     pids: Mutex<Vec<Option<u32>>>,
     crashes: Mutex<CrashHistory>,
+    /// Returns the coordinator's progress counter. Any change resets crash loop detection.
     progress: Box<dyn Fn() -> u64 + Send + Sync>,
-    give_up: watch::Sender<Option<String>>,
+    fatal_error: watch::Sender<Option<String>>,
 }
 
 /// Recent worker exits since the cluster last made progress.
 #[derive(Default)]
 struct CrashHistory {
     progress: u64,
+    /// The time and exit status of each crash.
     recent: VecDeque<(Instant, String)>,
 }
 
 impl CrashHistory {
     /// Records a worker exit. Returns the list of exit statuses once there are `limit` of them.
-    fn record_crash(&mut self, ending: String, progress: u64, limit: usize) -> Option<String> {
+    fn record_crash(&mut self, exit_status: String, progress: u64, limit: usize) -> Option<String> {
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.recent.clear();
         }
-        self.recent.retain(|(when, _)| when.elapsed() < CRASH_WINDOW);
-        self.recent.push_back((Instant::now(), ending));
-        let endings = || self.recent.iter().map(|(_, ending)| ending.as_str()).collect::<Vec<_>>().join(", ");
-        (self.recent.len() >= limit).then(endings)
+        self.recent.retain(|(time, _)| time.elapsed() < CRASH_WINDOW);
+        self.recent.push_back((Instant::now(), exit_status));
+        let exit_statuses = || self.recent.iter().map(|(_, exit_status)| exit_status.as_str()).collect::<Vec<_>>().join(", ");
+        (self.recent.len() >= limit).then(exit_statuses)
     }
 }
 
@@ -223,13 +227,13 @@ impl WorkerLauncher {
         warn!(slot, pid, ending, "worker process exited; restarting it");
         let limit = MAX_CRASHES.max(2 * self.options.workers as usize);
         let mut crashes = self.crashes.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(endings) = crashes.record_crash(ending, (self.progress)(), limit) else { return false };
-        let why = format!(
-            "worker processes keep crashing ({endings}): {limit} exits within {} s without progress; run with \
+        let Some(exit_statuses) = crashes.record_crash(ending, (self.progress)(), limit) else { return false };
+        let reason = format!(
+            "worker processes keep crashing ({exit_statuses}): {limit} exits within {} s without progress; run with \
              SHEAF_LOG=info to see why",
             CRASH_WINDOW.as_secs()
         );
-        self.give_up.send_replace(Some(why));
+        self.fatal_error.send_replace(Some(reason));
         true
     }
 
@@ -241,7 +245,7 @@ impl WorkerLauncher {
         let mut command = Command::new(program);
         command.arg("worker").arg("--join").arg(self.coordinator.to_string());
         command.arg("--threads").arg(threads.to_string()).arg("--memory").arg(options.memory_bytes.to_string());
-        command.arg("--spill").arg(&self.spill);
+        command.arg("--spill").arg(&self.spill_dir);
         command.arg("--parent").arg(std::process::id().to_string());
         if options.paranoid {
             command.arg("--paranoid");
@@ -282,9 +286,9 @@ async fn supervise_worker(
 ) -> anyhow::Result<()> {
     let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
-        let (pid, began) = (child.id(), Instant::now());
-        let ending = tokio::select! {
-            ending = child.wait() => ending,
+        let (pid, start) = (child.id(), Instant::now());
+        let exit_result = tokio::select! {
+            exit_result = child.wait() => exit_result,
             _ = stop.wait_for(ShutdownRequest::Immediate) => {
                 // Killing fails only if the process has already exited, which is fine.
                 let _ = child.start_kill();
@@ -292,10 +296,11 @@ async fn supervise_worker(
                 return Ok(());
             }
         };
-        if launcher.handle_worker_exit(slot, pid, ending.map_or_else(|e| e.to_string(), |status| status.to_string())) {
+        if launcher.handle_worker_exit(slot, pid, exit_result.map_or_else(|e| e.to_string(), |status| status.to_string())) {
             return Ok(());
         }
-        if began.elapsed() >= CRASH_WINDOW {
+        // A worker that ran for a while is not crash looping, so restart it promptly.
+        if start.elapsed() >= CRASH_WINDOW {
             backoff.reset();
         }
         tokio::select! {

@@ -37,7 +37,7 @@ impl From<anyhow::Error> for CommandError {
     fn from(error: anyhow::Error) -> Self {
         let exit = exit_code_for_chain(&error);
         match error.downcast::<ExecutionError>() {
-            Ok(fault) => fault.into(),
+            Ok(execution_error) => execution_error.into(),
             Err(error) => Self::new(exit, format!("{error:#}")),
         }
     }
@@ -47,12 +47,12 @@ impl From<anyhow::Error> for CommandError {
 /// address error.
 fn exit_code_for_chain(error: &anyhow::Error) -> ExitReason {
     let exit_code_for = |cause: &(dyn std::error::Error + 'static)| {
-        let connect = cause.downcast_ref::<ConnectError>().map(ConnectError::exit);
-        let connect = connect.or_else(|| cause.downcast_ref::<WorkerError>().map(WorkerError::exit));
-        let connect = connect.or_else(|| cause.downcast_ref::<ConsensusError>().map(exit_code_for_log_error));
+        let exit = cause.downcast_ref::<ConnectError>().map(ConnectError::exit);
+        let exit = exit.or_else(|| cause.downcast_ref::<WorkerError>().map(WorkerError::exit_reason));
+        let exit = exit.or_else(|| cause.downcast_ref::<ConsensusError>().map(exit_code_for_log_error));
         let is_configuration_error =
             cause.is::<TlsError>() || cause.is::<ListenError>() || cause.is::<AdminAddressError>() || cause.is::<PkiError>();
-        connect.or_else(|| is_configuration_error.then_some(ExitReason::Usage))
+        exit.or_else(|| is_configuration_error.then_some(ExitReason::Usage))
     };
     error.chain().find_map(exit_code_for).unwrap_or(ExitReason::Failed)
 }
@@ -91,8 +91,8 @@ impl From<ConnectError> for CommandError {
 }
 
 impl From<ExecutionError> for CommandError {
-    fn from(fault: ExecutionError) -> Self {
-        Self::new(exit_code_for_kind(fault.kind), fault.message)
+    fn from(error: ExecutionError) -> Self {
+        Self::new(exit_code_for_kind(error.kind), error.message)
     }
 }
 

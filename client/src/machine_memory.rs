@@ -26,14 +26,14 @@ fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let (groups, mounts) = (read(Path::new("/proc/self/cgroup"))?, read(Path::new("/proc/self/mountinfo"))?);
     let mut limits = Vec::new();
     for mount in mounts.lines().filter_map(CgroupMount::parse) {
-        let Some(own) = mount.process_cgroup_directory(&groups) else { continue };
+        let Some(cgroup_dir) = mount.process_cgroup_directory(&groups) else { continue };
         let files: &[&str] = if mount.is_v2 { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
-        for folder in own.ancestors().take_while(|folder| folder.starts_with(mount.point)) {
+        for directory in cgroup_dir.ancestors().take_while(|directory| directory.starts_with(mount.mount_point)) {
             // Without a limit, cgroup v2 reports "max", and v1 reports a huge number.
-            limits.extend(files.iter().filter_map(|file| read(&folder.join(file))?.trim().parse::<u64>().ok()));
+            limits.extend(files.iter().filter_map(|file| read(&directory.join(file))?.trim().parse::<u64>().ok()));
         }
         // Version 1 also reports the limits of ancestors that a container cannot see.
-        let statistics = read(&own.join("memory.stat")).unwrap_or_default();
+        let statistics = read(&cgroup_dir.join("memory.stat")).unwrap_or_default();
         limits.extend(statistics.lines().filter_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse::<u64>().ok()));
     }
     limits.into_iter().min()
@@ -44,7 +44,7 @@ struct CgroupMount<'a> {
     /// The cgroup that is mounted. In a container it may be the container's own.
     root: &'a str,
     /// The mount point.
-    point: &'a str,
+    mount_point: &'a str,
     is_v2: bool,
 }
 
@@ -53,10 +53,12 @@ impl<'a> CgroupMount<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (mount, filesystem) = line.split_once(" - ")?;
         let (mut mount, mut filesystem) = (mount.split(' '), filesystem.split(' '));
+        // Fields 4 and 5 are the root and the mount point. After the separator come the filesystem type, the source and
+        // the options.
         let (root, point) = (mount.nth(3)?, mount.next()?);
         match (filesystem.next()?, filesystem.nth(1)?) {
-            ("cgroup2", _) => Some(Self { root, point, is_v2: true }),
-            ("cgroup", options) if has_memory_controller(options) => Some(Self { root, point, is_v2: false }),
+            ("cgroup2", _) => Some(Self { root, mount_point: point, is_v2: true }),
+            ("cgroup", options) if has_memory_controller(options) => Some(Self { root, mount_point: point, is_v2: false }),
             _ => None,
         }
     }
@@ -64,11 +66,12 @@ impl<'a> CgroupMount<'a> {
     /// Returns the directory of this process's cgroup, given the contents of `/proc/self/cgroup`.
     fn process_cgroup_directory(&self, groups: &str) -> Option<PathBuf> {
         let group = groups.lines().find_map(|line| {
+            // Each line has the form `ID:CONTROLLERS:PATH`.
             let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
             let is_match = if self.is_v2 { controllers.is_empty() } else { has_memory_controller(controllers) };
             is_match.then_some(group)
         })?;
-        Some(Path::new(self.point).join(Path::new(group).strip_prefix(self.root).unwrap_or(Path::new(""))))
+        Some(Path::new(self.mount_point).join(Path::new(group).strip_prefix(self.root).unwrap_or(Path::new(""))))
     }
 }
 

@@ -8,9 +8,9 @@ const MAX_OPEN_FILES: u64 = 1 << 20;
 /// Raises the soft limit to the hard limit. If that fails, the limit stays unchanged.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.unwrap_or(MAX_OPEN_FILES).min(MAX_OPEN_FILES);
-    if current.is_some_and(|current| current < wanted) {
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+    let target = maximum.unwrap_or(MAX_OPEN_FILES).min(MAX_OPEN_FILES);
+    if current.is_some_and(|current| current < target) {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(target), maximum });
     }
 }
 

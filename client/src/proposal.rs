@@ -58,8 +58,9 @@ impl ColumnFacts {
     /// Returns true if the column's name suggests an identifier.
     fn is_named_id(&self) -> bool {
         let name = self.name.to_lowercase();
-        let ends = ["_id", " id", "_key", "_no", "_uuid"].iter().any(|end| name.ends_with(end));
-        ends || ["id", "key", "uuid", "index", "customer", "user", "patient", "client", "account"].contains(&name.as_str())
+        let has_id_suffix = ["_id", " id", "_key", "_no", "_uuid"].iter().any(|suffix| name.ends_with(suffix));
+        has_id_suffix
+            || ["id", "key", "uuid", "index", "customer", "user", "patient", "client", "account"].contains(&name.as_str())
             || self.name.ends_with("Id")
             || self.name.ends_with("ID")
     }
@@ -74,10 +75,12 @@ impl ColumnFacts {
     /// Returns whether its name could be one of its values.
     fn is_named_like_a_value(&self, rows: u64) -> bool {
         match self.is_text() {
+            // Free text rarely repeats, so look for a name that reads like a sentence instead.
             true if self.distinct_ratio(rows) > FREE_TEXT_DISTINCT_RATIO => {
                 self.name.split_whitespace().count() >= SENTENCE_WORDS
             }
             true => self.name_matches > 0,
+            // For other types, look for a name that starts like a number.
             false => self.name.trim_start_matches(['-', '.']).starts_with(|c: char| c.is_ascii_digit()),
         }
     }
@@ -145,45 +148,51 @@ pub fn name_among_values(facts: &TableFacts) -> Option<&ColumnFacts> {
 /// Returns whether every field of the first line looks like a value of its column.
 pub fn first_line_is_data(facts: &TableFacts) -> bool {
     // If every name recurs, but rarely, the file is a concatenation of files with headers.
-    let rare = |column: &ColumnFacts| column.name_matches > 0 && column.name_matches * 100 < facts.rows;
-    !facts.columns.iter().all(rare) && facts.columns.iter().all(|column| column.is_named_like_a_value(facts.rows))
+    let is_rare_match = |column: &ColumnFacts| column.name_matches > 0 && column.name_matches * 100 < facts.rows;
+    !facts.columns.iter().all(is_rare_match) && facts.columns.iter().all(|column| column.is_named_like_a_value(facts.rows))
 }
 
 /// Returns the free-text columns if the table has no other features. Trees cannot read TF-IDF features, so they are
 /// proposed only then.
 fn text_features<'f>(facts: &'f TableFacts, target: &str) -> Vec<&'f ColumnFacts> {
+    // A nearly unique integer in the first column is a row number. The margin allows for approximate distinct counts.
     let is_row_number =
-        |at: usize, column: &ColumnFacts| at == 0 && column.is_integer() && column.distinct_ratio(facts.rows) > 0.9;
-    let others = facts.columns.iter().enumerate().filter(|(at, column)| column.name != target && !is_row_number(*at, column));
-    let others: Vec<&ColumnFacts> = others.map(|(_, column)| column).collect();
-    if !others.iter().all(|column| column.is_mostly_unique(facts.rows)) {
+        |index: usize, column: &ColumnFacts| index == 0 && column.is_integer() && column.distinct_ratio(facts.rows) > 0.9;
+    let candidates =
+        facts.columns.iter().enumerate().filter(|(index, column)| column.name != target && !is_row_number(*index, column));
+    let candidates: Vec<&ColumnFacts> = candidates.map(|(_, column)| column).collect();
+    if !candidates.iter().all(|column| column.is_mostly_unique(facts.rows)) {
         return Vec::new();
     }
-    others.into_iter().filter(|column| !column.is_named_id()).collect()
+    candidates.into_iter().filter(|column| !column.is_named_id()).collect()
 }
 
 /// Guesses the target column: one with a common target name, else the last column that is not a date, an identifier or
 /// a high-cardinality string.
 pub fn likely_target(facts: &TableFacts) -> Option<&str> {
-    const PARTS_OF_DATES: [&str; 7] = ["year", "month", "day", "week", "hour", "date", "time"];
-    let named = |name: &str| facts.columns.iter().find(|column| column.name.to_lowercase() == name);
+    const DATE_PART_NAMES: [&str; 7] = ["year", "month", "day", "week", "hour", "date", "time"];
+    let find_by_name = |name: &str| facts.columns.iter().find(|column| column.name.to_lowercase() == name);
     let is_unsuitable = |column: &&ColumnFacts| {
-        let is_temporal = column.is_time() || PARTS_OF_DATES.contains(&column.name.to_lowercase().as_str());
+        let is_temporal = column.is_time() || DATE_PART_NAMES.contains(&column.name.to_lowercase().as_str());
         is_temporal || column.is_named_id() || (column.is_text() && column.distinct_ratio(facts.rows) > 0.1)
     };
-    let last = || facts.columns.iter().rev().find(|column| !is_unsuitable(column));
-    COMMON_TARGET_NAMES.iter().find_map(|name| named(name)).or_else(last).map(|column| column.name.as_str())
+    let last_suitable = || facts.columns.iter().rev().find(|column| !is_unsuitable(column));
+    COMMON_TARGET_NAMES.iter().find_map(|name| find_by_name(name)).or_else(last_suitable).map(|column| column.name.as_str())
 }
 
 /// Returns candidate key columns. The caller must verify uniqueness, because the distinct counts are approximate.
 pub fn likely_keys<'f>(facts: &'f TableFacts, target: &str) -> Vec<&'f str> {
-    let texts = text_features(facts, target);
-    let fits = |(at, column): &(usize, &ColumnFacts)| {
-        let is_feature = texts.iter().any(|text| text.name == column.name);
-        let unique = !is_feature && column.non_null == facts.rows && column.distinct_ratio(facts.rows) > 0.9;
-        column.name != target && unique && (column.is_integer() || column.is_text()) && (column.is_named_id() || *at == 0)
+    let text_columns = text_features(facts, target);
+    let is_candidate = |(index, column): &(usize, &ColumnFacts)| {
+        let is_feature = text_columns.iter().any(|text| text.name == column.name);
+        let is_nearly_unique = !is_feature && column.non_null == facts.rows && column.distinct_ratio(facts.rows) > 0.9;
+        // A key is an integer or string column that is named like an identifier or comes first.
+        column.name != target
+            && is_nearly_unique
+            && (column.is_integer() || column.is_text())
+            && (column.is_named_id() || *index == 0)
     };
-    facts.columns.iter().enumerate().filter(fits).map(|(_, column)| column.name.as_str()).collect()
+    facts.columns.iter().enumerate().filter(is_candidate).map(|(_, column)| column.name.as_str()).collect()
 }
 
 /// A secondary table to join to the training table.
@@ -192,7 +201,7 @@ pub struct JoinedTable {
     /// Statistics of the table.
     pub facts: TableFacts,
     /// The join key: a column of both tables that is unique in this one. `None` if there is no such column.
-    pub by: Option<String>,
+    pub join_key: Option<String>,
 }
 
 /// Returns the YAML value of a table: its path, with any non-default CSV options.
@@ -210,29 +219,29 @@ pub fn render_job_file(facts: &TableFacts, joined: &[JoinedTable], target: &Prop
              values.\nversion: 1\n",
     );
     let _ = writeln!(out, "name: {}\ntables:", facts.name.replace('_', "-"));
-    let table = |out: &mut String, facts: &TableFacts, more: &str| {
+    let write_table = |out: &mut String, facts: &TableFacts, suffix: &str| {
         let columns = facts.columns.len();
-        let _ = writeln!(out, "  {}: {}  # {} rows, {columns} columns{more}", facts.name, table_yaml(facts), facts.rows);
+        let _ = writeln!(out, "  {}: {}  # {} rows, {columns} columns{suffix}", facts.name, table_yaml(facts), facts.rows);
     };
-    table(&mut out, facts, "");
+    write_table(&mut out, facts, "");
     for other in joined {
-        let more = if other.by.is_some() { "" } else { "; not joined, because no join key was found" };
-        table(&mut out, &other.facts, more);
+        let suffix = if other.join_key.is_some() { "" } else { "; not joined, because no join key was found" };
+        write_table(&mut out, &other.facts, suffix);
     }
     out.push_str(&prepare_section(facts, joined, target));
     let columns: Vec<&ColumnFacts> = facts.columns.iter().collect();
     let joined_columns: Vec<&ColumnFacts> =
-        joined.iter().filter(|other| other.by.is_some()).flat_map(|other| &other.facts.columns).collect();
-    let texts = if joined_columns.is_empty() { text_features(facts, &target.name) } else { Vec::new() };
-    let is_text_feature = |column: &&ColumnFacts| texts.iter().any(|text| text.name == column.name);
-    let others: Vec<&ColumnFacts> = columns.iter().copied().filter(|column| !is_text_feature(column)).collect();
-    out.push_str(&columns_section(facts.rows, &others, target, key));
-    if texts.is_empty() {
-        let groups = likely_group(facts.rows, &columns, target, key).and_then(|group| group.distinct);
+        joined.iter().filter(|other| other.join_key.is_some()).flat_map(|other| &other.facts.columns).collect();
+    let text_columns = if joined_columns.is_empty() { text_features(facts, &target.name) } else { Vec::new() };
+    let is_text_feature = |column: &&ColumnFacts| text_columns.iter().any(|text| text.name == column.name);
+    let other_columns: Vec<&ColumnFacts> = columns.iter().copied().filter(|column| !is_text_feature(column)).collect();
+    out.push_str(&columns_section(facts.rows, &other_columns, target, key));
+    if text_columns.is_empty() {
+        let group_count = likely_group(facts.rows, &columns, target, key).and_then(|group| group.distinct);
         out.push_str(&date_features_section(columns.into_iter().chain(joined_columns), target));
-        out.push_str(&boosting_sections(facts, target, groups));
+        out.push_str(&boosting_sections(facts, target, group_count));
     } else {
-        out.push_str(&text_sections(facts, target, &texts));
+        out.push_str(&text_sections(facts, target, &text_columns));
     }
     out.push_str("publish: {}\n");
     out
@@ -250,8 +259,8 @@ fn boosting_sections(facts: &TableFacts, target: &ProposedTarget, groups: Option
 }
 
 /// Returns `features`, `split` and `train` for a linear model on TF-IDF features.
-fn text_sections(facts: &TableFacts, target: &ProposedTarget, texts: &[&ColumnFacts]) -> String {
-    let names: Vec<String> = texts.iter().map(|column| yaml_scalar(&column.name)).collect();
+fn text_sections(facts: &TableFacts, target: &ProposedTarget, text_columns: &[&ColumnFacts]) -> String {
+    let names: Vec<String> = text_columns.iter().map(|column| yaml_scalar(&column.name)).collect();
     let algorithm = match objective(facts, target) {
         "binary" => "algorithm: logistic_regression",
         "multiclass" => "algorithm: logistic_regression, task: multiclass",
@@ -273,8 +282,9 @@ fn likely_group<'f>(
     target: &ProposedTarget,
     key: Option<&str>,
 ) -> Option<&'f ColumnFacts> {
-    let mut free = columns.iter().copied().filter(|column| column.name != target.name && Some(column.name.as_str()) != key);
-    free.find(|column| {
+    let mut candidates = columns.iter().copied().filter(|column| column.name != target.name && Some(column.name.as_str()) != key);
+    // Look for an identifier whose values repeat, and that has enough distinct values to split by.
+    candidates.find(|column| {
         column.is_named_id()
             && column.distinct_ratio(rows) < FREE_TEXT_DISTINCT_RATIO
             && column.distinct.is_some_and(|count| count > 10)
@@ -284,21 +294,22 @@ fn likely_group<'f>(
 /// Returns the `prepare` section, which joins the tables and drops rows with a null target. It is empty if neither is
 /// needed.
 fn prepare_section(facts: &TableFacts, joined: &[JoinedTable], target: &ProposedTarget) -> String {
-    let used: Vec<(&TableFacts, &String)> = joined.iter().filter_map(|other| Some((&other.facts, other.by.as_ref()?))).collect();
+    let joins: Vec<(&TableFacts, &String)> =
+        joined.iter().filter_map(|other| Some((&other.facts, other.join_key.as_ref()?))).collect();
     let has_null_targets = facts.columns.iter().any(|column| column.name == target.name && column.non_null < facts.rows);
-    if used.is_empty() && !has_null_targets {
+    if joins.is_empty() && !has_null_targets {
         return String::new();
     }
     let main = quote_identifier(&facts.name);
     let (mut select, mut from) = (format!("{main}.*"), format!("  FROM {main}\n"));
     let mut selected: Vec<&str> = facts.columns.iter().map(|column| column.name.as_str()).collect();
-    for (other, by) in used {
-        let (name, by) = (quote_identifier(&other.name), quote_identifier(by));
+    for (other, join_key) in joins {
+        let (name, join_key) = (quote_identifier(&other.name), quote_identifier(join_key));
         for column in other.columns.iter().filter(|column| !selected.contains(&column.name.as_str())) {
             let _ = write!(select, ", {name}.{}", quote_identifier(&column.name));
         }
         selected.extend(other.columns.iter().map(|column| column.name.as_str()));
-        let _ = writeln!(from, "  LEFT JOIN {name} ON {main}.{by} = {name}.{by}");
+        let _ = writeln!(from, "  LEFT JOIN {name} ON {main}.{join_key} = {name}.{join_key}");
     }
     if has_null_targets {
         let _ = writeln!(from, "  WHERE {main}.{} IS NOT NULL", quote_identifier(&target.name));
@@ -313,31 +324,33 @@ fn prepare_section(facts: &TableFacts, joined: &[JoinedTable], target: &Proposed
 /// Returns the `columns` section, which assigns column roles.
 fn columns_section(rows: u64, columns: &[&ColumnFacts], target: &ProposedTarget, key: Option<&str>) -> String {
     let mut out = String::from("columns:\n");
-    let mut role = |name: &str, value: String, why: &str| {
-        let _ = writeln!(out, "  {name}: {value}{}", if why.is_empty() { String::new() } else { format!("  # {why}") });
+    let mut write_role = |name: &str, value: String, comment: &str| {
+        let _ = writeln!(out, "  {name}: {value}{}", if comment.is_empty() { String::new() } else { format!("  # {comment}") });
     };
-    role("target", yaml_scalar(&target.name), if target.is_guess { "a guess; choose another with --target" } else { "" });
+    write_role("target", yaml_scalar(&target.name), if target.is_guess { "a guess; choose another with --target" } else { "" });
     if let Some(positive) = positive_class(&target.classes) {
-        role("positive", yaml_scalar(positive), "a guess: the class to detect");
+        write_role("positive", yaml_scalar(positive), "a guess: the class to detect");
     }
-    let free = |column: &&&ColumnFacts| column.name != target.name && Some(column.name.as_str()) != key;
+    let has_no_role = |column: &&&ColumnFacts| column.name != target.name && Some(column.name.as_str()) != key;
     if let Some(key) = key {
-        role("key", yaml_scalar(key), "a guess: all values are unique");
+        write_role("key", yaml_scalar(key), "a guess: all values are unique");
     }
     if let Some(group) = likely_group(rows, columns, target, key) {
-        role("group", yaml_scalar(&group.name), "a guess: rows with the same value stay in the same split");
+        write_role("group", yaml_scalar(&group.name), "a guess: rows with the same value stay in the same split");
     }
-    let is_left_out = |column: &&&ColumnFacts| column.is_mostly_unique(rows);
-    let ignored: Vec<String> = columns.iter().filter(free).filter(is_left_out).map(|column| yaml_scalar(&column.name)).collect();
+    let is_ignored = |column: &&&ColumnFacts| column.is_mostly_unique(rows);
+    let ignored: Vec<String> =
+        columns.iter().filter(has_no_role).filter(is_ignored).map(|column| yaml_scalar(&column.name)).collect();
     if !ignored.is_empty() {
-        role("ignore", format!("[{}]", ignored.join(", ")), "a guess: identifiers or free text, as most values are unique");
+        write_role("ignore", format!("[{}]", ignored.join(", ")), "a guess: identifiers or free text, as most values are unique");
     }
     // The time role is commented out: it requires a different split, and only the user knows whether the task is a
     // forecast.
-    if let Some(time) = columns.iter().filter(free).find(|column| column.is_time() && column.in_range && column.non_null == rows)
+    if let Some(time) =
+        columns.iter().filter(has_no_role).find(|column| column.is_time() && column.in_range && column.non_null == rows)
     {
-        let why = "a guess: to test on the latest rows, uncomment this line and set `by: time` in `split`";
-        let _ = writeln!(out, "  # time: {}  # {why}", yaml_scalar(&time.name));
+        let comment = "a guess: to test on the latest rows, uncomment this line and set `by: time` in `split`";
+        let _ = writeln!(out, "  # time: {}  # {comment}", yaml_scalar(&time.name));
     }
     out
 }
@@ -355,12 +368,14 @@ fn date_features_section<'f>(columns: impl Iterator<Item = &'f ColumnFacts>, tar
     out
 }
 
+/// Guesses the training objective from the target's type and number of distinct values.
 fn objective(facts: &TableFacts, target: &ProposedTarget) -> &'static str {
     let Some(column) = facts.columns.iter().find(|column| column.name == target.name) else { return "squared_error" };
     let is_count = column.is_integer() && target.classes.len() > MAX_INTEGER_CLASSES;
     let is_fractional = column.kind.starts_with("float") || column.kind.starts_with("decimal");
     match target.classes.len() {
         2 => "binary",
+        // The list of classes is empty if the target has too many distinct values.
         0 | 1 => "squared_error",
         _ if is_count || is_fractional => "squared_error",
         _ => "multiclass",
@@ -383,13 +398,15 @@ fn positive_class(classes: &[String]) -> Option<&str> {
 fn yaml_scalar(text: &str) -> String {
     const RESERVED_WORDS: [&str; 11] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n", "nan", "inf"];
     let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);
-    let begins = text.starts_with(|c: char| c.is_alphabetic() || "_./".contains(c));
-    match begins && text.chars().all(is_plain) && !RESERVED_WORDS.contains(&text.to_lowercase().as_str()) && text != "." {
+    let has_plain_start = text.starts_with(|c: char| c.is_alphabetic() || "_./".contains(c));
+    match has_plain_start && text.chars().all(is_plain) && !RESERVED_WORDS.contains(&text.to_lowercase().as_str()) && text != "."
+    {
         true => text.to_owned(),
         false => quote_yaml(&text.replace('$', "$$")),
     }
 }
 
+/// Returns true for unprintable characters, the Unicode line and paragraph separators, and the byte order mark.
 fn needs_yaml_escape(c: char) -> bool {
     is_unprintable(c) || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}')
 }
@@ -472,7 +489,7 @@ mod tests {
                 rows: 9,
                 columns: vec![column("yes", "utf8", 9), column("x y", "int64", 9)],
             },
-            by: by.map(str::to_owned),
+            join_key: by.map(str::to_owned),
         };
         let target = ProposedTarget { name: "price".into(), ..ProposedTarget::default() };
         let text = render_job_file(&facts, &[other("a", Some("yes")), other("b", None)], &target, None);

@@ -57,9 +57,9 @@ impl TableCells {
         let formatters = rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options));
         let formatters = formatters.collect::<Result<Vec<_>, _>>()?;
         for row in 0..rows.num_rows() {
-            let cell = |(column, text): (&ArrayRef, &ArrayFormatter<'_>)| match column.is_null(row) {
+            let cell = |(column, formatter): (&ArrayRef, &ArrayFormatter<'_>)| match column.is_null(row) {
                 true => Ok(None),
-                false => text.value(row).try_to_string().map(Some),
+                false => formatter.value(row).try_to_string().map(Some),
             };
             self.rows.push(rows.columns().iter().zip(&formatters).map(cell).collect::<Result<_, _>>()?);
         }
@@ -75,15 +75,15 @@ fn convert_to_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     })
 }
 
-/// Casts each column for which `to` returns a type. A cast to a string uses Arrow's display format.
-fn cast_columns(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
+/// Casts each column for which `target_type` returns a type. A cast to a string uses Arrow's display format.
+fn cast_columns(rows: &RecordBatch, target_type: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
     let schema = rows.schema();
-    if schema.fields().iter().all(|field| to(field).is_none()) {
+    if schema.fields().iter().all(|field| target_type(field).is_none()) {
         return Ok(rows.clone());
     }
     let (mut fields, mut columns) = (Vec::new(), Vec::new());
     for (field, column) in schema.fields().iter().zip(rows.columns()) {
-        let (field, column) = match to(field) {
+        let (field, column) = match target_type(field) {
             None => (Arc::clone(field), Arc::clone(column)),
             Some(kind) => {
                 let column = if kind == DataType::Utf8 { format_as_strings(column)? } else { cast(column, &kind)? };
@@ -99,10 +99,10 @@ fn cast_columns(rows: &RecordBatch, to: impl Fn(&Field) -> Option<DataType>) -> 
 
 fn format_as_strings(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
     let options = FormatOptions::default();
-    let text = ArrayFormatter::try_new(column, &options)?;
+    let formatter = ArrayFormatter::try_new(column, &options)?;
     let value = |row| match column.is_null(row) {
         true => Ok(None),
-        false => text.value(row).try_to_string().map(Some),
+        false => formatter.value(row).try_to_string().map(Some),
     };
     Ok(Arc::new((0..column.len()).map(value).collect::<Result<StringArray, ArrowError>>()?))
 }
@@ -122,8 +122,9 @@ pub mod samples {
 
     /// Returns three rows, of which the second is all null.
     pub fn rows() -> RecordBatch {
-        let at = 1_793_536_496_000_000_000;
-        let berlin = TimestampMicrosecondArray::from(vec![Some(at / 1000 + 250_000), None, Some(0)]).with_timezone("+02:00");
+        let timestamp_ns = 1_793_536_496_000_000_000;
+        let berlin =
+            TimestampMicrosecondArray::from(vec![Some(timestamp_ns / 1000 + 250_000), None, Some(0)]).with_timezone("+02:00");
         let price = Decimal128Array::from(vec![Some(1_234_500), None, Some(-5)]).with_precision_and_scale(12, 2).unwrap();
         let lists = ListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1), None]), None, Some(vec![])]);
         let columns: Vec<(&str, ArrayRef)> = vec![
@@ -133,7 +134,7 @@ pub mod samples {
             ("flag", Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)]))),
             ("note", Arc::new(StringArray::from(vec![Some("a, \"b\"\nc"), None, Some("NULL")]))),
             ("day", Arc::new(Date32Array::from(vec![Some(20_758), None, Some(0)]))),
-            ("at", Arc::new(TimestampNanosecondArray::from(vec![Some(at), None, Some(1)]).with_timezone("UTC"))),
+            ("at", Arc::new(TimestampNanosecondArray::from(vec![Some(timestamp_ns), None, Some(1)]).with_timezone("UTC"))),
             ("seen", Arc::new(berlin)),
             ("list", Arc::new(lists)),
         ];

@@ -51,7 +51,7 @@ pub async fn watch(client: &mut JobClient, job: &str, progress: &ProgressReporte
 
 /// Watches a job until it finishes, reconnecting if the coordinator restarts.
 pub async fn follow(
-    place: &ClusterConnection,
+    connection: &ClusterConnection,
     client: JobClient,
     job: &str,
     progress: &ProgressReporter,
@@ -60,32 +60,32 @@ pub async fn follow(
     viewer.detach_on_drop = true;
     let mut client = client;
     loop {
-        let lost = match consume_events(&mut client, job, &mut viewer, Some(STATUS_POLL_INTERVAL)).await {
+        let reason = match consume_events(&mut client, job, &mut viewer, Some(STATUS_POLL_INTERVAL)).await {
             Ok(Some(end)) => return parse_outcome(end),
             Ok(None) => "the event stream was closed".to_owned(),
             Err(status) if is_transient(&status) => status.message().to_owned(),
             Err(status) => return Err(status.into()),
         };
         viewer.note(&format!(
-            "lost the connection to the coordinator at {} ({lost}); the job resumes when the coordinator is back, reconnecting",
-            place.target.address
+            "lost the connection to the coordinator at {} ({reason}); the job resumes when the coordinator is back, reconnecting",
+            connection.target.address
         ));
-        client = reconnect(place, &lost).await?;
+        client = reconnect(connection, &reason).await?;
         viewer.note("reconnected");
     }
 }
 
-/// Reconnects with exponential backoff. `lost` is the reason why the last connection ended.
-pub async fn reconnect(place: &ClusterConnection, lost: &str) -> Result<JobClient, CommandError> {
-    let (began, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
+/// Reconnects with exponential backoff. `reason` says why the last connection ended.
+pub async fn reconnect(connection: &ClusterConnection, reason: &str) -> Result<JobClient, CommandError> {
+    let (start, mut backoff) = (Instant::now(), INITIAL_BACKOFF);
     loop {
         tokio::time::sleep(backoff).await;
-        match connect(place).await {
+        match connect(connection).await {
             Ok(client) => return Ok(client),
             Err(failure) if failure.exit != ExitReason::Unreachable => return Err(failure),
-            Err(failure) if began.elapsed() > RECONNECT_TIMEOUT => {
+            Err(failure) if start.elapsed() > RECONNECT_TIMEOUT => {
                 let message = format!(
-                    "{}; the connection was lost {} minutes ago: {lost}",
+                    "{}; the connection was lost {} minutes ago: {reason}",
                     failure.message,
                     RECONNECT_TIMEOUT.as_secs() / 60
                 );
@@ -139,9 +139,9 @@ struct EventViewer<'a> {
     /// The phase that is currently displayed.
     active_phase: Option<PhaseTracker>,
     /// The number of phases that were shown as started.
-    started: usize,
+    phases_started: usize,
     /// The number of phases that were shown as finished.
-    finished: usize,
+    phases_finished: usize,
     /// The number of phases that have started on the current connection.
     phases_received: usize,
     /// The last step that was shown for the active phase.
@@ -167,8 +167,8 @@ impl<'a> EventViewer<'a> {
         EventViewer {
             progress,
             active_phase: None,
-            started: 0,
-            finished: 0,
+            phases_started: 0,
+            phases_finished: 0,
             phases_received: 0,
             step: None,
             shown_messages: BTreeSet::new(),
@@ -187,6 +187,7 @@ impl<'a> EventViewer<'a> {
 
     /// Prints why the job is waiting if the reason has changed. A change in the details alone is not printed.
     fn report_wait_reason(&mut self, message: &str) {
+        // Drop the details after a colon or semicolon, and any leading or trailing digits.
         let reason = message.split([':', ';']).next().unwrap_or_default().trim_matches(|c: char| c.is_ascii_digit());
         if reason != self.wait_reason {
             self.wait_reason = reason.to_owned();
@@ -213,8 +214,9 @@ impl<'a> EventViewer<'a> {
             }
             Event::StepFinished(step) => self.step(&step),
             Event::PhaseFinished(_) => {
-                if self.phases_received > self.finished {
-                    self.finished = self.phases_received;
+                // Skip phases that were already shown as finished before a reconnect.
+                if self.phases_received > self.phases_finished {
+                    self.phases_finished = self.phases_received;
                     if let Some(phase) = self.active_phase.take() {
                         phase.finish();
                     }
@@ -228,8 +230,8 @@ impl<'a> EventViewer<'a> {
 
     fn start(&mut self, started: v1::PhaseStarted) {
         self.phases_received += 1;
-        if self.phases_received > self.started {
-            self.started = self.phases_received;
+        if self.phases_received > self.phases_started {
+            self.phases_started = self.phases_received;
             self.step = None;
             let v1::PhaseStarted { phase, detail } = started;
             let name = if detail.is_empty() { phase } else { format!("{phase} ({detail})") };
@@ -239,12 +241,12 @@ impl<'a> EventViewer<'a> {
 
     /// Returns the active phase, unless the replay on this connection has not reached it yet.
     fn current_phase(&self) -> Option<&PhaseTracker> {
-        self.active_phase.as_ref().filter(|_| self.phases_received == self.started)
+        self.active_phase.as_ref().filter(|_| self.phases_received == self.phases_started)
     }
 
     fn step(&mut self, step: &v1::StepFinished) {
-        let fresh = self.step.is_none_or(|shown| step.step > shown);
-        if let (true, Some(phase), Some(loss)) = (fresh, self.current_phase(), step.report.get("loss")) {
+        let is_new = self.step.is_none_or(|shown| step.step > shown);
+        if let (true, Some(phase), Some(loss)) = (is_new, self.current_phase(), step.report.get("loss")) {
             let rounds = ["trees", "epochs"].into_iter().find_map(|unit| Some((*step.report.get(unit)? as u64, unit)));
             phase.step(step.step, *loss, rounds);
             self.step = Some(step.step);

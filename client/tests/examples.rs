@@ -18,7 +18,7 @@ fn read_job(name: &str, file: &str) -> Job {
     let base = folder(name);
     let text = std::fs::read_to_string(base.join(file)).unwrap();
     let source = JobSource { name: format!("{name}/{file}"), text };
-    match read(&source, &JobOverrides { base, ..JobOverrides::default() }) {
+    match read(&source, &JobOverrides { base_dir: base, ..JobOverrides::default() }) {
         Ok(file) => file.job,
         Err(errors) => panic!("{}", render(&source, &errors, false)),
     }
@@ -48,7 +48,9 @@ fn every_example_is_a_valid_job() {
     for name in names {
         let job = job(&name);
         assert_eq!(job.name, name);
-        assert!(job.split.is_some() && !job.checks.is_empty() && !job.evaluate.limits.is_empty() && job.publish.is_some());
+        assert!(
+            job.split.is_some() && !job.checks.is_empty() && !job.evaluate.metric_thresholds.is_empty() && job.publish.is_some()
+        );
         assert!(folder(&name).join("README.md").exists());
     }
 }

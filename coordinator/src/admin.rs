@@ -22,9 +22,9 @@ pub struct CoordinatorPages {
 impl CoordinatorPages {
     /// Asks the event loop to refresh the gauges. A reply also proves that the loop is responsive.
     async fn refresh_gauges(&self) -> Result<(), String> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.context.events.send(LoopInput::RefreshGauges(reply));
-        match tokio::time::timeout(LOOP_TIMEOUT, answer).await {
+        match tokio::time::timeout(LOOP_TIMEOUT, response).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the event loop has stopped".to_owned()),
             Err(_) => Err(format!("the event loop did not respond within {} s", LOOP_TIMEOUT.as_secs())),
@@ -36,8 +36,8 @@ impl CoordinatorPages {
 impl AdminPages for CoordinatorPages {
     async fn metrics(&self) -> Result<String, String> {
         // Stale metrics are more useful than none when the event loop is stuck.
-        if let Err(why) = self.refresh_gauges().await {
-            tracing::warn!(why, "metrics may be out of date");
+        if let Err(reason) = self.refresh_gauges().await {
+            tracing::warn!(why = reason, "metrics may be out of date");
         }
         self.context.query_registry.refresh_gauges();
         self.context.metrics.set_log_index(self.context.log.last_index());
@@ -45,10 +45,10 @@ impl AdminPages for CoordinatorPages {
     }
 
     async fn live(&self) -> Result<(), String> {
-        let observed = self.refresh_gauges().await;
+        let liveness = self.refresh_gauges().await;
         // A coordinator that is shutting down has already stopped its event loop. Report it as live, because a restart
         // would interrupt its final writes.
-        if self.readiness.state().is_err() { Ok(()) } else { observed }
+        if self.readiness.state().is_err() { Ok(()) } else { liveness }
     }
 
     async fn ready(&self) -> Result<(), String> {

@@ -65,20 +65,24 @@ pub struct CoordinatorContext {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct AcceptedJobSpec {
     /// The job request.
-    pub order: JobRequest,
+    #[serde(rename = "order")]
+    pub request: JobRequest,
     /// The value of `now()` in this job, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
     /// The fingerprint of the data that the request was validated against.
-    pub data: String,
+    #[serde(rename = "data")]
+    pub data_fingerprint: String,
     /// The existing model that the job refers to, and the job merged with that model's settings.
     #[serde(default)]
     pub existing: Option<ExistingModelJob>,
     /// The model that training continues from (warm start).
     #[serde(default)]
-    pub earlier: Option<ModelId>,
+    #[serde(rename = "earlier")]
+    pub warm_start_model: Option<ModelId>,
     /// Fingerprint of the rows that a job with a `predict` section scores.
     #[serde(default)]
-    pub scored: Option<String>,
+    #[serde(rename = "scored")]
+    pub scoring_fingerprint: Option<String>,
     /// The id of the job that this one retries.
     #[serde(default)]
     pub retry_of: Option<String>,
@@ -95,12 +99,12 @@ impl AcceptedJobSpec {
     pub fn unvalidated(request: JobRequest) -> Self {
         let (data, estimate) = Default::default();
         Self {
-            order: request,
+            request,
             now_ns: 0,
-            data,
+            data_fingerprint: data,
             existing: None,
-            earlier: None,
-            scored: None,
+            warm_start_model: None,
+            scoring_fingerprint: None,
             retry_of: None,
             estimate,
             cause: None,
@@ -135,21 +139,21 @@ impl From<&JobSizeEstimate> for v1::JobEstimate {
 
 /// Returns the leader's time in milliseconds, as written to the log. It never goes backward within a process.
 pub fn now() -> Millis {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
+    let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_millis() as u64);
     let mut last = CLOCK_REFERENCE.lock().unwrap_or_else(PoisonError::into_inner);
     let instant = Instant::now();
-    Millis(monotonic_time_ms(last.get_or_insert((wall, instant)), wall, instant))
+    Millis(monotonic_time_ms(last.get_or_insert((wall_ms, instant)), wall_ms, instant))
 }
 
 /// Returns the later of the system time and the time extrapolated from `last` with the monotonic clock.
 ///
 /// Extrapolating from a fixed reference point avoids accumulating rounding errors.
-fn monotonic_time_ms(last: &mut (u64, Instant), wall: u64, instant: Instant) -> u64 {
+fn monotonic_time_ms(last: &mut (u64, Instant), wall_ms: u64, instant: Instant) -> u64 {
     let extrapolated = last.0 + instant.duration_since(last.1).as_millis() as u64;
-    if wall > extrapolated {
-        *last = (wall, instant);
+    if wall_ms > extrapolated {
+        *last = (wall_ms, instant);
     }
-    wall.max(extrapolated)
+    wall_ms.max(extrapolated)
 }
 
 /// The last adopted system time, and the instant at which it was read.
@@ -164,8 +168,8 @@ impl CoordinatorContext {
     /// the entry had been rejected. The entry is written even if the returned future is dropped.
     pub async fn propose(&self, entry: ClusterLogEntry) -> Result<LogEntryReply, ExecutionError> {
         let log = self.log.clone();
-        let proposed = tokio::spawn(async move { log.propose(entry).await });
-        match proposed.await.map_err(|e| ExecutionError::internal(format!("the task that proposes a log entry failed: {e}")))? {
+        let proposal = tokio::spawn(async move { log.propose(entry).await });
+        match proposal.await.map_err(|e| ExecutionError::internal(format!("the task that proposes a log entry failed: {e}")))? {
             Ok(LogEntryReply::Rejected(reason)) => Err(ExecutionError::internal(format!("the log rejected an entry: {reason}"))),
             Ok(reply) => Ok(reply),
             Err(ConsensusError::Stopped { .. }) => std::future::pending().await,
@@ -184,7 +188,7 @@ impl CoordinatorContext {
 
     /// Records the documents that garbage collection must retain for a job.
     pub async fn write_gc_roots(&self, job: &JobId, documents: Vec<String>, ended: bool) -> Result<(), ExecutionError> {
-        self.registry.json_store().write(&format!("jobs/{job}/{ROOTS_FILE}"), &JobGcRoots { documents, ended }).await
+        self.registry.json_store().write(&format!("jobs/{job}/{ROOTS_FILE}"), &JobGcRoots { documents, finished: ended }).await
     }
 
     /// Returns an error if the coordinator is shutting down.

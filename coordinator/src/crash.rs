@@ -35,15 +35,15 @@ static HIT_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Aborts the process if this is the selected crash point.
 pub fn point(name: &str) {
-    if let Some((at, pass)) = SELECTED_POINT.as_ref() {
-        count_hit_and_abort(at == name, name, pass);
+    if let Some((point_name, abort_at_hit)) = SELECTED_POINT.as_ref() {
+        count_hit_and_abort(point_name == name, name, abort_at_hit);
     }
 }
 
 /// Aborts the process if the selected crash point is `within PHASE` for this phase.
 pub fn within(phase: &str) {
-    if let Some((at, pass)) = SELECTED_POINT.as_ref() {
-        count_hit_and_abort(at.strip_prefix("within ") == Some(phase), at, pass);
+    if let Some((point_name, abort_at_hit)) = SELECTED_POINT.as_ref() {
+        count_hit_and_abort(point_name.strip_prefix("within ") == Some(phase), point_name, abort_at_hit);
     }
 }
 

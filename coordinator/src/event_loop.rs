@@ -44,6 +44,7 @@ const MAX_BROADCAST_RESPONSE_BYTES: usize = 32 << 20;
 
 /// A connected worker.
 struct WorkerEntry {
+    /// Identifies the worker process across reconnects, or 0 if the worker sent no id.
     instance: u64,
     commands: mpsc::UnboundedSender<Result<v1::JoinClusterResponse, tonic::Status>>,
     summary: v1::WorkerSummary,
@@ -57,34 +58,37 @@ struct WorkerEntry {
 /// A running stage.
 struct StageEntry {
     launch: StageLaunch,
-    opened: Instant,
+    opened_at: Instant,
     step: Step,
     /// The number of load units, which is the most workers that can have shards.
-    units: usize,
+    load_unit_count: usize,
     step_input: KeyedPayload,
     broadcast_variables: Vec<KeyedPayload>,
     /// Present during a reduce-scatter step.
     exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
     clock: Option<StepClock>,
+    /// The number of shards completed in the current step.
     completed_shards: u64,
     /// The number of steps that a previous leader completed.
     resumed_steps: u64,
-    steps: u64,
+    /// The number of completed steps, including `resumed_steps`.
+    completed_steps: u64,
     reports: Vec<Vec<ProgressMetric>>,
     timings: StageTimings,
     last_progress_at: Instant,
-    fault: Option<ExecutionError>,
+    /// The error that a worker reported. It is set only while the scheduler handles that failure.
+    worker_error: Option<ExecutionError>,
 }
 
 /// The state of the event loop.
 pub struct EventLoop {
-    engine: SchedulerStateMachine,
+    scheduler: SchedulerStateMachine,
     feeds: JobFeeds,
     workers: BTreeMap<WorkerId, WorkerEntry>,
     stages: BTreeMap<StageId, StageEntry>,
-    drivers: Option<mpsc::UnboundedSender<DriverCommand>>,
-    next_worker: u64,
-    heartbeat: Duration,
+    driver_commands: Option<mpsc::UnboundedSender<DriverCommand>>,
+    next_worker_id: u64,
+    heartbeat_interval: Duration,
     reduce_scatter: ReduceScatterMode,
     metrics: CoordinatorMetrics,
     /// The timings of each job's finished stages, with their phase names.
@@ -115,20 +119,20 @@ fn broadcast_response(variables: &[KeyedPayload], range: Range<u32>, accepts_key
 impl EventLoop {
     /// Creates an event loop for a scheduler state machine.
     pub fn new(
-        engine: SchedulerStateMachine,
+        scheduler: SchedulerStateMachine,
         feeds: JobFeeds,
-        heartbeat: Duration,
+        heartbeat_interval: Duration,
         reduce_scatter: ReduceScatterMode,
         metrics: CoordinatorMetrics,
     ) -> Self {
         Self {
-            engine,
+            scheduler,
             feeds,
             workers: BTreeMap::new(),
             stages: BTreeMap::new(),
-            drivers: None,
-            next_worker: 1,
-            heartbeat,
+            driver_commands: None,
+            next_worker_id: 1,
+            heartbeat_interval,
             reduce_scatter,
             metrics,
             finished_timings: BTreeMap::new(),
@@ -156,13 +160,13 @@ impl EventLoop {
             LoopInput::Event(event) => self.handle_external_event(event),
             LoopInput::Joined { hello, address, commands, reply } => self.handle_worker_joined(hello, address, commands, reply),
             LoopInput::Blocks(blocks) => self.handle_partials(blocks),
-            LoopInput::ShardFailed { worker, stage, token, shard, fault } => {
+            LoopInput::ShardFailed { worker, stage, token, shard, error: fault } => {
                 self.handle_shard_failure(worker, stage, token, shard, fault)
             }
-            LoopInput::OpenStage(opening) => self.open_stage(*opening),
+            LoopInput::OpenStage(launch) => self.open_stage(*launch),
             LoopInput::StepReady(ready) => self.start_step(*ready),
-            LoopInput::StageDone { stage, product, report } => self.finish_stage(&stage, product, report),
-            LoopInput::StageFailed { stage, fault } => {
+            LoopInput::StageDone { stage, output: product, report } => self.finish_stage(&stage, product, report),
+            LoopInput::StageFailed { stage, error: fault } => {
                 self.record_stage_timings(&stage);
                 self.end_stage(&stage, |_| Err(fault));
             }
@@ -180,20 +184,20 @@ impl EventLoop {
             LoopInput::FetchPayload(key, reply) => {
                 let _ = reply.send(self.find_payload(&key));
             }
-            LoopInput::Drivers(drivers) => self.drivers = Some(drivers),
+            LoopInput::Drivers(drivers) => self.driver_commands = Some(drivers),
             LoopInput::ListWorkers(reply) => {
                 let _ = reply.send(self.worker_summaries());
             }
-            LoopInput::Heartbeat(worker, beat) => self.record_heartbeat(worker, &beat),
+            LoopInput::Heartbeat(worker, heartbeat) => self.record_heartbeat(worker, &heartbeat),
             LoopInput::RefreshGauges(reply) => {
-                self.metrics.refresh_gauges(&self.engine);
+                self.metrics.refresh_gauges(&self.scheduler);
                 let _ = reply.send(());
             }
             LoopInput::GetTimings(job, reply) => {
                 let _ = reply.send(self.job_timings(&job));
             }
             LoopInput::WhyWaiting(job, reply) => {
-                let _ = reply.send(self.engine.waiting(&job).map(|w| w.to_string()));
+                let _ = reply.send(self.scheduler.waiting(&job).map(|w| w.to_string()));
             }
         }
     }
@@ -224,9 +228,9 @@ impl EventLoop {
     /// consumes.
     fn dispatch_with_payload(&mut self, event: SchedulerEvent, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
         self.metrics.record_event(&event);
-        let began = Instant::now();
-        let commands = self.engine.handle(event, now());
-        self.metrics.record_decision(began.elapsed(), &commands);
+        let start_time = Instant::now();
+        let commands = self.scheduler.handle(event, now());
+        self.metrics.record_decision(start_time.elapsed(), &commands);
         for command in commands {
             self.execute(command, payload);
         }
@@ -248,8 +252,8 @@ impl EventLoop {
             // The worker has reconnected. Its old stream may take a while to time out, so drop it now.
             self.handle_external_event(SchedulerEvent::WorkerLost { worker, reason: "it reconnected".to_owned() });
         }
-        let worker = WorkerId(self.next_worker);
-        self.next_worker += 1;
+        let worker = WorkerId(self.next_worker_id);
+        self.next_worker_id += 1;
         let (instance, pid, threads, memory_bytes) = (hello.instance, hello.pid, hello.threads, hello.memory_bytes);
         let summary = v1::WorkerSummary {
             worker: worker.0,
@@ -266,13 +270,13 @@ impl EventLoop {
         let (activity, peer_address) = (Default::default(), hello.peer_address);
         self.workers.insert(worker, WorkerEntry { instance, commands, summary, activity, peer_address, known_peers: None });
         let _ = reply.send(worker);
-        let heartbeat_ms = self.heartbeat.as_millis() as u64;
-        self.send_to_worker(worker, Wire::Welcome(v1::Welcome { worker: worker.0, term: self.engine.term().0, heartbeat_ms }));
+        let heartbeat_ms = self.heartbeat_interval.as_millis() as u64;
+        self.send_to_worker(worker, Wire::Welcome(v1::Welcome { worker: worker.0, term: self.scheduler.term().0, heartbeat_ms }));
         self.dispatch(SchedulerEvent::WorkerJoined { worker, threads });
     }
 
     fn handle_partials(&mut self, blocks: PushedPartials) {
-        let PushedPartials { worker, stage, step, token, blocks, spent } = blocks;
+        let PushedPartials { worker, stage, step, token, values: blocks, worker_times: spent } = blocks;
         self.record_worker_times(worker, &stage, step, &spent);
         for PushedValue { label, value, digest } in blocks {
             self.metrics.block_received(value.as_ref().map_or(0, Bytes::len) as u64);
@@ -291,41 +295,40 @@ impl EventLoop {
         self.publish_progress(&stage, false);
     }
 
-    fn handle_shard_failure(&mut self, worker: WorkerId, stage: StageId, token: FencingToken, shard: u32, fault: ExecutionError) {
-        let (retry, own, message) = (fault.retry, fault.own, fault.message.clone());
+    fn handle_shard_failure(&mut self, worker: WorkerId, stage: StageId, token: FencingToken, shard: u32, error: ExecutionError) {
+        let (retry, is_worker_local, message) = (error.retry, error.own, error.message.clone());
         self.metrics.shard_failed(retry);
         if let Some(entry) = self.stages.get_mut(&stage) {
-            entry.fault = Some(fault);
+            entry.worker_error = Some(error);
         }
-        let event =
-            SchedulerEvent::ShardFailed { worker, stage: stage.clone(), token, shard, retry, is_worker_local: own, message };
+        let event = SchedulerEvent::ShardFailed { worker, stage: stage.clone(), token, shard, retry, is_worker_local, message };
         self.dispatch(event);
         // The stored error gives the kind of a job failure caused by this event, and must not apply to later ones.
         if let Some(entry) = self.stages.get_mut(&stage) {
-            entry.fault = None;
+            entry.worker_error = None;
         }
     }
 
     fn open_stage(&mut self, launch: StageLaunch) {
         let (stage, plan) = (launch.stage.clone(), launch.plan.clone());
-        let resumed = launch.position.as_ref().map(|position| position.borrow().clone()).unwrap_or_default();
+        let resume_position = launch.position.as_ref().map(|position| position.borrow().clone()).unwrap_or_default();
         let entry = StageEntry {
             launch,
-            opened: Instant::now(),
+            opened_at: Instant::now(),
             step: Step(0),
             // The scheduler reports an invalid plan itself.
-            units: plan.cuts().map_or(0, |cuts| cuts.len() - 1),
+            load_unit_count: plan.cuts().map_or(0, |cuts| cuts.len() - 1),
             step_input: KeyedPayload::default(),
             broadcast_variables: Vec::new(),
             exchange: None,
             clock: None,
             completed_shards: 0,
-            resumed_steps: resumed.step,
-            steps: resumed.step,
-            reports: resumed.reports,
+            resumed_steps: resume_position.step,
+            completed_steps: resume_position.step,
+            reports: resume_position.reports,
             timings: StageTimings::default(),
             last_progress_at: Instant::now(),
-            fault: None,
+            worker_error: None,
         };
         self.stages.insert(stage.clone(), entry);
         self.dispatch(SchedulerEvent::StageOpened { stage: stage.clone(), plan });
@@ -334,8 +337,17 @@ impl EventLoop {
         }
     }
 
-    fn start_step(&mut self, ready: ReadyStep) {
-        let ReadyStep { stage, step, completed, message, chapters, exchange, state, report } = ready;
+    fn start_step(&mut self, ready_step: ReadyStep) {
+        let ReadyStep {
+            stage,
+            step,
+            completed_steps: completed,
+            step_input: message,
+            broadcast_variables: chapters,
+            exchange,
+            state,
+            report,
+        } = ready_step;
         self.end_step(&stage);
         let Some(entry) = self.stages.get_mut(&stage) else { return };
         let event = match &exchange {
@@ -356,6 +368,7 @@ impl EventLoop {
         entry.completed_shards = 0;
         if let Some(report) = report {
             if let Some(position) = &entry.launch.position {
+                // Update the position that checkpoints are written from.
                 position.send_if_modified(|position| position.advance(completed, state, &report));
             }
             self.record_step_report(&stage, report);
@@ -369,10 +382,16 @@ impl EventLoop {
     fn finish_stage(&mut self, stage: &StageId, product: StageOutput, report: Vec<ProgressMetric>) {
         self.end_step(stage);
         self.record_step_report(stage, report);
+        // `true` bypasses the rate limit, so that watchers always see the final progress.
         self.publish_progress(stage, true);
         let timings = self.record_stage_timings(stage);
         self.end_stage(stage, |entry| {
-            Ok(FinishedStage { product, steps: entry.steps, reports: std::mem::take(&mut entry.reports), timings })
+            Ok(FinishedStage {
+                output: product,
+                steps: entry.completed_steps,
+                reports: std::mem::take(&mut entry.reports),
+                timings,
+            })
         });
     }
 
@@ -387,12 +406,12 @@ impl EventLoop {
     fn record_step_report(&mut self, stage: &StageId, report: Vec<ProgressMetric>) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         // The first training step only collects statistics and reports no loss, but it still counts as a step.
-        let is_training_step = entry.launch.position.is_some() && entry.steps > entry.resumed_steps;
+        let is_training_step = entry.launch.position.is_some() && entry.completed_steps > entry.resumed_steps;
         if report.is_empty() && !is_training_step {
             return;
         }
         let values = report.iter().map(|r| (r.name.clone(), r.value)).collect();
-        let finished = v1::StepFinished { phase: entry.launch.phase.clone(), step: entry.steps, report: values };
+        let finished = v1::StepFinished { phase: entry.launch.phase.clone(), step: entry.completed_steps, report: values };
         if !report.is_empty() {
             entry.reports.push(report);
         }
@@ -405,20 +424,20 @@ impl EventLoop {
         match command {
             SchedulerCommand::StartJob { job } => {
                 self.metrics.job_started(&job, now());
-                self.command(DriverCommand::Start(job));
+                self.send_driver_command(DriverCommand::Start(job));
             }
             SchedulerCommand::FailJob { job, kind, message, shard } => {
                 let message = self.with_data_location(message, shard);
-                let fault = self.build_job_error(&job, kind, message);
-                self.command(DriverCommand::Stop(job, DriverStopReason::Fail(fault)));
+                let error = self.build_job_error(&job, kind, message);
+                self.send_driver_command(DriverCommand::Stop(job, DriverStopReason::Fail(error)));
             }
-            SchedulerCommand::CancelJob { job } => self.command(DriverCommand::Stop(job, DriverStopReason::Cancel)),
+            SchedulerCommand::CancelJob { job } => self.send_driver_command(DriverCommand::Stop(job, DriverStopReason::Cancel)),
             SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
                 self.send_peers(worker);
                 let Some(entry) = self.stages.get(&stage) else { return };
-                let (work, prepare) = (entry.launch.spec_hash.clone(), wire_ranges(prepare));
+                let (spec_hash, prepare) = (entry.launch.spec_hash.clone(), wire_ranges(prepare));
                 let (stage, token) = (Some((&stage).into()), Some(token.into()));
-                self.send_to_worker(worker, Wire::OpenStage(v1::OpenStage { stage, token, work, prepare }));
+                self.send_to_worker(worker, Wire::OpenStage(v1::OpenStage { stage, token, work: spec_hash, prepare }));
             }
             SchedulerCommand::Note(note) => self.record_scheduling_event(note),
             SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
@@ -446,13 +465,14 @@ impl EventLoop {
             SchedulerCommand::CompleteStep { stage, .. } => {
                 let offer = self.create_offer(&stage);
                 if let Some(entry) = self.stages.get_mut(&stage) {
-                    entry.steps += 1;
+                    entry.completed_steps += 1;
                     entry.clock.iter_mut().for_each(|clock| clock.record_completion(Instant::now()));
                     entry.launch.aggregator.send(AggregatorCommand::Complete(offer));
                 }
             }
             SchedulerCommand::Disconnect { worker, reason } => {
                 self.record_worker_left(worker, "silent");
+                // `true` marks this as a failure, so the worker is told to rejoin.
                 self.disconnect_worker(worker, reason, true);
             }
             SchedulerCommand::DrainDone { worker } => {
@@ -475,14 +495,14 @@ impl EventLoop {
         entry.clock.iter_mut().for_each(|clock| clock.record_assignment(worker.0, Instant::now()));
         // A step input with a content key is counted piece by piece as workers fetch it.
         self.metrics.step_input_sent(entry.step_input.inline_bytes().len());
-        let fetch = entry.step_input.bytes.len() > MAX_INLINE_BYTES;
+        let must_fetch = entry.step_input.bytes.len() > MAX_INLINE_BYTES;
         let compute = v1::Compute {
             stage: Some(stage.into()),
             step: step.0,
             token: Some(token.into()),
             ranges: wire_ranges(ranges),
-            message: if fetch { Bytes::new() } else { entry.step_input.bytes.clone() },
-            fetch,
+            message: if must_fetch { Bytes::new() } else { entry.step_input.bytes.clone() },
+            fetch: must_fetch,
             chapters: entry.broadcast_variables.len() as u32,
             message_key: entry.step_input.key.clone(),
             routing: entry.exchange.as_ref().map(|plan| plan.routing.clone()),
@@ -495,6 +515,7 @@ impl EventLoop {
         }
     }
 
+    /// Counts a partial that the scheduler accepted, and passes it to the stage's aggregator.
     fn accept_partial(&mut self, stage: &StageId, range: Range<u32>, payload: Option<(WorkerId, Option<Bytes>)>) {
         let (Some(entry), Some((worker, value))) = (self.stages.get_mut(stage), payload) else { return };
         crash::within(&entry.launch.phase);
@@ -519,10 +540,10 @@ impl EventLoop {
         self.workers.remove(&worker);
     }
 
-    fn command(&self, order: DriverCommand) {
-        if let Some(drivers) = &self.drivers {
+    fn send_driver_command(&self, command: DriverCommand) {
+        if let Some(drivers) = &self.driver_commands {
             // The receiver is gone only if the coordinator is shutting down.
-            let _ = drivers.send(order);
+            let _ = drivers.send(command);
         }
     }
 

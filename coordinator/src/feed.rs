@@ -38,20 +38,21 @@ pub struct JobFeed {
 #[derive(Debug, Default)]
 struct FeedState {
     /// The sequence number of the newest event or line. Events and lines share one sequence, starting at 1.
-    newest: u64,
+    last_sequence: u64,
     events: Vec<(u64, Event)>,
     /// Events of which only the newest is retained: progress, and steps beyond `MAX_RETAINED_STEPS`.
     latest_only: BTreeMap<&'static str, (u64, Event)>,
-    steps: usize,
+    step_count: usize,
     lines: VecDeque<FeedLine>,
     ended: bool,
+    /// The name and start time of the current phase.
     phase: Option<(String, Instant)>,
-    step: Option<v1::StepFinished>,
+    last_step: Option<v1::StepFinished>,
 }
 
 #[derive(Debug)]
 struct FeedLine {
-    number: u64,
+    sequence: u64,
     /// Whether watchers skip this line, because it was restored or derived from an event that they receive anyway.
     derived: bool,
     line: v1::LogLine,
@@ -72,9 +73,9 @@ impl JobFeed {
         let mut state = self.lock();
         if !state.ended {
             state.append_event(event);
-            let newest = state.newest;
+            let last_sequence = state.last_sequence;
             drop(state);
-            self.changes.send_replace(newest);
+            self.changes.send_replace(last_sequence);
         }
     }
 
@@ -88,41 +89,41 @@ impl JobFeed {
 
     /// Ends the feed of a job that ended under an earlier leader. Its last log line is the `stored` one, or else
     /// a new one with the time at which the job ended.
-    pub fn restore_end(&self, ended: v1::JobEnded, stored: Option<v1::LogLine>, time_ms: u64) {
+    pub fn restore_end(&self, end_event: v1::JobEnded, stored: Option<v1::LogLine>, time_ms: u64) {
         let mut state = self.lock();
         if state.ended {
             return;
         }
-        let event = Event::Ended(ended);
+        let event = Event::Ended(end_event);
         if let Some(line) = stored.or_else(|| Some(v1::LogLine { time_ms, ..derive_log_line(&event, None)? })) {
             state.append_line(line, true);
         }
         state.ended = true;
         state.retain_event(event);
-        let newest = state.newest;
+        let last_sequence = state.last_sequence;
         drop(state);
-        self.changes.send_replace(newest);
+        self.changes.send_replace(last_sequence);
     }
 
     /// Returns the events and log lines after `cursor` (0 for all) in order, and the new cursor.
     pub fn events_since(&self, cursor: u64) -> (Vec<v1::WatchJobResponse>, u64) {
         let state = self.lock();
-        let start = state.events.partition_point(|(number, _)| *number <= cursor);
-        let mut found: Vec<(u64, Event)> = state.events[start..].to_vec();
-        found.extend(state.latest_only.values().filter(|(number, _)| *number > cursor).cloned());
-        let log_lines = state.lines.iter().filter(|l| l.number > cursor && !l.derived);
-        found.extend(log_lines.map(|l| (l.number, Event::Log(l.line.clone()))));
+        let start = state.events.partition_point(|(sequence, _)| *sequence <= cursor);
+        let mut new_events: Vec<(u64, Event)> = state.events[start..].to_vec();
+        new_events.extend(state.latest_only.values().filter(|(sequence, _)| *sequence > cursor).cloned());
+        let log_lines = state.lines.iter().filter(|l| l.sequence > cursor && !l.derived);
+        new_events.extend(log_lines.map(|l| (l.sequence, Event::Log(l.line.clone()))));
         // The end event always comes last.
-        found.sort_by_key(|(number, event)| (matches!(event, Event::Ended(_)), *number));
-        let events = found.into_iter().map(|(_, event)| v1::WatchJobResponse { event: Some(event) }).collect();
-        (events, state.newest)
+        new_events.sort_by_key(|(sequence, event)| (matches!(event, Event::Ended(_)), *sequence));
+        let events = new_events.into_iter().map(|(_, event)| v1::WatchJobResponse { event: Some(event) }).collect();
+        (events, state.last_sequence)
     }
 
     /// Returns the log lines after `cursor` (0 for all), the new cursor, and whether the job has ended.
     pub fn lines_since(&self, cursor: u64) -> (Vec<v1::LogLine>, u64, bool) {
         let state = self.lock();
-        let lines = state.lines.iter().filter(|l| l.number > cursor).map(|l| l.line.clone()).collect();
-        (lines, state.newest, state.ended)
+        let lines = state.lines.iter().filter(|l| l.sequence > cursor).map(|l| l.line.clone()).collect();
+        (lines, state.last_sequence, state.ended)
     }
 
     /// Returns whether the feed has no events yet.
@@ -138,19 +139,20 @@ impl JobFeed {
     /// Returns the progress of the current phase.
     pub fn progress(&self) -> Option<v1::JobProgress> {
         let state = self.lock();
-        let (phase, began) = state.phase.as_ref()?;
+        let (phase, start_time) = state.phase.as_ref()?;
         let latest = match state.latest_only.get(PROGRESS) {
             Some((_, Event::PhaseProgress(latest))) => latest.clone(),
             _ => v1::PhaseProgress::default(),
         };
-        let step = state.step.as_ref().filter(|step| step.phase == *phase);
-        let rounds = step.map_or(1, |step| step.step.max(1));
-        let seconds = began.elapsed().as_secs_f64().max(0.001);
+        let step = state.last_step.as_ref().filter(|step| step.phase == *phase);
+        // The reported row count covers one pass over the data, and each step is counted as one pass.
+        let pass_count = step.map_or(1, |step| step.step.max(1));
+        let seconds = start_time.elapsed().as_secs_f64().max(0.001);
         Some(v1::JobProgress {
             done: latest.done,
             total: latest.total,
             rows: latest.rows,
-            rows_per_second: latest.rows as f64 * rounds as f64 / seconds,
+            rows_per_second: latest.rows as f64 * pass_count as f64 / seconds,
             step: step.map(|step| step.step),
             loss: step.and_then(|step| step.report.get("loss").copied()),
             workers: latest.workers,
@@ -162,21 +164,23 @@ impl JobFeed {
     }
 }
 
+/// The key of the latest progress event in `FeedState::latest_only`.
 const PROGRESS: &str = "progress";
+/// The key of the latest step event in `FeedState::latest_only`.
 const STEP: &str = "step";
 
 impl FeedState {
     fn append_event(&mut self, event: Event) {
-        if let Some(line) = derive_log_line(&event, self.step.as_ref()) {
+        if let Some(line) = derive_log_line(&event, self.last_step.as_ref()) {
             self.append_line(line, true);
         }
         match event {
             Event::Log(line) => self.append_line(line, false),
             Event::PhaseProgress(_) => self.replace_latest(PROGRESS, event),
             Event::StepFinished(finished) => {
-                self.step = Some(finished.clone());
-                self.steps += 1;
-                match self.steps > MAX_RETAINED_STEPS {
+                self.last_step = Some(finished.clone());
+                self.step_count += 1;
+                match self.step_count > MAX_RETAINED_STEPS {
                     true => self.replace_latest(STEP, Event::StepFinished(finished)),
                     false => self.retain_event(Event::StepFinished(finished)),
                 }
@@ -184,7 +188,7 @@ impl FeedState {
             Event::PhaseStarted(ref started) => {
                 self.phase = Some((started.phase.clone(), Instant::now()));
                 self.latest_only.remove(PROGRESS);
-                self.step = None;
+                self.last_step = None;
                 self.retain_event(event);
             }
             Event::PhaseFinished(_) => {
@@ -200,19 +204,19 @@ impl FeedState {
         }
     }
 
-    fn next_number(&mut self) -> u64 {
-        self.newest += 1;
-        self.newest
+    fn next_sequence(&mut self) -> u64 {
+        self.last_sequence += 1;
+        self.last_sequence
     }
 
     fn retain_event(&mut self, event: Event) {
-        let number = self.next_number();
-        self.events.push((number, event));
+        let sequence = self.next_sequence();
+        self.events.push((sequence, event));
     }
 
     fn replace_latest(&mut self, kind: &'static str, event: Event) {
-        let number = self.next_number();
-        self.latest_only.insert(kind, (number, event));
+        let sequence = self.next_sequence();
+        self.latest_only.insert(kind, (sequence, event));
     }
 
     fn append_line(&mut self, mut line: v1::LogLine, derived: bool) {
@@ -222,8 +226,8 @@ impl FeedState {
         if line.phase.is_empty() {
             line.phase = self.phase.as_ref().map_or_else(String::new, |(phase, _)| phase.clone());
         }
-        let number = self.next_number();
-        self.lines.push_back(FeedLine { number, derived, line });
+        let sequence = self.next_sequence();
+        self.lines.push_back(FeedLine { sequence, derived, line });
         if self.lines.len() > MAX_RETAINED_LINES {
             self.trim_lines();
         }
@@ -232,26 +236,27 @@ impl FeedState {
     /// Drops lines to free space: first trace lines from the older half, then its debug lines, then the oldest lines of
     /// any level.
     fn trim_lines(&mut self) {
-        let (before, target_len) = (self.lines.len(), MAX_RETAINED_LINES - MAX_RETAINED_LINES / 8);
-        let newer = self.lines.get(MAX_RETAINED_LINES / 2).map_or(0, |line| line.number);
+        // Free an eighth of the capacity at once, so that trimming does not run for every new line.
+        let (original_len, target_len) = (self.lines.len(), MAX_RETAINED_LINES - MAX_RETAINED_LINES / 8);
+        let newer_half_start = self.lines.get(MAX_RETAINED_LINES / 2).map_or(0, |line| line.sequence);
         for level in [TRACE, "debug"] {
             if self.lines.len() > target_len {
-                self.lines.retain(|line| line.number >= newer || line.line.level != level);
+                self.lines.retain(|line| line.sequence >= newer_half_start || line.line.level != level);
             }
         }
         let excess = self.lines.len().saturating_sub(target_len);
         self.lines.drain(..excess);
-        let dropped = before - self.lines.len();
+        let dropped_count = original_len - self.lines.len();
         if let Some(first) = self.lines.front_mut()
             && !first.line.text.starts_with("(older lines were dropped")
         {
-            first.line.text = format!("(older lines were dropped: at least {dropped}) {}", first.line.text);
+            first.line.text = format!("(older lines were dropped: at least {dropped_count}) {}", first.line.text);
         }
     }
 }
 
 /// Returns the log line that describes an event, if it has one.
-fn derive_log_line(event: &Event, before: Option<&v1::StepFinished>) -> Option<v1::LogLine> {
+fn derive_log_line(event: &Event, previous_step: Option<&v1::StepFinished>) -> Option<v1::LogLine> {
     let line = |level: &str, phase: &str, step: Option<u64>, text: String| {
         Some(v1::LogLine { level: level.to_owned(), phase: phase.to_owned(), step, text, ..Default::default() })
     };
@@ -260,7 +265,7 @@ fn derive_log_line(event: &Event, before: Option<&v1::StepFinished>) -> Option<v
         Event::PhaseStarted(e) => line("info", &e.phase, None, format!("phase started: {}", e.detail)),
         Event::PhaseFinished(e) => line("info", &e.phase, None, format!("phase done in {:.3} s", e.seconds)),
         Event::StepFinished(e) => {
-            let (level, text) = describe_step(e, before);
+            let (level, text) = describe_step(e, previous_step);
             line(level, &e.phase, Some(e.step), text)
         }
         Event::Note(e) => match e.text.strip_prefix("warning: ") {
@@ -269,20 +274,22 @@ fn derive_log_line(event: &Event, before: Option<&v1::StepFinished>) -> Option<v
         },
         Event::Ended(e) => {
             let level = if e.state == "failed" { "error" } else { "info" };
-            let why = if e.message.is_empty() { String::new() } else { format!(": {}", e.message) };
-            line(level, "", None, format!("job {}{why}", e.state))
+            let reason = if e.message.is_empty() { String::new() } else { format!(": {}", e.message) };
+            line(level, "", None, format!("job {}{reason}", e.state))
         }
         Event::PhaseProgress(_) | Event::Log(_) => None,
     }
 }
 
 /// Returns the level and text of a step's log line.
-fn describe_step(step: &v1::StepFinished, before: Option<&v1::StepFinished>) -> (&'static str, String) {
+fn describe_step(step: &v1::StepFinished, previous_step: Option<&v1::StepFinished>) -> (&'static str, String) {
     let mut values: BTreeMap<&str, f64> = step.report.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-    let round = ROUND_COUNTERS.into_iter().find_map(|(name, one)| Some((name, one, values.remove(name)?)));
-    let earlier = |name: &str| before.and_then(|before| before.report.get(name).copied());
+    let round = ROUND_COUNTERS.into_iter().find_map(|(name, singular)| Some((name, singular, values.remove(name)?)));
+    let previous_count = |name: &str| previous_step.and_then(|previous_step| previous_step.report.get(name).copied());
+    // Name the step after the tree or epoch that it completed, if any. Other steps of a round are logged at trace
+    // level.
     let label = match round {
-        Some((name, one, count)) if count > 0.0 && earlier(name) != Some(count) => format!("{one} {count}"),
+        Some((name, singular, count)) if count > 0.0 && previous_count(name) != Some(count) => format!("{singular} {count}"),
         None if !values.is_empty() => format!("step {}", step.step),
         _ => return (TRACE, format!("step {} done", step.step)),
     };

@@ -30,20 +30,20 @@ impl CoordinatorHealth {
     pub async fn start() -> (Self, HealthServer<impl HealthService>) {
         let (reporter, service) = health_reporter();
         let health = Self { reporter, readiness: ReadinessState::new_not_ready("it is starting") };
-        health.set(ServingStatus::NotServing).await;
+        health.set_status(ServingStatus::NotServing).await;
         (health, service)
     }
 
     /// Marks the coordinator as serving.
     pub async fn set_serving(&self) {
         self.readiness.set_ready();
-        self.set(ServingStatus::Serving).await;
+        self.set_status(ServingStatus::Serving).await;
     }
 
     /// Marks the coordinator as not serving.
-    pub async fn set_not_serving(&self, why: &str) {
-        self.readiness.set_not_ready(why);
-        self.set(ServingStatus::NotServing).await;
+    pub async fn set_not_serving(&self, reason: &str) {
+        self.readiness.set_not_ready(reason);
+        self.set_status(ServingStatus::NotServing).await;
     }
 
     /// Returns the readiness state for the admin port.
@@ -51,7 +51,8 @@ impl CoordinatorHealth {
         self.readiness.clone()
     }
 
-    async fn set(&self, status: ServingStatus) {
+    async fn set_status(&self, status: ServingStatus) {
+        // The empty name stands for the server as a whole.
         let services = [
             "",
             JobServiceServer::<JobServiceImpl>::NAME,

@@ -75,7 +75,7 @@ pub async fn restore(context: &CoordinatorContext, jobs: &[JobId]) {
         let feed = context.feeds.for_job(job);
         match load(context, job).await {
             Ok(lines) => feed.restore(lines),
-            Err(fault) => warn!(%job, error = %fault, "the job's earlier log lines cannot be read"),
+            Err(load_error) => warn!(%job, error = %load_error, "the job's earlier log lines cannot be read"),
         }
         let text = "a coordinator has started and is resuming the job".to_owned();
         feed.send(Watch::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));
@@ -93,30 +93,30 @@ pub async fn flush(context: &CoordinatorContext) {
 }
 
 /// Logs a failure to store a job log, which is never fatal.
-fn warn_on_failure(job: &JobId, stored: Result<(), ExecutionError>) {
-    if let Err(fault) = stored {
-        warn!(%job, error = %fault, "the job's log lines cannot be stored");
+fn warn_on_failure(job: &JobId, result: Result<(), ExecutionError>) {
+    if let Err(store_error) = result {
+        warn!(%job, error = %store_error, "the job's log lines cannot be stored");
     }
 }
 
 /// Stores the new lines of all jobs periodically, for as long as the coordinator is the leader.
 pub async fn store_periodically(context: CoordinatorContext) {
-    let mut stored: BTreeMap<JobId, u64> = BTreeMap::new();
+    let mut stored_cursors: BTreeMap<JobId, u64> = BTreeMap::new();
     let mut ticks = tokio::time::interval(STORE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let feeds = context.feeds.all();
-        stored.retain(|job, _| feeds.iter().any(|(known, _)| known == job));
+        stored_cursors.retain(|job, _| feeds.iter().any(|(feed_job, _)| feed_job == job));
         for (job, feed) in feeds {
-            let (lines, newest, ended) = feed.lines_since(stored.get(&job).copied().unwrap_or(0));
+            let (lines, cursor, ended) = feed.lines_since(stored_cursors.get(&job).copied().unwrap_or(0));
             if ended || lines.is_empty() {
                 // An ended job has already stored all its lines, and a job without new lines needs no write.
                 continue;
             }
             match store(&context, &job).await {
-                Ok(()) => drop(stored.insert(job, newest)),
-                Err(fault) => warn!(%job, error = %fault, "the job's log lines cannot be stored"),
+                Ok(()) => drop(stored_cursors.insert(job, cursor)),
+                Err(store_error) => warn!(%job, error = %store_error, "the job's log lines cannot be stored"),
             }
         }
     }

@@ -39,46 +39,46 @@ pub struct CoordinatorMetrics {
 }
 
 struct MetricHandles {
-    exposition: MetricsRegistry,
+    registry: MetricsRegistry,
     workers: FixedLabelFamily<GaugeMetric>,
-    joined: CounterMetric,
-    left: FixedLabelFamily<CounterMetric>,
+    workers_joined: CounterMetric,
+    workers_left: FixedLabelFamily<CounterMetric>,
     jobs: FixedLabelFamily<GaugeMetric>,
-    queued: CounterMetric,
-    ended: FixedLabelFamily<CounterMetric>,
+    jobs_queued: CounterMetric,
+    jobs_ended: FixedLabelFamily<CounterMetric>,
     queue_wait: DurationHistogram,
     /// The submission times of queued jobs.
-    submitted: Mutex<BTreeMap<JobId, Millis>>,
+    submission_times: Mutex<BTreeMap<JobId, Millis>>,
     queries: SqlQueryMetrics,
     background: BackgroundTaskMetrics,
     schemas: SchemaMetrics,
     events: CounterMetric,
-    decision: DurationHistogram,
+    decision_duration: DurationHistogram,
     commands: FixedLabelFamily<CounterMetric>,
-    accepted: CounterMetric,
-    rejected: FixedLabelFamily<CounterMetric>,
-    notes: FixedLabelFamily<CounterMetric>,
-    speculative: CounterMetric,
+    blocks_accepted: CounterMetric,
+    blocks_rejected: FixedLabelFamily<CounterMetric>,
+    scheduling_events: FixedLabelFamily<CounterMetric>,
+    speculative_leases: CounterMetric,
     shards: CounterMetric,
     rows: CounterMetric,
     worker_seconds: BTreeMap<&'static str, SecondsCounter>,
     shard_failures: FixedLabelFamily<CounterMetric>,
     steps: CounterMetric,
-    step: DurationHistogram,
+    step_duration: DurationHistogram,
     step_overhead: DurationHistogram,
     block_bytes: CounterMetric,
     partitions: CounterMetric,
     aborted_exchanges: CounterMetric,
-    message_bytes: CounterMetric,
-    chapter_bytes: CounterMetric,
+    step_input_bytes: CounterMetric,
+    broadcast_bytes: CounterMetric,
     document_bytes: CounterMetric,
     log_writes: CounterMetric,
-    log_write: DurationHistogram,
+    log_write_duration: DurationHistogram,
     log_index: GaugeMetric,
     term: GaugeMetric,
     checkpoints: CounterMetric,
     checkpoint_bytes: CounterMetric,
-    checkpoint: DurationHistogram,
+    checkpoint_duration: DurationHistogram,
 }
 
 impl Default for CoordinatorMetrics {
@@ -90,92 +90,95 @@ impl Default for CoordinatorMetrics {
 impl CoordinatorMetrics {
     /// Registers all metrics.
     pub fn new() -> Self {
-        let mut e = MetricsRegistry::new("coordinator");
-        let seconds = |activity: &'static str, e: &mut MetricsRegistry| {
+        let mut registry = MetricsRegistry::new("coordinator");
+        let seconds = |activity: &'static str, registry: &mut MetricsRegistry| {
             let help = "Time that workers reported for this activity, summed over all workers";
-            (activity, e.seconds_counter(&format!("worker_{activity}_seconds"), help))
+            (activity, registry.seconds_counter(&format!("worker_{activity}_seconds"), help))
         };
-        let worker_seconds = ACTIVITIES.iter().map(|activity| seconds(activity, &mut e)).collect();
+        let worker_seconds = ACTIVITIES.iter().map(|activity| seconds(activity, &mut registry)).collect();
         let inner = MetricHandles {
-            workers: e.gauge_family("workers", "Number of connected workers", "state", &["active", "draining"]),
-            joined: e.counter("workers_joined", "Number of workers that have joined"),
-            left: e.counter_family(
+            workers: registry.gauge_family("workers", "Number of connected workers", "state", &["active", "draining"]),
+            workers_joined: registry.counter("workers_joined", "Number of workers that have joined"),
+            workers_left: registry.counter_family(
                 "workers_left",
                 "Number of workers that left because of a broken stream, a heartbeat timeout or a drain",
                 "reason",
                 WORKER_LEFT_REASONS,
             ),
-            jobs: e.gauge_family("jobs", "Number of queued and running jobs", "state", &["queued", "running"]),
-            queued: e
+            jobs: registry.gauge_family("jobs", "Number of queued and running jobs", "state", &["queued", "running"]),
+            jobs_queued: registry
                 .counter("jobs_queued", "Number of jobs added to the queue, including those recovered from a previous leader"),
-            ended: e.counter_family("jobs_ended", "Number of jobs that have ended", "outcome", OUTCOMES),
-            queue_wait: e.duration_histogram("job_queue_wait_seconds", "Time from a job's submission to its start"),
-            submitted: Mutex::default(),
-            queries: SqlQueryMetrics::new(&mut e),
-            background: BackgroundTaskMetrics::new(&mut e),
-            schemas: SchemaMetrics::new(&mut e),
-            events: e.counter("engine_events", "Number of events handled by the scheduler state machine"),
-            decision: e
+            jobs_ended: registry.counter_family("jobs_ended", "Number of jobs that have ended", "outcome", OUTCOMES),
+            queue_wait: registry.duration_histogram("job_queue_wait_seconds", "Time from a job's submission to its start"),
+            submission_times: Mutex::default(),
+            queries: SqlQueryMetrics::new(&mut registry),
+            background: BackgroundTaskMetrics::new(&mut registry),
+            schemas: SchemaMetrics::new(&mut registry),
+            events: registry.counter("engine_events", "Number of events handled by the scheduler state machine"),
+            decision_duration: registry
                 .duration_histogram("engine_decision_seconds", "Time that the scheduler state machine takes to handle one event"),
-            commands: e.counter_family(
+            commands: registry.counter_family(
                 "engine_commands",
                 "Number of commands issued by the scheduler state machine",
                 "command",
                 COMMANDS,
             ),
-            accepted: e.counter("blocks_accepted", "Number of accepted blocks of partial results"),
-            rejected: e.counter_family(
+            blocks_accepted: registry.counter("blocks_accepted", "Number of accepted blocks of partial results"),
+            blocks_rejected: registry.counter_family(
                 "blocks_refused",
                 "Number of rejected blocks of partial results",
                 "reason",
                 REJECTION_REASONS,
             ),
-            notes: e.counter_family(
+            scheduling_events: registry.counter_family(
                 "stage_notes",
                 "Number of scheduling events, such as worker losses, joins, speculative leases, retries and suspected \
                  poison shards",
                 "what",
                 SCHEDULING_EVENTS,
             ),
-            speculative: e
+            speculative_leases: registry
                 .counter("speculative_leases", "Number of shards of slow workers that were also assigned to another worker"),
-            shards: e.counter("shards_computed", "Number of shards in accepted blocks, summed over all steps"),
-            rows: e.counter("rows_computed", "Number of rows processed by workers, summed over all steps"),
+            shards: registry.counter("shards_computed", "Number of shards in accepted blocks, summed over all steps"),
+            rows: registry.counter("rows_computed", "Number of rows processed by workers, summed over all steps"),
             worker_seconds,
-            shard_failures: e.counter_family(
+            shard_failures: registry.counter_family(
                 "shard_failures",
                 "Number of shards that failed on a worker",
                 "again",
                 &["yes", "no"],
             ),
-            steps: e.counter("steps", "Number of completed steps"),
-            step: e.duration_histogram(
+            steps: registry.counter("steps", "Number of completed steps"),
+            step_duration: registry.duration_histogram(
                 "step_seconds",
                 "Step duration, from when its input is ready until the next step's input is ready",
             ),
-            step_overhead: e
+            step_overhead: registry
                 .duration_histogram("step_overhead_seconds", "Step duration minus the busy time of the busiest worker"),
-            block_bytes: e.counter("block_bytes_received", "Bytes of partial results received from workers"),
-            partitions: e.counter("partitions_reduced", "Partitions of reduce-scatter steps whose results were accepted"),
-            aborted_exchanges: e.counter("reduce_scatter_aborts", "Reduce-scatter steps that failed and were computed again"),
-            message_bytes: e.counter("message_bytes_sent", "Bytes of step inputs sent to workers"),
-            chapter_bytes: e.counter("chapter_bytes_sent", "Bytes of broadcast variables sent to workers"),
-            document_bytes: e.counter("document_bytes_sent", "Bytes of stage specifications and other documents sent to workers"),
-            log_writes: e.counter("log_writes", "Number of synced writes to the Raft log"),
-            log_write: e.duration_histogram("log_write_seconds", "Duration of a write to the Raft log, including the sync"),
-            log_index: e.gauge("log_last_index", "Index of the last entry in the Raft log"),
-            term: e.gauge("term", "Raft term of the leader"),
-            checkpoints: e.counter("checkpoints", "Number of committed training checkpoints"),
-            checkpoint_bytes: e.counter("checkpoint_bytes", "Bytes of committed training checkpoints"),
-            checkpoint: e.duration_histogram("checkpoint_seconds", "Time to store and commit a checkpoint"),
-            exposition: e,
+            block_bytes: registry.counter("block_bytes_received", "Bytes of partial results received from workers"),
+            partitions: registry.counter("partitions_reduced", "Partitions of reduce-scatter steps whose results were accepted"),
+            aborted_exchanges: registry
+                .counter("reduce_scatter_aborts", "Reduce-scatter steps that failed and were computed again"),
+            step_input_bytes: registry.counter("message_bytes_sent", "Bytes of step inputs sent to workers"),
+            broadcast_bytes: registry.counter("chapter_bytes_sent", "Bytes of broadcast variables sent to workers"),
+            document_bytes: registry
+                .counter("document_bytes_sent", "Bytes of stage specifications and other documents sent to workers"),
+            log_writes: registry.counter("log_writes", "Number of synced writes to the Raft log"),
+            log_write_duration: registry
+                .duration_histogram("log_write_seconds", "Duration of a write to the Raft log, including the sync"),
+            log_index: registry.gauge("log_last_index", "Index of the last entry in the Raft log"),
+            term: registry.gauge("term", "Raft term of the leader"),
+            checkpoints: registry.counter("checkpoints", "Number of committed training checkpoints"),
+            checkpoint_bytes: registry.counter("checkpoint_bytes", "Bytes of committed training checkpoints"),
+            checkpoint_duration: registry.duration_histogram("checkpoint_seconds", "Time to store and commit a checkpoint"),
+            registry,
         };
         Self { inner: Arc::new(inner) }
     }
 
     /// Renders all metrics in the OpenMetrics text format.
     pub fn text(&self) -> Result<String, String> {
-        self.inner.exposition.text()
+        self.inner.registry.text()
     }
 
     /// Returns the metrics of triggers, alerts and monitored models.
@@ -194,9 +197,9 @@ impl CoordinatorMetrics {
     }
 
     /// Records how long the scheduler took to handle an event, and the commands that it issued.
-    pub fn record_decision(&self, took: Duration, commands: &[SchedulerCommand]) {
+    pub fn record_decision(&self, elapsed: Duration, commands: &[SchedulerCommand]) {
         self.inner.events.inc();
-        self.inner.decision.observe(took);
+        self.inner.decision_duration.observe(elapsed);
         for command in commands {
             self.inner.commands.with_label(command_name(command)).inc();
         }
@@ -205,10 +208,10 @@ impl CoordinatorMetrics {
     /// Records an event before the scheduler handles it.
     pub fn record_event(&self, event: &SchedulerEvent) {
         match event {
-            SchedulerEvent::WorkerJoined { .. } => drop(self.inner.joined.inc()),
+            SchedulerEvent::WorkerJoined { .. } => drop(self.inner.workers_joined.inc()),
             SchedulerEvent::JobQueued { job, submitted, .. } => {
-                self.inner.queued.inc();
-                self.submitted().insert(job.clone(), *submitted);
+                self.inner.jobs_queued.inc();
+                self.lock_submission_times().insert(job.clone(), *submitted);
             }
             _ => {}
         }
@@ -216,20 +219,20 @@ impl CoordinatorMetrics {
 
     /// Records the start of a queued job.
     pub fn job_started(&self, job: &JobId, now: Millis) {
-        if let Some(submitted) = self.submitted().remove(job) {
+        if let Some(submitted) = self.lock_submission_times().remove(job) {
             self.inner.queue_wait.observe(Duration::from_millis(now.since(submitted).0));
         }
     }
 
     /// Records that a job ended as `succeeded`, `failed` or `cancelled`.
     pub fn job_ended(&self, job: &JobId, outcome: &str) {
-        self.submitted().remove(job);
-        self.inner.ended.with_label(outcome).inc();
+        self.lock_submission_times().remove(job);
+        self.inner.jobs_ended.with_label(outcome).inc();
     }
 
     /// Records that a worker left. `reason` is `stream` (broken stream), `silent` (heartbeat timeout) or `drained`.
     pub fn worker_left(&self, reason: &str) {
-        self.inner.left.with_label(reason).inc();
+        self.inner.workers_left.with_label(reason).inc();
     }
 
     /// Records the size of a received block.
@@ -239,7 +242,7 @@ impl CoordinatorMetrics {
 
     /// Records an accepted block.
     pub fn block_accepted(&self, shards: u64) {
-        self.inner.accepted.inc();
+        self.inner.blocks_accepted.inc();
         self.inner.shards.inc_by(shards);
     }
 
@@ -255,19 +258,20 @@ impl CoordinatorMetrics {
 
     /// Returns the number of blocks accepted so far.
     pub fn accepted_blocks(&self) -> u64 {
-        self.inner.accepted.get()
+        self.inner.blocks_accepted.get()
     }
 
     /// Records a rejected block. `reason` is the scheduler's message.
     pub fn block_rejected(&self, reason: &str) {
-        self.inner.rejected.with_label(rejection_label(reason)).inc();
+        self.inner.blocks_rejected.with_label(rejection_label(reason)).inc();
     }
 
     /// Records a scheduling event and the number of shards that it affects.
     pub fn record_scheduling_event(&self, kind: &str, shards: u64) {
-        self.inner.notes.with_label(kind).inc();
+        self.inner.scheduling_events.with_label(kind).inc();
+        // `doubled` is the label value for speculative execution.
         if kind == "doubled" {
-            self.inner.speculative.inc_by(shards);
+            self.inner.speculative_leases.inc_by(shards);
         }
     }
 
@@ -277,31 +281,31 @@ impl CoordinatorMetrics {
     }
 
     /// Records the times that a worker reported.
-    pub fn record_worker_times(&self, spent: &v1::Spent) {
-        let spans = [("read", spent.read_ns), ("compute", spent.compute_ns), ("merge", spent.merge_ns)];
-        for (activity, ns) in spans {
+    pub fn record_worker_times(&self, times: &v1::Spent) {
+        let durations = [("read", times.read_ns), ("compute", times.compute_ns), ("merge", times.merge_ns)];
+        for (activity, ns) in durations {
             if let Some(seconds) = self.inner.worker_seconds.get(activity) {
                 seconds.add_ns(ns);
             }
         }
-        self.inner.rows.inc_by(spent.rows);
+        self.inner.rows.inc_by(times.rows);
     }
 
     /// Records a completed step.
     pub fn record_step(&self, step: &StepTotals) {
         self.inner.steps.inc();
-        self.inner.step.observe(step.wall());
+        self.inner.step_duration.observe(step.wall());
         self.inner.step_overhead.observe(step.non_compute_time());
     }
 
     /// Records broadcast variables sent to a worker.
     pub fn broadcast_variables_sent(&self, bytes: usize) {
-        self.inner.chapter_bytes.inc_by(bytes as u64);
+        self.inner.broadcast_bytes.inc_by(bytes as u64);
     }
 
     /// Records a step input sent to a worker.
     pub fn step_input_sent(&self, bytes: usize) {
-        self.inner.message_bytes.inc_by(bytes as u64);
+        self.inner.step_input_bytes.inc_by(bytes as u64);
     }
 
     /// Records a document sent to a worker.
@@ -310,28 +314,28 @@ impl CoordinatorMetrics {
     }
 
     /// Records a synced write to the Raft log.
-    pub fn log_written(&self, took: Duration) {
+    pub fn log_written(&self, elapsed: Duration) {
         self.inner.log_writes.inc();
-        self.inner.log_write.observe(took);
+        self.inner.log_write_duration.observe(elapsed);
     }
 
     /// Records a committed checkpoint.
-    pub fn record_checkpoint(&self, bytes: usize, took: Duration) {
+    pub fn record_checkpoint(&self, bytes: usize, elapsed: Duration) {
         self.inner.checkpoints.inc();
         self.inner.checkpoint_bytes.inc_by(bytes as u64);
-        self.inner.checkpoint.observe(took);
+        self.inner.checkpoint_duration.observe(elapsed);
     }
 
     /// Refreshes the gauges of workers, jobs and the Raft term from the scheduler's state.
-    pub fn refresh_gauges(&self, engine: &SchedulerStateMachine) {
-        let workers = engine.workers();
+    pub fn refresh_gauges(&self, scheduler: &SchedulerStateMachine) {
+        let workers = scheduler.workers();
         let draining = workers.iter().filter(|worker| worker.draining).count();
         self.inner.workers.with_label("active").set((workers.len() - draining) as i64);
         self.inner.workers.with_label("draining").set(draining as i64);
-        self.inner.jobs.with_label("queued").set(engine.queue().len() as i64);
-        self.inner.jobs.with_label("running").set(engine.running().len() as i64);
-        self.inner.queries.observe_engine(engine);
-        self.inner.term.set(engine.term().0 as i64);
+        self.inner.jobs.with_label("queued").set(scheduler.queue().len() as i64);
+        self.inner.jobs.with_label("running").set(scheduler.running().len() as i64);
+        self.inner.queries.observe_scheduler(scheduler);
+        self.inner.term.set(scheduler.term().0 as i64);
     }
 
     /// Sets the index of the last entry in the Raft log.
@@ -339,9 +343,9 @@ impl CoordinatorMetrics {
         self.inner.log_index.set(index as i64);
     }
 
-    fn submitted(&self) -> std::sync::MutexGuard<'_, BTreeMap<JobId, Millis>> {
+    fn lock_submission_times(&self) -> std::sync::MutexGuard<'_, BTreeMap<JobId, Millis>> {
         // A panic cannot leave the map inconsistent, so poisoning is ignored.
-        self.inner.submitted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.submission_times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -362,7 +366,7 @@ fn command_name(command: &SchedulerCommand) -> &'static str {
 
 /// Maps the scheduler's rejection message to a label value, by matching its prefix.
 fn rejection_label(reason: &str) -> &'static str {
-    const WORDS: [(&str, &str); 7] = [
+    const LABELS_BY_PREFIX: [(&str, &str); 7] = [
         ("no step", "no_step"),
         ("the stage is at step", "other_step"),
         ("the current term is", "other_term"),
@@ -371,7 +375,7 @@ fn rejection_label(reason: &str) -> &'static str {
         ("some of its shards", "covered"),
         ("the worker holds no lease", "not_leased"),
     ];
-    WORDS.iter().find(|(words, _)| reason.starts_with(words)).map_or("other", |(_, name)| name)
+    LABELS_BY_PREFIX.iter().find(|(prefix, _)| reason.starts_with(prefix)).map_or("other", |(_, name)| name)
 }
 
 #[cfg(test)]
@@ -443,7 +447,7 @@ mod tests {
 
     #[test]
     fn scheduler_rejections_map_to_labels() {
-        let (metrics, mut engine) =
+        let (metrics, mut scheduler) =
             (CoordinatorMetrics::new(), SchedulerStateMachine::new(SchedulingOptions::default(), Term(1)));
         let stage = StageId { job: JobId::from("a"), number: 0 };
         let queued = SchedulerEvent::JobQueued {
@@ -464,7 +468,7 @@ mod tests {
         let opened = SchedulerEvent::StageOpened { stage, plan: sheaf_cluster::stage::StagePlan::one_task() };
         for event in [queued, SchedulerEvent::WorkerJoined { worker: WorkerId(1), threads: 1 }, opened, block] {
             metrics.record_event(&event);
-            let commands = engine.handle(event, Millis(1));
+            let commands = scheduler.handle(event, Millis(1));
             metrics.record_decision(Duration::from_micros(5), &commands);
             for command in commands {
                 if let SchedulerCommand::Reject { reason, .. } = command {
@@ -472,7 +476,7 @@ mod tests {
                 }
             }
         }
-        metrics.refresh_gauges(&engine);
+        metrics.refresh_gauges(&scheduler);
         assert_eq!(value(&metrics, "sheaf_blocks_refused_total{reason=\"no_step\"}"), 1.0);
         assert_eq!(value(&metrics, "sheaf_blocks_refused_total{reason=\"other\"}"), 0.0);
         assert_eq!(value(&metrics, "sheaf_engine_events_total"), 4.0);

@@ -19,8 +19,8 @@ const LISTING_MAX_AGE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 struct CachedPlan {
     job: Job,
-    planned: DatasetPlan,
-    accepted: Instant,
+    plan: DatasetPlan,
+    accepted_at: Instant,
 }
 
 /// A cache of job plans. It is cheap to clone.
@@ -29,24 +29,24 @@ pub struct JobPlanCache(Arc<Mutex<VecDeque<CachedPlan>>>);
 
 impl JobPlanCache {
     /// Caches a plan, and evicts the oldest if there are too many.
-    pub fn insert(&self, job: Job, planned: DatasetPlan) {
+    pub fn insert(&self, job: Job, dataset_plan: DatasetPlan) {
         let mut plans = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        plans.push_front(CachedPlan { job, planned, accepted: Instant::now() });
+        plans.push_front(CachedPlan { job, plan: dataset_plan, accepted_at: Instant::now() });
         plans.truncate(MAX_CACHED_PLANS);
     }
 
     /// Returns the plan of a job that starts, and removes it from the cache.
     pub async fn take_or_plan(&self, job: &Job, stores: &StoreRegistry, now_ns: i64) -> Result<DatasetPlan, DataError> {
         match self.take(job, now_ns) {
-            Some(cached) if cached.accepted.elapsed() <= LISTING_MAX_AGE => Ok(cached.planned),
-            Some(cached) => replan(job, stores, cached.planned).await,
+            Some(cached) if cached.accepted_at.elapsed() <= LISTING_MAX_AGE => Ok(cached.plan),
+            Some(cached) => replan(job, stores, cached.plan).await,
             None => plan(job, stores, now_ns).await,
         }
     }
 
     fn take(&self, job: &Job, now_ns: i64) -> Option<CachedPlan> {
         let mut plans = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = plans.iter().position(|cached| cached.planned.now_ns == now_ns && cached.job == *job)?;
-        plans.remove(at)
+        let index = plans.iter().position(|cached| cached.plan.now_ns == now_ns && cached.job == *job)?;
+        plans.remove(index)
     }
 }

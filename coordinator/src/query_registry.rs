@@ -106,20 +106,20 @@ impl QueryRegistry {
     }
 
     /// Returns the ad-hoc query with the given id or unique id prefix.
-    pub fn find_query(&self, text: &str) -> Result<v1::QuestionSummary, Status> {
-        let (prefix, entries) = (text.to_ascii_uppercase(), self.entries());
-        let mut found = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(wire::summarize_query);
-        let message = match (found.next(), found.next()) {
+    pub fn find_query(&self, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
+        let (prefix, entries) = (id_prefix.to_ascii_uppercase(), self.entries());
+        let mut candidates = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(wire::summarize_query);
+        let message = match (candidates.next(), candidates.next()) {
             (Some(query), None) => return Ok(query),
-            (Some(_), Some(_)) => format!("id prefix {text} matches several queries; use a longer prefix"),
-            (None, _) => format!("query {text:.64} not found; run `sheaf jobs list --queries` to list recent queries"),
+            (Some(_), Some(_)) => format!("id prefix {id_prefix} matches several queries; use a longer prefix"),
+            (None, _) => format!("query {id_prefix:.64} not found; run `sheaf jobs list --queries` to list recent queries"),
         };
         Err(Status::not_found(message))
     }
 
     /// Cancels an ad-hoc query and returns its summary from before the cancellation.
-    pub fn cancel(&self, text: &str) -> Result<v1::QuestionSummary, Status> {
-        let query = self.find_query(text)?;
+    pub fn cancel(&self, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
+        let query = self.find_query(id_prefix)?;
         self.end(&query.question, QueryEndState::Cancelled);
         Ok(query)
     }
@@ -135,8 +135,9 @@ impl QueryRegistry {
     pub fn count_running_tasks(&self) -> BTreeMap<u64, u32> {
         let (mut tasks, entries) = (BTreeMap::new(), self.entries());
         let stages = entries.iter().filter(|entry| entry.end.is_none()).flat_map(|entry| entry.progress.snapshot().stages);
-        for worker in
-            stages.flat_map(|stage| stage.running).filter_map(|member| sheaf_query::QueryWorker::parse_worker_id(&member))
+        for worker in stages
+            .flat_map(|stage| stage.running_executors)
+            .filter_map(|member| sheaf_query::QueryWorker::parse_worker_id(&member))
         {
             *tasks.entry(worker).or_default() += 1;
         }
@@ -145,19 +146,19 @@ impl QueryRegistry {
 
     /// Refreshes the gauge of pending work.
     pub fn refresh_gauges(&self) {
-        let waiting = |entry: &QueryEntry| {
+        let pending_work = |entry: &QueryEntry| {
             let progress = entry.progress.snapshot();
             // Jobs that are waiting for a worker are already counted from the scheduler state machine.
             progress.open_tasks() + u64::from(progress.waits_for_worker && matches!(entry.owner, QueryOwner::AdHoc(_)))
         };
-        self.metrics.observe_queries(self.entries().iter().filter(|entry| entry.end.is_none()).map(waiting).sum());
+        self.metrics.observe_queries(self.entries().iter().filter(|entry| entry.end.is_none()).map(pending_work).sum());
     }
 
     /// Marks a query as finished. Does nothing if it has already finished.
     fn end(&self, id: &str, outcome: QueryEndState) {
         let mut entries = self.entries();
-        let Some(at) = entries.iter().position(|entry| entry.id == id && entry.end.is_none()) else { return };
-        let entry = entries.remove(at);
+        let Some(index) = entries.iter().position(|entry| entry.id == id && entry.end.is_none()) else { return };
+        let entry = entries.remove(index);
         let (kind, ended_ms) = (entry.owner.kind(), now().0);
         self.metrics.record_end(kind, outcome.name(), ended_ms.saturating_sub(entry.started_ms), &entry.progress.snapshot());
         if outcome == QueryEndState::Cancelled {
@@ -165,8 +166,9 @@ impl QueryRegistry {
         }
         entries.push(QueryEntry { end: Some((ended_ms, outcome)), ..entry });
         // Evict the oldest finished query of this kind if there are too many.
-        let mut ended = (0..entries.len()).filter(|at| entries[*at].end.is_some() && entries[*at].owner.kind() == kind);
-        if let Some(oldest) = ended.nth_back(MAX_FINISHED_QUERIES) {
+        let mut finished_indices =
+            (0..entries.len()).filter(|index| entries[*index].end.is_some() && entries[*index].owner.kind() == kind);
+        if let Some(oldest) = finished_indices.nth_back(MAX_FINISHED_QUERIES) {
             entries.remove(oldest);
         }
     }
@@ -220,23 +222,23 @@ mod tests {
     use super::*;
     use crate::metrics::CoordinatorMetrics;
 
-    fn register_ad_hoc_query(board: &QueryRegistry) -> QueryRegistration {
-        board.register(QueryOwner::AdHoc(AdHocQueryInfo::default()))
+    fn register_ad_hoc_query(registry: &QueryRegistry) -> QueryRegistration {
+        registry.register(QueryOwner::AdHoc(AdHocQueryInfo::default()))
     }
 
     #[test]
     fn query_keeps_its_first_end_state() {
         let metrics = CoordinatorMetrics::new();
-        let board = QueryRegistry::new(metrics.queries());
-        let (one, other, of_job) =
-            (register_ad_hoc_query(&board), register_ad_hoc_query(&board), board.register(QueryOwner::Job("a".into())));
-        assert!(board.cancel("Q").unwrap_err().message().contains("several"));
-        assert!(board.cancel(&of_job.id).is_err());
-        assert_eq!(board.cancel(&one.id[..9].to_lowercase()).unwrap().state, "running");
-        assert!(one.cancel.is_cancelled() && !other.cancel.is_cancelled());
-        one.end(QueryEndState::Succeeded(1));
-        drop(other);
-        assert_eq!(board.list_queries("cancelled").len(), 2);
+        let registry = QueryRegistry::new(metrics.queries());
+        let (first_query, second_query, job_query) =
+            (register_ad_hoc_query(&registry), register_ad_hoc_query(&registry), registry.register(QueryOwner::Job("a".into())));
+        assert!(registry.cancel("Q").unwrap_err().message().contains("several"));
+        assert!(registry.cancel(&job_query.id).is_err());
+        assert_eq!(registry.cancel(&first_query.id[..9].to_lowercase()).unwrap().state, "running");
+        assert!(first_query.cancel.is_cancelled() && !second_query.cancel.is_cancelled());
+        first_query.end(QueryEndState::Succeeded(1));
+        drop(second_query);
+        assert_eq!(registry.list_queries("cancelled").len(), 2);
         let text = metrics.text().unwrap();
         assert!(text.contains("sheaf_queries_ended_total{outcome=\"cancelled\"} 2\n"), "{text}");
         assert!(text.contains("sheaf_queries_running{kind=\"question\"} 0\n"), "{text}");
@@ -244,11 +246,11 @@ mod tests {
 
     #[test]
     fn oldest_finished_queries_are_evicted() {
-        let board = QueryRegistry::new(CoordinatorMetrics::new().queries());
-        let long = register_ad_hoc_query(&board);
-        (0..2 * MAX_FINISHED_QUERIES).for_each(|_| register_ad_hoc_query(&board).end(QueryEndState::Succeeded(0)));
-        assert_eq!(board.list_queries("").len(), MAX_FINISHED_QUERIES + 1);
-        long.end(QueryEndState::Failed("no".into()));
-        assert_eq!((board.list_queries("").len(), board.list_queries("failed").len()), (MAX_FINISHED_QUERIES, 1));
+        let registry = QueryRegistry::new(CoordinatorMetrics::new().queries());
+        let long_running = register_ad_hoc_query(&registry);
+        (0..2 * MAX_FINISHED_QUERIES).for_each(|_| register_ad_hoc_query(&registry).end(QueryEndState::Succeeded(0)));
+        assert_eq!(registry.list_queries("").len(), MAX_FINISHED_QUERIES + 1);
+        long_running.end(QueryEndState::Failed("no".into()));
+        assert_eq!((registry.list_queries("").len(), registry.list_queries("failed").len()), (MAX_FINISHED_QUERIES, 1));
     }
 }

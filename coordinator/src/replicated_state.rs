@@ -79,7 +79,7 @@ impl From<DurableStateV2> for ReplicatedState {
     fn from(old: DurableStateV2) -> Self {
         let DurableStateV2 { term, jobs, keys, ended, clock, tokens } = old;
         let jobs = jobs.into_iter().map(|(id, job)| (id, job.into())).collect();
-        Self { term, jobs, keys, ended, clock, tokens, kept: BTreeMap::new() }
+        Self { term, jobs, keys, ended_jobs: ended, clock, tokens, key_values: BTreeMap::new() }
     }
 }
 
@@ -134,18 +134,18 @@ mod tests {
     /// The fixture was written by the first release, with two ended jobs and one that was running at shutdown.
     #[tokio::test]
     async fn released_state_opens_and_survives_a_snapshot() {
-        let (folder, released) =
+        let (directory, released) =
             (tempfile::tempdir().unwrap(), concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/data/released/state"));
         for file in ["log.redb", "anchor"] {
-            std::fs::copy(std::path::Path::new(released).join(file), folder.path().join(file)).unwrap();
+            std::fs::copy(std::path::Path::new(released).join(file), directory.path().join(file)).unwrap();
         }
-        for time in ["original format", "current format"] {
-            let options = ConsensusOptions { dir: folder.path().into(), node_id: 1, rank: 0, snapshot_after: 1000 };
+        for log_format in ["original format", "current format"] {
+            let options = ConsensusOptions { dir: directory.path().into(), node_id: 1, rank: 0, snapshot_after: 1000 };
             let log: ConsensusLog<ReplicatedJobs> = ConsensusLog::open(options).await.unwrap();
             let ReplicatedState { jobs, keys, .. } = log.read(|jobs| jobs.0.clone()).await.unwrap();
             let ended: Vec<bool> = jobs.values().map(|job| matches!(job.state, JobState::Ended(_))).collect();
-            assert_eq!(ended, [true, true, false], "{time}");
-            assert!(keys.values().any(|job| job.0 == "01MA4YQF717XN75W5KT97STRVN"), "{time}: {keys:?}");
+            assert_eq!(ended, [true, true, false], "{log_format}");
+            assert!(keys.values().any(|job| job.0 == "01MA4YQF717XN75W5KT97STRVN"), "{log_format}: {keys:?}");
             log.snapshot().await.unwrap();
             log.shutdown().await.unwrap();
         }
@@ -155,7 +155,7 @@ mod tests {
     fn format_2_snapshot_restores_the_same_state() {
         let mut jobs = ReplicatedJobs::default();
         entries().into_iter().for_each(|entry| assert!(!matches!(jobs.apply(entry), LogEntryReply::Rejected(_))));
-        let ReplicatedState { term, jobs: records, keys, ended, clock, tokens, .. } = jobs.0.clone();
+        let ReplicatedState { term, jobs: records, keys, ended_jobs: ended, clock, tokens, .. } = jobs.0.clone();
         let to_format_2 = |job: JobRecord| JobRecordV2 {
             state: job.state,
             spec: job.spec,

@@ -70,13 +70,13 @@ pub struct CoordinatorOptions {
     /// Object stores that jobs may read; must cover `store`.
     pub stores: StoreOptions,
     /// The authentication between the coordinator and its clients.
-    pub trust: ClusterCredentials,
+    pub credentials: ClusterCredentials,
     /// The settings for issuing node certificates, which requires TLS. `None` disables enrollment.
-    pub enrolling: Option<EnrollmentOptions>,
+    pub enrollment: Option<EnrollmentOptions>,
     /// The time without a heartbeat after which a worker is considered lost.
     pub worker_timeout: Duration,
     /// The maximum number of concurrently running jobs.
-    pub running_jobs: usize,
+    pub max_running_jobs: usize,
     /// Enables speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards.
     pub speculation: bool,
     /// When workers exchange partials among themselves.
@@ -89,7 +89,7 @@ pub struct CoordinatorOptions {
     pub admin: Option<SocketAddr>,
     /// The time between checkpoints. A coordinator failure loses at most this much work, or one step if that takes
     /// longer.
-    pub checkpoint_every: Duration,
+    pub checkpoint_interval: Duration,
     /// The options for triggers, alerts and garbage collection.
     pub background: BackgroundTaskOptions,
 }
@@ -110,6 +110,7 @@ pub struct Coordinator {
     stop: oneshot::Sender<()>,
     failure: watch::Receiver<Option<String>>,
     server: JoinHandle<()>,
+    /// The event loop and the task that runs the drivers and the background tasks.
     tasks: [AbortHandle; 2],
     _raft: RaftExecutor,
 }
@@ -117,10 +118,10 @@ pub struct Coordinator {
 impl Coordinator {
     /// Recovers the Raft log, becomes the leader and starts listening.
     pub async fn start(options: CoordinatorOptions) -> anyhow::Result<Self> {
-        check_listen(options.listen, &options.trust)?;
+        check_listen(options.listen, &options.credentials)?;
         options.admin.map(check_address).transpose()?;
-        let (authentication, tls) = match &options.trust {
-            ClusterCredentials::Secret(_) if options.enrolling.is_some() => {
+        let (authentication, tls) = match &options.credentials {
+            ClusterCredentials::Secret(_) if options.enrollment.is_some() => {
                 anyhow::bail!("--pki requires TLS; also pass --tls-cert, --tls-key and --tls-ca");
             }
             ClusterCredentials::Secret(secret) => (AuthMethod::secret(secret), None),
@@ -130,6 +131,7 @@ impl Coordinator {
         };
         let stores = StoreRegistry::new(options.stores.clone())?;
         stores.check_conditional_writes(&options.store).await?;
+        // The coordinator is the only Raft node. It takes a snapshot after 1,000 log entries.
         let log = ConsensusOptions { dir: options.state.clone(), node_id: 1, rank: 0, snapshot_after: 1000 };
         let raft = RaftExecutor::start().context("start the thread of the durable log")?;
         let log: ConsensusLog<ReplicatedJobs> = raft.run(ConsensusLog::open(log)).await?.context("open the durable log")?;
@@ -140,14 +142,14 @@ impl Coordinator {
         let feeds = JobFeeds::default();
         let metrics = CoordinatorMetrics::new();
         let log_metrics = metrics.clone();
-        log.observe_writes(move |took| log_metrics.log_written(took));
+        log.observe_writes(move |elapsed| log_metrics.log_written(elapsed));
         let schema_pool = Arc::new(SchemaPool::new(metrics.schemas()));
         let stores = stores.with_schema_workers(schema_pool.clone());
         let documents = DocumentStore::new(stores.clone(), &options.store);
         let registry = ModelRegistry::new(stores.clone(), &options.store);
-        let base = options.store.clone();
-        let (checkpoint_every, closing) = (options.checkpoint_every, CancellationToken::new());
-        let connector = ClusterPeers::for_coordinator(options.trust.clone());
+        let store_root = options.store.clone();
+        let (checkpoint_every, closing) = (options.checkpoint_interval, CancellationToken::new());
+        let connector = ClusterPeers::for_coordinator(options.credentials.clone());
         let peers = Arc::new(move |address: String| {
             let connector = connector.clone();
             async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
@@ -161,7 +163,7 @@ impl Coordinator {
             queries,
             query_registry: QueryRegistry::new(metrics.queries()),
             plans: Default::default(),
-            store_root: base,
+            store_root,
             events,
             merge_pool: MergePool::start().context("start the threads that merge partials")?,
             feeds: feeds.clone(),
@@ -170,16 +172,16 @@ impl Coordinator {
             is_durable: !options.state_is_scratch,
             closing,
         };
-        let nodes = NodeServiceImpl::new(context.clone(), options.enrolling.as_ref())?;
+        let nodes = NodeServiceImpl::new(context.clone(), options.enrollment.as_ref())?;
         let listener = TcpListener::bind(options.listen).await.with_context(|| format!("listen on {}", options.listen))?;
         let address = listener.local_addr()?;
         // Propose directly rather than through the context, which would hang on a stopped log. Startup must report the
         // error.
         context.log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the durable log")?;
         let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
-        let running = start_leading(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
-        let tasks = running.each_ref().map(JoinHandle::abort_handle);
-        let (stop, stopped) = oneshot::channel();
+        let leader_tasks = start_leading(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
+        let tasks = leader_tasks.each_ref().map(JoinHandle::abort_handle);
+        let (stop, stop_signal) = oneshot::channel();
         let (health, health_service) = CoordinatorHealth::start().await;
         let pages = CoordinatorPages { context: context.clone(), readiness: health.readiness() };
         let admin = match options.admin {
@@ -187,14 +189,15 @@ impl Coordinator {
             None => None,
         };
         health.set_serving().await;
-        let states = (health.clone(), health_service);
-        let (fail, failure) = watch::channel(None);
+        let health_parts = (health.clone(), health_service);
+        let (failure_sender, failure) = watch::channel(None);
         let services = (nodes, TriggerServiceImpl(triggers), Arc::clone(&schema_pool));
-        let serving = serve(context.clone(), services, authentication, accept(listener, tls), states, stopped, running);
+        let serving =
+            serve(context.clone(), services, authentication, accept(listener, tls), health_parts, stop_signal, leader_tasks);
         let server = tokio::spawn(async move {
             if let Err(reason) = serving.await {
                 error!(reason, "the coordinator has failed");
-                fail.send_replace(Some(reason));
+                failure_sender.send_replace(Some(reason));
             }
         });
         let admin_address = admin.as_ref().map(|admin| admin.address);
@@ -266,10 +269,10 @@ async fn start_leading(
 ) -> anyhow::Result<[JoinHandle<()>; 2]> {
     let (term, jobs) = context.log.read(|jobs| (jobs.0.term, jobs.0.jobs.clone())).await?;
     let timeout = Millis(options.worker_timeout.as_millis() as u64);
-    let engine = SchedulerStateMachine::new(
+    let scheduler = SchedulerStateMachine::new(
         SchedulingOptions {
             heartbeat_timeout: timeout,
-            max_running_jobs: options.running_jobs,
+            max_running_jobs: options.max_running_jobs,
             speculate: options.speculation,
             weights: options.namespace_weights.clone(),
             namespace_limits: options.namespace_limits.clone(),
@@ -279,12 +282,13 @@ async fn start_leading(
     );
     let (driver_commands, driver_inbox) = mpsc::unbounded_channel();
     context.events.send(LoopInput::Drivers(driver_commands));
-    let ended = jobs.iter().filter(|(_, record)| record.has_ended()).map(|(job, _)| job.clone()).collect();
-    let mut waiting: Vec<_> = jobs.into_iter().filter(|(_, record)| !record.has_ended()).collect();
-    let open: Vec<_> = waiting.iter().map(|(job, _)| job.clone()).collect();
-    job_log::restore(context, &open).await;
-    waiting.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
-    for (job, record) in waiting {
+    let ended_jobs = jobs.iter().filter(|(_, record)| record.has_ended()).map(|(job, _)| job.clone()).collect();
+    let mut unfinished_jobs: Vec<_> = jobs.into_iter().filter(|(_, record)| !record.has_ended()).collect();
+    let unfinished_ids: Vec<_> = unfinished_jobs.iter().map(|(job, _)| job.clone()).collect();
+    job_log::restore(context, &unfinished_ids).await;
+    // Requeue the jobs that were running first, and then the others, each in submission order.
+    unfinished_jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
+    for (job, record) in unfinished_jobs {
         let (namespace, priority, deadline, submitted) = (record.namespace, record.priority, record.deadline, record.submitted);
         context.events.send(LoopInput::Event(SchedulerEvent::JobQueued {
             job: job.clone(),
@@ -297,17 +301,18 @@ async fn start_leading(
             context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job }));
         }
     }
+    // Workers send ten heartbeats per timeout, so that a few late ones do not mark a worker as lost.
     let heartbeat = options.worker_timeout / 10;
     let event_loop =
-        tokio::spawn(EventLoop::new(engine, feeds, heartbeat, options.reduce_scatter, context.metrics.clone()).run(inbox));
-    let (context, supervised) = (context.clone(), driver::supervise(context.clone(), driver_inbox));
+        tokio::spawn(EventLoop::new(scheduler, feeds, heartbeat, options.reduce_scatter, context.metrics.clone()).run(inbox));
+    let (context, supervisor) = (context.clone(), driver::supervise(context.clone(), driver_inbox));
     let background = options.background.clone();
     let drivers = tokio::spawn(async move {
         tokio::select! {
-            () = supervised => {}
+            () = supervisor => {}
             never = Box::pin(background_tasks::run(&context, &background, &triggers)) => match never {},
             () = job_log::store_periodically(context.clone()) => {}
-            () = async { driver::clean_up_ended_jobs(context.clone(), ended).await; std::future::pending().await } => {}
+            () = async { driver::clean_up_ended_jobs(context.clone(), ended_jobs).await; std::future::pending().await } => {}
         }
     });
     Ok([event_loop, drivers])
@@ -320,21 +325,21 @@ async fn serve(
     authentication: AuthMethod,
     connections: ReceiverStream<Result<AcceptedConnection, Infallible>>,
     (health, health_service): (CoordinatorHealth, HealthServer<impl HealthService>),
-    stopped: oneshot::Receiver<()>,
+    stop_signal: oneshot::Receiver<()>,
     [mut event_loop, mut drivers]: [JoinHandle<()>; 2],
 ) -> Result<(), String> {
-    let kernels = sheaf_learn::kernels::self_test();
-    let (fatal, closing) = (context.log.wait_for_failure(), context.closing.clone());
+    let kernel_hash = sheaf_learn::kernels::self_test();
+    let (log_failure, closing) = (context.log.wait_for_failure(), context.closing.clone());
     let workers = service::workers::WorkerServiceImpl {
         context: context.clone(),
-        kernels,
+        kernel_hash,
         assembler: PartialAssembler::default(),
         schema_pool,
     };
     let workers = WorkerServiceServer::new(workers)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let tasks = context.queries.routes();
+    let query_task_routes = context.queries.routes();
     let queries = QueryServiceServer::new(service::queries::QueryServiceImpl::new(context.clone()))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
@@ -345,7 +350,7 @@ async fn serve(
     let nodes = NodeServiceServer::new(nodes).max_decoding_message_size(MAX_NODE_MESSAGE_BYTES);
     let server = connect::server()
         .layer(AuthLayer::new(authentication))
-        .add_routes(tasks)
+        .add_routes(query_task_routes)
         .add_service(workers)
         .add_service(jobs)
         .add_service(queries)
@@ -354,19 +359,19 @@ async fn serve(
         .add_service(health_service)
         .serve_with_incoming_shutdown(connections, closing.clone().cancelled_owned());
     let mut server = std::pin::pin!(server);
-    let why = tokio::select! {
+    let outcome = tokio::select! {
         // Check the stop signal first, so that the effects of a requested shutdown are not reported as failures.
         biased;
         // Both a message and a dropped sender mean stop.
-        _ = stopped => Ok("it is stopping"),
-        reason = fatal => Err(format!("the durable log stopped: {reason}")),
+        _ = stop_signal => Ok("it is stopping"),
+        reason = log_failure => Err(format!("the durable log stopped: {reason}")),
         _ = &mut event_loop => Err("the event loop ended".to_owned()),
         _ = &mut drivers => Err("the drivers' supervisor ended".to_owned()),
-        ended = &mut server => {
-            return Err(ended.map_or_else(|e| sheaf_records::error::format_error_chain(&e), |()| "the server ended".to_owned()));
+        server_result = &mut server => {
+            return Err(server_result.map_or_else(|e| sheaf_records::error::format_error_chain(&e), |()| "the server ended".to_owned()));
         }
     };
-    health.set_not_serving(why.as_deref().unwrap_or_else(String::as_str)).await;
+    health.set_not_serving(outcome.as_deref().unwrap_or_else(String::as_str)).await;
     closing.cancel();
     // Stop the drivers and the event loop first. Otherwise they would mistake the process's exit for store errors.
     for task in [drivers, event_loop] {
@@ -381,5 +386,5 @@ async fn serve(
         Ok(Ok(())) => {}
         Err(_) => debug!("aborted calls that did not finish within the grace period"),
     }
-    why.map(drop)
+    outcome.map(drop)
 }

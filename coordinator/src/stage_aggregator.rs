@@ -70,14 +70,14 @@ impl StageAggregator {
     /// makes a checkpoint due.
     pub fn start(
         stage: StageId,
-        work: &StageSpecification,
+        task: &StageSpecification,
         shards: u32,
         resume: ResumePoint,
         schedule: Option<Arc<CheckpointSchedule>>,
         context: &CoordinatorContext,
     ) -> Result<Self, ExecutionError> {
         let (commands, inbox) = mpsc::channel();
-        let program: Option<Arc<dyn DistributedProgram>> = match work {
+        let program: Option<Arc<dyn DistributedProgram>> = match task {
             StageSpecification::Steps { program, .. } => Some(program.build()?.into()),
             _ => None,
         };
@@ -87,19 +87,19 @@ impl StageAggregator {
             program,
             state: None,
             announced_variables: 0,
-            step: resume.step,
-            repeats: 0,
+            completed_steps: resume.step,
+            aborted_steps: 0,
             results: None,
             fallback: ExchangeFallback::default(),
             schedule,
             events: context.events.clone(),
         };
         let run = move || {
-            let work = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
+            let task = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
             let result =
-                std::panic::catch_unwind(work).unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
-            if let Err(fault) = result {
-                thread.events.send(LoopInput::StageFailed { stage: thread.stage.clone(), fault });
+                std::panic::catch_unwind(task).unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
+            if let Err(error) = result {
+                thread.events.send(LoopInput::StageFailed { stage: thread.stage.clone(), error });
             }
         };
         std::thread::Builder::new()
@@ -123,9 +123,9 @@ struct AggregatorThread {
     /// The number of broadcast variables announced so far.
     announced_variables: usize,
     /// The number of completed steps.
-    step: u64,
+    completed_steps: u64,
     /// The number of aborted steps. Workers know each attempt by a step number of its own.
-    repeats: u64,
+    aborted_steps: u64,
     merger: StepMerger,
     /// The results by partition, during a reduce-scatter step.
     results: Option<Vec<Option<Bytes>>>,
@@ -135,8 +135,12 @@ struct AggregatorThread {
 }
 
 impl AggregatorThread {
-    fn run(&mut self, resume: Option<Vec<u8>>, inbox: &mpsc::Receiver<AggregatorCommand>) -> Result<(), ExecutionError> {
-        self.state = match (resume, &self.program) {
+    fn run(
+        &mut self,
+        checkpoint_state: Option<Vec<u8>>,
+        inbox: &mpsc::Receiver<AggregatorCommand>,
+    ) -> Result<(), ExecutionError> {
+        self.state = match (checkpoint_state, &self.program) {
             (Some(state), Some(program)) => Some(program.load(&state)?),
             (None, Some(program)) => Some(program.start()?),
             (_, None) => None,
@@ -156,7 +160,7 @@ impl AggregatorThread {
                     }
                 }
                 AggregatorCommand::Repeat(offer) => {
-                    self.repeats += 1;
+                    self.aborted_steps += 1;
                     if let Some(steps) = self.fallback.record_failure() {
                         warn!(job = %self.stage.job, steps, "reduce-scatter failed twice; the coordinator merges the next steps");
                     }
@@ -172,18 +176,18 @@ impl AggregatorThread {
     ///
     /// `report` is present if a step has just been completed.
     fn announce(&mut self, offer: ExchangeOffer, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
-        let (mut message, mut chapters, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
+        let (mut step_input, mut new_variables, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
         if let (Some(program), Some(program_state)) = (self.program.as_deref(), &mut self.state) {
-            if let Some(exchanger) = program.as_reduce_scatter() {
-                plan = exchanger.plan_step(program_state, self.fallback.restrict(offer))?;
+            if let Some(reduce_scatter) = program.as_reduce_scatter() {
+                plan = reduce_scatter.plan_step(program_state, self.fallback.restrict(offer))?;
             }
-            message = program.step_input(program_state)?;
-            chapters = broadcast_variables_from(program, program_state, self.announced_variables)?;
-            if report.is_some() && self.schedule.as_ref().is_some_and(|due| due.claim_if_due()) {
+            step_input = program.step_input(program_state)?;
+            new_variables = broadcast_variables_from(program, program_state, self.announced_variables)?;
+            if report.is_some() && self.schedule.as_ref().is_some_and(|schedule| schedule.claim_if_due()) {
                 state = Some(program.save(program_state)?);
             }
         }
-        self.announced_variables += chapters.len();
+        self.announced_variables += new_variables.len();
         self.results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
         let add_key =
             |task: OwnerTask| OwnerTask { request: KeyedPayload::new(task.request), needs_partials: task.needs_partials };
@@ -191,14 +195,15 @@ impl AggregatorThread {
             routing: Bytes::from(plan.routing),
             tasks: plan.tasks.into_iter().map(|task| task.map(add_key)).collect(),
         };
+        // Workers can relay payloads to each other by content key only if the cluster offers an exchange.
         let can_relay = offer.workers > 0;
         let broadcast = |bytes: Vec<u8>| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
         self.events.send(LoopInput::StepReady(Box::new(ReadyStep {
             stage: self.stage.clone(),
-            step: Step(self.step + self.repeats),
-            completed: self.step,
-            message: broadcast(message),
-            chapters: chapters.into_iter().map(broadcast).collect(),
+            step: Step(self.completed_steps + self.aborted_steps),
+            completed_steps: self.completed_steps,
+            step_input: broadcast(step_input),
+            broadcast_variables: new_variables.into_iter().map(broadcast).collect(),
             exchange: plan.map(add_keys),
             state,
             report,
@@ -208,31 +213,32 @@ impl AggregatorThread {
 
     /// Updates the state with the merged result of a step. Returns `true` if the stage is finished.
     fn update(&mut self, offer: ExchangeOffer) -> Result<bool, ExecutionError> {
+        // A stage of one-off tasks has no algorithm, and finishes after a single step.
         let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
             let outputs = match self.merger.take_total()? {
                 Some(MergedValue::Outputs(outputs)) => outputs,
                 _ => sheaf_records::stage_spec::encode_outputs(&[]),
             };
-            let product = StageOutput::Outputs(outputs);
-            self.events.send(LoopInput::StageDone { stage: self.stage.clone(), product, report: Vec::new() });
+            let output = StageOutput::Outputs(outputs);
+            self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output, report: Vec::new() });
             return Ok(true);
         };
         let progress = match (self.results.take(), program.as_reduce_scatter()) {
-            (Some(results), Some(exchanger)) => {
-                exchanger.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
+            (Some(results), Some(reduce_scatter)) => {
+                reduce_scatter.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
             }
             _ => self.merger.update(program.as_ref(), state)?,
         };
         let report = program.report(state)?;
-        self.step += 1;
+        self.completed_steps += 1;
         self.fallback.record_success();
         if progress == AlgorithmProgress::Continue {
             self.announce(offer, Some(report))?;
             return Ok(false);
         }
-        let finished = self.state.take().ok_or_else(|| ExecutionError::internal("a stage finished twice"))?;
-        let value = program.finish(finished)?;
-        self.events.send(LoopInput::StageDone { stage: self.stage.clone(), product: StageOutput::Value(value), report });
+        let final_state = self.state.take().ok_or_else(|| ExecutionError::internal("a stage finished twice"))?;
+        let value = program.finish(final_state)?;
+        self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output: StageOutput::Value(value), report });
         Ok(true)
     }
 }

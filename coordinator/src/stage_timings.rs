@@ -105,8 +105,8 @@ impl StageTimings {
         self.wall_ns += other.wall_ns;
         self.rows += other.rows;
         self.steps.add(&other.steps);
-        for (worker, part) in &other.workers {
-            self.workers.entry(*worker).or_default().add(part);
+        for (worker, worker_timings) in &other.workers {
+            self.workers.entry(*worker).or_default().add(worker_timings);
         }
         for (worker, ns) in &other.waited_for {
             *self.waited_for.entry(*worker).or_default() += ns;
@@ -116,22 +116,22 @@ impl StageTimings {
     /// Records the times reported by a worker.
     ///
     /// Rows count toward the stage's total only in the first step, where each row is seen exactly once.
-    pub fn record_worker_times(&mut self, worker: u64, spent: &v1::Spent, is_first_step: bool) {
-        let part = self.workers.entry(worker).or_default();
-        part.read_ns += spent.read_ns;
-        part.compute_ns += spent.compute_ns;
-        part.merge_ns += spent.merge_ns;
-        part.rows += spent.rows;
-        part.bytes_read += spent.bytes_read;
-        self.rows += if is_first_step { spent.rows } else { 0 };
+    pub fn record_worker_times(&mut self, worker: u64, times: &v1::Spent, is_first_step: bool) {
+        let worker_timings = self.workers.entry(worker).or_default();
+        worker_timings.read_ns += times.read_ns;
+        worker_timings.compute_ns += times.compute_ns;
+        worker_timings.merge_ns += times.merge_ns;
+        worker_timings.rows += times.rows;
+        worker_timings.bytes_read += times.bytes_read;
+        self.rows += if is_first_step { times.rows } else { 0 };
     }
 
     /// Records a block that was accepted from a worker.
     pub fn record_block(&mut self, worker: u64, shards: u64, bytes: u64) {
-        let part = self.workers.entry(worker).or_default();
-        part.blocks += 1;
-        part.shards += shards;
-        part.bytes_sent += bytes;
+        let worker_timings = self.workers.entry(worker).or_default();
+        worker_timings.blocks += 1;
+        worker_timings.shards += shards;
+        worker_timings.bytes_sent += bytes;
     }
 
     /// Counts the result of a partition that was accepted from a worker.
@@ -141,32 +141,40 @@ impl StageTimings {
 
     /// Returns the number of workers that had at least one block accepted.
     pub fn count_contributors(&self) -> usize {
-        self.workers.values().filter(|part| part.blocks > 0).count()
+        self.workers.values().filter(|worker_timings| worker_timings.blocks > 0).count()
     }
 }
 
 /// Measures the duration of one step.
 #[derive(Debug, Clone)]
 pub struct StepClock {
-    began: Instant,
+    started_at: Instant,
     /// When the initial shard assignments had all been sent.
-    sent: Option<Instant>,
+    broadcast_ended_at: Option<Instant>,
     /// When the partial of the last shard arrived.
-    complete: Option<Instant>,
+    completed_at: Option<Instant>,
     /// When each worker received its first shard assignment.
     assigned_at: BTreeMap<u64, Instant>,
     /// The busy time of each worker in this step, in nanoseconds.
-    busy: BTreeMap<u64, u64>,
+    busy_ns: BTreeMap<u64, u64>,
     /// The longest time that a worker took to fetch the step input, in nanoseconds.
     fetch_ns: u64,
-    lost: BTreeSet<u64>,
+    lost_workers: BTreeSet<u64>,
 }
 
 impl StepClock {
     /// Starts the clock when the step input is ready.
     pub fn begin(now: Instant) -> Self {
-        let (ordered, busy, lost) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { began: now, sent: None, complete: None, assigned_at: ordered, busy, fetch_ns: 0, lost }
+        let (assigned_at, busy, lost) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        Self {
+            started_at: now,
+            broadcast_ended_at: None,
+            completed_at: None,
+            assigned_at,
+            busy_ns: busy,
+            fetch_ns: 0,
+            lost_workers: lost,
+        }
     }
 
     /// Records that a worker was assigned shards in this step.
@@ -176,60 +184,61 @@ impl StepClock {
 
     /// Records that the initial shard assignments have been sent.
     pub fn record_broadcast_end(&mut self, now: Instant) {
-        self.sent.get_or_insert(now);
+        self.broadcast_ended_at.get_or_insert(now);
     }
 
     /// Records the times that a worker reported for this step.
-    pub fn record_worker_times(&mut self, worker: u64, spent: &v1::Spent) {
-        *self.busy.entry(worker).or_default() += spent.read_ns + spent.compute_ns + spent.merge_ns;
-        self.fetch_ns = self.fetch_ns.max(spent.fetch_ns);
+    pub fn record_worker_times(&mut self, worker: u64, times: &v1::Spent) {
+        *self.busy_ns.entry(worker).or_default() += times.read_ns + times.compute_ns + times.merge_ns;
+        self.fetch_ns = self.fetch_ns.max(times.fetch_ns);
     }
 
     /// Records the loss of a worker, so that it is not counted as idle.
     pub fn record_worker_loss(&mut self, worker: u64) {
-        self.lost.insert(worker);
+        self.lost_workers.insert(worker);
     }
 
     /// Records that the partials of all shards have arrived.
     pub fn record_completion(&mut self, now: Instant) {
-        self.complete.get_or_insert(now);
+        self.completed_at.get_or_insert(now);
     }
 
     /// Stops the clock after the state update and adds the step to the stage's timings. Returns `None` if the step
     /// never completed.
     pub fn end(self, now: Instant, timings: &mut StageTimings) -> Option<EndedStep> {
-        let complete = self.complete?;
-        let mut waited = BTreeMap::new();
-        let collect_ns = nanos_between(complete, self.began);
-        let busiest = self.busy.values().copied().max().unwrap_or(0);
+        let completed_at = self.completed_at?;
+        let mut idle_ns = BTreeMap::new();
+        let collect_ns = nanos_between(completed_at, self.started_at);
+        let max_busy_ns = self.busy_ns.values().copied().max().unwrap_or(0);
         let mut straggler_delay_ns = 0;
-        for (worker, ordered) in self.assigned_at.iter().filter(|(worker, _)| !self.lost.contains(worker)) {
-            let busy = self.busy.get(worker).copied().unwrap_or(0);
-            let part = timings.workers.entry(*worker).or_default();
-            let wait_ns = nanos_between(complete, *ordered).saturating_sub(busy);
-            waited.insert(*worker, wait_ns);
-            part.wait_ns += wait_ns;
-            part.steps += 1;
+        for (worker, assignment_time) in self.assigned_at.iter().filter(|(worker, _)| !self.lost_workers.contains(worker)) {
+            let busy = self.busy_ns.get(worker).copied().unwrap_or(0);
+            let worker_timings = timings.workers.entry(*worker).or_default();
+            let wait_ns = nanos_between(completed_at, *assignment_time).saturating_sub(busy);
+            idle_ns.insert(*worker, wait_ns);
+            worker_timings.wait_ns += wait_ns;
+            worker_timings.steps += 1;
             // Cap the wait at the time since this worker's assignment: a worker that joined late was not waiting before
             // then.
-            straggler_delay_ns += busiest.saturating_sub(busy).min(nanos_between(complete, *ordered));
+            straggler_delay_ns += max_busy_ns.saturating_sub(busy).min(nanos_between(completed_at, *assignment_time));
         }
-        let slowest = self.busy.iter().max_by_key(|(worker, busy)| (**busy, std::cmp::Reverse(**worker)));
+        // Attribute the delay to the busiest worker. The lowest worker id breaks ties.
+        let slowest = self.busy_ns.iter().max_by_key(|(worker, busy)| (**busy, std::cmp::Reverse(**worker)));
         if let (Some((worker, _)), true) = (slowest, straggler_delay_ns > 0) {
             *timings.waited_for.entry(*worker).or_default() += straggler_delay_ns;
         }
-        let broadcast_ns = self.sent.map_or(0, |sent| nanos_between(sent, self.began)) + self.fetch_ns;
-        let compute_ns = busiest.min(collect_ns);
+        let broadcast_ns = self.broadcast_ended_at.map_or(0, |sent| nanos_between(sent, self.started_at)) + self.fetch_ns;
+        let compute_ns = max_busy_ns.min(collect_ns);
         let totals = StepTotals {
             count: 1,
-            wall_ns: nanos_between(now, self.began),
+            wall_ns: nanos_between(now, self.started_at),
             broadcast_ns,
             compute_ns,
-            update_ns: nanos_between(now, complete),
+            update_ns: nanos_between(now, completed_at),
             overhead_ns: collect_ns.saturating_sub(compute_ns).saturating_sub(broadcast_ns),
         };
         timings.steps.add(&totals);
-        Some(EndedStep { totals, waited })
+        Some(EndedStep { totals, idle_ns })
     }
 }
 
@@ -239,7 +248,7 @@ pub struct EndedStep {
     /// The breakdown of the step's duration.
     pub totals: StepTotals,
     /// The idle time of each worker, in nanoseconds.
-    pub waited: BTreeMap<u64, u64>,
+    pub idle_ns: BTreeMap<u64, u64>,
 }
 
 impl StepTotals {
@@ -289,7 +298,7 @@ mod tests {
         let step = clock.end(at(start, 652), &mut account);
         let expected =
             StepTotals { count: 1, wall_ns: 652, broadcast_ns: 7, compute_ns: 500, update_ns: 50, overhead_ns: 602 - 500 - 7 };
-        assert_eq!(step, Some(EndedStep { totals: expected, waited: BTreeMap::from([(1, 500), (2, 100)]) }));
+        assert_eq!(step, Some(EndedStep { totals: expected, idle_ns: BTreeMap::from([(1, 500), (2, 100)]) }));
         assert_eq!(account.workers[&1].wait_ns, 600 - 100);
         assert_eq!(account.workers[&2].wait_ns, 600 - 500);
         assert!(!account.workers.contains_key(&3));

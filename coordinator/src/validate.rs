@@ -47,24 +47,24 @@ pub struct ValidationSources<'a> {
 #[derive(Debug)]
 pub struct ValidatedRequest {
     /// The fingerprint of the data.
-    pub data: String,
+    pub data_fingerprint: String,
     /// The estimated size of the job. The fields about the cluster are not filled in.
     pub estimate: JobSizeEstimate,
     /// The existing model that the job refers to.
-    pub existing: Option<ExistingModelJob>,
+    pub existing_model: Option<ExistingModelJob>,
     /// The model that training continues from.
-    pub earlier: Option<ModelId>,
+    pub warm_start_model: Option<ModelId>,
     /// The fingerprint of the rows that the `predict` section scores.
-    pub scored: Option<String>,
+    pub scoring_fingerprint: Option<String>,
 }
 
 /// Models that were resolved for an earlier attempt of the job. A retry uses the same versions.
 #[derive(Debug, Default)]
 pub struct PinnedModels {
     /// The existing model.
-    pub existing: Option<ExistingModelJob>,
+    pub existing_model: Option<ExistingModelJob>,
     /// The model that training continues from.
-    pub earlier: Option<ModelId>,
+    pub warm_start_model: Option<ModelId>,
 }
 
 /// The plan of a job, as shown by `sheaf plan`.
@@ -90,16 +90,16 @@ pub struct ValidatedJobPlan {
     pub warnings: Vec<String>,
     /// The existing model that the job refers to.
     #[serde(skip)]
-    pub existing: Option<ExistingModelJob>,
+    pub existing_model: Option<ExistingModelJob>,
     /// The model that training continues from.
     #[serde(skip)]
-    pub earlier: Option<ModelId>,
+    pub warm_start_model: Option<ModelId>,
     /// Fingerprint of the rows that the `predict` section scores.
     #[serde(skip)]
-    pub scored: Option<String>,
+    pub scoring_fingerprint: Option<String>,
     /// The plan of the job's data, which the job reuses when it starts.
     #[serde(skip)]
-    pub planned: Option<DatasetPlan>,
+    pub dataset_plan: Option<DatasetPlan>,
     /// The schema of the prepared rows.
     #[serde(skip)]
     pub prepared_schema: SchemaRef,
@@ -120,9 +120,9 @@ pub async fn validate(
             let sources =
                 ValidationSources { stores: &context.stores, registry: &context.registry, documents: &context.documents };
             let plan = plan_with_pinned_models(&sources, job, pinned, now_ns).await?;
-            if let Some(planned) = plan.planned {
-                let job: &Job = plan.existing.as_ref().map_or(job, |existing| &existing.job);
-                context.plans.insert(job.clone(), planned);
+            if let Some(dataset_plan) = plan.dataset_plan {
+                let job: &Job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
+                context.plans.insert(job.clone(), dataset_plan);
             }
             let (units, shards) = (u64::from(plan.units), u64::from(plan.shards));
             let estimate = JobSizeEstimate {
@@ -133,11 +133,11 @@ pub async fn validate(
                 ..JobSizeEstimate::default()
             };
             Ok(ValidatedRequest {
-                data: plan.data,
+                data_fingerprint: plan.data,
                 estimate,
-                existing: plan.existing,
-                earlier: plan.earlier,
-                scored: plan.scored,
+                existing_model: plan.existing_model,
+                warm_start_model: plan.warm_start_model,
+                scoring_fingerprint: plan.scoring_fingerprint,
             })
         }
         JobRequest::Predict(request) => validate_prediction(context, request, now_ns).await,
@@ -156,67 +156,68 @@ async fn plan_with_pinned_models(
     now_ns: i64,
 ) -> Result<ValidatedJobPlan, ExecutionError> {
     let plan = match (&job.model, job.warm_start()) {
-        (Some(reference), _) => existing_model::plan_with(sources, job, reference, pinned.existing, now_ns).await,
-        (None, Some(reference)) => warm_start::plan_with(sources, job, reference, pinned.earlier, now_ns).await,
+        (Some(reference), _) => existing_model::plan_with(sources, job, reference, pinned.existing_model, now_ns).await,
+        (None, Some(reference)) => warm_start::plan_with(sources, job, reference, pinned.warm_start_model, now_ns).await,
         (None, None) => plan_training(sources, job, now_ns).await,
     }?;
     outputs::check(sources, job, &plan, now_ns).await?;
     Ok(plan)
 }
 
+/// Plans and validates a job that uses neither an existing model nor a warm start.
 async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -> Result<ValidatedJobPlan, ExecutionError> {
     let stores = sources.stores;
     let mut errors = static_errors(job);
     errors.extend(sections::check_output_directories(stores, job).await);
-    let planned = match plan(job, stores, now_ns).await {
-        Ok(planned) => planned,
+    let dataset_plan = match plan(job, stores, now_ns).await {
+        Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
             errors.insert(0, error);
             return Err(ExecutionError::job(errors));
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(check_errors(stores, job, &planned, now_ns).await?);
-    let fitting = match PipelineFitter::new(job, &planned.schema) {
-        Ok(fitting) if errors.is_empty() => fitting,
+    errors.extend(check_errors(stores, job, &dataset_plan, now_ns).await?);
+    let fitter = match PipelineFitter::new(job, &dataset_plan.schema) {
+        Ok(fitter) if errors.is_empty() => fitter,
         Ok(_) => return Err(ExecutionError::job(errors)),
-        Err(more) => return Err(ExecutionError::job([errors, more].concat())),
+        Err(feature_errors) => return Err(ExecutionError::job([errors, feature_errors].concat())),
     };
-    if let Some(error) = check_features(job, &fitting) {
+    if let Some(error) = check_features(job, &fitter) {
         return Err(ExecutionError::job(vec![error]));
     }
-    search::check(job, &planned)?;
+    search::check(job, &dataset_plan)?;
     if let Some(train) = &job.train {
-        evaluation::check(sources, job, task_of(train), &planned).await?;
-        monitor::check(job, task_of(train), &planned)?;
+        evaluation::check(sources, job, task_of(train), &dataset_plan).await?;
+        monitor::check(job, task_of(train), &dataset_plan)?;
     }
-    let columns = fitting.roles();
+    let columns = fitter.roles();
     monitor::check_drift_columns(job, &columns)?;
-    let scored = match &job.predict {
-        Some(section) => Some(sections::plan_scored(stores, job, section, &planned, &columns, now_ns).await?),
+    let scoring_plan = match &job.predict {
+        Some(section) => Some(sections::plan_scored(stores, job, section, &dataset_plan, &columns, now_ns).await?),
         None => None,
     };
-    let plan = describe_plan(job, &planned, columns, scored);
-    Ok(ValidatedJobPlan { planned: Some(planned), ..plan })
+    let plan = describe_plan(job, &dataset_plan, columns, scoring_plan);
+    Ok(ValidatedJobPlan { dataset_plan: Some(dataset_plan), ..plan })
 }
 
 /// Returns the errors in the job's checks, including checks on other tables.
 async fn check_errors(
     stores: &StoreRegistry,
     job: &Job,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     now_ns: i64,
 ) -> Result<Vec<JobError>, ExecutionError> {
     let mut errors = Vec::new();
     // Any dates are sufficient to test whether the check can be planned.
-    let known = checks::CheckContext { prepared: &planned.schema, dates: &[now_ns, 0] };
+    let check_context = checks::CheckContext { prepared_schema: &dataset_plan.schema, cutoff_dates: &[now_ns, 0] };
     for group in checks::group_checks(job) {
         let path = group.job_path();
-        let schema = match &group.rows {
-            checks::CheckSource::Prepared => planned.schema.clone(),
-            rows => match rows.to_job(job, &path, known) {
+        let schema = match &group.source {
+            checks::CheckSource::Prepared => dataset_plan.schema.clone(),
+            rows => match rows.to_job(job, &path, check_context) {
                 Ok(check_job) => match plan(&check_job, stores, now_ns).await {
-                    Ok(planned) => planned.schema,
+                    Ok(dataset_plan) => dataset_plan.schema,
                     // The error's path refers to a generated job, so replace it with the path of the check.
                     Err(DataError::Job(error)) => {
                         errors.push(JobError { path, ..error });
@@ -236,81 +237,89 @@ async fn check_errors(
 }
 
 /// Returns an error that can be detected only once the features are known.
-fn check_features(job: &Job, fitting: &PipelineFitter) -> Option<JobError> {
+fn check_features(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     let details = job.predict.as_ref().map(|section| &section.details);
-    let rejected = fitting.learner_error(job).or_else(|| details?.column_count_error(fitting.unfitted_schema().features.len()));
-    rejected.or_else(|| check_export(job, fitting)).or_else(|| reject_sparse_contributions(job, fitting))
+    let learner_error =
+        fitter.learner_error(job).or_else(|| details?.column_count_error(fitter.unfitted_schema().features.len()));
+    learner_error.or_else(|| check_export(job, fitter)).or_else(|| reject_sparse_contributions(job, fitter))
 }
 
 /// Returns an error if the job asks for the contributions of trees over sparse features.
-fn reject_sparse_contributions(job: &Job, fitting: &PipelineFitter) -> Option<JobError> {
+fn reject_sparse_contributions(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     job.predict.as_ref()?.details.explain?;
     let learner = job.train.as_ref()?.algorithm.as_str();
-    let has_leaves = registry::ALGORITHMS.iter().any(|entry| entry.name == learner && entry.details.contains(&"leaves"));
-    (has_leaves && fitting.unfitted_schema().is_sparse()).then(|| {
+    let is_tree_learner = registry::ALGORITHMS.iter().any(|entry| entry.name == learner && entry.details.contains(&"leaves"));
+    (is_tree_learner && fitter.unfitted_schema().is_sparse()).then(|| {
         JobError::at("predict.explain", "contributions are not available for trees over sparse features")
             .hint("remove `explain`, and use the model's importances instead")
     })
 }
 
 /// Returns an error if the model cannot be exported in the requested format.
-fn check_export(job: &Job, fitting: &PipelineFitter) -> Option<JobError> {
+fn check_export(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     job.publish.as_ref().filter(|publish| !publish.export.is_empty())?;
     if job.train.as_ref().is_some_and(|train| task_of(train) == PredictionTask::Cluster) {
         let error = JobError::at("publish.export", "clustering models cannot be exported to ONNX");
         return Some(error.hint("remove `export`, and use `sheaf predict` to assign rows to clusters"));
     }
-    let features = fitting.unfitted_schema().features;
-    let hashed = features.iter().find(|feature| feature.kind.is_sparse())?;
-    let message = format!("feature `{}` is sparse, and ONNX export does not support sparse features", hashed.name);
+    let features = fitter.unfitted_schema().features;
+    let sparse_feature = features.iter().find(|feature| feature.kind.is_sparse())?;
+    let message = format!("feature `{}` is sparse, and ONNX export does not support sparse features", sparse_feature.name);
     Some(JobError::at("publish.export", message).hint("encode its columns with one_hot, or remove `export`"))
 }
 
-fn describe_plan(job: &Job, planned: &DatasetPlan, columns: Vec<ColumnUse>, scored: Option<DatasetPlan>) -> ValidatedJobPlan {
-    let used = columns.iter().filter(|c| c.used).count() as u64;
-    let rows = planned.rows;
+/// Builds the plan that is shown to users, with the phases in the order in which the driver runs them.
+fn describe_plan(
+    job: &Job,
+    dataset_plan: &DatasetPlan,
+    columns: Vec<ColumnUse>,
+    scoring_plan: Option<DatasetPlan>,
+) -> ValidatedJobPlan {
+    let used_columns = columns.iter().filter(|c| c.used).count() as u64;
+    let rows = dataset_plan.rows;
     let mut phases = vec!["plan"];
-    match planned.needs {
+    match dataset_plan.required_pass {
         RequiredPass::Nothing => phases.push("prepare (shards point into the files)"),
         RequiredPass::Count => phases.push("prepare (counts what the filter keeps)"),
-        RequiredPass::Materialise => phases.push("prepare (writes canonical shards)"),
+        RequiredPass::Materialize => phases.push("prepare (writes canonical shards)"),
         RequiredPass::Query => phases.push("prepare (runs the query on the workers and writes canonical shards)"),
     }
     phases.extend(vec!["prepare for checks"; checks::extra_dataset_count(job)]);
     phases.extend((!job.checks.is_empty()).then_some("check"));
     phases.extend(job.write.prepared.as_ref().map(|_| "write prepared"));
-    let reads_rows = matches!(job.split, Some(SplitSpec::Time(_) | SplitSpec::Random { strata: Some(_), .. }));
-    phases.extend((reads_rows || (job.folds().is_some() && job.fold_group().is_some())).then_some("split"));
+    let split_needs_pass = matches!(job.split, Some(SplitSpec::Time(_) | SplitSpec::Random { strata: Some(_), .. }));
+    phases.extend((split_needs_pass || (job.folds().is_some() && job.fold_group().is_some())).then_some("split"));
     phases.extend(job.model.is_none().then_some(["profile", "fit features"]).into_iter().flatten());
     phases.extend(job.tune.as_ref().map(|_| "tune"));
     phases.extend(job.write.features.as_ref().map(|_| "write features"));
     phases.extend(job.folds().filter(|_| job.tune.is_none()).map(|_| "cross-validate"));
     phases.extend(job.train.as_ref().map(|_| "train"));
     phases.extend((job.evaluate.calibrate.is_some() || job.evaluate.threshold.is_some()).then_some("decide"));
-    let measured = |train: &&TrainSpec| job.columns.target.is_some() || task_of(train) == PredictionTask::Cluster;
-    phases.extend(job.train.as_ref().filter(measured).map(|_| "evaluate"));
+    let is_evaluated = |train: &&TrainSpec| job.columns.target.is_some() || task_of(train) == PredictionTask::Cluster;
+    phases.extend(job.train.as_ref().filter(is_evaluated).map(|_| "evaluate"));
     phases.extend(job.evaluate.needs_detailed_analysis().then_some("assess"));
     phases.extend(job.evaluate.explain.as_ref().map(|_| "explain"));
     phases.extend(job.train.as_ref().map(|_| "publish"));
-    phases.extend(scored.as_ref().map(|_| "predict"));
-    let mut warnings = planned.warnings.clone();
-    warnings.extend(scored.iter().flat_map(|scored| scored.warnings.clone()).map(|w| format!("predict: {w}")));
+    phases.extend(scoring_plan.as_ref().map(|_| "predict"));
+    let mut warnings = dataset_plan.warnings.clone();
+    warnings.extend(scoring_plan.iter().flat_map(|scoring_plan| scoring_plan.warnings.clone()).map(|w| format!("predict: {w}")));
     ValidatedJobPlan {
         phases: phases.into_iter().map(str::to_owned).collect(),
-        sql: planned.explain.clone(),
+        sql: dataset_plan.explain.clone(),
         columns,
         rows,
-        units: planned.dataset.units(),
-        shards: planned.shards(),
-        memory_bytes: rows * (used + 2) * 8,
-        data: planned.dataset.fingerprint(),
+        units: dataset_plan.dataset.units(),
+        shards: dataset_plan.shards(),
+        // A rough estimate: 8 bytes per value, for the used columns plus two more values per row.
+        memory_bytes: rows * (used_columns + 2) * 8,
+        data: dataset_plan.dataset.fingerprint(),
         warnings,
-        existing: None,
-        earlier: None,
-        prepared_schema: planned.schema.clone(),
-        scored_schema: scored.as_ref().map(|scored| scored.schema.clone()),
-        scored: scored.map(|scored| scored.dataset.fingerprint()),
-        planned: None,
+        existing_model: None,
+        warm_start_model: None,
+        prepared_schema: dataset_plan.schema.clone(),
+        scored_schema: scoring_plan.as_ref().map(|scoring_plan| scoring_plan.schema.clone()),
+        scoring_fingerprint: scoring_plan.map(|scoring_plan| scoring_plan.dataset.fingerprint()),
+        dataset_plan: None,
     }
 }
 
@@ -344,9 +353,9 @@ fn static_errors(job: &Job) -> Vec<JobError> {
     errors.extend(check_early_stopping(job, train));
     errors.extend(check_folds(job, train));
     errors.extend(check_anomaly_target(job, train));
-    for limit in job.evaluate.limits.iter().filter(|limit| job.split.is_none() && limit.segment != "train") {
-        let message = format!("there is no {} split, because the job has no `split`", limit.segment);
-        let error = JobError::at(threshold_path(limit), message);
+    for threshold in job.evaluate.metric_thresholds.iter().filter(|threshold| job.split.is_none() && threshold.split != "train") {
+        let message = format!("there is no {} split, because the job has no `split`", threshold.split);
+        let error = JobError::at(threshold_path(threshold), message);
         errors.push(error.hint("add `split: {by: random, test: 0.2}`"));
     }
     errors
@@ -389,8 +398,9 @@ fn check_early_stopping(job: &Job, train: &TrainSpec) -> Option<JobError> {
 /// Returns an error if an anomaly detector is to be evaluated or tuned without a target.
 fn check_anomaly_target(job: &Job, train: &TrainSpec) -> Option<JobError> {
     let is_anomaly = task_of(train) == PredictionTask::Anomaly;
-    let requested = EvaluateSpec { segments: Vec::new(), ..job.evaluate.clone() };
-    let needs_target = is_anomaly && (requested != EvaluateSpec::default() || job.tune.is_some());
+    // Any setting in `evaluate` other than `segments` requests an evaluation.
+    let evaluate_settings = EvaluateSpec { splits: Vec::new(), ..job.evaluate.clone() };
+    let needs_target = is_anomaly && (evaluate_settings != EvaluateSpec::default() || job.tune.is_some());
     let error = || JobError::at("evaluate", "evaluating anomaly scores requires a target");
     let hint = "set `columns.target` to a binary column, which is used only for evaluation, or remove `evaluate`";
     (needs_target && job.columns.target.is_none()).then(|| error().hint(hint))
@@ -404,24 +414,25 @@ fn metric_errors(job: &Job, task: PredictionTask) -> Vec<JobError> {
             errors.push(unknown_metric(format!("evaluate.metrics[{i}]"), name, task));
         }
     }
-    for limit in job.evaluate.limits.iter().filter(|limit| job.evaluate.is_built_in(&limit.metric)) {
-        if !metrics::metric_names(task).contains(&metrics::canonical_name(&limit.metric)) {
-            errors.push(unknown_metric(threshold_path(limit), &limit.metric, task));
+    for threshold in job.evaluate.metric_thresholds.iter().filter(|threshold| job.evaluate.is_built_in(&threshold.metric)) {
+        if !metrics::metric_names(task).contains(&metrics::canonical_name(&threshold.metric)) {
+            errors.push(unknown_metric(threshold_path(threshold), &threshold.metric, task));
         }
     }
-    for (i, name) in job.evaluate.segments.iter().enumerate().filter(|(_, name)| DataSplit::from_name(name).is_none()) {
+    for (i, name) in job.evaluate.splits.iter().enumerate().filter(|(_, name)| DataSplit::from_name(name).is_none()) {
         let error = JobError::at(format!("evaluate.segments[{i}]"), format!("`{name}` is not a data split"));
         errors.push(error.hint("use train, validation or test"));
     }
-    for limit in job.evaluate.limits.iter().filter(|limit| !job.evaluate.evaluates_split(&limit.segment)) {
-        let error = JobError::at(threshold_path(limit), format!("`evaluate.segments` does not include `{}`", limit.segment));
+    for threshold in job.evaluate.metric_thresholds.iter().filter(|threshold| !job.evaluate.evaluates_split(&threshold.split)) {
+        let error =
+            JobError::at(threshold_path(threshold), format!("`evaluate.segments` does not include `{}`", threshold.split));
         errors.push(error.hint("add it to `evaluate.segments`"));
     }
     errors
 }
 
-fn threshold_path(limit: &MetricThreshold) -> String {
-    format!("evaluate.limits.{}", limit.name())
+fn threshold_path(threshold: &MetricThreshold) -> String {
+    format!("evaluate.limits.{}", threshold.name())
 }
 
 fn unknown_metric(path: String, name: &str, task: PredictionTask) -> JobError {
@@ -440,22 +451,23 @@ async fn validate_prediction(
     now_ns: i64,
 ) -> Result<ValidatedRequest, ExecutionError> {
     let artifact = load_artifact(context, request).await?;
-    let planned = plan(&request.job, &context.stores, now_ns).await?;
+    let dataset_plan = plan(&request.job, &context.stores, now_ns).await?;
     let session = create_session(&context.stores, now_ns);
-    let watcher = DriftMonitor::for_request(&context.registry, request, &artifact).await?;
-    let rows = sheaf_score::scored_output(artifact, request, watcher.as_ref(), &planned.schema);
-    let columns = rows.compile(planned.schema.clone(), &session).map_err(ExecutionError::from)?.schema();
+    let drift_monitor = DriftMonitor::for_request(&context.registry, request, &artifact).await?;
+    let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
+    let output_schema = output_rows.compile(dataset_plan.schema.clone(), &session).map_err(ExecutionError::from)?.schema();
     // Check that the output can be written before anything runs.
     let target = request.target(String::new());
     target.check(&context.stores).await?;
-    target.check_columns(&context.stores, columns, true).await?;
-    let dataset = &planned.dataset;
-    let (units, shards) = (u64::from(dataset.units()), u64::from(planned.shards()));
+    // `true` means that the schema lists all output columns.
+    target.check_columns(&context.stores, output_schema, true).await?;
+    let dataset = &dataset_plan.dataset;
+    let (units, shards) = (u64::from(dataset.units()), u64::from(dataset_plan.shards()));
     // Scoring caches no encoded data, so its memory estimate is zero.
-    let estimate = JobSizeEstimate { rows: planned.rows, units, shards, ..JobSizeEstimate::default() };
-    let data = dataset.fingerprint();
-    context.plans.insert(Job::clone(&request.job), planned);
-    Ok(ValidatedRequest { data, estimate, existing: None, earlier: None, scored: None })
+    let estimate = JobSizeEstimate { rows: dataset_plan.rows, units, shards, ..JobSizeEstimate::default() };
+    let data_fingerprint = dataset.fingerprint();
+    context.plans.insert(Job::clone(&request.job), dataset_plan);
+    Ok(ValidatedRequest { data_fingerprint, estimate, existing_model: None, warm_start_model: None, scoring_fingerprint: None })
 }
 
 /// Loads the artifact of the model that a prediction request refers to.

@@ -187,7 +187,7 @@ fn job_with_a_missing_request_does_not_break_the_listing() {
 /// already be one day old.
 #[test]
 fn certificates_outlive_a_long_coordinator_outage() {
-    assert_eq!(EnrollmentOptions::at("pki").lifetime, Duration::from_secs(14 * 86_400));
+    assert_eq!(EnrollmentOptions::in_directory("pki").lifetime, Duration::from_secs(14 * 86_400));
 }
 
 /// An invalid flag (exit code 2) or a used token (exit code 4) fails the same way on every restart.

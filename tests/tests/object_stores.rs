@@ -78,7 +78,7 @@ async fn check_store_operations(stores: &StoreRegistry, prefix: &str) {
     stores.copy(&at("again"), &at("one")).await.unwrap();
     assert_eq!(stores.size(&at("one")).await.unwrap(), Some(large.len() as u64));
     assert_eq!(stores.list(prefix).await.unwrap(), [at("again"), at("deep/large one"), at("one")]);
-    assert_eq!(stores.delete_folder(&at("deep")).await.unwrap(), 1);
+    assert_eq!(stores.delete_directory(&at("deep")).await.unwrap(), 1);
     stores.delete(&at("again")).await.unwrap();
     stores.delete(&at("again")).await.unwrap();
     assert_eq!(stores.list(prefix).await.unwrap(), [at("one")]);

@@ -145,7 +145,7 @@ fn check_grpc_health(address: &str) {
     runtime.block_on(async {
         let check = async |secret: &str, service: &str| {
             let trust = ClusterCredentials::Secret(ClusterSecret::from_text(secret));
-            let channel = connect(&ConnectionTarget { address: address.to_owned(), trust }).await.unwrap();
+            let channel = connect(&ConnectionTarget { address: address.to_owned(), credentials: trust }).await.unwrap();
             HealthClient::new(channel).check(HealthCheckRequest { service: service.to_owned() }).await
         };
         let services = ["Job", "Worker", "Query", "Trigger", "Node"].map(|name| format!("sheaf.v1.{name}Service"));
@@ -251,7 +251,7 @@ fn draining_processes_are_not_ready() {
     // An open health watch keeps the coordinator running while it waits for open calls to finish.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
-        let target = ConnectionTarget { address, trust: ClusterCredentials::Secret(ClusterSecret::from_text(SECRET)) };
+        let target = ConnectionTarget { address, credentials: ClusterCredentials::Secret(ClusterSecret::from_text(SECRET)) };
         let request = HealthCheckRequest { service: "sheaf.v1.WorkerService".to_owned() };
         let mut watch = HealthClient::new(connect(&target).await.unwrap()).watch(request).await.unwrap().into_inner();
         let mut next_status = async || watch.message().await.unwrap().map(|response| response.status);

@@ -271,7 +271,7 @@ fn leaf_index_model(model: &TreeModel, schema: &EncodedSchema) -> (EncodedSchema
         link: LinkFunction::Identity,
         base: vec![0.0; trees.len()],
         trees,
-        single: false,
+        single_precision: false,
     };
     (EncodedSchema { classes, ..schema.clone() }, Model::Trees(model))
 }

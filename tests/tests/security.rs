@@ -65,7 +65,7 @@ async fn certificate_from_another_authority_is_rejected() {
         let mut files = issue_tls_files(&other, elsewhere.path(), *role, DAY);
         // Make the client trust this cluster too, so that the rejection can only come from the server.
         std::fs::write(&files.ca, format!("{}{}", other.pem(), coordinator.authority.pem())).unwrap();
-        let target = ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Tls(files.clone()) };
+        let target = ConnectionTarget { address: coordinator.address(), credentials: ClusterCredentials::Tls(files.clone()) };
         let error = connect(&target).await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
         assert!(
@@ -75,7 +75,7 @@ async fn certificate_from_another_authority_is_rejected() {
         assert_eq!((error.exit(), error.is_retryable()), (ExitReason::Denied, false));
         // Conversely, a client that only trusts the other CA rejects this cluster.
         files.ca = elsewhere.path().join("pki/ca.pem");
-        let error = connect(&ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Tls(files) })
+        let error = connect(&ConnectionTarget { address: coordinator.address(), credentials: ClusterCredentials::Tls(files) })
             .await
             .unwrap_err();
         assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
@@ -89,8 +89,10 @@ async fn certificate_from_another_authority_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_secret_grants_all_roles_and_role_secret_grants_one() {
     let (coordinator, secret) = SecuredCoordinator::secret().await;
-    let target =
-        |secret: ClusterSecret| ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Secret(secret) };
+    let target = |secret: ClusterSecret| ConnectionTarget {
+        address: coordinator.address(),
+        credentials: ClusterCredentials::Secret(secret),
+    };
     let channel = connect(&target(secret.clone())).await.unwrap();
     check_every_method(&channel, PeerRole::ALL, "a holder of the secret").await;
     for role in PeerRole::ALL {
@@ -122,7 +124,9 @@ fn a_worker_serves_partials_only_to_workers() {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         for (secret, is_allowed) in callers {
             let channel =
-                connect(&ConnectionTarget { address: address.clone(), trust: ClusterCredentials::Secret(secret) }).await.unwrap();
+                connect(&ConnectionTarget { address: address.clone(), credentials: ClusterCredentials::Secret(secret) })
+                    .await
+                    .unwrap();
             for &method in &methods {
                 let code = call(&channel, method).await;
                 assert_eq!(matches!(code, Code::Unauthenticated | Code::PermissionDenied), !is_allowed, "{method}: {code:?}");
@@ -138,7 +142,7 @@ async fn a_secret_does_not_leave_this_machine() {
     // This address is reserved for documentation. The error occurs before any packet is sent.
     let target = ConnectionTarget {
         address: "192.0.2.1:7700".to_owned(),
-        trust: ClusterCredentials::Secret(ClusterSecret::from_text("canary")),
+        credentials: ClusterCredentials::Secret(ClusterSecret::from_text("canary")),
     };
     let error = connect(&target).await.unwrap_err();
     assert!(matches!(error, ConnectError::NotLoopback { .. }), "{error}");
@@ -186,8 +190,10 @@ async fn tls_1_2_and_plaintext_are_rejected() {
     // A fatal alert: protocol_version (70).
     assert_eq!(alert.await.unwrap(), [0x15, 0x03, 0x03, 0x00, 0x02, 0x02, 70]);
 
-    let plain =
-        ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Secret(ClusterSecret::from_text("s")) };
+    let plain = ConnectionTarget {
+        address: coordinator.address(),
+        credentials: ClusterCredentials::Secret(ClusterSecret::from_text("s")),
+    };
     let error = connect(&plain).await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
     // The hint depends on which side times out first.
@@ -197,7 +203,8 @@ async fn tls_1_2_and_plaintext_are_rejected() {
 
     let (open, _) = SecuredCoordinator::secret().await;
     let files = open.files(PeerRole::Client, DAY);
-    let error = connect(&ConnectionTarget { address: open.address(), trust: ClusterCredentials::Tls(files) }).await.unwrap_err();
+    let error =
+        connect(&ConnectionTarget { address: open.address(), credentials: ClusterCredentials::Tls(files) }).await.unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
     open.stop().await;
 }
@@ -213,7 +220,7 @@ async fn invalid_tls_options_fail_at_startup() {
     let text = start_error(options.clone()).await;
     assert!(text.contains("refusing to listen on 0.0.0.0:0 without TLS") && text.contains("--tls-cert"), "{text}");
     options.listen = ([127, 0, 0, 1], 0).into();
-    options.enrolling = Some(sheaf_runtime::pki::EnrollmentOptions::at(dir.path()));
+    options.enrollment = Some(sheaf_runtime::pki::EnrollmentOptions::in_directory(dir.path()));
     assert!(start_error(options).await.contains("--pki requires TLS"));
 
     let authority = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap();
@@ -315,7 +322,7 @@ async fn certificate_renewal_keeps_the_connection_alive() {
     let target = join(&coordinator.address(), &token, "w1", &state).await.unwrap();
     // A restart reuses the valid certificate and needs no second token.
     let first = join(&coordinator.address(), &token, "w1", &state).await.unwrap();
-    let ClusterCredentials::Tls(files) = &first.trust else { panic!("no certificate") };
+    let ClusterCredentials::Tls(files) = &first.credentials else { panic!("no certificate") };
     let end = || CertificateInfo::read(&read_certificates(&files.certificate).unwrap()[0]).unwrap().not_after;
     let (issued, channel) = (end(), connect(&target).await.unwrap());
     // Open a second connection with a copy of the certificate, which is not renewed.
@@ -323,8 +330,10 @@ async fn certificate_renewal_keeps_the_connection_alive() {
     std::fs::copy(&files.key, &copy.key).unwrap();
     let certificate = coordinator.dir.path().join("copy-certificate.pem");
     std::fs::copy(&files.certificate, &certificate).unwrap();
-    let idle =
-        ConnectionTarget { address: coordinator.address(), trust: ClusterCredentials::Tls(TlsFiles { certificate, ..copy }) };
+    let idle = ConnectionTarget {
+        address: coordinator.address(),
+        credentials: ClusterCredentials::Tls(TlsFiles { certificate, ..copy }),
+    };
     let unrenewed = connect(&idle).await.unwrap();
 
     let began = Instant::now();

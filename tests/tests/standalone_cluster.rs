@@ -285,7 +285,7 @@ fn a_thousand_submits_with_one_key_are_one_job() {
     let secret = contexts["contexts"]["local"]["secret"].as_str().unwrap();
     let target = ConnectionTarget {
         address: cluster.address().to_string(),
-        trust: ClusterCredentials::Secret(ClusterSecret::from_text(secret)),
+        credentials: ClusterCredentials::Secret(ClusterSecret::from_text(secret)),
     };
     let place = ClusterConnection { target, namespace: "default".into(), allow: Vec::new() };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();

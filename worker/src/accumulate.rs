@@ -31,8 +31,8 @@ impl<'a> AccumulatorMemory<'a> {
     /// Reserves memory for a thread's first accumulator. This always succeeds for the first thread, and for the others
     /// only if it fits.
     pub fn admit_thread(&self) -> Option<MemoryGrant> {
-        let first = !self.has_admitted.swap(true, Ordering::Relaxed);
-        if first || self.bytes == 0 { Some(self.reserve()) } else { self.budget.try_reserve_working(self.bytes) }
+        let is_first = !self.has_admitted.swap(true, Ordering::Relaxed);
+        if is_first || self.bytes == 0 { Some(self.reserve()) } else { self.budget.try_reserve_working(self.bytes) }
     }
 
     /// Reserves memory for an accumulator, even if that exceeds the budget.
@@ -50,8 +50,8 @@ pub(crate) struct ReservedPartial<T> {
 
 impl<T> ReservedPartial<T> {
     /// Attaches a reservation to a partial.
-    pub fn new(value: T, room: MemoryGrant) -> Self {
-        Self { value, grant: room }
+    pub fn new(value: T, grant: MemoryGrant) -> Self {
+        Self { value, grant }
     }
 
     /// Merges two partials, keeping the reservation of `self` and releasing that of `right`.
@@ -82,28 +82,26 @@ pub(crate) fn accumulate_ranges<T: Send>(
     add: impl Fn(u32, &mut Option<T>) -> Result<u64, ShardFault> + Sync,
     merge: impl Fn(T, T) -> Result<T, ExecutionError> + Sync,
 ) -> Result<(RangeSums<T>, u64), ShardFault> {
-    let shards_of = |(at, range): (usize, &Range<u32>)| range.clone().map(move |shard| (at, shard));
-    let shards: Vec<(usize, u32)> = ranges.iter().enumerate().flat_map(shards_of).collect();
+    let indexed_shards = |(range_index, range): (usize, &Range<u32>)| range.clone().map(move |shard| (range_index, shard));
+    let shards: Vec<(usize, u32)> = ranges.iter().enumerate().flat_map(indexed_shards).collect();
     let totals: Vec<Mutex<Option<ReservedPartial<T>>>> = ranges.iter().map(|_| Mutex::default()).collect();
-    let (next, rows) = (AtomicUsize::new(0), AtomicU64::new(0));
-    let thread = |_: usize| -> Result<(), ShardFault> {
+    let (next_position, rows) = (AtomicUsize::new(0), AtomicU64::new(0));
+    let run_thread = |_: usize| -> Result<(), ShardFault> {
         let Some(grant) = memory.admit_thread() else { return Ok(()) };
         let mut accumulator = ThreadAccumulator { range_index: 0, sum: None, grant };
-        let mut last = shards.first().map_or(0, |(_, shard)| *shard);
-        while let Some((at, shard)) = shards.get(next.fetch_add(1, Ordering::Relaxed)).copied() {
-            if accumulator.range_index != at {
-                let done = std::mem::replace(
-                    &mut accumulator,
-                    ThreadAccumulator { range_index: at, sum: None, grant: memory.reserve() },
-                );
-                add_to_total(&totals, done, last, &merge)?;
+        let mut last_shard = shards.first().map_or(0, |(_, shard)| *shard);
+        while let Some((range_index, shard)) = shards.get(next_position.fetch_add(1, Ordering::Relaxed)).copied() {
+            if accumulator.range_index != range_index {
+                let finished_accumulator =
+                    std::mem::replace(&mut accumulator, ThreadAccumulator { range_index, sum: None, grant: memory.reserve() });
+                add_to_total(&totals, finished_accumulator, last_shard, &merge)?;
             }
             rows.fetch_add(add(shard, &mut accumulator.sum)?, Ordering::Relaxed);
-            last = shard;
+            last_shard = shard;
         }
-        add_to_total(&totals, accumulator, last, &merge)
+        add_to_total(&totals, accumulator, last_shard, &merge)
     };
-    (0..rayon::current_num_threads()).into_par_iter().with_max_len(1).map(thread).collect::<Result<(), _>>()?;
+    (0..rayon::current_num_threads()).into_par_iter().with_max_len(1).map(run_thread).collect::<Result<(), _>>()?;
     let sums = totals.into_iter().map(|slot| slot.into_inner().unwrap_or_else(PoisonError::into_inner));
     Ok((ranges.iter().cloned().zip(sums).collect(), rows.into_inner()))
 }

@@ -27,15 +27,15 @@ pub type PartKey = Arc<str>;
 /// The cache of encoded shards. Clones share the state.
 #[derive(Clone)]
 pub struct ShardCache {
-    inner: Arc<Inner>,
+    inner: Arc<ShardCacheState>,
 }
 
-struct Inner {
+struct ShardCacheState {
     budget: MemoryBudget,
     trimmer: HeapTrimmer,
-    spill: PathBuf,
-    next_file: AtomicU64,
-    states: Arc<StateDirectory>,
+    spill_dir: PathBuf,
+    next_file_number: AtomicU64,
+    state_directory: Arc<StateDirectory>,
     parts: Mutex<BTreeMap<PartKey, CachedPart>>,
 }
 
@@ -43,7 +43,7 @@ struct Inner {
 #[derive(Default)]
 struct CachedPart {
     /// The number of open stages that use the part.
-    users: usize,
+    user_count: usize,
     /// The shard ranges that running steps are reading.
     pinned: Vec<Arc<[Range<u32>]>>,
     shards: BTreeMap<u32, CacheEntry>,
@@ -58,8 +58,8 @@ impl CachedPart {
             .any(|entry| matches!(entry, CacheEntry::Memory { values: PartValues::Column(EncodedColumn::Bytes { .. }), .. }))
     }
 
-    fn is_pinned(&self, index: u32) -> bool {
-        self.pinned.iter().any(|ranges| ranges.iter().any(|range| range.contains(&index)))
+    fn is_pinned(&self, shard: u32) -> bool {
+        self.pinned.iter().any(|ranges| ranges.iter().any(|range| range.contains(&shard)))
     }
 }
 
@@ -74,7 +74,7 @@ impl Drop for PartUsageGuard {
         let mut parts = self.cache.parts();
         for key in &self.keys {
             if let Some(part) = parts.get_mut(key) {
-                part.users -= 1;
+                part.user_count -= 1;
             }
         }
     }
@@ -94,13 +94,13 @@ impl PartUsageGuard {
     }
 
     /// Evicts the parts of one shard, except those that a step has pinned.
-    pub fn evict_shard(&self, index: u32) {
+    pub fn evict_shard(&self, shard: u32) {
         let mut parts = self.cache.parts();
-        let idle = |key: &PartKey| {
-            let part = parts.get_mut(key).filter(|part| !part.is_pinned(index))?;
-            part.shards.remove(&index)
+        let remove_unpinned = |key: &PartKey| {
+            let part = parts.get_mut(key).filter(|part| !part.is_pinned(shard))?;
+            part.shards.remove(&shard)
         };
-        let evicted: Vec<Option<CacheEntry>> = self.keys.iter().map(idle).collect();
+        let evicted: Vec<Option<CacheEntry>> = self.keys.iter().map(remove_unpinned).collect();
         drop(parts);
         // Dropping an entry may delete a file, so do it without holding the lock.
         drop(evicted);
@@ -126,7 +126,7 @@ impl Drop for PinnedShards {
         let mut parts = self.cache.parts();
         for key in &self.keys {
             if let Some(part) = parts.get_mut(key) {
-                part.pinned.retain(|needed| !Arc::ptr_eq(needed, &self.ranges));
+                part.pinned.retain(|pinned_ranges| !Arc::ptr_eq(pinned_ranges, &self.ranges));
             }
         }
     }
@@ -146,16 +146,25 @@ pub struct CachedShard {
 }
 
 impl ShardCache {
-    /// Creates an empty cache. `spill` must be an existing directory that only this process uses.
-    pub fn new(budget: MemoryBudget, spill: &Path) -> Self {
-        let (states, spill) = (Arc::new(StateDirectory::new(spill)), spill.to_owned());
-        let (trimmer, next_file) = (HeapTrimmer::new(budget.limit()), AtomicU64::new(0));
-        Self { inner: Arc::new(Inner { budget, trimmer, spill, next_file, states, parts: Mutex::default() }) }
+    /// Creates an empty cache. `spill_dir` must be an existing directory that only this process uses.
+    pub fn new(budget: MemoryBudget, spill_dir: &Path) -> Self {
+        let (state_directory, spill_dir) = (Arc::new(StateDirectory::new(spill_dir)), spill_dir.to_owned());
+        let (trimmer, next_file_number) = (HeapTrimmer::new(budget.limit()), AtomicU64::new(0));
+        Self {
+            inner: Arc::new(ShardCacheState {
+                budget,
+                trimmer,
+                spill_dir,
+                next_file_number,
+                state_directory,
+                parts: Mutex::default(),
+            }),
+        }
     }
 
     /// Returns the directory for spilled per-shard state.
     pub(crate) fn state_directory(&self) -> &Arc<StateDirectory> {
-        &self.inner.states
+        &self.inner.state_directory
     }
 
     /// Returns the memory budget.
@@ -167,29 +176,31 @@ impl ShardCache {
     pub fn mark_in_use(&self, keys: &[PartKey]) -> PartUsageGuard {
         let mut parts = self.parts();
         for key in keys {
-            parts.entry(Arc::clone(key)).or_default().users += 1;
+            parts.entry(Arc::clone(key)).or_default().user_count += 1;
         }
         PartUsageGuard { cache: self.clone(), keys: keys.to_vec() }
     }
 
-    /// Returns each shard in `wanted` that is not fully cached, with the positions in `keys` of its missing parts.
-    pub fn missing(&self, keys: &[PartKey], wanted: impl Iterator<Item = u32>) -> Vec<(u32, Vec<usize>)> {
+    /// Returns each of `shards` that is not fully cached, with the positions in `keys` of its missing parts.
+    pub fn missing(&self, keys: &[PartKey], shards: impl Iterator<Item = u32>) -> Vec<(u32, Vec<usize>)> {
         let parts = self.parts();
         let cached: Vec<Option<&CachedPart>> = keys.iter().map(|key| parts.get(key)).collect();
-        let lacks = |part: &Option<&CachedPart>, shard: u32| part.is_none_or(|part| !part.shards.contains_key(&shard));
-        let missing_parts = |shard: u32| (0..cached.len()).filter(|at| lacks(&cached[*at], shard)).collect::<Vec<_>>();
-        wanted.map(|shard| (shard, missing_parts(shard))).filter(|(_, missing)| !missing.is_empty()).collect()
+        let is_missing = |part: &Option<&CachedPart>, shard: u32| part.is_none_or(|part| !part.shards.contains_key(&shard));
+        let missing_parts =
+            |shard: u32| (0..cached.len()).filter(|position| is_missing(&cached[*position], shard)).collect::<Vec<_>>();
+        shards.map(|shard| (shard, missing_parts(shard))).filter(|(_, missing)| !missing.is_empty()).collect()
     }
 
-    /// Acquires the encoding lock of every part that is missing for the `wanted` shards, so that concurrent stages
+    /// Acquires the encoding lock of every part that is missing for the shards in `ranges`, so that concurrent stages
     /// encode a shared part only once.
     ///
     /// The locks are acquired in key order to prevent deadlock.
-    pub async fn lock_missing_parts(&self, keys: &[PartKey], wanted: &[Range<u32>]) -> Vec<tokio::sync::OwnedMutexGuard<()>> {
-        let missing = self.missing(keys, wanted.iter().cloned().flatten());
-        let lacking: BTreeSet<&PartKey> = missing.into_iter().flat_map(|(_, parts)| parts).map(|at| &keys[at]).collect();
+    pub async fn lock_missing_parts(&self, keys: &[PartKey], ranges: &[Range<u32>]) -> Vec<tokio::sync::OwnedMutexGuard<()>> {
+        let missing = self.missing(keys, ranges.iter().cloned().flatten());
+        let missing_keys: BTreeSet<&PartKey> =
+            missing.into_iter().flat_map(|(_, parts)| parts).map(|position| &keys[position]).collect();
         let mut guards = Vec::new();
-        for key in lacking {
+        for key in missing_keys {
             let lock = Arc::clone(&self.parts().entry(Arc::clone(key)).or_default().encoding_lock);
             guards.push(lock.lock_owned().await);
         }
@@ -203,7 +214,7 @@ impl ShardCache {
     }
 
     /// Stores parts of a shard in memory if the budget allows, and on disk otherwise.
-    pub fn insert(&self, index: u32, encoded: Vec<(PartKey, PartValues)>) -> Result<(), ExecutionError> {
+    pub fn insert(&self, shard: u32, encoded: Vec<(PartKey, PartValues)>) -> Result<(), ExecutionError> {
         let bytes: Vec<u64> = encoded.iter().map(|(_, values)| values.bytes()).collect();
         let (keys, values): (Vec<PartKey>, Vec<PartValues>) = encoded.into_iter().unzip();
         let entries: Vec<CacheEntry> = match self.reserve_all(&bytes) {
@@ -212,47 +223,48 @@ impl ShardCache {
             }
             None => {
                 // A step cannot run without its encoded shards, but it can recompute spilled state.
-                let retry = |fault| if self.inner.states.delete_all() { self.spill(index, &values) } else { Err(fault) };
-                self.spill(index, &values).or_else(retry)?.into_iter().map(CacheEntry::Spilled).collect()
+                let retry = |fault| if self.inner.state_directory.delete_all() { self.spill(shard, &values) } else { Err(fault) };
+                self.spill(shard, &values).or_else(retry)?.into_iter().map(CacheEntry::Spilled).collect()
             }
         };
         let mut parts = self.parts();
-        let old: Vec<Option<CacheEntry>> =
-            keys.into_iter().zip(entries).map(|(key, entry)| parts.entry(key).or_default().shards.insert(index, entry)).collect();
+        let replaced_entries: Vec<Option<CacheEntry>> =
+            keys.into_iter().zip(entries).map(|(key, entry)| parts.entry(key).or_default().shards.insert(shard, entry)).collect();
         drop(parts);
         // Dropping a replaced entry may delete a file, so do it without holding the lock.
-        drop(old);
+        drop(replaced_entries);
         Ok(())
     }
 
     /// Returns the parts of a shard, or `None` if any of them is missing.
-    pub fn get(&self, keys: &[PartKey], index: u32) -> Result<Option<CachedShard>, ExecutionError> {
-        let mut out: Vec<Result<PartValues, SpilledPart>> = Vec::with_capacity(keys.len());
+    pub fn get(&self, keys: &[PartKey], shard: u32) -> Result<Option<CachedShard>, ExecutionError> {
+        // `Ok` is a part in memory. `Err` is a spilled part, which is read after the lock is released.
+        let mut lookups: Vec<Result<PartValues, SpilledPart>> = Vec::with_capacity(keys.len());
         {
             let parts = self.parts();
             for key in keys {
-                match parts.get(key).and_then(|part| part.shards.get(&index)) {
+                match parts.get(key).and_then(|part| part.shards.get(&shard)) {
                     None => return Ok(None),
-                    Some(CacheEntry::Memory { values, .. }) => out.push(Ok(values.clone())),
-                    Some(CacheEntry::Spilled(spilled)) => out.push(Err(spilled.clone())),
+                    Some(CacheEntry::Memory { values, .. }) => lookups.push(Ok(values.clone())),
+                    Some(CacheEntry::Spilled(spilled)) => lookups.push(Err(spilled.clone())),
                 }
             }
         }
-        let on_disk: u64 = out.iter().filter_map(|part| part.as_ref().err()).map(SpilledPart::bytes).sum();
-        let grant = (on_disk > 0).then(|| self.inner.budget.force_reserve(on_disk));
-        let values = out.into_iter().map(|part| part.or_else(|spilled| spilled.read())).collect::<Result<_, _>>()?;
+        let spilled_bytes: u64 = lookups.iter().filter_map(|part| part.as_ref().err()).map(SpilledPart::bytes).sum();
+        let grant = (spilled_bytes > 0).then(|| self.inner.budget.force_reserve(spilled_bytes));
+        let values = lookups.into_iter().map(|part| part.or_else(|spilled| spilled.read())).collect::<Result<_, _>>()?;
         Ok(Some(CachedShard { values, grant }))
     }
 
     /// Reserves memory for data that replaces these parts of a shard, spilling the parts first if necessary. Returns
     /// `None` if it still does not fit.
-    pub fn displace(&self, keys: &[PartKey], index: u32, bytes: u64) -> Result<Option<MemoryGrant>, ExecutionError> {
+    pub fn displace(&self, keys: &[PartKey], shard: u32, bytes: u64) -> Result<Option<MemoryGrant>, ExecutionError> {
         if let Some(grant) = self.reserve_with_eviction(bytes) {
             return Ok(Some(grant));
         }
         let in_memory: Vec<(PartKey, PartValues)> = {
             let parts = self.parts();
-            let values = |key: &PartKey| match parts.get(key)?.shards.get(&index)? {
+            let values = |key: &PartKey| match parts.get(key)?.shards.get(&shard)? {
                 CacheEntry::Memory { values, .. } => Some((Arc::clone(key), values.clone())),
                 CacheEntry::Spilled(_) => None,
             };
@@ -262,25 +274,25 @@ impl ShardCache {
             return Ok(None);
         }
         let (keys, values): (Vec<PartKey>, Vec<PartValues>) = in_memory.into_iter().unzip();
-        let spilled = self.spill(index, &values)?;
+        let spilled = self.spill(shard, &values)?;
         drop(values);
-        self.replace(&keys, index, spilled);
+        self.replace(&keys, shard, spilled);
         Ok(self.reserve_with_eviction(bytes))
     }
 
     /// Replaces in-memory entries with their spilled copies.
-    fn replace(&self, keys: &[PartKey], index: u32, spilled: Vec<SpilledPart>) {
+    fn replace(&self, keys: &[PartKey], shard: u32, spilled: Vec<SpilledPart>) {
         let mut parts = self.parts();
-        let mut old = Vec::new();
+        let mut replaced_entries = Vec::new();
         for (key, spilled) in keys.iter().zip(spilled) {
             // Do not restore an entry that was evicted in the meantime.
-            if let Some(entry) = parts.get_mut(key).and_then(|part| part.shards.get_mut(&index)) {
-                old.push(std::mem::replace(entry, CacheEntry::Spilled(spilled)));
+            if let Some(entry) = parts.get_mut(key).and_then(|part| part.shards.get_mut(&shard)) {
+                replaced_entries.push(std::mem::replace(entry, CacheEntry::Spilled(spilled)));
             }
         }
         drop(parts);
         // Dropping a replaced entry may delete a file, so do it without holding the lock.
-        drop(old);
+        drop(replaced_entries);
     }
 
     /// Reserves spare memory for data that can be recomputed. Nothing is evicted for it.
@@ -298,11 +310,11 @@ impl ShardCache {
                 return grants;
             }
             let mut parts = self.parts();
-            let idle = parts.iter().find(|(_, part)| part.users == 0).map(|(key, _)| Arc::clone(key))?;
+            let unused_key = parts.iter().find(|(_, part)| part.user_count == 0).map(|(key, _)| Arc::clone(key))?;
             // The strings of different columns share memory pages, so evict all unused string columns together to free
             // any page.
             let evicted: Vec<(PartKey, CachedPart)> =
-                parts.extract_if(.., |key, part| *key == idle || (part.users == 0 && part.holds_strings())).collect();
+                parts.extract_if(.., |key, part| *key == unused_key || (part.user_count == 0 && part.holds_strings())).collect();
             drop(parts);
             drop(evicted);
             release_free_pages();
@@ -320,14 +332,14 @@ impl ShardCache {
     /// Returns the number of bytes reserved in memory and the number spilled to disk.
     pub fn sizes(&self) -> (u64, u64) {
         let spilled = |entry: &CacheEntry| if let CacheEntry::Spilled(spilled) = entry { spilled.bytes() } else { 0 };
-        let on_disk: u64 = self.parts().values().flat_map(|part| part.shards.values()).map(spilled).sum();
-        (self.inner.budget.used(), on_disk + self.inner.states.bytes())
+        let spilled_bytes: u64 = self.parts().values().flat_map(|part| part.shards.values()).map(spilled).sum();
+        (self.inner.budget.used(), spilled_bytes + self.inner.state_directory.bytes())
     }
 
-    fn spill(&self, index: u32, values: &[PartValues]) -> Result<Vec<SpilledPart>, ExecutionError> {
+    fn spill(&self, shard: u32, values: &[PartValues]) -> Result<Vec<SpilledPart>, ExecutionError> {
         // File names are never reused, so a file that is being read cannot be overwritten.
-        let number = self.inner.next_file.fetch_add(1, Ordering::Relaxed);
-        spill::write(&self.inner.spill.join(format!("{number}.parts")), index, values)
+        let file_number = self.inner.next_file_number.fetch_add(1, Ordering::Relaxed);
+        spill::write(&self.inner.spill_dir.join(format!("{file_number}.parts")), shard, values)
     }
 
     fn parts(&self) -> MutexGuard<'_, BTreeMap<PartKey, CachedPart>> {
@@ -357,85 +369,89 @@ mod tests {
 
     #[test]
     fn the_first_shards_stay_in_memory_and_the_rest_is_spilled() {
-        let folder = tempfile::tempdir().unwrap();
+        let spill_dir = tempfile::tempdir().unwrap();
         // A quarter of the budget is set aside for working memory.
-        let cache = ShardCache::new(MemoryBudget::new(BYTES * 4 * 4 / 3 + 4), folder.path());
-        let both = keys(&["a", "b"]);
-        let used = cache.mark_in_use(&both);
+        let cache = ShardCache::new(MemoryBudget::new(BYTES * 4 * 4 / 3 + 4), spill_dir.path());
+        let part_keys = keys(&["a", "b"]);
+        let usage_guard = cache.mark_in_use(&part_keys);
         for index in 0..5 {
-            insert(&cache, &both, index);
+            insert(&cache, &part_keys, index);
         }
         assert_eq!(cache.sizes(), (BYTES * 4, BYTES * 6));
         for index in 0..5 {
-            let found = cache.get(&both, index).unwrap().unwrap();
-            assert_eq!(found.values, [column(index), column(index)]);
-            let reading = if index < 2 { 0 } else { BYTES * 2 };
-            assert_eq!(cache.sizes().0, BYTES * 4 + reading, "parts that are read back count against the budget while in use");
+            let cached_shard = cache.get(&part_keys, index).unwrap().unwrap();
+            assert_eq!(cached_shard.values, [column(index), column(index)]);
+            let read_back_bytes = if index < 2 { 0 } else { BYTES * 2 };
+            assert_eq!(
+                cache.sizes().0,
+                BYTES * 4 + read_back_bytes,
+                "parts that are read back count against the budget while in use"
+            );
         }
-        assert_eq!(cache.missing(&both, 3..7), vec![(5, vec![0, 1]), (6, vec![0, 1])]);
+        assert_eq!(cache.missing(&part_keys, 3..7), vec![(5, vec![0, 1]), (6, vec![0, 1])]);
         // Another view shares one of the parts and lacks the other.
-        let other = keys(&["b", "c"]);
-        assert_eq!(cache.missing(&other, 0..1), vec![(0, vec![1])]);
-        let _used = cache.mark_in_use(&other);
-        drop(used);
+        let other_keys = keys(&["b", "c"]);
+        assert_eq!(cache.missing(&other_keys, 0..1), vec![(0, vec![1])]);
+        let _used = cache.mark_in_use(&other_keys);
+        drop(usage_guard);
         // Part `a` is now unused and is evicted to make room. The shared part `b` stays.
         insert(&cache, &keys(&["c"]), 0);
-        assert_eq!(cache.missing(&both, 0..1), vec![(0, vec![0])]);
-        assert!(cache.missing(&other, 0..1).is_empty());
+        assert_eq!(cache.missing(&part_keys, 0..1), vec![(0, vec![0])]);
+        assert!(cache.missing(&other_keys, 0..1).is_empty());
         assert_eq!(cache.sizes(), (BYTES * 3, BYTES * 3));
-        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 3);
+        assert_eq!(std::fs::read_dir(spill_dir.path()).unwrap().count(), 3);
     }
 
     #[test]
     fn displace_spills_columns_to_make_room() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = ShardCache::new(MemoryBudget::new(BYTES * 2 * 4 / 3 + 4), folder.path());
-        let both = keys(&["a", "b"]);
-        let _used = cache.mark_in_use(&both);
-        insert(&cache, &both, 0);
-        insert(&cache, &both, 1);
+        let spill_dir = tempfile::tempdir().unwrap();
+        let cache = ShardCache::new(MemoryBudget::new(BYTES * 2 * 4 / 3 + 4), spill_dir.path());
+        let part_keys = keys(&["a", "b"]);
+        let _used = cache.mark_in_use(&part_keys);
+        insert(&cache, &part_keys, 0);
+        insert(&cache, &part_keys, 1);
         assert_eq!(cache.sizes(), (BYTES * 2, BYTES * 2));
-        let grant = cache.displace(&both, 0, BYTES).unwrap().unwrap();
+        let grant = cache.displace(&part_keys, 0, BYTES).unwrap().unwrap();
         assert_eq!((grant.bytes(), cache.sizes()), (BYTES, (BYTES, BYTES * 4)));
-        assert_eq!(cache.get(&both, 0).unwrap().unwrap().values, [column(0), column(0)]);
+        assert_eq!(cache.get(&part_keys, 0).unwrap().unwrap().values, [column(0), column(0)]);
         // Parts that are already spilled cannot free more memory, but a request that fits still succeeds.
-        assert!(cache.displace(&both, 1, BYTES * 2).unwrap().is_none());
-        assert!(cache.displace(&both, 1, BYTES).unwrap().is_some());
+        assert!(cache.displace(&part_keys, 1, BYTES * 2).unwrap().is_none());
+        assert!(cache.displace(&part_keys, 1, BYTES).unwrap().is_some());
     }
 
     #[test]
     fn shard_with_an_evicted_part_is_a_cache_miss() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = ShardCache::new(MemoryBudget::new(1 << 20), folder.path());
-        let both = keys(&["a", "b"]);
-        insert(&cache, &both, 3);
-        assert!(cache.get(&both, 3).unwrap().is_some());
-        cache.mark_in_use(&both[1..]).evict_shard(3);
-        assert!(cache.get(&both, 3).unwrap().is_none());
-        assert_eq!(cache.missing(&both, 3..4), vec![(3, vec![1])]);
+        let spill_dir = tempfile::tempdir().unwrap();
+        let cache = ShardCache::new(MemoryBudget::new(1 << 20), spill_dir.path());
+        let part_keys = keys(&["a", "b"]);
+        insert(&cache, &part_keys, 3);
+        assert!(cache.get(&part_keys, 3).unwrap().is_some());
+        cache.mark_in_use(&part_keys[1..]).evict_shard(3);
+        assert!(cache.get(&part_keys, 3).unwrap().is_none());
+        assert_eq!(cache.missing(&part_keys, 3..4), vec![(3, vec![1])]);
         assert_eq!(cache.sizes(), (BYTES, 0));
     }
 
     /// Stages of different jobs share columns, and each evicts shards after its own steps.
     #[test]
     fn pinned_shards_are_not_evicted_by_other_stages() {
-        let folder = tempfile::tempdir().unwrap();
-        let cache = ShardCache::new(MemoryBudget::new(1 << 20), folder.path());
-        let (one, other) = (keys(&["target of one", "column"]), keys(&["column", "target of other"]));
-        let all = keys(&["target of one", "column", "target of other"]);
-        (0..4).for_each(|index| insert(&cache, &all, index));
-        let (using, used) = (cache.mark_in_use(&one), cache.mark_in_use(&other));
-        let (first, again) = (used.pin_shards(&[0..1, 2..3]), used.pin_shards(&[2..3, 3..4]));
-        assert_eq!(first.ranges(), [0..1, 2..3]);
-        (0..3).for_each(|index| using.evict_shard(index));
-        assert!(cache.missing(&other, [0, 2, 3].into_iter()).is_empty(), "these shards are pinned");
-        assert_eq!(cache.missing(&one, 0..4), vec![(0, vec![0]), (1, vec![0, 1]), (2, vec![0])]);
+        let spill_dir = tempfile::tempdir().unwrap();
+        let cache = ShardCache::new(MemoryBudget::new(1 << 20), spill_dir.path());
+        let (first_keys, second_keys) = (keys(&["target of one", "column"]), keys(&["column", "target of other"]));
+        let all_keys = keys(&["target of one", "column", "target of other"]);
+        (0..4).for_each(|index| insert(&cache, &all_keys, index));
+        let (first_guard, second_guard) = (cache.mark_in_use(&first_keys), cache.mark_in_use(&second_keys));
+        let (first_pin, second_pin) = (second_guard.pin_shards(&[0..1, 2..3]), second_guard.pin_shards(&[2..3, 3..4]));
+        assert_eq!(first_pin.ranges(), [0..1, 2..3]);
+        (0..3).for_each(|index| first_guard.evict_shard(index));
+        assert!(cache.missing(&second_keys, [0, 2, 3].into_iter()).is_empty(), "these shards are pinned");
+        assert_eq!(cache.missing(&first_keys, 0..4), vec![(0, vec![0]), (1, vec![0, 1]), (2, vec![0])]);
         // A second pin keeps the shard after the first one is dropped.
-        drop(first);
-        (0..3).for_each(|index| used.evict_shard(index));
-        assert_eq!(cache.missing(&other, 0..4), vec![(0, vec![0, 1]), (1, vec![0, 1])]);
-        drop(again);
-        used.evict_shard(2);
-        assert_eq!(cache.missing(&other, 2..4), vec![(2, vec![0, 1])]);
+        drop(first_pin);
+        (0..3).for_each(|index| second_guard.evict_shard(index));
+        assert_eq!(cache.missing(&second_keys, 0..4), vec![(0, vec![0, 1]), (1, vec![0, 1])]);
+        drop(second_pin);
+        second_guard.evict_shard(2);
+        assert_eq!(cache.missing(&second_keys, 2..4), vec![(2, vec![0, 1])]);
     }
 }

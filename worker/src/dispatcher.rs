@@ -41,9 +41,9 @@ pub(crate) struct CommandDispatcher {
 
 impl Drop for CommandDispatcher {
     fn drop(&mut self) {
-        for (stage, opened) in std::mem::take(&mut self.stages) {
+        for (stage, stage_state) in std::mem::take(&mut self.stages) {
             self.exchange.close_stage(&stage);
-            opened.close();
+            stage_state.close();
         }
     }
 }
@@ -56,18 +56,18 @@ struct OpenStage {
     closed: tokio_util::sync::CancellationToken,
     /// The latest step for which a `Compute` command has arrived.
     latest_step: watch::Sender<u64>,
-    held: Arc<HeldPartials>,
+    held_partials: Arc<HeldPartials>,
 }
 
 impl OpenStage {
     /// Runs the work of a step until it is done, the stage is closed, or a later step begins.
-    async fn run_step(&self, step: u64, work: impl Future<Output = ()>) {
-        let mut newest = self.latest_step.subscribe();
+    async fn run_step(&self, step: u64, step_future: impl Future<Output = ()>) {
+        let mut latest_step = self.latest_step.subscribe();
         tokio::select! {
-            () = work => {}
+            () = step_future => {}
             () = self.closed.cancelled() => {}
             // Other workers finished these shards first and the stage has advanced, so the result is no longer needed.
-            _ = newest.wait_for(|newest| *newest > step) => debug!(step, "step abandoned because the stage has advanced"),
+            _ = latest_step.wait_for(|latest_step| *latest_step > step) => debug!(step, "step abandoned because the stage has advanced"),
         }
     }
 
@@ -87,10 +87,12 @@ struct ComputeRequest {
     token: FencingToken,
     ranges: Vec<Range<u32>>,
     /// The encoded step input, unless it must be fetched.
-    message: Bytes,
+    step_input: Bytes,
     /// Whether the step input must be fetched separately.
-    fetch: bool,
-    message_key: String,
+    needs_fetch: bool,
+    /// The document key under which the step input is fetched through the relays. If it is empty, the input is fetched
+    /// by stage and step.
+    step_input_key: String,
     /// In a reduce-scatter step, tells the algorithm how to split its partials.
     routing: Option<Bytes>,
     /// The number of broadcast variables that the step uses.
@@ -104,9 +106,9 @@ impl CommandDispatcher {
         client: CoordinatorClient,
         reports: mpsc::Sender<v1::JoinClusterRequest>,
         resources: WorkerResources,
-        trust: ClusterCredentials,
+        credentials: ClusterCredentials,
     ) -> Self {
-        let exchange = resources.exchange.begin(worker, client.clone(), trust);
+        let exchange = resources.exchange.begin_session(worker, client.clone(), credentials);
         let pages = Arc::new(PageCache::new(client.clone(), resources.piece_bytes()));
         Self { worker, client, reports, resources, exchange, pages, stages: BTreeMap::new() }
     }
@@ -118,18 +120,18 @@ impl CommandDispatcher {
                 let DecodedStage(stage) = open.stage.try_into()?;
                 let DecodedToken(token) = open.token.try_into()?;
                 let create_stage = || {
-                    let (runner, closed, newest) = (OnceCell::new(), Default::default(), watch::Sender::new(0));
+                    let (runner, closed, latest_step) = (OnceCell::new(), Default::default(), watch::Sender::new(0));
                     Arc::new(OpenStage {
                         spec_hash: open.work.clone(),
                         runner,
                         closed,
-                        latest_step: newest,
-                        held: self.exchange.open_stage(&stage),
+                        latest_step,
+                        held_partials: self.exchange.open_stage(&stage),
                     })
                 };
-                let opened = Arc::clone(self.stages.entry(stage.clone()).or_insert_with(create_stage));
+                let stage_state = Arc::clone(self.stages.entry(stage.clone()).or_insert_with(create_stage));
                 let ranges = open.prepare.iter().map(|r| r.start..r.end).collect();
-                self.spawn_prepare(stage, token, opened, ranges);
+                self.spawn_prepare(stage, token, stage_state, ranges);
             }
             Command::Compute(compute) => {
                 let DecodedStage(stage) = compute.stage.try_into()?;
@@ -141,21 +143,21 @@ impl CommandDispatcher {
                     step,
                     token,
                     ranges,
-                    message,
-                    fetch,
-                    message_key,
+                    step_input: message,
+                    needs_fetch: fetch,
+                    step_input_key: message_key,
                     routing,
                     broadcast_count: chapters,
                 };
                 match self.stages.get(&request.stage) {
-                    Some(opened) => {
-                        opened.latest_step.send_if_modified(|newest| {
-                            let newer = *newest < request.step;
-                            *newest = request.step.max(*newest);
-                            newer
+                    Some(stage_state) => {
+                        stage_state.latest_step.send_if_modified(|latest_step| {
+                            let is_newer = *latest_step < request.step;
+                            *latest_step = request.step.max(*latest_step);
+                            is_newer
                         });
-                        opened.held.advance_to(step);
-                        self.spawn_compute(request, Arc::clone(opened));
+                        stage_state.held_partials.advance_to(step);
+                        self.spawn_compute(request, Arc::clone(stage_state));
                     }
                     None => anyhow::bail!("the coordinator asked for stage {} before opening it", request.stage),
                 }
@@ -163,48 +165,48 @@ impl CommandDispatcher {
             Command::CloseStage(close) => {
                 let DecodedStage(stage) = close.stage.try_into()?;
                 self.exchange.close_stage(&stage);
-                if let Some(opened) = self.stages.remove(&stage) {
-                    opened.close();
+                if let Some(stage_state) = self.stages.remove(&stage) {
+                    stage_state.close();
                 }
             }
             Command::Peers(list) => self.exchange.peers.replace(list.peers),
             Command::Reduce(reduce) => {
                 let DecodedStage(stage) = reduce.stage.clone().try_into()?;
                 let DecodedToken(token) = reduce.token.try_into()?;
-                let Some(opened) = self.stages.get(&stage).cloned() else {
+                let Some(stage_state) = self.stages.get(&stage).cloned() else {
                     anyhow::bail!("the coordinator asked for stage {stage} before opening it");
                 };
                 let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
-                let address = PushHeader { worker: self.worker, stage, step: reduce.step, token };
-                let work = async move { opened.run_step(address.step, context.reduce(&address, &reduce, &opened)).await };
-                self.resources.network.spawn(work.instrument(span));
+                let header = PushHeader { worker: self.worker, stage, step: reduce.step, token };
+                let task = async move { stage_state.run_step(header.step, context.reduce(&header, &reduce, &stage_state)).await };
+                self.resources.network_runtime.spawn(task.instrument(span));
             }
             Command::Welcome(_) | Command::Leave(_) => anyhow::bail!("received an unexpected Welcome or Leave command"),
         }
         Ok(())
     }
 
-    fn spawn_prepare(&self, stage: StageId, token: FencingToken, opened: Arc<OpenStage>, ranges: Vec<Range<u32>>) {
+    fn spawn_prepare(&self, stage: StageId, token: FencingToken, stage_state: Arc<OpenStage>, ranges: Vec<Range<u32>>) {
         let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
-        let closed = opened.closed.clone();
-        let work = closed.run_until_cancelled_owned(async move {
-            match context.prepare(&opened, ranges).await {
+        let closed = stage_state.closed.clone();
+        let task = closed.run_until_cancelled_owned(async move {
+            match context.prepare(&stage_state, ranges).await {
                 Ok(()) => {
                     context
                         .send_report(Report::Prepared(v1::Prepared { stage: Some((&stage).into()), token: Some(token.into()) }))
                         .await
                 }
-                Err(failed) => context.fail(&stage, token, failed).await,
+                Err(shard_fault) => context.handle_shard_failure(&stage, token, shard_fault).await,
             }
         });
-        self.resources.network.spawn(work.instrument(span));
+        self.resources.network_runtime.spawn(task.instrument(span));
     }
 
-    fn spawn_compute(&self, request: ComputeRequest, opened: Arc<OpenStage>) {
+    fn spawn_compute(&self, request: ComputeRequest, stage_state: Arc<OpenStage>) {
         let context = self.task_context();
         let span = stage_span(self.worker, &request.stage);
-        let work = async move { opened.run_step(request.step, context.compute(request, &opened)).await };
-        self.resources.network.spawn(work.instrument(span));
+        let task = async move { stage_state.run_step(request.step, context.compute(request, &stage_state)).await };
+        self.resources.network_runtime.spawn(task.instrument(span));
     }
 
     fn task_context(&self) -> CommandContext {
@@ -237,62 +239,62 @@ struct CommandContext {
 
 impl CommandContext {
     /// Reduces a partition and sends its result, or reports why that failed.
-    async fn reduce(mut self, address: &PushHeader, command: &v1::Reduce, opened: &OpenStage) {
-        let Err(fault) = self.send_reduced(address, command, opened).await else { return };
+    async fn reduce(mut self, header: &PushHeader, command: &v1::Reduce, stage_state: &OpenStage) {
+        let Err(fault) = self.send_reduced(header, command, stage_state).await else { return };
         debug!(step = command.step, partition = command.partition, error = %fault, "a partition could not be reduced");
-        let failed =
+        let report =
             v1::ReduceFailed { stage: command.stage.clone(), step: command.step, token: command.token, message: fault.message };
-        self.send_report(Report::ReduceFailed(failed)).await;
+        self.send_report(Report::ReduceFailed(report)).await;
     }
 
     async fn send_reduced(
         &mut self,
-        address: &PushHeader,
+        header: &PushHeader,
         command: &v1::Reduce,
-        opened: &OpenStage,
+        stage_state: &OpenStage,
     ) -> Result<(), ExecutionError> {
-        let steps = self
-            .runner(opened)
+        let iterative_stage = self
+            .runner(stage_state)
             .await?
-            .find_steps()
+            .iterative_stage()
             .ok_or_else(|| ExecutionError::internal("a stage of one-off tasks has no partitions"))?;
-        let result = self.exchange.reduce(command, steps, &opened.held, &self.resources).await?;
-        let pushed = push_result(&mut self.client, address, command.partition, result, &self.resources).await;
-        pushed.map_err(|status| rpc_fault("send the result", &status))
+        let result = self.exchange.reduce(command, iterative_stage, &stage_state.held_partials, &self.resources).await?;
+        let push_status = push_result(&mut self.client, header, command.partition, result, &self.resources).await;
+        push_status.map_err(|status| rpc_fault("send the result", &status))
     }
 
     /// Executes a `Compute` command and reports a failure to the coordinator.
-    async fn compute(mut self, request: ComputeRequest, opened: &OpenStage) {
+    async fn compute(mut self, request: ComputeRequest, stage_state: &OpenStage) {
         let (stage, token, ranges) = (request.stage.clone(), request.token, request.ranges.clone());
-        let first = ranges.first().map_or(0, |r| r.start);
-        let result = match self.runner(opened).await {
-            Ok(runner) => self.compute_and_push(request, runner, &opened.held).await,
-            Err(fault) => Err(ShardFault { shard: first, fault: fault.context("open the stage") }),
+        let first_shard = ranges.first().map_or(0, |r| r.start);
+        let result = match self.runner(stage_state).await {
+            Ok(runner) => self.compute_and_push(request, runner, &stage_state.held_partials).await,
+            Err(fault) => Err(ShardFault { shard: first_shard, fault: fault.context("open the stage") }),
         };
-        let Err(failed) = result else { return };
+        let Err(shard_fault) = result else { return };
         // Nothing was sent for this command, so return the other shards without counting them as failed. Do that before
         // reporting the failure, which may close the stage.
-        let rest = remove_shard(ranges, failed.shard);
-        if failed.fault.retry && !rest.is_empty() {
-            let ranges = rest.into_iter().map(|r| v1::ShardRange { start: r.start, end: r.end }).collect();
+        let remaining_ranges = remove_shard(ranges, shard_fault.shard);
+        if shard_fault.fault.retry && !remaining_ranges.is_empty() {
+            let ranges = remaining_ranges.into_iter().map(|r| v1::ShardRange { start: r.start, end: r.end }).collect();
             let (stage, token) = (Some((&stage).into()), Some(token.into()));
             self.send_report(Report::ShardsReturned(v1::ShardsReturned { stage, token, ranges })).await;
         }
-        self.fail(&stage, token, failed).await;
+        self.handle_shard_failure(&stage, token, shard_fault).await;
     }
 
     /// Opens the stage and preloads the shards that this worker is about to take over.
-    async fn prepare(&self, opened: &OpenStage, ranges: Vec<Range<u32>>) -> Result<(), ShardFault> {
-        let first = ranges.first().map_or(0, |r| r.start);
-        let runner = self.runner(opened).await;
-        let runner = runner.map_err(|fault| ShardFault { shard: first, fault: fault.context("open the stage") })?;
+    async fn prepare(&self, stage_state: &OpenStage, ranges: Vec<Range<u32>>) -> Result<(), ShardFault> {
+        let first_shard = ranges.first().map_or(0, |r| r.start);
+        let runner = self.runner(stage_state).await;
+        let runner = runner.map_err(|fault| ShardFault { shard: first_shard, fault: fault.context("open the stage") })?;
         if ranges.is_empty() {
             return Ok(());
         }
-        let preparing = AbortOnDropHandle::new(self.resources.reading.spawn(async move { runner.prepare(&ranges).await }));
-        preparing
+        let preload_task = AbortOnDropHandle::new(self.resources.io_runtime.spawn(async move { runner.prepare(&ranges).await }));
+        preload_task
             .await
-            .map_err(|e| ShardFault { shard: first, fault: retryable(format!("the preload task was aborted: {e}")) })?
+            .map_err(|e| ShardFault { shard: first_shard, fault: retryable(format!("the preload task was aborted: {e}")) })?
     }
 
     /// Fetches the missing broadcast variables and, unless the command included it, the step input.
@@ -302,9 +304,9 @@ impl CommandContext {
         runner: &StageRunner,
     ) -> Result<FetchedStepInput, ExecutionError> {
         let missing = runner.missing_broadcasts(request.broadcast_count).await;
-        let (first, mut fetched) = (missing.start, Vec::new());
+        let (first_missing, mut fetched) = (missing.start, Vec::new());
         loop {
-            let (from, to) = (first + fetched.len() as u32, request.broadcast_count);
+            let (from, to) = (first_missing + fetched.len() as u32, request.broadcast_count);
             if from >= to {
                 break;
             }
@@ -324,19 +326,19 @@ impl CommandContext {
                 });
             }
         }
-        let mut message = std::mem::take(&mut request.message);
-        if request.fetch {
-            let fetched = match request.message_key.as_str() {
+        let mut message = std::mem::take(&mut request.step_input);
+        if request.needs_fetch {
+            let fetched = match request.step_input_key.as_str() {
                 "" => fetch::step_input(&self.client, &request.stage, request.step, self.resources.piece_bytes()).await,
                 key => self.fetch_broadcast(key).await,
             };
             message = fetched.map_err(|s| rpc_fault("fetch the step input", &s))?;
         }
         Ok(FetchedStepInput {
-            message,
+            step_input: message,
             broadcast_count: request.broadcast_count,
-            first,
-            fetched,
+            first_broadcast_index: first_missing,
+            fetched_broadcasts: fetched,
             routing: request.routing.take(),
         })
     }
@@ -350,58 +352,59 @@ impl CommandContext {
         &mut self,
         mut request: ComputeRequest,
         runner: Arc<StageRunner>,
-        held: &HeldPartials,
+        held_partials: &HeldPartials,
     ) -> Result<(), ShardFault> {
-        let first = request.ranges.first().map_or(0, |r| r.start);
-        let began = Instant::now();
-        let input = self.fetch_step_input(&mut request, &runner).await.map_err(|fault| ShardFault { shard: first, fault })?;
-        let fetch_ns = if request.fetch || !input.fetched.is_empty() { elapsed_nanos(began) } else { 0 };
+        let first_shard = request.ranges.first().map_or(0, |r| r.start);
+        let start_time = Instant::now();
+        let input =
+            self.fetch_step_input(&mut request, &runner).await.map_err(|fault| ShardFault { shard: first_shard, fault })?;
+        let fetch_ns = if request.needs_fetch || !input.fetched_broadcasts.is_empty() { elapsed_nanos(start_time) } else { 0 };
         let ranges = request.ranges;
         // Compute on another runtime, because the network runtime must stay free to serve other workers.
-        let computing = self.resources.reading.spawn(async move { runner.compute(&ranges, input).await });
-        let computed = AbortOnDropHandle::new(computing).await;
-        let mut result = computed
-            .map_err(|e| ShardFault { shard: first, fault: retryable(format!("the compute task was aborted: {e}")) })??;
+        let compute_task = self.resources.io_runtime.spawn(async move { runner.compute(&ranges, input).await });
+        let join_result = AbortOnDropHandle::new(compute_task).await;
+        let mut result = join_result
+            .map_err(|e| ShardFault { shard: first_shard, fault: retryable(format!("the compute task was aborted: {e}")) })??;
         result.fetch_ns = fetch_ns;
-        result.split.drain(..).for_each(|partial| held.insert(request.step, partial, &self.resources.cache));
+        result.split_partials.drain(..).for_each(|partial| held_partials.insert(request.step, partial, &self.resources.cache));
         self.resources.metrics.record_result(&result);
         debug!(step = request.step, blocks = result.blocks.len(), "step computed");
-        let address = PushHeader { worker: self.worker, stage: request.stage, step: request.step, token: request.token };
-        let pushed = push_partials(&mut self.client, &address, result, &self.resources).await;
-        pushed.map_err(|s| ShardFault { shard: first, fault: rpc_fault("send partials", &s) })
+        let header = PushHeader { worker: self.worker, stage: request.stage, step: request.step, token: request.token };
+        let push_status = push_partials(&mut self.client, &header, result, &self.resources).await;
+        push_status.map_err(|s| ShardFault { shard: first_shard, fault: rpc_fault("send partials", &s) })
     }
 
     /// Returns the stage's runner, fetching and compiling the stage specification on first use.
-    async fn runner(&self, opened: &OpenStage) -> Result<Arc<StageRunner>, ExecutionError> {
+    async fn runner(&self, stage_state: &OpenStage) -> Result<Arc<StageRunner>, ExecutionError> {
         let open = || async {
             let document =
-                self.fetch_broadcast(&opened.spec_hash).await.map_err(|s| rpc_fault("fetch the stage specification", &s))?;
+                self.fetch_broadcast(&stage_state.spec_hash).await.map_err(|s| rpc_fault("fetch the stage specification", &s))?;
             let (resources, pages, exchange) = (self.resources.clone(), Arc::clone(&self.pages), Arc::clone(&self.exchange));
-            let opening = self.resources.reading.spawn(async move {
-                let work: StageSpecification = serde_json::from_slice(&document)
+            let open_task = self.resources.io_runtime.spawn(async move {
+                let spec: StageSpecification = serde_json::from_slice(&document)
                     .map_err(|e| ExecutionError::internal(format!("parse the stage specification: {e}")))?;
-                let (work, pages) = pages.resolve(work, &exchange).await?;
-                StageRunner::open(work, pages, resources).await
+                let (spec, pages) = pages.resolve(spec, &exchange).await?;
+                StageRunner::open(spec, pages, resources).await
             });
-            let runner = AbortOnDropHandle::new(opening)
+            let runner = AbortOnDropHandle::new(open_task)
                 .await
                 .map_err(|e| retryable(format!("the task that opens the stage was aborted: {e}")))??;
             debug!("stage opened");
             Ok(Arc::new(runner))
         };
-        opened.runner.get_or_try_init(open).await.map(Arc::clone)
+        stage_state.runner.get_or_try_init(open).await.map(Arc::clone)
     }
 
-    async fn fail(&self, stage: &StageId, token: FencingToken, failed: ShardFault) {
-        let ShardFault { shard, fault } = failed;
-        self.resources.metrics.shard_failed(fault.retry);
+    async fn handle_shard_failure(&self, stage: &StageId, token: FencingToken, shard_fault: ShardFault) {
+        let ShardFault { shard, fault } = shard_fault;
+        self.resources.metrics.record_shard_failure(fault.retry);
         warn!(shard, retry = fault.retry, error = %fault, "shard failed");
         self.report_failure(stage, token, shard, &fault).await;
     }
 
     async fn report_failure(&self, stage: &StageId, token: FencingToken, shard: u32, fault: &ExecutionError) {
         let (kind, message) = (to_proto_kind(fault.kind).into(), fault.message.clone());
-        let failed = v1::ShardFailed {
+        let report = v1::ShardFailed {
             stage: Some(stage.into()),
             token: Some(token.into()),
             shard,
@@ -410,7 +413,7 @@ impl CommandContext {
             kind,
             message,
         };
-        self.send_report(Report::ShardFailed(failed)).await;
+        self.send_report(Report::ShardFailed(report)).await;
     }
 
     async fn send_report(&self, message: Report) {
@@ -438,8 +441,8 @@ fn to_proto_kind(kind: ExecutionErrorKind) -> v1::FailKind {
     }
 }
 
-fn rpc_fault(what: &str, status: &tonic::Status) -> ExecutionError {
-    retryable(format!("{what}: {}", status.message()))
+fn rpc_fault(action: &str, status: &tonic::Status) -> ExecutionError {
+    retryable(format!("{action}: {}", status.message()))
 }
 
 fn retryable(message: String) -> ExecutionError {

@@ -31,7 +31,7 @@ pub enum WorkerError {
 
 impl WorkerError {
     /// Returns the process exit code for this error.
-    pub fn exit(&self) -> ExitReason {
+    pub fn exit_reason(&self) -> ExitReason {
         match self {
             Self::Connect(error) => error.exit(),
             Self::Denied(_) => ExitReason::Denied,

@@ -50,19 +50,19 @@ where
     F: Future<Output = Result<(Bytes, u64), Status>>,
 {
     let piece = |from: usize| fetch_piece(v1::Piece { from: from as u64, most: piece_bytes as u64 });
-    let (first, size) = piece(0).await?;
-    if first.len() as u64 >= size {
-        return Ok(first);
+    let (first_piece, size) = piece(0).await?;
+    if first_piece.len() as u64 >= size {
+        return Ok(first_piece);
     }
-    let mut all = BytesMut::from(first);
-    while (all.len() as u64) < size {
-        let (next, _) = piece(all.len()).await?;
-        if next.is_empty() {
-            return Err(Status::data_loss(format!("received only {} of {size} bytes", all.len())));
+    let mut buffer = BytesMut::from(first_piece);
+    while (buffer.len() as u64) < size {
+        let (next_piece, _) = piece(buffer.len()).await?;
+        if next_piece.is_empty() {
+            return Err(Status::data_loss(format!("received only {} of {size} bytes", buffer.len())));
         }
-        all.extend_from_slice(&next);
+        buffer.extend_from_slice(&next_piece);
     }
-    Ok(all.freeze())
+    Ok(buffer.freeze())
 }
 
 #[cfg(test)]
@@ -81,9 +81,9 @@ mod tests {
             };
             assert_eq!(fetch_all_pieces(piece_bytes, fetch_piece).await.unwrap(), *text);
         }
-        let old = |_| async { Ok((text.clone(), 0)) };
-        assert_eq!(fetch_all_pieces(4, old).await.unwrap(), *text);
-        let short = |piece: v1::Piece| async move { Ok((if piece.from == 0 { text.clone() } else { Bytes::new() }, 30)) };
-        assert!(fetch_all_pieces(100, short).await.is_err());
+        let unchunked = |_| async { Ok((text.clone(), 0)) };
+        assert_eq!(fetch_all_pieces(4, unchunked).await.unwrap(), *text);
+        let truncated = |piece: v1::Piece| async move { Ok((if piece.from == 0 { text.clone() } else { Bytes::new() }, 30)) };
+        assert!(fetch_all_pieces(100, truncated).await.is_err());
     }
 }

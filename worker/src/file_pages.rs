@@ -51,15 +51,15 @@ impl PageCache {
     /// broadcast.
     pub(crate) async fn resolve(
         self: Arc<Self>,
-        work: StageSpecification,
+        spec: StageSpecification,
         exchange: &WorkerExchange,
     ) -> Result<(StageSpecification, StagePages), ExecutionError> {
-        let StageSpecification::Paged { work, index } = work else { return Ok((work, StagePages(None))) };
+        let StageSpecification::Paged { spec, index } = spec else { return Ok((spec, StagePages(None))) };
         let bytes = self.get_or_fetch(&index, exchange.fetch_broadcast(&index, self.piece_bytes)).await;
         let bytes = bytes.map_err(|status| retryable(&format!("fetch the index of the file list: {}", status.message())))?;
         let index = serde_json::from_slice(&bytes)
             .map_err(|e| ExecutionError::internal(format!("read the index of the file list: {e}")))?;
-        Ok((*work, StagePages(Some((index, self)))))
+        Ok((*spec, StagePages(Some((index, self)))))
     }
 
     async fn get_or_fetch(&self, hash: &str, fetch: impl Future<Output = Result<Bytes, Status>>) -> Result<Bytes, Status> {

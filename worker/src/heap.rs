@@ -15,15 +15,15 @@ const MAX_INTERVAL_BYTES: u64 = 32 << 20;
 /// Releases free heap pages when the process grows beyond its memory budget.
 pub(crate) struct HeapTrimmer {
     limit: u64,
-    /// The number of requested bytes between two checks, and the least growth between two trims.
-    interval: u64,
+    /// The number of requested bytes between two checks, and the minimum growth between two trims.
+    interval_bytes: u64,
     state: Mutex<TrimmerState>,
 }
 
 #[derive(Default)]
 struct TrimmerState {
     /// The bytes requested since the last check.
-    requested: u64,
+    requested_bytes: u64,
     /// The lowest resident size since the last trim. Trimming again is unlikely to get below it.
     baseline: u64,
 }
@@ -32,7 +32,7 @@ impl HeapTrimmer {
     /// Creates a trimmer for a memory budget of `limit` bytes.
     pub(crate) fn new(limit: u64) -> Self {
         let interval = (limit / INTERVAL_DIVISOR).clamp(MIN_INTERVAL_BYTES, MAX_INTERVAL_BYTES);
-        Self { limit, interval, state: Mutex::default() }
+        Self { limit, interval_bytes: interval, state: Mutex::default() }
     }
 
     /// Records a request for long-lived memory, and trims the heap if that is due.
@@ -43,14 +43,15 @@ impl HeapTrimmer {
     fn record_request_with(&self, bytes: u64, read_resident: impl Fn() -> Option<u64>, trim: impl FnOnce()) {
         // The lock is held during a trim, so that other threads cannot outpace it.
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.requested = state.requested.saturating_add(bytes);
-        if state.requested < self.interval {
+        state.requested_bytes = state.requested_bytes.saturating_add(bytes);
+        if state.requested_bytes < self.interval_bytes {
             return;
         }
-        state.requested = 0;
+        state.requested_bytes = 0;
         let Some(resident) = read_resident() else { return };
         state.baseline = state.baseline.min(resident);
-        if resident > self.limit && resident - state.baseline >= self.interval {
+        // Trim only above the budget, and only if the process has grown enough since the last trim for it to help.
+        if resident > self.limit && resident - state.baseline >= self.interval_bytes {
             trim();
             state.baseline = read_resident().unwrap_or(resident);
         }

@@ -12,10 +12,10 @@ use crate::stage::ComputeResult;
 /// The metrics of a worker. Clones share the state.
 #[derive(Clone)]
 pub struct WorkerMetrics {
-    inner: Arc<Inner>,
+    inner: Arc<MetricHandles>,
 }
 
-struct Inner {
+struct MetricHandles {
     registry: MetricsRegistry,
     readiness: ReadinessState,
     connected: GaugeMetric,
@@ -30,11 +30,11 @@ struct Inner {
     budget_used_bytes: GaugeMetric,
     rows: CounterMetric,
     read_bytes: CounterMetric,
-    read: SecondsCounter,
-    compute: SecondsCounter,
-    merge: SecondsCounter,
+    read_time: SecondsCounter,
+    compute_time: SecondsCounter,
+    merge_time: SecondsCounter,
     computed_commands: CounterMetric,
-    blocks: CounterMetric,
+    pushed_blocks: CounterMetric,
     pushes: CounterMetric,
     pushed_bytes: CounterMetric,
     failures: FixedLabelFamily<CounterMetric>,
@@ -50,7 +50,7 @@ impl WorkerMetrics {
     /// Creates zeroed metrics. The worker is not ready until it has joined a cluster.
     pub fn new() -> Self {
         let mut registry = MetricsRegistry::new("worker");
-        let inner = Inner {
+        let inner = MetricHandles {
             readiness: ReadinessState::new_not_ready("it has not joined a cluster yet"),
             connected: registry.gauge("connected", "1 while the worker is a member of a cluster"),
             joins: registry.counter("joins", "Times that the worker joined; each after the first is a reconnection"),
@@ -67,11 +67,11 @@ impl WorkerMetrics {
             budget_used_bytes: registry.gauge("memory_budget_used_bytes", "Bytes of the memory budget that are reserved"),
             rows: registry.counter("rows", "Rows processed, summed over all steps"),
             read_bytes: registry.counter("read_bytes", "Bytes of input read"),
-            read: registry.seconds_counter("read_seconds", "Time spent reading and encoding"),
-            compute: registry.seconds_counter("compute_seconds", "Time spent computing partials"),
-            merge: registry.seconds_counter("merge_seconds", "Time spent merging partials"),
+            read_time: registry.seconds_counter("read_seconds", "Time spent reading and encoding"),
+            compute_time: registry.seconds_counter("compute_seconds", "Time spent computing partials"),
+            merge_time: registry.seconds_counter("merge_seconds", "Time spent merging partials"),
             computed_commands: registry.counter("answers", "Shard assignments that were computed"),
-            blocks: registry.counter("blocks_pushed", "Blocks of partials that were sent"),
+            pushed_blocks: registry.counter("blocks_pushed", "Blocks of partials that were sent"),
             pushes: registry.counter("pushes", "Messages with blocks that were sent"),
             pushed_bytes: registry.counter("pushed_bytes", "Bytes of blocks that were sent"),
             failures: registry.counter_family(
@@ -98,9 +98,9 @@ impl WorkerMetrics {
     }
 
     /// Records that the session ended, and marks the worker as not ready.
-    pub fn record_disconnect(&self, why: &str) {
+    pub fn record_disconnect(&self, reason: &str) {
         self.inner.connected.set(0);
-        self.inner.readiness.set_not_ready(why);
+        self.inner.readiness.set_not_ready(reason);
     }
 
     /// Records the row count and timings of a finished `Compute` command.
@@ -108,35 +108,35 @@ impl WorkerMetrics {
         self.inner.computed_commands.inc();
         self.inner.rows.inc_by(result.rows);
         self.inner.read_bytes.inc_by(result.bytes_read);
-        self.inner.read.add_ns(result.read_ns);
-        self.inner.compute.add_ns(result.compute_ns);
-        self.inner.merge.add_ns(result.merge_ns);
+        self.inner.read_time.add_ns(result.read_ns);
+        self.inner.compute_time.add_ns(result.compute_ns);
+        self.inner.merge_time.add_ns(result.merge_ns);
     }
 
     /// Records a message with partials that was sent to the coordinator.
     pub fn record_push(&self, blocks: usize, bytes: usize) {
         self.inner.pushes.inc();
-        self.inner.blocks.inc_by(blocks as u64);
+        self.inner.pushed_blocks.inc_by(blocks as u64);
         self.inner.pushed_bytes.inc_by(bytes as u64);
     }
 
     /// Counts bytes that another worker has fetched.
-    pub(crate) fn sent_to_peer(&self, bytes: usize) {
+    pub(crate) fn record_peer_bytes(&self, bytes: usize) {
         self.inner.peer_bytes.inc_by(bytes as u64);
     }
 
     /// Counts bytes of per-shard state that were written to disk.
-    pub(crate) fn state_written(&self, bytes: u64) {
+    pub(crate) fn record_state_write(&self, bytes: u64) {
         self.inner.state_written_bytes.inc_by(bytes);
     }
 
     /// Counts bytes of per-shard state that were read from disk.
-    pub(crate) fn state_read(&self, bytes: u64) {
+    pub(crate) fn record_state_read(&self, bytes: u64) {
         self.inner.state_read_bytes.inc_by(bytes);
     }
 
     /// Counts a shard whose state could be kept neither in memory nor on disk.
-    pub(crate) fn state_discarded(&self) {
+    pub(crate) fn record_state_discard(&self) {
         self.inner.state_discards.inc();
     }
 
@@ -147,13 +147,13 @@ impl WorkerMetrics {
     }
 
     /// Counts a shard that could not be computed.
-    pub fn shard_failed(&self, retry: bool) {
+    pub fn record_shard_failure(&self, retry: bool) {
         self.inner.failures.with_label(if retry { "yes" } else { "no" }).inc();
     }
 }
 
 /// The admin endpoints of a worker.
-pub struct WorkerPages {
+pub struct WorkerAdminPages {
     /// The worker's metrics.
     pub metrics: WorkerMetrics,
     /// The cache whose size is reported.
@@ -163,7 +163,7 @@ pub struct WorkerPages {
 }
 
 #[tonic::async_trait]
-impl AdminPages for WorkerPages {
+impl AdminPages for WorkerAdminPages {
     async fn metrics(&self) -> Result<String, String> {
         let (cached, spilled) = self.cache.sizes();
         let inner = &self.metrics.inner;
@@ -196,15 +196,15 @@ mod tests {
 
     #[tokio::test]
     async fn events_update_metrics_and_readiness() {
-        let (metrics, folder) = (WorkerMetrics::new(), tempfile::tempdir().unwrap());
+        let (metrics, spill_dir) = (WorkerMetrics::new(), tempfile::tempdir().unwrap());
         let budget = MemoryBudget::new(1 << 20);
-        let cache = ShardCache::new(budget.clone(), folder.path());
-        let pages = WorkerPages { metrics: metrics.clone(), cache, budget };
+        let cache = ShardCache::new(budget.clone(), spill_dir.path());
+        let pages = WorkerAdminPages { metrics: metrics.clone(), cache, budget };
         assert_eq!(pages.ready().await.unwrap_err(), "it has not joined a cluster yet");
         metrics.record_join();
         metrics.record_result(&ComputeResult { rows: 7, read_ns: 500_000_000, bytes_read: 9, ..ComputeResult::default() });
         metrics.record_push(2, 100);
-        metrics.shard_failed(true);
+        metrics.record_shard_failure(true);
         assert_eq!(pages.ready().await, Ok(()));
         metrics.record_disconnect("it is draining");
         assert_eq!(pages.ready().await.unwrap_err(), "it is draining");
@@ -220,7 +220,7 @@ mod tests {
             "sheaf_joins_total 1",
             "sheaf_connected 0",
         ] {
-            assert!(text.lines().any(|found| found == line), "`{line}` is not in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "`{line}` is not in\n{text}");
         }
     }
 }

@@ -17,7 +17,7 @@ pub struct WorkerOptions {
     /// The memory limit of the process, in bytes.
     pub memory_bytes: u64,
     /// The directory for spill files. The default is a temporary directory.
-    pub spill: Option<PathBuf>,
+    pub spill_dir: Option<PathBuf>,
     /// Object stores that may be read.
     pub stores: StoreOptions,
     /// Checks determinism by computing every partial twice and dropping cached data at random.
@@ -31,7 +31,7 @@ pub struct WorkerOptions {
     /// The time to finish work in progress when draining. After that, the coordinator reassigns the work.
     pub drain_timeout: Duration,
     /// The ID of a parent process. If set, the worker is killed when that process exits for any reason.
-    pub parent: Option<u32>,
+    pub parent_pid: Option<u32>,
     /// The loopback address of the admin server for metrics and readiness. If `None`, there is no admin server.
     pub admin: Option<SocketAddr>,
     /// The address that serves shuffle data and partials. The default is a free port, on loopback if a secret is used.

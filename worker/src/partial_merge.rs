@@ -28,64 +28,71 @@ pub(crate) struct MergedPartials<T> {
 
 /// Computes the shards in `ranges` in parallel and merges their partials along the reduction tree.
 ///
-/// `leaf` returns the partial and the row count of a shard. If the ascending list `active` is given, all other shards
-/// count as empty and are not visited.
+/// `compute_shard` returns the partial and the row count of a shard. If the ascending list `active_shards` is given,
+/// all other shards count as empty and are not visited.
 pub(crate) fn compute_and_merge<T: Send>(
     ranges: &[Range<u32>],
-    active: Option<&[u32]>,
+    active_shards: Option<&[u32]>,
     shard_count: u32,
     memory: &AccumulatorMemory<'_>,
-    leaf: impl Fn(u32) -> Result<(Option<T>, u64), ShardFault> + Sync,
+    compute_shard: impl Fn(u32) -> Result<(Option<T>, u64), ShardFault> + Sync,
     merge: impl Fn(T, T) -> Result<T, ExecutionError> + Sync,
 ) -> Result<MergedPartials<T>, ShardFault> {
     let mergers: Vec<Mutex<ReductionTreeMerger<ReservedPartial<T>>>> =
         ranges.iter().map(|_| Mutex::new(ReductionTreeMerger::new(shard_count))).collect();
-    let (next, rows, merging) = (AtomicUsize::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let (next_position, rows, total_merge_ns) = (AtomicUsize::new(0), AtomicU64::new(0), AtomicU64::new(0));
     // Inserts a block and, while its sibling is present, merges the two into their parent. Merging happens outside the
     // lock.
-    let insert_block = |at: usize, mut block: ReductionBlock, mut value: Option<ReservedPartial<T>>| -> Result<(), ShardFault> {
-        let shard = block.range(shard_count).start;
-        loop {
-            let siblings = mergers[at].lock().unwrap_or_else(PoisonError::into_inner).pair_with_sibling(block, value);
-            let Some((parent, left, right)) = siblings else { return Ok(()) };
-            let join_two = |left: ReservedPartial<T>, right: ReservedPartial<T>| left.merge_with(right, &merge);
-            (block, value) = (parent, merge_optional(left, right, join_two).map_err(|fault| ShardFault { shard, fault })?);
-        }
-    };
+    let insert_block =
+        |range_index: usize, mut block: ReductionBlock, mut value: Option<ReservedPartial<T>>| -> Result<(), ShardFault> {
+            let shard = block.range(shard_count).start;
+            loop {
+                let siblings =
+                    mergers[range_index].lock().unwrap_or_else(PoisonError::into_inner).pair_with_sibling(block, value);
+                let Some((parent, left, right)) = siblings else { return Ok(()) };
+                let merge_pair = |left: ReservedPartial<T>, right: ReservedPartial<T>| left.merge_with(right, &merge);
+                (block, value) = (parent, merge_optional(left, right, merge_pair).map_err(|fault| ShardFault { shard, fault })?);
+            }
+        };
     let mut shards: Vec<(usize, u32)> = Vec::new();
-    for (at, range) in ranges.iter().enumerate() {
-        let Some(active) = active else {
-            shards.extend(range.clone().map(|shard| (at, shard)));
+    for (range_index, range) in ranges.iter().enumerate() {
+        let Some(active_shards) = active_shards else {
+            shards.extend(range.clone().map(|shard| (range_index, shard)));
             continue;
         };
         // Each gap between active shards enters the tree as a few empty blocks.
         let mut gap_start = range.start;
-        for gap_end in active.iter().copied().filter(|shard| range.contains(shard)).chain([range.end]) {
+        for gap_end in active_shards.iter().copied().filter(|shard| range.contains(shard)).chain([range.end]) {
             for block in covering_blocks(gap_start..gap_end, shard_count) {
-                insert_block(at, block, None)?;
+                insert_block(range_index, block, None)?;
             }
-            shards.extend((gap_end < range.end).then_some((at, gap_end)));
+            shards.extend((gap_end < range.end).then_some((range_index, gap_end)));
             gap_start = gap_end + 1;
         }
     }
-    let thread = |_: usize| -> Result<(), ShardFault> {
+    let run_thread = |_: usize| -> Result<(), ShardFault> {
         let mut grant = memory.admit_thread();
         while grant.is_some() {
-            let Some((at, shard)) = shards.get(next.fetch_add(1, Ordering::Relaxed)).copied() else { break };
-            let (partial, shard_rows) = leaf(shard)?;
+            let Some((range_index, shard)) = shards.get(next_position.fetch_add(1, Ordering::Relaxed)).copied() else { break };
+            let (partial, shard_rows) = compute_shard(shard)?;
             rows.fetch_add(shard_rows, Ordering::Relaxed);
-            let began = Instant::now();
+            let start_time = Instant::now();
             let value = partial.and_then(|value| Some(ReservedPartial::new(value, grant.take()?)));
-            insert_block(at, ReductionBlock { level: 0, index: shard }, value)?;
-            merging.fetch_add(elapsed_nanos(began), Ordering::Relaxed);
+            insert_block(range_index, ReductionBlock { level: 0, index: shard }, value)?;
+            total_merge_ns.fetch_add(elapsed_nanos(start_time), Ordering::Relaxed);
+            // If the partial took over the reservation, reserve memory for the next one.
             grant = grant.or_else(|| Some(memory.reserve()));
         }
         Ok(())
     };
     let threads = rayon::current_num_threads();
-    (0..threads).into_par_iter().with_max_len(1).map(thread).collect::<Result<(), _>>()?;
+    (0..threads).into_par_iter().with_max_len(1).map(run_thread).collect::<Result<(), _>>()?;
     let blocks = mergers.into_iter().flat_map(|merger| merger.into_inner().unwrap_or_else(PoisonError::into_inner).into_blocks());
-    Ok(MergedPartials { blocks: blocks.collect(), rows: rows.into_inner(), merge_ns: merging.into_inner() / threads as u64 })
+    Ok(MergedPartials {
+        blocks: blocks.collect(),
+        rows: rows.into_inner(),
+        merge_ns: total_merge_ns.into_inner() / threads as u64,
+    })
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl PartValues {
 /// Splits a shard into the values of `parts`, in that order. The shard must have been encoded by a view with exactly
 /// these parts.
 pub fn split_into_parts(
-    (shard, frame): (EncodedShard, ShardRowLayout),
+    (shard, row_layout): (EncodedShard, ShardRowLayout),
     parts: &[ShardPart],
 ) -> Result<Vec<PartValues>, ExecutionError> {
     let EncodedShard { columns, target, weight, offset, query, row_ids, .. } = shard;
@@ -44,7 +44,7 @@ pub fn split_into_parts(
     let mut take = |part: &ShardPart| {
         let numbers = |values: &Option<SharedSlice<f64>>| values.clone().map(PartValues::Numbers);
         match part {
-            ShardPart::Frame => Some(PartValues::Frame(frame.clone())),
+            ShardPart::RowLayout => Some(PartValues::Frame(row_layout.clone())),
             ShardPart::Column(_) => columns.next().map(PartValues::Column),
             ShardPart::Target => numbers(&target),
             ShardPart::Weight => numbers(&weight),
@@ -53,8 +53,8 @@ pub fn split_into_parts(
             ShardPart::RowIds => row_ids.clone().map(PartValues::Ids),
         }
     };
-    let missing = |part| move || ExecutionError::internal(format!("the encoded shard has no {part:?}"));
-    parts.iter().map(|part| take(part).ok_or_else(missing(*part))).collect()
+    let missing_part_error = |part| move || ExecutionError::internal(format!("the encoded shard has no {part:?}"));
+    parts.iter().map(|part| take(part).ok_or_else(missing_part_error(*part))).collect()
 }
 
 /// Assembles a shard from the values of its parts, with the fold `held_out` held out if one is given.
@@ -64,10 +64,10 @@ pub fn assemble_shard(
     held_out: Option<u32>,
 ) -> Result<EncodedShard, ExecutionError> {
     let mut shard = EncodedShard { index, ..EncodedShard::default() };
-    let mut rows = ShardRowLayout::default();
+    let mut row_layout = ShardRowLayout::default();
     for (part, values) in parts {
         match (part, values) {
-            (ShardPart::Frame, PartValues::Frame(frame)) => rows = frame,
+            (ShardPart::RowLayout, PartValues::Frame(frame)) => row_layout = frame,
             (ShardPart::Column(_), PartValues::Column(column)) => shard.columns.push(column),
             (ShardPart::Target, PartValues::Numbers(values)) => shard.target = Some(values),
             (ShardPart::Weight, PartValues::Numbers(values)) => shard.weight = Some(values),
@@ -78,6 +78,6 @@ pub fn assemble_shard(
         }
     }
     shard
-        .into_fold_window(&rows, held_out)
+        .into_fold_window(&row_layout, held_out)
         .ok_or_else(|| ExecutionError::internal(format!("shard {index} has no fold {held_out:?}")))
 }

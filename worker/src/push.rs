@@ -25,11 +25,11 @@ pub(crate) struct PushHeader {
 /// Sends all partials of a result. The timings go with the first message.
 pub(crate) async fn push_partials(
     client: &mut CoordinatorClient,
-    address: &PushHeader,
+    header: &PushHeader,
     result: ComputeResult,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
-    let spent = v1::Spent {
+    let timings = v1::Spent {
         read_ns: result.read_ns,
         compute_ns: result.compute_ns,
         merge_ns: result.merge_ns,
@@ -38,39 +38,39 @@ pub(crate) async fn push_partials(
         fetch_ns: result.fetch_ns,
     };
     // Hold the memory reservation until the last block is sent.
-    let ComputeResult { blocks, shards, grant: _grant, .. } = result;
+    let ComputeResult { blocks, shard_count: shards, grant: _grant, .. } = result;
     let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shards, value)).collect();
-    send(client, address, values, Some(spent), resources).await
+    send(client, header, values, Some(timings), resources).await
 }
 
 /// Sends the result of a partition that this worker owns.
 pub(crate) async fn push_result(
     client: &mut CoordinatorClient,
-    address: &PushHeader,
+    header: &PushHeader,
     partition: u32,
     result: Vec<u8>,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
     let value = BlockValue { partition: Some(partition), present: true, value: result.into(), ..BlockValue::default() };
-    send(client, address, vec![value], None, resources).await
+    send(client, header, vec![value], None, resources).await
 }
 
 async fn send(
     client: &mut CoordinatorClient,
-    address: &PushHeader,
+    header: &PushHeader,
     values: Vec<BlockValue>,
-    mut spent: Option<v1::Spent>,
+    mut timings: Option<v1::Spent>,
     resources: &WorkerResources,
 ) -> Result<(), tonic::Status> {
     for blocks in batch_values(values, resources.upload_bytes()) {
         let (count, bytes) = (blocks.len(), blocks.iter().map(|block| block.value.len()).sum());
         let request = v1::PushBlocksRequest {
-            worker: address.worker,
-            stage: Some((&address.stage).into()),
-            step: address.step,
-            token: Some(address.token.into()),
+            worker: header.worker,
+            stage: Some((&header.stage).into()),
+            step: header.step,
+            token: Some(header.token.into()),
             blocks,
-            spent: spent.take(),
+            spent: timings.take(),
         };
         // Count before sending, because the last block of a stage closes the stage and cancels this task.
         resources.metrics.record_push(count, bytes);
@@ -80,10 +80,10 @@ async fn send(
 }
 
 /// Labels a partial with its block of the reduction tree, or with its range if it is an integer sum over several blocks.
-fn describe_partial(range: Range<u32>, shards: u32, value: Option<Vec<u8>>) -> BlockValue {
+fn describe_partial(range: Range<u32>, shard_count: u32, value: Option<Vec<u8>>) -> BlockValue {
     let value =
         BlockValue { present: value.is_some(), value: value.map(Bytes::from).unwrap_or_default(), ..BlockValue::default() };
-    match covering_blocks(range.clone(), shards)[..] {
+    match covering_blocks(range.clone(), shard_count)[..] {
         [block] => BlockValue { block: Some(v1::Block { level: block.level, index: block.index }), ..value },
         _ => BlockValue { range: Some(v1::ShardRange { start: range.start, end: range.end }), ..value },
     }
@@ -91,28 +91,30 @@ fn describe_partial(range: Range<u32>, shards: u32, value: Option<Vec<u8>>) -> B
 
 /// Groups values into messages of about `max_bytes` bytes. A larger value is split across several messages of its own.
 pub(crate) fn batch_values(values: Vec<BlockValue>, max_bytes: usize) -> Vec<Vec<BlockValue>> {
-    let mut out: Vec<Vec<BlockValue>> = Vec::new();
+    let mut messages: Vec<Vec<BlockValue>> = Vec::new();
     let mut free_bytes = 0;
     for mut block in values {
         if block.value.len() > max_bytes {
-            let mut rest = std::mem::take(&mut block.value);
-            while !rest.is_empty() {
-                let value = rest.split_to(rest.len().min(max_bytes));
-                out.push(vec![BlockValue { value, more: rest.len() as u64, ..block.clone() }]);
+            let mut remaining_bytes = std::mem::take(&mut block.value);
+            while !remaining_bytes.is_empty() {
+                let value = remaining_bytes.split_to(remaining_bytes.len().min(max_bytes));
+                messages.push(vec![BlockValue { value, more: remaining_bytes.len() as u64, ..block.clone() }]);
             }
             free_bytes = 0;
             continue;
         }
+        // Start a new message if the value does not fit. `max(1)` ensures that an empty value also has a message to go
+        // into.
         if free_bytes < block.value.len().max(1) {
-            out.push(Vec::new());
+            messages.push(Vec::new());
             free_bytes = max_bytes;
         }
         free_bytes -= block.value.len();
-        if let Some(last) = out.last_mut() {
+        if let Some(last) = messages.last_mut() {
             last.push(block);
         }
     }
-    out
+    messages
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub struct WorkerQueryService {
     /// The `HOST:PORT` at which other workers reach this one.
     pub(crate) address: String,
     threads: u32,
-    memory: u64,
+    memory_bytes: u64,
     /// The current registration with the scheduler.
     registration: Arc<Mutex<RegistrationState>>,
     _server: Arc<AbortOnDropHandle<()>>,
@@ -61,14 +61,14 @@ struct RegistrationState {
 
 impl WorkerQueryService {
     /// Starts the server for other workers. No tasks run until [`WorkerQueryService::run_executor`] is called.
-    pub async fn start(options: &WorkerOptions, resources: &WorkerResources, folder: &Path) -> anyhow::Result<Self> {
-        let (trust, cache, stores) = (&options.join.trust, &resources.cache, &resources.stores);
+    pub async fn start(options: &WorkerOptions, resources: &WorkerResources, spill_dir: &Path) -> anyhow::Result<Self> {
+        let (credentials, cache, stores) = (&options.join.credentials, &resources.cache, &resources.stores);
         let listen = match options.listen {
             Some(listen) => listen,
             None => default_listen(&options.join)?,
         };
-        check_listen(listen, trust)?;
-        let (auth, tls) = match trust {
+        check_listen(listen, credentials)?;
+        let (auth, tls) = match credentials {
             ClusterCredentials::Secret(secret) => (AuthMethod::secret(secret), None),
             ClusterCredentials::Tls(files) => (AuthMethod::Certificate, Some(ServerTls::open(files.clone(), PeerRole::Worker)?)),
         };
@@ -78,8 +78,8 @@ impl WorkerQueryService {
             Some(host) => host.clone(),
             None => find_advertised_address(&options.join, address.ip())?.to_string(),
         };
-        let (threads, memory) = (options.threads as u32, cache.budget().limit());
-        let task_slots = QueryWorker { threads, memory }.task_slots();
+        let (threads, memory_bytes) = (options.threads as u32, cache.budget().limit());
+        let task_slots = QueryWorker { threads, memory: memory_bytes }.task_slots();
         if task_slots < options.threads {
             info!(threads, task_slots, "queries run fewer tasks than there are threads; raise --memory to use all threads");
         }
@@ -87,30 +87,30 @@ impl WorkerQueryService {
             host: host.clone(),
             port: address.port(),
             task_slots,
-            directory: folder.join("queries"),
+            directory: spill_dir.join("queries"),
             stores: stores.clone(),
             runtime: tokio::runtime::Handle::current(),
         };
-        let connector = ClusterPeers::for_worker(trust.clone());
+        let connector = ClusterPeers::for_worker(credentials.clone());
         let peers = Arc::new(move |address: String| {
             let connector = connector.clone();
             async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
         });
         let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone() }))?;
         let routes = executor.routes().add_service(resources.exchange.create_service(resources));
-        let serving = async move {
-            let served = connect::server().layer(AuthLayer::new(auth)).add_routes(routes);
-            if let Err(error) = served.serve_with_incoming(accept(listener, tls)).await {
+        let server_task = async move {
+            let router = connect::server().layer(AuthLayer::new(auth)).add_routes(routes);
+            if let Err(error) = router.serve_with_incoming(accept(listener, tls)).await {
                 warn!(%error, "the shuffle server stopped");
             }
         };
         info!(%address, host, "serving shuffle data to other workers");
-        let server = Arc::new(AbortOnDropHandle::new(resources.network.spawn(serving)));
+        let server = Arc::new(AbortOnDropHandle::new(resources.network_runtime.spawn(server_task)));
         let address = match host.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, address.port()).to_string(),
             Err(_) => format!("{host}:{}", address.port()),
         };
-        Ok(Self { executor, address, threads, memory, registration: Arc::default(), _server: server })
+        Ok(Self { executor, address, threads, memory_bytes, registration: Arc::default(), _server: server })
     }
 
     /// Registers with the scheduler and runs query tasks until the future is dropped or the worker drains.
@@ -120,17 +120,17 @@ impl WorkerQueryService {
             if !self.begin_registration(&name) {
                 return;
             }
-            let request = FollowQueriesRequest { name: name.clone(), threads: self.threads, memory_bytes: self.memory };
-            let why = match client.follow_queries(request).await {
+            let request = FollowQueriesRequest { name: name.clone(), threads: self.threads, memory_bytes: self.memory_bytes };
+            let reason = match client.follow_queries(request).await {
                 Ok(signals) => tokio::select! {
-                    why = self.executor.run_session(&name, channel.clone()) => why,
-                    why = self.forward_signals(signals.into_inner()) => why,
+                    reason = self.executor.run_session(&name, channel.clone()) => reason,
+                    reason = self.forward_signals(signals.into_inner()) => reason,
                 },
                 Err(status) => status.message().to_owned(),
             };
             self.lock_registration().name = None;
             // Just retry. The control stream decides whether the worker is still in the cluster.
-            debug!(why, "disconnected from the query scheduler; retrying");
+            debug!(why = reason, "disconnected from the query scheduler; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -184,34 +184,35 @@ impl WorkerQueryService {
 
 /// Returns a free port on loopback if a secret is used or the coordinator is on loopback. Otherwise, returns a free
 /// port on all interfaces of the coordinator's address family.
-fn default_listen(join: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
-    if matches!(join.trust, ClusterCredentials::Secret(_)) {
+fn default_listen(target: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
+    if matches!(target.credentials, ClusterCredentials::Secret(_)) {
         return Ok(SocketAddr::from(([127, 0, 0, 1], 0)));
     }
-    let coordinator = resolve_coordinator(join)?.ip();
+    let coordinator = resolve_coordinator(target)?.ip();
     Ok(match coordinator.is_loopback() {
         true => (coordinator, 0).into(),
         false => wildcard_address(coordinator),
     })
 }
 
-/// Returns the wildcard address with port 0 in the family of `like`. The IPv6 wildcard also accepts IPv4 connections.
-fn wildcard_address(like: IpAddr) -> SocketAddr {
-    if like.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() }
+/// Returns the wildcard address with port 0 in the family of `address`. The IPv6 wildcard also accepts IPv4
+/// connections.
+fn wildcard_address(address: IpAddr) -> SocketAddr {
+    if address.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() }
 }
 
-fn resolve_coordinator(join: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
-    let coordinator = join.address.to_socket_addrs().context("resolve the coordinator's address")?.next();
+fn resolve_coordinator(target: &ConnectionTarget) -> anyhow::Result<SocketAddr> {
+    let coordinator = target.address.to_socket_addrs().context("resolve the coordinator's address")?.next();
     coordinator.context("the coordinator's address resolves to nothing")
 }
 
 /// Returns the address to advertise: the listen address or, if that is a wildcard, the local address of the route to
 /// the coordinator.
-fn find_advertised_address(join: &ConnectionTarget, listening: IpAddr) -> anyhow::Result<IpAddr> {
-    if !listening.is_unspecified() {
-        return Ok(listening);
+fn find_advertised_address(target: &ConnectionTarget, listen_ip: IpAddr) -> anyhow::Result<IpAddr> {
+    if !listen_ip.is_unspecified() {
+        return Ok(listen_ip);
     }
-    let coordinator = resolve_coordinator(join)?;
+    let coordinator = resolve_coordinator(target)?;
     // Connecting a UDP socket sends no packet. It only makes the kernel select a route.
     let socket = UdpSocket::bind(wildcard_address(coordinator.ip())).context("open a socket")?;
     socket.connect(coordinator).context("find a route to the coordinator; give --advertise HOST")?;
@@ -225,17 +226,17 @@ struct QueryMemoryShare {
 
 impl QueryMemory for QueryMemoryShare {
     fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {
-        let mut wanted = (self.cache.budget().limit() / QUERY_MEMORY_DIVISOR).max(MIN_QUERY_MEMORY_BYTES);
+        let mut request_bytes = (self.cache.budget().limit() / QUERY_MEMORY_DIVISOR).max(MIN_QUERY_MEMORY_BYTES);
         loop {
-            if let Some(grant) = self.cache.reserve_with_eviction(wanted) {
-                return (wanted, Box::new(grant));
+            if let Some(grant) = self.cache.reserve_with_eviction(request_bytes) {
+                return (request_bytes, Box::new(grant));
             }
-            if wanted <= MIN_QUERY_MEMORY_BYTES {
+            if request_bytes <= MIN_QUERY_MEMORY_BYTES {
                 // Shards in use cannot be evicted. Exceeding the budget slightly is better than blocking the tasks
                 // forever.
                 return (MIN_QUERY_MEMORY_BYTES, Box::new(self.cache.budget().force_reserve(MIN_QUERY_MEMORY_BYTES)));
             }
-            wanted = (wanted / 2).max(MIN_QUERY_MEMORY_BYTES);
+            request_bytes = (request_bytes / 2).max(MIN_QUERY_MEMORY_BYTES);
         }
     }
 }

@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 
 use crate::cache::ShardCache;
 pub use crate::error::WorkerError;
-use crate::metrics::{WorkerMetrics, WorkerPages};
+use crate::metrics::{WorkerAdminPages, WorkerMetrics};
 pub use crate::options::WorkerOptions;
 use crate::queries::WorkerQueryService;
 use crate::session::{SessionOutcome, run_session};
@@ -51,8 +51,8 @@ pub enum WorkerExit {
 /// Runs a worker until it exits. Control traffic, data transfer and reading each have their own tokio runtime, and
 /// partials are computed on a rayon pool.
 pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
-    if let Some(parent) = options.parent {
-        end_with(parent)?;
+    if let Some(parent) = options.parent_pid {
+        exit_with_parent(parent)?;
     }
     options.admin.map(check_address).transpose()?;
     let threads = options.threads.max(1);
@@ -60,11 +60,12 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         builder.worker_threads(threads).thread_name(name).thread_stack_size(THREAD_STACK_BYTES).enable_all().build()
     };
-    let (control, reading) = (start_runtime("control", 1)?, start_runtime("reading", threads)?);
-    let network = start_runtime("network", threads.div_ceil(4).min(8))?;
+    let (control_runtime, io_runtime) = (start_runtime("control", 1)?, start_runtime("reading", threads)?);
+    // Use one network thread per four compute threads, up to eight.
+    let network_runtime = start_runtime("network", threads.div_ceil(4).min(8))?;
     let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).stack_size(THREAD_STACK_BYTES);
     let pool = pool.thread_name(|i| format!("compute-{i}")).build()?;
-    let spill = ScratchDir::new(options.spill.as_deref(), "sheaf-spill-").context("create the spill directory")?;
+    let spill_dir = ScratchDir::new(options.spill_dir.as_deref(), "sheaf-spill-").context("create the spill directory")?;
     let instruction_set = match &options.kernel_level {
         Some(name) => SimdLevel::from_name(name)?,
         None => SimdLevel::detect(),
@@ -72,29 +73,29 @@ pub fn run(options: WorkerOptions) -> anyhow::Result<WorkerExit> {
     let budget = MemoryBudget::for_process(options.memory_bytes);
     let resources = WorkerResources {
         stores: StoreRegistry::new(options.stores.clone())?,
-        cache: ShardCache::new(budget.clone(), spill.path()),
+        cache: ShardCache::new(budget.clone(), spill_dir.path()),
         pool: Arc::new(pool),
-        reading: reading.handle().clone(),
-        network: network.handle().clone(),
+        io_runtime: io_runtime.handle().clone(),
+        network_runtime: network_runtime.handle().clone(),
         exchange: Default::default(),
         threads,
         paranoid: options.paranoid,
         instruction_set,
         metrics: WorkerMetrics::new(),
     };
-    let result = control.block_on(async {
+    let result = control_runtime.block_on(async {
         let shutdown = ShutdownSignal::listen().context("listen for signals")?;
-        let pages = WorkerPages { metrics: resources.metrics.clone(), cache: resources.cache.clone(), budget };
+        let pages = WorkerAdminPages { metrics: resources.metrics.clone(), cache: resources.cache.clone(), budget };
         let _admin = match options.admin {
             Some(listen) => Some(AdminServer::start(listen, Arc::new(pages)).await?),
             None => None,
         };
-        let queries = WorkerQueryService::start(&options, &resources, spill.path()).await?;
+        let queries = WorkerQueryService::start(&options, &resources, spill_dir.path()).await?;
         run_reconnect_loop(&options, &resources, &queries, shutdown).await
     });
-    reading.shutdown_timeout(Duration::from_secs(1));
-    network.shutdown_timeout(Duration::from_secs(1));
-    control.shutdown_timeout(Duration::from_secs(1));
+    io_runtime.shutdown_timeout(Duration::from_secs(1));
+    network_runtime.shutdown_timeout(Duration::from_secs(1));
+    control_runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }
 
@@ -110,36 +111,38 @@ async fn run_reconnect_loop(
     let mut outage = CoordinatorOutage::default();
     let mut has_joined = false;
     loop {
-        let began = Instant::now();
+        let session_start = Instant::now();
         let outcome = run_session(options, resources, queries, &mut shutdown).await;
         resources.metrics.record_disconnect(outcome.not_ready_reason());
-        let (why, joined) = match outcome {
+        let (reason, joined) = match outcome {
             SessionOutcome::Drained => return Ok(WorkerExit::Drained),
             SessionOutcome::Stopped => return Ok(WorkerExit::Stopped),
             // If the worker has joined before, treat a denial as temporary: credentials may be being rotated, or
             // another process may have the port for now.
-            SessionOutcome::Rejected(error) if has_joined && error.exit() == ExitReason::Denied => (error.to_string(), false),
+            SessionOutcome::Rejected(error) if has_joined && error.exit_reason() == ExitReason::Denied => {
+                (error.to_string(), false)
+            }
             SessionOutcome::Rejected(error) => return Err(error.into()),
-            SessionOutcome::Disconnected { why, joined } => (why, joined),
+            SessionOutcome::Disconnected { reason, joined } => (reason, joined),
         };
         if shutdown.current() > ShutdownRequest::NotRequested {
             info!("shutdown requested while disconnected from the coordinator");
             return Ok(WorkerExit::Drained);
         }
         has_joined |= joined;
-        if joined && began.elapsed() >= STABLE_SESSION {
+        if joined && session_start.elapsed() >= STABLE_SESSION {
             backoff.reset();
         }
         if joined {
             outage = CoordinatorOutage::default();
         }
-        if let Some(after) = options.reconnect_timeout.filter(|after| outage.since.elapsed() >= *after) {
-            return Err(WorkerError::ReconnectTimeout { after_s: after.as_secs(), last: why }.into());
+        if let Some(timeout) = options.reconnect_timeout.filter(|timeout| outage.since.elapsed() >= *timeout) {
+            return Err(WorkerError::ReconnectTimeout { after_s: timeout.as_secs(), last: reason }.into());
         }
-        let pause = backoff.next_delay();
-        outage.log_retry(&why, pause);
+        let delay = backoff.next_delay();
+        outage.log_retry(&reason, delay);
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
             _ = shutdown.wait_for(ShutdownRequest::Graceful) => {}
         }
     }
@@ -159,20 +162,20 @@ impl Default for CoordinatorOutage {
 
 impl CoordinatorOutage {
     /// Logs a failed attempt, as a warning at most once per `WARNING_INTERVAL` and at the debug level otherwise.
-    fn log_retry(&mut self, why: &str, pause: Duration) {
-        let (away_s, pause_ms) = (self.since.elapsed().as_secs(), pause.as_millis() as u64);
+    fn log_retry(&mut self, reason: &str, delay: Duration) {
+        let (outage_s, pause_ms) = (self.since.elapsed().as_secs(), delay.as_millis() as u64);
         if self.last_warning.is_none_or(|logged_at| logged_at.elapsed() >= WARNING_INTERVAL) {
             self.last_warning = Some(Instant::now());
-            warn!(why, away_s, pause_ms, "not connected to the coordinator; retrying");
+            warn!(why = reason, away_s = outage_s, pause_ms, "not connected to the coordinator; retrying");
         } else {
-            debug!(why, away_s, pause_ms, "not connected to the coordinator; retrying");
+            debug!(why = reason, away_s = outage_s, pause_ms, "not connected to the coordinator; retrying");
         }
     }
 }
 
 /// Asks the kernel to kill this process when `parent` exits. This also works while this process is suspended.
 #[cfg(target_os = "linux")]
-fn end_with(parent: u32) -> anyhow::Result<()> {
+fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
         .context("set the parent-death signal")?;
     // The parent may have exited before the signal was set.
@@ -181,7 +184,7 @@ fn end_with(parent: u32) -> anyhow::Result<()> {
 
 /// Aborts this process when `parent` exits, which a thread checks twice a second.
 #[cfg(not(target_os = "linux"))]
-fn end_with(parent: u32) -> anyhow::Result<()> {
+fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
     check_parent(parent)?;
     let watch = move || {
         while check_parent(parent).is_ok() {

@@ -40,7 +40,7 @@ pub(crate) enum SessionOutcome {
     /// The connection failed, or the coordinator declared the worker lost. The worker may reconnect.
     Disconnected {
         /// The cause.
-        why: String,
+        reason: String,
         /// Whether the coordinator had accepted the worker in this session.
         joined: bool,
     },
@@ -67,17 +67,17 @@ pub(crate) async fn run_session(
     queries: &WorkerQueryService,
     shutdown: &mut ShutdownSignal,
 ) -> SessionOutcome {
-    let mut stopped = shutdown.clone();
+    let mut shutdown_watch = shutdown.clone();
     tokio::select! {
         joined = join(options, resources, queries) => match joined {
-            Ok(((client, data), channel, reports, commands)) => {
-                let session = WorkerSession { options, resources, queries, client, data, channel, reports, commands, dispatcher: None, heartbeat: None, query_executor: None, inference: None, query_drain: None };
+            Ok(((client, data_client), channel, reports, commands)) => {
+                let session = WorkerSession { options, resources, queries, client, data_client, channel, reports, commands, dispatcher: None, heartbeat: None, query_executor: None, schema_inference: None, query_drain: None };
                 session.run(shutdown).await
             }
             Err(outcome) => outcome,
         },
         // No work is in progress before the worker has joined, so a shutdown request ends the session immediately.
-        _ = stopped.wait_for(ShutdownRequest::Graceful), if shutdown.current() == ShutdownRequest::NotRequested => SessionOutcome::Drained,
+        _ = shutdown_watch.wait_for(ShutdownRequest::Graceful), if shutdown.current() == ShutdownRequest::NotRequested => SessionOutcome::Drained,
     }
 }
 
@@ -94,7 +94,7 @@ async fn join(
     resources: &WorkerResources,
     queries: &WorkerQueryService,
 ) -> Result<SessionConnections, SessionOutcome> {
-    let disconnected = |why: String| SessionOutcome::Disconnected { why, joined: false };
+    let disconnected = |reason: String| SessionOutcome::Disconnected { reason, joined: false };
     let classify = |error: ConnectError| match error.is_retryable() {
         true => disconnected(error.to_string()),
         false => SessionOutcome::Rejected(WorkerError::Connect(error)),
@@ -102,9 +102,11 @@ async fn join(
     let channel = connect_worker(&options.join).await.map_err(classify)?;
     // A connection is driven by the runtime that opens it, so open the data connection on the network runtime.
     let target = options.join.clone();
-    let data = AbortOnDropHandle::new(resources.network.spawn(async move { connect_worker_data(&target).await })).await;
-    let data = data.map_err(|error| disconnected(format!("open the data connection: {error}")))?.map_err(classify)?;
-    let [client, data] = [channel.clone(), data].map(|channel| {
+    let data_connection =
+        AbortOnDropHandle::new(resources.network_runtime.spawn(async move { connect_worker_data(&target).await })).await;
+    let data_connection =
+        data_connection.map_err(|error| disconnected(format!("open the data connection: {error}")))?.map_err(classify)?;
+    let [client, data_connection] = [channel.clone(), data_connection].map(|channel| {
         WorkerServiceClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
@@ -116,16 +118,16 @@ async fn join(
         .map_err(|_| disconnected("the control stream is closed".to_owned()))?;
     let commands =
         client.clone().join_cluster(ReceiverStream::new(outgoing)).await.map_err(|status| classify_join_error(&status))?;
-    Ok(((client, data), channel, reports, commands.into_inner()))
+    Ok(((client, data_connection), channel, reports, commands.into_inner()))
 }
 
 /// Classifies an error that the coordinator returned in response to `Hello`.
 fn classify_join_error(status: &Status) -> SessionOutcome {
-    let why = format!("the coordinator ended the control stream: {}", status.message());
+    let reason = format!("the coordinator ended the control stream: {}", status.message());
     match status.code() {
-        Code::FailedPrecondition | Code::InvalidArgument => SessionOutcome::Rejected(WorkerError::Rejected(why)),
-        Code::Unauthenticated | Code::PermissionDenied => SessionOutcome::Rejected(WorkerError::Denied(why)),
-        _ => SessionOutcome::Disconnected { why, joined: false },
+        Code::FailedPrecondition | Code::InvalidArgument => SessionOutcome::Rejected(WorkerError::Rejected(reason)),
+        Code::Unauthenticated | Code::PermissionDenied => SessionOutcome::Rejected(WorkerError::Denied(reason)),
+        _ => SessionOutcome::Disconnected { reason, joined: false },
     }
 }
 
@@ -150,7 +152,7 @@ struct WorkerSession<'a> {
     queries: &'a WorkerQueryService,
     client: CoordinatorClient,
     /// A second connection, for partials and broadcasts.
-    data: CoordinatorClient,
+    data_client: CoordinatorClient,
     channel: ClusterChannel,
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     commands: Streaming<v1::JoinClusterResponse>,
@@ -160,7 +162,7 @@ struct WorkerSession<'a> {
     /// The task that runs the query executor.
     query_executor: Option<AbortOnDropHandle<()>>,
     /// The task that runs schema inference tasks.
-    inference: Option<AbortOnDropHandle<()>>,
+    schema_inference: Option<AbortOnDropHandle<()>>,
     /// The task that drains the query executor, once draining has begun.
     query_drain: Option<AbortOnDropHandle<()>>,
 }
@@ -173,7 +175,7 @@ impl WorkerSession<'_> {
         // Set once the coordinator has released the worker from all jobs. Queries may still need it.
         let mut is_released = false;
         loop {
-            let next = if last_request == ShutdownRequest::NotRequested {
+            let next_request = if last_request == ShutdownRequest::NotRequested {
                 ShutdownRequest::Graceful
             } else {
                 ShutdownRequest::Immediate
@@ -189,7 +191,7 @@ impl WorkerSession<'_> {
                     None => {}
                 },
                 () = wait_for_task(&mut self.query_drain), if is_released => return SessionOutcome::Drained,
-                request = shutdown.wait_for(next) => {
+                request = shutdown.wait_for(next_request) => {
                     last_request = request;
                     if request == ShutdownRequest::Immediate {
                         return SessionOutcome::Stopped;
@@ -214,8 +216,8 @@ impl WorkerSession<'_> {
     /// Starts draining the query executor, unless that has already begun.
     fn start_query_drain(&mut self) {
         if self.query_drain.is_none() {
-            let leaving = self.queries.clone().drain(self.client.clone());
-            self.query_drain = Some(AbortOnDropHandle::new(tokio::spawn(leaving)));
+            let drain = self.queries.clone().drain(self.client.clone());
+            self.query_drain = Some(AbortOnDropHandle::new(tokio::spawn(drain)));
         }
     }
 
@@ -250,19 +252,24 @@ impl WorkerSession<'_> {
         info!(worker = welcome.worker, coordinator = self.options.join.address, "joined");
         self.resources.metrics.record_join();
         let interval = Duration::from_millis(welcome.heartbeat_ms.max(10));
-        let beat = send_heartbeats(self.reports.clone(), self.resources.cache.clone(), interval);
-        self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(beat)));
+        let heartbeats = send_heartbeats(self.reports.clone(), self.resources.cache.clone(), interval);
+        self.heartbeat = Some(AbortOnDropHandle::new(tokio::spawn(heartbeats)));
         let executor = self.queries.clone().run_executor(*INSTANCE_ID, welcome.worker, self.client.clone(), self.channel.clone());
         self.query_executor = Some(AbortOnDropHandle::new(tokio::spawn(executor)));
-        let inference = schema_tasks::serve(self.options.name.clone(), self.data.clone(), self.resources.clone());
-        self.inference = Some(AbortOnDropHandle::new(self.resources.network.spawn(inference)));
-        let trust = self.options.join.trust.clone();
-        self.dispatcher =
-            Some(CommandDispatcher::new(welcome.worker, self.data.clone(), self.reports.clone(), self.resources.clone(), trust));
+        let inference = schema_tasks::serve(self.options.name.clone(), self.data_client.clone(), self.resources.clone());
+        self.schema_inference = Some(AbortOnDropHandle::new(self.resources.network_runtime.spawn(inference)));
+        let credentials = self.options.join.credentials.clone();
+        self.dispatcher = Some(CommandDispatcher::new(
+            welcome.worker,
+            self.data_client.clone(),
+            self.reports.clone(),
+            self.resources.clone(),
+            credentials,
+        ));
     }
 
-    fn disconnected(&self, why: impl Into<String>) -> SessionOutcome {
-        SessionOutcome::Disconnected { why: why.into(), joined: self.dispatcher.is_some() }
+    fn disconnected(&self, reason: impl Into<String>) -> SessionOutcome {
+        SessionOutcome::Disconnected { reason: reason.into(), joined: self.dispatcher.is_some() }
     }
 }
 

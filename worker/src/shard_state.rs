@@ -45,7 +45,7 @@ pub(crate) struct StateContext<'a> {
     pub(crate) program: &'a dyn DistributedProgram,
     pub(crate) step: &'a dyn ProgramStep,
     /// The cache keys of the feature columns, which state can replace in memory.
-    pub(crate) columns: &'a [PartKey],
+    pub(crate) column_keys: &'a [PartKey],
     pub(crate) cache: &'a ShardCache,
     pub(crate) metrics: &'a WorkerMetrics,
 }
@@ -88,7 +88,7 @@ impl StateTable {
         Some((shard, self.take(shard)?))
     }
 
-    /// Stores an entry. Returns the one that a cancelled step stored for the same shard in the meantime, if any.
+    /// Stores an entry. Returns the one that a canceled step stored for the same shard in the meantime, if any.
     fn put(&mut self, shard: u32, entry: StateEntry) -> Option<StateEntry> {
         let replaced = self.take(shard);
         if entry.resident.as_ref().is_some_and(|(_, grant)| grant.bytes() > 0) {
@@ -113,29 +113,30 @@ impl ShardStates {
             (table.take(shard).unwrap_or_default(), table.clock)
         };
         let StateEntry { resident, mut file, last_use, previous_use } = entry;
-        let (mut local, held, working) = match resident {
-            Some((local, grant)) => (local, Some(grant), None),
+        let (mut state, resident_grant, working_grant) = match resident {
+            Some((state, grant)) => (state, Some(grant), None),
             None => {
-                let working = file.as_ref().map(|file| context.cache.budget().force_reserve(file.saved_bytes()));
-                (context.restore(shard, &mut file), None, working)
+                let working_grant = file.as_ref().map(|file| context.cache.budget().force_reserve(file.saved_bytes()));
+                (context.restore(shard, &mut file), None, working_grant)
             }
         };
-        let value = update(&mut local)?;
-        drop(working);
+        let value = update(&mut state)?;
+        drop(working_grant);
 
-        let bytes = context.step.shard_state_bytes(&local) as u64;
-        let mut grant = held.filter(|grant| grant.bytes() == bytes).or_else(|| context.reserve(shard, &local, bytes));
+        let bytes = context.step.shard_state_bytes(&state) as u64;
+        // Reuse the reservation if the size of the state is unchanged.
+        let mut grant = resident_grant.filter(|grant| grant.bytes() == bytes).or_else(|| context.reserve(shard, &state, bytes));
         if grant.is_none() {
-            let sections = context.step.save_shard_state(&local);
+            let sections = context.step.save_shard_state(&state);
             // State that was last used before this shard's second-last use has missed a whole scan.
             while grant.is_none() && sections.is_some() && self.evict_idle(context, previous_use) {
-                grant = context.reserve(shard, &local, bytes);
+                grant = context.reserve(shard, &state, bytes);
             }
             if grant.is_none() {
                 file = context.spill(sections, file);
             }
         }
-        let resident = grant.map(|grant| (local, grant));
+        let resident = grant.map(|grant| (state, grant));
         self.put(shard, StateEntry { resident, file, last_use: now, previous_use: last_use });
         Ok(value)
     }
@@ -163,10 +164,10 @@ impl ShardStates {
 
     /// Spills one resident state that was last used before `time`, and returns whether there was one.
     fn evict_idle(&self, context: &StateContext<'_>, time: u64) -> bool {
-        let idle = self.table().take_idle(time);
-        let Some((shard, mut entry)) = idle else { return false };
-        if let Some((local, _grant)) = entry.resident.take() {
-            entry.file = context.spill(context.step.save_shard_state(&local), entry.file.take());
+        let idle_entry = self.table().take_idle(time);
+        let Some((shard, mut entry)) = idle_entry else { return false };
+        if let Some((state, _grant)) = entry.resident.take() {
+            entry.file = context.spill(context.step.save_shard_state(&state), entry.file.take());
         }
         self.put(shard, entry);
         true
@@ -184,12 +185,12 @@ impl ShardStates {
 
 impl StateContext<'_> {
     /// Reserves memory for a state. If the state replaces the shard's columns, those are spilled to make room.
-    fn reserve(&self, shard: u32, local: &ErasedShardState, bytes: u64) -> Option<MemoryGrant> {
+    fn reserve(&self, shard: u32, state: &ErasedShardState, bytes: u64) -> Option<MemoryGrant> {
         let spare = self.cache.reserve_spare(bytes);
-        if spare.is_some() || self.step.reads_columns(local) {
+        if spare.is_some() || self.step.reads_columns(state) {
             return spare;
         }
-        self.cache.displace(self.columns, shard, bytes).unwrap_or_else(|fault| {
+        self.cache.displace(self.column_keys, shard, bytes).unwrap_or_else(|fault| {
             self.warn_about_disk(&fault.message);
             None
         })
@@ -197,17 +198,17 @@ impl StateContext<'_> {
 
     /// Reads a state back. Returns an empty state, and deletes the file, if that fails.
     fn restore(&self, shard: u32, file: &mut Option<StateFile>) -> ErasedShardState {
-        let Some(saved) = file.take() else { return self.program.new_shard_state() };
-        let reader = saved.open().map_err(|e| e.to_string());
+        let Some(state_file) = file.take() else { return self.program.new_shard_state() };
+        let reader = state_file.open().map_err(|e| e.to_string());
         match reader.and_then(|mut reader| self.step.load_shard_state(&mut reader).map_err(|e| e.to_string())) {
-            Ok(local) => {
-                self.metrics.state_read(saved.saved_bytes());
-                *file = Some(saved);
-                local
+            Ok(state) => {
+                self.metrics.record_state_read(state_file.saved_bytes());
+                *file = Some(state_file);
+                state
             }
             Err(error) => {
                 self.warn_about_disk(&format_args!("read the state of shard {shard}: {error}"));
-                self.metrics.state_discarded();
+                self.metrics.record_state_discard();
                 self.program.new_shard_state()
             }
         }
@@ -215,14 +216,14 @@ impl StateContext<'_> {
 
     /// Writes a state to its file. Returns `None` if the algorithm does not spill its state or the write fails.
     fn spill(&self, sections: Option<Vec<StateSection<'_>>>, file: Option<StateFile>) -> Option<StateFile> {
-        let folder = self.cache.state_directory();
-        let save = |sections: Vec<StateSection<'_>>| file.map_or_else(|| folder.create(), Ok)?.save(&sections);
+        let directory = self.cache.state_directory();
+        let save = |sections: Vec<StateSection<'_>>| file.map_or_else(|| directory.create(), Ok)?.save(&sections);
         match sections.map(save) {
-            Some(Ok((file, written))) => {
-                self.metrics.state_written(written);
+            Some(Ok((file, written_bytes))) => {
+                self.metrics.record_state_write(written_bytes);
                 if SPILL_WARNING.is_due() {
                     warn!(
-                        folder = %folder.path().display(),
+                        folder = %directory.path().display(),
                         "the job's per-shard state does not fit in memory and is spilled to disk, which is slower; \
                          raise --memory or add workers"
                     );
@@ -232,7 +233,7 @@ impl StateContext<'_> {
             Some(Err(error)) => self.warn_about_disk(&error),
             None => {}
         }
-        self.metrics.state_discarded();
+        self.metrics.record_state_discard();
         None
     }
 

@@ -48,7 +48,7 @@ impl Drop for SpillFile {
 #[derive(Debug, Clone)]
 pub struct SpilledPart {
     file: Arc<SpillFile>,
-    shape: PartLayout,
+    layout: PartLayout,
     offset: u64,
     bytes: u64,
     checksum: u64,
@@ -81,7 +81,7 @@ impl SpilledPart {
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(self.offset))?;
             let mut reader = PartReader { file, hash: Xxh3::new() };
-            Ok((reader.read_part(&self.shape)?, reader.hash.digest()))
+            Ok((reader.read_part(&self.layout)?, reader.hash.digest()))
         };
         let (values, checksum) =
             read().map_err(|e: std::io::Error| retryable_fault(format!("read spilled shard {}: {e}", path.display())))?;
@@ -95,26 +95,29 @@ impl SpilledPart {
 /// Writes parts of a shard to a new file at `path`. If that fails, the partial file is deleted to free the disk space.
 pub fn write(path: &Path, shard: u32, parts: &[PartValues]) -> Result<Vec<SpilledPart>, ExecutionError> {
     let bytes: u64 = parts.iter().map(PartValues::bytes).sum();
-    let failed = |e: std::io::Error| {
-        let folder = path.parent().unwrap_or(path).display();
+    let to_spill_error = |e: std::io::Error| {
+        let directory = path.parent().unwrap_or(path).display();
         let help = "free disk space, or give the worker another --spill directory or more --memory";
-        ExecutionError { own: true, ..retryable_fault(format!("spill {bytes} bytes of shard {shard} to {folder}: {e}; {help}")) }
+        ExecutionError {
+            own: true,
+            ..retryable_fault(format!("spill {bytes} bytes of shard {shard} to {directory}: {e}; {help}"))
+        }
     };
-    let (owner, file) = SpillFile::create(path).map_err(failed)?;
+    let (owner, file) = SpillFile::create(path).map_err(to_spill_error)?;
     // From here on, an early return drops the owner and deletes the file.
     let owner = Arc::new(owner);
     let mut writer = PartWriter { file: BufWriter::with_capacity(1 << 20, file), hash: Xxh3::new(), bytes: 0 };
-    let mut out = Vec::new();
+    let mut spilled_parts = Vec::new();
     let mut offset = 0;
     for values in parts {
-        let shape = writer.write_part(values).map_err(failed)?;
+        let layout = writer.write_part(values).map_err(to_spill_error)?;
         let checksum = std::mem::replace(&mut writer.hash, Xxh3::new()).digest();
         let bytes = std::mem::take(&mut writer.bytes);
-        out.push(SpilledPart { file: Arc::clone(&owner), shape, offset, bytes, checksum });
+        spilled_parts.push(SpilledPart { file: Arc::clone(&owner), layout, offset, bytes, checksum });
         offset += bytes;
     }
-    writer.file.flush().map_err(failed)?;
-    Ok(out)
+    writer.file.flush().map_err(to_spill_error)?;
+    Ok(spilled_parts)
 }
 
 struct PartWriter {
@@ -131,7 +134,7 @@ impl PartWriter {
             PartValues::Column(EncodedColumn::F64(v)) => PartLayout::F64(self.write_slice(v)?),
             PartValues::Column(EncodedColumn::Code(v)) => PartLayout::Code(self.write_slice(v)?),
             PartValues::Column(EncodedColumn::Sparse { offsets, entries }) => {
-                let indices: Vec<u32> = entries.iter().map(|(slot, _)| *slot).collect();
+                let indices: Vec<u32> = entries.iter().map(|(index, _)| *index).collect();
                 let numbers: Vec<f32> = entries.iter().map(|(_, number)| *number).collect();
                 let offsets = self.write_slice(offsets)?;
                 self.write_slice(&indices)?;
@@ -142,7 +145,7 @@ impl PartWriter {
             }
             PartValues::Column(EncodedColumn::Bytes { codes, values }) => {
                 let codes = self.write_slice(codes)?;
-                values.iter().try_for_each(|value| self.put(value))?;
+                values.iter().try_for_each(|value| self.write_bytes(value))?;
                 PartLayout::Bytes { codes, lengths: values.iter().map(|value| value.len() as u32).collect() }
             }
             PartValues::Numbers(v) => PartLayout::Numbers(self.write_slice(v)?),
@@ -154,11 +157,11 @@ impl PartWriter {
     }
 
     fn write_slice<T: ArrowNativeType>(&mut self, values: &[T]) -> std::io::Result<usize> {
-        self.put(values.to_byte_slice())?;
+        self.write_bytes(values.to_byte_slice())?;
         Ok(values.len())
     }
 
-    fn put(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+    fn write_bytes(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.hash.update(bytes);
         self.bytes += bytes.len() as u64;
         self.file.write_all(bytes)
@@ -171,8 +174,8 @@ struct PartReader {
 }
 
 impl PartReader {
-    fn read_part(&mut self, shape: &PartLayout) -> std::io::Result<PartValues> {
-        Ok(match shape {
+    fn read_part(&mut self, layout: &PartLayout) -> std::io::Result<PartValues> {
+        Ok(match layout {
             PartLayout::Frame(frame) => PartValues::Frame(frame.clone()),
             PartLayout::F32(n) => PartValues::Column(EncodedColumn::F32(self.read_vec(*n)?.into())),
             PartLayout::F64(n) => PartValues::Column(EncodedColumn::F64(self.read_vec(*n)?.into())),
@@ -215,7 +218,7 @@ fn retryable_fault(message: String) -> ExecutionError {
 mod tests {
     use super::*;
 
-    fn every_kind() -> Vec<PartValues> {
+    fn parts_of_every_type() -> Vec<PartValues> {
         vec![
             PartValues::Frame(ShardRowLayout { split_rows: [2, 0, 1], folds: vec![1, 1] }),
             PartValues::Column(EncodedColumn::F32(vec![1.5, f32::NAN, -0.0].into())),
@@ -235,9 +238,9 @@ mod tests {
 
     #[test]
     fn parts_round_trip_and_the_last_reference_deletes_the_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("0.parts");
-        let parts = every_kind();
+        let spill_dir = tempfile::tempdir().unwrap();
+        let path = spill_dir.path().join("0.parts");
+        let parts = parts_of_every_type();
         let spilled = write(&path, 0, &parts).unwrap();
         for (part, spilled) in parts.iter().zip(&spilled).rev() {
             // NaN is not equal to itself, so compare the `Debug` output, which is precise enough here.
@@ -252,9 +255,9 @@ mod tests {
 
     #[test]
     fn corruption_is_detected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("0.parts");
-        let spilled = write(&path, 0, &every_kind()).unwrap();
+        let spill_dir = tempfile::tempdir().unwrap();
+        let path = spill_dir.path().join("0.parts");
+        let spilled = write(&path, 0, &parts_of_every_type()).unwrap();
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[2] ^= 1;
         std::fs::write(&path, &bytes).unwrap();

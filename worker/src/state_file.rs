@@ -17,21 +17,21 @@ use crate::spill::SpillFile;
 const EXTENSION: &str = "state";
 
 /// State can be recomputed, so it leaves a twentieth of the disk free for data that cannot, such as shuffle files.
-const RESERVE_SHARE: u64 = 20;
+const DISK_RESERVE_DIVISOR: u64 = 20;
 /// The upper limit of that reserve.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 
 /// The state files in a worker's spill directory.
 pub(crate) struct StateDirectory {
     path: PathBuf,
-    next_file: AtomicU64,
+    next_file_number: AtomicU64,
     bytes: AtomicU64,
 }
 
 impl StateDirectory {
     /// Uses an existing directory that belongs to this process.
     pub(crate) fn new(path: &Path) -> Self {
-        Self { path: path.to_owned(), next_file: AtomicU64::new(0), bytes: AtomicU64::new(0) }
+        Self { path: path.to_owned(), next_file_number: AtomicU64::new(0), bytes: AtomicU64::new(0) }
     }
 
     /// Returns the path of the directory.
@@ -46,9 +46,9 @@ impl StateDirectory {
 
     /// Creates an empty state file.
     pub(crate) fn create(self: &Arc<Self>) -> io::Result<StateFile> {
-        let number = self.next_file.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_file_number.fetch_add(1, Ordering::Relaxed);
         let (file, _) = SpillFile::create(&self.path.join(format!("{number}.{EXTENSION}")))?;
-        Ok(StateFile { folder: Arc::clone(self), file, sections: Vec::new(), bytes: 0 })
+        Ok(StateFile { directory: Arc::clone(self), file, sections: Vec::new(), bytes: 0 })
     }
 
     /// Deletes all state files to free disk space, and returns whether there were any. Their owners notice at the next
@@ -69,7 +69,7 @@ impl StateDirectory {
         let disk = rustix::fs::statvfs(self.path.as_path())?;
         let (total, free) = (disk.f_blocks.saturating_mul(disk.f_frsize), disk.f_bavail.saturating_mul(disk.f_frsize));
         // Some file systems report no size at all.
-        if total == 0 || free >= bytes + (total / RESERVE_SHARE).min(MAX_RESERVE_BYTES) {
+        if total == 0 || free >= bytes + (total / DISK_RESERVE_DIVISOR).min(MAX_RESERVE_BYTES) {
             return Ok(());
         }
         Err(io::Error::new(io::ErrorKind::StorageFull, format!("only {free} bytes of the disk are free")))
@@ -81,13 +81,13 @@ impl StateDirectory {
 struct SectionEntry {
     offset: u64,
     length: usize,
-    /// It also detects changes, so it has 128 bits: a collision would leave stale state on disk.
+    /// The checksum is also used to detect changes, so it has 128 bits: a collision would leave stale state on disk.
     checksum: u128,
 }
 
 /// The spilled state of one shard. The file is deleted when this is dropped.
 pub(crate) struct StateFile {
-    folder: Arc<StateDirectory>,
+    directory: Arc<StateDirectory>,
     file: SpillFile,
     sections: Vec<SectionEntry>,
     /// The size of the file, which never shrinks.
@@ -105,28 +105,30 @@ impl StateFile {
     pub(crate) fn save(mut self, sections: &[StateSection<'_>]) -> io::Result<(Self, u64)> {
         let bytes: u64 = sections.iter().map(|section| section.bytes.len() as u64).sum();
         if bytes > self.bytes {
-            self.folder.check_free_space(bytes - self.bytes)?;
-            self.folder.bytes.fetch_add(bytes - self.bytes, Ordering::Relaxed);
+            self.directory.check_free_space(bytes - self.bytes)?;
+            self.directory.bytes.fetch_add(bytes - self.bytes, Ordering::Relaxed);
             self.bytes = bytes;
         }
         let file = File::options().write(true).open(self.file.path())?;
-        let (mut entries, mut offset, mut written) = (Vec::with_capacity(sections.len()), 0, 0);
+        let (mut entries, mut offset, mut written_bytes) = (Vec::with_capacity(sections.len()), 0, 0);
         for (index, section) in sections.iter().enumerate() {
             let length = section.bytes.len();
-            let saved = self.sections.get(index).filter(|saved| (saved.offset, saved.length) == (offset, length));
-            let checksum = match saved {
-                Some(saved) if section.is_constant => saved.checksum,
+            let saved_entry =
+                self.sections.get(index).filter(|saved_entry| (saved_entry.offset, saved_entry.length) == (offset, length));
+            let checksum = match saved_entry {
+                // A constant section at the same position cannot have changed, so skip hashing it.
+                Some(saved_entry) if section.is_constant => saved_entry.checksum,
                 _ => xxh3_128(&section.bytes),
             };
-            if saved.is_none_or(|saved| saved.checksum != checksum) {
+            if saved_entry.is_none_or(|saved_entry| saved_entry.checksum != checksum) {
                 file.write_all_at(&section.bytes, offset)?;
-                written += length as u64;
+                written_bytes += length as u64;
             }
             entries.push(SectionEntry { offset, length, checksum });
             offset += length as u64;
         }
         self.sections = entries;
-        Ok((self, written))
+        Ok((self, written_bytes))
     }
 
     /// Opens the file for reading.
@@ -137,7 +139,7 @@ impl StateFile {
 
 impl Drop for StateFile {
     fn drop(&mut self) {
-        self.folder.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.directory.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -37,13 +37,13 @@ use crate::timing::elapsed_nanos;
 #[derive(Debug, Default)]
 pub struct FetchedStepInput {
     /// The encoded step input.
-    pub message: Bytes,
+    pub step_input: Bytes,
     /// The number of broadcast variables that the step uses.
     pub broadcast_count: u32,
-    /// The index of the first variable in `fetched`.
-    pub first: u32,
+    /// The index of the first variable in `fetched_broadcasts`.
+    pub first_broadcast_index: u32,
     /// The encoded broadcast variables that this worker did not have yet.
-    pub fetched: Vec<Bytes>,
+    pub fetched_broadcasts: Vec<Bytes>,
     /// In a reduce-scatter step, tells the algorithm how to split its partials.
     pub routing: Option<Bytes>,
 }
@@ -57,10 +57,10 @@ pub(crate) struct IterativeStage {
     /// The parts other than the feature columns, and their cache keys.
     non_column_parts: (Vec<ShardPart>, Vec<PartKey>),
     /// The cache keys of the feature columns.
-    columns: Vec<PartKey>,
-    in_use: PartUsageGuard,
+    column_keys: Vec<PartKey>,
+    usage_guard: PartUsageGuard,
     /// The shard indices at which load units start.
-    pub(crate) boundaries: Vec<u32>,
+    pub(crate) unit_boundaries: Vec<u32>,
     program: Box<dyn DistributedProgram>,
     /// The broadcast variables, decoded once for all steps. An abandoned step may still be reading them, so appending
     /// waits for the write lock.
@@ -89,7 +89,7 @@ pub(crate) struct PartEncoder {
 /// The encoded partials of one step, with its row count and timings.
 pub(crate) struct ComputedStep {
     pub(crate) blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
-    pub(crate) split: Vec<SplitPartial>,
+    pub(crate) split_partials: Vec<SplitPartial>,
     pub(crate) rows: u64,
     pub(crate) compute_ns: u64,
     pub(crate) merge_ns: u64,
@@ -118,15 +118,15 @@ impl IterativeStage {
         let (parts, names): (Vec<ShardPart>, Vec<String>) = view.parts().into_iter().unzip();
         let key = |name: String| canonical::hash(&(&fingerprint, name)).map(PartKey::from).map_err(ExecutionError::internal);
         let keys = names.into_iter().map(key).collect::<Result<Vec<_>, _>>()?;
-        let named = || parts.iter().zip(&keys);
-        let non_columns = named().filter(|(part, _)| !matches!(part, ShardPart::Column(_)));
-        let columns = named().filter(|(part, _)| matches!(part, ShardPart::Column(_)));
+        let keyed_parts = || parts.iter().zip(&keys);
+        let non_columns = keyed_parts().filter(|(part, _)| !matches!(part, ShardPart::Column(_)));
+        let columns = keyed_parts().filter(|(part, _)| matches!(part, ShardPart::Column(_)));
         let cached = CachedBroadcasts { variables: program.new_broadcast_variables(), grants: Vec::new() };
         Ok(Self {
             non_column_parts: non_columns.map(|(part, key)| (*part, Arc::clone(key))).unzip(),
-            columns: columns.map(|(_, key)| Arc::clone(key)).collect(),
-            in_use: resources.cache.mark_in_use(&keys),
-            boundaries: dataset.without_paged_files().boundaries(),
+            column_keys: columns.map(|(_, key)| Arc::clone(key)).collect(),
+            usage_guard: resources.cache.mark_in_use(&keys),
+            unit_boundaries: dataset.without_paged_files().boundaries(),
             dataset,
             view,
             parts,
@@ -150,7 +150,7 @@ impl IterativeStage {
             Arc::clone(encoders.entry(missing.to_vec()).or_default())
         };
         let compile = || async {
-            let parts: Vec<ShardPart> = missing.iter().map(|at| self.parts[*at]).collect();
+            let parts: Vec<ShardPart> = missing.iter().map(|position| self.parts[*position]).collect();
             let view = self.view.select_parts(&parts);
             let reader = ShardReader::open_view(self.dataset.clone(), resources.stores.clone(), &view).await?;
             let session = create_session(&resources.stores, self.dataset.without_paged_files().now_ns.unwrap_or_default());
@@ -159,7 +159,7 @@ impl IterativeStage {
                 reader,
                 view,
                 parts,
-                keys: missing.iter().map(|at| Arc::clone(&self.keys[*at])).collect(),
+                keys: missing.iter().map(|position| Arc::clone(&self.keys[*position])).collect(),
             })
         };
         cell.get_or_try_init(compile).await?;
@@ -196,12 +196,12 @@ impl IterativeStage {
         input: &mut FetchedStepInput,
         cache: &ShardCache,
     ) -> Result<BroadcastReadGuard, ExecutionError> {
-        let fetched = std::mem::take(&mut input.fetched);
+        let fetched = std::mem::take(&mut input.fetched_broadcasts);
         if !fetched.is_empty() {
             let mut cached = self.broadcasts.write().await;
-            for (number, encoded) in (input.first as usize..).zip(fetched) {
+            for (index, encoded) in (input.first_broadcast_index as usize..).zip(fetched) {
                 // Another command may have appended this variable in the meantime.
-                if number == cached.variables.len() {
+                if index == cached.variables.len() {
                     self.program.append_broadcast_variable(&mut cached.variables, &encoded)?;
                     cached.grants.extend(cache.reserve_with_eviction(encoded.len() as u64));
                 }
@@ -212,27 +212,27 @@ impl IterativeStage {
 
     /// Returns the shards that take part in a step; `None` means all of them.
     pub(crate) fn active_shards(&self, input: &FetchedStepInput) -> Result<Option<Vec<u32>>, ExecutionError> {
-        Ok(self.program.active_shards(&input.message)?)
+        Ok(self.program.active_shards(&input.step_input)?)
     }
 
     /// Pins shards in the cache for the duration of a step.
     pub(crate) fn pin_shards(&self, ranges: &[Range<u32>]) -> PinnedShards {
-        self.in_use.pin_shards(ranges)
+        self.usage_guard.pin_shards(ranges)
     }
 
-    /// Assembles a shard from the cache, with its feature columns only if `columns` is true. The returned reservation
-    /// covers the parts that were read from disk.
-    fn shard(
+    /// Assembles a shard from the cache, with its feature columns only if `with_columns` is true. The returned
+    /// reservation covers the parts that were read from disk.
+    fn load_cached_shard(
         &self,
         cache: &ShardCache,
         index: u32,
-        columns: bool,
+        with_columns: bool,
     ) -> Result<(EncodedShard, Option<MemoryGrant>), ExecutionError> {
         let (parts, keys) =
-            if columns { (&self.parts, &self.keys) } else { (&self.non_column_parts.0, &self.non_column_parts.1) };
-        let found =
+            if with_columns { (&self.parts, &self.keys) } else { (&self.non_column_parts.0, &self.non_column_parts.1) };
+        let cached_shard =
             cache.get(keys, index)?.ok_or_else(|| retryable("the shard was evicted from the cache before it was used"))?;
-        Ok((assemble_shard(index, parts.iter().copied().zip(found.values), self.view.held_out)?, found.grant))
+        Ok((assemble_shard(index, parts.iter().copied().zip(cached_shard.values), self.view.held_out_fold)?, cached_shard.grant))
     }
 
     /// Computes and encodes the partials of the pinned shards for one step.
@@ -240,23 +240,23 @@ impl IterativeStage {
         &self,
         resources: &WorkerResources,
         shard_count: u32,
-        pinned: PinnedShards,
+        pinned_shards: PinnedShards,
         input: &FetchedStepInput,
         broadcasts: &BroadcastReadGuard,
     ) -> Result<ComputedStep, ShardFault> {
-        let ranges = pinned.ranges();
-        let first = ranges.first().map_or(0, |r| r.start);
-        let at = |fault: ExecutionError| ShardFault { shard: first, fault };
-        let began = Instant::now();
+        let ranges = pinned_shards.ranges();
+        let first_shard = ranges.first().map_or(0, |r| r.start);
+        let to_shard_fault = |fault: ExecutionError| ShardFault { shard: first_shard, fault };
+        let start_time = Instant::now();
         let step = self
             .program
-            .open_step(&broadcasts.0.variables, input.broadcast_count as usize, &input.message)
-            .map_err(|e| at(e.into()))?;
-        let execution = StepExecution { steps: self, resources, step: step.as_ref() };
+            .open_step(&broadcasts.0.variables, input.broadcast_count as usize, &input.step_input)
+            .map_err(|e| to_shard_fault(e.into()))?;
+        let execution = StepExecution { stage: self, resources, step: step.as_ref() };
         let (blocks, rows, merge_ns) = match self.program.merge_strategy() {
             MergeStrategy::Tree => {
-                let active = self.active_shards(input).map_err(at)?;
-                let merged = execution.merge_along_tree(ranges, active.as_deref(), shard_count)?;
+                let active_shards = self.active_shards(input).map_err(to_shard_fault)?;
+                let merged = execution.merge_along_tree(ranges, active_shards.as_deref(), shard_count)?;
                 (
                     merged.blocks.into_iter().map(|(block, sum)| (block.range(shard_count), sum)).collect(),
                     merged.rows,
@@ -268,33 +268,34 @@ impl IterativeStage {
                 (blocks, rows, 0)
             }
         };
-        let (compute_ns, began) = (elapsed_nanos(began).saturating_sub(merge_ns), Instant::now());
+        let (compute_ns, start_time) = (elapsed_nanos(start_time).saturating_sub(merge_ns), Instant::now());
+        // In a reduce-scatter step, the partials stay on this worker, and only their digests go to the coordinator.
         let (blocks, split) = match &input.routing {
             None => {
                 (blocks.into_par_iter().map(|(range, sum)| (range, sum.map(|sum| sum.value.into_bytes()))).collect(), Vec::new())
             }
             Some(routing) => {
-                let split = self.split_partials(blocks, routing).map_err(at)?;
+                let split = self.split_partials(blocks, routing).map_err(to_shard_fault)?;
                 let digest =
                     |partial: &SplitPartial| (partial.shards.clone(), Some(partial.compute_digest().to_le_bytes().to_vec()));
                 (split.par_iter().map(digest).collect(), split)
             }
         };
-        drop(pinned);
+        drop(pinned_shards);
         if resources.paranoid {
-            self.evict_random_shards(&input.message);
+            self.evict_random_shards(&input.step_input);
         }
-        Ok(ComputedStep { blocks, split, rows, compute_ns, merge_ns: merge_ns + elapsed_nanos(began) })
+        Ok(ComputedStep { blocks, split_partials: split, rows, compute_ns, merge_ns: merge_ns + elapsed_nanos(start_time) })
     }
 
     /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
     fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
-        let exchanger = self
+        let algorithm = self
             .program
             .as_reduce_scatter()
             .ok_or_else(|| ExecutionError::internal("the algorithm does not support reduce-scatter"))?;
         let split = |(shards, sum): (Range<u32>, Option<ReservedPartial<ErasedPartial>>)| {
-            let pieces = sum.map(|sum| exchanger.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
+            let pieces = sum.map(|sum| algorithm.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
             let pieces = pieces.into_par_iter().map(|piece| piece.map(|piece| Bytes::from(piece.into_bytes()))).collect();
             Ok(SplitPartial { shards, pieces })
         };
@@ -304,19 +305,19 @@ impl IterativeStage {
     /// Drops the state and cached parts of about a third of the shards, chosen by a hash of the step input. Paranoid
     /// mode uses this to check that recomputing them gives identical results. Shards that another step has pinned stay
     /// cached.
-    fn evict_random_shards(&self, message: &[u8]) {
-        let salt = canonical::hash_bytes(message);
-        let chosen = |shard: u32| canonical::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
-        for shard in self.shard_states.shards().into_iter().filter(|s| chosen(*s)) {
+    fn evict_random_shards(&self, step_input: &[u8]) {
+        let salt = canonical::hash_bytes(step_input);
+        let is_selected = |shard: u32| canonical::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
+        for shard in self.shard_states.shards().into_iter().filter(|s| is_selected(*s)) {
             self.shard_states.remove(shard);
-            self.in_use.evict_shard(shard);
+            self.usage_guard.evict_shard(shard);
         }
     }
 }
 
 /// The execution of one step over some shards.
 struct StepExecution<'a> {
-    steps: &'a IterativeStage,
+    stage: &'a IterativeStage,
     resources: &'a WorkerResources,
     step: &'a dyn ProgramStep,
 }
@@ -326,27 +327,29 @@ impl StepExecution<'_> {
     fn merge_along_tree(
         &self,
         ranges: &[Range<u32>],
-        active: Option<&[u32]>,
+        active_shards: Option<&[u32]>,
         shard_count: u32,
     ) -> Result<MergedPartials<ErasedPartial>, ShardFault> {
         let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
-        let leaf = |shard: u32| self.with_shard(shard, |encoded, local| self.partial(encoded, local));
-        compute_and_merge(ranges, active, shard_count, &memory, leaf, |a, b| Ok(self.steps.program.merge(a, b)?))
+        let compute_shard = |shard: u32| self.with_shard(shard, |encoded, state| self.partial(encoded, state));
+        compute_and_merge(ranges, active_shards, shard_count, &memory, compute_shard, |a, b| {
+            Ok(self.stage.program.merge(a, b)?)
+        })
     }
 
     /// Returns the sum of the partials of each range, and the total number of rows.
     fn sum_ranges(&self, ranges: &[Range<u32>]) -> Result<(RangePartials, u64), ShardFault> {
         let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
         let add = |shard: u32, sum: &mut Option<ErasedPartial>| {
-            Ok(self.with_shard(shard, |encoded, local| self.add(encoded, local, sum))?.1)
+            Ok(self.with_shard(shard, |encoded, state| self.add(encoded, state, sum))?.1)
         };
-        accumulate_ranges(ranges, &memory, add, |a, b| Ok(self.steps.program.merge(a, b)?))
+        accumulate_ranges(ranges, &memory, add, |a, b| Ok(self.stage.program.merge(a, b)?))
     }
 
     /// Computes a shard's partial. Paranoid mode checks that empty per-shard state gives the same result.
-    fn partial(&self, encoded: &EncodedShard, local: &mut ErasedShardState) -> Result<Option<ErasedPartial>, ExecutionError> {
-        let partial = self.step.partial(encoded, local);
-        if self.resources.paranoid && self.step.partial(encoded, &mut self.steps.program.new_shard_state()) != partial {
+    fn partial(&self, encoded: &EncodedShard, state: &mut ErasedShardState) -> Result<Option<ErasedPartial>, ExecutionError> {
+        let partial = self.step.partial(encoded, state);
+        if self.resources.paranoid && self.step.partial(encoded, &mut self.stage.program.new_shard_state()) != partial {
             return Err(ExecutionError::internal(format!("two partials of shard {} differ", encoded.index)));
         }
         Ok(partial)
@@ -356,21 +359,21 @@ impl StepExecution<'_> {
     fn add(
         &self,
         encoded: &EncodedShard,
-        local: &mut ErasedShardState,
+        state: &mut ErasedShardState,
         sum: &mut Option<ErasedPartial>,
     ) -> Result<(), ExecutionError> {
         if self.resources.paranoid {
-            let partial = self.partial(encoded, local)?;
-            let mut alone = None;
-            self.step.accumulate(encoded, &mut self.steps.program.new_shard_state(), &mut alone)?;
-            if alone != partial {
+            let partial = self.partial(encoded, state)?;
+            let mut single_shard_sum = None;
+            self.step.accumulate(encoded, &mut self.stage.program.new_shard_state(), &mut single_shard_sum)?;
+            if single_shard_sum != partial {
                 return Err(ExecutionError::internal(format!(
                     "accumulating shard {} gives a different result than computing its partial",
                     encoded.index
                 )));
             }
         }
-        Ok(self.step.accumulate(encoded, local, sum)?)
+        Ok(self.step.accumulate(encoded, state, sum)?)
     }
 
     /// Calls `compute` with a shard and its per-shard state, and also returns the shard's row count. The feature
@@ -380,12 +383,13 @@ impl StepExecution<'_> {
         shard: u32,
         compute: impl FnOnce(&EncodedShard, &mut ErasedShardState) -> Result<T, ExecutionError>,
     ) -> Result<(T, u64), ShardFault> {
-        let Self { steps, resources: bench, step } = *self;
-        let (program, columns) = (steps.program.as_ref(), steps.columns.as_slice());
-        let context = StateContext { program, step, columns, cache: &bench.cache, metrics: &bench.metrics };
-        let result = steps.shard_states.update(&context, shard, |local| {
-            let (encoded, _reading) = steps.shard(&bench.cache, shard, bench.paranoid || step.reads_columns(local))?;
-            Ok((compute(&encoded, local)?, encoded.rows as u64))
+        let Self { stage, resources, step } = *self;
+        let (program, columns) = (stage.program.as_ref(), stage.column_keys.as_slice());
+        let context = StateContext { program, step, column_keys: columns, cache: &resources.cache, metrics: &resources.metrics };
+        let result = stage.shard_states.update(&context, shard, |state| {
+            let (encoded, _grant) =
+                stage.load_cached_shard(&resources.cache, shard, resources.paranoid || step.reads_columns(state))?;
+            Ok((compute(&encoded, state)?, encoded.rows as u64))
         });
         result.map_err(|fault| ShardFault { shard, fault })
     }

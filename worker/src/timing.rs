@@ -2,6 +2,6 @@
 
 use std::time::Instant;
 
-pub(crate) fn elapsed_nanos(began: Instant) -> u64 {
-    began.elapsed().as_nanos() as u64
+pub(crate) fn elapsed_nanos(start_time: Instant) -> u64 {
+    start_time.elapsed().as_nanos() as u64
 }

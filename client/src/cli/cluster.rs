@@ -9,7 +9,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use sheaf_coordinator::ReduceScatterMode;
 use sheaf_runtime::memory::parse_size;
 
-use super::{ClusterArgs, OnOff, OutputFormat, StoreArgs, duration, pair};
+use super::{ClusterArgs, OnOff, OutputFormat, StoreArgs, duration, parse_name_value};
 
 /// The values of `--reduce-scatter`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -325,16 +325,18 @@ pub struct ContextAddArgs {
     pub proof: CredentialArgs,
 }
 
+/// Parses a `NAMESPACE=N` value of `--namespace-limit`.
 fn parse_namespace_limit(text: &str) -> Result<(String, usize), String> {
-    let (namespace, jobs) = pair(text)?;
+    let (namespace, jobs) = parse_name_value(text)?;
     match jobs.parse() {
         Ok(jobs @ 1..=1000) => Ok((namespace, jobs)),
         _ => Err(format!("invalid number of jobs `{jobs}`: expected an integer from 1 to 1000")),
     }
 }
 
+/// Parses a `NAMESPACE=WEIGHT` value of `--namespace-weight`.
 fn parse_namespace_weight(text: &str) -> Result<(String, u32), String> {
-    let (namespace, weight) = pair(text)?;
+    let (namespace, weight) = parse_name_value(text)?;
     match weight.parse() {
         Ok(weight @ 1..=1_000_000) => Ok((namespace, weight)),
         _ => Err(format!("invalid weight `{weight}`: expected an integer from 1 to 1000000")),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{AllowRootArgs, EmbeddedArgs, OutputFormat, StoreArgs, pair};
+use super::{AllowRootArgs, EmbeddedArgs, OutputFormat, StoreArgs, parse_name_value};
 
 /// Subcommands of `sheaf models`.
 #[derive(Debug, Subcommand)]
@@ -100,7 +100,7 @@ pub struct ReproduceArgs {
     /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
     /// Current location of an input table; not needed for tables that are still under the current directory
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]
     pub table: Vec<(String, String)>,
     /// Additional allowed locations.
     #[command(flatten)]
@@ -145,7 +145,7 @@ pub struct ImportArgs {
     #[arg(long, value_delimiter = ',', value_name = "CLASSES")]
     pub classes: Vec<String>,
     /// Categories of an integer-encoded column, in the order of their codes
-    #[arg(long, value_name = "COLUMN=FIRST,SECOND…", value_parser = pair)]
+    #[arg(long, value_name = "COLUMN=FIRST,SECOND…", value_parser = parse_name_value)]
     pub categories: Vec<(String, String)>,
     /// Value that represents a missing value in an XGBoost model, as in XGBRegressor(missing=-999)
     #[arg(long, value_name = "NUMBER", allow_hyphen_values = true)]
@@ -171,13 +171,13 @@ pub struct CompareArgs {
     #[arg(required = true, num_args = 1..=8)]
     pub models: Vec<String>,
     /// New data for one of the models' input tables; each model's `prepare` SQL is applied to it
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair, conflicts_with = "input")]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value, conflicts_with = "input")]
     pub table: Vec<(String, String)>,
     /// Data that is already prepared (file, directory or glob); `prepare` is skipped
     #[arg(long, value_name = "PATH")]
     pub input: Option<String>,
     /// Overrides a parameter of the models' jobs
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Column with the true labels [default: the models' target column, if the data has it]
     #[arg(long, value_name = "COLUMN")]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use sheaf_job::{ContributionOutput, MAX_CONTRIBUTIONS, PredictionDetails, TableFormat, WriteMode};
 
-use super::{LocalArgs, OnOff, pair};
+use super::{LocalArgs, OnOff, parse_name_value};
 
 /// Arguments of `sheaf predict`.
 #[derive(Debug, Args)]
@@ -14,14 +14,14 @@ pub struct PredictArgs {
     pub model: String,
     /// New data for one of the model's input tables; the model's `prepare` SQL is applied to it. `NAME=-` reads an
     /// Arrow IPC stream from standard input
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair, conflicts_with = "input")]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value, conflicts_with = "input")]
     pub table: Vec<(String, String)>,
     /// Data that is already prepared (file, directory or glob); `prepare` is skipped. `-` reads an Arrow IPC stream
     /// from standard input
     #[arg(long, value_name = "PATH")]
     pub input: Option<String>,
     /// Overrides a parameter of the model's job
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Prepared columns to copy to the output
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
@@ -84,13 +84,13 @@ fn parse_explain(text: &str) -> Result<ContributionOutput, String> {
 }
 
 fn parse_table_format(text: &str) -> Result<TableFormat, String> {
-    let written = TableFormat::from_name(text).filter(|format| matches!(format, TableFormat::Parquet | TableFormat::Delta));
-    written.ok_or_else(|| "expected `parquet` or `delta`".to_owned())
+    let output_format = TableFormat::from_name(text).filter(|format| matches!(format, TableFormat::Parquet | TableFormat::Delta));
+    output_format.ok_or_else(|| "expected `parquet` or `delta`".to_owned())
 }
 
 fn parse_write_mode(text: &str) -> Result<WriteMode, String> {
-    let found = WriteMode::ALL.into_iter().find(|(name, _)| *name == text);
-    found.map(|(_, mode)| mode).ok_or_else(|| "expected `overwrite` or `append`".to_owned())
+    let entry = WriteMode::ALL.into_iter().find(|(name, _)| *name == text);
+    entry.map(|(_, mode)| mode).ok_or_else(|| "expected `overwrite` or `append`".to_owned())
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use sheaf_records::gc::RetentionPolicy;
 use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::webhook::{AlertWebhook, WebhookFormat};
 
-use super::{AllowRootArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, duration, pair};
+use super::{AllowRootArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, duration, parse_name_value};
 use crate::failure::CommandError;
 
 /// Alert webhook settings.
@@ -54,7 +54,7 @@ impl AlertArgs {
             .filter(|url| !url.is_empty())
             .map(|url| AlertWebhook::new(url, format, authorization))
             .transpose()
-            .map_err(|why| CommandError::usage(format!("--alerts: {why}")))
+            .map_err(|reason| CommandError::usage(format!("--alerts: {reason}")))
     }
 }
 
@@ -112,13 +112,13 @@ pub struct MonitorArgs {
     /// Model: NAME@VERSION, NAME@ALIAS, NAME@latest or a job ID
     pub model: String,
     /// New data for one of the model's input tables; the model's `prepare` SQL is applied to it
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair, required_unless_present = "history")]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value, required_unless_present = "history")]
     pub table: Vec<(String, String)>,
     /// Delayed labels: a table with the key columns and the target column
     #[arg(long, value_name = "PATH")]
     pub labels: Option<String>,
     /// Overrides a parameter of the model's job
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Shows the last N monitoring results instead of checking new data; covers all versions if MODEL is a bare name
     #[arg(long, value_name = "N", num_args = 0..=1, require_equals = true, default_missing_value = "30", conflicts_with_all = ["table", "labels", "set"])]
@@ -165,7 +165,7 @@ pub struct RetentionArgs {
 
 impl RetentionArgs {
     /// Returns the retention policy, or `None` if no `--keep-*` flag is given.
-    pub fn retention(&self) -> Option<RetentionPolicy> {
+    pub fn to_policy(&self) -> Option<RetentionPolicy> {
         let (jobs, versions, observations) =
             (self.keep_jobs, self.keep_versions.map(|count| count as usize), self.keep_observations);
         (jobs.or(observations).is_some() || versions.is_some()).then(|| RetentionPolicy {

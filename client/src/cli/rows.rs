@@ -6,7 +6,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use sheaf_job::{CsvOptions, DateOrder};
 use sheaf_runtime::memory::parse_size;
 
-use super::{AllowRootArgs, ClusterArgs, ConnectArgs, GenerateArgs, OutputFormat, StoreArgs, help_with_dataset_sizes, pair};
+use super::{
+    AllowRootArgs, ClusterArgs, ConnectArgs, GenerateArgs, OutputFormat, StoreArgs, help_with_dataset_sizes, parse_name_value,
+};
 
 /// Output format for rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -70,7 +72,7 @@ impl CsvArgs {
             null: self.null.clone(),
             encoding: self.encoding.clone(),
             skip: self.skip,
-            decimal: self.decimal.as_ref().and_then(|point| point.chars().next()),
+            decimal: self.decimal.as_ref().and_then(|separator| separator.chars().next()),
             dates: self.dates.as_ref().map(|order| if order == "dmy" { DateOrder::Dmy } else { DateOrder::Mdy }),
             ..CsvOptions::default()
         }
@@ -84,10 +86,10 @@ pub struct SqlArgs {
     #[arg(allow_hyphen_values = true)]
     pub statement: Option<String>,
     /// Registers a table from a file, directory, glob or URL; can be repeated
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]
     pub table: Vec<(String, String)>,
     /// Binds a value to the query parameter `$NAME` (not a text substitution)
-    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Value of `now()`, `$now` and similar, such as 2026-11-01T06:00:00Z [default: the current time]
     #[arg(long, value_name = "TIME", value_parser = parse_timestamp_ns)]
@@ -185,10 +187,10 @@ pub struct ProfileArgs {
     /// Data (file, directory, glob or URL), a job file, or a SELECT statement over the tables given with --table
     pub what: String,
     /// Registers a table for the SELECT statement; can be repeated
-    #[arg(long, value_name = "NAME=PATH", value_parser = pair)]
+    #[arg(long, value_name = "NAME=PATH", value_parser = parse_name_value)]
     pub table: Vec<(String, String)>,
     /// Overrides a parameter of the job file, or binds `$NAME` in the SELECT statement
-    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Target column: reports each column's association with it, and warns about target leakage
     #[arg(long, value_name = "COLUMN")]
@@ -228,7 +230,7 @@ pub struct PreviewArgs {
     #[arg(long, value_name = "NAME")]
     pub table: Option<String>,
     /// Overrides a parameter of the job file
-    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = pair)]
+    #[arg(long, visible_alias = "param", value_name = "NAME=VALUE", value_parser = parse_name_value)]
     pub set: Vec<(String, String)>,
     /// Additional allowed locations.
     #[command(flatten)]

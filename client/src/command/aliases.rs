@@ -23,31 +23,35 @@ pub async fn promote(args: AliasArgs) -> Result<ExitReason, CommandError> {
 pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
     let (registry, name, alias) = (models::open_registry(&args.of.store)?, model_name(&args.of.model), &args.alias);
     let current = registry.resolve(&format!("{name}@{alias}")).await?.version;
-    if let Some((_, other)) = args.of.model.split_once('@').filter(|(_, word)| word != alias && word.parse::<u32>().is_err()) {
+    // After `@`, only a version number or the alias being rolled back is valid.
+    if let Some((_, other_alias)) =
+        args.of.model.split_once('@').filter(|(_, selector)| selector != alias && selector.parse::<u32>().is_err())
+    {
         return Err(CommandError::usage(format!(
-            "`{other}` is not a version number\n  hint: to roll back that alias, run `sheaf models rollback {name} {other}`"
+            "`{other_alias}` is not a version number\n  hint: to roll back that alias, run `sheaf models rollback {name} {other_alias}`"
         )));
     }
-    let earlier = rollback_stack(&registry.history(name).await?, alias);
-    let wanted = match earlier.last() {
+    let earlier_versions = rollback_stack(&registry.history(name).await?, alias);
+    let target_reference = match earlier_versions.last() {
         None => {
             return Err(CommandError::usage(format!(
                 "no earlier version of {name} had the alias {alias}\n  hint: use `sheaf models promote` to point it at \
                  any version"
             )));
         }
+        // Without an explicit version, roll back to the previous one.
         Some(last) if args.of.model == name || args.of.model == format!("{name}@{alias}") => format!("{name}@{last}"),
         Some(_) => args.of.model.clone(),
     };
-    let record = registry.resolve(&wanted).await?;
-    if record.version == current || !earlier.iter().any(|version| Some(*version) == record.version) {
-        let what = if record.version == current {
+    let record = registry.resolve(&target_reference).await?;
+    if record.version == current || !earlier_versions.iter().any(|version| Some(*version) == record.version) {
+        let problem = if record.version == current {
             format!("already has the alias {alias}")
         } else {
             format!("did not have the alias {alias} before the current version")
         };
         return Err(CommandError::usage(format!(
-            "{wanted} {what}\n  hint: specify the version to roll back to, or just `{name}` for the previous one"
+            "{target_reference} {problem}\n  hint: specify the version to roll back to, or just `{name}` for the previous one"
         )));
     }
     move_alias(&registry, &args, &record, current, true).await
@@ -59,9 +63,10 @@ async fn move_alias(
     args: &AliasArgs,
     record: &ModelRecord,
     current: Option<u32>,
-    rollback: bool,
+    is_rollback: bool,
 ) -> Result<ExitReason, CommandError> {
     let alias = &args.alias;
+    // `NAME@latest` and `NAME@3` already have a meaning, so an alias cannot look like either.
     if !is_registry_name(alias) || alias == "latest" || alias.bytes().all(|b| b.is_ascii_digit()) {
         return Err(CommandError::usage(format!(
             "`{alias}` is not a valid alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`; an alias cannot be a number or `latest`"
@@ -74,14 +79,20 @@ async fn move_alias(
     };
     // Check that the model loads, because servers that follow the alias will switch to it.
     ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
-    let by = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::environment);
-    let by = by.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
+    let user = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::environment);
+    let user = user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
     if !registry
         .set_alias(
             name,
             alias,
             version,
-            &AliasChangeReason { by, why: args.why.clone(), job: None, rollback, instead_of: Some(current) },
+            &AliasChangeReason {
+                author: user,
+                message: args.why.clone(),
+                job: None,
+                rollback: is_rollback,
+                expected_version: Some(current),
+            },
         )
         .await?
     {
@@ -103,15 +114,16 @@ async fn move_alias(
 /// Prints the alias history of a model, optionally filtered by alias or version.
 pub async fn history(args: ShowArgs) -> Result<ExitReason, CommandError> {
     let registry = models::open_registry(&args.store)?;
+    // Resolve the reference only to report an unknown model as an error.
     registry.resolve(&args.model).await?;
     let mut changes = registry.history(model_name(&args.model)).await?;
-    if let Some((_, wanted)) = args.model.split_once('@').filter(|(_, wanted)| *wanted != "latest") {
+    if let Some((_, selector)) = args.model.split_once('@').filter(|(_, selector)| *selector != "latest") {
         changes.retain(|change| {
-            change.alias == wanted
-                || wanted.parse().is_ok_and(|version| change.version == version || change.before == Some(version))
+            change.alias == selector
+                || selector.parse().is_ok_and(|version| change.version == version || change.previous_version == Some(version))
         });
     }
-    print_result(args.output, &json!(changes), |changes, look| {
-        monitoring::alias_history_table(changes).render_all(look, "no alias changes yet")
+    print_result(args.output, &json!(changes), |changes, style| {
+        monitoring::alias_history_table(changes).render_all(style, "no alias changes yet")
     })
 }

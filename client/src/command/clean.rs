@@ -19,27 +19,27 @@ pub async fn clean(
             format!("no store found at {}; specify its location with --store", store.store),
         ));
     }
-    let retention = RetentionPolicy { min_age, abandoned, dry_run, ..keep.retention().unwrap_or_default() };
-    let cleaned = gc::collect_garbage(&models::open_registry(&store)?, &retention).await?;
-    print_result(output, &json!(cleaned), |_, look| {
-        let held = |job| {
+    let retention = RetentionPolicy { min_age, abandoned, dry_run, ..keep.to_policy().unwrap_or_default() };
+    let report = gc::collect_garbage(&models::open_registry(&store)?, &retention).await?;
+    print_result(output, &json!(report), |_, style| {
+        let describe_retained = |job| {
             format!(
                 "files written since job {job} started, because it may still be running; use --abandoned if it will never resume"
             )
         };
         let lines = [
-            ("jobs", (!cleaned.jobs.is_empty()).then(|| format::count(cleaned.jobs.len() as u64))),
-            ("versions", (!cleaned.versions.is_empty()).then(|| cleaned.versions.join(", "))),
-            ("kept", cleaned.held_by.as_ref().map(held)),
+            ("jobs", (!report.jobs.is_empty()).then(|| format::count(report.jobs.len() as u64))),
+            ("versions", (!report.versions.is_empty()).then(|| report.versions.join(", "))),
+            ("kept", report.oldest_running_job.as_ref().map(describe_retained)),
         ];
         let lines: Vec<_> = lines.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-        let files = if cleaned.files == 1 { "file" } else { "files" };
+        let noun = if report.files == 1 { "file" } else { "files" };
         let verb = if dry_run { "would remove" } else { "removed" };
         format!(
-            "{verb} {} {files}, {}\n{}",
-            format::count(cleaned.files),
-            format::bytes(cleaned.bytes),
-            key_value_list(&lines, look)
+            "{verb} {} {noun}, {}\n{}",
+            format::count(report.files),
+            format::bytes(report.bytes),
+            key_value_list(&lines, style)
         )
     })
 }

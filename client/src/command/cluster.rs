@@ -18,12 +18,12 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows the coordinator and its workers.
 pub async fn status(args: StatusArgs) -> Result<ExitReason, CommandError> {
-    let place = resolve_connection(&args.ask.connect)?;
-    let mut client = connect(&place).await?;
+    let connection = resolve_connection(&args.ask.connect)?;
+    let mut client = connect(&connection).await?;
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
     match args.ask.output {
-        OutputFormat::Json => print_json(&cluster_json(&place.target.address, &cluster)),
-        OutputFormat::Table => print(&render_status(&place.target.address, &cluster, &OutputStyle::stdout())),
+        OutputFormat::Json => print_json(&cluster_json(&connection.target.address, &cluster)),
+        OutputFormat::Table => print(&render_status(&connection.target.address, &cluster, &OutputStyle::stdout())),
     }
 }
 
@@ -59,25 +59,25 @@ async fn wait_until_removed(client: &mut JobClient, worker: u64) -> Result<(), C
 
 /// Returns the ID of the worker whose ID or unique name is `text`.
 fn resolve_worker(workers: &[v1::WorkerSummary], text: &str) -> Result<u64, CommandError> {
-    if let Some(found) = workers.iter().find(|w| w.worker.to_string() == text) {
-        return Ok(found.worker);
+    if let Some(summary) = workers.iter().find(|w| w.worker.to_string() == text) {
+        return Ok(summary.worker);
     }
-    let named: Vec<u64> = workers.iter().filter(|w| w.name == text).map(|w| w.worker).collect();
-    match named[..] {
-        [one] => Ok(one),
+    let matching_ids: Vec<u64> = workers.iter().filter(|w| w.name == text).map(|w| w.worker).collect();
+    match matching_ids[..] {
+        [id] => Ok(id),
         [] => Err(CommandError::new(
             ExitReason::NotFound,
             format!("worker {text} not found; `sheaf cluster status` lists the workers"),
         )),
         _ => {
-            let numbers: Vec<String> = named.iter().map(u64::to_string).collect();
-            let message = format!("{} workers are named {text} ({}); specify the worker ID", named.len(), numbers.join(", "));
+            let ids: Vec<String> = matching_ids.iter().map(u64::to_string).collect();
+            let message = format!("{} workers are named {text} ({}); specify the worker ID", matching_ids.len(), ids.join(", "));
             Err(CommandError::new(ExitReason::NotFound, message))
         }
     }
 }
 
-fn render_status(address: &str, cluster: &v1::GetClusterResponse, look: &OutputStyle) -> String {
+fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &OutputStyle) -> String {
     let threads: u32 = cluster.workers.iter().map(|w| w.threads).sum();
     let memory: u64 = cluster.workers.iter().map(|w| w.memory_bytes).sum();
     let mut out = key_value_list(
@@ -90,13 +90,13 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, look: &OutputS
                 format!("{} with {threads} threads and {} of memory", cluster.workers.len(), format::bytes(memory)),
             ),
         ],
-        look,
+        style,
     );
     if cluster.workers.is_empty() {
         out.push_str(&format!("\nno workers: start some with `sheaf worker --join {address}`\n"));
         return out;
     }
-    let heads = [
+    let headers = [
         ("worker", ColumnAlign::Right),
         ("name", ColumnAlign::Left),
         ("state", ColumnAlign::Left),
@@ -124,7 +124,7 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, look: &OutputS
     };
     let rows: Vec<Vec<String>> = cluster.workers.iter().map(row).collect();
     out.push('\n');
-    out.push_str(&table(look, &heads, &rows));
+    out.push_str(&table(style, &headers, &rows));
     for worker in cluster.workers.iter().filter(|worker| !worker.trouble.is_empty()) {
         out.push_str(&format!("\n{}\n", worker.trouble));
     }
@@ -145,32 +145,32 @@ pub fn cluster_json(address: &str, cluster: &v1::GetClusterResponse) -> Value {
 }
 
 /// Returns a worker's status as JSON.
-pub fn worker_json(w: &v1::WorkerSummary) -> Value {
+pub fn worker_json(worker: &v1::WorkerSummary) -> Value {
     json!({
-        "worker": w.worker,
-        "name": w.name,
-        "state": w.state,
-        "address": w.address,
-        "pid": w.pid,
-        "threads": w.threads,
-        "memory_bytes": w.memory_bytes,
-        "cache_bytes": w.cache_bytes,
-        "spilled_bytes": w.spilled_bytes,
-        "level": w.level,
-        "assigned_shards": w.owed_shards,
-        "owed_shards": w.owed_shards,
-        "query_tasks": w.query_tasks,
-        "blocks": w.blocks,
-        "steps": w.steps,
-        "joined_ms": w.joined_ms,
-        "seen_ms": w.seen_ms,
-        "rows": w.rows,
-        "trouble": w.trouble,
-        "rows_per_second": w.rows_per_second,
-        "read_ns": w.read_ns,
-        "compute_ns": w.compute_ns,
-        "merge_ns": w.merge_ns,
-        "wait_ns": w.wait_ns,
+        "worker": worker.worker,
+        "name": worker.name,
+        "state": worker.state,
+        "address": worker.address,
+        "pid": worker.pid,
+        "threads": worker.threads,
+        "memory_bytes": worker.memory_bytes,
+        "cache_bytes": worker.cache_bytes,
+        "spilled_bytes": worker.spilled_bytes,
+        "level": worker.level,
+        "assigned_shards": worker.owed_shards,
+        "owed_shards": worker.owed_shards,
+        "query_tasks": worker.query_tasks,
+        "blocks": worker.blocks,
+        "steps": worker.steps,
+        "joined_ms": worker.joined_ms,
+        "seen_ms": worker.seen_ms,
+        "rows": worker.rows,
+        "trouble": worker.trouble,
+        "rows_per_second": worker.rows_per_second,
+        "read_ns": worker.read_ns,
+        "compute_ns": worker.compute_ns,
+        "merge_ns": worker.merge_ns,
+        "wait_ns": worker.wait_ns,
     })
 }
 

@@ -64,7 +64,7 @@ struct ModelScores {
     /// Decision threshold of the model.
     threshold: f64,
     /// True if the rows have neither weights nor groups, which DeLong's test requires.
-    is_plain: bool,
+    supports_delong: bool,
     metrics: Option<AssessmentResult>,
 }
 
@@ -80,9 +80,8 @@ struct PreparedRows {
 /// Evaluates models on the same rows and prints the comparison.
 pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
     let store = setup::store_location(&args.store)?;
-    let stores_for_registry = setup::open_stores(setup::store_options(&store, &[])?)?;
-    let (registry, documents) =
-        (ModelRegistry::new(stores_for_registry.clone(), &store), DocumentStore::new(stores_for_registry, &store));
+    let sql_source = setup::open_stores(setup::store_options(&store, &[])?)?;
+    let (registry, documents) = (ModelRegistry::new(sql_source.clone(), &store), DocumentStore::new(sql_source, &store));
     let mut records = Vec::new();
     for reference in &args.models {
         records.push(registry.resolve(reference).await?);
@@ -92,43 +91,44 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
         scratch.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
     let mut roots = vec![scratch.path().to_owned()];
     // An imported model has no SQL, so it scores the rows of the first model that was not imported.
-    let leader = records.iter().position(|record| record.imported.is_none()).unwrap_or(0);
+    let primary = records.iter().position(|record| record.imported.is_none()).unwrap_or(0);
     let (mut jobs, mut table_indices): (Vec<Job>, Vec<usize>) = (Vec::new(), Vec::new());
     for record in &records {
-        let stores_for_registry = if record.imported.is_some() { &records[leader] } else { record };
-        let (job, allowed) = preparation_job(&args, &records, stores_for_registry)?;
-        roots.extend(allowed);
-        let found = jobs.iter().position(|existing| *existing == job);
-        table_indices.push(found.unwrap_or(jobs.len()));
-        jobs.extend(found.is_none().then_some(job));
+        let sql_source = if record.imported.is_some() { &records[primary] } else { record };
+        let (job, job_roots) = preparation_job(&args, &records, sql_source)?;
+        roots.extend(job_roots);
+        // Models whose jobs are equal share one prepared table.
+        let existing_index = jobs.iter().position(|existing| *existing == job);
+        table_indices.push(existing_index.unwrap_or(jobs.len()));
+        jobs.extend(existing_index.is_none().then_some(job));
     }
     let stores = setup::open_stores(setup::store_options(&store, &roots)?)?;
     let mut models = Vec::new();
-    for ((record, reference), rows) in records.into_iter().zip(&args.models).zip(table_indices) {
+    for ((record, reference), table_index) in records.into_iter().zip(&args.models).zip(table_indices) {
         let artifact = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
-        models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index: rows });
+        models.push(ComparedModel { reference: reference.clone(), record, artifact, table_index });
     }
     let task = models[0].artifact.model.task();
-    if let Some(other) = models.iter().find(|side| side.artifact.model.task() != task) {
-        let (a, b) = (task.name(), other.artifact.model.task().name());
+    if let Some(other) = models.iter().find(|model| model.artifact.model.task() != task) {
+        let (first_task, other_task) = (task.name(), other.artifact.model.task().name());
         return Err(CommandError::usage(format!(
-            "{} and {} cannot be compared because their tasks differ: {a} and {b}",
+            "{} and {} cannot be compared because their tasks differ: {first_task} and {other_task}",
             args.models[0], other.reference
         )));
     }
     let mut tables = Vec::new();
     for (i, mut job) in jobs.into_iter().enumerate() {
-        let readers: Vec<&ComparedModel> = models.iter().filter(|side| side.table_index == i).collect();
+        let readers: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
         describe_input(&args, &mut job, &readers);
         tables.push(prepare_rows(job, &stores, &scratch.path().join(i.to_string())).await?);
     }
-    let leader = models[leader].artifact.pipeline.target.clone();
-    let mut all = Vec::new();
-    for side in &models {
-        let scored = score_model(&args, side, &tables[side.table_index], leader.as_ref(), &stores).await;
-        all.push(scored.map_err(|e| CommandError { message: format!("{}: {}", side.reference, e.message), ..e })?);
+    let primary = models[primary].artifact.pipeline.target.clone();
+    let mut model_scores = Vec::new();
+    for model in &models {
+        let scores = score_model(&args, model, &tables[model.table_index], primary.as_ref(), &stores).await;
+        model_scores.push(scores.map_err(|e| CommandError { message: format!("{}: {}", model.reference, e.message), ..e })?);
     }
-    let result = comparison_json(&args, &models, &all)?;
+    let result = comparison_json(&args, &models, &model_scores)?;
     match args.output {
         OutputFormat::Json => print_json(&result),
         OutputFormat::Table => print(&comparison::model_comparison(&result, &OutputStyle::stdout())),
@@ -139,12 +139,12 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
 /// that only other models have.
 fn preparation_job(
     args: &CompareArgs,
-    all: &[ModelRecord],
+    records: &[ModelRecord],
     record: &ModelRecord,
 ) -> Result<(Job, Vec<std::path::PathBuf>), CommandError> {
-    let has = |record: &ModelRecord, name: &str| record.job.tables.iter().any(|table| table.name == name);
-    let is_others = |name: &str| !has(record, name) && all.iter().any(|other| has(other, name));
-    let table: Vec<(String, String)> = args.table.iter().filter(|(name, _)| !is_others(name)).cloned().collect();
+    let has_table = |record: &ModelRecord, name: &str| record.job.tables.iter().any(|table| table.name == name);
+    let belongs_to_other_model = |name: &str| !has_table(record, name) && records.iter().any(|other| has_table(other, name));
+    let table: Vec<(String, String)> = args.table.iter().filter(|(name, _)| !belongs_to_other_model(name)).cloned().collect();
     let (job, roots) = ScoringDataFlags { table: &table, input: args.input.as_deref(), set: &args.set }.scoring_job(record)?;
     // Keep the query column, because ranking metrics are computed per query.
     let columns = ColumnRoles {
@@ -159,18 +159,19 @@ fn preparation_job(
 
 /// Tells the planner the training types and the features of the models that score a job's rows.
 fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&ComparedModel]) {
-    let trained = readers.iter().find(|side| side.record.imported.is_none()).map_or(&[][..], |side| &side.record.tables[..]);
+    let training_tables =
+        readers.iter().find(|model| model.record.imported.is_none()).map_or(&[][..], |model| &model.record.tables[..]);
     let mut types: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (name, kind) in readers.iter().flat_map(|side| pipeline_features(&side.artifact.pipeline)) {
+    for (name, kind) in readers.iter().flat_map(|model| pipeline_features(&model.artifact.pipeline)) {
         types.entry(name).or_default().insert(kind);
     }
     // Prepared rows are read with the types of the features. If the models disagree on one, each converts it itself.
-    if args.input.is_some() || trained.is_empty() {
+    if args.input.is_some() || training_tables.is_empty() {
         types.retain(|_, kinds| kinds.len() == 1);
     }
     let features: Vec<(String, String)> =
         types.into_iter().filter_map(|(name, mut kinds)| Some((name, kinds.pop_first()?))).collect();
-    set_input(job, trained, &features, LabelUse::Required);
+    set_input(job, training_tables, &features, LabelUse::Required);
     if let Some(input) = &mut job.scoring {
         input.keep = args.keep.iter().chain(&args.target).cloned().collect();
     }
@@ -181,15 +182,15 @@ fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&ComparedModel])
 async fn prepare_rows(mut job: Job, stores: &StoreRegistry, scratch: &std::path::Path) -> Result<PreparedRows, CommandError> {
     let now_ns = setup::now_ns();
     pin_now(&mut job, now_ns);
-    let create_folder = |name: &str| {
-        let folder = scratch.join(name);
-        std::fs::create_dir_all(&folder)
-            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create {}: {e}", folder.display())))?;
-        Ok::<_, CommandError>(folder)
+    let create_directory = |name: &str| {
+        let directory = scratch.join(name);
+        std::fs::create_dir_all(&directory)
+            .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create {}: {e}", directory.display())))?;
+        Ok::<_, CommandError>(directory)
     };
-    let labelled = plan(&job, stores, now_ns).await;
-    match labelled {
-        Ok(planned) => match prepare_dataset(&planned, stores, &create_folder("labelled")?).await {
+    let labeled_plan = plan(&job, stores, now_ns).await;
+    match labeled_plan {
+        Ok(planned) => match prepare_dataset(&planned, stores, &create_directory("labelled")?).await {
             Ok(dataset) => return Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: true }),
             Err(failure) if failure.message.contains(NO_ROWS) => {}
             Err(failure) => return Err(failure),
@@ -202,101 +203,107 @@ async fn prepare_rows(mut job: Job, stores: &StoreRegistry, scratch: &std::path:
         input.labels = LabelUse::Optional;
     }
     let planned = plan(&job, stores, now_ns).await?;
-    let dataset = prepare_dataset(&planned, stores, &create_folder("unlabelled")?).await?;
+    let dataset = prepare_dataset(&planned, stores, &create_directory("unlabelled")?).await?;
     Ok(PreparedRows { job, dataset, now_ns: planned.now_ns, has_labels: false })
 }
 
 /// Returns the specification for reading the target column, or `None` for clustering.
 ///
 /// This is normally the model's own. An imported model whose classes are just 0, 1, ... takes the class labels of
-/// `leader`, the first model that was not imported.
-fn target_spec(side: &ComparedModel, leader: Option<&TargetSpec>, column: &str) -> Option<TargetSpec> {
-    let own = side.artifact.pipeline.target.as_ref();
-    let numbers = |spec: &TargetSpec| spec.classes().iter().enumerate().all(|(i, class)| *class == i.to_string());
-    let theirs = leader.filter(|leader| {
-        side.record.imported.is_some() && own.is_some_and(|own| numbers(own) && own.classes().len() == leader.classes().len())
+/// `primary_target`, the target of the first model that was not imported.
+fn target_spec(compared: &ComparedModel, primary_target: Option<&TargetSpec>, column: &str) -> Option<TargetSpec> {
+    let model_target = compared.artifact.pipeline.target.as_ref();
+    let has_index_labels = |spec: &TargetSpec| spec.classes().iter().enumerate().all(|(i, class)| *class == i.to_string());
+    let inherited_target = primary_target.filter(|primary_target| {
+        compared.record.imported.is_some()
+            && model_target.is_some_and(|model_target| {
+                has_index_labels(model_target) && model_target.classes().len() == primary_target.classes().len()
+            })
     });
-    let plain = || TargetSpec {
+    let numeric_target = || TargetSpec {
         column: column.to_owned(),
         data_type: sheaf_job::features::FeatureType::Float64,
         kind: TargetKind::Number,
     };
-    let spec = theirs.or(own).cloned().unwrap_or_else(plain);
-    (side.artifact.model.task() != PredictionTask::Cluster).then(|| TargetSpec { column: column.to_owned(), ..spec })
+    let spec = inherited_target.or(model_target).cloned().unwrap_or_else(numeric_target);
+    (compared.artifact.model.task() != PredictionTask::Cluster).then(|| TargetSpec { column: column.to_owned(), ..spec })
 }
 
 /// Scores the prepared rows with one model, and computes its metrics if there are labels.
 async fn score_model(
     args: &CompareArgs,
-    side: &ComparedModel,
+    compared: &ComparedModel,
     rows: &PreparedRows,
-    leader: Option<&TargetSpec>,
+    primary_target: Option<&TargetSpec>,
     stores: &StoreRegistry,
 ) -> Result<ModelScores, CommandError> {
     let schema = rows.dataset.schema();
-    let has = |name: &str| schema.column_with_name(name).is_some();
-    let mut pipeline = side.artifact.pipeline.clone();
+    let has_column = |name: &str| schema.column_with_name(name).is_some();
+    let mut pipeline = compared.artifact.pipeline.clone();
     match_imported_names(&mut pipeline, &schema);
     let column = args
         .target
         .clone()
         .or_else(|| rows.job.columns.target.clone())
         .or_else(|| pipeline.target.as_ref().map(|t| t.column.clone()));
-    if let Some(missing) = args.target.as_ref().filter(|target| !has(target)) {
+    if let Some(missing) = args.target.as_ref().filter(|target| !has_column(target)) {
         return Err(CommandError::usage(format!("target column `{missing}` not found in the data")));
     }
-    let role = |name: &Option<String>| name.clone().filter(|name| has(name));
-    let column = column.filter(|column| has(column) && (rows.has_labels || args.target.is_some()));
-    let mut view = EncodingSpec {
-        target: column.and_then(|column| target_spec(side, leader, &column)),
-        weight: role(&rows.job.columns.weight).filter(|_| rows.has_labels),
-        query: role(&rows.job.columns.query),
+    let if_present = |name: &Option<String>| name.clone().filter(|name| has_column(name));
+    // If the SQL that computes the label was dropped, use the column only when `--target` names it.
+    let column = column.filter(|column| has_column(column) && (rows.has_labels || args.target.is_some()));
+    let mut encoding = EncodingSpec {
+        target: column.and_then(|column| target_spec(compared, primary_target, &column)),
+        weight: if_present(&rows.job.columns.weight).filter(|_| rows.has_labels),
+        query: if_present(&rows.job.columns.query),
         ..EncodingSpec::scoring(&pipeline)
     };
-    let group_column = view.query.clone().or(role(&rows.job.columns.group));
-    let is_plain = group_column.is_none() && view.weight.is_none();
-    view.add_auxiliary(AuxiliaryColumn::Lot(group_column));
-    let names: Vec<String> = rows.job.columns.key.iter().chain(&args.keep).filter(|name| has(name)).cloned().collect();
-    let mut inputs = view.inputs();
-    inputs.extend(names.iter().cloned());
+    let group_column = encoding.query.clone().or(if_present(&rows.job.columns.group));
+    let supports_delong = group_column.is_none() && encoding.weight.is_none();
+    // Append the bootstrap key as the last encoded column.
+    encoding.add_auxiliary(AuxiliaryColumn::Lot(group_column));
+    let id_names: Vec<String> = rows.job.columns.key.iter().chain(&args.keep).filter(|name| has_column(name)).cloned().collect();
+    let mut inputs = encoding.inputs();
+    inputs.extend(id_names.iter().cloned());
     inputs.sort();
     inputs.dedup();
     let reader = ShardReader::open(Arc::new(rows.dataset.clone()), stores.clone(), Some(inputs)).await?;
-    let compiled = view.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(ExecutionError::from)?;
-    let model = &side.artifact.model;
-    let (opened, outputs) = (model.create_scorer(&pipeline.schema), model.output_count(&pipeline.schema));
-    let mut out = ModelScores {
+    let compiled = encoding.compile(reader.schema(), &create_session(stores, rows.now_ns)).map_err(ExecutionError::from)?;
+    let model = &compared.artifact.model;
+    let (scorer, outputs) = (model.create_scorer(&pipeline.schema), model.output_count(&pipeline.schema));
+    let mut result = ModelScores {
         outputs,
-        id_columns: vec![Vec::new(); names.len()],
+        id_columns: vec![Vec::new(); id_names.len()],
         threshold: model.decision_threshold(),
-        is_plain,
+        supports_delong,
         ..ModelScores::default()
     };
     let mut shards = Vec::new();
     let mut stream = std::pin::pin!(reader.shards(0..rows.dataset.shards()));
     while let Some(shard) = stream.next().await {
         let shard = shard?;
-        for (name, texts) in names.iter().zip(&mut out.id_columns) {
+        for (name, values) in id_names.iter().zip(&mut result.id_columns) {
             let Some(array) = shard.batch.column_by_name(name) else { continue };
             let format_error = |e| CommandError::new(ExitReason::Failed, format!("column `{name}`: {e}"));
             let format = FormatOptions::default();
             let formatter = ArrayFormatter::try_new(array, &format).map_err(format_error)?;
-            texts.extend((0..array.len()).map(|row| formatter.value(row).to_string()));
+            values.extend((0..array.len()).map(|row| formatter.value(row).to_string()));
         }
         let mut encoded: EncodedShard = compiled.encode(&shard).map_err(ExecutionError::from)?;
-        let lots = encoded.columns.pop();
-        out.bootstrap_keys.extend((0..encoded.rows).filter_map(|row| lots.as_ref()?.number(row)));
-        let scores = opened.predict(&encoded, 0..encoded.rows);
-        out.target.extend(encoded.target.iter().flat_map(|target| target.iter().copied()));
+        let bootstrap_column = encoded.columns.pop();
+        result.bootstrap_keys.extend((0..encoded.rows).filter_map(|row| bootstrap_column.as_ref()?.number(row)));
+        let scores = scorer.predict(&encoded, 0..encoded.rows);
+        result.target.extend(encoded.target.iter().flat_map(|target| target.iter().copied()));
         let output_column = |output: usize| EncodedColumn::F64(scores.iter().skip(output).step_by(outputs).copied().collect());
         // Keep the target, weights and groups, and replace the features with the scores.
-        shards.push(EncodedShard { columns: (0..outputs).map(output_column).chain(lots).collect(), ..encoded });
-        out.scores.extend(scores);
+        shards.push(EncodedShard { columns: (0..outputs).map(output_column).chain(bootstrap_column).collect(), ..encoded });
+        result.scores.extend(scores);
     }
-    let has_labels = view.target.is_some() && side.artifact.model.task() != PredictionTask::Cluster;
+    let has_labels = encoding.target.is_some() && compared.artifact.model.task() != PredictionTask::Cluster;
+    // Bootstrap replicates are needed only to compare two or more models.
     let replicates = if args.models.len() > 1 { args.replicates } else { 0 };
-    out.metrics = if has_labels { Some(compute_metrics(model, outputs, replicates, &shards)?) } else { None };
-    Ok(out)
+    result.metrics = if has_labels { Some(compute_metrics(model, outputs, replicates, &shards)?) } else { None };
+    Ok(result)
 }
 
 /// Computes the task's default metrics and their bootstrap replicates.
@@ -310,10 +317,16 @@ fn compute_metrics(
 ) -> Result<AssessmentResult, CommandError> {
     let names = default_metric_names(model.task()).into_iter().map(str::to_owned).collect();
     let assessment = AssessmentSpec::new(model.task(), Vec::new(), outputs, DataSplit::Train, names);
-    let feature = |at: usize| EncodedFeature { name: at.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+    let feature =
+        |index: usize| EncodedFeature { name: index.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let spec = ProgramSpec {
         name: assess::NAME.to_owned(),
-        params: json!(AssessmentSpec { cut: model.decision_threshold(), lots: Some(outputs), replicates, ..assessment }),
+        params: json!(AssessmentSpec {
+            threshold: model.decision_threshold(),
+            sampling_key_column: Some(outputs),
+            replicates,
+            ..assessment
+        }),
         schema: EncodedSchema { features: (0..=outputs).map(feature).collect(), classes: Vec::new() },
     };
     let failed =
@@ -333,18 +346,18 @@ fn significance_tests(
     other: &ModelScores,
     row_matches: &[Option<usize>],
 ) -> Option<Map<String, Value>> {
-    let (own, theirs) = (first.metrics.as_ref()?, other.metrics.as_ref()?);
+    let (first_metrics, other_metrics) = (first.metrics.as_ref()?, other.metrics.as_ref()?);
     let row_matches: Vec<usize> = row_matches.iter().copied().collect::<Option<_>>()?;
-    let is_same = |(row, place): (usize, &usize)| {
-        (first.bootstrap_keys[row], first.target[row]) == (other.bootstrap_keys[*place], other.target[*place])
+    let is_same = |(row, other_row): (usize, &usize)| {
+        (first.bootstrap_keys[row], first.target[row]) == (other.bootstrap_keys[*other_row], other.target[*other_row])
     };
     if row_matches.len() != other.bootstrap_keys.len() || !row_matches.iter().enumerate().all(is_same) {
         return None;
     }
     let level = ConfidenceSpec::default().level;
     let test_metric = |name: &String| {
-        let found = if name == "auc" && first.is_plain && other.is_plain {
-            let second: Vec<f64> = row_matches.iter().map(|place| other.scores[*place]).collect();
+        let test = if name == "auc" && first.supports_delong && other.supports_delong {
+            let second: Vec<f64> = row_matches.iter().map(|other_row| other.scores[*other_row]).collect();
             MetricDifference::delong(
                 &first.scores,
                 &second,
@@ -352,21 +365,26 @@ fn significance_tests(
                 level,
             )?
         } else {
-            let difference = theirs.models[0].value(name)? - own.models[0].value(name)?;
-            MetricDifference::paired(difference, &own.replicate_values(name), &theirs.replicate_values(name), level)?
+            let difference = other_metrics.models[0].value(name)? - first_metrics.models[0].value(name)?;
+            MetricDifference::paired(
+                difference,
+                &first_metrics.replicate_values(name),
+                &other_metrics.replicate_values(name),
+                level,
+            )?
         };
-        let mut entry = json!(found);
-        entry["verdict"] = json!(found.verdict(MetricDefinition::parse(task, name).ok()?.higher_is_better));
+        let mut entry = json!(test);
+        entry["verdict"] = json!(test.verdict(MetricDefinition::parse(task, name).ok()?.higher_is_better));
         Some((name.clone(), entry))
     };
-    Some(own.models[0].metrics.keys().filter_map(test_metric).collect())
+    Some(first_metrics.models[0].metrics.keys().filter_map(test_metric).collect())
 }
 
 /// Returns the largest absolute difference between two predictions for a row, and whether the predicted classes differ.
 fn prediction_distance(task: PredictionTask, a: &[f64], b: &[f64], thresholds: [f64; 2]) -> (f64, bool) {
     let max_difference = a.iter().zip(b).map(|(a, b)| (a - b).abs()).fold(0.0, f64::max);
-    let class = |scores: &[f64], cut: f64| match task {
-        PredictionTask::Binary => usize::from(scores[0] >= cut),
+    let class = |scores: &[f64], threshold: f64| match task {
+        PredictionTask::Binary => usize::from(scores[0] >= threshold),
         PredictionTask::Multiclass => most_probable_class(scores),
         _ => 0,
     };
@@ -375,55 +393,69 @@ fn prediction_distance(task: PredictionTask, a: &[f64], b: &[f64], thresholds: [
 
 /// Returns, for each row of `first`, the index of the matching row of `other`: by position if they share their rows,
 /// otherwise by key.
-fn match_rows(first: &ModelScores, other: &ModelScores, same_rows: bool, keys: usize) -> Result<Vec<Option<usize>>, String> {
-    let count = |scored: &ModelScores| scored.scores.len() / scored.outputs;
+fn match_rows(first: &ModelScores, other: &ModelScores, same_rows: bool, key_count: usize) -> Result<Vec<Option<usize>>, String> {
+    let row_count = |scored: &ModelScores| scored.scores.len() / scored.outputs;
     if same_rows {
-        return Ok((0..count(first)).map(Some).collect());
+        return Ok((0..row_count(first)).map(Some).collect());
     }
-    if keys == 0 || first.id_columns.len() < keys || other.id_columns.len() < keys {
+    if key_count == 0 || first.id_columns.len() < key_count || other.id_columns.len() < key_count {
         return Err("their jobs use different `prepare` SQL and have no `columns.key` to match rows by".to_owned());
     }
-    let key =
-        |scored: &ModelScores, row: usize| scored.id_columns[..keys].iter().map(|texts| texts[row].clone()).collect::<Vec<_>>();
-    let places: HashMap<Vec<String>, usize> = (0..count(other)).map(|row| (key(other, row), row)).collect();
-    Ok((0..count(first)).map(|row| places.get(&key(first, row)).copied()).collect())
+    let key = |scored: &ModelScores, row: usize| {
+        scored.id_columns[..key_count].iter().map(|values| values[row].clone()).collect::<Vec<_>>()
+    };
+    let row_by_key: HashMap<Vec<String>, usize> = (0..row_count(other)).map(|row| (key(other, row), row)).collect();
+    Ok((0..row_count(first)).map(|row| row_by_key.get(&key(first, row)).copied()).collect())
 }
 
 /// Builds the JSON result: the metrics of each model, and its differences from the first model.
-fn comparison_json(args: &CompareArgs, sides: &[ComparedModel], all: &[ModelScores]) -> Result<Value, CommandError> {
-    let first = &all[0];
-    let task = sides[0].artifact.model.task();
-    let model = |(side, scored): (&ComparedModel, &ModelScores)| {
-        let metrics = scored.metrics.as_ref().map(|found| &found.models[0].metrics);
-        let undefined = scored.metrics.as_ref().map(|found| &found.models[0].undefined);
+fn comparison_json(
+    args: &CompareArgs,
+    compared_models: &[ComparedModel],
+    model_scores: &[ModelScores],
+) -> Result<Value, CommandError> {
+    let first = &model_scores[0];
+    let task = compared_models[0].artifact.model.task();
+    let model = |(compared, scored): (&ComparedModel, &ModelScores)| {
+        let metrics = scored.metrics.as_ref().map(|assessment| &assessment.models[0].metrics);
+        let undefined = scored.metrics.as_ref().map(|assessment| &assessment.models[0].undefined);
         json!({
-            "reference": side.reference, "name": side.record.name, "version": side.record.version, "sha256": side.record.sha256,
+            "reference": compared.reference, "name": compared.record.name, "version": compared.record.version, "sha256": compared.record.sha256,
             "rows": scored.scores.len() / scored.outputs, "metrics": metrics, "undefined": undefined,
         })
     };
-    let models: Vec<Value> = sides.iter().zip(all).map(model).collect();
-    let keys = id_column_names(args, sides).len() - args.keep.len();
+    let models: Vec<Value> = compared_models.iter().zip(model_scores).map(model).collect();
+    let key_count = id_column_names(args, compared_models).len() - args.keep.len();
     let mut differences = Vec::new();
-    for (side, other) in sides.iter().zip(all).skip(1) {
-        let failed = |why: String| {
+    for (compared, other) in compared_models.iter().zip(model_scores).skip(1) {
+        let mismatch_error = |reason: String| {
             CommandError::usage(format!(
-                "{} and {}: {why}\n  hint: pass prepared data with --input",
-                args.models[0], side.reference
+                "{} and {}: {reason}\n  hint: pass prepared data with --input",
+                args.models[0], compared.reference
             ))
         };
         if first.outputs != other.outputs {
-            return Err(failed("the models have different numbers of classes".to_owned()));
+            return Err(mismatch_error("the models have different numbers of classes".to_owned()));
         }
-        let places = match_rows(first, other, side.table_index == sides[0].table_index, keys).map_err(failed)?;
-        differences.push(difference_json(args, task, first, other, &places, &id_column_names(args, sides), &side.reference));
+        let row_matches = match_rows(first, other, compared.table_index == compared_models[0].table_index, key_count)
+            .map_err(mismatch_error)?;
+        differences.push(difference_json(
+            args,
+            task,
+            first,
+            other,
+            &row_matches,
+            &id_column_names(args, compared_models),
+            &compared.reference,
+        ));
     }
     Ok(json!({"task": task, "models": models, "differences": differences}))
 }
 
 /// Returns the names of the columns that identify rows in the output: the key, followed by the `--keep` columns.
-fn id_column_names(args: &CompareArgs, sides: &[ComparedModel]) -> Vec<String> {
-    let leader = sides.iter().find(|side| side.record.imported.is_none()).unwrap_or(&sides[0]);
-    leader.record.job.columns.key.iter().chain(&args.keep).cloned().collect()
+fn id_column_names(args: &CompareArgs, models: &[ComparedModel]) -> Vec<String> {
+    let primary = models.iter().find(|model| model.record.imported.is_none()).unwrap_or(&models[0]);
+    primary.record.job.columns.key.iter().chain(&args.keep).cloned().collect()
 }
 
 /// Summarizes the differences between two models' predictions, and lists the rows that differ most.
@@ -438,33 +470,38 @@ fn difference_json(
 ) -> Value {
     let outputs = first.outputs;
     let row_scores = |scored: &ModelScores, row: usize| scored.scores[row * outputs..(row + 1) * outputs].to_vec();
-    let (mut sum, mut largest, mut classes, mut found) = (0.0, 0.0_f64, 0_u64, Vec::new());
-    for (row, place) in row_matches.iter().enumerate() {
-        let Some(place) = place else { continue };
-        let (distance, class_differs) =
-            prediction_distance(task, &row_scores(first, row), &row_scores(other, *place), [first.threshold, other.threshold]);
+    let (mut sum, mut max_distance, mut class_changes, mut distances) = (0.0, 0.0_f64, 0_u64, Vec::new());
+    for (row, other_row) in row_matches.iter().enumerate() {
+        let Some(other_row) = other_row else { continue };
+        let (distance, class_differs) = prediction_distance(
+            task,
+            &row_scores(first, row),
+            &row_scores(other, *other_row),
+            [first.threshold, other.threshold],
+        );
         if distance.is_nan() {
             continue;
         }
         sum += distance;
-        largest = largest.max(distance);
-        classes += u64::from(class_differs);
-        found.push((distance, row, *place));
+        max_distance = max_distance.max(distance);
+        class_changes += u64::from(class_differs);
+        distances.push((distance, row, *other_row));
     }
-    let rows = found.len();
-    found.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
-    let shown = found.iter().take(args.rows).filter(|(distance, ..)| *distance > 0.0).map(|(distance, row, place)| {
-        let own = names.iter().zip(&first.id_columns).map(|(name, texts)| (name.clone(), json!(texts[*row])));
-        let out: Map<String, Value> = own.collect();
+    let rows = distances.len();
+    // Sort by decreasing distance, and break ties by row index.
+    distances.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+    let top_rows = distances.iter().take(args.rows).filter(|(distance, ..)| *distance > 0.0).map(|(distance, row, other_row)| {
+        let id_values = names.iter().zip(&first.id_columns).map(|(name, values)| (name.clone(), json!(values[*row])));
+        let columns: Map<String, Value> = id_values.collect();
         json!({
-            "row": row, "columns": out, "target": first.target.get(*row),
-            "predictions": [row_scores(first, *row), row_scores(other, *place)], "difference": distance,
+            "row": row, "columns": columns, "target": first.target.get(*row),
+            "predictions": [row_scores(first, *row), row_scores(other, *other_row)], "difference": distance,
         })
     });
     json!({
-        "model": reference, "rows": rows, "mean": if rows > 0 { sum / rows as f64 } else { 0.0 }, "largest": largest,
-        "other_class": matches!(task, PredictionTask::Binary | PredictionTask::Multiclass).then_some(classes),
+        "model": reference, "rows": rows, "mean": if rows > 0 { sum / rows as f64 } else { 0.0 }, "largest": max_distance,
+        "other_class": matches!(task, PredictionTask::Binary | PredictionTask::Multiclass).then_some(class_changes),
         "tests": significance_tests(task, first, other, row_matches),
-        "furthest": shown.collect::<Vec<_>>(),
+        "furthest": top_rows.collect::<Vec<_>>(),
     })
 }

@@ -19,7 +19,7 @@ pub fn context(command: ContextCommand) -> Result<ExitReason, CommandError> {
         ContextCommand::List { output: OutputFormat::Json } => return print_json(&list_json(&contexts)),
         ContextCommand::List { output: OutputFormat::Table } => return print(&render_list(&contexts)),
         ContextCommand::Use { name } => {
-            contexts.named(&name)?;
+            contexts.get_by_name(&name)?;
             contexts.current = Some(name.clone());
             format!("switched to context {name}")
         }
@@ -70,7 +70,7 @@ fn render_list(contexts: &ContextFile) -> String {
     if contexts.contexts.is_empty() {
         return "no contexts; start a cluster with `sheaf coordinator`, or add one with `sheaf context add`".to_owned();
     }
-    let heads = [
+    let headers = [
         ("", ColumnAlign::NoWrap),
         ("context", ColumnAlign::Left),
         ("address", ColumnAlign::Left),
@@ -83,11 +83,11 @@ fn render_list(contexts: &ContextFile) -> String {
         vec![mark.to_owned(), name.clone(), context.address.clone(), credential_kind(context).to_owned(), namespace.to_owned()]
     };
     let rows: Vec<Vec<String>> = contexts.contexts.iter().map(row).collect();
-    table(&OutputStyle::stdout(), &heads, &rows)
+    table(&OutputStyle::stdout(), &headers, &rows)
 }
 
 fn list_json(contexts: &ContextFile) -> Value {
-    let one = |(name, context): (&String, &ClusterContext)| {
+    let context_json = |(name, context): (&String, &ClusterContext)| {
         json!({
             "name": name,
             "current": contexts.current.as_ref() == Some(name),
@@ -96,5 +96,5 @@ fn list_json(contexts: &ContextFile) -> Value {
             "namespace": context.namespace.as_deref().unwrap_or("default"),
         })
     };
-    Value::Array(contexts.contexts.iter().map(one).collect())
+    Value::Array(contexts.contexts.iter().map(context_json).collect())
 }

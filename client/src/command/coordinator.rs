@@ -29,7 +29,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let locations: Vec<String> = args.allow.iter().chain([&store]).cloned().collect();
     let stores = setup::allow_options(&locations, ALLOW_HINT)?;
     create_state_directory(&args.state)?;
-    let trust = match tls_from_flags(&args.tls).map_or_else(|| tls_from_env(&environment), |tls| Ok(Some(tls)))? {
+    let credentials = match tls_from_flags(&args.tls).map_or_else(|| tls_from_env(&environment), |tls| Ok(Some(tls)))? {
         Some(tls) => ClusterCredentials::Tls(tls),
         None => ClusterCredentials::Secret(load_or_create_secret(&args.state)?),
     };
@@ -39,48 +39,48 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         state_is_scratch: false,
         store: store.clone(),
         stores: stores.clone(),
-        trust: trust.clone(),
-        enrolling: args.pki.clone().map(EnrollmentOptions::at),
+        credentials: credentials.clone(),
+        enrollment: args.pki.clone().map(EnrollmentOptions::in_directory),
         worker_timeout: args.worker_timeout,
-        running_jobs: args.running_jobs as usize,
+        max_running_jobs: args.running_jobs as usize,
         speculation: args.speculation.is_on(),
         reduce_scatter: args.reduce_scatter.into(),
         namespace_weights: args.namespace_weight.iter().cloned().collect(),
         namespace_limits: args.namespace_limit.iter().cloned().collect(),
         admin: args.admin,
-        checkpoint_every: args.checkpoint_every,
+        checkpoint_interval: args.checkpoint_every,
         background: BackgroundTaskOptions {
             poll_every: args.poll_every,
             alerts: args.alerts.webhook()?,
-            retention: args.keep.retention(),
+            retention: args.keep.to_policy(),
         },
     };
     // From here on, a signal causes a graceful shutdown.
     let mut shutdown = ShutdownSignal::listen()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to install signal handlers: {e}")))?;
-    let contexts = match &trust {
+    let contexts = match &credentials {
         ClusterCredentials::Secret(_) => load_contexts()?,
         ClusterCredentials::Tls(_) => None,
     };
-    let running = Coordinator::start(options).await?;
-    let address = running.address.to_string();
-    if let (ClusterCredentials::Secret(secret), Some((file, contexts))) = (&trust, contexts) {
+    let server = Coordinator::start(options).await?;
+    let address = server.address.to_string();
+    if let (ClusterCredentials::Secret(secret), Some((file, contexts))) = (&credentials, contexts) {
         save_context(&file, contexts, &address, secret, &stores)?;
     }
-    write_address(args.admin_file.as_deref(), running.admin)?;
-    write_address(args.address_file.as_deref(), Some(running.address))?;
+    write_address(args.admin_file.as_deref(), server.admin)?;
+    write_address(args.address_file.as_deref(), Some(server.address))?;
     print(&format!("listening on {address}"))?;
     info!(address, store, "coordinator listening");
     tokio::select! {
         _ = shutdown.wait_for(ShutdownRequest::Graceful) => {}
-        reason = running.failed() => {
+        reason = server.failed() => {
             let message = format!("{reason}; jobs resume when the coordinator is restarted with --state {}", args.state.display());
             return Err(CommandError::new(ExitReason::LogStopped, message));
         }
     }
     info!("shutting down; jobs resume when the coordinator is restarted with the same state directory");
     tokio::select! {
-        stopped = running.stop() => stopped.map(|()| ExitReason::Done).map_err(CommandError::from),
+        result = server.stop() => result.map(|()| ExitReason::Done).map_err(CommandError::from),
         _ = shutdown.wait_for(ShutdownRequest::Immediate) => Ok(ExitReason::Interrupted),
     }
 }
@@ -92,11 +92,12 @@ pub(super) fn write_address(file: Option<&Path>, address: Option<SocketAddr>) ->
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write the address file {}: {e}", file.display())))
 }
 
-fn create_state_directory(folder: &Path) -> Result<(), CommandError> {
+/// Creates the state directory, accessible only to its owner because it may hold the cluster secret.
+fn create_state_directory(directory: &Path) -> Result<(), CommandError> {
     use std::os::unix::fs::DirBuilderExt as _;
-    let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|e| {
-        CommandError::new(ExitReason::Failed, format!("failed to create the state directory {}: {e}", folder.display()))
+    let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    result.map_err(|e| {
+        CommandError::new(ExitReason::Failed, format!("failed to create the state directory {}: {e}", directory.display()))
     })
 }
 

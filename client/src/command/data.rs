@@ -22,8 +22,8 @@ pub fn generate(args: &GenerateArgs) -> Result<ExitReason, CommandError> {
         files: args.files,
         threads: args.threads,
     };
-    let generated = generate_with_progress(&options, &progress).map_err(|e| CommandError::usage(format!("{e:#}")))?;
-    print(&key_value_list(&generated.facts, &OutputStyle::stdout()))
+    let summary = generate_with_progress(&options, &progress).map_err(|e| CommandError::usage(format!("{e:#}")))?;
+    print(&key_value_list(&summary.facts, &OutputStyle::stdout()))
 }
 
 /// Generates a dataset, with a progress bar for each table.
@@ -31,9 +31,9 @@ pub fn generate_with_progress(options: &GenerateOptions, progress: &ProgressRepo
     let dataset = find_dataset(&options.name)?;
     let bars =
         TableProgress { dataset: dataset.name, has_several_tables: dataset.tables.len() > 1, progress, phase: Mutex::new(None) };
-    let generated = write(options, &bars)?;
+    let summary = write(options, &bars)?;
     bars.finish_bar();
-    Ok(generated)
+    Ok(summary)
 }
 
 /// Shows a progress bar for the table that is being generated.

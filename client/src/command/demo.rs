@@ -27,8 +27,8 @@ const DEMO_JOBS: &[(&str, &str)] = &[
 /// Runs a demo.
 pub async fn demo(args: DemoArgs) -> Result<ExitReason, CommandError> {
     let dataset = find_dataset(&args.name).map_err(|e| CommandError::usage(format!("{e:#}")))?;
-    let folder = args.dir.join(&args.name);
-    let data = folder.join("data");
+    let directory = args.dir.join(&args.name);
+    let data = directory.join("data");
     let output = args.embedded.local.output;
     let progress = if args.embedded.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     let options = GenerateOptions {
@@ -39,11 +39,11 @@ pub async fn demo(args: DemoArgs) -> Result<ExitReason, CommandError> {
         files: None,
         threads: 0,
     };
-    let generated = tokio::task::spawn_blocking(move || generate_with_progress(&options, &progress)).await;
-    generated
+    let result = tokio::task::spawn_blocking(move || generate_with_progress(&options, &progress)).await;
+    result
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("data generation failed: {e}")))?
         .map_err(|e| CommandError::usage(format!("{e:#}")))?;
-    let file = folder.join("job.yaml");
+    let file = directory.join("job.yaml");
     write_job(dataset, &file)?;
     let data = std::path::absolute(&data).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
     let exit = run(RunArgs {
@@ -59,7 +59,7 @@ pub async fn demo(args: DemoArgs) -> Result<ExitReason, CommandError> {
     })
     .await?;
     if output == OutputFormat::Table && exit == ExitReason::Done {
-        super::print(&next_steps(dataset, &folder, &file))?;
+        super::print(&next_steps(dataset, &directory, &file))?;
     }
     Ok(exit)
 }
@@ -67,7 +67,7 @@ pub async fn demo(args: DemoArgs) -> Result<ExitReason, CommandError> {
 /// Returns the output directory for the generator, chosen so that each table ends up in `data/TABLE`.
 fn output_directory(data: &Path, dataset: &DemoDataset) -> PathBuf {
     match dataset.tables {
-        [only] => data.join(only),
+        [table] => data.join(table),
         _ => data.to_owned(),
     }
 }
@@ -81,11 +81,11 @@ fn write_job(dataset: &DemoDataset, file: &Path) -> Result<(), CommandError> {
 }
 
 /// Returns the commands to suggest after a successful demo.
-fn next_steps(dataset: &DemoDataset, folder: &Path, file: &Path) -> String {
-    let (name, table, folder, file) = (dataset.name, dataset.tables[0], folder.display(), file.display());
+fn next_steps(dataset: &DemoDataset, directory: &Path, file: &Path) -> String {
+    let (name, table, directory, file) = (dataset.name, dataset.tables[0], directory.display(), file.display());
     format!(
         "\nThe demo's job file is {file}. Try:\n  sheaf plan {file}\n  sheaf run {file} --workers 3\n  sheaf models show \
-         {name}@latest\n  sheaf predict {name}@latest --table {table}={folder}/data/{table} --to {folder}/predictions"
+         {name}@latest\n  sheaf predict {name}@latest --table {table}={directory}/data/{table} --to {directory}/predictions"
     )
 }
 

@@ -60,7 +60,7 @@ pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
             let mut output = json!({
                 "name": name, "version": version, "sha256": record.sha256, "library": imported.library,
                 "task": imported.artifact.model.task(), "columns": pipeline.inputs, "classes": pipeline.schema.classes,
-                "target": pipeline.target.as_ref().map(|target| &target.column), "notes": imported.notes,
+                "target": pipeline.target.as_ref().map(|target| &target.column), "notes": imported.warnings,
                 "matrix_columns": imported.inputs,
             });
             if args.probe_values {
@@ -71,7 +71,7 @@ pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
         OutputFormat::Table => {
             let task = imported.artifact.model.task().name();
             let columns = pipeline.inputs.len();
-            let notes: String = imported.notes.iter().map(|note| format!("note: {note}\n")).collect();
+            let notes: String = imported.warnings.iter().map(|note| format!("note: {note}\n")).collect();
             print(&format!(
                 "{name}@{version}: {}, {task}, {columns} columns\n{notes}to predict: sheaf predict {name}@{version} \
                  --input ROWS --to DIR",
@@ -115,6 +115,6 @@ fn print_portable_import(args: &ImportArgs, record: &ModelRecord) -> Result<Exit
 /// Derives a valid model name from a file name.
 fn model_name_from_file(file: &Path) -> String {
     let stem = file.file_stem().map(|stem| stem.to_string_lossy().to_lowercase()).unwrap_or_default();
-    let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
-    stem.chars().map(allowed).collect::<String>().trim_start_matches(['.', '_', '-']).to_owned()
+    let sanitize = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '-' };
+    stem.chars().map(sanitize).collect::<String>().trim_start_matches(['.', '_', '-']).to_owned()
 }

@@ -36,10 +36,11 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
     let mut tables = Vec::new();
     for path in &args.paths {
         let mut inspected = InspectedTable::inspect_path(path, args.text.options(), &tables).await?;
+        // A column name that also occurs as a value suggests that the first line is data, not a header.
         if let Some(name) = proposal::name_among_values(&inspected.facts).map(|column| column.name.clone()) {
             let evidence = format!("{path}: `{name}` in the first line is also a value of its column");
-            let names_target = inspected.facts.columns.iter().any(|column| Some(&column.name) == args.target.as_ref());
-            if proposal::first_line_is_data(&inspected.facts) && !names_target {
+            let header_has_target = inspected.facts.columns.iter().any(|column| Some(&column.name) == args.target.as_ref());
+            if proposal::first_line_is_data(&inspected.facts) && !header_has_target {
                 inspected =
                     InspectedTable::inspect_path(path, CsvOptions { header: false, ..args.text.options() }, &tables).await?;
                 print_warning(&format!(
@@ -53,8 +54,8 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
         tables.push(inspected);
     }
     // The table with the most rows is the training table. The others are joined to it.
-    let longest = (0..tables.len()).max_by_key(|at| (tables[*at].facts.rows, usize::MAX - at)).unwrap_or_default();
-    let main = tables.swap_remove(longest);
+    let largest_index = (0..tables.len()).max_by_key(|index| (tables[*index].facts.rows, usize::MAX - index)).unwrap_or_default();
+    let main = tables.swap_remove(largest_index);
     if main.facts.rows == 0 {
         return Err(CommandError::usage(format!("{} has no rows", main.facts.path)));
     }
@@ -67,8 +68,8 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
     }
     let mut joined = Vec::new();
     for other in tables {
-        let by = other.find_join_key(&main.facts, &target.name).await?;
-        joined.push(JoinedTable { facts: other.facts, by });
+        let join_key = other.find_join_key(&main.facts, &target.name).await?;
+        joined.push(JoinedTable { facts: other.facts, join_key });
     }
     let text = proposal::render_job_file(&main.facts, &joined, &target, key);
     if !to_file {
@@ -77,19 +78,20 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
     }
     std::fs::write(&args.to, &text)
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", args.to)))?;
-    let outside = args.paths.iter().filter_map(|path| required_root(path, &args.to));
-    let roots: String = outside.map(|root| format!(" --allow-root {root}")).collect();
+    let required_roots = args.paths.iter().filter_map(|path| required_root(path, &args.to));
+    let roots: String = required_roots.map(|root| format!(" --allow-root {root}")).collect();
     println!("{text}\nwritten to {}\n\nnext steps\n  sheaf plan {0}{roots}\n  sheaf run {0}{roots}", args.to);
     Ok(ExitReason::Done)
 }
 
-/// Returns the directory to pass to `--allow-root` if `path` is outside the directory of the job file `to`.
-fn required_root(path: &str, to: &str) -> Option<String> {
-    let job =
-        setup::absolute_location(Path::new(to).parent()?.to_str().filter(|folder| !folder.is_empty()).unwrap_or(".")).ok()?;
+/// Returns the directory to pass to `--allow-root` if `path` is outside the directory of `job_file`.
+fn required_root(path: &str, job_file: &str) -> Option<String> {
+    let job_directory =
+        setup::absolute_location(Path::new(job_file).parent()?.to_str().filter(|parent| !parent.is_empty()).unwrap_or("."))
+            .ok()?;
     let path = setup::absolute_location(path).ok()?;
     let root = implicit_root(&path)?;
-    (!Path::new(&path).starts_with(job.trim_end_matches('/'))).then(|| root.display().to_string())
+    (!Path::new(&path).starts_with(job_directory.trim_end_matches('/'))).then(|| root.display().to_string())
 }
 
 /// An input table with its column statistics.
@@ -102,14 +104,14 @@ struct InspectedTable {
 }
 
 impl InspectedTable {
-    /// Inspects the table at `path`, and gives it a name that differs from those of the tables in `before`.
-    async fn inspect_path(path: &str, csv: CsvOptions, before: &[InspectedTable]) -> Result<Self, CommandError> {
+    /// Inspects the table at `path`, and gives it a name that differs from those of `earlier_tables`.
+    async fn inspect_path(path: &str, csv: CsvOptions, earlier_tables: &[InspectedTable]) -> Result<Self, CommandError> {
         let location = setup::absolute_location(path)?;
         let roots: Vec<_> = implicit_root(&location).into_iter().filter(|root| is_remote(&location) || root.is_dir()).collect();
         let stores = setup::open_stores(setup::read_options(&roots)?)?;
         let table = TableSpec { rules: sheaf_job::read_rules::ReadRules::NEWEST, csv, ..TableSpec::from_path("t", location) };
         let info = inspect::inspect_table(&stores, &table).await?;
-        let taken: Vec<&str> = before.iter().map(|other| other.facts.name.as_str()).collect();
+        let taken: Vec<&str> = earlier_tables.iter().map(|other| other.facts.name.as_str()).collect();
         let csv = if info.format == TableFormat::Csv { table.csv.clone() } else { CsvOptions::default() };
         let facts =
             TableFacts { name: table_name(path, &taken), path: path.to_owned(), csv, rows: info.rows, columns: Vec::new() };
@@ -124,17 +126,17 @@ impl InspectedTable {
     /// Runs a query in this process, with the table registered as `t`.
     async fn run_query(&self, sql: String) -> Result<Vec<RecordBatch>, CommandError> {
         let partitions = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
-        let local = LocalQueryRunner::new(self.stores.clone(), LocalOptions { partitions, memory_bytes: None });
+        let runner = LocalQueryRunner::new(self.stores.clone(), LocalOptions { partitions, memory_bytes: None });
         let (progress, _receiver) = watch::channel(QueryProgress::default());
         let request = QueryRequest {
             sql,
             tables: vec![self.table.clone()],
             params: BTreeMap::new(),
             now_ns: setup::now_ns(),
-            stop_after: None,
+            row_limit: None,
             partitions: None,
         };
-        let mut rows = local.run(request, progress).await?;
+        let mut rows = runner.run(request, progress).await?;
         let mut batches = Vec::new();
         while let Some(batch) = rows.next().await? {
             batches.push(batch);
@@ -146,11 +148,11 @@ impl InspectedTable {
     async fn query_counts(&self, sql: String) -> Result<Vec<u64>, CommandError> {
         let batches = self.run_query(sql).await?;
         let Some(row) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(Vec::new()) };
-        let number =
+        let first_value =
             |column: &ArrayRef| arrow::compute::cast(column, &DataType::UInt64).map(|c| c.as_primitive::<UInt64Type>().value(0));
         row.columns()
             .iter()
-            .map(number)
+            .map(first_value)
             .collect::<Result<_, _>>()
             .map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))
     }
@@ -159,34 +161,44 @@ impl InspectedTable {
     async fn collect_column_statistics(&mut self, columns: Vec<ColumnInfo>, has_header: bool) -> Result<(), CommandError> {
         let may_repeat_name = |kind: &str| has_header && kind.contains("utf8");
         let is_time = |kind: &str| kind.starts_with("timestamp");
-        let is_counted = |kind: &str| kind.contains("int") || kind.contains("utf8");
+        let counts_distinct = |kind: &str| kind.contains("int") || kind.contains("utf8");
+        // Each column adds up to three aggregates: its non-null count, its distinct count (or, for timestamps, the
+        // count of values in the nanosecond range), and the count of values that equal its name.
         let mut sql = String::from("SELECT count(*) AS n");
-        for (at, column) in columns.iter().enumerate().take(MAX_PROFILED_COLUMNS) {
+        for (index, column) in columns.iter().enumerate().take(MAX_PROFILED_COLUMNS) {
             let name = format!("\"{}\"", column.name.replace('"', "\"\""));
-            sql.push_str(&format!(", count({name}) AS f{at}"));
-            if is_counted(&column.kind) {
-                sql.push_str(&format!(", approx_distinct({name}) AS d{at}"));
-            } else if is_time(&column.kind) {
+            sql.push_str(&format!(", count({name}) AS f{index}"));
+            if counts_distinct(&column.data_type) {
+                sql.push_str(&format!(", approx_distinct({name}) AS d{index}"));
+            } else if is_time(&column.data_type) {
                 let years = format!("{name} BETWEEN TIMESTAMP '1678-01-01' AND TIMESTAMP '2261-12-31'");
-                sql.push_str(&format!(", count(CASE WHEN {years} THEN 1 END) AS d{at}"));
+                sql.push_str(&format!(", count(CASE WHEN {years} THEN 1 END) AS d{index}"));
             }
-            if may_repeat_name(&column.kind) {
-                sql.push_str(&format!(", count(CASE WHEN {name} = '{}' THEN 1 END) AS m{at}", column.name.replace('\'', "''")));
+            if may_repeat_name(&column.data_type) {
+                sql.push_str(&format!(
+                    ", count(CASE WHEN {name} = '{}' THEN 1 END) AS m{index}",
+                    column.name.replace('\'', "''")
+                ));
             }
         }
-        let mut numbers = self.query_counts(sql + " FROM t").await?.into_iter();
-        self.facts.rows = numbers.next().unwrap_or(self.facts.rows);
-        for (at, column) in columns.into_iter().enumerate() {
-            let counted = at < MAX_PROFILED_COLUMNS;
-            let filled = if counted { numbers.next() } else { None }.unwrap_or(self.facts.rows);
-            let more = if counted && (is_counted(&column.kind) || is_time(&column.kind)) { numbers.next() } else { None };
-            let name_matches = if counted && may_repeat_name(&column.kind) { numbers.next() } else { None }.unwrap_or(0);
-            let in_range = !is_time(&column.kind) || more == Some(filled);
-            let distinct = more.filter(|_| is_counted(&column.kind));
+        // Read the results in the order in which the aggregates were added.
+        let mut counts = self.query_counts(sql + " FROM t").await?.into_iter();
+        self.facts.rows = counts.next().unwrap_or(self.facts.rows);
+        for (index, column) in columns.into_iter().enumerate() {
+            let is_profiled = index < MAX_PROFILED_COLUMNS;
+            let non_null = if is_profiled { counts.next() } else { None }.unwrap_or(self.facts.rows);
+            let second_count = if is_profiled && (counts_distinct(&column.data_type) || is_time(&column.data_type)) {
+                counts.next()
+            } else {
+                None
+            };
+            let name_matches = if is_profiled && may_repeat_name(&column.data_type) { counts.next() } else { None }.unwrap_or(0);
+            let in_range = !is_time(&column.data_type) || second_count == Some(non_null);
+            let distinct = second_count.filter(|_| counts_distinct(&column.data_type));
             self.facts.columns.push(ColumnFacts {
                 name: column.name,
-                kind: column.kind,
-                non_null: filled,
+                kind: column.data_type,
+                non_null,
                 distinct,
                 in_range,
                 name_matches,
@@ -202,15 +214,15 @@ impl InspectedTable {
     }
 
     /// Determines the target column from `--target`, else by prompting on a terminal, else by guessing.
-    async fn choose_target(&self, given: Option<String>) -> Result<ProposedTarget, CommandError> {
+    async fn choose_target(&self, target_flag: Option<String>) -> Result<ProposedTarget, CommandError> {
         let names: Vec<&str> = self.facts.columns.iter().map(|column| column.name.as_str()).collect();
-        let likely = proposal::likely_target(&self.facts);
-        let asked = match &given {
-            None if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() => prompt_for_target(&names, likely),
+        let guess = proposal::likely_target(&self.facts);
+        let reply = match &target_flag {
+            None if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() => prompt_for_target(&names, guess),
             _ => None,
         };
-        let is_guess = given.is_none() && asked.is_none();
-        let Some(name) = given.or(asked).or_else(|| likely.map(str::to_owned)) else {
+        let is_guess = target_flag.is_none() && reply.is_none();
+        let Some(name) = target_flag.or(reply).or_else(|| guess.map(str::to_owned)) else {
             return Err(CommandError::usage(format!(
                 "could not guess the target column; specify it with --target, one of: {}",
                 names.join(", ")
@@ -224,6 +236,7 @@ impl InspectedTable {
             )));
         }
         let column = name.replace('"', "\"\"");
+        // Fetch one extra value to detect a target that has too many values to be classes.
         let limit = MAX_TARGET_CLASSES + 1;
         let sql = format!(
             "SELECT CAST(v AS VARCHAR) AS v FROM (SELECT DISTINCT \"{column}\" AS v FROM t WHERE \"{column}\" IS NOT \
@@ -231,9 +244,9 @@ impl InspectedTable {
         );
         let mut classes = Vec::new();
         for batch in self.run_query(sql).await? {
-            let texts = arrow::compute::cast(batch.column(0), &DataType::Utf8)
+            let strings = arrow::compute::cast(batch.column(0), &DataType::Utf8)
                 .map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
-            classes.extend(texts.as_string::<i32>().iter().flatten().map(str::to_owned));
+            classes.extend(strings.as_string::<i32>().iter().flatten().map(str::to_owned));
         }
         if classes.len() > MAX_TARGET_CLASSES {
             classes.clear();
@@ -244,8 +257,9 @@ impl InspectedTable {
     /// Returns a join key: a column that `main` also has and that is unique in this table.
     async fn find_join_key(&self, main: &TableFacts, target: &str) -> Result<Option<String>, CommandError> {
         for column in &self.facts.columns {
-            let same = |other: &&ColumnFacts| other.name == column.name && other.kind == column.kind && column.name != target;
-            if main.columns.iter().any(|other| same(&other)) && self.is_unique(&column.name).await? {
+            let is_same_column =
+                |other: &&ColumnFacts| other.name == column.name && other.kind == column.kind && column.name != target;
+            if main.columns.iter().any(|other| is_same_column(&other)) && self.is_unique(&column.name).await? {
                 return Ok(Some(column.name.clone()));
             }
         }
@@ -253,15 +267,15 @@ impl InspectedTable {
     }
 }
 
-/// Prompts for the target column. An empty reply accepts the guess `likely`.
-fn prompt_for_target(names: &[&str], likely: Option<&str>) -> Option<String> {
-    let guess = likely.map_or_else(String::new, |name| format!(" [{}]", escape_value(name)));
-    eprint!("columns: {}\nTarget column{guess}: ", escape_value(&names.join(", ")));
+/// Prompts for the target column. An empty reply accepts `default_target`.
+fn prompt_for_target(names: &[&str], default_target: Option<&str>) -> Option<String> {
+    let default_hint = default_target.map_or_else(String::new, |name| format!(" [{}]", escape_value(name)));
+    eprint!("columns: {}\nTarget column{default_hint}: ", escape_value(&names.join(", ")));
     std::io::stderr().flush().ok()?;
     let mut line = String::new();
     std::io::stdin().read_line(&mut line).ok()?;
     match line.trim() {
-        "" => likely.map(str::to_owned),
+        "" => default_target.map(str::to_owned),
         name => Some(name.to_owned()),
     }
 }
@@ -275,8 +289,8 @@ fn table_name(path: &str, taken: &[&str]) -> String {
     if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || RESERVED_NAMES.contains(&name.as_str()) {
         name = format!("data_{name}").trim_matches('_').to_owned();
     }
-    let free = |name: &String| !taken.contains(&name.as_str());
-    if free(&name) { name } else { (2..).map(|n| format!("{name}_{n}")).find(free).unwrap_or_default() }
+    let is_available = |name: &String| !taken.contains(&name.as_str());
+    if is_available(&name) { name } else { (2..).map(|n| format!("{name}_{n}")).find(is_available).unwrap_or_default() }
 }
 
 #[cfg(test)]

@@ -37,15 +37,15 @@ pub async fn list(args: JobsListArgs) -> Result<ExitReason, CommandError> {
         limit: args.limit,
         ended_questions: args.questions,
     };
-    let listed = client.list_jobs(request).await?.into_inner();
-    let (now_ms, look) = (super::setup::now_ms(), OutputStyle::stdout());
-    let jobs = || job_table(&listed.jobs, listed.matched, now_ms, &look);
-    let queries = || query_table(&listed.questions, now_ms, &look);
+    let response = client.list_jobs(request).await?.into_inner();
+    let (now_ms, style) = (super::setup::now_ms(), OutputStyle::stdout());
+    let jobs = || job_table(&response.jobs, response.matched, now_ms, &style);
+    let queries = || query_table(&response.questions, now_ms, &style);
     match args.ask.output {
-        OutputFormat::Json if args.questions => print_json(&listed.questions.iter().map(query_json).collect()),
-        OutputFormat::Json => print_json(&Value::Array(listed.jobs.iter().map(job_json).collect())),
+        OutputFormat::Json if args.questions => print_json(&response.questions.iter().map(query_json).collect()),
+        OutputFormat::Json => print_json(&Value::Array(response.jobs.iter().map(job_json).collect())),
         OutputFormat::Table if args.questions => print(&queries()),
-        OutputFormat::Table if listed.questions.is_empty() => print(&jobs()),
+        OutputFormat::Table if response.questions.is_empty() => print(&jobs()),
         OutputFormat::Table => print(&format!("{}\n\n{}", jobs().trim_end(), queries())),
     }
 }
@@ -54,20 +54,20 @@ pub async fn list(args: JobsListArgs) -> Result<ExitReason, CommandError> {
 pub async fn show(args: ShowJobArgs) -> Result<ExitReason, CommandError> {
     let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
     let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
-    if let Some(question) = &response.question {
+    if let Some(query) = &response.question {
         return match args.ask.output {
-            OutputFormat::Json => print_json(&query_json(question)),
-            OutputFormat::Table => print(&query_card(question, super::setup::now_ms(), &OutputStyle::stdout())),
+            OutputFormat::Json => print_json(&query_json(query)),
+            OutputFormat::Table => print(&query_card(query, super::setup::now_ms(), &OutputStyle::stdout())),
         };
     }
     let job = job_from_response(response, &args.job)?;
     let result = parse_job_result(&job)?;
-    let work: Option<Vec<PhaseTiming>> = parse_json_field(&job.work, &job.job)?;
+    let timings: Option<Vec<PhaseTiming>> = parse_json_field(&job.work, &job.job)?;
     match args.ask.output {
         OutputFormat::Json => {
             let mut value = job_json(&job);
             // A running job reports its stage timings directly. A finished job has them in its result.
-            value["work"] = json!(work.or_else(|| result.as_ref()?.work.clone()));
+            value["work"] = json!(timings.or_else(|| result.as_ref()?.work.clone()));
             value["result"] = json!(result);
             print_json(&value)
         }
@@ -92,27 +92,27 @@ pub async fn logs(args: LogsArgs) -> Result<ExitReason, CommandError> {
     tokio::select! {
         biased;
         () = interrupted() => Ok(ExitReason::Interrupted),
-        printed = print_lines(&args) => printed,
+        result = print_lines(&args) => result,
     }
 }
 
 async fn print_lines(args: &LogsArgs) -> Result<ExitReason, CommandError> {
-    let place = resolve_connection(&args.connect)?;
-    let mut client = connect(&place).await?;
+    let connection = resolve_connection(&args.connect)?;
+    let mut client = connect(&connection).await?;
     let job = fetch_job(&mut client, &args.job).await?.job;
     let mut printer = LogPrinter::new(args);
     loop {
         let request =
             v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail(), trace: args.level == "trace" };
-        let lost = match stream_log(&mut client, request, &mut printer).await {
+        let reason = match stream_log(&mut client, request, &mut printer).await {
             Ok(true) => return Ok(ExitReason::Done),
             Ok(false) => "it closed the log stream".to_owned(),
             Err(LogStreamError::Lost(status)) if args.follow => status.message().to_owned(),
             Err(LogStreamError::Lost(status)) => return Err(status.into()),
             Err(LogStreamError::Failed(failure)) => return Err(failure),
         };
-        eprintln!("lost the connection to the coordinator at {} ({lost}); reconnecting", place.target.address);
-        client = reconnect(&place, &lost).await?;
+        eprintln!("lost the connection to the coordinator at {} ({reason}); reconnecting", connection.target.address);
+        client = reconnect(&connection, &reason).await?;
     }
 }
 
@@ -153,29 +153,31 @@ struct LogPrinter {
     min_level: usize,
     output: OutputFormat,
     tail: u32,
-    seen: BTreeSet<(u64, String)>,
+    /// The timestamp and text of each line received so far.
+    seen_lines: BTreeSet<(u64, String)>,
 }
 
 impl LogPrinter {
     fn new(args: &LogsArgs) -> Self {
         let min_level = LEVELS.iter().position(|level| *level == args.level).unwrap_or(0);
-        Self { min_level, output: args.output, tail: args.tail, seen: BTreeSet::new() }
+        Self { min_level, output: args.output, tail: args.tail, seen_lines: BTreeSet::new() }
     }
 
     /// Returns the number of recent lines to request. After a reconnect it is 0 (all), so that no line is missed.
     fn tail(&self) -> u32 {
-        if self.seen.is_empty() { self.tail } else { 0 }
+        if self.seen_lines.is_empty() { self.tail } else { 0 }
     }
 
     fn print(&mut self, line: v1::LogLine) -> Result<(), CommandError> {
         // After a reconnect the whole log is sent again. Skip the lines that `--tail` excluded the first time.
-        let early = self.tail > 0 && self.seen.first().is_some_and(|(first, _)| line.time_ms < *first);
-        if early || !self.seen.insert((line.time_ms, line.text.clone())) {
+        let is_before_tail = self.tail > 0 && self.seen_lines.first().is_some_and(|(first, _)| line.time_ms < *first);
+        if is_before_tail || !self.seen_lines.insert((line.time_ms, line.text.clone())) {
             return Ok(());
         }
-        if self.seen.len() > MAX_REMEMBERED_LINES {
-            self.seen.pop_first();
+        if self.seen_lines.len() > MAX_REMEMBERED_LINES {
+            self.seen_lines.pop_first();
         }
+        // A line with an unknown level is always printed.
         if LEVELS.iter().position(|level| *level == line.level).is_none_or(|level| level >= self.min_level) {
             match self.output {
                 OutputFormat::Json => print_raw(&line_json(&line).to_string())?,
@@ -188,26 +190,28 @@ impl LogPrinter {
 
 /// Cancels a job or an ad-hoc query.
 pub async fn cancel(args: CancelArgs) -> Result<ExitReason, CommandError> {
-    let place = resolve_connection(&args.ask.connect)?;
-    let mut client = connect(&place).await?;
+    let connection = resolve_connection(&args.ask.connect)?;
+    let mut client = connect(&connection).await?;
     let response = client.cancel_job(v1::CancelJobRequest { job: args.job.clone() }).await?.into_inner();
-    let (job, was) = (response.job, response.state);
-    let has_ended = !matches!(was.as_str(), "queued" | "running");
+    let (job, previous_state) = (response.job, response.state);
+    let has_ended = !matches!(previous_state.as_str(), "queued" | "running");
     let kind = if response.question { "query" } else { "job" };
-    let now = if !has_ended && response.question {
+    let final_state = if !has_ended && response.question {
         "cancelled".to_owned()
     } else if !has_ended && args.wait {
         let consequence = format!("job {job} is still being cancelled");
-        with_timeout(args.patience.timeout, &consequence, follow(&place, client.clone(), &job, &ProgressReporter::quiet()))
+        with_timeout(args.patience.timeout, &consequence, follow(&connection, client.clone(), &job, &ProgressReporter::quiet()))
             .await?;
-        fetch_job(&mut connect(&place).await?, &job).await?.state
+        fetch_job(&mut connect(&connection).await?, &job).await?.state
     } else {
-        was.clone()
+        previous_state.clone()
     };
     match args.ask.output {
-        OutputFormat::Json => print_json(&json!({"job": job, "was": was, "state": now, "cancelling": !has_ended})),
-        OutputFormat::Table if has_ended => print(&format!("{kind} {job} has already ended ({was})")),
-        OutputFormat::Table if args.wait || response.question => print(&format!("{kind} {job}: {now}")),
+        OutputFormat::Json => {
+            print_json(&json!({"job": job, "was": previous_state, "state": final_state, "cancelling": !has_ended}))
+        }
+        OutputFormat::Table if has_ended => print(&format!("{kind} {job} has already ended ({previous_state})")),
+        OutputFormat::Table if args.wait || response.question => print(&format!("{kind} {job}: {final_state}")),
         OutputFormat::Table => print(&format!("job {job} is being cancelled")),
     }
 }
@@ -269,22 +273,22 @@ pub fn job_json(job: &v1::JobSummary) -> Value {
     })
 }
 
-fn progress_json(p: &v1::JobProgress) -> Value {
+fn progress_json(progress: &v1::JobProgress) -> Value {
     json!({
-        "done": p.done,
-        "total": p.total,
-        "rows": p.rows,
-        "rows_per_second": p.rows_per_second,
-        "step": p.step,
-        "loss": p.loss,
-        "workers": p.workers,
+        "done": progress.done,
+        "total": progress.total,
+        "rows": progress.rows,
+        "rows_per_second": progress.rows_per_second,
+        "step": progress.step,
+        "loss": progress.loss,
+        "workers": progress.workers,
     })
 }
 
 fn phase_json(phase: &v1::PhaseSummary) -> Value {
-    let ended = (phase.ended_ms > 0).then_some(phase.ended_ms);
-    let seconds = ended.map(|ended| ended.saturating_sub(phase.started_ms) as f64 / 1e3);
-    json!({"phase": phase.phase, "started_ms": phase.started_ms, "ended_ms": ended, "seconds": seconds})
+    let ended_ms = (phase.ended_ms > 0).then_some(phase.ended_ms);
+    let seconds = ended_ms.map(|ended_ms| ended_ms.saturating_sub(phase.started_ms) as f64 / 1e3);
+    json!({"phase": phase.phase, "started_ms": phase.started_ms, "ended_ms": ended_ms, "seconds": seconds})
 }
 
 fn line_json(line: &v1::LogLine) -> Value {

@@ -143,6 +143,7 @@ fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<
 /// build. Only the pages that are used take memory.
 const THREAD_STACK_BYTES: usize = 128 << 20;
 
+/// Runs an async command on a new runtime with `threads` worker threads.
 fn block_on_with_threads<T>(threads: usize, future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
@@ -152,6 +153,7 @@ fn block_on_with_threads<T>(threads: usize, future: impl Future<Output = Result<
     let runtime =
         runtime.map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to start the async runtime: {e}")))?;
     let result = runtime.block_on(future);
+    // Do not let a blocked task, such as a read from standard input, delay the exit.
     runtime.shutdown_timeout(std::time::Duration::from_millis(500));
     result
 }
@@ -175,17 +177,17 @@ async fn with_timeout<T>(
 fn print_result(
     output: OutputFormat,
     value: &serde_json::Value,
-    text: impl FnOnce(&serde_json::Value, &OutputStyle) -> String,
+    render_text: impl FnOnce(&serde_json::Value, &OutputStyle) -> String,
 ) -> Result<ExitReason, CommandError> {
     match output {
         OutputFormat::Json => print_json(value),
-        OutputFormat::Table => print(&text(value, &OutputStyle::stdout())),
+        OutputFormat::Table => print(&render_text(value, &OutputStyle::stdout())),
     }
 }
 
 /// Prints a job's result, as JSON with sorted keys or as text.
 fn print_job_result(output: OutputFormat, result: &JobResult) -> Result<ExitReason, CommandError> {
-    print_result(output, &serde_json::json!(result), |_, look| crate::render::job_result(result, look))
+    print_result(output, &serde_json::json!(result), |_, style| crate::render::job_result(result, style))
 }
 
 /// Prints one JSON value on standard output.

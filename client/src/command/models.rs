@@ -49,8 +49,8 @@ pub async fn list(args: ListArgs) -> Result<ExitReason, CommandError> {
 pub async fn show(args: ShowArgs) -> Result<ExitReason, CommandError> {
     let registry = open_registry(&args.store)?;
     let record = registry.resolve(&args.model).await?;
-    super::print_result(args.output, &detailed_manifest(&registry, &record).await?, |manifest, look| {
-        model_card(manifest, &record.result, look)
+    super::print_result(args.output, &detailed_manifest(&registry, &record).await?, |manifest, style| {
+        model_card(manifest, &record.result, style)
     })
 }
 
@@ -61,11 +61,11 @@ pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
     let (mut manifest, model) = (detailed_manifest(&registry, &record).await?, record.pinned_reference());
     manifest["inputs"] =
         json!(ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
-    let mut observation = ObservationLog::for_model(registry.json_store(), model_name(&model))
+    let mut observations = ObservationLog::for_model(registry.json_store(), model_name(&model))
         .newest(super::monitor::MAX_PLOTTED_OBSERVATIONS)
         .await?;
-    observation.retain(|observation| observation.model == model);
-    write_atomically(&args.out, crate::report::render_model_card(&model, &manifest, &record.result, &observation).as_bytes())
+    observations.retain(|observations| observations.model == model);
+    write_atomically(&args.out, crate::report::render_model_card(&model, &manifest, &record.result, &observations).as_bytes())
         .map_err(|e| {
             CommandError::new(
                 ExitReason::Failed,
@@ -80,7 +80,8 @@ async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Re
     let mut manifest = manifest(record)?;
     if let Some(document) = &record.training_profile {
         let mut profile: TrainingProfile = registry.documents().get(document).await?;
-        profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.spread = None);
+        // Omit the distributions from the manifest.
+        profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.histogram = None);
         manifest["profile"] = json!(profile);
     }
     let mut parents: Vec<Value> =
@@ -94,10 +95,10 @@ async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Re
             .map(|(alias, _)| alias)
             .collect();
         let mut changes = registry.history(name).await?;
-        changes.retain(|change| change.version == version || change.before == Some(version));
+        changes.retain(|change| change.version == version || change.previous_version == Some(version));
         let promotions = changes.iter().filter(|change| change.version == version && !change.reason.rollback);
         parents.extend(promotions.filter_map(|change| {
-            Some(json!({"model": format!("{name}@{}", change.before?), "how": "replaces", "alias": change.alias}))
+            Some(json!({"model": format!("{name}@{}", change.previous_version?), "how": "replaces", "alias": change.alias}))
         }));
         manifest["history"] = json!(changes);
     }
@@ -136,9 +137,10 @@ pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
 
 /// Writes a file atomically, by renaming a temporary file in the same directory.
 fn write_atomically(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let folder = out.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = out.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut builder = tempfile::Builder::new();
-    let mut file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder)?;
+    // Use the default mode of new files, subject to the umask. Temporary files are otherwise private.
+    let mut file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(directory)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     file.persist(out)?;
@@ -157,8 +159,8 @@ fn manifest(record: &ModelRecord) -> Result<Value, CommandError> {
     if let Some(confusion) = &result.confusion {
         value["confusion"] = json!(confusion);
     }
-    let trained = record.job.train.as_ref().map(|t| t.algorithm.as_str());
-    value["algorithm"] = json!(trained.or(record.imported.as_ref().map(|origin| origin.library.as_str())));
+    let algorithm = record.job.train.as_ref().map(|t| t.algorithm.as_str());
+    value["algorithm"] = json!(algorithm.or(record.imported.as_ref().map(|origin| origin.library.as_str())));
     value["parameters"] = json!(record.job.train.as_ref().map(|t| &t.params));
     Ok(value)
 }

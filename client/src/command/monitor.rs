@@ -33,29 +33,31 @@ pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
     let record = registry.resolve(&args.model).await?;
     let history = ObservationLog::for_model(registry.json_store(), model_name(&args.model));
     if let Some(limit) = args.history {
-        let mut all = history.newest(limit).await?;
-        all.retain(|observation| !args.model.contains('@') || observation.model == record.pinned_reference());
+        let mut observations = history.newest(limit).await?;
+        // A bare model name covers all versions.
+        observations.retain(|observation| !args.model.contains('@') || observation.model == record.pinned_reference());
         if let Some(file) = &args.report {
-            let newest = JobResult { name: Some(args.model.clone()), monitor: all.last().cloned(), ..JobResult::default() };
-            write_report(file, &newest, &all)?;
+            let newest =
+                JobResult { name: Some(args.model.clone()), monitor: observations.last().cloned(), ..JobResult::default() };
+            write_report(file, &newest, &observations)?;
         }
-        return print_result(local.output, &json!(all), |_, look| {
-            monitoring::observations_table(&all).render_all(look, "no monitoring results for this model yet")
+        return print_result(local.output, &json!(observations), |_, style| {
+            monitoring::observations_table(&observations).render_all(style, "no monitoring results for this model yet")
         });
     }
-    let ended = run_monitoring_job(&args, &record).await?;
-    if let Some(result) = &ended.result {
+    let outcome = run_monitoring_job(&args, &record).await?;
+    if let Some(result) = &outcome.result {
         print_job_result(local.output, result)?;
         if let Some((webhook, alert)) = webhook.zip(result.monitor.as_ref().and_then(WebhookAlert::from_observation))
-            && let Err(why) = webhook.send_with_retries(&alert).await
+            && let Err(reason) = webhook.send_with_retries(&alert).await
         {
-            eprintln!("warning: failed to deliver the alert: {why}");
+            eprintln!("warning: failed to deliver the alert: {reason}");
         }
         if let Some(file) = &args.report {
             write_report(file, result, &history.newest(MAX_PLOTTED_OBSERVATIONS).await?)?;
         }
     }
-    job_exit(ended, |error| ExecutionError::from(error).into())
+    job_exit(outcome, |error| ExecutionError::from(error).into())
 }
 
 /// Builds the monitoring job and runs it on an embedded cluster.
@@ -86,6 +88,6 @@ async fn run_monitoring_job(args: &MonitorArgs, record: &ModelRecord) -> Result<
     {
         RunOutcome::Rejected(errors) => Err(ExecutionError::job(errors).into()),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; no results were saved")),
-        RunOutcome::Ended(ended) => Ok(ended),
+        RunOutcome::Ended(outcome) => Ok(outcome),
     }
 }

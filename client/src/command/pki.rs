@@ -45,6 +45,7 @@ fn issue(args: &IssueArgs) -> Result<ExitReason, CommandError> {
         .map_err(|e| CommandError::usage(format!("failed to create the directory {}: {e}", out.display())))?;
     let (certificate, key, ca) =
         (out.join(format!("{}.pem", args.name)), out.join(format!("{}.key", args.name)), out.join(CA_CERTIFICATE));
+    // The name `ca` would overwrite the files of the certificate authority.
     if certificate == ca || key.file_name() == Some(CA_KEY.as_ref()) {
         return Err(CommandError::usage("the name `ca` is reserved for the certificate authority; choose another --name"));
     }
@@ -95,54 +96,56 @@ fn token(args: &TokenArgs) -> Result<ExitReason, CommandError> {
 }
 
 fn show(args: &PkiShowArgs) -> Result<ExitReason, CommandError> {
-    let mut all = Vec::new();
+    let mut certificates = Vec::new();
     for path in &args.files {
         for certificate in read_certificates(path)? {
-            let content = |reason| TlsError::Content { what: "certificate", path: path.clone(), reason };
-            let leaf = CertificateInfo::read(&certificate).map_err(content)?;
-            all.push((path, leaf, fingerprint(&certificate)));
+            let content_error = |reason| TlsError::Content { what: "certificate", path: path.clone(), reason };
+            let info = CertificateInfo::read(&certificate).map_err(content_error)?;
+            certificates.push((path, info, fingerprint(&certificate)));
         }
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs() as i64);
     match args.output {
         OutputFormat::Json => {
-            let all: Vec<Value> = all.iter().map(|(path, leaf, print)| certificate_json(path, leaf, print)).collect();
-            println!("{}", json!({ "certificates": all }));
+            let certificates: Vec<Value> =
+                certificates.iter().map(|(path, info, sha256)| certificate_json(path, info, sha256)).collect();
+            println!("{}", json!({ "certificates": certificates }));
         }
-        OutputFormat::Table => all.iter().for_each(|(path, leaf, print)| print_certificate(path, leaf, print, now)),
+        OutputFormat::Table => certificates.iter().for_each(|(path, info, sha256)| print_certificate(path, info, sha256, now)),
     }
     Ok(ExitReason::Done)
 }
 
-fn certificate_json(path: &Path, leaf: &CertificateInfo, fingerprint: &str) -> Value {
+fn certificate_json(path: &Path, info: &CertificateInfo, fingerprint: &str) -> Value {
     json!({
         "file": path.display().to_string(),
-        "name": leaf.name,
-        "role": leaf.role.map(PeerRole::name),
-        "hosts": leaf.hosts,
-        "not_before": format_timestamp(leaf.not_before),
-        "not_after": format_timestamp(leaf.not_after),
-        "serial": leaf.serial,
+        "name": info.name,
+        "role": info.role.map(PeerRole::name),
+        "hosts": info.hosts,
+        "not_before": format_timestamp(info.not_before),
+        "not_after": format_timestamp(info.not_after),
+        "serial": info.serial,
         "sha256": fingerprint,
     })
 }
 
-fn print_certificate(path: &Path, leaf: &CertificateInfo, fingerprint: &str, now: i64) {
-    let role = leaf.role.map_or("none (a CA, or not issued by Sheaf)", PeerRole::name);
-    let state = match (now < leaf.not_before, leaf.not_after - now) {
+fn print_certificate(path: &Path, info: &CertificateInfo, fingerprint: &str, now: i64) {
+    let role = info.role.map_or("none (a CA, or not issued by Sheaf)", PeerRole::name);
+    let state = match (now < info.not_before, info.not_after - now) {
         (true, _) => "not valid yet".to_owned(),
-        (false, left) if left < 0 => "EXPIRED".to_owned(),
-        (false, left) if left < 2 * 86_400 => format!("{} h left", left / 3600),
-        (false, left) => format!("{} days left", left / 86_400),
+        (false, seconds_left) if seconds_left < 0 => "EXPIRED".to_owned(),
+        // Show hours when less than two days remain.
+        (false, seconds_left) if seconds_left < 2 * 86_400 => format!("{} h left", seconds_left / 3600),
+        (false, seconds_left) => format!("{} days left", seconds_left / 86_400),
     };
     println!("{}", path.display());
-    println!("  name     {}", leaf.name);
+    println!("  name     {}", info.name);
     println!("  role     {role}");
-    if !leaf.hosts.is_empty() {
-        println!("  hosts    {}", leaf.hosts.join(", "));
+    if !info.hosts.is_empty() {
+        println!("  hosts    {}", info.hosts.join(", "));
     }
-    println!("  valid    {} to {} ({state})", format_timestamp(leaf.not_before), format_timestamp(leaf.not_after));
-    println!("  serial   {}", leaf.serial);
+    println!("  valid    {} to {} ({state})", format_timestamp(info.not_before), format_timestamp(info.not_after));
+    println!("  serial   {}", info.serial);
     println!("  sha256   {fingerprint}");
 }
 

@@ -18,51 +18,57 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     let loaded = setup::load_job_file(&args.file)?;
     let store = setup::store_location(&args.store)?;
     let mut roots = args.roots.allow_root.clone();
-    roots.push(loaded.folder.clone());
+    roots.push(loaded.directory.clone());
     let stores = setup::open_stores(setup::store_options(&store, &roots)?)?;
     let now_ns = setup::now_ns();
     let mut job = loaded.file.job.clone();
     pin_now(&mut job, now_ns);
     let (registry, documents) = (ModelRegistry::new(stores.clone(), &store), DocumentStore::new(stores.clone(), &store));
     let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
-    let plan = plan_job(&sources, &job, now_ns).await.map_err(|fault| planning_failure(&loaded, fault))?;
-    let history = job.tables.iter().find(|table| !table.made.is_empty()).and_then(|table| table.sql.as_deref());
+    let plan = plan_job(&sources, &job, now_ns).await.map_err(|error| planning_failure(&loaded, error))?;
+    let history = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
     let history = history.map(sheaf_job::history::without_spec);
     match args.output {
         OutputFormat::Json => {
-            let mut all = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
+            let mut value = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
             if let Some(sql) = history {
-                all["history"] = sql.into();
+                value["history"] = sql.into();
             }
-            print_json(&all)
+            print_json(&value)
         }
         OutputFormat::Table => print(&escape_message(&render_plan(&plan, history, args.sql, &OutputStyle::stdout()))),
     }
 }
 
 /// Reports a planning error. Unless it is internal, the exit code is that of an invalid job, as for `sheaf submit`.
-fn planning_failure(loaded: &setup::LoadedJobFile, fault: ExecutionError) -> CommandError {
-    let internal = fault.kind == ExecutionErrorKind::Internal;
-    let failure = loaded.show(fault);
+fn planning_failure(loaded: &setup::LoadedJobFile, error: ExecutionError) -> CommandError {
+    let internal = error.kind == ExecutionErrorKind::Internal;
+    let failure = loaded.report_error(error);
     if internal { failure } else { CommandError { exit: ExitReason::Usage, ..failure } }
 }
 
-fn render_plan(plan: &ValidatedJobPlan, history: Option<&str>, with_sql: bool, look: &OutputStyle) -> String {
+fn render_plan(plan: &ValidatedJobPlan, history: Option<&str>, with_sql: bool, style: &OutputStyle) -> String {
     let columns: Vec<Vec<String>> = plan
         .columns
         .iter()
         .map(|c| {
-            vec![c.name.clone(), c.data_type.clone(), c.role.clone(), if c.used { "yes" } else { "no" }.to_owned(), c.why.clone()]
+            vec![
+                c.name.clone(),
+                c.data_type.clone(),
+                c.role.clone(),
+                if c.used { "yes" } else { "no" }.to_owned(),
+                c.reason.clone(),
+            ]
         })
         .collect();
-    let heads = [
+    let headers = [
         ("column", ColumnAlign::Left),
         ("type", ColumnAlign::Left),
         ("role", ColumnAlign::Left),
         ("used", ColumnAlign::Left),
         ("reason", ColumnAlign::Left),
     ];
-    let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(look, &heads, &columns), plan.phases.join("\n  "));
+    let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(style, &headers, &columns), plan.phases.join("\n  "));
     if let Some(sql) = history {
         out.push_str("\nPoint-in-time features (`history`), as SQL\n");
         sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));

@@ -44,26 +44,29 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     let registry = ModelRegistry::new(registry_stores, &store);
     let record = registry.resolve(&args.model).await?;
     let details = validate_extra_outputs(&args, &record)?;
-    let given = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
-    let (mut job, mut roots) = given.scoring_job(&record)?;
+    let data_flags = ScoringDataFlags { table: &args.table, input: args.input.as_deref(), set: &args.set };
+    let (mut job, mut roots) = data_flags.scoring_job(&record)?;
     let features =
         pipeline_features(&ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline);
     set_input(&mut job, &record.tables, &features, LabelUse::Optional);
     job.scoring.iter_mut().for_each(|input| input.keep.clone_from(&args.keep));
     roots.extend(args.allow_root.iter().cloned());
-    let to = setup::absolute_location(&args.to)?;
+    let destination = setup::absolute_location(&args.to)?;
     let request = PredictRequest {
         job,
         model: record.sha256.clone(),
         artifact: record.artifact.clone(),
         reference: args.model.clone(),
-        to,
+        to: destination,
         mode: args.mode.unwrap_or_default(),
         format: args.format,
         keep: args.keep.clone(),
         writer: None,
         details,
-        watched: args.monitor.map_or(record.job.monitor.is_some() && !is_piped, OnOff::is_on).then(|| record.pinned_reference()),
+        monitored_model: args
+            .monitor
+            .map_or(record.job.monitor.is_some() && !is_piped, OnOff::is_on)
+            .then(|| record.pinned_reference()),
     };
     if is_piped {
         return predict_streaming(&args, &request, training_parse_options(&record.tables), &store).await;
@@ -91,11 +94,11 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     match run_on_embedded_cluster(options, &JobRequest::Predict(request), None, &progress).await? {
         RunOutcome::Rejected(errors) => Err(ExecutionError::job(errors).into()),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; nothing was written")),
-        RunOutcome::Ended(ended) => {
-            if let Some(result) = &ended.result {
+        RunOutcome::Ended(outcome) => {
+            if let Some(result) = &outcome.result {
                 print_prediction_result(&args, result)?;
             }
-            job_exit(ended, |error| ExecutionError::from(error).into())
+            job_exit(outcome, |error| ExecutionError::from(error).into())
         }
     }
 }
@@ -110,9 +113,9 @@ async fn predict_streaming(
     let stores = setup::open_stores(setup::store_options(store, &[])?)?;
     let registry = ModelRegistry::new(stores.clone(), store);
     let artifact = ModelArtifact::load(&registry.documents(), &request.artifact, &request.model).await?;
-    let watcher = DriftMonitor::for_request(&registry, request, &artifact).await?;
+    let monitor = DriftMonitor::for_request(&registry, request, &artifact).await?;
     let mut scorer = sheaf_score::build_scorer(artifact, request);
-    scorer.watch = watcher.as_ref().map(|watcher| Arc::clone(&watcher.watch));
+    scorer.drift = monitor.as_ref().map(|monitor| Arc::clone(&monitor.drift_spec));
     let threads = args.local.cluster.threads.map(|threads| threads as usize);
     let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let job = args.input.is_none().then(|| {
@@ -122,24 +125,24 @@ async fn predict_streaming(
     });
     let runtime = tokio::runtime::Handle::current();
     // Reads and writes on the pipes block, so they run off the async threads.
-    let scored = tokio::task::spawn_blocking(move || {
+    let task = tokio::task::spawn_blocking(move || {
         streaming::score_stdin(&scorer, job.as_ref(), &csv_options, &stores, threads, &runtime)
     });
-    let tally = scored.await.map_err(|e| CommandError::new(ExitReason::Failed, format!("scoring failed: {e}")))??;
-    check_violations(record_observation(&registry, watcher, tally, &mut JobResult::default()).await?)
+    let drift_counts = task.await.map_err(|e| CommandError::new(ExitReason::Failed, format!("scoring failed: {e}")))??;
+    check_violations(record_observation(&registry, monitor, drift_counts, &mut JobResult::default()).await?)
 }
 
 /// Stores the drift statistics as an observation and adds it to `result`. Returns a description of any violated
 /// thresholds.
 async fn record_observation(
     registry: &ModelRegistry,
-    watcher: Option<DriftMonitor>,
-    tally: Option<DriftCounts>,
+    monitor: Option<DriftMonitor>,
+    drift_counts: Option<DriftCounts>,
     result: &mut JobResult,
 ) -> Result<Option<String>, ExecutionError> {
-    let observation = watcher
-        .zip(tally)
-        .map(|(watcher, tally)| watcher.observe(&tally, &ulid::Ulid::new().to_string(), "predict", setup::now_ns()));
+    let observation = monitor.zip(drift_counts).map(|(monitor, drift_counts)| {
+        monitor.observe(&drift_counts, &ulid::Ulid::new().to_string(), "predict", setup::now_ns())
+    });
     watcher::report_observation(registry, observation, result).await
 }
 
@@ -164,13 +167,13 @@ fn validate_extra_outputs(args: &PredictArgs, record: &ModelRecord) -> Result<Pr
     }
 }
 
-/// Returns the location that must be allowed for writing to `to`: the object store URL itself, or the parent directory,
-/// which is created if necessary.
-fn output_root(to: &str) -> Result<Option<PathBuf>, CommandError> {
-    if is_remote(to) {
-        return Ok(Some(PathBuf::from(to)));
+/// Returns the location that must be allowed for writing to `destination`: the object store URL itself, or the parent
+/// directory, which is created if necessary.
+fn output_root(destination: &str) -> Result<Option<PathBuf>, CommandError> {
+    if is_remote(destination) {
+        return Ok(Some(PathBuf::from(destination)));
     }
-    let path = Path::new(to.strip_prefix("file://").unwrap_or(to));
+    let path = Path::new(destination.strip_prefix("file://").unwrap_or(destination));
     let Some(parent) = path.parent().filter(|_| path.is_absolute()) else { return Ok(None) };
     std::fs::create_dir_all(parent)
         .map_err(|e| CommandError::new(ExitReason::Usage, format!("failed to create {}: {e}", parent.display())))?;
@@ -185,32 +188,34 @@ async fn predict_in_process(
     scratch: &Path,
     progress: &ProgressReporter,
 ) -> Result<(JobResult, Option<String>), CommandError> {
-    let began = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let artifact = ModelArtifact::load(&registry.documents(), &request.artifact, &request.model).await?;
-    let watcher = DriftMonitor::for_request(registry, request, &artifact).await?;
+    let monitor = DriftMonitor::for_request(registry, request, &artifact).await?;
     let now_ns = setup::now_ns();
     let mut job = request.job.clone();
     pin_now(&mut job, now_ns);
-    let planned = plan(&job, stores, now_ns).await?;
+    let job_plan = plan(&job, stores, now_ns).await?;
     let token = format!("{}-{now_ns}", std::process::id());
     let target = request.target(token);
     target.check(stores).await?;
-    let scored = sheaf_score::scored_output(artifact, request, watcher.as_ref(), &planned.schema);
+    let output_spec = sheaf_score::scored_output(artifact, request, monitor.as_ref(), &job_plan.schema);
+    // Check the schema of an existing Delta table before any rows are prepared.
     if target.is_delta_table(stores).await? {
-        let columns = scored
-            .compile(Arc::clone(&planned.schema), &create_session(stores, planned.now_ns))
+        let columns = output_spec
+            .compile(Arc::clone(&job_plan.schema), &create_session(stores, job_plan.now_ns))
             .map_err(ExecutionError::from)?
             .schema();
         target.check_columns(stores, columns, true).await?;
     }
-    let dataset = prepare_dataset(&planned, stores, scratch).await?;
-    let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), scored.inputs()).await?;
-    let mut compiled = scored.compile(reader.schema(), &create_session(stores, planned.now_ns)).map_err(ExecutionError::from)?;
-    let times = microseconds::columns_to_check(&reader.schema(), &compiled.schema());
+    let dataset = prepare_dataset(&job_plan, stores, scratch).await?;
+    let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), output_spec.inputs()).await?;
+    let mut compiled =
+        output_spec.compile(reader.schema(), &create_session(stores, job_plan.now_ns)).map_err(ExecutionError::from)?;
+    let timestamp_columns = microseconds::columns_to_check(&reader.schema(), &compiled.schema());
     // Write timestamps in microseconds if all their values fit that precision.
-    if !times.is_empty() {
-        let times = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), Some(times)).await?;
-        if microseconds::is_lossless(&times, 0..dataset.shards()).await? {
+    if !timestamp_columns.is_empty() {
+        let timestamp_columns = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), Some(timestamp_columns)).await?;
+        if microseconds::is_lossless(&timestamp_columns, 0..dataset.shards()).await? {
             compiled = CompiledRows::InMicroseconds(Box::new(compiled));
         }
     }
@@ -219,40 +224,45 @@ async fn predict_in_process(
     let layout = output.plan_layout(compiled.schema()).await;
     let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
-    let mut tallies = ReductionTreeMerger::new(chunks.len() as u32 - 1);
+    let mut drift_merger = ReductionTreeMerger::new(chunks.len() as u32 - 1);
     let write = async || -> Result<Vec<StagedFile>, ExecutionError> {
         let compiled = match layout? {
             Some(layout) => compiled.into_delta(layout)?,
             None => compiled,
         };
-        let place = ChunkDestination::open(stores, &output.staging())?;
+        let destination = ChunkDestination::open(stores, &output.staging())?;
         let mut files = Vec::new();
-        for (index, pair) in chunks.windows(2).enumerate() {
-            let (staged, (written, counted)) = write_chunk(&reader, &compiled, pair[0]..pair[1], &place, index as u32).await?;
-            tallies.insert(ReductionBlock { level: 0, index: index as u32 }, counted, &mut |mut left: DriftCounts, right| {
-                left.merge(right);
-                Ok::<_, ExecutionError>(left)
-            })?;
-            phase.advance(written);
-            files.extend(staged);
+        for (index, bounds) in chunks.windows(2).enumerate() {
+            let (staged_files, (row_count, drift_counts)) =
+                write_chunk(&reader, &compiled, bounds[0]..bounds[1], &destination, index as u32).await?;
+            drift_merger.insert(
+                ReductionBlock { level: 0, index: index as u32 },
+                drift_counts,
+                &mut |mut left: DriftCounts, right| {
+                    left.merge(right);
+                    Ok::<_, ExecutionError>(left)
+                },
+            )?;
+            phase.advance(row_count);
+            files.extend(staged_files);
         }
         Ok(files)
     };
     let files = match write().await {
         Ok(files) => files,
-        Err(fault) => {
+        Err(error) => {
             output.discard().await;
-            return Err(fault.into());
+            return Err(error.into());
         }
     };
     phase.finish();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
     let path = output.commit(files).await?;
     let mut result = JobResult {
-        phases: Some(vec![PhaseDuration { name: "score".to_owned(), seconds: began.elapsed().as_secs_f64(), rows: None }]),
-        warnings: Some(planned.warnings.clone()),
+        phases: Some(vec![PhaseDuration { name: "score".to_owned(), seconds: start.elapsed().as_secs_f64(), rows: None }]),
+        warnings: Some(job_plan.warnings.clone()),
         ..JobResult::from_prediction(request, rows, path)
     };
-    let violations = record_observation(registry, watcher, tallies.total().flatten(), &mut result).await?;
+    let violations = record_observation(registry, monitor, drift_merger.total().flatten(), &mut result).await?;
     Ok((result, violations))
 }

@@ -35,7 +35,7 @@ const MAX_JOB_FILE_BYTES: usize = 1 << 20;
 
 /// Shows the first rows.
 pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
-    let began = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let mut writer = ResultWriter::new(args.output, None)?.with_csv_safe(args.csv_safe)?;
     let data = PreviewData::open(&args.look)?;
     let mut rows = match requested_stage(&args.after)? {
@@ -46,7 +46,7 @@ pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
             let head =
                 inspect::preview_table(&data.stores, &table, args.rows as usize).await.map_err(|e| data.report_error(e))?;
             if !head.unreadable.is_empty() {
-                let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.kind)).collect();
+                let names: Vec<_> = head.unreadable.iter().map(|c| format!("{} ({})", c.name, c.data_type)).collect();
                 eprintln!("omitted columns with unsupported types: {}", escape_value(&names.join(", ")));
             }
             head.rows
@@ -54,7 +54,7 @@ pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
     };
     let count = write_rows(&mut rows, &mut writer, &data).await?;
     rows.warnings.iter().for_each(|warning| print_warning(warning));
-    writer.finish(&ResultSummary { rows: count, truncated: false, seconds: began.elapsed().as_secs_f64() })?;
+    writer.finish(&ResultSummary { rows: count, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
     Ok(ExitReason::Done)
 }
 
@@ -105,7 +105,7 @@ fn print_stage_columns(
         OutputFormat::Json => {
             let mut value = json!({"columns": columns});
             if let Some(PreviewedFeatures(preview)) = features {
-                value["fitted_over"] = json!(preview.fitted);
+                value["fitted_over"] = json!(preview.sample);
                 value["warnings"] = json!(preview.warnings);
             }
             print_json(&value)
@@ -117,16 +117,16 @@ fn print_stage_columns(
     }
 }
 
-fn render_stage_columns(columns: &[StageColumn], look: &OutputStyle) -> String {
-    let encoded = columns.iter().any(|column| !column.encoding.is_empty());
-    let mut heads = vec![("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("role", ColumnAlign::Left)];
-    heads.extend(encoded.then_some(("encoding", ColumnAlign::Left)));
+fn render_stage_columns(columns: &[StageColumn], style: &OutputStyle) -> String {
+    let has_encodings = columns.iter().any(|column| !column.encoding.is_empty());
+    let mut headers = vec![("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("role", ColumnAlign::Left)];
+    headers.extend(has_encodings.then_some(("encoding", ColumnAlign::Left)));
     let line = |column: &StageColumn| {
-        let mut line = vec![column.name.clone(), column.kind.clone(), column.role.clone()];
-        line.extend(encoded.then(|| column.encoding.clone()));
+        let mut line = vec![column.name.clone(), column.type_name.clone(), column.role.clone()];
+        line.extend(has_encodings.then(|| column.encoding.clone()));
         line
     };
-    table(look, &heads, &columns.iter().map(line).collect::<Vec<_>>())
+    table(style, &headers, &columns.iter().map(line).collect::<Vec<_>>())
 }
 
 /// Returns the requested stage, after checking that `--fit-rows` applies to it.
@@ -150,14 +150,14 @@ impl PreviewedFeatures {
 
     /// Prints which rows the steps were fitted on, and any warnings, to standard error.
     fn print_fit_summary(&self) {
-        eprintln!("{}", fit_summary(&self.0.fitted));
+        eprintln!("{}", fit_summary(&self.0.sample));
         self.0.warnings.iter().for_each(|warning| print_warning(warning));
     }
 }
 
-fn fit_summary(fitted: &PreviewSample) -> String {
-    let rows = format::count(fitted.rows);
-    match (fitted.training_rows, fitted.more) {
+fn fit_summary(sample: &PreviewSample) -> String {
+    let rows = format::count(sample.rows);
+    match (sample.training_rows, sample.has_more_rows) {
         (None, _) => "no feature step needed fitting".to_owned(),
         (Some(training), false) => format!("steps fitted on all {} training rows", format::count(training)),
         (Some(training), true) => format!(
@@ -168,19 +168,20 @@ fn fit_summary(fitted: &PreviewSample) -> String {
 }
 
 /// Renders a table's format and size, followed by one line per column.
-fn render_table_info(path: &str, info: &TableInfo, look: &OutputStyle) -> String {
+fn render_table_info(path: &str, info: &TableInfo, style: &OutputStyle) -> String {
     let kind = info.format.title();
-    let pluralize = |n: u64, what: &str| format!("{} {what}{}", format::count(n), if n == 1 { "" } else { "s" });
+    let pluralize = |n: u64, noun: &str| format!("{} {noun}{}", format::count(n), if n == 1 { "" } else { "s" });
     let mut facts =
         vec![kind.to_owned(), pluralize(info.files as u64, "file"), pluralize(info.rows, "row"), format::bytes(info.bytes)];
     facts.extend(info.row_groups.map(|groups| pluralize(groups as u64, "row group")));
-    let heads = [("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("nulls", ColumnAlign::Right)];
+    let headers = [("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("nulls", ColumnAlign::Right)];
     let line = |column: &inspect::ColumnInfo| {
-        let kind = if column.readable { column.kind.clone() } else { format!("{} (unsupported SQL type)", column.kind) };
+        let kind =
+            if column.readable { column.data_type.clone() } else { format!("{} (unsupported SQL type)", column.data_type) };
         vec![column.name.clone(), kind, column.nulls.map_or_else(|| "?".to_owned(), format::count)]
     };
     let lines: Vec<_> = info.columns.iter().map(line).collect();
-    format!("{path}\n{}\n\n{}", facts.join(", "), table(look, &heads, &lines))
+    format!("{path}\n{}\n\n{}", facts.join(", "), table(style, &headers, &lines))
 }
 
 /// The data to preview, with the object stores to read it from.
@@ -212,7 +213,7 @@ impl PreviewData {
         let tables = &loaded.file.job.tables;
         let names = || tables.iter().map(|table| table.name.as_str()).collect::<Vec<_>>().join(", ");
         let table = match (name, tables.as_slice()) {
-            (None, [only]) => only,
+            (None, [only_table]) => only_table,
             (None, _) => return Err(CommandError::usage(format!("the job has several tables; specify {choices} ({})", names()))),
             (Some(name), _) => tables
                 .iter()
@@ -266,7 +267,7 @@ impl PreviewData {
 
     fn report_preview_error(&self, error: PreviewError) -> CommandError {
         match (error, &self.source) {
-            (PreviewError::Job(errors), PreviewSource::Job(loaded)) => loaded.show(ExecutionError::job(errors)),
+            (PreviewError::Job(errors), PreviewSource::Job(loaded)) => loaded.report_error(ExecutionError::job(errors)),
             (PreviewError::Job(errors), PreviewSource::Path(_)) => ExecutionError::job(errors).into(),
             (PreviewError::Data(error), _) => self.report_error(error),
         }
@@ -275,7 +276,7 @@ impl PreviewData {
     /// Converts an error to a command error. For a job file, it prints the location in the file.
     fn report_error(&self, error: DataError) -> CommandError {
         match &self.source {
-            PreviewSource::Job(loaded) => loaded.show(ExecutionError::from(error)),
+            PreviewSource::Job(loaded) => loaded.report_error(ExecutionError::from(error)),
             PreviewSource::Path(_) => error.into(),
         }
     }
@@ -296,15 +297,15 @@ pub(super) fn is_job_file(path: &str) -> bool {
 }
 
 fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
-    let plain = args.text.options() == CsvOptions::default();
-    if !plain {
+    let has_default_csv_options = args.text.options() == CsvOptions::default();
+    if !has_default_csv_options {
         return Err(CommandError::usage(
             "CSV options such as --delimiter cannot be used with a job file; set them under `tables.NAME.csv` instead",
         ));
     }
     let loaded =
         setup::load_job_file(&JobFileArgs { file: PathBuf::from(&args.path), set: args.set.clone(), table: Vec::new() })?;
-    let roots = vec![loaded.folder.clone()];
+    let roots = vec![loaded.directory.clone()];
     Ok((PreviewSource::Job(Box::new(loaded)), roots))
 }
 
@@ -315,8 +316,9 @@ fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), Comm
     let path = setup::absolute_location(&args.path)?;
     let roots = implicit_root(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
     let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.text);
-    let text = args.text.options() != CsvOptions::default();
-    table.format = text.then_some(FileFormat::Csv);
+    let has_csv_options = args.text.options() != CsvOptions::default();
+    // CSV options imply the CSV format, whatever the file's extension.
+    table.format = has_csv_options.then_some(FileFormat::Csv);
     Ok((PreviewSource::Path(Box::new(table)), roots))
 }
 
@@ -327,7 +329,7 @@ mod tests {
 
     #[test]
     fn fit_summary_reports_the_training_rows() {
-        let text = |training_rows, more| fit_summary(&PreviewSample { rows: 100_000, training_rows, more });
+        let text = |training_rows, more| fit_summary(&PreviewSample { rows: 100_000, training_rows, has_more_rows: more });
         assert_eq!(text(None, true), "no feature step needed fitting");
         assert_eq!(text(Some(80_123), false), "steps fitted on all 80,123 training rows");
         let first =
@@ -338,7 +340,7 @@ mod tests {
     #[test]
     fn renders_table_info() {
         let column =
-            |name: &str, kind: &str, nulls, readable| ColumnInfo { name: name.into(), kind: kind.into(), nulls, readable };
+            |name: &str, kind: &str, nulls, readable| ColumnInfo { name: name.into(), data_type: kind.into(), nulls, readable };
         let columns = vec![
             column("id", "int64", Some(0), true),
             column("amount", "float64", Some(12_345), true),

@@ -16,29 +16,32 @@ use crate::render::{ColumnAlign, OutputStyle, key_value_list, table};
 
 /// Lists all algorithms, or shows one with its parameters.
 pub fn algorithms(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
-    let all: Vec<&RegistryEntry> = registry::learners().collect();
-    let names: Vec<&str> = all.iter().map(|entry| entry.name).collect();
+    let learners: Vec<&RegistryEntry> = registry::learners().collect();
+    let names: Vec<&str> = learners.iter().map(|entry| entry.name).collect();
     let Some(name) = &args.name else {
-        let rows = all.iter().map(|entry| vec![entry.name.to_owned(), reference::tasks(entry), entry.summary.to_owned()]);
+        let rows = learners
+            .iter()
+            .map(|entry| vec![entry.name.to_owned(), reference::format_task_names(entry), entry.summary.to_owned()]);
         let columns = [("algorithm", ColumnAlign::NoWrap), ("tasks", ColumnAlign::Left), ("description", ColumnAlign::Left)];
         let rows: Vec<_> = rows.collect();
         return print_reference(
             args.output,
-            || Value::from_iter(all.iter().map(|entry| learner_json(entry))),
-            |look| table(look, &columns, &rows),
+            || Value::from_iter(learners.iter().map(|entry| learner_json(entry))),
+            |style| table(style, &columns, &rows),
         );
     };
     let entry = match registry::lookup_learner(name) {
         LearnerLookup::Learner(entry) | LearnerLookup::Alias(entry) | LearnerLookup::WithHint(entry, _) => entry,
         LearnerLookup::Reserved | LearnerLookup::Unknown => return Err(unknown_name_error(name, "algorithm", &names)),
     };
-    let head = |look: &OutputStyle| {
-        let mut lines = vec![("description".to_owned(), entry.summary.to_owned()), ("tasks".to_owned(), reference::tasks(entry))];
+    let render_details = |style: &OutputStyle| {
+        let mut lines =
+            vec![("description".to_owned(), entry.summary.to_owned()), ("tasks".to_owned(), reference::format_task_names(entry))];
         lines.push(("features".to_owned(), reference::describe_supported_features(entry).replace('`', "")));
         lines.push(("aliases".to_owned(), entry.aliases.join(", ")));
-        format!("{}\n{}\n{}", entry.name, key_value_list(&lines, look), parameter_table(look, entry.params))
+        format!("{}\n{}\n{}", entry.name, key_value_list(&lines, style), parameter_table(style, entry.params))
     };
-    print_reference(args.output, || learner_json(entry), head)
+    print_reference(args.output, || learner_json(entry), render_details)
 }
 
 /// Lists all feature steps, or shows one with its parameters.
@@ -49,20 +52,20 @@ pub fn steps(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
         return print_reference(
             args.output,
             || Value::from_iter(STEPS.iter().map(step_json)),
-            |look| table(look, &columns, &rows),
+            |style| table(style, &columns, &rows),
         );
     };
     let names: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
     let step = reference::find_step(name).ok_or_else(|| unknown_name_error(name, "step", &names))?;
-    let text = |look: &OutputStyle| {
-        let takes = match step.syntax {
+    let render_details = |style: &OutputStyle| {
+        let parameters = match step.syntax {
             StepSyntax::Expressions => "  sql: {new: expression}\n".to_owned(),
             StepSyntax::Renames => "  rename: {old: new}\n".to_owned(),
-            StepSyntax::Keys(rows, _) => parameter_table(look, rows),
+            StepSyntax::Keys(rows, _) => parameter_table(style, rows),
         };
-        format!("{}\n{}\n{takes}", step.name, key_value_list(&[("description".to_owned(), step.doc.to_owned())], look))
+        format!("{}\n{}\n{parameters}", step.name, key_value_list(&[("description".to_owned(), step.doc.to_owned())], style))
     };
-    print_reference(args.output, || step_json(step), text)
+    print_reference(args.output, || step_json(step), render_details)
 }
 
 /// Lists all data checks, or shows one with its parameters.
@@ -73,21 +76,21 @@ pub fn checks(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
         return print_reference(
             args.output,
             || Value::from_iter(KINDS.iter().map(check_json)),
-            |look| table(look, &columns, &rows),
+            |style| table(style, &columns, &rows),
         );
     };
     let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
     let kind = reference::find_check(name).ok_or_else(|| unknown_name_error(name, "check", &names))?;
-    let text = |look: &OutputStyle| {
-        let head = key_value_list(&[("passes when".to_owned(), kind.doc.to_owned())], look);
-        format!("{}\n{head}\n{}", kind.name, parameter_table(look, kind.keys))
+    let render_details = |style: &OutputStyle| {
+        let summary = key_value_list(&[("passes when".to_owned(), kind.doc.to_owned())], style);
+        format!("{}\n{summary}\n{}", kind.name, parameter_table(style, kind.keys))
     };
-    print_reference(args.output, || check_json(kind), text)
+    print_reference(args.output, || check_json(kind), render_details)
 }
 
 /// Lists all metrics, grouped by task.
 pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
-    let text = |look: &OutputStyle| {
+    let render_tables = |style: &OutputStyle| {
         let mut out = String::new();
         for task in TASKS {
             let row = |(names, doc, is_default): (Vec<&str>, &str, bool)| {
@@ -95,7 +98,7 @@ pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
             };
             let rows: Vec<_> = reference::metrics_of(task.task).into_iter().map(row).collect();
             let columns = [("metric", ColumnAlign::Left), ("default", ColumnAlign::Left), ("description", ColumnAlign::Left)];
-            out += &format!("{}\n{}\n", task.name, table(look, &columns, &rows));
+            out += &format!("{}\n{}\n", task.name, table(style, &columns, &rows));
         }
         out + "`default`: reported if the job does not list any metrics.\n"
     };
@@ -106,37 +109,37 @@ pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
             "higher_is_better": metric.higher_is_better, "also_called": metric.aliases
         })
     };
-    print_reference(args.output, || Value::from_iter(metrics::all_metrics().map(metric_json)), text)
+    print_reference(args.output, || Value::from_iter(metrics::all_metrics().map(metric_json)), render_tables)
 }
 
 fn print_reference(
     output: OutputFormat,
     json: impl Fn() -> Value,
-    text: impl Fn(&OutputStyle) -> String,
+    render_text: impl Fn(&OutputStyle) -> String,
 ) -> Result<ExitReason, CommandError> {
     match output {
         OutputFormat::Json => print_json(&json()),
-        OutputFormat::Table => print(&text(&OutputStyle::stdout())),
+        OutputFormat::Table => print(&render_text(&OutputStyle::stdout())),
     }
 }
 
-fn unknown_name_error(name: &str, what: &str, known: &[&str]) -> CommandError {
-    let hint = match closest_name(name, known.iter().copied()) {
-        Some(near) => format!("did you mean {near}?"),
-        None => format!("available: {}", known.join(", ")),
+fn unknown_name_error(name: &str, kind: &str, valid_names: &[&str]) -> CommandError {
+    let hint = match closest_name(name, valid_names.iter().copied()) {
+        Some(suggestion) => format!("did you mean {suggestion}?"),
+        None => format!("available: {}", valid_names.join(", ")),
     };
-    CommandError::new(ExitReason::NotFound, format!("unknown {what} {name}; {hint}"))
+    CommandError::new(ExitReason::NotFound, format!("unknown {kind} {name}; {hint}"))
 }
 
-fn parameter_table(look: &OutputStyle, rows: &[ParameterSpec]) -> String {
+fn parameter_table(style: &OutputStyle, rows: &[ParameterSpec]) -> String {
     let row = |param: &ParameterSpec| {
-        let [name, value, unsaid, doc, same] = reference::describe_param(param);
-        let doc = if same.is_empty() { doc } else { format!("{doc} ({same})") };
-        vec![name, value, unsaid, doc.replace('`', "")]
+        let [name, value, default, doc, aliases] = reference::describe_param(param);
+        let doc = if aliases.is_empty() { doc } else { format!("{doc} ({aliases})") };
+        vec![name, value, default, doc.replace('`', "")]
     };
     let rows: Vec<_> = rows.iter().map(row).collect();
     table(
-        look,
+        style,
         &[
             ("name", ColumnAlign::NoWrap),
             ("value", ColumnAlign::Left),
@@ -148,9 +151,9 @@ fn parameter_table(look: &OutputStyle, rows: &[ParameterSpec]) -> String {
 }
 
 fn parameter_json(param: &ParameterSpec) -> Value {
-    let [name, value, unsaid, doc, _] = reference::describe_param(param);
+    let [name, value, default, doc, _] = reference::describe_param(param);
     json!({
-        "name": name, "value": value, "default": unsaid, "unsaid": unsaid, "doc": doc, "also_called": param.aliases,
+        "name": name, "value": value, "default": default, "unsaid": default, "doc": doc, "also_called": param.aliases,
         "schema": param.schema()
     })
 }

@@ -31,26 +31,26 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
     let record = registry.resolve(&args.model).await?;
     let mut job = training_job(&record, &args.model)?;
     // Keep only the evaluation settings that affect the model itself.
-    let EvaluateSpec { own, calibrate, threshold, .. } = job.evaluate;
-    job.evaluate = EvaluateSpec { own, calibrate, threshold, ..EvaluateSpec::default() };
+    let EvaluateSpec { custom_metrics: own, calibrate, threshold, .. } = job.evaluate;
+    job.evaluate = EvaluateSpec { custom_metrics: own, calibrate, threshold, ..EvaluateSpec::default() };
     (job.publish, job.checks) = (None, Vec::new());
     // A search that was cut short by its time budget is not reproducible, so retrain only its best trial.
     if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
         restrict_to_trial(&mut job, &record, tune.best as u64)?;
     }
-    let ended = rerun_job(job, &args).await?;
-    let id = ended.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
-    job_exit(ended, |error| ExecutionError::from(error).into())?;
+    let outcome = rerun_job(job, &args).await?;
+    let id = outcome.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
+    job_exit(outcome, |error| ExecutionError::from(error).into())?;
     let retrained = registry.resolve(&id).await?;
     let store = setup::store_location(&local.store)?;
     let documents = DocumentStore::new(setup::open_stores(setup::store_options(&store, &[])?)?, &store);
     // In artifact format 1 the hash covers more than the pipeline and the model, so recompute it in the current format.
     let ModelArtifact { pipeline, model, .. } = ModelArtifact::load(&documents, &record.artifact, &record.sha256).await?;
     let expected = ModelArtifact::new(pipeline, model).sha256()?;
-    let (same, changes) = (expected == retrained.sha256, describe_changes(&record, &retrained));
+    let (is_identical, changes) = (expected == retrained.sha256, describe_changes(&record, &retrained));
     match local.output {
         OutputFormat::Json => print_json(&json!({
-            "model": args.model, "same": same, "sha256": record.sha256, "expected": expected, "found": retrained.sha256, "job": id, "changes": changes,
+            "model": args.model, "same": is_identical, "sha256": record.sha256, "expected": expected, "found": retrained.sha256, "job": id, "changes": changes,
         }))?,
         OutputFormat::Table => {
             let hashes = [("expected", expected), ("found", retrained.sha256), ("job", id)].into_iter();
@@ -58,17 +58,17 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
                 .chain(changes.into_iter().map(|change| ("changed", change)))
                 .map(|(name, value)| (name.to_owned(), value))
                 .collect();
-            let verdict = if same { "bit-for-bit identical to the original" } else { "differs from the original" };
+            let verdict = if is_identical { "bit-for-bit identical to the original" } else { "differs from the original" };
             print(&format!("{} retrained: {verdict}\n{}", args.model, key_value_list(&lines, &OutputStyle::stdout())))?
         }
     };
-    Ok(if same { ExitReason::Done } else { ExitReason::Limit })
+    Ok(if is_identical { ExitReason::Done } else { ExitReason::Limit })
 }
 
 /// Describes the changes in numeric version and data between the original run and the new one.
 fn describe_changes(record: &ModelRecord, retrained: &ModelRecord) -> Vec<String> {
-    let since = (1..).zip(NUMERIC_CHANGES).filter(|(version, _)| *version > record.numeric_version);
-    let mut out: Vec<String> = since.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
+    let later_changes = (1..).zip(NUMERIC_CHANGES).filter(|(version, _)| *version > record.numeric_version);
+    let mut out: Vec<String> = later_changes.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
     if record.numeric_version > NUMERIC_VERSION {
         out.push(format!(
             "the model has numeric version {}, but this program has {NUMERIC_VERSION}; use version {}",
@@ -76,9 +76,9 @@ fn describe_changes(record: &ModelRecord, retrained: &ModelRecord) -> Vec<String
         ));
     }
     if record.data_fingerprint != retrained.data_fingerprint {
-        let [before, now] = [record, retrained].map(|record| json!(record.result.row_count(PREPARED_ROWS)));
+        let [original_rows, now] = [record, retrained].map(|record| json!(record.result.row_count(PREPARED_ROWS)));
         out.push(format!(
-            "the data: files were moved or rewritten, or the SQL calls now(); {before} prepared rows originally, {now} now"
+            "the data: files were moved or rewritten, or the SQL calls now(); {original_rows} prepared rows originally, {now} now"
         ));
     }
     out
@@ -87,7 +87,9 @@ fn describe_changes(record: &ModelRecord, retrained: &ModelRecord) -> Vec<String
 /// Retrains one trial of a hyperparameter search and publishes it.
 pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArgs) -> Result<ExitReason, CommandError> {
     let is_version = |alias: &&String| *alias == "latest" || alias.parse::<u32>().is_ok();
-    if let Some(invalid) = name.iter().chain(&alias).find(|word| !is_registry_name(word)).or(alias.iter().find(is_version)) {
+    if let Some(invalid) =
+        name.iter().chain(&alias).find(|candidate| !is_registry_name(candidate)).or(alias.iter().find(is_version))
+    {
         return Err(CommandError::usage(format!(
             "`{invalid}` is not a valid model name or alias\n  hint: use only a-z, 0-9, `.`, `_` and `-`"
         )));
@@ -95,14 +97,14 @@ pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArg
     let record = models::open_registry(&args.embedded.local.store)?.resolve(&args.model).await?;
     let mut job = training_job(&record, &args.model)?;
     restrict_to_trial(&mut job, &record, trial)?;
-    job.evaluate.contest = None;
-    let before = job.publish.take().unwrap_or_default();
-    job.publish = Some(PublishSpec { model: name.or(before.model), alias, export: before.export });
-    let ended = rerun_job(job, &args).await?;
-    if let Some(result) = &ended.result {
+    job.evaluate.promotion = None;
+    let original_publish = job.publish.take().unwrap_or_default();
+    job.publish = Some(PublishSpec { model: name.or(original_publish.model), alias, export: original_publish.export });
+    let outcome = rerun_job(job, &args).await?;
+    if let Some(result) = &outcome.result {
         print_job_result(args.embedded.local.output, result)?;
     }
-    job_exit(ended, |error| ExecutionError::from(error).into())
+    job_exit(outcome, |error| ExecutionError::from(error).into())
 }
 
 /// Returns the job of a model record without its `predict` and `write` sections. `$now` keeps its original value.
@@ -114,7 +116,7 @@ fn training_job(record: &ModelRecord, reference: &str) -> Result<Job, CommandErr
         .ok_or_else(|| CommandError::usage(format!("{reference} is an imported model, so it has no training job to rerun")))?;
     train
         .params
-        .extend(record.warm_start.as_ref().map(|earlier| (warm_start::NAME.to_owned(), Value::from(earlier.pinned_reference()))));
+        .extend(record.warm_start.as_ref().map(|parent| (warm_start::NAME.to_owned(), Value::from(parent.pinned_reference()))));
     Ok(job)
 }
 
@@ -131,7 +133,7 @@ fn restrict_to_trial(job: &mut Job, record: &ModelRecord, number: u64) -> Result
         )
     })?;
     let candidate = SearchCandidate { learner: trial.learner, settings: trial.settings.clone() };
-    (tune.only, tune.budget_s) = (Some(candidate), None);
+    (tune.fixed_candidate, tune.budget_s) = (Some(candidate), None);
     Ok(())
 }
 
@@ -157,6 +159,6 @@ async fn rerun_job(mut job: Job, args: &ReproduceArgs) -> Result<WatchOutcome, C
             ExecutionError::job(errors)
         ))),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; the job was cancelled")),
-        RunOutcome::Ended(ended) => Ok(ended),
+        RunOutcome::Ended(outcome) => Ok(outcome),
     }
 }

@@ -46,14 +46,14 @@ pub struct ResultSummary {
 }
 
 impl ResultWriter {
-    /// Creates a writer for the file `to`, or for standard output.
-    pub fn new(format: RowFormat, to: Option<&Path>) -> Result<Self, CommandError> {
-        if let (Some(name), None, true) = (format.binary_format_name(), to, std::io::stdout().is_terminal()) {
+    /// Creates a writer for the file at `path`, or for standard output.
+    pub fn new(format: RowFormat, path: Option<&Path>) -> Result<Self, CommandError> {
+        if let (Some(name), None, true) = (format.binary_format_name(), path, std::io::stdout().is_terminal()) {
             return Err(CommandError::usage(format!(
                 "cannot write {name} to a terminal; redirect the output to a file or a pipe"
             )));
         }
-        let sink = to.map_or_else(|| Ok(OutputSink::stdout()), OutputSink::file)?;
+        let sink = path.map_or_else(|| Ok(OutputSink::stdout()), OutputSink::file)?;
         let closed = sink.closed();
         Ok(Self { format, csv_safe: false, state: WriterState::Waiting(sink), closed })
     }
@@ -88,7 +88,7 @@ impl ResultWriter {
     /// Appends a record batch.
     pub fn add(&mut self, rows: &RecordBatch) -> Result<(), CommandError> {
         self.start(&rows.schema())?;
-        let added = match &mut self.state {
+        let result = match &mut self.state {
             WriterState::Table(_, cells) => cells.add(rows).map_err(write_failure),
             WriterState::Writing(writer) if self.csv_safe => {
                 escape_formulas(rows).map_err(write_failure).and_then(|rows| writer.write(&rows))
@@ -96,7 +96,7 @@ impl ResultWriter {
             WriterState::Writing(writer) => writer.write(rows),
             WriterState::Waiting(_) | WriterState::Stopped => Ok(()),
         };
-        self.ignore_broken_pipe(added).map(drop)
+        self.ignore_broken_pipe(result).map(drop)
     }
 
     /// Returns true if the reader has closed the pipe.
@@ -105,21 +105,21 @@ impl ResultWriter {
     }
 
     /// Flushes and commits the output, and reports the row count or truncation.
-    pub fn finish(mut self, outcome: &ResultSummary) -> Result<(), CommandError> {
-        let look = OutputStyle::stdout();
+    pub fn finish(mut self, summary: &ResultSummary) -> Result<(), CommandError> {
+        let style = OutputStyle::stdout();
         let state = std::mem::replace(&mut self.state, WriterState::Stopped);
-        let written = match state {
+        let result = match state {
             WriterState::Table(mut sink, cells) => {
-                let text = format!("{}{}\n", rows_table(&cells, &look), footer(outcome));
+                let text = format!("{}{}\n", rows_table(&cells, &style), footer(summary));
                 sink.write_all(text.as_bytes()).map_err(write_failure).and_then(|()| sink.commit())
             }
             WriterState::Writing(writer) => {
-                warn_if_truncated(outcome);
+                warn_if_truncated(summary);
                 writer.finish().and_then(OutputSink::commit)
             }
             WriterState::Waiting(_) | WriterState::Stopped => Ok(()),
         };
-        self.ignore_broken_pipe(written).map(drop)
+        self.ignore_broken_pipe(result).map(drop)
     }
 
     /// Returns `Ok(None)` instead of the error if the reader has closed the pipe.
@@ -131,17 +131,17 @@ impl ResultWriter {
     }
 }
 
-fn footer(outcome: &ResultSummary) -> String {
-    let rows = if outcome.rows == 1 { "row" } else { "rows" };
-    match outcome.truncated {
-        true => format!("first {} {rows} shown; use --limit, or -o csv for all rows", format::count(outcome.rows)),
-        false => format!("{} {rows} in {}", format::count(outcome.rows), format::seconds(outcome.seconds)),
+fn footer(summary: &ResultSummary) -> String {
+    let rows = if summary.rows == 1 { "row" } else { "rows" };
+    match summary.truncated {
+        true => format!("first {} {rows} shown; use --limit, or -o csv for all rows", format::count(summary.rows)),
+        false => format!("{} {rows} in {}", format::count(summary.rows), format::seconds(summary.seconds)),
     }
 }
 
 /// Reports truncation if standard error is a terminal. Scripts are not notified, because they set the limit themselves.
-fn warn_if_truncated(outcome: &ResultSummary) {
-    if outcome.truncated && std::io::stderr().is_terminal() {
-        eprintln!("output truncated to {} rows; use --limit 0 for all rows", format::count(outcome.rows));
+fn warn_if_truncated(summary: &ResultSummary) {
+    if summary.truncated && std::io::stderr().is_terminal() {
+        eprintln!("output truncated to {} rows; use --limit 0 for all rows", format::count(summary.rows));
     }
 }

@@ -28,23 +28,23 @@ pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
     let (workers, local) = (args.embedded.workers, &args.embedded.local);
     let store = setup::store_location(&local.store)?;
     let mut roots = args.roots.allow_root.clone();
-    roots.push(loaded.folder.clone());
+    roots.push(loaded.directory.clone());
     let stores: StoreOptions = setup::store_options(&store, &roots)?;
     let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     let options = setup::embedded_options(&local.cluster, workers, store, stores);
     let request = JobRequest::Run { job: loaded.file.job.clone() };
-    let done = run_on_embedded_cluster(options, &request, args.deadline, &progress).await?;
-    match done {
-        RunOutcome::Rejected(errors) => Err(loaded.show_errors(&errors, ExitReason::Usage)),
+    let run_outcome = run_on_embedded_cluster(options, &request, args.deadline, &progress).await?;
+    match run_outcome {
+        RunOutcome::Rejected(errors) => Err(loaded.report_job_errors(&errors, ExitReason::Usage)),
         RunOutcome::Interrupted => Err(CommandError::new(ExitReason::Interrupted, "interrupted; the job was cancelled")),
-        RunOutcome::Ended(ended) => {
-            if let Some(result) = &ended.result {
+        RunOutcome::Ended(outcome) => {
+            if let Some(result) = &outcome.result {
                 if let Some(file) = &args.report {
                     write_report(file, result, &[])?;
                 }
                 print_job_result(local.output, result)?;
             }
-            job_exit(ended, |error| loaded.show_errors(&[error], ExitReason::Usage))
+            job_exit(outcome, |error| loaded.report_job_errors(&[error], ExitReason::Usage))
         }
     }
 }
@@ -68,34 +68,34 @@ pub enum RunOutcome {
 /// Runs a job request on a new embedded cluster. The cluster's processes are stopped on every path, including errors.
 pub async fn run_on_embedded_cluster(
     options: EmbeddedOptions,
-    order: &JobRequest,
+    request: &JobRequest,
     deadline: Option<Duration>,
     progress: &ProgressReporter,
 ) -> Result<RunOutcome, CommandError> {
     // Without speculative execution, every worker gets a full share from the first step, so wait for all of them.
     // Otherwise late workers join the running job.
-    let wanted = if options.speculation { 0 } else { options.workers as usize };
+    let required_workers = if options.speculation { 0 } else { options.workers as usize };
     let mut cluster = EmbeddedCluster::start(options).await?;
     let mut client = cluster.client().await?;
     let run_job = async {
-        wait_for_workers(&mut client, wanted).await?;
-        submit_and_watch(&mut client, order, deadline, progress).await
+        wait_for_workers(&mut client, required_workers).await?;
+        submit_and_watch(&mut client, request, deadline, progress).await
     };
     let result = tokio::select! {
         biased;
         result = run_job => result,
         () = interrupted() => cancel_all_jobs(&mut cluster).await,
-        why = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, why)),
+        reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
     };
-    let stopped = cluster.stop().await;
-    let done = result?;
-    stopped?;
-    Ok(done)
+    let stop_result = cluster.stop().await;
+    let outcome = result?;
+    stop_result?;
+    Ok(outcome)
 }
 
-/// Waits until `wanted` workers have joined.
-async fn wait_for_workers(client: &mut JobClient, wanted: usize) -> Result<(), CommandError> {
-    while wanted > 0 && client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner().workers.len() < wanted {
+/// Waits until `count` workers have joined.
+async fn wait_for_workers(client: &mut JobClient, count: usize) -> Result<(), CommandError> {
+    while count > 0 && client.get_cluster(v1::GetClusterRequest::default()).await?.into_inner().workers.len() < count {
         tokio::time::sleep(JOIN_POLL_INTERVAL).await;
     }
     Ok(())
@@ -103,20 +103,25 @@ async fn wait_for_workers(client: &mut JobClient, wanted: usize) -> Result<(), C
 
 async fn submit_and_watch(
     client: &mut JobClient,
-    order: &JobRequest,
+    job_request: &JobRequest,
     deadline: Option<Duration>,
     progress: &ProgressReporter,
 ) -> Result<RunOutcome, CommandError> {
-    let order = serde_json::to_string(order)
+    let job_request = serde_json::to_string(job_request)
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
     let deadline_ms = deadline.map_or(0, |d| d.as_millis() as u64);
-    let request =
-        v1::SubmitJobRequest { idempotency_key: String::new(), order, priority: 0, namespace: "default".into(), deadline_ms };
-    let accepted = client.submit_job(request).await?.into_inner();
-    if !accepted.errors.is_empty() {
-        return Ok(RunOutcome::Rejected(accepted.errors.into_iter().map(job_error_from_proto).collect()));
+    let request = v1::SubmitJobRequest {
+        idempotency_key: String::new(),
+        order: job_request,
+        priority: 0,
+        namespace: "default".into(),
+        deadline_ms,
+    };
+    let response = client.submit_job(request).await?.into_inner();
+    if !response.errors.is_empty() {
+        return Ok(RunOutcome::Rejected(response.errors.into_iter().map(job_error_from_proto).collect()));
     }
-    Ok(RunOutcome::Ended(watch(client, &accepted.job, progress).await?))
+    Ok(RunOutcome::Ended(watch(client, &response.job, progress).await?))
 }
 
 /// Cancels all jobs after Ctrl-C. If a job succeeded in the meantime, returns its result instead.
@@ -127,24 +132,25 @@ async fn cancel_all_jobs(cluster: &mut EmbeddedCluster) -> Result<RunOutcome, Co
         // Cancelling fails if the job has just ended. Its outcome is fetched below.
         let _ = client.cancel_job(v1::CancelJobRequest { job: job.job.clone() }).await;
         // A job that does not stop within the grace period is stopped with the cluster.
-        let ended = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &ProgressReporter::quiet())).await;
-        if let Ok(Ok(ended)) = ended
-            && ended.exit == ExitReason::Done
+        let outcome = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &ProgressReporter::quiet())).await;
+        if let Ok(Ok(outcome)) = outcome
+            && outcome.exit == ExitReason::Done
         {
-            return Ok(RunOutcome::Ended(ended));
+            return Ok(RunOutcome::Ended(outcome));
         }
     }
     Ok(RunOutcome::Interrupted)
 }
 
-/// Converts a job's outcome to an exit code or an error. `show` reports errors that have a location in the job file.
-pub fn job_exit(ended: WatchOutcome, show: impl FnOnce(JobError) -> CommandError) -> Result<ExitReason, CommandError> {
-    if ended.exit == ExitReason::Done {
+/// Converts a job's outcome to an exit code or an error. `report_error` reports errors that have a location in the job
+/// file.
+pub fn job_exit(outcome: WatchOutcome, report_error: impl FnOnce(JobError) -> CommandError) -> Result<ExitReason, CommandError> {
+    if outcome.exit == ExitReason::Done {
         return Ok(ExitReason::Done);
     }
-    match ended.error {
-        Some(error) => Err(CommandError { exit: ended.exit, ..show(job_error_from_proto(error)) }),
-        None => Err(CommandError::new(ended.exit, ended.message)),
+    match outcome.error {
+        Some(error) => Err(CommandError { exit: outcome.exit, ..report_error(job_error_from_proto(error)) }),
+        None => Err(CommandError::new(outcome.exit, outcome.message)),
     }
 }
 

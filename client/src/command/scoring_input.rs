@@ -56,10 +56,10 @@ impl ScoringDataFlags<'_> {
         }
         for (name, value) in self.set {
             let Some(param) = job.params.get_mut(name) else {
-                let known: Vec<&str> = record.job.params.keys().map(String::as_str).collect();
+                let param_names: Vec<&str> = record.job.params.keys().map(String::as_str).collect();
                 return Err(CommandError::usage(format!(
                     "the model has no parameter `{name}`; available parameters: {}",
-                    known.join(", ")
+                    param_names.join(", ")
                 )));
             };
             *param = parse_as_same_type(param, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
@@ -73,20 +73,20 @@ pub fn replace_tables(job: &mut Job, tables: &[(String, String)]) -> Result<Vec<
     let mut roots = Vec::new();
     for (name, path) in setup::absolute_tables(tables)? {
         roots.extend(implicit_root(&path));
-        let known: Vec<String> = job.tables.iter().map(|t| t.name.clone()).collect();
+        let table_names: Vec<String> = job.tables.iter().map(|t| t.name.clone()).collect();
         let table = job.tables.iter_mut().find(|t| t.name == name);
         let table = table.ok_or_else(|| {
-            CommandError::usage(format!("the model has no table `{name}`; its tables are {}", known.join(", ")))
+            CommandError::usage(format!("the model has no table `{name}`; its tables are {}", table_names.join(", ")))
         })?;
         *table = table.replaced_by(&TableSpec::from_path(name, path));
     }
     Ok(roots)
 }
 
-/// Parses `text` as a value of the same type as `old`.
-fn parse_as_same_type(old: &JobParam, text: &str) -> Result<JobParam, String> {
-    let mismatch = |what: &str| format!("expected {what}, got `{text}`");
-    Ok(match old {
+/// Parses `text` as a value of the same type as `current`.
+fn parse_as_same_type(current: &JobParam, text: &str) -> Result<JobParam, String> {
+    let mismatch = |expected: &str| format!("expected {expected}, got `{text}`");
+    Ok(match current {
         JobParam::Bool(_) => JobParam::Bool(text.parse().map_err(|_| mismatch("true or false"))?),
         JobParam::Int(_) => JobParam::Int(text.parse().map_err(|_| mismatch("an integer"))?),
         JobParam::Float(_) => JobParam::Float(text.parse().map_err(|_| mismatch("a number"))?),
@@ -99,12 +99,16 @@ fn parse_as_same_type(old: &JobParam, text: &str) -> Result<JobParam, String> {
 /// Returns the directory or object store prefix to allow for a path. A path that the user gave on the command line is
 /// allowed implicitly.
 pub fn implicit_root(path: &str) -> Option<PathBuf> {
-    let fixed = path.split(['*', '?', '[']).next().unwrap_or(path);
+    let literal_prefix = path.split(['*', '?', '[']).next().unwrap_or(path);
     if is_remote(path) {
-        let prefix = if fixed.len() == path.len() { fixed } else { fixed.rsplit_once('/').map_or(fixed, |(folder, _)| folder) };
+        let prefix = if literal_prefix.len() == path.len() {
+            literal_prefix
+        } else {
+            literal_prefix.rsplit_once('/').map_or(literal_prefix, |(directory, _)| directory)
+        };
         return Some(PathBuf::from(prefix));
     }
-    let path = Path::new(fixed.strip_prefix("file://").unwrap_or(fixed));
+    let path = Path::new(literal_prefix.strip_prefix("file://").unwrap_or(literal_prefix));
     if path.is_dir() { Some(path.to_owned()) } else { path.parent().map(Path::to_owned) }
 }
 
@@ -115,15 +119,15 @@ fn require_rows(dataset: Dataset) -> Result<Dataset, CommandError> {
 }
 
 /// Builds the prepared dataset of a plan in this process. Rows are materialized in `scratch` if necessary.
-pub async fn prepare_dataset(planned: &DatasetPlan, stores: &StoreRegistry, scratch: &Path) -> Result<Dataset, CommandError> {
-    let dataset = planned.dataset.clone();
+pub async fn prepare_dataset(plan: &DatasetPlan, stores: &StoreRegistry, scratch: &Path) -> Result<Dataset, CommandError> {
+    let dataset = plan.dataset.clone();
     let write = async |dataset: Dataset| -> Result<Dataset, CommandError> {
         require_rows(materialize(&dataset, stores, &scratch.to_string_lossy()).await?)
     };
-    match planned.needs {
+    match plan.required_pass {
         RequiredPass::Nothing => Ok(dataset),
-        RequiredPass::Materialise => write(dataset).await,
-        RequiredPass::Query => require_rows(planned.materialize_locally(stores, &scratch.to_string_lossy()).await?),
+        RequiredPass::Materialize => write(dataset).await,
+        RequiredPass::Query => require_rows(plan.materialize_locally(stores, &scratch.to_string_lossy()).await?),
         RequiredPass::Count => {
             let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), None).await?;
             let mut counts = Vec::new();

@@ -15,7 +15,7 @@ pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
         models: args.models,
         listen: args.listen,
         tls: args.tls_cert.zip(args.tls_key),
-        tokens: args.token_file,
+        token_file: args.token_file,
         max_body_bytes: args.max_body as usize,
         max_rate: args.max_rate,
         threads: args.threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from),

@@ -27,7 +27,7 @@ pub struct LoadedJobFile {
     /// The parsed job, with source locations.
     pub file: JobFile,
     /// The directory that contains the file.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The environment variables that the file references, with their values.
     pub env: BTreeMap<String, String>,
 }
@@ -39,39 +39,42 @@ pub fn load_job_file(args: &JobFileArgs) -> Result<LoadedJobFile, CommandError> 
         let exit = if e.kind() == std::io::ErrorKind::NotFound { ExitReason::NotFound } else { ExitReason::Usage };
         CommandError::new(exit, format!("failed to read job file {name}: {e}"))
     })?;
-    let folder = parent_directory(&args.file)?;
+    let directory = parent_directory(&args.file)?;
     let source =
         JobSource::from_bytes(name.clone(), &bytes).map_err(|d| CommandError::usage(format!("{name}: {}", d.message)))?;
-    let (read, env) = std::sync::mpsc::channel();
+    // Record each environment variable that the file reads, so that a trigger can store it.
+    let (env_sender, env) = std::sync::mpsc::channel();
     let overrides = JobOverrides {
         set: args.set.clone(),
         tables: absolute_tables(&args.table)?,
         now_ns: now_ns(),
-        env: Box::new(move |name| std::env::var(name).ok().inspect(|value| drop(read.send((name.to_owned(), value.clone()))))),
-        base: folder.clone(),
+        env: Box::new(move |name| {
+            std::env::var(name).ok().inspect(|value| drop(env_sender.send((name.to_owned(), value.clone()))))
+        }),
+        base_dir: directory.clone(),
     };
     match file::read(&source, &overrides) {
         Ok(file) => {
             for note in &file.notes {
                 eprintln!("note: {name}:{}:{}: {}", note.line, note.column, escape_message(&note.message));
             }
-            Ok(LoadedJobFile { source, file, folder, env: env.try_iter().collect() })
+            Ok(LoadedJobFile { source, file, directory, env: env.try_iter().collect() })
         }
         Err(diagnostics) => Err(print_diagnostics(&source, &diagnostics)),
     }
 }
 
 impl LoadedJobFile {
-    /// Prints the job errors in `fault` with their locations in the file, and returns the command's error.
-    pub fn show(&self, fault: ExecutionError) -> CommandError {
-        if fault.errors.is_empty() {
-            return fault.into();
+    /// Prints the job errors in `error` with their locations in the file, and returns the command's error.
+    pub fn report_error(&self, error: ExecutionError) -> CommandError {
+        if error.errors.is_empty() {
+            return error.into();
         }
-        self.show_errors(&fault.errors, exit_code_for_kind(fault.kind))
+        self.report_job_errors(&error.errors, exit_code_for_kind(error.kind))
     }
 
     /// Prints job errors with their locations in the file, and returns an error with the exit code `exit`.
-    pub fn show_errors(&self, errors: &[JobError], exit: ExitReason) -> CommandError {
+    pub fn report_job_errors(&self, errors: &[JobError], exit: ExitReason) -> CommandError {
         let diagnostics: Vec<JobDiagnostic> = errors.iter().map(|e| self.file.diagnose(e)).collect();
         CommandError { exit, ..print_diagnostics(&self.source, &diagnostics) }
     }
@@ -101,14 +104,14 @@ pub fn absolute_location(path: &str) -> Result<String, CommandError> {
 /// Resolves each `..` as the operating system does, following symbolic links. The part after the last `..` need not
 /// exist.
 fn resolve_parent_components(path: &Path) -> std::io::Result<PathBuf> {
-    path.components().try_fold(PathBuf::new(), |mut so_far, part| {
-        if part == Component::ParentDir {
-            so_far = std::fs::canonicalize(so_far)?;
-            so_far.pop();
+    path.components().try_fold(PathBuf::new(), |mut resolved, component| {
+        if component == Component::ParentDir {
+            resolved = std::fs::canonicalize(resolved)?;
+            resolved.pop();
         } else {
-            so_far.push(part);
+            resolved.push(component);
         }
-        Ok(so_far)
+        Ok(resolved)
     })
 }
 
@@ -155,6 +158,7 @@ pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, Com
 
 /// Returns options that allow access to `roots` only, for commands that do not use a store.
 pub fn read_options(roots: &[PathBuf]) -> Result<StoreOptions, CommandError> {
+    // Pass a placeholder store, then remove it. It is the last local root.
     let mut options = store_options("/", roots)?;
     options.local_roots.pop();
     Ok(options)
@@ -171,12 +175,12 @@ pub fn allow_options(locations: &[String], hint: &str) -> Result<StoreOptions, C
             allow_remote(&mut remotes, location);
             continue;
         }
-        let folder = PathBuf::from(absolute_location(location)?);
-        if !folder.is_dir() {
-            let exit = if folder.exists() { ExitReason::Usage } else { ExitReason::NotFound };
+        let directory = PathBuf::from(absolute_location(location)?);
+        if !directory.is_dir() {
+            let exit = if directory.exists() { ExitReason::Usage } else { ExitReason::NotFound };
             return Err(CommandError::new(exit, format!("--allow {location}: no such directory")));
         }
-        local_roots.push(folder);
+        local_roots.push(directory);
     }
     Ok(StoreOptions { local_roots, remotes, remedy: hint.to_owned() })
 }
@@ -185,9 +189,9 @@ pub fn allow_options(locations: &[String], hint: &str) -> Result<StoreOptions, C
 /// otherwise those from the environment.
 fn allow_remote(remotes: &mut Vec<RemoteStoreConfig>, prefix: &str) {
     if !remotes.iter().any(|remote| remote.covers(prefix)) {
-        let same_bucket = remotes.iter().find(|remote| remote.is_in_same_bucket(prefix)).map(|remote| remote.access.clone());
+        let same_bucket = remotes.iter().find(|remote| remote.is_in_same_bucket(prefix)).map(|remote| remote.settings.clone());
         let from_environment = RemoteStoreConfig::from_environment(prefix);
-        remotes.push(RemoteStoreConfig { access: same_bucket.unwrap_or(from_environment.access), ..from_environment });
+        remotes.push(RemoteStoreConfig { settings: same_bucket.unwrap_or(from_environment.settings), ..from_environment });
     }
 }
 
@@ -195,15 +199,15 @@ fn allow_remote(remotes: &mut Vec<RemoteStoreConfig>, prefix: &str) {
 const STORE_VARIABLES: [&str; 2] = ["SHEAF_STORES", "SHEAF_S3"];
 
 fn configured_remotes() -> Result<Vec<RemoteStoreConfig>, CommandError> {
-    let mut all = Vec::new();
+    let mut remotes = Vec::new();
     for name in STORE_VARIABLES {
         let Ok(text) = std::env::var(name) else { continue };
-        let listed: Vec<RemoteStoreConfig> = serde_json::from_str(&text).map_err(|e| {
+        let entries: Vec<RemoteStoreConfig> = serde_json::from_str(&text).map_err(|e| {
             CommandError::usage(format!("{name} must be a JSON list of object store prefixes with their access settings: {e}"))
         })?;
-        all.extend(listed);
+        remotes.extend(entries);
     }
-    Ok(all)
+    Ok(remotes)
 }
 
 /// Opens the object stores in this process.
@@ -234,16 +238,16 @@ mod tests {
 
     #[test]
     fn parent_components_follow_symlinks() {
-        let folder = tempfile::tempdir().unwrap();
-        let real = std::fs::canonicalize(folder.path()).unwrap();
-        std::fs::create_dir_all(real.join("a/b")).unwrap();
-        std::os::unix::fs::symlink(real.join("a/b"), real.join("link")).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let root = std::fs::canonicalize(directory.path()).unwrap();
+        std::fs::create_dir_all(root.join("a/b")).unwrap();
+        std::os::unix::fs::symlink(root.join("a/b"), root.join("link")).unwrap();
         let absolute =
-            |path: &str| absolute_location(real.join(path).to_str().unwrap()).map(PathBuf::from).map_err(|f| f.message);
-        assert_eq!(absolute("a/b/../store/*.parquet").unwrap(), real.join("a/store/*.parquet"));
+            |path: &str| absolute_location(root.join(path).to_str().unwrap()).map(PathBuf::from).map_err(|f| f.message);
+        assert_eq!(absolute("a/b/../store/*.parquet").unwrap(), root.join("a/store/*.parquet"));
         // `..` is the parent of the link's target.
-        assert_eq!(absolute("link/../c").unwrap(), real.join("a/c"));
-        assert_eq!(absolute("link/c").unwrap(), real.join("link/c"));
+        assert_eq!(absolute("link/../c").unwrap(), root.join("a/c"));
+        assert_eq!(absolute("link/c").unwrap(), root.join("link/c"));
         assert!(absolute("none/../c").unwrap_err().contains("none/../c"));
     }
 }

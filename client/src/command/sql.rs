@@ -42,11 +42,11 @@ pub async fn sql(args: SqlArgs) -> Result<ExitReason, CommandError> {
     let format = output_format(args.output, args.to.as_deref())?;
     let request = build_request(&args, format)?;
     let upload = args.to.as_deref().map(PendingUpload::prepare).transpose()?.flatten();
-    let to = upload.as_ref().map(PendingUpload::local_file).or_else(|| args.to.clone());
+    let output_path = upload.as_ref().map(PendingUpload::local_file).or_else(|| args.to.clone());
     let mut writer = if args.explain {
         ResultWriter::new(RowFormat::Table, None)?
     } else {
-        ResultWriter::new(format, to.as_deref())?.with_csv_safe(args.csv_safe)?
+        ResultWriter::new(format, output_path.as_deref())?.with_csv_safe(args.csv_safe)?
     };
     match execute_query(&args, request, &mut writer, &progress_display(&args, format)).await? {
         QueryOutcome::Plan(plan) if format == RowFormat::Json => print_json(&json!({"plan": plan})),
@@ -62,22 +62,23 @@ pub async fn sql(args: SqlArgs) -> Result<ExitReason, CommandError> {
     }
 }
 
-/// Lists the SQL functions whose name or description contains `word`.
-fn print_functions(word: &str, output: Option<RowFormat>) -> Result<ExitReason, CommandError> {
-    let word = word.to_lowercase();
-    let has =
-        |f: &SqlFunctionInfo| [&f.name, &f.about].into_iter().chain(&f.also).any(|text| text.to_lowercase().contains(&word));
-    let found: Vec<SqlFunctionInfo> = list_functions().into_iter().filter(has).collect();
-    if found.is_empty() {
-        return Err(CommandError::new(ExitReason::NotFound, format!("no function has `{word}` in its name or description")));
+/// Lists the SQL functions whose name or description contains `keyword`.
+fn print_functions(keyword: &str, output: Option<RowFormat>) -> Result<ExitReason, CommandError> {
+    let keyword = keyword.to_lowercase();
+    let matches_keyword = |f: &SqlFunctionInfo| {
+        [&f.name, &f.description].into_iter().chain(&f.aliases).any(|text| text.to_lowercase().contains(&keyword))
+    };
+    let functions: Vec<SqlFunctionInfo> = list_functions().into_iter().filter(matches_keyword).collect();
+    if functions.is_empty() {
+        return Err(CommandError::new(ExitReason::NotFound, format!("no function has `{keyword}` in its name or description")));
     }
     if output == Some(RowFormat::Json) {
-        return print_json(&serde_json::to_value(&found).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?);
+        return print_json(&serde_json::to_value(&functions).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?);
     }
-    let look = OutputStyle::stdout();
-    let row = |f: SqlFunctionInfo| vec![f.usage, f.kind.to_owned(), f.about];
+    let style = OutputStyle::stdout();
+    let row = |f: SqlFunctionInfo| vec![f.usage, f.kind.to_owned(), f.description];
     let columns = [("function", ColumnAlign::Left), ("kind", ColumnAlign::Left), ("description", ColumnAlign::Left)];
-    print(&table_of(&look, &columns, &found.into_iter().map(row).collect::<Vec<_>>()))
+    print(&table_of(&style, &columns, &functions.into_iter().map(row).collect::<Vec<_>>()))
 }
 
 /// Completes the output and prints warnings. Fails if the result exceeded `--max-bytes`.
@@ -87,8 +88,8 @@ fn finish_output(args: &SqlArgs, writer: ResultWriter, end: &v1::QueryEnd) -> Re
         let message = format!("the result is larger than {limit}; select fewer columns or rows, or increase --max-bytes");
         return Err(CommandError::new(ExitReason::Limit, message));
     }
-    let more = end.cut() == v1::QueryCut::Rows;
-    writer.finish(&ResultSummary { rows: end.rows, truncated: more, seconds: end.seconds })?;
+    let is_truncated = end.cut() == v1::QueryCut::Rows;
+    writer.finish(&ResultSummary { rows: end.rows, truncated: is_truncated, seconds: end.seconds })?;
     if !args.quiet {
         end.warnings.iter().for_each(|warning| print_warning(warning));
     }
@@ -96,9 +97,10 @@ fn finish_output(args: &SqlArgs, writer: ResultWriter, end: &v1::QueryEnd) -> Re
 }
 
 /// Returns the requested output format, or infers it from the file extension.
-fn output_format(requested: Option<RowFormat>, to: Option<&Path>) -> Result<RowFormat, CommandError> {
-    let extension = to.and_then(|path| path.extension()).map(|extension| extension.to_string_lossy().to_ascii_lowercase());
-    match (requested, to, extension.as_deref()) {
+fn output_format(requested: Option<RowFormat>, output_path: Option<&Path>) -> Result<RowFormat, CommandError> {
+    let extension =
+        output_path.and_then(|path| path.extension()).map(|extension| extension.to_string_lossy().to_ascii_lowercase());
+    match (requested, output_path, extension.as_deref()) {
         (Some(requested), ..) => Ok(requested),
         (None, None, _) => Ok(RowFormat::Table),
         (None, _, Some("csv")) => Ok(RowFormat::Csv),
@@ -123,12 +125,13 @@ fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryReques
         Ok((name.clone(), param))
     };
     let params = args.set.iter().map(param).collect::<Result<std::collections::BTreeMap<_, _>, _>>()?;
-    let as_json = |e: serde_json::Error| CommandError::new(ExitReason::Failed, format!("failed to serialize the request: {e}"));
+    let serialization_error =
+        |e: serde_json::Error| CommandError::new(ExitReason::Failed, format!("failed to serialize the request: {e}"));
     let default_limit = if format == RowFormat::Table { DEFAULT_TABLE_ROWS } else { 0 };
     Ok(v1::RunQueryRequest {
         sql: read_statement(args.statement.as_deref())?,
-        tables: serde_json::to_string(&tables).map_err(as_json)?,
-        params: serde_json::to_string(&params).map_err(as_json)?,
+        tables: serde_json::to_string(&tables).map_err(serialization_error)?,
+        params: serde_json::to_string(&params).map_err(serialization_error)?,
         max_rows: args.limit.unwrap_or(default_limit),
         max_bytes: args.max_bytes.unwrap_or(0),
         explain: args.explain,
@@ -139,22 +142,22 @@ fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryReques
 }
 
 /// Builds a table from a `--table` flag. The CSV options only affect delimited text files.
-pub fn table_from_flag((name, path): (String, String), text: &CsvArgs) -> TableSpec {
-    TableSpec { csv: text.options(), ..TableSpec::from_path(name, path) }
+pub fn table_from_flag((name, path): (String, String), csv_args: &CsvArgs) -> TableSpec {
+    TableSpec { csv: csv_args.options(), ..TableSpec::from_path(name, path) }
 }
 
 /// Returns the SQL statement from the command line, or reads it from standard input.
-fn read_statement(given: Option<&str>) -> Result<String, CommandError> {
-    if let Some(text) = given.filter(|text| *text != "-") {
+fn read_statement(argument: Option<&str>) -> Result<String, CommandError> {
+    if let Some(text) = argument.filter(|text| *text != "-") {
         return Ok(text.to_owned());
     }
     let input = std::io::stdin();
-    if given.is_none() && input.is_terminal() {
+    if argument.is_none() && input.is_terminal() {
         return Err(CommandError::usage("no SQL statement given; run sheaf sql \"SELECT …\", or pipe one to standard input"));
     }
     let mut text = String::new();
-    let read = input.lock().take(MAX_SQL_BYTES).read_to_string(&mut text);
-    read.map_err(|e| CommandError::usage(format!("failed to read the statement from standard input: {e}")))?;
+    let result = input.lock().take(MAX_SQL_BYTES).read_to_string(&mut text);
+    result.map_err(|e| CommandError::usage(format!("failed to read the statement from standard input: {e}")))?;
     Ok(text)
 }
 
@@ -186,35 +189,35 @@ async fn execute_query(
     progress: &ProgressReporter,
 ) -> Result<QueryOutcome, CommandError> {
     let Some(workers) = args.workers else {
-        let place = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
+        let connection = resolve_connection(&args.connect).map_err(|failure| match failure.exit {
             ExitReason::Usage => {
                 CommandError::usage(format!("{}; or use --workers N to start an embedded cluster", failure.message))
             }
             _ => failure,
         })?;
-        let client = connect_query_service(&place).await?;
+        let client = connect_query_service(&connection).await?;
         return tokio::select! {
-            end = receive_result(client, request, writer, progress) => end,
+            outcome = receive_result(client, request, writer, progress) => outcome,
             () = interrupted() => Err(cancelled()),
         };
     };
     let store = setup::store_location(&args.store)?;
     let stores = setup::store_options(&store, &allowed_roots(args)?)?;
     let mut cluster = EmbeddedCluster::start(setup::embedded_options(&args.cluster, workers, store, stores)).await?;
-    let received = match cluster.query_client().await {
+    let query_result = match cluster.query_client().await {
         Err(error) => Err(error.into()),
         Ok(client) => tokio::select! {
             biased;
-            end = receive_result(client, request, writer, progress) => end,
-            why = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, why)),
+            outcome = receive_result(client, request, writer, progress) => outcome,
+            reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
             // Do not return early: the cluster is stopped below, so that no process is left behind.
             () = interrupted() => Err(cancelled()),
         },
     };
-    let stopped = cluster.stop().await;
-    let end = received?;
-    stopped?;
-    Ok(end)
+    let stop_result = cluster.stop().await;
+    let outcome = query_result?;
+    stop_result?;
+    Ok(outcome)
 }
 
 /// Returns the error for Ctrl-C. Dropping the gRPC call has already cancelled the query.
@@ -224,11 +227,11 @@ fn cancelled() -> CommandError {
 
 /// Returns the locations that the embedded cluster may read.
 fn allowed_roots(args: &SqlArgs) -> Result<Vec<PathBuf>, CommandError> {
-    let here = std::env::current_dir()
+    let current_dir = std::env::current_dir()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to determine the current directory: {e}")))?;
     let tables = setup::absolute_tables(&args.table)?;
-    let given = tables.iter().filter_map(|(_, path)| implicit_root(path));
-    Ok(std::iter::once(here).chain(args.allow_root.iter().cloned()).chain(given).collect())
+    let table_roots = tables.iter().filter_map(|(_, path)| implicit_root(path));
+    Ok(std::iter::once(current_dir).chain(args.allow_root.iter().cloned()).chain(table_roots).collect())
 }
 
 /// Sends the query and passes the streamed result to `writer`.
@@ -249,8 +252,8 @@ async fn receive_result(
             ));
         };
         match part.part {
-            Some(Part::Rows(piece)) => {
-                for rows in decoder.decode(piece)? {
+            Some(Part::Rows(chunk)) => {
+                for rows in decoder.decode(chunk)? {
                     writer.add(&rows)?;
                 }
                 if let Some(schema) = decoder.schema() {

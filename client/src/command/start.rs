@@ -19,8 +19,8 @@ const RUNNING_JOBS: usize = 4;
 /// Runs until Ctrl-C or SIGTERM.
 pub async fn start(args: StartArgs) -> Result<ExitReason, CommandError> {
     let store = setup::store_location(&args.store)?;
-    let here = || [".".to_owned()];
-    let mut locations = if args.allow.is_empty() { here().to_vec() } else { args.allow.clone() };
+    let default_locations = || [".".to_owned()];
+    let mut locations = if args.allow.is_empty() { default_locations().to_vec() } else { args.allow.clone() };
     locations.push(store.clone());
     let stores = setup::allow_options(&locations, ALLOW_HINT)?;
     let contexts = if args.no_context { None } else { load_contexts()? };
@@ -36,27 +36,27 @@ pub async fn start(args: StartArgs) -> Result<ExitReason, CommandError> {
         }
         OutputFormat::Table => print(&format!("{} workers; listening on {address}", args.workers))?,
     };
-    let ended = tokio::select! {
+    let result = tokio::select! {
         () = interrupted() => Ok(ExitReason::Done),
         () = wait_for_stdin_eof(), if args.until_eof => Ok(ExitReason::Done),
-        why = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, why)),
+        reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
     };
     cluster.stop().await?;
-    ended
+    result
 }
 
 /// Waits until standard input is closed. Any input is discarded.
 async fn wait_for_stdin_eof() {
-    let (ended, end) = tokio::sync::oneshot::channel::<()>();
+    let (eof_sender, eof_receiver) = tokio::sync::oneshot::channel::<()>();
     // Use a dedicated thread, because a blocking read on a tokio thread would delay the runtime's shutdown.
     let read = move || {
         let mut bytes = [0; 256];
         while std::io::stdin().read(&mut bytes).is_ok_and(|read| read > 0) {}
-        drop(ended);
+        drop(eof_sender);
     };
     match std::thread::Builder::new().name("input".into()).spawn(read) {
         // The sender is dropped on end of input and on a read error.
-        Ok(_) => drop(end.await),
+        Ok(_) => drop(eof_receiver.await),
         Err(_) => std::future::pending().await,
     }
 }

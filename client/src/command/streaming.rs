@@ -37,17 +37,18 @@ const CHUNK_ROWS: usize = 1 << 15;
 /// Fails if only the input or only the output is a pipe, or if another flag conflicts with streaming.
 pub fn is_piped(args: &PredictArgs) -> Result<bool, CommandError> {
     let given = args.input.iter().chain(args.table.iter().map(|(_, path)| path));
-    let (from, to) = (given.filter(|path| *path == PIPE).count(), args.to == PIPE);
-    if (from > 0) != to || from > 1 || (to && args.table.len() > 1) {
+    let (piped_input, piped_output) = (given.filter(|path| *path == PIPE).count(), args.to == PIPE);
+    // Either both ends are pipes or neither is, and only one table can be streamed.
+    if (piped_input > 0) != piped_output || piped_input > 1 || (piped_output && args.table.len() > 1) {
         let message = "streaming needs a pipe for both input and output: use `--input - --to -`, or `--table NAME=- --to -` with a \
              single table";
         return Err(CommandError::usage(message));
     }
-    let from = from > 0;
-    let others = [("--workers", args.workers.is_some()), ("--format", args.format.is_some())];
-    match others.into_iter().find(|(_, given)| from && *given) {
+    let piped_input = piped_input > 0;
+    let incompatible_flags = [("--workers", args.workers.is_some()), ("--format", args.format.is_some())];
+    match incompatible_flags.into_iter().find(|(_, given)| piped_input && *given) {
         Some((name, _)) => Err(CommandError::usage(format!("{name} cannot be used with `--to -`"))),
-        None => Ok(from),
+        None => Ok(piped_input),
     }
 }
 
@@ -77,30 +78,31 @@ pub fn score_stdin(
         None => StreamingScorer::for_prepared_rows(scorer, &schema, csv_options, &session),
         Some(job) => runtime.block_on(StreamingScorer::for_table(scorer, job, &schema, &session, now_ns)),
     };
-    let tally = scorer.watch.as_ref().map(|watch| Arc::new(Mutex::new(watch.empty_counts())));
+    let drift_counts = scorer.drift.as_ref().map(|watch| Arc::new(Mutex::new(watch.empty_counts())));
     let mut writer = ResultWriter::new(RowFormat::Arrow, None)?;
-    let began = std::time::Instant::now();
+    let start = std::time::Instant::now();
     let rows = match job {
+        // The query cannot run batch by batch, so read the whole stream into memory first.
         Some(job) if streaming_scorer.is_err() && runtime.block_on(WholeTable::is_needed(job, &schema, &session, now_ns)) => {
-            let all = batches.collect::<Result<Vec<_>, _>>().and_then(|all| concat_batches(&schema, &all));
-            let all = all.map_err(|e| invalid_stream(&e))?;
-            let table = runtime.block_on(WholeTable::prepare(job, &all, &session, now_ns)).map_err(scoring_failure)?;
+            let input_rows = batches.collect::<Result<Vec<_>, _>>().and_then(|input_rows| concat_batches(&schema, &input_rows));
+            let input_rows = input_rows.map_err(|e| invalid_stream(&e))?;
+            let table = runtime.block_on(WholeTable::prepare(job, &input_rows, &session, now_ns)).map_err(scoring_failure)?;
             let streaming_scorer = StreamingScorer::for_prepared_rows(scorer, table.schema(), csv_options, &session)
                 .map_err(scoring_failure)?
-                .with_tally(tally.clone());
-            let scored = table.score(&streaming_scorer).map_err(scoring_failure)?;
-            writer.add(&scored)?;
-            scored.num_rows() as u64
+                .with_drift_counts(drift_counts.clone());
+            let predictions = table.score(&streaming_scorer).map_err(scoring_failure)?;
+            writer.add(&predictions)?;
+            predictions.num_rows() as u64
         }
         _ => score_stream(
-            &streaming_scorer.map_err(scoring_failure)?.with_tally(tally.clone()),
+            &streaming_scorer.map_err(scoring_failure)?.with_drift_counts(drift_counts.clone()),
             &mut batches,
             &mut writer,
             threads,
         )?,
     };
-    writer.finish(&ResultSummary { rows, truncated: false, seconds: began.elapsed().as_secs_f64() })?;
-    Ok(tally.map(|tally| tally.lock().unwrap_or_else(PoisonError::into_inner).clone()))
+    writer.finish(&ResultSummary { rows, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
+    Ok(drift_counts.map(|drift_counts| drift_counts.lock().unwrap_or_else(PoisonError::into_inner).clone()))
 }
 
 /// Scores the batches as they arrive, and returns the number of rows.
@@ -113,14 +115,14 @@ fn score_stream<R: Read>(
     writer.start(&streaming_scorer.schema())?;
     let mut rows = 0;
     while !writer.is_reader_closed() {
-        let pieces = read_chunks(batches, threads)?;
-        if pieces.is_empty() {
+        let chunks = read_chunks(batches, threads)?;
+        if chunks.is_empty() {
             break;
         }
-        for scored in score_in_parallel(streaming_scorer, &pieces, threads) {
-            let scored = scored.map_err(scoring_failure)?;
-            rows += scored.num_rows() as u64;
-            writer.add(&scored)?;
+        for predictions in score_in_parallel(streaming_scorer, &chunks, threads) {
+            let predictions = predictions.map_err(scoring_failure)?;
+            rows += predictions.num_rows() as u64;
+            writer.add(&predictions)?;
         }
     }
     Ok(rows)
@@ -128,34 +130,34 @@ fn score_stream<R: Read>(
 
 /// Reads batches and slices them until there is at least one chunk per thread, or the stream ends.
 fn read_chunks<R: Read>(batches: &mut StreamReader<R>, threads: usize) -> Result<Vec<RecordBatch>, CommandError> {
-    let mut pieces = Vec::new();
-    while pieces.len() < threads {
+    let mut chunks = Vec::new();
+    while chunks.len() < threads {
         let Some(batch) = batches.next().transpose().map_err(|e| invalid_stream(&e))? else { break };
         let rows = batch.num_rows();
-        pieces.extend((0..rows).step_by(CHUNK_ROWS).map(|at| batch.slice(at, CHUNK_ROWS.min(rows - at))));
+        chunks.extend((0..rows).step_by(CHUNK_ROWS).map(|offset| batch.slice(offset, CHUNK_ROWS.min(rows - offset))));
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// Scores chunks in parallel and returns the results in input order.
 fn score_in_parallel(
     streaming_scorer: &StreamingScorer,
-    pieces: &[RecordBatch],
+    chunks: &[RecordBatch],
     threads: usize,
 ) -> Vec<Result<RecordBatch, FitError>> {
-    let one = |piece: &RecordBatch| streaming_scorer.score(piece);
-    if pieces.len() <= 1 {
-        return pieces.iter().map(one).collect();
+    let score_chunk = |chunk: &RecordBatch| streaming_scorer.score(chunk);
+    if chunks.len() <= 1 {
+        return chunks.iter().map(score_chunk).collect();
     }
-    let chunks_per_thread = pieces.len().div_ceil(threads.max(1));
+    let chunks_per_thread = chunks.len().div_ceil(threads.max(1));
     std::thread::scope(|scope| {
-        let share = |share: &'_ [RecordBatch]| share.iter().map(one).collect::<Vec<_>>();
-        let running: Vec<_> = pieces.chunks(chunks_per_thread).map(|part| scope.spawn(move || share(part))).collect();
+        let share = |share: &'_ [RecordBatch]| share.iter().map(score_chunk).collect::<Vec<_>>();
+        let handles: Vec<_> = chunks.chunks(chunks_per_thread).map(|part| scope.spawn(move || share(part))).collect();
         let join_thread = |thread: std::thread::ScopedJoinHandle<'_, Vec<_>>| match thread.join() {
-            Ok(scored) => scored,
+            Ok(results) => results,
             Err(panic) => std::panic::resume_unwind(panic),
         };
-        running.into_iter().flat_map(join_thread).collect()
+        handles.into_iter().flat_map(join_thread).collect()
     })
 }
 

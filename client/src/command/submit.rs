@@ -35,7 +35,7 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
         return Err(CommandError::usage("--timeout requires --wait or --watch"));
     }
     let loaded = setup::load_job_file(&args.file)?;
-    let place = resolve_connection(&args.ask.connect)?;
+    let connection = resolve_connection(&args.ask.connect)?;
     let mut job = loaded.file.job.clone();
     if let Some(name) = &args.name {
         job.name.clone_from(name);
@@ -46,67 +46,67 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
         idempotency_key: args.key.clone().unwrap_or_else(new_idempotency_key),
         order,
         priority: args.priority,
-        namespace: args.namespace.clone().unwrap_or_else(|| place.namespace.clone()),
+        namespace: args.namespace.clone().unwrap_or_else(|| connection.namespace.clone()),
         deadline_ms: args.deadline.map_or(0, |d| d.as_millis() as u64),
     };
-    let mut client = connect(&place).await?;
-    let accepted = send_with_retries(&place, &mut client, |mut client| {
+    let mut client = connect(&connection).await?;
+    let response = send_with_retries(&connection, &mut client, |mut client| {
         let request = request.clone();
         async move { Ok(client.submit_job(request).await?.into_inner()) }
     });
-    let accepted = accepted.await?;
-    let show = |errors: Vec<v1::JobError>| {
+    let response = response.await?;
+    let report_errors = |errors: Vec<v1::JobError>| {
         let errors: Vec<JobError> = errors.into_iter().map(job_error_from_proto).collect();
-        loaded.show_errors(&errors, ExitReason::Usage)
+        loaded.report_job_errors(&errors, ExitReason::Usage)
     };
-    if !accepted.errors.is_empty() {
-        return Err(show(accepted.errors));
+    if !response.errors.is_empty() {
+        return Err(report_errors(response.errors));
     }
-    let submitted = SubmittedJob { job: accepted.job, fresh: accepted.fresh, estimate: accepted.estimate, retry_of: None };
+    let submitted = SubmittedJob { job: response.job, is_new: response.fresh, estimate: response.estimate, retry_of: None };
     let quiet = args.quiet;
     submitted.announce(quiet);
     if !args.watch && !args.wait {
         return submitted.print(args.ask.output);
     }
     let waiter = JobWaiter { timeout: args.patience.timeout, output: args.ask.output, quiet: quiet || args.wait };
-    waiter.wait_for(&place, client, &submitted.job, |error| loaded.show_errors(&[error], ExitReason::Usage)).await
+    waiter.wait_for(&connection, client, &submitted.job, |error| loaded.report_job_errors(&[error], ExitReason::Usage)).await
 }
 
 /// Resubmits the request of an earlier job as a new job.
 pub async fn retry(args: RetryArgs) -> Result<ExitReason, CommandError> {
-    let place = resolve_connection(&args.ask.connect)?;
-    let mut client = connect(&place).await?;
+    let connection = resolve_connection(&args.ask.connect)?;
+    let mut client = connect(&connection).await?;
     let request =
         v1::RetryJobRequest { job: args.job.clone(), idempotency_key: args.key.clone().unwrap_or_else(new_idempotency_key) };
-    let accepted = send_with_retries(&place, &mut client, |mut client| {
+    let response = send_with_retries(&connection, &mut client, |mut client| {
         let request = request.clone();
         async move { Ok(client.retry_job(request).await?.into_inner()) }
     });
-    let accepted = accepted.await?;
-    if !accepted.errors.is_empty() {
+    let response = response.await?;
+    if !response.errors.is_empty() {
         return Err(CommandError {
             exit: ExitReason::Usage,
-            ..ExecutionError::job(accepted.errors.into_iter().map(job_error_from_proto).collect()).into()
+            ..ExecutionError::job(response.errors.into_iter().map(job_error_from_proto).collect()).into()
         });
     }
-    let retry_of = Some(accepted.retry_of);
-    let submitted = SubmittedJob { job: accepted.job, fresh: accepted.fresh, estimate: accepted.estimate, retry_of };
+    let retry_of = Some(response.retry_of);
+    let submitted = SubmittedJob { job: response.job, is_new: response.fresh, estimate: response.estimate, retry_of };
     submitted.announce(args.quiet);
     if !args.watch {
         return submitted.print(args.ask.output);
     }
     let waiter = JobWaiter { timeout: None, output: args.ask.output, quiet: args.quiet };
-    waiter.wait_for(&place, client, &submitted.job, |error| ExecutionError::from(error).into()).await
+    waiter.wait_for(&connection, client, &submitted.job, |error| ExecutionError::from(error).into()).await
 }
 
 /// Watches an existing job until it ends.
 pub async fn watch(args: WatchArgs) -> Result<ExitReason, CommandError> {
-    let place = resolve_connection(&args.ask.connect)?;
-    let mut client = connect(&place).await?;
-    let found = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
-    let job = found.job.map_or(args.job, |job| job.job);
+    let connection = resolve_connection(&args.ask.connect)?;
+    let mut client = connect(&connection).await?;
+    let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
+    let job = response.job.map_or(args.job, |job| job.job);
     let waiter = JobWaiter { timeout: args.patience.timeout, output: args.ask.output, quiet: args.quiet };
-    waiter.wait_for(&place, client, &job, |error| ExecutionError::from(error).into()).await
+    waiter.wait_for(&connection, client, &job, |error| ExecutionError::from(error).into()).await
 }
 
 /// Returns a unique idempotency key, so that the job is created only once however often the request is sent.
@@ -116,31 +116,31 @@ fn new_idempotency_key() -> String {
 
 /// Sends a request, and reconnects and retries after transient errors. The idempotency key makes that safe.
 async fn send_with_retries<T, F>(
-    place: &ClusterConnection,
+    connection: &ClusterConnection,
     client: &mut JobClient,
     call: impl Fn(JobClient) -> F,
 ) -> Result<T, CommandError>
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let began = Instant::now();
+    let start = Instant::now();
     loop {
         let status = match call(client.clone()).await {
             Ok(response) => return Ok(response),
             Err(status) => status,
         };
-        if !is_transient(&status) || began.elapsed() > RETRY_TIMEOUT {
+        if !is_transient(&status) || start.elapsed() > RETRY_TIMEOUT {
             return Err(status.into());
         }
         eprintln!(
             "lost the connection to the coordinator at {} ({}); retrying with the same idempotency key",
-            place.target.address,
+            connection.target.address,
             status.message()
         );
         tokio::time::sleep(RETRY_DELAY).await;
-        match connect(place).await {
-            Ok(fresh) => *client = fresh,
-            Err(failure) if failure.exit != ExitReason::Unreachable || began.elapsed() > RETRY_TIMEOUT => return Err(failure),
+        match connect(connection).await {
+            Ok(new_client) => *client = new_client,
+            Err(failure) if failure.exit != ExitReason::Unreachable || start.elapsed() > RETRY_TIMEOUT => return Err(failure),
             // The next attempt fails on the old connection and reports the error.
             Err(_) => {}
         }
@@ -150,8 +150,10 @@ where
 /// A job that the cluster has accepted.
 struct SubmittedJob {
     job: String,
-    fresh: bool,
+    /// False if a job with the same idempotency key already existed.
+    is_new: bool,
     estimate: Option<v1::JobEstimate>,
+    /// The ID of the job that this one retries.
     retry_of: Option<String>,
 }
 
@@ -161,9 +163,9 @@ impl SubmittedJob {
         if quiet {
             return;
         }
-        match (&self.retry_of, self.fresh) {
+        match (&self.retry_of, self.is_new) {
             (_, false) => eprintln!("job {} was already submitted with this key", self.job),
-            (Some(old), true) => eprintln!("job {} is a retry of {old}", self.job),
+            (Some(original_job), true) => eprintln!("job {} is a retry of {original_job}", self.job),
             (None, true) => eprintln!("job {}", self.job),
         }
         if let Some(estimate) = &self.estimate {
@@ -176,7 +178,7 @@ impl SubmittedJob {
             OutputFormat::Table => print(&self.job),
             OutputFormat::Json => print_json(&json!({
                 "job": self.job,
-                "fresh": self.fresh,
+                "fresh": self.is_new,
                 "retry_of": self.retry_of,
                 "estimate": self.estimate.as_ref().map(estimate_json),
             })),
@@ -185,15 +187,15 @@ impl SubmittedJob {
 }
 
 /// Returns a resource estimate as JSON.
-pub fn estimate_json(e: &v1::JobEstimate) -> serde_json::Value {
+pub fn estimate_json(estimate: &v1::JobEstimate) -> serde_json::Value {
     json!({
-        "rows": e.rows,
-        "units": e.units,
-        "shards": e.shards,
-        "encoded_bytes": e.encoded_bytes,
-        "workers": e.workers,
-        "memory_bytes": e.memory_bytes,
-        "spills": e.spills,
+        "rows": estimate.rows,
+        "units": estimate.units,
+        "shards": estimate.shards,
+        "encoded_bytes": estimate.encoded_bytes,
+        "workers": estimate.workers,
+        "memory_bytes": estimate.memory_bytes,
+        "spills": estimate.spills,
     })
 }
 
@@ -209,27 +211,27 @@ impl JobWaiter {
     /// ended.
     async fn wait_for(
         self,
-        place: &ClusterConnection,
+        connection: &ClusterConnection,
         client: JobClient,
         job: &str,
-        show: impl FnOnce(JobError) -> CommandError,
+        report_error: impl FnOnce(JobError) -> CommandError,
     ) -> Result<ExitReason, CommandError> {
         let progress = if self.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
         let consequence = format!("the job is still running; reattach with `sheaf jobs watch {job}`");
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            ended = with_timeout(self.timeout, &consequence, follow(place, client, job, &progress)) => ended?,
+            outcome = with_timeout(self.timeout, &consequence, follow(connection, client, job, &progress)) => outcome?,
             () = interrupted() => {
                 eprintln!("detached: {consequence}");
                 return Ok(ExitReason::Interrupted);
             }
         };
-        self.print_job_result(&ended)?;
-        job_exit(ended, show)
+        self.print_job_result(&outcome)?;
+        job_exit(outcome, report_error)
     }
 
-    fn print_job_result(&self, ended: &WatchOutcome) -> Result<(), CommandError> {
-        if let Some(result) = &ended.result {
+    fn print_job_result(&self, outcome: &WatchOutcome) -> Result<(), CommandError> {
+        if let Some(result) = &outcome.result {
             print_job_result(self.output, result)?;
         }
         Ok(())

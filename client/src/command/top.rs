@@ -15,9 +15,9 @@ const SNAPSHOT_LOG_LINES: usize = 10;
 
 /// Runs the dashboard until the user quits, or prints one snapshot with `--once`.
 pub fn top(args: TopArgs) -> Result<ExitReason, CommandError> {
-    let place = resolve_connection(&args.connect)?;
+    let connection = resolve_connection(&args.connect)?;
     if args.once {
-        let snapshot = block_on(connect_and_fetch(&place))?;
+        let snapshot = block_on(connect_and_fetch(&connection))?;
         return match args.output {
             OutputFormat::Json => {
                 print_json(&serde_json::to_value(&snapshot).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?)
@@ -33,20 +33,20 @@ pub fn top(args: TopArgs) -> Result<ExitReason, CommandError> {
              for scripts";
         return Err(CommandError::usage(message));
     }
-    let address = place.target.address.clone();
-    block_on(run_dashboard(address, connector(place)))?;
+    let address = connection.target.address.clone();
+    block_on(run_dashboard(address, connector(connection)))?;
     Ok(ExitReason::Done)
 }
 
-async fn connect_and_fetch(place: &ClusterConnection) -> Result<ClusterSnapshot, CommandError> {
-    let mut client = connect(place).await?;
-    Ok(fetch_snapshot(&mut client, &place.target.address, None).await?)
+async fn connect_and_fetch(connection: &ClusterConnection) -> Result<ClusterSnapshot, CommandError> {
+    let mut client = connect(connection).await?;
+    Ok(fetch_snapshot(&mut client, &connection.target.address, None).await?)
 }
 
-fn connector(place: ClusterConnection) -> ConnectFn {
+fn connector(connection: ClusterConnection) -> ConnectFn {
     Box::new(move || {
-        let place = place.clone();
-        Box::pin(async move { connect(&place).await })
+        let connection = connection.clone();
+        Box::pin(async move { connect(&connection).await })
     })
 }
 
@@ -70,7 +70,8 @@ fn render_snapshot(snapshot: &ClusterSnapshot) -> Result<String, CommandError> {
     terminal.draw(|frame| draw(frame, snapshot, &screen)).map_err(|e| failed(&e))?;
     let buffer = terminal.backend().buffer();
     let line = |y: u16| (0..width).map(|x| buffer[(x, y)].symbol()).collect::<String>().trim_end().to_owned();
-    let empty = |line: &String| line.strip_prefix('│').and_then(|l| l.strip_suffix('│')).is_some_and(|l| l.trim().is_empty());
+    let is_blank_row =
+        |line: &String| line.strip_prefix('│').and_then(|l| l.strip_suffix('│')).is_some_and(|l| l.trim().is_empty());
     // Omit the last line, which lists the key bindings.
-    Ok((0..height - 1).map(line).filter(|line| !empty(line)).collect::<Vec<_>>().join("\n"))
+    Ok((0..height - 1).map(line).filter(|line| !is_blank_row(line)).collect::<Vec<_>>().join("\n"))
 }

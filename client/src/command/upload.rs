@@ -14,27 +14,27 @@ use crate::failure::CommandError;
 pub struct PendingUpload {
     stores: StoreRegistry,
     location: String,
-    folder: TempDir,
+    temp_dir: TempDir,
 }
 
 impl PendingUpload {
     /// Checks the destination of `--to`. Returns `None` if it is a local path.
-    pub fn prepare(to: &Path) -> Result<Option<Self>, CommandError> {
-        let Some(location) = to.to_str().filter(|location| is_remote(location)) else { return Ok(None) };
-        let stores = setup::open_stores(setup::read_options(&[to.to_owned()])?)?;
+    pub fn prepare(destination: &Path) -> Result<Option<Self>, CommandError> {
+        let Some(location) = destination.to_str().filter(|location| is_remote(location)) else { return Ok(None) };
+        let stores = setup::open_stores(setup::read_options(&[destination.to_owned()])?)?;
         stores.check_writable(location).map_err(ExecutionError::from)?;
         let (_, path) = stores.resolve(location).map_err(ExecutionError::from)?;
         if location.ends_with('/') || path.as_ref().is_empty() {
             return Err(CommandError::usage(format!("--to {location}: expected a file, got a directory")));
         }
-        let folder = TempDir::new()
+        let temp_dir = TempDir::new()
             .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to create a temporary directory: {e}")))?;
-        Ok(Some(Self { stores, location: location.to_owned(), folder }))
+        Ok(Some(Self { stores, location: location.to_owned(), temp_dir }))
     }
 
     /// Returns the local file to write the result to.
     pub fn local_file(&self) -> PathBuf {
-        self.folder.path().join("result")
+        self.temp_dir.path().join("result")
     }
 
     /// Uploads the local file, replacing an existing object.

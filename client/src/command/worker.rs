@@ -42,14 +42,14 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
         join,
         threads: args.threads.map_or_else(cores, |threads| threads as usize),
         memory_bytes,
-        spill: args.spill,
+        spill_dir: args.spill,
         stores,
         paranoid: args.paranoid,
         kernel_level: args.kernel_level,
         name,
         reconnect_timeout: args.give_up_after,
         drain_timeout: args.drain_timeout,
-        parent: args.parent,
+        parent_pid: args.parent,
         admin: args.admin,
         listen: args.listen,
         advertise: args.advertise,
@@ -65,9 +65,9 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
 fn embedded_settings(args: &WorkerArgs, stores: &str) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
     let stores =
         serde_json::from_str(stores).map_err(|e| CommandError::usage(format!("failed to parse {STORES_VARIABLE}: {e}")))?;
-    let trust =
+    let credentials =
         credentials_from_env(&environment)?.ok_or_else(|| CommandError::usage(format!("{SECRET_VARIABLE} is not set")))?;
-    Ok((ConnectionTarget { address: args.join.clone(), trust }, stores))
+    Ok((ConnectionTarget { address: args.join.clone(), credentials }, stores))
 }
 
 /// Returns the connection and store settings for a worker with a join token. It reuses its stored certificate or
@@ -76,8 +76,8 @@ fn enrolled_settings(args: &WorkerArgs, name: &str) -> Result<(ConnectionTarget,
     let (Some(token), Some(state)) = (&args.token_file, &args.state) else {
         return Err(CommandError::usage("--token-file and --state must be used together"));
     };
-    let joining = join_with_retry(&args.join, token, name, state, args.give_up_after);
-    let target = block_on(async { Ok(joining.await?) })?;
+    let enrollment = join_with_retry(&args.join, token, name, state, args.give_up_after);
+    let target = block_on(async { Ok(enrollment.await?) })?;
     Ok((target, setup::allow_options(&args.allow, ALLOW_HINT)?))
 }
 
@@ -85,12 +85,12 @@ fn enrolled_settings(args: &WorkerArgs, name: &str) -> Result<(ConnectionTarget,
 /// that flag, those of a coordinator on the same machine.
 fn standalone_settings(args: &WorkerArgs) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
     let connect = ConnectArgs { addr: Some(args.join.clone()), context: None, proof: args.proof.clone() };
-    let place = resolve_connection(&connect)?;
+    let connection = resolve_connection(&connect)?;
     let mut stores = setup::allow_options(&args.allow, ALLOW_HINT)?;
     if args.allow.is_empty() {
-        stores.local_roots.extend(place.allow.iter().map(PathBuf::from));
+        stores.local_roots.extend(connection.allow.iter().map(PathBuf::from));
     }
-    Ok((place.target, stores))
+    Ok((connection.target, stores))
 }
 
 /// Returns the host name, which is the worker's default display name.

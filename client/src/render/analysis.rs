@@ -11,7 +11,7 @@ use sheaf_records::job_result::{
 };
 
 use super::tables::{self, ColumnAlign};
-use super::value::{format_optional, shown, text};
+use super::value::{display_value, format_optional, text};
 use super::{OutputStyle, format, wrap};
 
 /// Maximum number of rows of a table that are shown in a terminal.
@@ -28,80 +28,99 @@ pub struct TitledTable {
 }
 
 impl TitledTable {
-    /// Creates a table with a left-aligned label column named `first`, followed by right-aligned numeric columns.
-    pub(super) fn new<'a>(title: String, first: &str, others: impl IntoIterator<Item = &'a str>, rows: Vec<Vec<String>>) -> Self {
-        let others = others.into_iter().map(|name| (name.to_owned(), ColumnAlign::Right));
-        Self { title, columns: std::iter::once((first.to_owned(), ColumnAlign::Left)).chain(others).collect(), rows }
+    /// Creates a table with a left-aligned label column, followed by right-aligned numeric columns.
+    pub(super) fn new<'a>(
+        title: String,
+        label_header: &str,
+        numeric_headers: impl IntoIterator<Item = &'a str>,
+        rows: Vec<Vec<String>>,
+    ) -> Self {
+        let numeric_headers = numeric_headers.into_iter().map(|name| (name.to_owned(), ColumnAlign::Right));
+        Self {
+            title,
+            columns: std::iter::once((label_header.to_owned(), ColumnAlign::Left)).chain(numeric_headers).collect(),
+            rows,
+        }
     }
 
     /// Creates a table with the given column headers and alignments.
-    pub(super) fn with_columns(title: &str, heads: &[(&str, ColumnAlign)], rows: Vec<Vec<String>>) -> Self {
-        Self { title: title.to_owned(), columns: heads.iter().map(|(name, align)| ((*name).to_owned(), *align)).collect(), rows }
+    pub(super) fn with_columns(title: &str, headers: &[(&str, ColumnAlign)], rows: Vec<Vec<String>>) -> Self {
+        Self {
+            title: title.to_owned(),
+            columns: headers.iter().map(|(name, align)| ((*name).to_owned(), *align)).collect(),
+            rows,
+        }
     }
 
-    /// Renders every row, without the title. Returns the message `none` if there are no rows.
-    pub fn render_all(&self, look: &OutputStyle, none: &str) -> String {
-        let heads: Vec<(&str, ColumnAlign)> = self.columns.iter().map(|(name, align)| (name.as_str(), *align)).collect();
-        if self.rows.is_empty() { none.to_owned() } else { tables::table(look, &heads, &self.rows) }
+    /// Renders every row, without the title. Returns `empty_message` if there are no rows.
+    pub fn render_all(&self, style: &OutputStyle, empty_message: &str) -> String {
+        let headers: Vec<(&str, ColumnAlign)> = self.columns.iter().map(|(name, align)| (name.as_str(), *align)).collect();
+        if self.rows.is_empty() { empty_message.to_owned() } else { tables::table(style, &headers, &self.rows) }
     }
 
     /// Renders the title and the first rows for a terminal. Numeric columns that do not fit continue in another table
     /// below.
-    pub fn render(&self, look: &OutputStyle) -> String {
+    pub fn render(&self, style: &OutputStyle) -> String {
         let rows = &self.rows[..self.rows.len().min(MAX_TERMINAL_ROWS)];
-        let width = |at: usize| {
-            rows.iter().map(|row| &row[at]).chain([&self.columns[at].0]).map(|cell| cell.chars().count() + 2).max().unwrap_or(0)
+        let width = |column: usize| {
+            rows.iter()
+                .map(|row| &row[column])
+                .chain([&self.columns[column].0])
+                .map(|cell| cell.chars().count() + 2)
+                .max()
+                .unwrap_or(0)
         };
         // Split the columns into groups that fit the width. Every group repeats the label column.
-        let mut parts = vec![vec![0]];
-        for at in 1..self.columns.len() {
-            let fits = |part: &&mut Vec<usize>| {
-                part.len() == 1
-                    || self.columns[at].1 == ColumnAlign::Left
-                    || part.iter().chain([&at]).map(|at| width(*at) + 1).sum::<usize>() <= look.width
+        let mut groups = vec![vec![0]];
+        for column in 1..self.columns.len() {
+            // A group takes at least one data column. Text columns always fit, because they wrap.
+            let fits = |group: &&mut Vec<usize>| {
+                group.len() == 1
+                    || self.columns[column].1 == ColumnAlign::Left
+                    || group.iter().chain([&column]).map(|column| width(*column) + 1).sum::<usize>() <= style.width
             };
-            match parts.last_mut().filter(fits) {
-                Some(part) => part.push(at),
-                None => parts.push(vec![0, at]),
+            match groups.last_mut().filter(fits) {
+                Some(group) => group.push(column),
+                None => groups.push(vec![0, column]),
             }
         }
-        let table = |part: &Vec<usize>| {
-            let heads: Vec<(&str, ColumnAlign)> =
-                part.iter().map(|at| (self.columns[*at].0.as_str(), self.columns[*at].1)).collect();
+        let table = |group: &Vec<usize>| {
+            let headers: Vec<(&str, ColumnAlign)> =
+                group.iter().map(|column| (self.columns[*column].0.as_str(), self.columns[*column].1)).collect();
             tables::table(
-                look,
-                &heads,
-                &rows.iter().map(|row| part.iter().map(|at| row[*at].clone()).collect()).collect::<Vec<_>>(),
+                style,
+                &headers,
+                &rows.iter().map(|row| group.iter().map(|column| row[*column].clone()).collect()).collect::<Vec<_>>(),
             )
         };
-        let more = (self.rows.len() > rows.len())
+        let omitted_note = (self.rows.len() > rows.len())
             .then(|| format!(" and {} more; use -o json to see all\n", self.rows.len() - rows.len()));
-        let tables = parts.iter().map(table).collect::<Vec<_>>().join("\n");
-        format!("{}\n{tables}{}", look.bold(&wrap(&self.title, look.width, 0)), more.unwrap_or_default())
+        let tables = groups.iter().map(table).collect::<Vec<_>>().join("\n");
+        format!("{}\n{tables}{}", style.bold(&wrap(&self.title, style.width, 0)), omitted_note.unwrap_or_default())
     }
 }
 
 /// Returns the metrics of each time-based fold, most recent first.
 pub fn backtest_table(result: &JobResult) -> Option<TitledTable> {
     let folds = result.folds.as_ref()?;
-    let row = |(fold, from): (usize, &String)| -> Vec<String> {
+    let row = |(fold, start_time): (usize, &String)| -> Vec<String> {
         let rows = folds.rows.get(fold).copied().map_or_else(String::new, format::count);
         let values = folds.metrics.values().map(|metric| format_optional(metric.values.get(fold).copied().flatten()));
-        [from.clone(), rows].into_iter().chain(values).collect()
+        [start_time.clone(), rows].into_iter().chain(values).collect()
     };
     let rows: Vec<Vec<String>> = folds.from.iter().enumerate().rev().map(row).collect();
     if rows.is_empty() {
         return None;
     }
-    let heads = std::iter::once("rows").chain(folds.metrics.keys().map(String::as_str));
-    Some(TitledTable::new("backtests (each model is trained on earlier rows only)".to_owned(), "test start", heads, rows))
+    let headers = std::iter::once("rows").chain(folds.metrics.keys().map(String::as_str));
+    Some(TitledTable::new("backtests (each model is trained on earlier rows only)".to_owned(), "test start", headers, rows))
 }
 
 /// Returns the trials of a hyperparameter search, best first.
 pub fn leaderboard(result: &JobResult) -> Option<TitledTable> {
     let tune = result.tune.as_ref()?;
     let (trials, metric, folds) = (&tune.trials, tune.metric.as_str(), tune.folds);
-    let compete = trials.iter().any(|trial| trial.learner != 0);
+    let has_several_learners = trials.iter().any(|trial| trial.learner != 0);
     let row = |trial: &TrialResult| {
         let setting = |(path, value): (&String, &Value)| {
             format!(
@@ -110,78 +129,84 @@ pub fn leaderboard(result: &JobResult) -> Option<TitledTable> {
                 value.as_str().map_or_else(|| value.to_string(), str::to_owned)
             )
         };
-        let mut tried: Vec<String> = compete.then(|| format!("{}[{}]", trial.algorithm, trial.learner)).into_iter().collect();
-        tried.extend(trial.settings.iter().map(setting));
-        tried.extend(trial.error.as_ref().map(|_| "(failed)".to_owned()).or(trial.after.as_ref().map(|far| format!("({far})"))));
-        let measured = trial.metrics.get(metric);
-        let mut cells = vec![trial.trial.to_string(), format_optional(measured.and_then(|measured| measured.mean))];
-        cells.extend(folds.map(|_| format_optional(measured.and_then(|measured| measured.std))));
-        cells.extend([format::seconds(trial.seconds), tried.join(" ")]);
+        let mut parameters: Vec<String> =
+            has_several_learners.then(|| format!("{}[{}]", trial.algorithm, trial.learner)).into_iter().collect();
+        parameters.extend(trial.settings.iter().map(setting));
+        parameters.extend(
+            trial.error.as_ref().map(|_| "(failed)".to_owned()).or(trial.after.as_ref().map(|progress| format!("({progress})"))),
+        );
+        let summary = trial.metrics.get(metric);
+        let mut cells = vec![trial.trial.to_string(), format_optional(summary.and_then(|summary| summary.mean))];
+        cells.extend(folds.map(|_| format_optional(summary.and_then(|summary| summary.std))));
+        cells.extend([format::seconds(trial.seconds), parameters.join(" ")]);
         cells
     };
-    let over = folds.map_or_else(|| "the validation set".to_owned(), |folds| format!("{folds} folds"));
+    let evaluation_data = folds.map_or_else(|| "the validation set".to_owned(), |folds| format!("{folds} folds"));
     let refit = if tune.refit { ", refit on train and validation" } else { "" };
     let title = format!(
-        "hyperparameter search: {} trials ({}) on {over}; best trial: {}{refit}",
+        "hyperparameter search: {} trials ({}) on {evaluation_data}; best trial: {}{refit}",
         trials.len(),
-        shown(&json!(tune.search)),
+        display_value(&json!(tune.search)),
         tune.best
     );
-    let mut sheet = TitledTable::new(
+    let mut table = TitledTable::new(
         title,
         "trial",
         [Some(metric), folds.map(|_| "std"), Some("time")].into_iter().flatten(),
         trials.iter().map(row).collect(),
     );
-    sheet.columns.push(("parameters".to_owned(), ColumnAlign::Left));
-    Some(sheet)
+    table.columns.push(("parameters".to_owned(), ColumnAlign::Left));
+    Some(table)
 }
 
 /// Returns the calibration method and the decision threshold as pairs of label and description.
 pub fn decision_properties(result: &JobResult) -> Vec<(String, String)> {
     let Some(decision) = &result.decision else { return Vec::new() };
-    let on = if decision.on.as_deref() == Some("folds") { "the cross-validation folds" } else { "the validation set" };
+    let fitted_on = if decision.on.as_deref() == Some("folds") { "the cross-validation folds" } else { "the validation set" };
     let methods = decision.calibration.iter().map(|calibration| match calibration {
         ProbabilityCalibration::Isotonic(_) => "isotonic",
         ProbabilityCalibration::Platt { .. } => "platt",
     });
-    let calibration = methods.map(|method| ("calibration".to_owned(), format!("{method}, fitted on {on}")));
-    let gives = decision
-        .recall
-        .map(|recall| format!("; precision {}, recall {} on {on}", format_optional(decision.precision), format::number(recall)));
-    let threshold =
-        decision.by.as_ref().map(|by| format!("{}: {by}{}", format_optional(decision.threshold), gives.unwrap_or_default()));
-    calibration.chain(threshold.map(|said| ("threshold".to_owned(), said))).collect()
+    let calibration = methods.map(|method| ("calibration".to_owned(), format!("{method}, fitted on {fitted_on}")));
+    let precision_recall = decision.recall.map(|recall| {
+        format!("; precision {}, recall {} on {fitted_on}", format_optional(decision.precision), format::number(recall))
+    });
+    let threshold = decision
+        .by
+        .as_ref()
+        .map(|criterion| format!("{}: {criterion}{}", format_optional(decision.threshold), precision_recall.unwrap_or_default()));
+    calibration.chain(threshold.map(|description| ("threshold".to_owned(), description))).collect()
 }
 
 /// Returns a table of bootstrap confidence intervals, followed by one comparison table per baseline model.
 pub fn confidence_interval_tables(result: &JobResult) -> Vec<TitledTable> {
     let Some(intervals) = &result.intervals else { return Vec::new() };
-    let (segment, level) = (&intervals.segment, intervals.level);
-    let row = |(name, ends): (&String, &Option<[Option<f64>; 2]>)| {
-        let [low, high] = ends.unwrap_or_default().map(format_optional);
-        Some(vec![name.clone(), format_optional(*result.split_metrics(segment)?.get(name)?), low, high])
+    let (split, level) = (&intervals.segment, intervals.level);
+    let row = |(name, bounds): (&String, &Option<[Option<f64>; 2]>)| {
+        let [low, high] = bounds.unwrap_or_default().map(format_optional);
+        Some(vec![name.clone(), format_optional(*result.split_metrics(split)?.get(name)?), low, high])
     };
     let title =
-        format!("{} confidence intervals ({segment}, {} bootstrap replicates)", format::percent(level), intervals.replicates);
-    let own = TitledTable::new(title, "metric", ["value", "lower", "upper"], intervals.metrics.iter().filter_map(row).collect());
+        format!("{} confidence intervals ({split}, {} bootstrap replicates)", format::percent(level), intervals.replicates);
+    let interval_table =
+        TitledTable::new(title, "metric", ["value", "lower", "upper"], intervals.metrics.iter().filter_map(row).collect());
     let difference = |(name, test): (&String, &MetricDifference)| -> Vec<String> {
         let numbers = [test.difference, test.interval[0], test.interval[1], test.p_value].map(format_optional);
         std::iter::once(name.clone()).chain(numbers).chain([String::new()]).collect()
     };
-    let other = |other: &BaselineComparison| {
+    let baseline = |baseline: &BaselineComparison| {
         tabulate_differences(
-            format!("metric differences: this model minus {}", other.model),
-            other.differences.iter().map(difference).collect(),
+            format!("metric differences: this model minus {}", baseline.model),
+            baseline.differences.iter().map(difference).collect(),
         )
     };
-    std::iter::once(own).chain(result.baselines.values().map(other)).collect()
+    std::iter::once(interval_table).chain(result.baselines.values().map(baseline)).collect()
 }
 
 /// Returns a table of the difference between two models in each metric, with its confidence interval and p-value.
 pub(super) fn metric_difference_table(title: String, tests: Vec<(&str, &Value)>) -> TitledTable {
     let row = |(name, test): (&str, &Value)| {
-        let numbers = [&test["difference"], &test["interval"][0], &test["interval"][1], &test["p_value"]].map(shown);
+        let numbers = [&test["difference"], &test["interval"][0], &test["interval"][1], &test["p_value"]].map(display_value);
         std::iter::once(name.to_owned()).chain(numbers).chain([text(test, "verdict").unwrap_or_default().to_owned()]).collect()
     };
     tabulate_differences(title, tests.into_iter().map(row).collect())
@@ -194,17 +219,17 @@ fn tabulate_differences(title: String, rows: Vec<Vec<String>>) -> TitledTable {
 
 /// Returns a table of metrics for each slicing, largest slices first, followed by the fairness metrics.
 pub fn slice_and_fairness_tables(result: &JobResult) -> Vec<TitledTable> {
-    let mut sheets = Vec::new();
-    for (segment, slicings) in result.slices.iter().flatten() {
-        let fair = result.fairness.get(segment);
+    let mut tables = Vec::new();
+    for (split, slicings) in result.slices.iter().flatten() {
+        let fairness = result.fairness.get(split);
         for (column, slices) in slicings {
             let mut slices: Vec<&SliceMetrics> = slices.iter().collect();
             slices.sort_by_key(|slice| std::cmp::Reverse(slice.rows));
             // Metrics that were computed only for fairness are shown only for the columns that have a fairness
             // analysis.
             let is_shown = |name: &&str| {
-                result.split_metrics(segment).is_some_and(|metrics| metrics.contains_key(*name))
-                    || fair.is_some_and(|fair| fair.contains_key(column))
+                result.split_metrics(split).is_some_and(|metrics| metrics.contains_key(*name))
+                    || fairness.is_some_and(|fairness| fairness.contains_key(column))
             };
             let names: Vec<&str> =
                 slices.iter().take(1).flat_map(|slice| slice.metrics.keys()).map(String::as_str).filter(is_shown).collect();
@@ -217,44 +242,44 @@ pub fn slice_and_fairness_tables(result: &JobResult) -> Vec<TitledTable> {
                     .collect()
             };
             let heads = std::iter::once("rows").chain(names.iter().copied());
-            sheets.push(TitledTable::new(
-                format!("metrics by slice: {column} ({segment})"),
+            tables.push(TitledTable::new(
+                format!("metrics by slice: {column} ({split})"),
                 column,
                 heads,
                 slices.iter().map(row).collect(),
             ));
         }
-        if let Some(fair) = fair
-            && let Some(first) = fair.values().next()
+        if let Some(fairness) = fairness
+            && let Some(first) = fairness.values().next()
         {
             let row = |name: &String| {
                 std::iter::once(name.clone())
-                    .chain(fair.values().map(|own| format_optional(own.get(name).copied().flatten())))
+                    .chain(fairness.values().map(|column_metrics| format_optional(column_metrics.get(name).copied().flatten())))
                     .collect()
             };
             let rows = first.keys().map(row).collect();
-            let title = format!("fairness metrics ({segment}): ideal is 1 for disparate impact, 0 for the others");
-            sheets.push(TitledTable::new(title, "metric", fair.keys().map(String::as_str), rows));
+            let title = format!("fairness metrics ({split}): ideal is 1 for disparate impact, 0 for the others");
+            tables.push(TitledTable::new(title, "metric", fairness.keys().map(String::as_str), rows));
         }
     }
-    sheets
+    tables
 }
 
 fn permutation_importance_table(result: &JobResult) -> Option<TitledTable> {
-    let found = result.explanation.as_ref()?;
+    let explanation = result.explanation.as_ref()?;
     let row = |feature: &PermutationImportance| {
         vec![feature.feature.clone(), format_optional(feature.mean), format_optional(feature.std)]
     };
-    let title = format!("permutation feature importance ({}.{})", found.segment.name(), found.metric);
-    Some(TitledTable::new(title, "feature", ["mean", "std"], found.importance.iter().map(row).collect()))
+    let title = format!("permutation feature importance ({}.{})", explanation.segment.name(), explanation.metric);
+    Some(TitledTable::new(title, "feature", ["mean", "std"], explanation.importance.iter().map(row).collect()))
 }
 
 /// Renders the decision threshold, confidence intervals, slices, fairness and feature importance for a terminal.
-pub(super) fn analysis_sections(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let decision = super::report::section(look, "decision rule", tables::key_value_list(&decision_properties(result), look));
-    let sheets = confidence_interval_tables(result)
+pub(super) fn analysis_sections(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let decision = super::report::section(style, "decision rule", tables::key_value_list(&decision_properties(result), style));
+    let titled_tables = confidence_interval_tables(result)
         .into_iter()
         .chain(slice_and_fairness_tables(result))
         .chain(permutation_importance_table(result));
-    decision.into_iter().chain(sheets.map(|sheet| sheet.render(look))).reduce(|above, below| format!("{above}\n{below}"))
+    decision.into_iter().chain(titled_tables.map(|table| table.render(style))).reduce(|above, below| format!("{above}\n{below}"))
 }

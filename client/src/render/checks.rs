@@ -9,57 +9,60 @@ use sheaf_records::job_result::JobResult;
 
 use super::report::section;
 use super::tables::{self, ColumnAlign};
-use super::value::shown;
+use super::value::display_value;
 use super::{OutputStyle, StatusMark, format, wrap};
 
 /// Maximum width of a value in an example row, in characters.
 const MAX_VALUE_WIDTH: usize = 24;
 
 /// Renders the `checks` section, with one line per check.
-pub(super) fn checks_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+pub(super) fn checks_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     section(
-        look,
+        style,
         "checks",
-        result.checks.iter().flatten().map(|check| status_line(check, look) + &example_rows(check, look)).collect(),
+        result.checks.iter().flatten().map(|check| status_line(check, style) + &example_rows(check, style)).collect(),
     )
 }
 
-fn status_line(check: &CheckOutcome, look: &OutputStyle) -> String {
+fn status_line(check: &CheckOutcome, style: &OutputStyle) -> String {
     let mark = match (check.passed, check.severity) {
         (true, _) => StatusMark::Pass,
         (false, CheckSeverity::Warn) => StatusMark::Warn,
         (false, CheckSeverity::Fail) => StatusMark::Fail,
     };
-    let (mut words, message, violations) = (check.name.clone(), &check.message, check.violations);
+    let (mut text, message, violations) = (check.name.clone(), &check.message, check.violations);
     if !message.is_empty() && !check.passed {
-        words += &format!(": {message}");
+        text += &format!(": {message}");
     } else {
         let rows = format!("{} rows", format::count(check.rows));
-        words += &if violations == 0 { format!("  ({rows})") } else { format!("  ({} of {rows})", format::count(violations)) };
+        text += &if violations == 0 { format!("  ({rows})") } else { format!("  ({} of {rows})", format::count(violations)) };
     }
-    format!("  {} {}\n", look.mark(mark), wrap(&words, look.width - 7, 4))
+    format!("  {} {}\n", style.mark(mark), wrap(&text, style.width - 7, 4))
 }
 
 /// Renders example rows that violate a check, with as many columns as fit.
-fn example_rows(check: &CheckOutcome, look: &OutputStyle) -> String {
+fn example_rows(check: &CheckOutcome, style: &OutputStyle) -> String {
     let Some(examples) = &check.examples else { return String::new() };
     let rows: Vec<Vec<String>> =
         examples.rows.iter().map(|row| row.iter().map(|value| format_cell(&json!(value))).collect()).collect();
     let names = &examples.columns;
-    let letters = |text: &String| text.chars().count();
-    let (mut room, mut columns) = (look.width.saturating_sub(8), Vec::new());
-    for (at, name) in names.iter().enumerate() {
-        let widest = rows.iter().filter_map(|row| row.get(at)).map(letters).max().unwrap_or(0).max(letters(name)) + 3;
-        if widest > room {
+    let char_count = |text: &String| text.chars().count();
+    // Reserve space for the indentation of the table.
+    let (mut remaining_width, mut columns) = (style.width.saturating_sub(8), Vec::new());
+    for (index, name) in names.iter().enumerate() {
+        // Add three characters for padding and the column separator.
+        let column_width =
+            rows.iter().filter_map(|row| row.get(index)).map(char_count).max().unwrap_or(0).max(char_count(name)) + 3;
+        if column_width > remaining_width {
             break;
         }
-        room -= widest;
+        remaining_width -= column_width;
         columns.push(name.as_str());
     }
     if columns.is_empty() || rows.is_empty() {
         return String::new();
     }
-    let left: Vec<Vec<String>> = rows
+    let visible_rows: Vec<Vec<String>> = rows
         .into_iter()
         .map(|mut row| {
             row.truncate(columns.len());
@@ -67,7 +70,7 @@ fn example_rows(check: &CheckOutcome, look: &OutputStyle) -> String {
         })
         .collect();
     let columns: Vec<(&str, ColumnAlign)> = columns.into_iter().map(|name| (name, ColumnAlign::NoWrap)).collect();
-    tables::table(look, &columns, &left).lines().map(|line| format!("      {line}\n")).collect()
+    tables::table(style, &columns, &visible_rows).lines().map(|line| format!("      {line}\n")).collect()
 }
 
 fn format_cell(value: &Value) -> String {
@@ -76,7 +79,7 @@ fn format_cell(value: &Value) -> String {
         Value::String(text) if text.chars().count() > MAX_VALUE_WIDTH => {
             text.chars().take(MAX_VALUE_WIDTH - 1).chain(['…']).collect()
         }
-        other => shown(other),
+        other => display_value(other),
     }
 }
 

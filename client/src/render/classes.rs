@@ -22,17 +22,17 @@ const MAX_MISCLASSIFICATIONS: usize = 10;
 /// Widths to which the column headers of the matrix are truncated, tried in order until the matrix fits.
 const HEADER_WIDTHS: [usize; 4] = [14, 10, 6, 3];
 
-/// Returns the name and value of the most preferred data split under `key`.
-fn preferred_split<T>(found: &PerSplit<T>) -> Option<(&'static str, &T)> {
-    PREFERRED_SPLITS.into_iter().find_map(|segment| Some((segment, found.get(segment)?)))
+/// Returns the name and value of the most preferred data split.
+fn preferred_split<T>(by_split: &PerSplit<T>) -> Option<(&'static str, &T)> {
+    PREFERRED_SPLITS.into_iter().find_map(|split| Some((split, by_split.get(split)?)))
 }
 
 /// Renders precision, recall, F1 and support per class. If there are too many classes, shows those with the lowest F1.
-pub(super) fn per_class_metrics(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let (segment, classes) = preferred_split(&result.classes)?;
+pub(super) fn per_class_metrics(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let (split, classes) = preferred_split(&result.classes)?;
     let mut classes: Vec<&ClassMetrics> = classes.iter().collect();
-    let all = classes.len();
-    if all > MAX_CLASSES {
+    let class_count = classes.len();
+    if class_count > MAX_CLASSES {
         // Classes without rows have no F1 score, so they sort last.
         let f1 = |class: &ClassMetrics| class.f1.unwrap_or(f64::INFINITY);
         classes.sort_by(|a, b| f1(a).total_cmp(&f1(b)));
@@ -48,7 +48,7 @@ pub(super) fn per_class_metrics(result: &JobResult, look: &OutputStyle) -> Optio
     if rows.is_empty() {
         return None;
     }
-    let heading = format!("per-class metrics ({segment})");
+    let heading = format!("per-class metrics ({split})");
     let columns = [
         ("class", ColumnAlign::Left),
         ("precision", ColumnAlign::Right),
@@ -56,65 +56,66 @@ pub(super) fn per_class_metrics(result: &JobResult, look: &OutputStyle) -> Optio
         ("f1", ColumnAlign::Right),
         ("support", ColumnAlign::Right),
     ];
-    let mut out = format!("{}\n{}", look.bold(&heading), tables::table(look, &columns, &rows));
-    if all > MAX_CLASSES {
-        out += &format!("  lowest F1: {MAX_CLASSES} of {} classes; use -o json to see all\n", format::count(all as u64));
+    let mut out = format!("{}\n{}", style.bold(&heading), tables::table(style, &columns, &rows));
+    if class_count > MAX_CLASSES {
+        out += &format!("  lowest F1: {MAX_CLASSES} of {} classes; use -o json to see all\n", format::count(class_count as u64));
     }
     Some(out)
 }
 
 /// Renders the confusion matrix, or the most frequent misclassifications if the matrix is too wide.
-pub(super) fn confusion_matrix(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let (segment, confusion) = preferred_split(result.confusion.as_ref()?)?;
+pub(super) fn confusion_matrix(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let (split, confusion) = preferred_split(result.confusion.as_ref()?)?;
     let names: Vec<&str> = confusion.classes.iter().map(String::as_str).collect();
     let counts = &confusion.counts;
     if names.is_empty() || counts.len() != names.len() || counts.iter().any(|line| line.len() != names.len()) {
         return None;
     }
-    let matrix = HEADER_WIDTHS.into_iter().find_map(|heading| render_matrix(&names, counts, heading, look));
-    let (what, body) = match matrix {
+    let matrix = HEADER_WIDTHS.into_iter().find_map(|header_width| render_matrix(&names, counts, header_width, style));
+    let (caption, body) = match matrix {
         Some(matrix) => ("rows: true class, columns: predicted", matrix),
-        None => ("most frequent misclassifications", top_misclassifications(&names, counts, look)?),
+        None => ("most frequent misclassifications", top_misclassifications(&names, counts, style)?),
     };
-    Some(format!("{}\n  {what}\n{body}", look.bold(&format!("confusion matrix ({segment})"))))
+    Some(format!("{}\n  {caption}\n{body}", style.bold(&format!("confusion matrix ({split})"))))
 }
 
-/// Renders the matrix with its column headers truncated to `heading` characters. Returns `None` if it is too wide.
-fn render_matrix(names: &[&str], counts: &[Vec<f64>], heading: usize, look: &OutputStyle) -> Option<String> {
-    let none = if look.plain { "." } else { "·" };
-    let cell = |count: &f64| if *count == 0.0 { none.to_owned() } else { format_weighted_count(*count) };
-    let short: Vec<String> = names.iter().map(|name| truncate(name, heading, look)).collect();
+/// Renders the matrix with its column headers truncated to `header_width` characters. Returns `None` if it is too wide.
+fn render_matrix(names: &[&str], counts: &[Vec<f64>], header_width: usize, style: &OutputStyle) -> Option<String> {
+    let zero_symbol = if style.plain { "." } else { "·" };
+    let cell = |count: &f64| if *count == 0.0 { zero_symbol.to_owned() } else { format_weighted_count(*count) };
+    let headers: Vec<String> = names.iter().map(|name| truncate(name, header_width, style)).collect();
     let mut columns = vec![("", ColumnAlign::NoWrap)];
-    columns.extend(short.iter().map(|name| (name.as_str(), ColumnAlign::Right)));
+    columns.extend(headers.iter().map(|name| (name.as_str(), ColumnAlign::Right)));
     let row = |(name, line): (&&str, &Vec<f64>)| {
-        std::iter::once(truncate(name, heading.max(10), look)).chain(line.iter().map(cell)).collect::<Vec<String>>()
+        std::iter::once(truncate(name, header_width.max(10), style)).chain(line.iter().map(cell)).collect::<Vec<String>>()
     };
     let rows: Vec<Vec<String>> = names.iter().zip(counts).map(row).collect();
-    let letters = |text: &str| text.chars().count();
+    let char_count = |text: &str| text.chars().count();
     let width = |(j, (name, _)): (usize, &(&str, ColumnAlign))| {
-        let widest = rows.iter().map(|row| letters(&row[j])).max().unwrap_or(0);
+        let widest = rows.iter().map(|row| char_count(&row[j])).max().unwrap_or(0);
         // Each cell is padded with one space on each side.
-        widest.max(letters(name)) + 2
+        widest.max(char_count(name)) + 2
     };
     // Columns are separated by one more space.
-    let all = columns.iter().enumerate().map(width).sum::<usize>() + columns.len() - 1;
-    (all <= look.width).then(|| tables::table(look, &columns, &rows))
+    let total_width = columns.iter().enumerate().map(width).sum::<usize>() + columns.len() - 1;
+    (total_width <= style.width).then(|| tables::table(style, &columns, &rows))
 }
 
 /// Renders the off-diagonal cells with the largest counts.
-fn top_misclassifications(names: &[&str], counts: &[Vec<f64>], look: &OutputStyle) -> Option<String> {
-    let mut wrong: Vec<(usize, usize, f64)> = Vec::new();
+fn top_misclassifications(names: &[&str], counts: &[Vec<f64>], style: &OutputStyle) -> Option<String> {
+    // Each entry holds the true class, the predicted class and the count.
+    let mut errors: Vec<(usize, usize, f64)> = Vec::new();
     for (i, line) in counts.iter().enumerate() {
-        wrong.extend(line.iter().enumerate().filter(|(j, n)| i != *j && **n > 0.0).map(|(j, n)| (i, j, *n)));
+        errors.extend(line.iter().enumerate().filter(|(j, n)| i != *j && **n > 0.0).map(|(j, n)| (i, j, *n)));
     }
-    if wrong.is_empty() {
+    if errors.is_empty() {
         return None;
     }
-    wrong.sort_by(|a, b| b.2.total_cmp(&a.2));
+    errors.sort_by(|a, b| b.2.total_cmp(&a.2));
     let row = |(i, j, n): &(usize, usize, f64)| vec![names[*i].to_owned(), names[*j].to_owned(), format_weighted_count(*n)];
-    let rows: Vec<Vec<String>> = wrong.iter().take(MAX_MISCLASSIFICATIONS).map(row).collect();
+    let rows: Vec<Vec<String>> = errors.iter().take(MAX_MISCLASSIFICATIONS).map(row).collect();
     Some(tables::table(
-        look,
+        style,
         &[("true", ColumnAlign::Left), ("predicted", ColumnAlign::Left), ("rows", ColumnAlign::Right)],
         &rows,
     ))
@@ -126,20 +127,20 @@ fn format_weighted_count(weight: f64) -> String {
 }
 
 /// Truncates `name` to `width` characters, including an ellipsis.
-fn truncate(name: &str, width: usize, look: &OutputStyle) -> String {
+fn truncate(name: &str, width: usize, style: &OutputStyle) -> String {
     if name.chars().count() <= width {
         return name.to_owned();
     }
-    let end = if look.plain { "." } else { "…" };
-    name.chars().take(width.saturating_sub(1)).chain(end.chars()).collect()
+    let ellipsis = if style.plain { "." } else { "…" };
+    name.chars().take(width.saturating_sub(1)).chain(ellipsis.chars()).collect()
 }
 
 /// Returns the first ten class names as a comma-separated list, or `None` if the result has no per-class metrics.
 pub(super) fn class_names(result: &JobResult) -> Option<String> {
     let (_, classes) = preferred_split(&result.classes)?;
     let names: Vec<&str> = classes.iter().map(|class| class.class.as_str()).collect();
-    let shown = names.iter().take(10).copied().collect::<Vec<_>>().join(", ");
-    Some(if names.len() > 10 { format!("{shown} and {} more", names.len() - 10) } else { shown })
+    let listed_names = names.iter().take(10).copied().collect::<Vec<_>>().join(", ");
+    Some(if names.len() > 10 { format!("{listed_names} and {} more", names.len() - 10) } else { listed_names })
 }
 
 #[cfg(test)]

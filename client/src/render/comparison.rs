@@ -10,9 +10,9 @@ use super::{OutputStyle, analysis, format};
 ///
 /// A comparison shows the differences in the metrics and the rows on which the predictions differ most. The output ends
 /// with a newline.
-pub fn model_comparison(result: &Value, look: &OutputStyle) -> String {
+pub fn model_comparison(result: &Value, style: &OutputStyle) -> String {
     let models = list(result, "models");
-    let mut parts = vec![metrics_table(models, look)];
+    let mut parts = vec![metrics_table(models, style)];
     let first = models.first().and_then(|model| text(model, "reference")).unwrap_or_default();
     for difference in list(result, "differences") {
         let title = format!(
@@ -20,30 +20,30 @@ pub fn model_comparison(result: &Value, look: &OutputStyle) -> String {
             text(difference, "model").unwrap_or_default()
         );
         let tests = Some(entries(difference, "tests")).filter(|tests| !tests.is_empty());
-        parts.extend(tests.map(|tests| analysis::metric_difference_table(title, tests).render(look)));
-        parts.push(prediction_differences(first, difference, look));
+        parts.extend(tests.map(|tests| analysis::metric_difference_table(title, tests).render(style)));
+        parts.push(prediction_differences(first, difference, style));
     }
     parts.join("\n")
 }
 
-fn metrics_table(models: &[Value], look: &OutputStyle) -> String {
+fn metrics_table(models: &[Value], style: &OutputStyle) -> String {
     let mut names: Vec<&str> = models.iter().flat_map(|model| entries(model, "metrics")).map(|(name, _)| name).collect();
     names.sort_unstable();
     names.dedup();
-    let heads = models.iter().map(|model| (text(model, "reference").unwrap_or_default(), ColumnAlign::Right));
-    let columns: Vec<(&str, ColumnAlign)> = std::iter::once(("", ColumnAlign::Left)).chain(heads).collect();
-    let of = |model: &Value, name: &str| number(&model["metrics"], name).map_or_else(|| "-".to_owned(), format::number);
+    let headers = models.iter().map(|model| (text(model, "reference").unwrap_or_default(), ColumnAlign::Right));
+    let columns: Vec<(&str, ColumnAlign)> = std::iter::once(("", ColumnAlign::Left)).chain(headers).collect();
+    let metric_cell = |model: &Value, name: &str| number(&model["metrics"], name).map_or_else(|| "-".to_owned(), format::number);
     let mut rows: Vec<Vec<String>> = Vec::new();
     for name in names {
-        rows.push(std::iter::once(name.to_owned()).chain(models.iter().map(|model| of(model, name))).collect());
+        rows.push(std::iter::once(name.to_owned()).chain(models.iter().map(|model| metric_cell(model, name))).collect());
     }
     let counts = models.iter().map(|model| count(model, "rows").map(format::count).unwrap_or_default());
     rows.push(std::iter::once("rows".to_owned()).chain(counts).collect());
-    tables::table(look, &columns, &rows)
+    tables::table(style, &columns, &rows)
 }
 
 /// Summarizes how two models' predictions differ, and lists the rows with the largest differences.
-fn prediction_differences(first: &str, difference: &Value, look: &OutputStyle) -> String {
+fn prediction_differences(first: &str, difference: &Value, style: &OutputStyle) -> String {
     let other = text(difference, "model").unwrap_or_default();
     let rows = count(difference, "rows").unwrap_or_default();
     let mean = format::number(number(difference, "mean").unwrap_or_default());
@@ -55,10 +55,10 @@ fn prediction_differences(first: &str, difference: &Value, look: &OutputStyle) -
     if let Some(classes) = count(difference, "other_class") {
         out += &format!("; the predicted class differs for {}", format::count(classes));
     }
-    let furthest = list(difference, "furthest");
-    let Some(one) = furthest.first() else { return out + "\n" };
-    let names: Vec<&str> = entries(one, "columns").into_iter().map(|(name, _)| name).collect();
-    let numbers = |row: &Value, model: usize| {
+    let top_rows = list(difference, "furthest");
+    let Some(first_row) = top_rows.first() else { return out + "\n" };
+    let names: Vec<&str> = entries(first_row, "columns").into_iter().map(|(name, _)| name).collect();
+    let format_predictions = |row: &Value, model: usize| {
         let scores = row["predictions"][model].as_array().into_iter().flatten().filter_map(Value::as_f64);
         scores.map(format::number).collect::<Vec<_>>().join(" ")
     };
@@ -66,11 +66,11 @@ fn prediction_differences(first: &str, difference: &Value, look: &OutputStyle) -
     columns.extend(names.iter().map(|name| (*name, ColumnAlign::Left)));
     columns.extend([("target", ColumnAlign::Right), (first, ColumnAlign::Right), (other, ColumnAlign::Right)]);
     let row = |row: &Value| {
-        let own = names.iter().map(|name| text(&row["columns"], name).unwrap_or_default().to_owned());
-        let mut cells: Vec<String> = if names.is_empty() { vec![row["row"].to_string()] } else { own.collect() };
+        let id_values = names.iter().map(|name| text(&row["columns"], name).unwrap_or_default().to_owned());
+        let mut cells: Vec<String> = if names.is_empty() { vec![row["row"].to_string()] } else { id_values.collect() };
         cells.push(number(row, "target").map(format::number).unwrap_or_default());
-        cells.extend([numbers(row, 0), numbers(row, 1)]);
+        cells.extend([format_predictions(row, 0), format_predictions(row, 1)]);
         cells
     };
-    format!("{out}\n{}", tables::table(look, &columns, &furthest.iter().map(row).collect::<Vec<_>>()))
+    format!("{out}\n{}", tables::table(style, &columns, &top_rows.iter().map(row).collect::<Vec<_>>()))
 }

@@ -38,11 +38,11 @@ pub fn escape_message(text: &str) -> Cow<'_, str> {
 pub fn escape_styled(text: &str) -> String {
     let styles = [BOLD, GREEN, RED, YELLOW, RESET];
     let (mut out, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some(at) = rest.find('\u{1b}') {
-        let style = styles.into_iter().find(|style| rest[at..].starts_with(style));
-        out.push_str(&escape_message(&rest[..at]));
+    while let Some(offset) = rest.find('\u{1b}') {
+        let style = styles.into_iter().find(|style| rest[offset..].starts_with(style));
+        out.push_str(&escape_message(&rest[..offset]));
         out.push_str(style.unwrap_or("\\u{1b}"));
-        rest = &rest[at + style.map_or(1, str::len)..];
+        rest = &rest[offset + style.map_or(1, str::len)..];
     }
     out.push_str(&escape_message(rest));
     out

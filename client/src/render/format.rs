@@ -3,15 +3,16 @@
 pub use sheaf_learn::number_format::{bytes, count, percent};
 
 /// Formats a duration given in seconds: `340 µs`, `12 ms`, `4.2 s`, `3 min 05 s`, `2 h 10 min`.
-pub fn seconds(s: f64) -> String {
-    match s {
-        s if !s.is_finite() || s < 0.0 => "-".to_owned(),
+pub fn seconds(seconds: f64) -> String {
+    // Each bound is the point at which rounding would reach the next unit.
+    match seconds {
+        seconds if !seconds.is_finite() || seconds < 0.0 => "-".to_owned(),
         0.0 => "0 s".to_owned(),
-        s if s < 0.000_999_5 => format!("{:.0} µs", s * 1e6),
-        s if s < 0.999_5 => format!("{:.0} ms", s * 1e3),
-        s if s < 59.95 => format!("{s:.1} s"),
-        s if s < 3_599.5 => format!("{} min {:02} s", s.round() as u64 / 60, s.round() as u64 % 60),
-        s => format!("{} h {:02} min", (s / 60.0).round() as u64 / 60, (s / 60.0).round() as u64 % 60),
+        seconds if seconds < 0.000_999_5 => format!("{:.0} µs", seconds * 1e6),
+        seconds if seconds < 0.999_5 => format!("{:.0} ms", seconds * 1e3),
+        seconds if seconds < 59.95 => format!("{seconds:.1} s"),
+        seconds if seconds < 3_599.5 => format!("{} min {:02} s", seconds.round() as u64 / 60, seconds.round() as u64 % 60),
+        seconds => format!("{} h {:02} min", (seconds / 60.0).round() as u64 / 60, (seconds / 60.0).round() as u64 % 60),
     }
 }
 
@@ -30,8 +31,8 @@ pub fn number(x: f64) -> String {
 }
 
 /// Formats a rate per second: `476,190 rows/s`, `0.8 shards/s`. Returns an empty string if no time has passed.
-pub fn rate(n: u64, s: f64, unit: &str) -> String {
-    match n as f64 / s {
+pub fn rate(n: u64, elapsed_seconds: f64, unit: &str) -> String {
+    match n as f64 / elapsed_seconds {
         r if !r.is_finite() => String::new(),
         r if r < 9.95 => format!("{r:.1} {unit}/s"),
         r => format!("{} {unit}/s", count(r.round() as u64)),

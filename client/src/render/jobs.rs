@@ -10,17 +10,17 @@ use super::{ColumnAlign, OutputStyle, StatusMark, format, job_result, key_value_
 /// Number of characters that a listing keeps from the start and from the end of a long string.
 ///
 /// The end gets more because it holds the root cause of an error. `sheaf jobs show` prints the full string.
-const KEPT_PREFIX_AND_SUFFIX: [usize; 2] = [40, 80];
+const PREFIX_AND_SUFFIX_CHARS: [usize; 2] = [40, 80];
 
 /// Position of the priority column, which is shown only if some job has a nonzero priority.
 const PRIORITY_COLUMN: usize = 3;
 
 /// Renders a list of jobs, newest first, and notes how many of the `matched` jobs were left out.
-pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &OutputStyle) -> String {
+pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, style: &OutputStyle) -> String {
     if jobs.is_empty() {
         return "no jobs; submit one with `sheaf submit job.yaml`".to_owned();
     }
-    let mut heads = vec![
+    let mut headers = vec![
         ("job", ColumnAlign::NoWrap),
         ("name", ColumnAlign::Left),
         ("namespace", ColumnAlign::Left),
@@ -28,9 +28,9 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Outp
         ("progress", ColumnAlign::Left),
         ("age", ColumnAlign::Right),
     ];
-    let priorities = jobs.iter().any(|job| job.priority != 0);
-    if priorities {
-        heads.insert(PRIORITY_COLUMN, ("priority", ColumnAlign::Right));
+    let show_priority = jobs.iter().any(|job| job.priority != 0);
+    if show_priority {
+        headers.insert(PRIORITY_COLUMN, ("priority", ColumnAlign::Right));
     }
     let row = |job: &v1::JobSummary| {
         let mut row = vec![
@@ -41,13 +41,13 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Outp
             elide_middle(&status_summary(job)),
             format::seconds(now_ms.saturating_sub(job.submitted_ms) as f64 / 1e3),
         ];
-        if priorities {
+        if show_priority {
             row.insert(PRIORITY_COLUMN, job.priority.to_string());
         }
         row
     };
     let rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
-    let mut out = table(look, &heads, &rows);
+    let mut out = table(style, &headers, &rows);
     let hidden = matched.saturating_sub(jobs.len() as u32);
     if hidden > 0 {
         out.push_str(&format!("{hidden} older jobs are not shown; --limit 0 shows all\n"));
@@ -57,13 +57,13 @@ pub fn job_table(jobs: &[v1::JobSummary], matched: u32, now_ms: u64, look: &Outp
 
 /// Shortens a long string for a listing by replacing its middle with an ellipsis.
 pub(super) fn elide_middle(text: &str) -> String {
-    let [begin, end] = KEPT_PREFIX_AND_SUFFIX;
-    let letters: Vec<char> = text.chars().collect();
-    if letters.len() <= begin + end {
+    let [prefix_len, suffix_len] = PREFIX_AND_SUFFIX_CHARS;
+    let chars: Vec<char> = text.chars().collect();
+    if chars.len() <= prefix_len + suffix_len {
         return text.to_owned();
     }
-    let part = |letters: &[char]| letters.iter().collect::<String>().trim().to_owned();
-    format!("{} … {}", part(&letters[..begin]), part(&letters[letters.len() - end..]))
+    let part = |chars: &[char]| chars.iter().collect::<String>().trim().to_owned();
+    format!("{} … {}", part(&chars[..prefix_len]), part(&chars[chars.len() - suffix_len..]))
 }
 
 /// Summarizes the status of a job: its error, or its current phase and the reason it is waiting.
@@ -87,66 +87,69 @@ fn status_summary(job: &v1::JobSummary) -> String {
     parts.join("; ")
 }
 
-fn progress_text(p: &v1::JobProgress) -> Option<String> {
-    match (p.step, p.loss) {
+fn progress_text(progress: &v1::JobProgress) -> Option<String> {
+    match (progress.step, progress.loss) {
         (Some(step), Some(loss)) => Some(format!("step {step}, loss {}", format::number(loss))),
-        _ if p.total > 0 => Some(format!("{} of {}", format::count(p.done), format::count(p.total))),
+        _ if progress.total > 0 => Some(format!("{} of {}", format::count(progress.done), format::count(progress.total))),
         _ => None,
     }
 }
 
 /// Renders the details of a job. An error, if any, comes first.
-pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, look: &OutputStyle) -> String {
+pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, style: &OutputStyle) -> String {
     let mut out = String::new();
     if !job.error.is_empty() {
-        out.push_str(&format!("{} {}\n\n", look.mark(StatusMark::Fail), escape_message(&job.error)));
+        out.push_str(&format!("{} {}\n\n", style.mark(StatusMark::Fail), escape_message(&job.error)));
     }
-    out.push_str(&format!("{}\n", look.bold(&format!("Job {}", job.job))));
-    out.push_str(&key_value_list(&job_properties(job, now_ms), look));
+    out.push_str(&format!("{}\n", style.bold(&format!("Job {}", job.job))));
+    out.push_str(&key_value_list(&job_properties(job, now_ms), style));
     if !job.phases.is_empty() {
-        out.push_str(&format!("\n{}\n{}", look.bold("Phases"), phases_table(job, now_ms, look)));
+        out.push_str(&format!("\n{}\n{}", style.bold("Phases"), phases_table(job, now_ms, style)));
     }
-    out.push_str(&stage_section(&job.stages, look));
+    out.push_str(&stage_section(&job.stages, style));
     match result {
         Some(result) => {
             out.push('\n');
-            out.push_str(&job_result(result, look));
+            out.push_str(&job_result(result, style));
         }
-        None => out.push_str(&partial_timings(job, look)),
+        None => out.push_str(&partial_timings(job, style)),
     }
     out
 }
 
 /// Renders the time breakdown of a job that has no result yet. Timings that cannot be parsed are omitted.
-fn partial_timings(job: &v1::JobSummary, look: &OutputStyle) -> String {
-    let work: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
-    let text = timing(&work, look);
-    if text.is_empty() { text } else { format!("\n{}\n{text}", look.bold("Time breakdown")) }
+fn partial_timings(job: &v1::JobSummary, style: &OutputStyle) -> String {
+    let timings: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
+    let text = timing(&timings, style);
+    if text.is_empty() { text } else { format!("\n{}\n{text}", style.bold("Time breakdown")) }
 }
 
 fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
-    let mut known = vec![
+    let mut properties = vec![
         ("name".to_owned(), job.name.clone()),
         ("state".to_owned(), job.state.clone()),
         ("namespace".to_owned(), format!("{}, priority {}", job.namespace, job.priority)),
         ("submitted".to_owned(), format_time_ago(job.submitted_ms, now_ms)),
     ];
-    let mut add = |name: &str, value: String| known.push((name.to_owned(), value));
+    let mut add = |name: &str, value: String| properties.push((name.to_owned(), value));
     if job.started_ms > 0 {
-        let waited = job.started_ms.saturating_sub(job.submitted_ms) as f64 / 1e3;
-        add("started", format!("{}, after {} in the queue", format_time_ago(job.started_ms, now_ms), format::seconds(waited)));
+        let queue_seconds = job.started_ms.saturating_sub(job.submitted_ms) as f64 / 1e3;
+        add(
+            "started",
+            format!("{}, after {} in the queue", format_time_ago(job.started_ms, now_ms), format::seconds(queue_seconds)),
+        );
     }
     if job.ended_ms > 0 {
-        let from = if job.started_ms > 0 { job.started_ms } else { job.submitted_ms };
-        let took = job.ended_ms.saturating_sub(from) as f64 / 1e3;
-        add("ended", format!("{}, after {}", format_time_ago(job.ended_ms, now_ms), format::seconds(took)));
+        let start_ms = if job.started_ms > 0 { job.started_ms } else { job.submitted_ms };
+        let run_seconds = job.ended_ms.saturating_sub(start_ms) as f64 / 1e3;
+        add("ended", format!("{}, after {}", format_time_ago(job.ended_ms, now_ms), format::seconds(run_seconds)));
     } else if job.deadline_ms > 0 {
-        let left = job.deadline_ms.saturating_sub(now_ms) as f64 / 1e3;
-        add("deadline", format!("in {}", format::seconds(left)));
+        let seconds_left = job.deadline_ms.saturating_sub(now_ms) as f64 / 1e3;
+        add("deadline", format!("in {}", format::seconds(seconds_left)));
     }
-    let going = if job.ended_ms == 0 { status_summary(job) } else { String::new() };
-    if !going.is_empty() {
-        add("status", going);
+    let status = if job.ended_ms == 0 { status_summary(job) } else { String::new() };
+    if !status.is_empty() {
+        add("status", status);
     }
     if let Some(rate) = job.progress.as_ref().map(|p| p.rows_per_second).filter(|rate| *rate >= 1.0) {
         add("speed", format!("{} rows/s", format::count(rate as u64)));
@@ -161,7 +164,7 @@ fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
     if let Some(estimate) = job.estimate.as_ref().filter(|estimate| estimate.rows > 0 || job.stages.is_empty()) {
         add("estimate", estimate_text(estimate));
     }
-    known
+    properties
 }
 
 /// Formats a Unix time in milliseconds together with how long ago it was.
@@ -176,7 +179,7 @@ fn format_timestamp(ms: u64) -> String {
     time.map_or_else(|| format!("{ms} ms"), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
 }
 
-fn phases_table(job: &v1::JobSummary, now_ms: u64, look: &OutputStyle) -> String {
+fn phases_table(job: &v1::JobSummary, now_ms: u64, style: &OutputStyle) -> String {
     let row = |phase: &v1::PhaseSummary| {
         let end = if phase.ended_ms > 0 { phase.ended_ms } else { now_ms };
         let seconds = end.saturating_sub(phase.started_ms) as f64 / 1e3;
@@ -184,7 +187,7 @@ fn phases_table(job: &v1::JobSummary, now_ms: u64, look: &OutputStyle) -> String
         vec![phase.phase.clone(), format::seconds(seconds), state.to_owned()]
     };
     let rows: Vec<Vec<String>> = job.phases.iter().map(row).collect();
-    table(look, &[("phase", ColumnAlign::Left), ("time", ColumnAlign::Right), ("", ColumnAlign::Left)], &rows)
+    table(style, &[("phase", ColumnAlign::Left), ("time", ColumnAlign::Right), ("", ColumnAlign::Left)], &rows)
 }
 
 /// Formats a log line: `2026-10-01T12:00:00.000Z warn  train step 12 worker 3: <message>`.
@@ -199,30 +202,39 @@ pub fn log_line(line: &v1::LogLine) -> String {
     if let Some(worker) = line.worker {
         out.push_str(&format!(" worker {worker}"));
     }
+    // Add a colon only if a phase, step or worker follows the level.
     let colon = if out.ends_with(&line.level) || out.ends_with(' ') { "" } else { ":" };
     out.push_str(&format!("{colon} {}", escape_message(&line.text)));
     out
 }
 
 /// Describes the estimated size of a job and whether it fits in the workers' memory.
-pub fn estimate_text(e: &v1::JobEstimate) -> String {
+pub fn estimate_text(estimate: &v1::JobEstimate) -> String {
     let amount = |n: u64, unit: &str| format!("{} {unit}{}", format::count(n), if n == 1 { "" } else { "s" });
-    let work =
-        format!("{} before filters in {}, {}", amount(e.rows, "row"), amount(e.units, "row group"), amount(e.shards, "shard"));
-    let memory = match (e.encoded_bytes, e.workers, e.spills) {
+    let size = format!(
+        "{} before filters in {}, {}",
+        amount(estimate.rows, "row"),
+        amount(estimate.units, "row group"),
+        amount(estimate.shards, "shard")
+    );
+    let memory = match (estimate.encoded_bytes, estimate.workers, estimate.spills) {
         (0, _, _) => String::new(),
         (bytes, 0, _) => format!("; about {} encoded", format::bytes(bytes)),
         (bytes, _, false) => {
-            format!("; about {} encoded, which fits in {} of worker memory", format::bytes(bytes), format::bytes(e.memory_bytes))
+            format!(
+                "; about {} encoded, which fits in {} of worker memory",
+                format::bytes(bytes),
+                format::bytes(estimate.memory_bytes)
+            )
         }
         (bytes, _, true) => format!(
             "; about {} encoded, of which {} fits in worker memory; the rest spills to disk",
             format::bytes(bytes),
-            format::bytes(e.memory_bytes)
+            format::bytes(estimate.memory_bytes)
         ),
     };
-    let waits = if e.workers == 0 { "; no workers are connected, so the job will wait" } else { "" };
-    format!("{work}{memory}{waits}")
+    let wait_note = if estimate.workers == 0 { "; no workers are connected, so the job will wait" } else { "" };
+    format!("{size}{memory}{wait_note}")
 }
 
 #[cfg(test)]

@@ -83,12 +83,12 @@ impl OutputStyle {
 
     /// Returns the symbol for a pass, a warning or a failure.
     fn mark(&self, mark: StatusMark) -> String {
-        let (plain, sign, code) = match mark {
+        let (plain, symbol, code) = match mark {
             StatusMark::Pass => ("ok  ", "✓", GREEN),
             StatusMark::Warn => ("warn", "!", YELLOW),
             StatusMark::Fail => ("FAIL", "✗", RED),
         };
-        if self.plain { plain.to_owned() } else { self.paint(sign, code) }
+        if self.plain { plain.to_owned() } else { self.paint(symbol, code) }
     }
 }
 
@@ -107,17 +107,17 @@ fn wrap(text: &str, width: usize, indent: usize) -> String {
     let mut lines: Vec<String> = Vec::new();
     for paragraph in text.lines() {
         let mut line = if lines.is_empty() { String::new() } else { " ".repeat(indent) };
-        let mut empty = true;
+        let mut is_line_empty = true;
         for word in paragraph.split_whitespace().map(escape_message) {
-            if !empty && line.chars().count() + 1 + word.chars().count() > width {
+            if !is_line_empty && line.chars().count() + 1 + word.chars().count() > width {
                 lines.push(std::mem::replace(&mut line, " ".repeat(indent)));
-                empty = true;
+                is_line_empty = true;
             }
-            if !empty {
+            if !is_line_empty {
                 line.push(' ');
             }
             line.push_str(&word);
-            empty = false;
+            is_line_empty = false;
         }
         lines.push(line);
     }

@@ -4,50 +4,51 @@ use serde_json::Value;
 use sheaf_records::job_result::JobResult;
 
 use super::tables::{self, ColumnAlign};
-use super::value::{count, entries, list, number, shown, text};
+use super::value::{count, display_value, entries, list, number, text};
 use super::{OutputStyle, classes, format, plot, profile, report};
 
 /// Maximum number of features in a table of coefficients, importances or cluster centers.
 const MAX_FEATURES: usize = 25;
 
 /// Renders the output of `sheaf models list`, with one row per manifest. The output ends with a newline.
-pub fn models_table(models: &[Value], look: &OutputStyle) -> String {
+pub fn models_table(models: &[Value], style: &OutputStyle) -> String {
     if models.is_empty() {
         return "no models; to publish one, use `sheaf run` on a job file with a `publish` section\n".to_owned();
     }
     // Omit columns in a narrow terminal instead of breaking words across lines.
-    let (wide, narrow) = (look.width >= 110, look.width < 80);
+    let (wide, narrow) = (style.width >= 110, style.width < 80);
     let mut columns = vec![("model", ColumnAlign::Left), ("version", ColumnAlign::Right), ("aliases", ColumnAlign::Left)];
     columns.extend((!narrow).then_some(("algorithm", ColumnAlign::Left)));
-    let is_measured = look.width >= 60 && models.iter().any(|model| main_metric(model).is_some());
-    columns.extend(is_measured.then_some(("metric", ColumnAlign::Left)));
+    let show_metric = style.width >= 60 && models.iter().any(|model| main_metric(model).is_some());
+    columns.extend(show_metric.then_some(("metric", ColumnAlign::Left)));
     columns.push(("created", ColumnAlign::NoWrap));
     columns.extend(wide.then_some(("sha256", ColumnAlign::NoWrap)));
-    let cell = |model: &Value, key: &str| model.get(key).map_or_else(|| "-".to_owned(), shown);
-    let start = |text: String, length: usize| text.chars().take(length).collect::<String>();
+    let cell = |model: &Value, key: &str| model.get(key).map_or_else(|| "-".to_owned(), display_value);
+    let prefix = |text: String, length: usize| text.chars().take(length).collect::<String>();
     let row = |model: &Value| {
-        let aliases: Vec<String> = list(model, "aliases").iter().map(shown).collect();
+        let aliases: Vec<String> = list(model, "aliases").iter().map(display_value).collect();
         let mut cells = vec![cell(model, "name"), cell(model, "version"), aliases.join(", ")];
         cells.extend((!narrow).then(|| cell(model, "algorithm")));
-        cells.extend(is_measured.then(|| main_metric(model).unwrap_or_default()));
-        cells.push(start(cell(model, "created"), if wide { 20 } else { 10 }));
-        cells.extend(wide.then(|| start(cell(model, "sha256"), 12)));
+        cells.extend(show_metric.then(|| main_metric(model).unwrap_or_default()));
+        // Show the full timestamp in a wide terminal, and only the date otherwise.
+        cells.push(prefix(cell(model, "created"), if wide { 20 } else { 10 }));
+        cells.extend(wide.then(|| prefix(cell(model, "sha256"), 12)));
         cells
     };
-    tables::table(look, &columns, &models.iter().map(row).collect::<Vec<_>>())
+    tables::table(style, &columns, &models.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Formats the first metric that the job lists, or else the task's first default metric.
 ///
 /// Prefers the test split, then validation, then train.
 fn main_metric(model: &Value) -> Option<String> {
-    let segment = ["test", "validation", "train"].into_iter().find(|segment| model["metrics"].get(segment).is_some())?;
+    let split = ["test", "validation", "train"].into_iter().find(|split| model["metrics"].get(split).is_some())?;
     let train = serde_json::from_value(model["job"]["train"].clone()).ok();
-    let usual = train
+    let default_metrics = train
         .map(|train| sheaf_learn::metrics::default_metric_names(sheaf_coordinator::validate::task_of(&train)))
         .unwrap_or_default();
-    let mut names = list(&model["job"]["evaluate"], "metrics").iter().filter_map(Value::as_str).chain(usual);
-    names.find_map(|name| Some(format!("{segment} {name} {}", format::number(number(&model["metrics"][segment], name)?))))
+    let mut names = list(&model["job"]["evaluate"], "metrics").iter().filter_map(Value::as_str).chain(default_metrics);
+    names.find_map(|name| Some(format!("{split} {name} {}", format::number(number(&model["metrics"][split], name)?))))
 }
 
 /// Renders a model's manifest for `sheaf models show`. The output ends with a newline.
@@ -59,51 +60,52 @@ fn main_metric(model: &Value) -> Option<String> {
 /// * fitted values: `intercept`, `coefficients`, `standard_errors`, `centres`, `importances`
 /// * training data: `profile` (see [`super::profile_table`])
 /// * lineage: `job_id`, `job`, `data_fingerprint`, `numeric_version`, `code_version`, `artifact`
-pub fn model_card(manifest: &Value, result: &JobResult, look: &OutputStyle) -> String {
-    let name = manifest.get("name").map_or_else(|| "model".to_owned(), shown);
-    let version = manifest.get("version").map(|v| format!("@{}", shown(v))).unwrap_or_default();
-    let title = format!("{}\n{}", look.bold(&format!("{name}{version}")), model_properties(manifest, result, look));
-    let metrics = report::tabulate_metrics(result, look);
-    let (measures, confusion) = (classes::per_class_metrics(result, look), classes::confusion_matrix(result, look));
+pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> String {
+    let name = manifest.get("name").map_or_else(|| "model".to_owned(), display_value);
+    let version = manifest.get("version").map(|v| format!("@{}", display_value(v))).unwrap_or_default();
+    let title = format!("{}\n{}", style.bold(&format!("{name}{version}")), model_properties(manifest, result, style));
+    let metrics = report::tabulate_metrics(result, style);
+    let (class_metrics, confusion) = (classes::per_class_metrics(result, style), classes::confusion_matrix(result, style));
     let sections = [
         Some(title),
-        super::analysis::leaderboard(result).map(|sheet| sheet.render(look)),
+        super::analysis::leaderboard(result).map(|table| table.render(style)),
         metrics,
-        measures,
+        class_metrics,
         confusion,
-        coefficients_table(manifest, look),
-        cluster_centers(manifest, look),
-        importances_table(manifest, look),
-        profile::profile_table(manifest, look),
-        lineage_section(manifest, result, look),
+        coefficients_table(manifest, style),
+        cluster_centers(manifest, style),
+        importances_table(manifest, style),
+        profile::profile_table(manifest, style),
+        lineage_section(manifest, result, style),
     ];
     sections.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
-fn model_properties(manifest: &Value, result: &JobResult, look: &OutputStyle) -> String {
-    let mut facts = labeled_values(manifest, &["algorithm", "created"]);
+fn model_properties(manifest: &Value, result: &JobResult, style: &OutputStyle) -> String {
+    let mut properties = labeled_values(manifest, &["algorithm", "created"]);
     if let Some(sha256) = text(manifest, "sha256") {
-        facts.push(("sha256".to_owned(), report::abbreviate_hash(sha256, look.width.saturating_sub(14))));
+        properties.push(("sha256".to_owned(), report::abbreviate_hash(sha256, style.width.saturating_sub(14))));
     }
     let params = manifest.get("parameters").filter(|p| p.is_object()).map(format_exact).filter(|p| !p.is_empty());
-    facts.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
-    facts.extend(classes::class_names(result).map(|names| ("classes".to_owned(), names)));
-    facts.extend(super::analysis::decision_properties(result));
-    let aliases: Vec<String> = list(manifest, "aliases").iter().map(shown).collect();
+    properties.push(("params".to_owned(), params.unwrap_or_else(|| "all defaults".to_owned())));
+    properties.extend(classes::class_names(result).map(|names| ("classes".to_owned(), names)));
+    properties.extend(super::analysis::decision_properties(result));
+    let aliases: Vec<String> = list(manifest, "aliases").iter().map(display_value).collect();
     if !aliases.is_empty() {
-        facts.push(("aliases".to_owned(), aliases.join(", ")));
+        properties.push(("aliases".to_owned(), aliases.join(", ")));
     }
     for (name, export) in entries(manifest, "exports") {
         let size = count(export, "bytes").map(format::bytes).unwrap_or_default();
-        facts.push((name.to_owned(), format!("{} ({size})", text(export, "file").unwrap_or_default())));
+        properties.push((name.to_owned(), format!("{} ({size})", text(export, "file").unwrap_or_default())));
     }
-    tables::key_value_list(&facts, look)
+    tables::key_value_list(&properties, style)
 }
 
 /// Returns a label and a formatted value for each of `keys` that is present and not null.
 fn labeled_values(value: &Value, keys: &[&str]) -> Vec<(String, String)> {
-    let there = |key: &&str| value.get(*key).filter(|v| !v.is_null()).map(|v| ((*key).replace('_', " "), format_exact(v)));
-    keys.iter().filter_map(there).collect()
+    let labeled_value =
+        |key: &&str| value.get(*key).filter(|v| !v.is_null()).map(|v| ((*key).replace('_', " "), format_exact(v)));
+    keys.iter().filter_map(labeled_value).collect()
 }
 
 /// Formats a value without rounding. An object is written as in a job file, without the outer braces.
@@ -131,51 +133,53 @@ fn to_yaml_flow(value: &Value) -> String {
 
 /// Formats a string as a YAML scalar, quoting it if YAML might parse it as something else.
 fn to_yaml_scalar(text: &str) -> String {
-    let plain = text.starts_with(|c: char| c.is_alphabetic() || c == '_')
+    let is_plain = text.starts_with(|c: char| c.is_alphabetic() || c == '_')
         && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
         && !matches!(text, "true" | "false" | "null" | "True" | "False" | "Null" | "TRUE" | "FALSE" | "NULL");
-    if plain { text.to_owned() } else { Value::from(text).to_string() }
+    if is_plain { text.to_owned() } else { Value::from(text).to_string() }
 }
 
 /// Renders the cluster centers with one row per feature.
 ///
 /// Features whose values differ most between the centers, relative to their magnitude, come first.
-fn cluster_centers(manifest: &Value, look: &OutputStyle) -> Option<String> {
+fn cluster_centers(manifest: &Value, style: &OutputStyle) -> Option<String> {
     let clusters = manifest.get("centres")?.as_array().filter(|clusters| !clusters.is_empty())?;
     let value = |cluster: &Value, name: &str| number(cluster, name).unwrap_or(f64::NAN);
     let spread = |name: &str| {
-        let all: Vec<f64> = clusters.iter().map(|cluster| value(cluster, name)).collect();
-        let (low, high) = all.iter().fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(*x), high.max(*x)));
-        (high - low) / all.iter().map(|x| x.abs()).fold(f64::MIN_POSITIVE, f64::max)
+        let coordinates: Vec<f64> = clusters.iter().map(|cluster| value(cluster, name)).collect();
+        let (low, high) =
+            coordinates.iter().fold((f64::INFINITY, f64::NEG_INFINITY), |(low, high), x| (low.min(*x), high.max(*x)));
+        (high - low) / coordinates.iter().map(|x| x.abs()).fold(f64::MIN_POSITIVE, f64::max)
     };
     let mut names: Vec<(&String, f64)> = clusters[0].as_object()?.keys().map(|name| (name, spread(name))).collect();
     names.sort_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
-    let shown = clusters.len().min((look.width.saturating_sub(20) / 11).max(1));
-    let heads: Vec<String> = (0..shown).map(|cluster| format!("cluster {cluster}")).collect();
+    // Allow 20 characters for the feature name and 11 for each cluster.
+    let visible_clusters = clusters.len().min((style.width.saturating_sub(20) / 11).max(1));
+    let headers: Vec<String> = (0..visible_clusters).map(|cluster| format!("cluster {cluster}")).collect();
     let columns: Vec<(&str, ColumnAlign)> = std::iter::once(("feature", ColumnAlign::Left))
-        .chain(heads.iter().map(|head| (head.as_str(), ColumnAlign::Right)))
+        .chain(headers.iter().map(|header| (header.as_str(), ColumnAlign::Right)))
         .collect();
     let row = |name: &String| -> Vec<String> {
-        let values = clusters[..shown].iter().map(|cluster| format::number(value(cluster, name)));
+        let values = clusters[..visible_clusters].iter().map(|cluster| format::number(value(cluster, name)));
         std::iter::once(name.clone()).chain(values).collect()
     };
     let rows: Vec<Vec<String>> = names.iter().take(MAX_FEATURES).map(|(name, _)| row(name)).collect();
-    let mut text = tables::table(look, &columns, &rows);
-    if shown < clusters.len() || names.len() > MAX_FEATURES {
+    let mut text = tables::table(style, &columns, &rows);
+    if visible_clusters < clusters.len() || names.len() > MAX_FEATURES {
         text += &format!("  {} clusters, {} features; use -o json to see all\n", clusters.len(), names.len());
     }
     Some(text)
 }
 
 /// Renders the intercept and the largest coefficients by absolute value. Ties are ordered by name.
-fn coefficients_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
-    let mut found: Vec<(&str, f64)> =
+fn coefficients_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
+    let mut coefficients: Vec<(&str, f64)> =
         entries(manifest, "coefficients").into_iter().filter_map(|(name, v)| Some((name, v.as_f64()?))).collect();
-    if found.is_empty() {
+    if coefficients.is_empty() {
         return None;
     }
-    found.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
-    let largest = found[0].1.abs();
+    coefficients.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
+    let largest = coefficients[0].1.abs();
     let errors = manifest.get("standard_errors").filter(|e| e.is_object());
     let mut columns = vec![("feature", ColumnAlign::Left), ("coefficient", ColumnAlign::Right)];
     if errors.is_some() {
@@ -187,87 +191,87 @@ fn coefficients_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
         if let Some(errors) = errors {
             cells.push(number(errors, name).map(format::number).unwrap_or_default());
         }
-        cells.push(plot::bar(share, (look.width / 5).min(16), look));
+        cells.push(plot::bar(share, (style.width / 5).min(16), style));
         cells
     };
     let mut rows: Vec<Vec<String>> =
         number(manifest, "intercept").map(|value| row("(intercept)", value, 0.0)).into_iter().collect();
     let share = |value: f64| if largest > 0.0 { value.abs() / largest } else { 0.0 };
-    rows.extend(found.iter().take(MAX_FEATURES).map(|(name, value)| row(name, *value, share(*value))));
-    let mut text = tables::table(look, &columns, &rows);
-    if found.len() > MAX_FEATURES {
-        let more = format::count((found.len() - MAX_FEATURES) as u64);
-        text += &format!("  and {more} smaller; use -o json to see all\n");
+    rows.extend(coefficients.iter().take(MAX_FEATURES).map(|(name, value)| row(name, *value, share(*value))));
+    let mut text = tables::table(style, &columns, &rows);
+    if coefficients.len() > MAX_FEATURES {
+        let omitted = format::count((coefficients.len() - MAX_FEATURES) as u64);
+        text += &format!("  and {omitted} smaller; use -o json to see all\n");
     }
     Some(text)
 }
 
 /// Renders the features with the highest gain importance, each as a percentage of the total gain. Ties are ordered by
 /// name.
-fn importances_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
+fn importances_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
     let gain = |(name, value)| Some((name, value, number(value, "gain")?));
-    let mut found: Vec<(&str, &Value, f64)> = entries(manifest, "importances").into_iter().filter_map(gain).collect();
-    let all: f64 = found.iter().map(|(_, _, gain)| gain).sum();
-    if found.is_empty() {
+    let mut importances: Vec<(&str, &Value, f64)> = entries(manifest, "importances").into_iter().filter_map(gain).collect();
+    let total_gain: f64 = importances.iter().map(|(_, _, gain)| gain).sum();
+    if importances.is_empty() {
         return None;
     }
-    found.sort_by(|a, b| b.2.total_cmp(&a.2).then_with(|| a.0.cmp(b.0)));
-    let largest = found[0].2;
-    let share = |gain: f64, of: f64| if of > 0.0 { gain / of } else { 0.0 };
+    importances.sort_by(|a, b| b.2.total_cmp(&a.2).then_with(|| a.0.cmp(b.0)));
+    let largest = importances[0].2;
+    let share = |gain: f64, denominator: f64| if denominator > 0.0 { gain / denominator } else { 0.0 };
     let row = |(name, value, gain): &(&str, &Value, f64)| {
         let splits = count(value, "splits").map(format::count).unwrap_or_default();
-        let bar = plot::bar(share(*gain, largest), (look.width / 5).min(16), look);
-        vec![(*name).to_owned(), format!("{:.1} %", 100.0 * share(*gain, all)), splits, bar]
+        let bar = plot::bar(share(*gain, largest), (style.width / 5).min(16), style);
+        vec![(*name).to_owned(), format!("{:.1} %", 100.0 * share(*gain, total_gain)), splits, bar]
     };
     let columns =
         [("feature", ColumnAlign::Left), ("gain", ColumnAlign::Right), ("splits", ColumnAlign::Right), ("", ColumnAlign::NoWrap)];
-    let rows: Vec<Vec<String>> = found.iter().take(MAX_FEATURES).map(row).collect();
-    let mut text = tables::table(look, &columns, &rows);
-    if found.len() > MAX_FEATURES {
-        let more = format::count((found.len() - MAX_FEATURES) as u64);
-        text += &format!("  and {more} smaller; use -o json to see all\n");
+    let rows: Vec<Vec<String>> = importances.iter().take(MAX_FEATURES).map(row).collect();
+    let mut text = tables::table(style, &columns, &rows);
+    if importances.len() > MAX_FEATURES {
+        let omitted = format::count((importances.len() - MAX_FEATURES) as u64);
+        text += &format!("  and {omitted} smaller; use -o json to see all\n");
     }
     Some(text)
 }
 
 /// Returns the lineage entry for the model that training was warm-started from.
-fn warm_start_property(earlier: &Value) -> Option<(String, String)> {
-    let name = match (text(earlier, "name"), count(earlier, "version")) {
+fn warm_start_property(parent: &Value) -> Option<(String, String)> {
+    let name = match (text(parent, "name"), count(parent, "version")) {
         (Some(name), Some(version)) => format!("{name}@{version}"),
-        _ => text(earlier, "reference")?.to_owned(),
+        _ => text(parent, "reference")?.to_owned(),
     };
-    let hash: String = text(earlier, "sha256")?.chars().take(12).collect();
+    let hash: String = text(parent, "sha256")?.chars().take(12).collect();
     Some(("warm start from".to_owned(), format!("{name} ({hash})")))
 }
 
 /// Renders the `lineage` section.
-fn lineage_section(manifest: &Value, result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let mut facts = lineage_properties(manifest, result);
-    for (_, value) in facts.iter_mut().filter(|(name, _)| name == "artifact" || name == "data fingerprint") {
-        *value = report::abbreviate_hash(value, look.width.saturating_sub(24));
+fn lineage_section(manifest: &Value, result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let mut properties = lineage_properties(manifest, result);
+    for (_, value) in properties.iter_mut().filter(|(name, _)| name == "artifact" || name == "data fingerprint") {
+        *value = report::abbreviate_hash(value, style.width.saturating_sub(24));
     }
-    (!facts.is_empty()).then(|| format!("{}\n{}", look.bold("lineage"), tables::key_value_list(&facts, look)))
+    (!properties.is_empty()).then(|| format!("{}\n{}", style.bold("lineage"), tables::key_value_list(&properties, style)))
 }
 
 /// Returns a model's lineage as pairs of label and value: its job, its data and its parent models.
 pub fn lineage_properties(manifest: &Value, result: &JobResult) -> Vec<(String, String)> {
-    let mut facts = labeled_values(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
-    facts.extend(manifest.get("warm_start").and_then(warm_start_property));
-    facts.extend(
+    let mut properties = labeled_values(manifest, &["job_id", "data_fingerprint", "code_version", "numeric_version", "artifact"]);
+    properties.extend(manifest.get("warm_start").and_then(warm_start_property));
+    properties.extend(
         list(manifest, "parents").iter().filter_map(|parent| {
             Some(("replaces".to_owned(), format!("{} as {}", text(parent, "model")?, text(parent, "alias")?)))
         }),
     );
-    facts.extend(result.trigger.clone().map(|trigger| ("trigger".to_owned(), trigger)));
+    properties.extend(result.trigger.clone().map(|trigger| ("trigger".to_owned(), trigger)));
     if let Some(job) = manifest.get("job") {
-        facts.extend(labeled_values(job, &["seed", "split"]));
+        properties.extend(labeled_values(job, &["seed", "split"]));
         let tables = list(job, "tables").iter();
-        facts.extend(tables.filter_map(|t| Some((format!("table {}", text(t, "name")?), text(t, "path")?.to_owned()))));
+        properties.extend(tables.filter_map(|t| Some((format!("table {}", text(t, "name")?), text(t, "path")?.to_owned()))));
         let steps = list(job, "features").iter().filter_map(|step| text(step, "id"));
-        facts.push(("features".to_owned(), steps.collect::<Vec<_>>().join(", ")));
+        properties.push(("features".to_owned(), steps.collect::<Vec<_>>().join(", ")));
     }
-    facts.retain(|(_, value)| !value.is_empty());
-    facts
+    properties.retain(|(_, value)| !value.is_empty());
+    properties
 }
 
 #[cfg(test)]

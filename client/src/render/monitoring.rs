@@ -12,7 +12,7 @@ use sheaf_records::observation::{MonitoringObservation, ThresholdCheck};
 
 use super::analysis::TitledTable;
 use super::tables::ColumnAlign::{Left, NoWrap, Right};
-use super::value::{format_optional, shown};
+use super::value::{display_value, format_optional};
 use super::{OutputStyle, StatusMark, format, report, wrap};
 
 /// The drift metrics that are shown for each column.
@@ -30,93 +30,117 @@ fn items(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
 }
 
 /// Returns the columns of an observation with their drift metrics, sorted by descending PSI.
-pub fn columns_by_drift(seen: &MonitoringObservation) -> Vec<(&String, &SubjectMetrics)> {
-    let mut columns: Vec<_> = seen.figures.iter().collect();
-    columns.retain(|(_, figures)| DRIFT_METRICS.iter().any(|figure| figures.contains_key(figure.name)));
-    let psi = |figures: &SubjectMetrics| figures.get("psi").copied().unwrap_or(f64::MAX);
+pub fn columns_by_drift(observation: &MonitoringObservation) -> Vec<(&String, &SubjectMetrics)> {
+    let mut columns: Vec<_> = observation.figures.iter().collect();
+    columns.retain(|(_, metrics)| DRIFT_METRICS.iter().any(|metric| metrics.contains_key(metric.name)));
+    // Columns without a PSI sort first.
+    let psi = |metrics: &SubjectMetrics| metrics.get("psi").copied().unwrap_or(f64::MAX);
     columns.sort_by(|a, b| psi(b.1).total_cmp(&psi(a.1)));
     columns
 }
 
 /// Returns the tables of an observation: drift by column, and predictions by slice.
-pub fn drift_tables(seen: &MonitoringObservation) -> Vec<TitledTable> {
-    let sheet = |title: String, first, names: &[&str], subjects: Vec<(&String, &SubjectMetrics)>| {
-        let cell = |figures: &SubjectMetrics, name: &str| {
-            figures
+pub fn drift_tables(observation: &MonitoringObservation) -> Vec<TitledTable> {
+    let build_table = |title: String, label_header, names: &[&str], subjects: Vec<(&String, &SubjectMetrics)>| {
+        let cell = |metrics: &SubjectMetrics, name: &str| {
+            metrics
                 .get(name)
                 .copied()
                 .map_or_else(|| "-".to_owned(), |x| if x.abs() < 100.0 { format!("{x:.4}") } else { format::number(x) })
         };
-        let row = |(subject, figures): &(&String, &SubjectMetrics)| {
-            std::iter::once((*subject).clone()).chain(names.iter().map(|name| cell(figures, name))).collect()
+        let row = |(subject, metrics): &(&String, &SubjectMetrics)| {
+            std::iter::once((*subject).clone()).chain(names.iter().map(|name| cell(metrics, name))).collect()
         };
-        (!subjects.is_empty()).then(|| TitledTable::new(title, first, names.iter().copied(), subjects.iter().map(row).collect()))
+        (!subjects.is_empty())
+            .then(|| TitledTable::new(title, label_header, names.iter().copied(), subjects.iter().map(row).collect()))
     };
-    let slices = seen.figures.iter().filter(|(_, figures)| figures.contains_key("share")).collect();
-    let title = format!("data drift: {} rows compared with the training data of {}", format::count(seen.rows), seen.model);
-    let sheets = [
-        sheet(title, "column", &DISPLAYED_METRICS, columns_by_drift(seen)),
-        sheet("predictions by slice".to_owned(), "slice", &["share", "mean_score", "selection_rate"], slices),
+    // Only slices have the `share` metric.
+    let slices = observation.figures.iter().filter(|(_, metrics)| metrics.contains_key("share")).collect();
+    let title =
+        format!("data drift: {} rows compared with the training data of {}", format::count(observation.rows), observation.model);
+    let tables = [
+        build_table(title, "column", &DISPLAYED_METRICS, columns_by_drift(observation)),
+        build_table("predictions by slice".to_owned(), "slice", &["share", "mean_score", "selection_rate"], slices),
     ];
-    sheets.into_iter().flatten().collect()
+    tables.into_iter().flatten().collect()
 }
 
 /// Describes one threshold of an observation: the metric's value, its bounds, and when the violation began.
-pub fn describe_threshold(seen: &MonitoringObservation, limit: &ThresholdCheck) -> String {
-    let (name, side) = (&limit.name, |bound: Option<f64>, word| bound.map(|x| format!(", {word} {x}")).unwrap_or_default());
-    let since = seen.standing.get(name).map(|since| format!("; violated since {since}")).unwrap_or_default();
-    format!("{name} is {}{}{}{since}", format_optional(limit.value), side(limit.min, "minimum"), side(limit.max, "maximum"))
+pub fn describe_threshold(observation: &MonitoringObservation, threshold: &ThresholdCheck) -> String {
+    let (name, side) = (&threshold.name, |bound: Option<f64>, label| bound.map(|x| format!(", {label} {x}")).unwrap_or_default());
+    let since = observation.standing.get(name).map(|since| format!("; violated since {since}")).unwrap_or_default();
+    format!(
+        "{name} is {}{}{}{since}",
+        format_optional(threshold.value),
+        side(threshold.min, "minimum"),
+        side(threshold.max, "maximum")
+    )
 }
 
 /// Renders the `monitor` section of a job result.
-pub(super) fn monitoring_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let seen = result.monitor.as_ref()?;
-    let line = |mark, said: String| format!("  {} {}\n", look.mark(mark), wrap(&said, look.width - 7, 7));
-    let mut lines: String =
-        seen.violations().take(MAX_LINES).map(|limit| line(StatusMark::Fail, describe_threshold(seen, limit))).collect();
-    lines.extend(seen.notes.iter().take(MAX_LINES).map(|note| line(StatusMark::Warn, note.clone())));
-    let judged = seen.limits.len();
-    let kept = judged - seen.violations().count();
-    lines.extend((kept > 0).then(|| {
-        line(StatusMark::Pass, format!("{} passed: {kept}", if kept == judged { "all checks" } else { "other checks" }))
+pub(super) fn monitoring_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let observation = result.monitor.as_ref()?;
+    let line = |mark, text: String| format!("  {} {}\n", style.mark(mark), wrap(&text, style.width - 7, 7));
+    let mut lines: String = observation
+        .violations()
+        .take(MAX_LINES)
+        .map(|limit| line(StatusMark::Fail, describe_threshold(observation, limit)))
+        .collect();
+    lines.extend(observation.notes.iter().take(MAX_LINES).map(|note| line(StatusMark::Warn, note.clone())));
+    let check_count = observation.limits.len();
+    let passed_count = check_count - observation.violations().count();
+    lines.extend((passed_count > 0).then(|| {
+        line(
+            StatusMark::Pass,
+            format!("{} passed: {passed_count}", if passed_count == check_count { "all checks" } else { "other checks" }),
+        )
     }));
     Some(
-        drift_tables(seen)
+        drift_tables(observation)
             .iter()
-            .map(|sheet| sheet.render(look))
-            .chain(report::section(look, "monitoring checks", lines))
+            .map(|table| table.render(style))
+            .chain(report::section(style, "monitoring checks", lines))
             .collect::<Vec<_>>()
             .join("\n"),
     )
 }
 
 /// Returns a table of observations, newest first.
-pub fn observations_table(all: &[MonitoringObservation]) -> TitledTable {
-    let row = |seen: &MonitoringObservation| {
-        let mut names: Vec<String> = seen.violations().take(MAX_NAMED_VIOLATIONS).map(|limit| limit.name.clone()).collect();
+pub fn observations_table(observations: &[MonitoringObservation]) -> TitledTable {
+    let row = |observation: &MonitoringObservation| {
+        let mut names: Vec<String> =
+            observation.violations().take(MAX_NAMED_VIOLATIONS).map(|limit| limit.name.clone()).collect();
         names.extend(
-            seen.violations()
+            observation
+                .violations()
                 .nth(MAX_NAMED_VIOLATIONS)
-                .map(|_| format!("{} more", seen.violations().count() - MAX_NAMED_VIOLATIONS)),
+                .map(|_| format!("{} more", observation.violations().count() - MAX_NAMED_VIOLATIONS)),
         );
-        names.extend(seen.limits.is_empty().then(|| "(not checked)".to_owned()));
-        let most = columns_by_drift(seen)
+        names.extend(observation.limits.is_empty().then(|| "(not checked)".to_owned()));
+        let top_drift = columns_by_drift(observation)
             .first()
-            .map(|(column, figures)| format!("{column} {}", format_optional(figures.get("psi").copied())))
+            .map(|(column, metrics)| format!("{column} {}", format_optional(metrics.get("psi").copied())))
             .unwrap_or_default();
-        vec![seen.at.clone(), seen.model.clone(), seen.source.clone(), format::count(seen.rows), most, names.join(", ")]
+        vec![
+            observation.at.clone(),
+            observation.model.clone(),
+            observation.source.clone(),
+            format::count(observation.rows),
+            top_drift,
+            names.join(", "),
+        ]
     };
     TitledTable::with_columns(
         "observations",
         &[("time", NoWrap), ("model", Left), ("source", Left), ("rows", Right), ("max PSI", Left), ("violations", Left)],
-        all.iter().rev().map(row).collect(),
+        observations.iter().rev().map(row).collect(),
     )
 }
 
 /// Returns a table of alias changes, newest first.
-pub fn alias_history_table(all: &Value) -> TitledTable {
+pub fn alias_history_table(changes: &Value) -> TitledTable {
     let row = |change: &Value| {
-        let mut cells = ["at", "alias", "version", "before", "by", "why"].map(|key| shown(&change[key]));
+        let mut cells = ["at", "alias", "version", "before", "by", "why"].map(|key| display_value(&change[key]));
         if change["rollback"] == true {
             cells[5].insert_str(0, "(rollback) ");
         }
@@ -125,6 +149,6 @@ pub fn alias_history_table(all: &Value) -> TitledTable {
     TitledTable::with_columns(
         "aliases",
         &[("time", NoWrap), ("alias", Left), ("version", Right), ("previous", Right), ("changed by", Left), ("reason", Left)],
-        items(all).rev().map(row).collect(),
+        items(changes).rev().map(row).collect(),
     )
 }

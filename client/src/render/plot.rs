@@ -2,14 +2,17 @@
 
 use super::OutputStyle;
 
+/// Partial blocks, indexed by their width in eighths of a character.
 const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
+/// Sparkline characters, from lowest to highest.
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+/// ASCII replacements for [`LEVELS`].
 const PLAIN_LEVELS: [char; 8] = ['_', '.', '-', '~', '=', '+', '*', '#'];
 
 /// Returns a bar that fills the fraction `share` (0 to 1) of `width` columns. Any positive fraction is visible.
-pub fn bar(share: f64, width: usize, look: &OutputStyle) -> String {
+pub fn bar(share: f64, width: usize, style: &OutputStyle) -> String {
     let share = if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 };
-    if look.plain {
+    if style.plain {
         let full = (share * width as f64).round() as usize;
         return "#".repeat(full.max(usize::from(share > 0.0)));
     }
@@ -21,18 +24,18 @@ pub fn bar(share: f64, width: usize, look: &OutputStyle) -> String {
 /// Returns a sparkline of at most `width` columns, scaled between the minimum and maximum of `values`.
 ///
 /// Longer inputs are sampled evenly from the first value to the last. Non-finite values are drawn as spaces.
-pub fn sparkline(values: &[f64], width: usize, look: &OutputStyle) -> String {
+pub fn sparkline(values: &[f64], width: usize, style: &OutputStyle) -> String {
     let columns = values.len().min(width);
     let finite = || values.iter().copied().filter(|v| v.is_finite());
     let (low, high) = (finite().fold(f64::INFINITY, f64::min), finite().fold(f64::NEG_INFINITY, f64::max));
-    let levels = if look.plain { PLAIN_LEVELS } else { LEVELS };
+    let levels = if style.plain { PLAIN_LEVELS } else { LEVELS };
     let level = |value: f64| match value {
         v if !v.is_finite() => ' ',
         v if high > low => levels[(((v - low) / (high - low)) * 7.0).round() as usize],
         _ => levels[0],
     };
-    let chosen = |column: usize| column * (values.len() - 1) / (columns - 1).max(1);
-    (0..columns).map(|column| level(values[chosen(column)])).collect()
+    let sample_index = |column: usize| column * (values.len() - 1) / (columns - 1).max(1);
+    (0..columns).map(|column| level(values[sample_index(column)])).collect()
 }
 
 #[cfg(test)]

@@ -14,77 +14,79 @@ const LOW_CARDINALITY: u64 = 6;
 const MAX_TOP_VALUES: usize = 3;
 
 /// Renders the training data profile in a manifest's `profile` key: the prepared columns, then the predictions.
-pub fn profile_table(manifest: &Value, look: &OutputStyle) -> Option<String> {
+pub fn profile_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
     let profile = manifest.get("profile")?;
     let (columns, predictions) = (list(profile, "columns"), list(profile, "predictions"));
-    let of = |column: &Value| profile_row(profile, column, look);
-    let rows: Vec<Vec<String>> = columns.iter().take(MAX_COLUMNS).chain(predictions.iter().take(MAX_COLUMNS)).map(of).collect();
+    let column_row = |column: &Value| profile_row(profile, column, style);
+    let rows: Vec<Vec<String>> =
+        columns.iter().take(MAX_COLUMNS).chain(predictions.iter().take(MAX_COLUMNS)).map(column_row).collect();
     let header = [
         ("training data", ColumnAlign::Left),
         ("missing", ColumnAlign::Right),
         ("distinct", ColumnAlign::Right),
         ("p5 .. p50 .. p95, or top values", ColumnAlign::Left),
     ];
-    let mut shown = (!rows.is_empty()).then(|| tables::table(look, &header, &rows))?;
-    let more = columns.len().saturating_sub(MAX_COLUMNS) + predictions.len().saturating_sub(MAX_COLUMNS);
-    if more > 0 {
-        shown += &format!("  and {} more; use -o json to see all\n", format::count(more as u64));
+    let mut output = (!rows.is_empty()).then(|| tables::table(style, &header, &rows))?;
+    let omitted = columns.len().saturating_sub(MAX_COLUMNS) + predictions.len().saturating_sub(MAX_COLUMNS);
+    if omitted > 0 {
+        output += &format!("  and {} more; use -o json to see all\n", format::count(omitted as u64));
     }
-    Some(shown)
+    Some(output)
 }
 
-fn profile_row(profile: &Value, column: &Value, look: &OutputStyle) -> Vec<String> {
+fn profile_row(profile: &Value, column: &Value, style: &OutputStyle) -> Vec<String> {
     let (rows, missing) = (count(column, "rows").unwrap_or(0), count(column, "missing").unwrap_or(0));
     let distinct = count(column, "distinct").unwrap_or(0);
-    let about = if column.get("exact").and_then(Value::as_bool) == Some(false) { "~" } else { "" };
-    let ranged = column
+    let approximate_mark = if column.get("exact").and_then(Value::as_bool) == Some(false) { "~" } else { "" };
+    let quantiles = column
         .get("numbers")
         .filter(|_| distinct > LOW_CARDINALITY)
-        .and_then(|numbers| format_quantiles(profile, column, numbers, look));
+        .and_then(|numbers| format_quantiles(profile, column, numbers, style));
     vec![
         text(column, "name").unwrap_or_default().to_owned(),
         format::percent(missing as f64 / rows.max(1) as f64),
-        format!("{about}{}", format::count(distinct)),
-        ranged.unwrap_or_else(|| format_top_values(column)),
+        format!("{approximate_mark}{}", format::count(distinct)),
+        quantiles.unwrap_or_else(|| format_top_values(column)),
     ]
 }
 
 /// Formats the 5th percentile, the median and the 95th percentile.
-fn format_quantiles(profile: &Value, column: &Value, numbers: &Value, look: &OutputStyle) -> Option<String> {
+fn format_quantiles(profile: &Value, column: &Value, numbers: &Value, style: &OutputStyle) -> Option<String> {
     let probabilities = list(profile, "probabilities");
     let quantile = |probability: f64| {
-        let at = probabilities.iter().position(|p| p.as_f64() == Some(probability))?;
-        Some(format_typed_value(list(numbers, "quantiles").get(at)?.as_f64()?, column))
+        let index = probabilities.iter().position(|p| p.as_f64() == Some(probability))?;
+        Some(format_typed_value(list(numbers, "quantiles").get(index)?.as_f64()?, column))
     };
-    let dots = if look.plain { ".." } else { "…" };
+    let dots = if style.plain { ".." } else { "…" };
     Some([quantile(0.05)?, quantile(0.5)?, quantile(0.95)?].join(&format!(" {dots} ")))
 }
 
 /// Formats the most frequent values, each with its percentage of the sampled rows.
 fn format_top_values(column: &Value) -> String {
     let sampled = count(column, "sampled").unwrap_or(0).max(1) as f64;
-    let one = |value: &Value| {
+    let format_entry = |value: &Value| {
         let share = format::percent(count(value, "rows").unwrap_or(0) as f64 / sampled);
         let name = value.get("value").map(|value| match value.as_f64() {
             Some(number) => format_typed_value(number, column),
-            None => super::value::shown(value),
+            None => super::value::display_value(value),
         });
         format!("{} {share}", name.unwrap_or_default())
     };
-    list(column, "top").iter().take(MAX_TOP_VALUES).map(one).collect::<Vec<_>>().join(", ")
+    list(column, "top").iter().take(MAX_TOP_VALUES).map(format_entry).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a numeric statistic according to the column's type: as a boolean, a date or a number.
 fn format_typed_value(value: f64, column: &Value) -> String {
-    let date = |seconds: f64| chrono::DateTime::from_timestamp(seconds as i64, 0).map(|at| at.format("%Y-%m-%d").to_string());
-    let known = match text(column, "type") {
+    let date = |seconds: f64| chrono::DateTime::from_timestamp(seconds as i64, 0).map(|time| time.format("%Y-%m-%d").to_string());
+    // Dates are stored as days and timestamps as nanoseconds since the Unix epoch.
+    let typed_text = match text(column, "type") {
         Some("bool") => Some((value != 0.0).to_string()),
         Some("date") => date(value * 86_400.0),
         Some("timestamp") => date(value / 1e9),
         _ => None,
     };
-    let whole = || if value.fract() == 0.0 && value.abs() < 1e7 { format!("{value}") } else { format::number(value) };
-    known.unwrap_or_else(whole)
+    let format_plain = || if value.fract() == 0.0 && value.abs() < 1e7 { format!("{value}") } else { format::number(value) };
+    typed_text.unwrap_or_else(format_plain)
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl ProgressReporter {
     /// Creates a reporter for stderr: JSON Lines if `SHEAF_PROGRESS=json`, bars in a terminal, and plain lines
     /// otherwise.
     pub fn stderr() -> Self {
-        if std::env::var(FORMAT_VARIABLE).is_ok_and(|form| form == "json") {
+        if std::env::var(FORMAT_VARIABLE).is_ok_and(|value| value == "json") {
             Self::json_lines(Box::new(std::io::stderr()))
         } else if std::io::stderr().is_terminal() {
             Self(ProgressOutput::Bars(MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(8))))
@@ -140,9 +140,9 @@ impl PhaseState {
 }
 
 impl PhaseTracker {
-    /// Adds `by` to the amount of completed work.
-    pub fn advance(&self, by: u64) {
-        self.update(|state| state.done += by);
+    /// Adds `amount` to the completed work.
+    pub fn advance(&self, amount: u64) {
+        self.update(|state| state.done += amount);
     }
 
     /// Sets the amount of completed work.
@@ -194,7 +194,7 @@ impl PhaseTracker {
     /// Applies `change` to the state, and writes a log line or JSON event if enough time has passed since the last one.
     fn update(&self, change: impl FnOnce(&mut PhaseState)) {
         let mut state = self.lock();
-        let before = state.step;
+        let previous_step = state.step;
         change(&mut state);
         let now = Instant::now();
         if let ProgressOutput::JsonLines(writer) = &self.inner.output
@@ -204,9 +204,9 @@ impl PhaseTracker {
             write_line(writer, &json_events::running(&self.inner, &state));
         }
         let ProgressOutput::Lines(writer) = &self.inner.output else { return };
-        let since = now - state.last_line.unwrap_or(self.inner.started);
-        let told = state.step != before && state.step.is_some_and(|(step, _)| step.is_power_of_two());
-        if since >= LINE_INTERVAL || (told && since >= STEP_LINE_INTERVAL) {
+        let elapsed = now - state.last_line.unwrap_or(self.inner.started);
+        let is_milestone_step = state.step != previous_step && state.step.is_some_and(|(step, _)| step.is_power_of_two());
+        if elapsed >= LINE_INTERVAL || (is_milestone_step && elapsed >= STEP_LINE_INTERVAL) {
             state.last_line = Some(now);
             write_line(writer, &running_line(&self.inner, &state, self.inner.started.elapsed().as_secs_f64()));
         }
@@ -312,9 +312,9 @@ fn format_worker_count(workers: u32) -> String {
 /// remaining space.
 fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -> String {
     let name: String = phase.name.chars().take(width / 3).collect();
-    let known = state.total.filter(|total| *total > 0);
-    let share = known.map(|total| state.done.min(total) as f64 / total as f64);
-    let done = match known {
+    let known_total = state.total.filter(|total| *total > 0);
+    let share = known_total.map(|total| state.done.min(total) as f64 / total as f64);
+    let done = match known_total {
         Some(total) => format!("{}/{} {}", format::count(state.done), format::count(total), phase.unit),
         None if state.done > 0 => pluralize(state.done, phase.unit),
         None => format::seconds(seconds),
@@ -327,20 +327,21 @@ fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -
     let workers = if state.workers > 0 { format_worker_count(state.workers) } else { String::new() };
     // The fields in display order, each with a rank. The highest rank is dropped first.
     let parts = [(done, 1), (rate, 2), (step_text(state), 0), (workers, 3)];
-    let mut room = width.saturating_sub(name.chars().count().max(12) + 1 + if share.is_some() { BAR_WIDTH.0 } else { 0 });
-    let mut kept = [false; 4];
-    for importance in 0..parts.len() {
-        let Some(at) = parts.iter().position(|(text, rank)| *rank == importance && !text.is_empty()) else { continue };
-        let length = parts[at].0.chars().count() + 2;
-        if length <= room {
-            room -= length;
-            kept[at] = true;
+    // Reserve the name, which is padded to 12 characters, a space, and the minimum bar width.
+    let mut spare_width = width.saturating_sub(name.chars().count().max(12) + 1 + if share.is_some() { BAR_WIDTH.0 } else { 0 });
+    let mut is_visible = [false; 4];
+    for priority in 0..parts.len() {
+        let Some(index) = parts.iter().position(|(text, rank)| *rank == priority && !text.is_empty()) else { continue };
+        let length = parts[index].0.chars().count() + 2;
+        if length <= spare_width {
+            spare_width -= length;
+            is_visible[index] = true;
         }
     }
-    let bar_width = (BAR_WIDTH.0 + room).min(BAR_WIDTH.1);
+    let bar_width = (BAR_WIDTH.0 + spare_width).min(BAR_WIDTH.1);
     let bar = share
         .map_or_else(String::new, |share| format!(" {:<bar_width$}", plot::bar(share, bar_width, &OutputStyle::terminal(80))));
-    let texts = parts.iter().zip(kept).filter(|(_, kept)| *kept).map(|((text, _), _)| format!("  {text}"));
+    let texts = parts.iter().zip(is_visible).filter(|(_, is_visible)| *is_visible).map(|((text, _), _)| format!("  {text}"));
     format!("{name:<12}{bar}{}", texts.collect::<String>()).trim_end().to_owned()
 }
 

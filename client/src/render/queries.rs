@@ -8,11 +8,11 @@ use super::jobs::{elide_middle, format_time_ago};
 use super::{ColumnAlign, OutputStyle, StatusMark, format, key_value_list, table};
 
 /// Renders a list of queries.
-pub fn query_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &OutputStyle) -> String {
-    if questions.is_empty() {
+pub fn query_table(queries: &[v1::QuestionSummary], now_ms: u64, style: &OutputStyle) -> String {
+    if queries.is_empty() {
         return "no queries; run one with `sheaf sql`".to_owned();
     }
-    let heads = [
+    let headers = [
         ("query", ColumnAlign::NoWrap),
         ("user", ColumnAlign::Left),
         ("state", ColumnAlign::NoWrap),
@@ -30,34 +30,34 @@ pub fn query_table(questions: &[v1::QuestionSummary], now_ms: u64, look: &Output
             elide_middle(&collapse_whitespace(&q.sql)),
         ]
     };
-    table(look, &heads, &questions.iter().map(row).collect::<Vec<_>>())
+    table(style, &headers, &queries.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Renders the details of a query. An error, if any, comes first.
-pub fn query_card(question: &v1::QuestionSummary, now_ms: u64, look: &OutputStyle) -> String {
-    let failed = !question.error.is_empty();
+pub fn query_card(query: &v1::QuestionSummary, now_ms: u64, style: &OutputStyle) -> String {
+    let failed = !query.error.is_empty();
     let error =
-        if failed { format!("{} {}\n\n", look.mark(StatusMark::Fail), escape_message(&question.error)) } else { String::new() };
-    let known = [
-        ("state", question.state.clone()),
-        ("user", format!("{} from {}", submitter_name(question), question.address)),
-        ("started", format_time_ago(question.started_ms, now_ms)),
-        ("time", format_elapsed(question, now_ms)),
-        ("progress", if failed { String::new() } else { status_summary(question) }),
-        ("statement", question.sql.clone()),
+        if failed { format!("{} {}\n\n", style.mark(StatusMark::Fail), escape_message(&query.error)) } else { String::new() };
+    let properties = [
+        ("state", query.state.clone()),
+        ("user", format!("{} from {}", submitter_name(query), query.address)),
+        ("started", format_time_ago(query.started_ms, now_ms)),
+        ("time", format_elapsed(query, now_ms)),
+        ("progress", if failed { String::new() } else { status_summary(query) }),
+        ("statement", query.sql.clone()),
     ];
-    let known: Vec<_> =
-        known.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.to_owned(), text)).collect();
-    let title = look.bold(&format!("Query {}", question.question));
-    format!("{error}{title}\n{}{}", key_value_list(&known, look), stage_section(&question.stages, look))
+    let properties: Vec<_> =
+        properties.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.to_owned(), text)).collect();
+    let title = style.bold(&format!("Query {}", query.question));
+    format!("{error}{title}\n{}{}", key_value_list(&properties, style), stage_section(&query.stages, style))
 }
 
 /// Renders the table of query stages, or an empty string if there are none.
-pub fn stage_section(stages: &[v1::QueryStage], look: &OutputStyle) -> String {
+pub fn stage_section(stages: &[v1::QueryStage], style: &OutputStyle) -> String {
     if stages.is_empty() {
         return String::new();
     }
-    let heads = [
+    let headers = [
         ("stage", ColumnAlign::Right),
         ("state", ColumnAlign::NoWrap),
         ("tasks", ColumnAlign::NoWrap),
@@ -67,7 +67,7 @@ pub fn stage_section(stages: &[v1::QueryStage], look: &OutputStyle) -> String {
         ("operators", ColumnAlign::Left),
     ];
     let rows: Vec<Vec<String>> = stages.iter().map(|stage| stage_cells(stage, format::count).into()).collect();
-    format!("\n{} (per task: min/median/max)\n{}", look.bold("Query stages"), table(look, &heads, &rows))
+    format!("\n{} (per task: min/median/max)\n{}", style.bold("Query stages"), table(style, &headers, &rows))
 }
 
 /// Returns the cells of a stage: number, state, tasks, rows, rows per task, seconds per task, and operators.
@@ -77,12 +77,12 @@ pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String;
     let spread = |spread: Option<v1::Spread>, write: fn(u64) -> String| {
         spread.map(|s| [s.min, s.median, s.max].map(write).join("/")).unwrap_or_default()
     };
-    let begun = |text: String| if stage.tasks > 0 { text } else { String::new() };
+    let if_started = |text: String| if stage.tasks > 0 { text } else { String::new() };
     [
         stage.stage.to_string(),
         stage.state.clone(),
-        begun(format!("{}/{}", stage.tasks_done, stage.tasks)),
-        begun(count(stage.rows)),
+        if_started(format!("{}/{}", stage.tasks_done, stage.tasks)),
+        if_started(count(stage.rows)),
         spread(stage.task_rows, count),
         spread(stage.task_ms, |ms| format!("{:.*}", if ms < 9_995 { 2 } else { 0 }, ms as f64 / 1e3)),
         stage.does.clone(),
@@ -91,22 +91,22 @@ pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String;
 
 /// Summarizes the progress of the first running stage.
 pub fn running_stage_summary(stages: &[v1::QueryStage]) -> Option<String> {
-    let now = stages.iter().find(|stage| stage.state == "running")?;
-    Some(format!("stage {} of {}, {} of {} tasks", now.stage, stages.len(), now.tasks_done, now.tasks))
+    let current = stages.iter().find(|stage| stage.state == "running")?;
+    Some(format!("stage {} of {}, {} of {} tasks", current.stage, stages.len(), current.tasks_done, current.tasks))
 }
 
 /// Returns the authenticated identity that submitted the query, followed by the self-reported user name if it differs.
-pub fn submitter_name(question: &v1::QuestionSummary) -> String {
-    match question.user.is_empty() || question.user == question.asker {
-        true => question.asker.clone(),
-        false => format!("{} ({})", question.asker, question.user),
+pub fn submitter_name(query: &v1::QuestionSummary) -> String {
+    match query.user.is_empty() || query.user == query.asker {
+        true => query.asker.clone(),
+        false => format!("{} ({})", query.asker, query.user),
     }
 }
 
 /// Formats how long the query ran, or has been running.
-pub fn format_elapsed(question: &v1::QuestionSummary, now_ms: u64) -> String {
-    let end = if question.ended_ms > 0 { question.ended_ms } else { now_ms };
-    format::seconds(end.saturating_sub(question.started_ms) as f64 / 1e3)
+pub fn format_elapsed(query: &v1::QuestionSummary, now_ms: u64) -> String {
+    let end = if query.ended_ms > 0 { query.ended_ms } else { now_ms };
+    format::seconds(end.saturating_sub(query.started_ms) as f64 / 1e3)
 }
 
 /// Collapses the whitespace in a SQL statement so that it fits on one line.
@@ -114,34 +114,34 @@ pub fn collapse_whitespace(sql: &str) -> String {
     sql.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn status_summary(question: &v1::QuestionSummary) -> String {
-    let computed = question.stages.last().is_some_and(|stage| stage.state == "done");
-    match question.rows {
+fn status_summary(query: &v1::QuestionSummary) -> String {
+    let is_computed = query.stages.last().is_some_and(|stage| stage.state == "done");
+    match query.rows {
         Some(rows) => format!("{} {}", format::count(rows), if rows == 1 { "row" } else { "rows" }),
-        None if question.ended_ms > 0 => question.error.lines().next().unwrap_or_default().to_owned(),
-        None if !question.waiting.is_empty() => question.waiting.clone(),
-        None if computed => "sending rows".to_owned(),
-        None => running_stage_summary(&question.stages).unwrap_or_else(|| "planning".to_owned()),
+        None if query.ended_ms > 0 => query.error.lines().next().unwrap_or_default().to_owned(),
+        None if !query.waiting.is_empty() => query.waiting.clone(),
+        None if is_computed => "sending rows".to_owned(),
+        None => running_stage_summary(&query.stages).unwrap_or_else(|| "planning".to_owned()),
     }
 }
 
 /// Converts a query summary to JSON.
-pub fn query_json(question: &v1::QuestionSummary) -> Value {
+pub fn query_json(query: &v1::QuestionSummary) -> Value {
     let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
     json!({
-        "query": question.question,
-        "question": question.question,
-        "asker": question.asker,
-        "user": text(&question.user),
-        "address": question.address,
-        "sql": question.sql,
-        "state": question.state,
-        "waiting": text(&question.waiting),
-        "started_ms": question.started_ms,
-        "ended_ms": (question.ended_ms > 0).then_some(question.ended_ms),
-        "rows": question.rows,
-        "error": text(&question.error),
-        "stages": stages_json(&question.stages),
+        "query": query.question,
+        "question": query.question,
+        "asker": query.asker,
+        "user": text(&query.user),
+        "address": query.address,
+        "sql": query.sql,
+        "state": query.state,
+        "waiting": text(&query.waiting),
+        "started_ms": query.started_ms,
+        "ended_ms": (query.ended_ms > 0).then_some(query.ended_ms),
+        "rows": query.rows,
+        "error": text(&query.error),
+        "stages": stages_json(&query.stages),
     })
 }
 

@@ -28,8 +28,9 @@ use crate::cli::DEFAULT_STORE;
 const SPLIT_ORDER: [&str; 3] = ["train", "validation", "test"];
 
 /// Renders every section for which the job result has data. The output ends with a newline.
-pub fn job_result(result: &JobResult, look: &OutputStyle) -> String {
-    if result.monitor.as_ref().is_some_and(|seen| seen.source == "monitor") {
+pub fn job_result(result: &JobResult, style: &OutputStyle) -> String {
+    // A monitoring job trains nothing, so its report has fewer sections.
+    if result.monitor.as_ref().is_some_and(|observation| observation.source == "monitor") {
         let sections = [
             headline,
             metrics_table,
@@ -39,81 +40,83 @@ pub fn job_result(result: &JobResult, look: &OutputStyle) -> String {
             super::monitoring::monitoring_section,
             next_steps_section,
         ];
-        return sections.iter().filter_map(|section| section(result, look)).collect::<Vec<_>>().join("\n");
+        return sections.iter().filter_map(|section| section(result, style)).collect::<Vec<_>>().join("\n");
     }
     let sections = [
-        headline(result, look),
-        analysis::leaderboard(result).map(|sheet| sheet.render(look)),
-        metrics_table(result, look),
-        cross_validation_section(result, look),
-        analysis::backtest_table(result).map(|sheet| sheet.render(look)),
-        classes::per_class_metrics(result, look),
-        classes::confusion_matrix(result, look),
-        analysis::analysis_sections(result, look),
-        super::monitoring::monitoring_section(result, look),
-        thresholds_section(result, look),
-        checks::checks_section(result, look),
-        training_section(result, look),
-        timing_section(result, look),
-        outputs_section(result, look),
-        warnings_section(result, look),
-        model_section(result, look),
-        next_steps_section(result, look),
+        headline(result, style),
+        analysis::leaderboard(result).map(|table| table.render(style)),
+        metrics_table(result, style),
+        cross_validation_section(result, style),
+        analysis::backtest_table(result).map(|table| table.render(style)),
+        classes::per_class_metrics(result, style),
+        classes::confusion_matrix(result, style),
+        analysis::analysis_sections(result, style),
+        super::monitoring::monitoring_section(result, style),
+        thresholds_section(result, style),
+        checks::checks_section(result, style),
+        training_section(result, style),
+        timing_section(result, style),
+        outputs_section(result, style),
+        warnings_section(result, style),
+        model_section(result, style),
+        next_steps_section(result, style),
     ];
-    let shown: Vec<String> = sections.into_iter().flatten().collect();
-    shown.join("\n")
+    let rendered: Vec<String> = sections.into_iter().flatten().collect();
+    rendered.join("\n")
 }
 
 /// Renders a heading above `body`. Returns `None` if `body` is empty.
-pub(super) fn section(look: &OutputStyle, heading: &str, body: String) -> Option<String> {
-    (!body.is_empty()).then(|| format!("{}\n{body}", look.bold(heading)))
+pub(super) fn section(style: &OutputStyle, heading: &str, body: String) -> Option<String> {
+    (!body.is_empty()).then(|| format!("{}\n{body}", style.bold(heading)))
 }
 
-fn headline(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn headline(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let state = result.state.map_or("unknown", ResultState::name);
     let seconds = result.total_seconds();
     let rows = total_rows(result);
-    let mut parts = vec![look.bold(result.name.as_deref().unwrap_or("job")), state.to_owned()];
+    let mut parts = vec![style.bold(result.name.as_deref().unwrap_or("job")), state.to_owned()];
     if rows > 0 {
         parts.push(format!("{} rows", format::count(rows)));
     }
     if seconds > 0.0 {
         parts.push(format::seconds(seconds));
     }
-    let separator = if look.plain { ", " } else { " · " };
+    let separator = if style.plain { ", " } else { " · " };
     let mut lines = format!("{}\n", parts.join(separator));
     if let Some(job) = result.job.get() {
         lines += &format!("  job {job}\n");
     }
     if let Some(error) = &result.error {
-        lines += &format!("  {} {}\n", look.mark(StatusMark::Fail), wrap(error, look.width - 7, 4));
+        lines += &format!("  {} {}\n", style.mark(StatusMark::Fail), wrap(error, style.width - 7, 4));
     }
     Some(lines)
 }
 
 /// Returns the number of prepared or scored rows, or else the sum over the data splits.
 fn total_rows(result: &JobResult) -> u64 {
-    let of = |name: &str| result.row_count(name);
-    of(PREPARED_ROWS).or_else(|| of(SCORED_ROWS)).unwrap_or_else(|| SPLIT_ORDER.iter().filter_map(|s| of(s)).sum())
+    let row_count = |name: &str| result.row_count(name);
+    row_count(PREPARED_ROWS)
+        .or_else(|| row_count(SCORED_ROWS))
+        .unwrap_or_else(|| SPLIT_ORDER.iter().filter_map(|s| row_count(s)).sum())
 }
 
-/// Returns the data splits under `key` in display order.
+/// Returns the data splits and their values in display order.
 fn sorted_splits<T>(by_split: Option<&BTreeMap<String, T>>) -> Vec<(&str, &T)> {
-    let mut found: Vec<(&str, &T)> = by_split.into_iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
-    found.sort_by_key(|(name, _)| (SPLIT_ORDER.iter().position(|s| s == name).unwrap_or(SPLIT_ORDER.len()), *name));
-    found
+    let mut splits: Vec<(&str, &T)> = by_split.into_iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
+    splits.sort_by_key(|(name, _)| (SPLIT_ORDER.iter().position(|s| s == name).unwrap_or(SPLIT_ORDER.len()), *name));
+    splits
 }
 
 /// Renders a table with one row per metric and one column per data split.
-fn metrics_table(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    Some(tabulate_metrics(result, look)? + &undefined_metrics(result, look))
+fn metrics_table(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    Some(tabulate_metrics(result, style)? + &undefined_metrics(result, style))
 }
 
 /// Returns the metrics table without the reasons why some values are undefined.
-pub(super) fn tabulate_metrics(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let segments = sorted_splits(result.metrics.as_ref());
+pub(super) fn tabulate_metrics(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let splits = sorted_splits(result.metrics.as_ref());
     let mut names: Vec<&str> = Vec::new();
-    for (_, metrics) in &segments {
+    for (_, metrics) in &splits {
         let new = metrics.keys().map(String::as_str);
         names.extend(new.filter(|n| !names.contains(n)).collect::<Vec<_>>());
     }
@@ -121,35 +124,35 @@ pub(super) fn tabulate_metrics(result: &JobResult, look: &OutputStyle) -> Option
         return None;
     }
     let mut columns = vec![("metric", ColumnAlign::Left)];
-    columns.extend(segments.iter().map(|(name, _)| (*name, ColumnAlign::Right)));
+    columns.extend(splits.iter().map(|(name, _)| (*name, ColumnAlign::Right)));
     let line = |name: &str, cell: &dyn Fn(&str, &MetricValues) -> String| {
-        let cells = segments.iter().map(|(segment, metrics)| cell(segment, metrics));
+        let cells = splits.iter().map(|(split, metrics)| cell(split, metrics));
         std::iter::once(name.to_owned()).chain(cells).collect::<Vec<String>>()
     };
     let mut rows: Vec<Vec<String>> =
         names.iter().map(|name| line(name, &|_, metrics| format_optional(metrics.get(*name).copied().flatten()))).collect();
-    let counts = line("rows", &|segment, _| result.row_count(segment).map_or_else(|| "-".to_owned(), format::count));
+    let counts = line("rows", &|split, _| result.row_count(split).map_or_else(|| "-".to_owned(), format::count));
     if counts.iter().skip(1).any(|n| n != "-") {
         rows.push(counts);
     }
-    Some(tables::table(look, &columns, &rows))
+    Some(tables::table(style, &columns, &rows))
 }
 
 /// Renders one line per undefined metric, with the reason.
-fn undefined_metrics(result: &JobResult, look: &OutputStyle) -> String {
-    let lines = sorted_splits(result.undefined.get()).into_iter().flat_map(|(segment, metrics)| {
-        metrics.iter().map(move |(metric, why)| format!("{segment}.{metric} is not defined: {}", why.as_str()))
+fn undefined_metrics(result: &JobResult, style: &OutputStyle) -> String {
+    let lines = sorted_splits(result.undefined.get()).into_iter().flat_map(|(split, metrics)| {
+        metrics.iter().map(move |(metric, reason)| format!("{split}.{metric} is not defined: {}", reason.as_str()))
     });
-    lines.map(|line| format!("  {}\n", wrap(&line, look.width - 2, 4))).collect()
+    lines.map(|line| format!("  {}\n", wrap(&line, style.width - 2, 4))).collect()
 }
 
 /// Renders the mean, standard deviation and range of each metric across the cross-validation folds.
-fn cross_validation_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn cross_validation_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let folds = result.folds.as_ref()?;
     let row = |(name, metric): (&String, &FoldMetric)| {
         let values: Vec<f64> = metric.values.iter().flatten().copied().collect();
         let end =
-            |least: fn(f64, f64) -> f64| values.iter().copied().reduce(least).map_or_else(|| "-".to_owned(), format::number);
+            |select: fn(f64, f64) -> f64| values.iter().copied().reduce(select).map_or_else(|| "-".to_owned(), format::number);
         vec![name.clone(), format_optional(metric.mean), format_optional(metric.std), end(f64::min), end(f64::max)]
     };
     let rows: Vec<Vec<String>> = folds.metrics.iter().map(row).collect();
@@ -160,88 +163,91 @@ fn cross_validation_section(result: &JobResult, look: &OutputStyle) -> Option<St
         ("min", ColumnAlign::Right),
         ("max", ColumnAlign::Right),
     ];
-    let heading = look.bold(&format!("cross-validation ({} folds)", folds.count));
-    (!rows.is_empty()).then(|| format!("{heading}\n{}", tables::table(look, &columns, &rows)))
+    let heading = style.bold(&format!("cross-validation ({} folds)", folds.count));
+    (!rows.is_empty()).then(|| format!("{heading}\n{}", tables::table(style, &columns, &rows)))
 }
 
-fn thresholds_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn thresholds_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let line = |limit: &LimitResult| {
         let name = escape_value(&limit.name);
         let bound = |bound: Option<f64>, sign: &str| match &limit.model {
             Some(model) => bound.map(|n| format!("{sign} {} ({model})", format::number(n))),
             None => bound.map(|n| format!("{sign} {n}")),
         };
-        let (least, most) = if look.plain { (">=", "<=") } else { ("≥", "≤") };
-        let bounds: Vec<String> = [bound(limit.min, least), bound(limit.max, most)].into_iter().flatten().collect();
+        let (min_sign, max_sign) = if style.plain { (">=", "<=") } else { ("≥", "≤") };
+        let bounds: Vec<String> = [bound(limit.min, min_sign), bound(limit.max, max_sign)].into_iter().flatten().collect();
         let value = limit.value.map_or_else(|| "undefined".to_owned(), format::number);
-        let mark = look.mark(if limit.passed { StatusMark::Pass } else { StatusMark::Fail });
-        let wanted = if bounds.is_empty() {
+        let mark = style.mark(if limit.passed { StatusMark::Pass } else { StatusMark::Fail });
+        let requirement = if bounds.is_empty() {
             "no baseline to compare with".to_owned()
         } else {
             format!("required {}", bounds.join(" and "))
         };
-        format!("  {mark} {name} is {value}, {wanted}\n")
+        format!("  {mark} {name} is {value}, {requirement}\n")
     };
-    section(look, "metric thresholds", result.limits.iter().flatten().map(line).collect())
+    section(style, "metric thresholds", result.limits.iter().flatten().map(line).collect())
 }
 
-fn training_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn training_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let training = result.training.get()?;
     let losses: Vec<f64> = training.loss.iter().map(|l| l.unwrap_or(f64::NAN)).collect();
-    let mut facts = Vec::new();
+    let mut details = Vec::new();
     // Learners that count trees or epochs stop at a limit; they have no convergence criterion.
     let (iterations, unit) = (u64::from(training.iterations), training.unit.as_deref().unwrap_or("iterations"));
-    facts.push(format!("{} {}", format::count(iterations), if iterations == 1 { unit.trim_end_matches('s') } else { unit }));
+    details.push(format!("{} {}", format::count(iterations), if iterations == 1 { unit.trim_end_matches('s') } else { unit }));
     if training.early_stopping == Some(true) {
-        facts.push("chosen by early stopping".to_owned());
+        details.push("chosen by early stopping".to_owned());
     }
     if training.unit.is_none() {
-        facts.push(if training.converged { "converged" } else { "did not converge" }.to_owned());
+        details.push(if training.converged { "converged" } else { "did not converge" }.to_owned());
     }
     if let (Some(first), Some(last)) = (losses.first(), losses.last()) {
-        let arrow = if look.plain { "to" } else { "→" };
-        facts.push(format!("loss {} {arrow} {}", format::number(*first), format::number(*last)));
+        let arrow = if style.plain { "to" } else { "→" };
+        details.push(format!("loss {} {arrow} {}", format::number(*first), format::number(*last)));
     }
     let validation = training.validation_loss.iter().flatten().copied().min_by(f64::total_cmp);
-    facts.extend(validation.map(|best| format!("best validation loss {}", format::number(best))));
-    let mut body = format!("  {}\n", facts.join(", "));
+    details.extend(validation.map(|best| format!("best validation loss {}", format::number(best))));
+    let mut body = format!("  {}\n", details.join(", "));
     if losses.len() > 1 {
-        body += &format!("  {}\n", plot::sparkline(&losses, (look.width - 4).min(60), look));
+        body += &format!("  {}\n", plot::sparkline(&losses, (style.width - 4).min(60), style));
     }
-    section(look, "training", body)
+    section(style, "training", body)
 }
 
-fn timing_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn timing_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    // Each entry holds the name, the duration in seconds and the row count.
     let phases: Vec<(&str, f64, Option<u64>)> =
         result.phases.iter().flatten().map(|p| (p.name.as_str(), p.seconds, p.rows)).collect();
     let total: f64 = phases.iter().map(|p| p.1).sum();
     let name_width = phases.iter().map(|p| p.0.chars().count()).max().unwrap_or(0);
     let rate = |seconds: f64, rows: Option<u64>| rows.map(|rows| format::rate(rows, seconds, "rows")).unwrap_or_default();
     let rate_width = phases.iter().map(|p| rate(p.1, p.2).chars().count() + 2).max().unwrap_or(0);
-    let bar_width = look.width.saturating_sub(name_width + rate_width + 24).clamp(4, 40);
+    // The duration, the percentage and the gaps take 24 characters.
+    let bar_width = style.width.saturating_sub(name_width + rate_width + 24).clamp(4, 40);
     let line = |(name, seconds, rows): &(&str, f64, Option<u64>)| {
         let share = if total > 0.0 { seconds / total } else { 0.0 };
-        let (bar, rate) = (plot::bar(share, bar_width, look), rate(*seconds, *rows));
+        let (bar, rate) = (plot::bar(share, bar_width, style), rate(*seconds, *rows));
         let (seconds, share) = (format::seconds(*seconds), format::percent(share));
         let text = format!("  {name:<name_width$}  {seconds:>10}  {share:>6}  {bar:<bar_width$}  {rate}");
         format!("{}\n", text.trim_end())
     };
     let mut body: String = phases.iter().map(line).collect();
-    let work = super::timing::timing(result.work.as_deref().unwrap_or_default(), look);
-    if !work.is_empty() {
-        body += &format!("\n{work}");
+    let worker_timings = super::timing::timing(result.work.as_deref().unwrap_or_default(), style);
+    if !worker_timings.is_empty() {
+        body += &format!("\n{worker_timings}");
     }
-    section(look, "time breakdown", body)
+    section(style, "time breakdown", body)
 }
 
-fn outputs_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let facts: Vec<(String, String)> = result.outputs.iter().flatten().map(|path| ("wrote".to_owned(), path.clone())).collect();
-    section(look, "outputs", tables::key_value_list(&facts, look))
+fn outputs_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let properties: Vec<(String, String)> =
+        result.outputs.iter().flatten().map(|path| ("wrote".to_owned(), path.clone())).collect();
+    section(style, "outputs", tables::key_value_list(&properties, style))
 }
 
-fn warnings_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
-    let line = |warning: &String| format!("  {} {}\n", look.mark(StatusMark::Warn), wrap(warning, look.width - 7, 4));
-    section(look, "warnings", result.warnings.iter().flatten().map(line).collect())
+fn warnings_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
+    let line = |warning: &String| format!("  {} {}\n", style.mark(StatusMark::Warn), wrap(warning, style.width - 7, 4));
+    section(style, "warnings", result.warnings.iter().flatten().map(line).collect())
 }
 
 /// Returns `name@version` of the published model.
@@ -249,20 +255,20 @@ fn published_reference(result: &JobResult) -> Option<String> {
     result.model.get()?.published_reference()
 }
 
-fn model_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn model_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let model = result.model.get()?;
-    let mut facts = Vec::new();
+    let mut properties = Vec::new();
     match (published_reference(result), model.reference.as_deref()) {
-        (Some(published), _) => facts.push(("published".to_owned(), published)),
-        (None, Some(used)) => facts.push(("used".to_owned(), used.to_owned())),
+        (Some(published), _) => properties.push(("published".to_owned(), published)),
+        (None, Some(reference)) => properties.push(("used".to_owned(), reference.to_owned())),
         (None, None) => {
             let job = result.job.get().map_or("?", String::as_str);
-            facts.push(("stored".to_owned(), format!("with job {job}, not in the registry")));
+            properties.push(("stored".to_owned(), format!("with job {job}, not in the registry")));
         }
     }
-    facts.extend(result.promotion.as_ref().map(|promotion| ("alias".to_owned(), promotion.text.clone())));
-    facts.push(("sha256".to_owned(), abbreviate_hash(&model.sha256, look.width.saturating_sub(13))));
-    section(look, "model", tables::key_value_list(&facts, look))
+    properties.extend(result.promotion.as_ref().map(|promotion| ("alias".to_owned(), promotion.text.clone())));
+    properties.push(("sha256".to_owned(), abbreviate_hash(&model.sha256, style.width.saturating_sub(13))));
+    section(style, "model", tables::key_value_list(&properties, style))
 }
 
 /// Returns the hash, or its first 32 characters and an ellipsis if it is wider than `width`.
@@ -270,42 +276,42 @@ pub(super) fn abbreviate_hash(hash: &str, width: usize) -> String {
     if hash.len() <= width { hash.to_owned() } else { format!("{}...", hash.chars().take(32).collect::<String>()) }
 }
 
-fn next_steps_section(result: &JobResult, look: &OutputStyle) -> Option<String> {
+fn next_steps_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let failed = result.state == Some(ResultState::Failed);
-    let broken = result.limits.iter().flatten().any(|limit| !limit.passed);
+    let has_violation = result.limits.iter().flatten().any(|limit| !limit.passed);
     let lines: Vec<String> = match (&result.monitor, published_reference(result)) {
-        (Some(seen), _) => {
-            vec![format!("sheaf monitor {} --history{}", seen.model, store_option(result))]
+        (Some(observation), _) => {
+            vec![format!("sheaf monitor {} --history{}", observation.model, store_option(result))]
         }
         (None, Some(model)) => {
             let store = store_option(result);
             vec![format!("sheaf models show {model}{store}"), format!("sheaf predict {model} --table NAME=PATH --to DIR{store}")]
         }
-        _ if broken => {
+        _ if has_violation => {
             vec!["nothing was published because a metric threshold was violated; edit the job file and run it again".to_owned()]
         }
         _ if failed => vec!["nothing was published; fix the error above and run the job again".to_owned()],
         _ => Vec::new(),
     };
     // Do not wrap commands that include a store path, so that they can be copied.
-    let whole = |l: &String| l.contains(" --store ");
-    let line = |l: &String| if whole(l) { format!("  {l}\n") } else { format!("  {}\n", wrap(l, look.width - 2, 2)) };
-    section(look, "next steps", lines.iter().map(line).collect())
+    let has_store_path = |l: &String| l.contains(" --store ");
+    let line = |l: &String| if has_store_path(l) { format!("  {l}\n") } else { format!("  {}\n", wrap(l, style.width - 2, 2)) };
+    section(style, "next steps", lines.iter().map(line).collect())
 }
 
 /// Returns the `--store` option for the job's store, or an empty string for the default store.
 fn store_option(result: &JobResult) -> String {
-    let own = std::path::absolute(DEFAULT_STORE).unwrap_or_default();
+    let default_store = std::path::absolute(DEFAULT_STORE).unwrap_or_default();
     match result.store.as_deref() {
-        Some(store) if Path::new(store) != own => format!(" --store {}", shell_quote(store)),
+        Some(store) if Path::new(store) != default_store => format!(" --store {}", shell_quote(store)),
         _ => String::new(),
     }
 }
 
 /// Quotes `word` for a POSIX shell if necessary.
 fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "/._-:@+".contains(c);
-    if word.chars().all(plain) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    let is_safe = |c: char| c.is_alphanumeric() || "/._-:@+".contains(c);
+    if word.chars().all(is_safe) { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 #[cfg(test)]

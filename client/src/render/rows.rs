@@ -21,28 +21,28 @@ const CELL_GAP: usize = 3;
 const NULL: &str = "NULL";
 
 /// Renders the rows below their column names. The output ends with a newline.
-pub fn rows_table(cells: &TableCells, look: &OutputStyle) -> String {
+pub fn rows_table(cells: &TableCells, style: &OutputStyle) -> String {
     if cells.columns.is_empty() {
         return String::new();
     }
-    let texts: Vec<Vec<String>> =
+    let formatted_rows: Vec<Vec<String>> =
         cells.rows.iter().map(|row| row.iter().map(|cell| format_cell(cell.as_deref())).collect()).collect();
     let names: Vec<String> = cells.columns.iter().map(|column| escape_value(&column.name).into_owned()).collect();
     // The table has one space before the first column and one after the last.
-    let widths = fit_columns(natural_widths(cells, &names, &texts), look.width.saturating_sub(2) + CELL_GAP);
+    let widths = fit_columns(natural_widths(cells, &names, &formatted_rows), style.width.saturating_sub(2) + CELL_GAP);
     let align = |numeric| if numeric { ColumnAlign::Right } else { ColumnAlign::NoWrap };
-    let heads: Vec<(String, ColumnAlign)> = names
+    let headers: Vec<(String, ColumnAlign)> = names
         .iter()
         .zip(&widths)
         .zip(&cells.columns)
         .map(|((name, width), c)| (truncate(name, *width), align(c.numeric)))
         .collect();
-    let heads: Vec<(&str, ColumnAlign)> = heads.iter().map(|(name, align)| (name.as_str(), *align)).collect();
+    let headers: Vec<(&str, ColumnAlign)> = headers.iter().map(|(name, align)| (name.as_str(), *align)).collect();
     let line = |row: &Vec<String>| row.iter().zip(&widths).map(|(text, width)| truncate(text, *width)).collect();
-    let mut text = tables::table(look, &heads, &texts.iter().map(line).collect::<Vec<_>>());
+    let mut text = tables::table(style, &headers, &formatted_rows.iter().map(line).collect::<Vec<_>>());
     if widths.len() < names.len() {
         let hidden = format!("columns that do not fit: {}", names[widths.len()..].join(", "));
-        text.push_str(&format!("{}\n", wrap(&hidden, look.width, 2)));
+        text.push_str(&format!("{}\n", wrap(&hidden, style.width, 2)));
     }
     text
 }
@@ -54,29 +54,32 @@ struct ColumnWidth {
     minimum: usize,
 }
 
-fn natural_widths(cells: &TableCells, names: &[String], texts: &[Vec<String>]) -> Vec<ColumnWidth> {
-    let column = |(at, column): (usize, &crate::rows::ColumnHead)| {
-        let values = texts.iter().map(|row| char_count(&row[at])).max().unwrap_or(0);
-        let name = char_count(&names[at]);
+fn natural_widths(cells: &TableCells, names: &[String], formatted_rows: &[Vec<String>]) -> Vec<ColumnWidth> {
+    let column = |(index, column): (usize, &crate::rows::ColumnHead)| {
+        let value_width = formatted_rows.iter().map(|row| char_count(&row[index])).max().unwrap_or(0);
+        let name_width = char_count(&names[index]);
         match column.no_truncation {
-            true => ColumnWidth { preferred: values.max(name.min(MAX_WIDTH)), minimum: values.max(name.min(MIN_WIDTH)) },
+            true => ColumnWidth {
+                preferred: value_width.max(name_width.min(MAX_WIDTH)),
+                minimum: value_width.max(name_width.min(MIN_WIDTH)),
+            },
             false => {
-                let wanted = values.max(name).min(MAX_WIDTH);
-                ColumnWidth { preferred: wanted, minimum: wanted.min(MIN_WIDTH) }
+                let preferred = value_width.max(name_width).min(MAX_WIDTH);
+                ColumnWidth { preferred, minimum: preferred.min(MIN_WIDTH) }
             }
         }
     };
     cells.columns.iter().enumerate().map(column).collect()
 }
 
-/// Returns the widths of as many leading columns as fit in `room`, counting a gap after each. The widest columns shrink
-/// first.
-fn fit_columns(mut columns: Vec<ColumnWidth>, room: usize) -> Vec<usize> {
-    let narrowest = |columns: &[ColumnWidth]| columns.iter().map(|column| column.minimum + CELL_GAP).sum::<usize>();
-    while columns.len() > 1 && narrowest(&columns) > room {
+/// Returns the widths of as many leading columns as fit in `available_width`, counting a gap after each. The widest
+/// columns shrink first.
+fn fit_columns(mut columns: Vec<ColumnWidth>, available_width: usize) -> Vec<usize> {
+    let min_total_width = |columns: &[ColumnWidth]| columns.iter().map(|column| column.minimum + CELL_GAP).sum::<usize>();
+    while columns.len() > 1 && min_total_width(&columns) > available_width {
         columns.pop();
     }
-    while columns.iter().map(|column| column.preferred + CELL_GAP).sum::<usize>() > room {
+    while columns.iter().map(|column| column.preferred + CELL_GAP).sum::<usize>() > available_width {
         let widest = columns.iter_mut().filter(|column| column.preferred > column.minimum).max_by_key(|column| column.preferred);
         let Some(widest) = widest else { break };
         widest.preferred -= 1;

@@ -17,13 +17,13 @@ pub enum ColumnAlign {
 }
 
 /// Renders a table with a header row. Cells that do not fit are wrapped. The output ends with a newline.
-pub fn table(look: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<String>]) -> String {
+pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_width(u16::try_from(look.width).unwrap_or(u16::MAX));
+    table.set_width(u16::try_from(style.width).unwrap_or(u16::MAX));
     table.force_no_tty();
-    let line = if look.plain { '-' } else { '─' };
+    let line = if style.plain { '-' } else { '─' };
     for part in [TableComponent::HeaderLines, TableComponent::MiddleHeaderIntersections] {
         table.set_style(part, line);
     }
@@ -49,15 +49,15 @@ fn alignment(align: ColumnAlign) -> CellAlignment {
 }
 
 /// Renders `name  value` lines with the values aligned, indented by two spaces. The output ends with a newline.
-pub fn key_value_list(facts: &[(String, String)], look: &OutputStyle) -> String {
-    let names = facts.iter().map(|(name, _)| escape_value(name).chars().count()).max().unwrap_or(0);
+pub fn key_value_list(entries: &[(String, String)], style: &OutputStyle) -> String {
+    let name_width = entries.iter().map(|(name, _)| escape_value(name).chars().count()).max().unwrap_or(0);
     let line = |(name, value): &(String, String)| {
-        let (name, indent) = (escape_value(name), names + 4);
-        let text = super::wrap(value, look.width.saturating_sub(indent).max(20), 0);
+        let (name, indent) = (escape_value(name), name_width + 4);
+        let text = super::wrap(value, style.width.saturating_sub(indent).max(20), 0);
         let text = text.replace('\n', &format!("\n{}", " ".repeat(indent)));
-        format!("  {name}{}  {text}\n", " ".repeat(names - name.chars().count()))
+        format!("  {name}{}  {text}\n", " ".repeat(name_width - name.chars().count()))
     };
-    facts.iter().map(line).collect()
+    entries.iter().map(line).collect()
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ use sheaf_records::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
 use super::tables::{self, ColumnAlign};
 use super::{OutputStyle, format, wrap};
 
-/// What workers do with their time: name, and how it is drawn on a terminal and in plain text.
+/// The activities of a worker, each with its name, its bar character in a terminal, and its bar character in plain
+/// text.
 const ACTIVITIES: [(&str, char, char); 4] = [("read", '▒', 'r'), ("compute", '█', 'c'), ("merge", '▓', 'm'), ("wait", '░', '.')];
 
 /// Maximum number of workers that are listed individually, busiest first.
@@ -23,23 +24,23 @@ const MAX_WORKERS: usize = 8;
 const MIN_WIDTH_FOR_BARS: usize = 78;
 
 /// Returns the seconds that all workers spent in a phase, in the order of [`ACTIVITIES`].
-fn split_seconds(entry: &PhaseTiming) -> [f64; 4] {
+fn activity_seconds(entry: &PhaseTiming) -> [f64; 4] {
     [entry.read_s, entry.compute_s, entry.merge_s, entry.wait_s]
 }
 
 /// Renders the time per phase, the bottleneck, and the steps and workers of the longest phase.
 ///
-/// Returns an empty string if `work` is empty.
-pub fn timing(work: &[PhaseTiming], look: &OutputStyle) -> String {
-    let Some(longest) = longest_phase(work) else { return phase_table(work, look) };
-    let mut out = phase_table(work, look);
-    if let Some(line) = bottleneck_summary(work) {
-        out += &format!("\n  {}\n", wrap(&line, look.width - 2, 2));
+/// Returns an empty string if `phases` is empty.
+pub fn timing(phases: &[PhaseTiming], style: &OutputStyle) -> String {
+    let Some(longest) = longest_phase(phases) else { return phase_table(phases, style) };
+    let mut out = phase_table(phases, style);
+    if let Some(line) = bottleneck_summary(phases) {
+        out += &format!("\n  {}\n", wrap(&line, style.width - 2, 2));
     }
     if let Some(line) = step_summary(longest) {
-        out += &format!("  {}\n", wrap(&line, look.width - 2, 2));
+        out += &format!("  {}\n", wrap(&line, style.width - 2, 2));
     }
-    let workers = worker_table(longest, look);
+    let workers = worker_table(longest, style);
     if !workers.is_empty() {
         out += &format!("\n{workers}");
     }
@@ -48,14 +49,14 @@ pub fn timing(work: &[PhaseTiming], look: &OutputStyle) -> String {
 
 /// Describes the activity that took most of the workers' time in the longest phase, for example `72 % of the workers'
 /// time in train was waiting for worker 3, the slowest`.
-pub fn bottleneck_summary(work: &[PhaseTiming]) -> Option<String> {
-    let entry = longest_phase(work)?;
-    let (wait, all) = (entry.wait_s, split_seconds(entry).iter().sum::<f64>());
-    let mut waited: Vec<(&str, f64)> = entry.waited_for.iter().map(|(w, s)| (w.as_str(), *s)).collect();
-    waited.sort_by(|a, b| b.1.total_cmp(&a.1));
+pub fn bottleneck_summary(phases: &[PhaseTiming]) -> Option<String> {
+    let entry = longest_phase(phases)?;
+    let (wait, total_seconds) = (entry.wait_s, activity_seconds(entry).iter().sum::<f64>());
+    let mut stragglers: Vec<(&str, f64)> = entry.waited_for.iter().map(|(w, s)| (w.as_str(), *s)).collect();
+    stragglers.sort_by(|a, b| b.1.total_cmp(&a.1));
     // Split the waiting time into waiting for stragglers and waiting for everything else.
-    let behind = waited.iter().map(|(_, s)| s).sum::<f64>().min(wait);
-    let slowest = waited.first().map_or_else(String::new, |(worker, _)| match waited.len() {
+    let straggler_wait = stragglers.iter().map(|(_, s)| s).sum::<f64>().min(wait);
+    let slowest = stragglers.first().map_or_else(String::new, |(worker, _)| match stragglers.len() {
         1 => format!("waiting for worker {worker}, the slowest"),
         _ => format!("waiting for the slowest worker, usually worker {worker}"),
     });
@@ -64,117 +65,119 @@ pub fn bottleneck_summary(work: &[PhaseTiming]) -> Option<String> {
         (entry.compute_s, "computing".to_owned()),
         (entry.read_s, format!("reading and encoding{bytes}")),
         (entry.merge_s, "merging partial results".to_owned()),
-        (behind, slowest),
-        (wait - behind, "waiting for the coordinator and the network".to_owned()),
+        (straggler_wait, slowest),
+        (wait - straggler_wait, "waiting for the coordinator and the network".to_owned()),
     ];
-    let (seconds, what) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).filter(|_| all > 0.0)?;
+    let (seconds, activity) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).filter(|_| total_seconds > 0.0)?;
     let phase = &entry.phase;
-    Some(format!("{} of the workers' time in {phase} was {what}", format::percent(seconds / all)))
+    Some(format!("{} of the workers' time in {phase} was {activity}", format::percent(seconds / total_seconds)))
 }
 
 /// Returns the longest of the phases in which workers took part.
-fn longest_phase(work: &[PhaseTiming]) -> Option<&PhaseTiming> {
-    let busy = |entry: &&PhaseTiming| split_seconds(entry).iter().any(|s| *s > 0.0);
-    work.iter().filter(busy).max_by(|a, b| a.wall_s.total_cmp(&b.wall_s))
+fn longest_phase(phases: &[PhaseTiming]) -> Option<&PhaseTiming> {
+    let busy = |entry: &&PhaseTiming| activity_seconds(entry).iter().any(|s| *s > 0.0);
+    phases.iter().filter(busy).max_by(|a, b| a.wall_s.total_cmp(&b.wall_s))
 }
 
 /// Renders the time per activity in each phase, summed over all workers, and the number of shards per worker.
-fn phase_table(work: &[PhaseTiming], look: &OutputStyle) -> String {
-    let few = |entry: &PhaseTiming| (1..=4).contains(&entry.shards.len());
-    let shards = work.iter().any(few);
+fn phase_table(phases: &[PhaseTiming], style: &OutputStyle) -> String {
+    let has_few_workers = |entry: &PhaseTiming| (1..=4).contains(&entry.shards.len());
+    let show_shards = phases.iter().any(has_few_workers);
     let mut columns = vec![("phase", ColumnAlign::Left)];
     columns.extend(ACTIVITIES.map(|(name, ..)| (name, ColumnAlign::Right)));
-    columns.extend(shards.then_some(("shards by worker", ColumnAlign::Right)));
+    columns.extend(show_shards.then_some(("shards by worker", ColumnAlign::Right)));
     let row = |entry: &PhaseTiming| {
-        let parts = split_seconds(entry).map(format::seconds);
+        let parts = activity_seconds(entry).map(format::seconds);
         let mut cells: Vec<String> = std::iter::once(entry.phase.clone()).chain(parts).collect();
-        let taken: Vec<String> = entry.shards.values().map(u64::to_string).collect();
-        cells.extend(shards.then(|| match taken.len() {
+        let shard_counts: Vec<String> = entry.shards.values().map(u64::to_string).collect();
+        cells.extend(show_shards.then(|| match shard_counts.len() {
             0 => "-".to_owned(),
-            1..=4 => taken.join(" + "),
-            many => format!("{many} workers"),
+            1..=4 => shard_counts.join(" + "),
+            worker_count => format!("{worker_count} workers"),
         }));
         cells
     };
-    if work.is_empty() { String::new() } else { tables::table(look, &columns, &work.iter().map(row).collect::<Vec<_>>()) }
+    if phases.is_empty() { String::new() } else { tables::table(style, &columns, &phases.iter().map(row).collect::<Vec<_>>()) }
 }
 
 /// Formats the average step time: `34 steps of 12 ms each: 9.1 ms slowest worker, 1.2 ms update, 0.3 ms broadcast, 1.4
 /// ms overhead`.
 fn step_summary(entry: &PhaseTiming) -> Option<String> {
     let steps = &entry.steps;
-    let many = Some(steps.count).filter(|n| *n > 1)?;
-    let each = |seconds: f64| format::seconds(seconds / many as f64);
+    let step_count = Some(steps.count).filter(|n| *n > 1)?;
+    let per_step = |seconds: f64| format::seconds(seconds / step_count as f64);
     Some(format!(
         "{} steps of {} each: {} slowest worker, {} update, {} broadcast, {} overhead",
-        format::count(many),
-        each(steps.wall_s),
-        each(steps.compute_s),
-        each(steps.update_s),
-        each(steps.broadcast_s),
-        each(steps.overhead_s)
+        format::count(step_count),
+        per_step(steps.wall_s),
+        per_step(steps.compute_s),
+        per_step(steps.update_s),
+        per_step(steps.broadcast_s),
+        per_step(steps.overhead_s)
     ))
 }
 
 /// Renders the workers of a phase, busiest first, each with a stacked bar of its activities.
-fn worker_table(entry: &PhaseTiming, look: &OutputStyle) -> String {
+fn worker_table(entry: &PhaseTiming, style: &OutputStyle) -> String {
     let mut workers: Vec<(&str, [f64; 4], &WorkerTiming)> = entry
         .workers
         .iter()
         .map(|(name, worker)| (name.as_str(), [worker.read_s, worker.compute_s, worker.merge_s, worker.wait_s], worker))
         .collect();
+    // Busy time is everything except waiting, which is the last activity.
     let busy = |parts: &[f64; 4]| parts[0] + parts[1] + parts[2];
     workers.sort_by(|a, b| busy(&b.1).total_cmp(&busy(&a.1)));
-    let (all, longest) = (workers.len(), workers.iter().map(|(_, parts, _)| parts.iter().sum::<f64>()).fold(0.0, f64::max));
-    if all == 0 || longest <= 0.0 {
+    let (worker_count, longest) =
+        (workers.len(), workers.iter().map(|(_, parts, _)| parts.iter().sum::<f64>()).fold(0.0, f64::max));
+    if worker_count == 0 || longest <= 0.0 {
         return String::new();
     }
-    let bars = (look.width >= MIN_WIDTH_FOR_BARS).then(|| (look.width - 66).min(40));
+    let bar_width = (style.width >= MIN_WIDTH_FOR_BARS).then(|| (style.width - 66).min(40));
     let mut columns = vec![(entry.phase.as_str(), ColumnAlign::Left)];
     columns.extend(ACTIVITIES.map(|(name, ..)| (name, ColumnAlign::Right)));
     columns.extend([("rows/s", ColumnAlign::Right)]);
-    columns.extend(bars.map(|_| ("", ColumnAlign::NoWrap)));
+    columns.extend(bar_width.map(|_| ("", ColumnAlign::NoWrap)));
     let row = |(name, parts, worker): &(&str, [f64; 4], &WorkerTiming)| {
         let mut cells = vec![format!("worker {name}")];
         cells.extend(parts.map(format::seconds));
         let rate = Some(worker.rows).filter(|_| busy(parts) > 0.0).map(|rows| (rows as f64 / busy(parts)).round() as u64);
         cells.push(rate.map_or_else(|| "-".to_owned(), format::count));
-        cells.extend(bars.map(|width| stacked_bar(parts, longest, width, look)));
+        cells.extend(bar_width.map(|width| stacked_bar(parts, longest, width, style)));
         cells
     };
     let rows: Vec<Vec<String>> = workers.iter().take(MAX_WORKERS).map(row).collect();
-    let mut out = tables::table(look, &columns, &rows);
-    if bars.is_some() {
+    let mut out = tables::table(style, &columns, &rows);
+    if bar_width.is_some() {
         let names: Vec<String> =
-            ACTIVITIES.iter().map(|(name, sign, plain)| format!("{} {name}", bar_char(look, *sign, *plain))).collect();
+            ACTIVITIES.iter().map(|(name, symbol, plain)| format!("{} {name}", bar_char(style, *symbol, *plain))).collect();
         out += &format!("  {}\n", names.join("  "));
     }
-    if all > MAX_WORKERS {
-        out += &format!("  {}\n", unlisted_workers_summary(entry, all));
+    if worker_count > MAX_WORKERS {
+        out += &format!("  {}\n", unlisted_workers_summary(entry, worker_count));
     }
     out
 }
 
 /// Formats the number of unlisted workers and the minimum, median and maximum busy time.
-fn unlisted_workers_summary(entry: &PhaseTiming, all: usize) -> String {
+fn unlisted_workers_summary(entry: &PhaseTiming, worker_count: usize) -> String {
     let busy = |part: fn(&WorkerSkew) -> f64| entry.skew.as_ref().map(part).map_or_else(|| "-".to_owned(), format::seconds);
     let (min, median, max) = (busy(|skew| skew.min_s), busy(|skew| skew.median_s), busy(|skew| skew.max_s));
-    format!("and {} more; busy time: min {min}, median {median}, max {max}", all - MAX_WORKERS)
+    format!("and {} more; busy time: min {min}, median {median}, max {max}", worker_count - MAX_WORKERS)
 }
 
-fn bar_char(look: &OutputStyle, sign: char, plain: char) -> char {
-    if look.plain { plain } else { sign }
+fn bar_char(style: &OutputStyle, symbol: char, plain: char) -> char {
+    if style.plain { plain } else { symbol }
 }
 
 /// Returns a stacked bar in the order of [`ACTIVITIES`], scaled so that `longest` seconds fill `width` columns.
-fn stacked_bar(parts: &[f64; 4], longest: f64, width: usize, look: &OutputStyle) -> String {
-    let (mut out, mut sum, mut drawn) = (String::new(), 0.0, 0);
-    for (part, (.., sign, plain)) in parts.iter().zip(ACTIVITIES) {
+fn stacked_bar(parts: &[f64; 4], longest: f64, width: usize, style: &OutputStyle) -> String {
+    let (mut out, mut sum, mut filled_columns) = (String::new(), 0.0, 0);
+    for (part, (.., symbol, plain)) in parts.iter().zip(ACTIVITIES) {
         sum += part;
         // Round the cumulative end positions instead of the lengths, so that rounding errors do not add up.
         let end = ((sum / longest) * width as f64).round() as usize;
-        out.extend(std::iter::repeat_n(bar_char(look, sign, plain), end.saturating_sub(drawn)));
-        drawn = drawn.max(end);
+        out.extend(std::iter::repeat_n(bar_char(style, symbol, plain), end.saturating_sub(filled_columns)));
+        filled_columns = filled_columns.max(end);
     }
     out
 }

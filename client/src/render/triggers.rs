@@ -15,29 +15,30 @@ fn firing_state(firing: &TriggerFiring) -> String {
 }
 
 /// Renders a list of triggers.
-pub fn trigger_table(all: &[TriggerStatus], look: &OutputStyle) -> String {
-    let row = |one: &TriggerStatus| {
-        let last = one.firings.last();
-        let state = one.trouble.as_ref().map(|_| "error".to_owned()).or(last.map(firing_state));
-        let [next, last] = [one.next_ms, last.map(|last| last.now_ms)].map(|ms| ms.map_or_else(|| "-".to_owned(), format_time));
-        vec![one.trigger.name.clone(), one.trigger.cause.to_string(), next, last, state.unwrap_or_default()]
+pub fn trigger_table(triggers: &[TriggerStatus], style: &OutputStyle) -> String {
+    let row = |status: &TriggerStatus| {
+        let last = status.firings.last();
+        let state = status.error.as_ref().map(|_| "error".to_owned()).or(last.map(firing_state));
+        let [next, last] =
+            [status.next_ms, last.map(|last| last.now_ms)].map(|ms| ms.map_or_else(|| "-".to_owned(), format_time));
+        vec![status.trigger.name.clone(), status.trigger.condition.to_string(), next, last, state.unwrap_or_default()]
     };
-    let heads = [("trigger", Left), ("when", Left), ("next", NoWrap), ("last", NoWrap), ("state", Left)];
-    TitledTable::with_columns("triggers", &heads, all.iter().map(row).collect())
-        .render_all(look, "no triggers; create one with `sheaf triggers add`")
+    let headers = [("trigger", Left), ("when", Left), ("next", NoWrap), ("last", NoWrap), ("state", Left)];
+    TitledTable::with_columns("triggers", &headers, triggers.iter().map(row).collect())
+        .render_all(style, "no triggers; create one with `sheaf triggers add`")
 }
 
 /// Renders the details of a trigger and its firings, newest first.
-pub fn trigger_card(one: &TriggerStatus, look: &OutputStyle) -> String {
-    let TriggerStatus { trigger, by, next_ms, trouble, firings } = one.clone();
-    let said = [
-        ("when", Some(trigger.cause.to_string())),
+pub fn trigger_card(status: &TriggerStatus, style: &OutputStyle) -> String {
+    let TriggerStatus { trigger, created_by: by, next_ms, error: trouble, firings } = status.clone();
+    let properties = [
+        ("when", Some(trigger.condition.to_string())),
         ("next", next_ms.map(format_time)),
         ("namespace", Some(trigger.namespace)),
         ("added by", Some(by)),
         ("error", trouble),
     ];
-    let said: Vec<_> = said.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?))).collect();
+    let properties: Vec<_> = properties.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?))).collect();
     let row = |firing: &TriggerFiring| {
         let lines =
             [Some(firing.cause.clone()), firing.job.as_ref().map(|job| format!("job {job}")), Some(firing.message.clone())];
@@ -55,8 +56,8 @@ pub fn trigger_card(one: &TriggerStatus, look: &OutputStyle) -> String {
     );
     format!(
         "{}\n{}\n{}",
-        look.bold(&format!("trigger {}", trigger.name)),
-        key_value_list(&said, look),
-        firings.render_all(look, "")
+        style.bold(&format!("trigger {}", trigger.name)),
+        key_value_list(&properties, style),
+        firings.render_all(style, "")
     )
 }

@@ -15,14 +15,14 @@ const MAX_BARS: usize = 25;
 const MAX_CLASSES: usize = 3;
 
 /// Renders titled tables as HTML. Returns `None` if all of them are empty.
-pub fn html_tables(sheets: impl IntoIterator<Item = TitledTable>) -> Option<String> {
-    let one = |sheet: TitledTable| {
-        let heads: Vec<(&str, bool)> =
-            sheet.columns.iter().map(|(name, align)| (name.as_str(), *align == ColumnAlign::Right)).collect();
-        let rows: Vec<Vec<String>> = sheet.rows.iter().map(|row| row.iter().map(escape_html).collect()).collect();
-        Some(format!("<p class=\"quiet\">{}</p>{}", escape_html(&sheet.title), table(&heads, &rows)?))
+pub fn html_tables(tables: impl IntoIterator<Item = TitledTable>) -> Option<String> {
+    let render_table = |titled_table: TitledTable| {
+        let headers: Vec<(&str, bool)> =
+            titled_table.columns.iter().map(|(name, align)| (name.as_str(), *align == ColumnAlign::Right)).collect();
+        let rows: Vec<Vec<String>> = titled_table.rows.iter().map(|row| row.iter().map(escape_html).collect()).collect();
+        Some(format!("<p class=\"quiet\">{}</p>{}", escape_html(&titled_table.title), table(&headers, &rows)?))
     };
-    sheets.into_iter().filter_map(one).reduce(|above, below| above + &below)
+    tables.into_iter().filter_map(render_table).reduce(|above, below| above + &below)
 }
 
 pub fn hyperparameter_search(result: &JobResult) -> Option<String> {
@@ -42,22 +42,25 @@ pub fn metrics_by_slice(result: &JobResult) -> Option<String> {
 }
 
 pub fn decision_threshold(result: &JobResult) -> Option<String> {
-    let rows: Vec<Vec<String>> =
-        analysis::decision_properties(result).into_iter().map(|(name, said)| vec![name, escape_html(said)]).collect();
+    let rows: Vec<Vec<String>> = analysis::decision_properties(result)
+        .into_iter()
+        .map(|(name, description)| vec![name, escape_html(description)])
+        .collect();
     table(&[("", false), ("", false)], &rows)
 }
 
 pub fn explanation_charts(result: &JobResult) -> Option<String> {
-    let found = result.explanation.as_ref()?;
-    let loss = |feature: &PermutationImportance| Some((feature.feature.clone(), feature.mean?));
-    let losses: Vec<(String, f64)> = found.importance.iter().filter_map(loss).take(MAX_BARS).collect();
+    let explanation = result.explanation.as_ref()?;
+    let importance_entry = |feature: &PermutationImportance| Some((feature.feature.clone(), feature.mean?));
+    let importances: Vec<(String, f64)> = explanation.importance.iter().filter_map(importance_entry).take(MAX_BARS).collect();
     let mut figures =
-        vec![figure(&format!("Permutation feature importance ({})", escape_html(&found.metric)), bar_chart(&losses))];
-    for curve in &found.dependence {
+        vec![figure(&format!("Permutation feature importance ({})", escape_html(&explanation.metric)), bar_chart(&importances))];
+    for curve in &explanation.dependence {
         for (class, means) in curve.means.iter().enumerate().take(MAX_CLASSES) {
-            let of = found.classes.iter().flatten().nth(class).map(|class| format!(" (class {class})")).unwrap_or_default();
+            let class_suffix =
+                explanation.classes.iter().flatten().nth(class).map(|class| format!(" (class {class})")).unwrap_or_default();
             figures.push(figure(
-                &escape_html(format!("Partial dependence{of}: {}", curve.feature)),
+                &escape_html(format!("Partial dependence{class_suffix}: {}", curve.feature)),
                 partial_dependence_chart(&curve.values, means),
             ));
         }

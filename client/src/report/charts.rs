@@ -41,15 +41,15 @@ pub fn line_chart(axes: &ChartAxes, lines: &[ChartSeries]) -> Option<String> {
     if lines.iter().all(|line| line.points.len() < 2) {
         return None;
     }
-    let all = || lines.iter().flat_map(|line| line.points.iter().copied());
-    let (x, y) = axis_ranges(axes, all())?;
+    let all_points = || lines.iter().flat_map(|line| line.points.iter().copied());
+    let (x, y) = axis_ranges(axes, all_points())?;
     render_svg(|text| {
         let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
         let mut chart = draw_axes(&root, axes, x, y)?;
-        for (number, line) in lines.iter().filter(|line| !line.points.is_empty()).enumerate() {
+        for (index, line) in lines.iter().filter(|line| !line.points.is_empty()).enumerate() {
             let color = if line.faint {
                 GRID
-            } else if number == 0 {
+            } else if index == 0 {
                 PRIMARY
             } else {
                 SECONDARY
@@ -97,13 +97,14 @@ pub fn histogram(axes: &ChartAxes, values: &[f64]) -> Option<String> {
     }
     let mut counts = [0_u32; BINS];
     values.iter().for_each(|x| counts[(((x - low) / width) as usize).min(BINS - 1)] += 1);
-    let most = f64::from(counts.iter().copied().max()?);
+    let max_count = f64::from(counts.iter().copied().max()?);
     render_svg(|text| {
         let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
-        let mut chart = draw_axes(&root, axes, low..high, 0.0..most * 1.05)?;
+        let mut chart = draw_axes(&root, axes, low..high, 0.0..max_count * 1.05)?;
         let bar = |(bin, count): (usize, &u32)| {
-            let from = low + width * bin as f64;
-            Rectangle::new([(from, 0.0), (from + width * 0.92, f64::from(*count))], PRIMARY.filled())
+            let left_edge = low + width * bin as f64;
+            // Leave a small gap between adjacent bars.
+            Rectangle::new([(left_edge, 0.0), (left_edge + width * 0.92, f64::from(*count))], PRIMARY.filled())
         };
         chart.draw_series(counts.iter().enumerate().map(bar))?;
         root.present()?;
@@ -112,19 +113,21 @@ pub fn histogram(axes: &ChartAxes, values: &[f64]) -> Option<String> {
 }
 
 /// Draws a horizontal bar chart of labeled values, with the first on top.
-pub fn bar_chart(named: &[(String, f64)]) -> Option<String> {
+pub fn bar_chart(values: &[(String, f64)]) -> Option<String> {
     const ROW_HEIGHT: i32 = 22;
     const LABEL_WIDTH: i32 = 210;
-    let most = named.iter().fold(0.0_f64, |most, (_, x)| most.max(x.abs()));
-    if most <= 0.0 || !most.is_finite() {
+    let max_magnitude = values.iter().fold(0.0_f64, |max_magnitude, (_, x)| max_magnitude.max(x.abs()));
+    if max_magnitude <= 0.0 || !max_magnitude.is_finite() {
         return None;
     }
-    let size = (SIZE.0, (named.len() as i32 * ROW_HEIGHT + 8) as u32);
+    let size = (SIZE.0, (values.len() as i32 * ROW_HEIGHT + 8) as u32);
     render_svg(|text| {
         let root = SVGBackend::with_string(text, size).into_drawing_area();
         let font = ("sans-serif", 13).into_font().color(&FOREGROUND);
-        for (row, (name, value)) in (0..).zip(named) {
-            let (top, length) = (row * ROW_HEIGHT + 4, (value.abs() / most * f64::from(SIZE.0 as i32 - LABEL_WIDTH - 90)) as i32);
+        for (row, (name, value)) in (0..).zip(values) {
+            // Reserve 90 pixels after the longest bar for its value label.
+            let (top, length) =
+                (row * ROW_HEIGHT + 4, (value.abs() / max_magnitude * f64::from(SIZE.0 as i32 - LABEL_WIDTH - 90)) as i32);
             root.draw(&Text::new(truncate(name, 30), (0, top + 3), font.clone()))?;
             let color = if *value < 0.0 { SECONDARY } else { PRIMARY };
             root.draw(&Rectangle::new(
@@ -158,8 +161,8 @@ fn format_tick(x: f64) -> String {
     }
 }
 
-fn truncate(text: &str, most: usize) -> String {
-    if text.chars().count() <= most { text.to_owned() } else { text.chars().take(most - 1).chain(['…']).collect() }
+fn truncate(text: &str, max_chars: usize) -> String {
+    if text.chars().count() <= max_chars { text.to_owned() } else { text.chars().take(max_chars - 1).chain(['…']).collect() }
 }
 
 type Range = std::ops::Range<f64>;
@@ -167,17 +170,18 @@ type Range = std::ops::Range<f64>;
 /// Returns axis ranges that contain every finite point, with a small vertical margin. Returns `None` if there is no
 /// such point.
 fn axis_ranges(axes: &ChartAxes, points: impl Iterator<Item = (f64, f64)>) -> Option<(Range, Range)> {
-    let mut found: Option<[f64; 4]> = None;
+    let mut bounds: Option<[f64; 4]> = None;
     for (x, y) in points.filter(|(x, y)| x.is_finite() && y.is_finite()) {
-        let [left, right, low, high] = found.unwrap_or([x, x, y, y]);
-        found = Some([left.min(x), right.max(x), low.min(y), high.max(y)]);
+        let [left, right, low, high] = bounds.unwrap_or([x, x, y, y]);
+        bounds = Some([left.min(x), right.max(x), low.min(y), high.max(y)]);
     }
-    let [left, right, low, high] = found?;
+    let [left, right, low, high] = bounds?;
     if axes.unit_square {
         return Some((0.0..1.0, 0.0..1.0));
     }
-    let room = |low: f64, high: f64| if high > low { (high - low) * 0.04 } else { low.abs() * 0.1 + 0.5 };
-    Some((left..right + if right > left { 0.0 } else { 1.0 }, low - room(low, high)..high + room(low, high)))
+    // The margin is 4% of the range. A constant series gets a margin that keeps the range from being empty.
+    let margin = |low: f64, high: f64| if high > low { (high - low) * 0.04 } else { low.abs() * 0.1 + 0.5 };
+    Some((left..right + if right > left { 0.0 } else { 1.0 }, low - margin(low, high)..high + margin(low, high)))
 }
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;

@@ -76,25 +76,27 @@ fn chart_grid(figures: impl IntoIterator<Item = Option<String>>) -> Option<Strin
 /// Renders a table, or `None` if it has no rows.
 ///
 /// Each header has a flag that marks its column as numeric. Cells must already be escaped.
-fn table(heads: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
+fn table(headers: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
     if rows.is_empty() {
         return None;
     }
     let class = |is_number: bool| if is_number { " class=\"number\"" } else { "" };
     let head: String =
-        heads.iter().map(|(name, is_number)| format!("<th{}>{}</th>", class(*is_number), escape_html(name))).collect();
+        headers.iter().map(|(name, is_number)| format!("<th{}>{}</th>", class(*is_number), escape_html(name))).collect();
     let cells = |row: &Vec<String>| -> String {
         let cells: String =
-            row.iter().zip(heads).map(|(cell, (_, is_number))| format!("<td{}>{cell}</td>", class(*is_number))).collect();
+            row.iter().zip(headers).map(|(cell, (_, is_number))| format!("<td{}>{cell}</td>", class(*is_number))).collect();
         format!("<tr>{cells}</tr>\n")
     };
     let body: String = rows.iter().take(MAX_TABLE_ROWS).map(cells).collect();
-    let more = if rows.len() > MAX_TABLE_ROWS {
+    let omitted_note = if rows.len() > MAX_TABLE_ROWS {
         format!("<p class=\"quiet\">and {} more</p>", rows.len() - MAX_TABLE_ROWS)
     } else {
         String::new()
     };
-    Some(format!("<div class=\"table\"><table><thead><tr>{head}</tr></thead><tbody>\n{body}</tbody></table></div>{more}\n"))
+    Some(format!(
+        "<div class=\"table\"><table><thead><tr>{head}</tr></thead><tbody>\n{body}</tbody></table></div>{omitted_note}\n"
+    ))
 }
 
 fn page_header(result: &JobResult) -> Option<String> {
@@ -115,36 +117,40 @@ fn page_header(result: &JobResult) -> Option<String> {
 /// Renders the headline metrics of the last data split, a table of all metrics, and the metric thresholds.
 fn metrics_summary(result: &JobResult) -> Option<String> {
     let order = ["train", "validation", "folds", "test"];
-    let mut segments: Vec<(&str, &MetricValues)> =
+    let mut splits: Vec<(&str, &MetricValues)> =
         result.metrics.iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
-    segments.sort_by_key(|(name, _)| order.iter().position(|known| known == name).unwrap_or(order.len()));
-    let (last, best) = segments.last()?;
-    let shown = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), format_number);
-    let large: String =
-        best.iter().take(6).map(|(name, value)| format!("<div><b>{}</b>{}</div>", shown(*value), escape_html(name))).collect();
-    let names: Vec<&String> = best.keys().collect();
-    let heads: Vec<(&str, bool)> =
-        std::iter::once(("metric", false)).chain(segments.iter().map(|(name, _)| (*name, true))).collect();
+    splits.sort_by_key(|(name, _)| order.iter().position(|known| known == name).unwrap_or(order.len()));
+    let (last_split, headline_metrics) = splits.last()?;
+    let format_value = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), format_number);
+    let headline_html: String = headline_metrics
+        .iter()
+        .take(6)
+        .map(|(name, value)| format!("<div><b>{}</b>{}</div>", format_value(*value), escape_html(name)))
+        .collect();
+    let names: Vec<&String> = headline_metrics.keys().collect();
+    let headers: Vec<(&str, bool)> =
+        std::iter::once(("metric", false)).chain(splits.iter().map(|(name, _)| (*name, true))).collect();
     let row = |name: &&String| {
         std::iter::once(escape_html(name))
-            .chain(segments.iter().map(|(_, values)| shown(values.get(*name).copied().flatten())))
+            .chain(splits.iter().map(|(_, values)| format_value(values.get(*name).copied().flatten())))
             .collect()
     };
     let mut rows: Vec<Vec<String>> = names.iter().map(row).collect();
-    let count = |segment: &str| result.row_count(segment).map_or_else(|| "–".to_owned(), format::count);
-    rows.push(std::iter::once("rows".to_owned()).chain(segments.iter().map(|(name, _)| count(name))).collect());
+    let count = |split: &str| result.row_count(split).map_or_else(|| "–".to_owned(), format::count);
+    rows.push(std::iter::once("rows".to_owned()).chain(splits.iter().map(|(name, _)| count(name))).collect());
     let limit = |limit: &LimitResult| {
-        let side = |bound: Option<f64>, word: &str| bound.map(|x| format!("{word} {}", format_number(x)));
-        let wanted: Vec<String> = [side(limit.min, "at least"), side(limit.max, "at most")].into_iter().flatten().collect();
-        vec![escape_html(&limit.name), shown(limit.value), wanted.join(", "), status_badge(limit.passed)]
+        let format_bound = |bound: Option<f64>, label: &str| bound.map(|x| format!("{label} {}", format_number(x)));
+        let bounds: Vec<String> =
+            [format_bound(limit.min, "at least"), format_bound(limit.max, "at most")].into_iter().flatten().collect();
+        vec![escape_html(&limit.name), format_value(limit.value), bounds.join(", "), status_badge(limit.passed)]
     };
     let limits: Vec<Vec<String>> = result.limits.iter().flatten().map(limit).collect();
     let limits =
         table(&[("metric threshold", false), ("value", true), ("required", false), ("", false)], &limits).unwrap_or_default();
     Some(format!(
-        "<p class=\"quiet\">Data split: {}</p><div class=\"numbers\">{large}</div>\n{}{limits}",
-        escape_html(last),
-        table(&heads, &rows)?
+        "<p class=\"quiet\">Data split: {}</p><div class=\"numbers\">{headline_html}</div>\n{}{limits}",
+        escape_html(last_split),
+        table(&headers, &rows)?
     ))
 }
 
@@ -161,9 +167,10 @@ fn checks_table(result: &JobResult) -> Option<String> {
 }
 
 fn feature_importance_chart(result: &JobResult) -> Option<String> {
-    let found = result.features.as_ref()?;
-    let largest: Vec<(String, f64)> = found.largest.iter().filter_map(|(name, value)| Some((name.clone(), (*value)?))).collect();
-    let title = match found.by {
+    let ranking = result.features.as_ref()?;
+    let largest: Vec<(String, f64)> =
+        ranking.largest.iter().filter_map(|(name, value)| Some((name.clone(), (*value)?))).collect();
+    let title = match ranking.by {
         RankingCriterion::Gain => "Feature importance (total split gain)",
         RankingCriterion::Coefficient => "Largest coefficients (in original feature units)",
     };
@@ -178,18 +185,19 @@ fn learning_curve(result: &JobResult) -> Option<String> {
         faint: false,
     };
     let axes = ChartAxes { x: "step", y: "loss", unit_square: false };
-    let drawn = line_chart(&axes, &[curve(&training.loss, "training loss"), curve(&training.validation_loss, "validation loss")]);
-    let said = |value: String, name: &str| vec![name.to_owned(), value];
+    let chart = line_chart(&axes, &[curve(&training.loss, "training loss"), curve(&training.validation_loss, "validation loss")]);
+    let property_row = |value: String, name: &str| vec![name.to_owned(), value];
     let iterations = training.iterations.to_string();
     let rows = match &training.unit {
-        Some(unit) => {
-            [Some(said(iterations, unit)), training.early_stopping.map(|stops| said(stops.to_string(), "early stopping"))]
-        }
-        None => [Some(said(iterations, "steps")), Some(said(training.converged.to_string(), "converged"))],
+        Some(unit) => [
+            Some(property_row(iterations, unit)),
+            training.early_stopping.map(|stopped_early| property_row(stopped_early.to_string(), "early stopping")),
+        ],
+        None => [Some(property_row(iterations, "steps")), Some(property_row(training.converged.to_string(), "converged"))],
     };
     let rows: Vec<Vec<String>> = rows.into_iter().flatten().collect();
-    let facts = table(&[("", false), ("", false)], &rows).unwrap_or_default();
-    chart_grid([figure("Learning curve", drawn)]).map(|charts| charts + &facts)
+    let summary = table(&[("", false), ("", false)], &rows).unwrap_or_default();
+    chart_grid([figure("Learning curve", chart)]).map(|charts| charts + &summary)
 }
 
 fn timing_chart(result: &JobResult) -> Option<String> {
@@ -206,7 +214,7 @@ fn warning_list(result: &JobResult) -> Option<String> {
 fn lineage_table(result: &JobResult) -> Option<String> {
     let model = result.model.get();
     let published = model.and_then(ModelIdentity::published_reference);
-    let facts = [
+    let properties = [
         ("job", result.job.get().cloned()),
         ("model", published),
         ("promotion", result.promotion.as_ref().map(|promotion| promotion.text.clone())),
@@ -218,7 +226,7 @@ fn lineage_table(result: &JobResult) -> Option<String> {
     let row = |(name, value): (&str, Option<String>)| {
         value.map(|value| vec![name.to_owned(), format!("<code>{}</code>", escape_html(value))])
     };
-    let rows: Vec<Vec<String>> = facts.into_iter().filter_map(row).collect();
+    let rows: Vec<Vec<String>> = properties.into_iter().filter_map(row).collect();
     table(&[("", false), ("", false)], &rows)
 }
 

@@ -16,25 +16,25 @@ use crate::render::{format, models};
 pub fn render_model_card(model: &str, manifest: &Value, result: &JobResult, observations: &[MonitoringObservation]) -> String {
     let job = &manifest["job"];
     let aliases = list(manifest, "aliases").iter().filter_map(Value::as_str);
-    let words: Vec<&str> = aliases.chain(text(manifest, "algorithm")).chain(text(manifest, "created")).collect();
-    let what = [
+    let subtitle_parts: Vec<&str> = aliases.chain(text(manifest, "algorithm")).chain(text(manifest, "created")).collect();
+    let details = [
         ("target", &job["columns"]["target"]),
         ("parameters", &manifest["parameters"]),
         ("prepare", &job["prepare"]),
         ("sha256", &manifest["sha256"]),
     ];
-    let what = what.into_iter().filter(|(_, value)| !value.is_null());
+    let details = details.into_iter().filter(|(_, value)| !value.is_null());
     let sections = [
         Some(format!(
             "<header><h1>{}</h1><p class=\"quiet\">{}</p></header>\n",
             escape_html(model),
-            escape_html(words.join(" · "))
+            escape_html(subtitle_parts.join(" · "))
         )),
         metrics_summary(result),
         section(
             "Model details",
             key_value_table(
-                what.map(|(name, value)| (name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))),
+                details.map(|(name, value)| (name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned))),
             ),
         ),
         section("Inputs and training data", inputs_table(manifest)),
@@ -60,19 +60,21 @@ fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-fn key_value_table(facts: impl IntoIterator<Item = (String, String)>) -> Option<String> {
-    let rows: Vec<Vec<String>> =
-        facts.into_iter().map(|(name, value)| vec![escape_html(name), format!("<code>{}</code>", escape_html(value))]).collect();
+fn key_value_table(entries: impl IntoIterator<Item = (String, String)>) -> Option<String> {
+    let rows: Vec<Vec<String>> = entries
+        .into_iter()
+        .map(|(name, value)| vec![escape_html(name), format!("<code>{}</code>", escape_html(value))])
+        .collect();
     table(&[("", false), ("", false)], &rows)
 }
 
 fn inputs_table(manifest: &Value) -> Option<String> {
     let row = |input: &Value| {
-        let [name, kind] = [0, 1].map(|at| input[at].as_str().unwrap_or_default());
+        let [name, kind] = [0, 1].map(|index| input[index].as_str().unwrap_or_default());
         let column = list(&manifest["profile"], "columns").iter().find(|column| column["name"] == name).unwrap_or(&Value::Null);
         let missing =
             column["missing"].as_f64().zip(column["rows"].as_f64()).map(|(missing, rows)| format::percent(missing / rows));
-        let end = |key: &str| {
+        let format_bound = |key: &str| {
             column["numbers"][key].as_f64().map(|x| match kind {
                 "timestamp" => sheaf_records::format_rfc3339(x as i64),
                 "date" => format!("{:.10}", sheaf_records::format_rfc3339((x * 86_400e9) as i64)),
@@ -80,7 +82,7 @@ fn inputs_table(manifest: &Value) -> Option<String> {
             })
         };
         let frequent = || list(column, "top").iter().filter_map(|top| text(top, "value")).take(5).collect::<Vec<_>>().join(", ");
-        let values = end("min").zip(end("max")).map_or_else(frequent, |(min, max)| format!("{min} to {max}"));
+        let values = format_bound("min").zip(format_bound("max")).map_or_else(frequent, |(min, max)| format!("{min} to {max}"));
         vec![escape_html(name), escape_html(kind), missing.unwrap_or_default(), escape_html(values)]
     };
     table(

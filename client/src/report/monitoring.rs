@@ -14,21 +14,27 @@ const MAX_BARS: usize = 15;
 const MAX_TREND_CHARTS: usize = 4;
 
 /// Renders the observation `newest` and the list of observations `history`, which may end with it.
-pub fn monitoring_section(newest: &MonitoringObservation, all: &[MonitoringObservation]) -> Option<String> {
-    let mut said: String = newest
+pub fn monitoring_section(newest: &MonitoringObservation, history: &[MonitoringObservation]) -> Option<String> {
+    let mut messages: String = newest
         .violations()
         .map(|limit| format!("<p class=\"bad\">{}</p>", escape_html(describe_threshold(newest, limit))))
         .collect();
-    said.extend(newest.notes.iter().map(|note| format!("<p class=\"quiet\">{}</p>", escape_html(note))));
+    messages.extend(newest.notes.iter().map(|note| format!("<p class=\"quiet\">{}</p>", escape_html(note))));
     let psi: Vec<(String, f64)> = columns_by_drift(newest)
         .iter()
-        .filter_map(|(name, figures)| Some(((*name).clone(), *figures.get("psi")?)))
+        .filter_map(|(name, column_metrics)| Some(((*name).clone(), *column_metrics.get("psi")?)))
         .take(MAX_BARS)
         .collect();
-    let labelled = all.iter().rev().filter_map(|seen| seen.figures.get(LABELED_SUBJECT)).find(|metrics| !metrics.is_empty());
-    let mut drawn: Vec<(&str, &str)> = psi.iter().take(MAX_TREND_CHARTS).map(|(name, _)| (name.as_str(), "psi")).collect();
-    drawn.extend(
-        labelled
+    let labeled_metrics = history
+        .iter()
+        .rev()
+        .filter_map(|observation| observation.figures.get(LABELED_SUBJECT))
+        .find(|metrics| !metrics.is_empty());
+    // Select the (subject, metric) pairs to plot: the most drifted columns, metrics from labeled rows, and fairness
+    // metrics.
+    let mut trends: Vec<(&str, &str)> = psi.iter().take(MAX_TREND_CHARTS).map(|(name, _)| (name.as_str(), "psi")).collect();
+    trends.extend(
+        labeled_metrics
             .into_iter()
             .flatten()
             .filter(|(name, _)| *name != "rows")
@@ -36,39 +42,47 @@ pub fn monitoring_section(newest: &MonitoringObservation, all: &[MonitoringObser
             .map(|(name, _)| (LABELED_SUBJECT, name.as_str())),
     );
     for name in LABEL_FREE_FAIRNESS_METRICS.into_iter().chain(["mean_score"]) {
-        drawn.extend(
+        trends.extend(
             newest
                 .figures
                 .iter()
-                .filter(|(_, figures)| figures.contains_key(name))
+                .filter(|(_, column_metrics)| column_metrics.contains_key(name))
                 .take(MAX_TREND_CHARTS)
                 .map(|(subject, _)| (subject.as_str(), name)),
         );
     }
-    let courses = drawn
+    let trend_figures = trends
         .into_iter()
-        .map(|(subject, name)| figure(&escape_html(format!("{subject}: {name}")), trend_chart(all, subject, name)));
-    let charts = chart_grid([figure("Data drift (population stability index)", bar_chart(&psi))].into_iter().chain(courses))
-        .unwrap_or_default();
-    html_tables(drift_tables(newest).into_iter().chain([observations_table(all)])).map(|tables| said + &charts + &tables)
+        .map(|(subject, name)| figure(&escape_html(format!("{subject}: {name}")), trend_chart(history, subject, name)));
+    let charts =
+        chart_grid([figure("Data drift (population stability index)", bar_chart(&psi))].into_iter().chain(trend_figures))
+            .unwrap_or_default();
+    html_tables(drift_tables(newest).into_iter().chain([observations_table(history)])).map(|tables| messages + &charts + &tables)
 }
 
 /// Plots one metric across observations, together with its threshold.
-fn trend_chart(all: &[MonitoringObservation], subject: &str, name: &str) -> Option<String> {
-    let names = if subject == LABELED_SUBJECT {
+fn trend_chart(history: &[MonitoringObservation], subject: &str, name: &str) -> Option<String> {
+    let threshold_names = if subject == LABELED_SUBJECT {
         vec![name.to_owned()]
     } else {
         vec![format!("{subject}.{name}"), format!("{name}[{subject}]")]
     };
-    let points = |of: &dyn Fn(&MonitoringObservation) -> Option<f64>| {
-        (1..).zip(all).filter_map(|(at, seen)| Some((f64::from(at), of(seen)?))).collect()
+    let points = |extract: &dyn Fn(&MonitoringObservation) -> Option<f64>| {
+        (1..).zip(history).filter_map(|(number, observation)| Some((f64::from(number), extract(observation)?))).collect()
     };
-    let limit = |seen: &MonitoringObservation| {
-        let limit = seen.limits.iter().find(|limit| names.contains(&limit.name))?;
+    let limit = |observation: &MonitoringObservation| {
+        let limit = observation.limits.iter().find(|limit| threshold_names.contains(&limit.name))?;
         limit.max.or(limit.min)
     };
-    let own = ChartSeries { name: "", points: points(&|seen| seen.figures.get(subject)?.get(name).copied()), faint: false };
+    let metric_series = ChartSeries {
+        name: "",
+        points: points(&|observation| observation.figures.get(subject)?.get(name).copied()),
+        faint: false,
+    };
     let limit =
         Some(ChartSeries { name: "threshold", points: points(&limit), faint: false }).filter(|line| !line.points.is_empty());
-    line_chart(&ChartAxes { x: "observation", y: "", unit_square: false }, &[own].into_iter().chain(limit).collect::<Vec<_>>())
+    line_chart(
+        &ChartAxes { x: "observation", y: "", unit_square: false },
+        &[metric_series].into_iter().chain(limit).collect::<Vec<_>>(),
+    )
 }

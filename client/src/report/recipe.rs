@@ -14,25 +14,27 @@ use crate::render::format;
 
 pub fn data_and_split(result: &JobResult) -> Option<String> {
     let recipe = result.recipe.as_ref()?;
-    let said = [
+    let properties = [
         ("tables", Some(recipe.tables.join(", "))),
         ("target", recipe.target.clone()),
         ("target_transform", recipe.target_transform.map(|transform| transform.name().to_owned())),
         ("split", Some(recipe.split.clone())),
     ];
-    let facts: Vec<Vec<String>> =
-        said.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), escape_html(value?)])).collect();
-    let all = result.row_count(PREPARED_ROWS)?;
-    let counted = |name| Some((name, result.row_count(name)?));
-    let used: Vec<(&str, u64)> = ["train", "validation", "test"].into_iter().filter_map(counted).collect();
+    let property_rows: Vec<Vec<String>> =
+        properties.into_iter().filter_map(|(key, value)| Some(vec![key.to_owned(), escape_html(value?)])).collect();
+    let prepared_rows = result.row_count(PREPARED_ROWS)?;
+    let split_count = |name| Some((name, result.row_count(name)?));
+    let split_counts: Vec<(&str, u64)> = ["train", "validation", "test"].into_iter().filter_map(split_count).collect();
     // Some rows may be in no split, such as those in the gap of a time-based split.
-    let rest = all.saturating_sub(used.iter().map(|(_, rows)| rows).sum());
-    let rest = (rest > 0 && counted("train").is_some()).then_some(("excluded", rest));
-    let row =
-        |(name, rows): (&str, u64)| vec![name.to_owned(), format::count(rows), format::percent(rows as f64 / all.max(1) as f64)];
-    let segments: Vec<Vec<String>> = [("prepared", all)].into_iter().chain(used).chain(rest).map(row).collect();
-    let segments = table(&[("", false), ("rows", true), ("share", true)], &segments)?;
-    Some(table(&[("", false), ("", false)], &facts)? + &segments)
+    let excluded = prepared_rows.saturating_sub(split_counts.iter().map(|(_, rows)| rows).sum());
+    let excluded = (excluded > 0 && split_count("train").is_some()).then_some(("excluded", excluded));
+    let row = |(name, rows): (&str, u64)| {
+        vec![name.to_owned(), format::count(rows), format::percent(rows as f64 / prepared_rows.max(1) as f64)]
+    };
+    let splits: Vec<Vec<String>> =
+        [("prepared", prepared_rows)].into_iter().chain(split_counts).chain(excluded).map(row).collect();
+    let splits = table(&[("", false), ("rows", true), ("share", true)], &splits)?;
+    Some(table(&[("", false), ("", false)], &property_rows)? + &splits)
 }
 
 pub fn feature_steps(result: &JobResult) -> Option<String> {
@@ -43,22 +45,22 @@ pub fn feature_steps(result: &JobResult) -> Option<String> {
 
 /// Formats the parameters of a run. Each value is stored as an object whose only key is the name of its type.
 pub fn format_parameters(params: &BTreeMap<String, JobParam>) -> Option<String> {
-    let of = |(name, param): (&String, &JobParam)| {
+    let format_param = |(name, param): (&String, &JobParam)| {
         let typed = json!(param);
         let value = typed.as_object().and_then(|typed| typed.values().next()).unwrap_or(&typed);
         format!("{name}: {}", format_plain(value))
     };
-    Some(params.iter().map(of).collect::<Vec<_>>().join("; ")).filter(|said| !said.is_empty())
+    Some(params.iter().map(format_param).collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
 }
 
 /// Formats a JSON value without quotes, brackets or braces.
 fn format_plain(value: &Value) -> String {
     match value {
-        Value::String(word) => word.clone(),
+        Value::String(text) => text.clone(),
         Value::Array(items) => items.iter().map(format_plain).collect::<Vec<_>>().join(", "),
         Value::Object(keys) => {
-            let said = keys.iter().filter(|(_, value)| !value.is_null());
-            said.map(|(key, value)| format!("{key}: {}", format_plain(value))).collect::<Vec<_>>().join("; ")
+            let entries = keys.iter().filter(|(_, value)| !value.is_null());
+            entries.map(|(key, value)| format!("{key}: {}", format_plain(value))).collect::<Vec<_>>().join("; ")
         }
         other => other.to_string(),
     }

@@ -31,8 +31,8 @@ pub fn escape_formulas(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
     let (mut fields, mut columns) = (Vec::new(), Vec::new());
     for (field, column) in rows.schema_ref().fields().iter().zip(rows.columns()) {
         let column: ArrayRef = if is_text(field.data_type()) {
-            let texts = cast(column, &DataType::Utf8)?;
-            Arc::new(texts.as_string::<i32>().iter().map(|text| text.map(escape_formula)).collect::<StringArray>())
+            let strings = cast(column, &DataType::Utf8)?;
+            Arc::new(strings.as_string::<i32>().iter().map(|text| text.map(escape_formula)).collect::<StringArray>())
         } else {
             Arc::clone(column)
         };

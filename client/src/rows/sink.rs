@@ -56,11 +56,11 @@ impl OutputSink {
         if path.is_dir() {
             return Err(CommandError::usage(format!("--to {}: expected a file, got a directory", path.display())));
         }
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut builder = tempfile::Builder::new();
         // Use the default mode for new files, to which the umask applies.
         let file =
-            builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder).map_err(open_error)?;
+            builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(directory).map_err(open_error)?;
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         Ok(Self { inner: Destination::File { path: path.to_owned(), file }, closed: BrokenPipeFlag::default() })
     }

@@ -81,8 +81,8 @@ impl<W: Write + Send> RowWriter<W> {
 
 /// Prepares rows for CSV: converts timestamps to UTC, and nested, dictionary and interval columns to strings.
 fn flatten_for_csv(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-    let plain = |kind: &DataType| !kind.is_nested() && !matches!(kind, DataType::Dictionary(..) | DataType::Interval(_));
-    cast_columns(&convert_to_utc(rows)?, |field| (!plain(field.data_type())).then_some(DataType::Utf8))
+    let is_flat = |kind: &DataType| !kind.is_nested() && !matches!(kind, DataType::Dictionary(..) | DataType::Interval(_));
+    cast_columns(&convert_to_utc(rows)?, |field| (!is_flat(field.data_type())).then_some(DataType::Utf8))
 }
 
 #[cfg(test)]

@@ -48,9 +48,9 @@ pub async fn run_dashboard(address: String, connect: ConnectFn) -> Result<(), Co
     let mut terminal = ratatui::try_init()
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to initialize the terminal: {e}")))?;
     let (request_sender, request_receiver) = mpsc::channel(16);
-    let (heard, event_receiver) = mpsc::channel(16);
+    let (event_sender, event_receiver) = mpsc::channel(16);
     let poller = tokio::spawn(
-        ClusterPoller { address, connect, client: Some(client), selected: None, events: heard }.run(request_receiver),
+        ClusterPoller { address, connect, client: Some(client), selected: None, events: event_sender }.run(request_receiver),
     );
     let result = run_ui(&mut terminal, spawn_input_thread(), request_sender, event_receiver).await;
     poller.abort();
@@ -60,21 +60,21 @@ pub async fn run_dashboard(address: String, connect: ConnectFn) -> Result<(), Co
 
 /// Spawns a thread that forwards key and resize events. The thread exits when the receiver is dropped.
 fn spawn_input_thread() -> mpsc::Receiver<std::io::Result<Event>> {
-    let (send, receive) = mpsc::channel(64);
+    let (sender, receiver) = mpsc::channel(64);
     std::thread::spawn(move || {
-        while !send.is_closed() {
+        while !sender.is_closed() {
             let event = match event::poll(Duration::from_millis(100)) {
                 Ok(false) => continue,
                 Ok(true) => event::read(),
                 Err(error) => Err(error),
             };
             let failed = event.is_err();
-            if send.blocking_send(event).is_err() || failed {
+            if sender.blocking_send(event).is_err() || failed {
                 return;
             }
         }
     });
-    receive
+    receiver
 }
 
 async fn run_ui(
@@ -89,11 +89,11 @@ async fn run_ui(
         tokio::select! {
             key = keys.recv() => match key {
                 Some(Ok(Event::Key(key))) if key.kind == KeyEventKind::Press => {
-                    let before = screen.job.clone();
+                    let previous_job = screen.job.clone();
                     match screen.handle_key(key, &snapshot) {
                         Some(UserCommand::Quit) => return Ok(()),
-                        Some(order) => {
-                            let sent = requests.try_send(PollerRequest::Execute(order));
+                        Some(command) => {
+                            let sent = requests.try_send(PollerRequest::Execute(command));
                             if sent.is_err() {
                                 // A full queue means that the coordinator is not responding, so the command would
                                 // arrive too late.
@@ -102,7 +102,7 @@ async fn run_ui(
                         }
                         None => {}
                     }
-                    if screen.job != before {
+                    if screen.job != previous_job {
                         // If the queue is full, the next change of selection sends a new request.
                         let _ = requests.try_send(PollerRequest::Select(screen.job.clone()));
                     }
@@ -112,19 +112,19 @@ async fn run_ui(
                 None => return Ok(()),
             },
             event = events.recv() => match event {
-                Some(PollerEvent::Snapshot(new)) => {
+                Some(PollerEvent::Snapshot(latest)) => {
                     if screen.disconnected {
                         screen.message = "reconnected to the coordinator".to_owned();
                     }
                     screen.disconnected = false;
-                    screen.history.add(&new);
-                    snapshot = *new;
+                    screen.history.add(&latest);
+                    snapshot = *latest;
                 }
-                Some(PollerEvent::Disconnected(why)) => {
+                Some(PollerEvent::Disconnected(reason)) => {
                     screen.disconnected = true;
-                    screen.message = why;
+                    screen.message = reason;
                 }
-                Some(PollerEvent::CommandFinished(what)) => screen.message = what,
+                Some(PollerEvent::CommandFinished(message)) => screen.message = message,
                 None => return Ok(()),
             },
         }
@@ -152,7 +152,7 @@ impl ClusterPoller {
                         self.selected = job;
                         self.poll_snapshot().await
                     }
-                    Some(PollerRequest::Execute(order)) => self.execute(order).await,
+                    Some(PollerRequest::Execute(command)) => self.execute(command).await,
                     None => return,
                 },
             };
@@ -188,7 +188,7 @@ impl ClusterPoller {
         let Some(client) = &mut self.client else {
             return PollerEvent::CommandFinished("the coordinator is unreachable; the command was not sent".to_owned());
         };
-        let (done, result) = match command {
+        let (success_message, result) = match command {
             UserCommand::Cancel(job) => {
                 let result = client.cancel_job(v1::CancelJobRequest { job: job.clone() }).await.map(drop);
                 (format!("{job} is being cancelled"), result)
@@ -199,7 +199,7 @@ impl ClusterPoller {
             }
             UserCommand::Quit => return PollerEvent::CommandFinished(String::new()),
         };
-        PollerEvent::CommandFinished(result.map_or_else(|status| status.message().to_owned(), |()| done))
+        PollerEvent::CommandFinished(result.map_or_else(|status| status.message().to_owned(), |()| success_message))
     }
 }
 

@@ -20,8 +20,8 @@ pub struct SnapshotHistory {
 impl SnapshotHistory {
     /// Records a snapshot, and forgets the jobs and workers that are no longer in it.
     pub fn add(&mut self, snapshot: &ClusterSnapshot) {
-        self.losses.retain(|job, _| snapshot.jobs.iter().any(|known| known.job == *job));
-        self.worker_times.retain(|worker, _| snapshot.workers.iter().any(|known| known.worker == *worker));
+        self.losses.retain(|job, _| snapshot.jobs.iter().any(|row| row.job == *job));
+        self.worker_times.retain(|worker, _| snapshot.workers.iter().any(|row| row.worker == *worker));
         for job in &snapshot.jobs {
             let (Some(step), Some(loss)) = (job.step, job.loss) else { continue };
             let losses = self.losses.entry(job.job.clone()).or_default();
@@ -30,18 +30,18 @@ impl SnapshotHistory {
             }
             if losses.len() > MAX_LOSSES {
                 // Drop every second value, so that the curve still spans the whole run.
-                let mut kept = false;
+                let mut keep = false;
                 losses.retain(|_| {
-                    kept = !kept;
-                    kept
+                    keep = !keep;
+                    keep
                 });
             }
         }
         for worker in &snapshot.workers {
-            let spent = self.worker_times.entry(worker.worker).or_default();
-            spent.push_back(worker.spent);
-            if spent.len() > WINDOW_SNAPSHOTS {
-                spent.pop_front();
+            let window = self.worker_times.entry(worker.worker).or_default();
+            window.push_back(worker.activity_times);
+            if window.len() > WINDOW_SNAPSHOTS {
+                window.pop_front();
             }
         }
     }
@@ -53,10 +53,10 @@ impl SnapshotHistory {
 
     /// Returns how a worker spent the last few seconds, or its totals since joining if there is only one snapshot.
     pub fn recent_times(&self, worker: u64) -> ActivityTimes {
-        let spent = self.worker_times.get(&worker);
-        let (first, last) = (spent.and_then(VecDeque::front), spent.and_then(VecDeque::back));
+        let window = self.worker_times.get(&worker);
+        let (first, last) = (window.and_then(VecDeque::front), window.and_then(VecDeque::back));
         match (first, last) {
-            (Some(only), _) if spent.is_some_and(|spent| spent.len() == 1) => *only,
+            (Some(totals), _) if window.is_some_and(|window| window.len() == 1) => *totals,
             (Some(first), Some(last)) => last.since(first),
             _ => ActivityTimes::default(),
         }

@@ -30,7 +30,7 @@ pub fn query_row(query: &v1::QuestionSummary) -> JobRow {
 ///
 /// If `max_lines` is too small for every stage, only running stages are included.
 pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, max_lines: usize) -> Vec<Line<'static>> {
-    let all = snapshot.query_lines() <= max_lines;
+    let show_all_stages = snapshot.query_lines() <= max_lines;
     let mut rows = snapshot.rows();
     rows.sort_by_key(|row| Some(row.job.as_str()) != selected);
     let mut lines = Vec::new();
@@ -49,7 +49,7 @@ pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, m
             None => format!("{} prepare query of {}", row.job, row.name),
         };
         lines.push(Line::styled(pad_or_truncate(&title, width, false), Style::new().add_modifier(Modifier::BOLD)));
-        for stage in row.stages.iter().filter(|stage| all || stage.state == "running") {
+        for stage in row.stages.iter().filter(|stage| show_all_stages || stage.state == "running") {
             let color = if stage.state == "running" { Color::Reset } else { Color::Gray };
             lines.push(Line::styled(stage_line(stage, width), Style::new().fg(color)));
         }
@@ -58,11 +58,11 @@ pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, m
 }
 
 /// Serializes ad-hoc queries in the JSON format of `sheaf jobs`.
-pub fn write_questions<S: Serializer>(queries: &[v1::QuestionSummary], to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(queries.iter().map(query_json))
+pub fn write_questions<S: Serializer>(queries: &[v1::QuestionSummary], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(queries.iter().map(query_json))
 }
 
 /// Serializes query stages in the JSON format of `sheaf jobs`.
-pub fn write_stages<S: Serializer>(stages: &[v1::QueryStage], to: S) -> Result<S::Ok, S::Error> {
-    stages_json(stages).serialize(to)
+pub fn write_stages<S: Serializer>(stages: &[v1::QueryStage], serializer: S) -> Result<S::Ok, S::Error> {
+    stages_json(stages).serialize(serializer)
 }

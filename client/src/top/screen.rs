@@ -60,14 +60,14 @@ pub struct ScreenState {
 impl ScreenState {
     /// Returns the row index of the selected job.
     pub fn selected_job_index(&self, snapshot: &ClusterSnapshot) -> usize {
-        let at = |id: &String| snapshot.rows().iter().position(|job| job.job == *id);
-        self.job.as_ref().and_then(at).unwrap_or(0)
+        let index_of = |id: &String| snapshot.rows().iter().position(|job| job.job == *id);
+        self.job.as_ref().and_then(index_of).unwrap_or(0)
     }
 
     /// Returns the row index of the selected worker.
     pub fn selected_worker_index(&self, snapshot: &ClusterSnapshot) -> usize {
-        let at = |number: u64| snapshot.workers.iter().position(|worker| worker.worker == number);
-        self.worker.and_then(at).unwrap_or(0)
+        let index_of = |number: u64| snapshot.workers.iter().position(|worker| worker.worker == number);
+        self.worker.and_then(index_of).unwrap_or(0)
     }
 
     /// Returns the selected job or ad-hoc query.
@@ -95,8 +95,8 @@ impl ScreenState {
             KeyCode::Tab | KeyCode::BackTab | KeyCode::Left | KeyCode::Right => {
                 self.pane = if self.pane == FocusedPane::Jobs { FocusedPane::Workers } else { FocusedPane::Jobs };
             }
-            KeyCode::Up | KeyCode::Char('k') => self.move_selection(snapshot, |at, _| at.saturating_sub(1)),
-            KeyCode::Down | KeyCode::Char('j') => self.move_selection(snapshot, |at, last| (at + 1).min(last)),
+            KeyCode::Up | KeyCode::Char('k') => self.move_selection(snapshot, |index, _| index.saturating_sub(1)),
+            KeyCode::Down | KeyCode::Char('j') => self.move_selection(snapshot, |index, last| (index + 1).min(last)),
             KeyCode::Home | KeyCode::Char('g') => self.move_selection(snapshot, |_, _| 0),
             KeyCode::End | KeyCode::Char('G') => self.move_selection(snapshot, |_, last| last),
             KeyCode::Char('?' | 'h') => self.dialog = ModalDialog::Help,
@@ -107,16 +107,16 @@ impl ScreenState {
         None
     }
 
-    /// Moves the selection in the focused table. `to` maps the current and the last row index to the new index.
-    fn move_selection(&mut self, snapshot: &ClusterSnapshot, to: impl Fn(usize, usize) -> usize) {
+    /// Moves the selection in the focused table. `next_index` maps the current and the last row index to the new index.
+    fn move_selection(&mut self, snapshot: &ClusterSnapshot, next_index: impl Fn(usize, usize) -> usize) {
         match self.pane {
             FocusedPane::Jobs => {
-                let at = to(self.selected_job_index(snapshot), snapshot.rows().len().saturating_sub(1));
-                self.job = snapshot.rows().get(at).map(|job| job.job.clone());
+                let index = next_index(self.selected_job_index(snapshot), snapshot.rows().len().saturating_sub(1));
+                self.job = snapshot.rows().get(index).map(|job| job.job.clone());
             }
             FocusedPane::Workers => {
-                let at = to(self.selected_worker_index(snapshot), snapshot.workers.len().saturating_sub(1));
-                self.worker = snapshot.workers.get(at).map(|worker| worker.worker);
+                let index = next_index(self.selected_worker_index(snapshot), snapshot.workers.len().saturating_sub(1));
+                self.worker = snapshot.workers.get(index).map(|worker| worker.worker);
             }
         }
     }
@@ -124,8 +124,8 @@ impl ScreenState {
     fn prompt_cancel(&mut self, snapshot: &ClusterSnapshot) {
         match self.selected(snapshot) {
             Some(job) if matches!(job.state.as_str(), "queued" | "running") => {
-                let what = if snapshot.find_query(&job.job).is_some() { "the query by" } else { "job" };
-                let prompt = format!("Cancel {what} {} ({})?", job.name, job.job);
+                let kind = if snapshot.find_query(&job.job).is_some() { "the query by" } else { "job" };
+                let prompt = format!("Cancel {kind} {} ({})?", job.name, job.job);
                 self.dialog = ModalDialog::Confirm(UserCommand::Cancel(job.job.clone()), prompt);
             }
             Some(job) => self.message = format!("job {} has already finished ({})", job.name, job.state),

@@ -38,7 +38,8 @@ pub struct ClusterSnapshot {
     pub log: Vec<LogRow>,
     /// The running ad-hoc queries, newest first.
     #[serde(serialize_with = "queries::write_questions")]
-    pub questions: Vec<v1::QuestionSummary>,
+    #[serde(rename = "questions")]
+    pub queries: Vec<v1::QuestionSummary>,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
     #[serde(skip)]
     pub now_ms: u64,
@@ -48,18 +49,19 @@ impl ClusterSnapshot {
     /// Returns the rows of the jobs table: running jobs, then ad-hoc queries, then the other jobs.
     pub fn rows(&self) -> Vec<JobRow> {
         let (running, rest) = self.jobs.split_at(self.jobs.iter().take_while(|job| job.state == "running").count());
-        running.iter().cloned().chain(self.questions.iter().map(queries::query_row)).chain(rest.iter().cloned()).collect()
+        running.iter().cloned().chain(self.queries.iter().map(queries::query_row)).chain(rest.iter().cloned()).collect()
     }
 
     /// Returns the ad-hoc query with this ID.
     pub fn find_query(&self, id: &str) -> Option<&v1::QuestionSummary> {
-        self.questions.iter().find(|question| question.question == id)
+        self.queries.iter().find(|query| query.question == id)
     }
 
     /// Returns the number of lines that are needed to show every query with all of its stages.
     pub fn query_lines(&self) -> usize {
-        let of_jobs = self.jobs.iter().map(|job| job.stages.len()).filter(|stages| *stages > 0);
-        of_jobs.chain(self.questions.iter().map(|question| question.stages.len())).map(|stages| stages + 1).sum()
+        let job_stage_counts = self.jobs.iter().map(|job| job.stages.len()).filter(|stages| *stages > 0);
+        // Each query needs a title line in addition to its stages.
+        job_stage_counts.chain(self.queries.iter().map(|query| query.stages.len())).map(|stages| stages + 1).sum()
     }
 }
 
@@ -113,15 +115,18 @@ pub struct WorkerRow {
     /// The size of the encoded shards that were spilled to disk.
     pub spilled_bytes: u64,
     /// The number of assigned shards that are still outstanding.
-    pub owed_shards: u64,
+    #[serde(rename = "owed_shards")]
+    pub assigned_shards: u64,
     /// The number of running query tasks.
     pub query_tasks: u32,
     /// The throughput over the last few seconds.
     pub rows_per_second: f64,
     /// The time per activity since the worker joined.
-    pub spent: ActivityTimes,
+    #[serde(rename = "spent")]
+    pub activity_times: ActivityTimes,
     /// The reason why the worker was last excluded from scheduling, or an empty string.
-    pub trouble: String,
+    #[serde(rename = "trouble")]
+    pub exclusion_reason: String,
 }
 
 /// The time that a worker spent on each activity, in nanoseconds.
@@ -174,10 +179,10 @@ pub async fn fetch_snapshot(
     selected: Option<&str>,
 ) -> Result<ClusterSnapshot, tonic::Status> {
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
-    let listed = client.list_jobs(v1::ListJobsRequest { limit: MAX_JOBS, ..Default::default() }).await?.into_inner();
-    let jobs = job_rows(listed.jobs);
-    let wanted = selected.filter(|id| jobs.iter().any(|job| job.job == *id)).or(jobs.first().map(|job| job.job.as_str()));
-    let log = match wanted {
+    let response = client.list_jobs(v1::ListJobsRequest { limit: MAX_JOBS, ..Default::default() }).await?.into_inner();
+    let jobs = job_rows(response.jobs);
+    let log_job = selected.filter(|id| jobs.iter().any(|job| job.job == *id)).or(jobs.first().map(|job| job.job.as_str()));
+    let log = match log_job {
         Some(job) => fetch_log_tail(client, job).await?,
         None => Vec::new(),
     };
@@ -191,7 +196,7 @@ pub async fn fetch_snapshot(
         running_jobs: cluster.running_jobs,
         workers: cluster.workers.into_iter().map(worker_row).collect(),
         log,
-        questions: listed.questions,
+        queries: response.questions,
         now_ms: chrono::Utc::now().timestamp_millis().unsigned_abs(),
     })
 }
@@ -217,8 +222,8 @@ fn job_rows(jobs: Vec<v1::JobSummary>) -> Vec<JobRow> {
     };
     let mut jobs: Vec<JobRow> = jobs.into_iter().map(job_row).collect();
     jobs.sort_by_key(|job| rank(&job.state));
-    let open = jobs.iter().filter(|job| rank(&job.state) < 2).count();
-    jobs.truncate(open + MAX_FINISHED_JOBS);
+    let unfinished = jobs.iter().filter(|job| rank(&job.state) < 2).count();
+    jobs.truncate(unfinished + MAX_FINISHED_JOBS);
     jobs
 }
 
@@ -251,11 +256,11 @@ fn worker_row(worker: v1::WorkerSummary) -> WorkerRow {
         memory_bytes: worker.memory_bytes,
         cache_bytes: worker.cache_bytes,
         spilled_bytes: worker.spilled_bytes,
-        owed_shards: worker.owed_shards,
+        assigned_shards: worker.owed_shards,
         query_tasks: worker.query_tasks,
-        trouble: worker.trouble,
+        exclusion_reason: worker.trouble,
         rows_per_second: worker.rows_per_second,
-        spent: ActivityTimes {
+        activity_times: ActivityTimes {
             read_ns: worker.read_ns,
             compute_ns: worker.compute_ns,
             merge_ns: worker.merge_ns,

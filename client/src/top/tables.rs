@@ -26,8 +26,9 @@ struct ColumnLayout {
     min_table_width: usize,
 }
 
-const fn column(heading: &'static str, width: usize, right: bool, from: usize) -> ColumnLayout {
-    ColumnLayout { heading, width, right_aligned: right, min_table_width: from }
+/// Creates a column layout from its heading, width, right alignment and minimum table width.
+const fn column(heading: &'static str, width: usize, right_aligned: bool, min_table_width: usize) -> ColumnLayout {
+    ColumnLayout { heading, width, right_aligned, min_table_width }
 }
 
 const JOB_COLUMNS: [ColumnLayout; 10] = [
@@ -70,23 +71,26 @@ const STAGE_COLUMNS: [ColumnLayout; 7] = [
 ];
 
 /// Returns the index, actual width and layout of each column that is visible in a table of the given width.
-fn visible_columns(all: &[ColumnLayout], width: usize) -> Vec<(usize, usize, &ColumnLayout)> {
-    let shown: Vec<(usize, &ColumnLayout)> =
-        all.iter().enumerate().filter(|(_, column)| column.min_table_width <= width).collect();
-    let fixed: usize = shown.iter().map(|(_, column)| column.width).sum::<usize>() + shown.len().saturating_sub(1);
-    let rest = width.saturating_sub(fixed);
-    shown.into_iter().map(|(at, column)| (at, if column.width == 0 { rest } else { column.width }, column)).collect()
+fn visible_columns(layouts: &[ColumnLayout], width: usize) -> Vec<(usize, usize, &ColumnLayout)> {
+    let visible: Vec<(usize, &ColumnLayout)> =
+        layouts.iter().enumerate().filter(|(_, column)| column.min_table_width <= width).collect();
+    let fixed_width: usize = visible.iter().map(|(_, column)| column.width).sum::<usize>() + visible.len().saturating_sub(1);
+    let remaining_width = width.saturating_sub(fixed_width);
+    visible
+        .into_iter()
+        .map(|(index, column)| (index, if column.width == 0 { remaining_width } else { column.width }, column))
+        .collect()
 }
 
 /// Truncates or pads `text` to exactly `width` characters.
-pub fn pad_or_truncate(text: &str, width: usize, right: bool) -> String {
+pub fn pad_or_truncate(text: &str, width: usize, right_aligned: bool) -> String {
     let length = text.chars().count();
     if length > width {
-        let mut cut: String = text.chars().take(width.saturating_sub(1)).collect();
-        cut.extend((width > 0).then_some('…'));
-        return cut;
+        let mut truncated: String = text.chars().take(width.saturating_sub(1)).collect();
+        truncated.extend((width > 0).then_some('…'));
+        return truncated;
     }
-    if right { format!("{text:>width$}") } else { format!("{text:<width$}") }
+    if right_aligned { format!("{text:>width$}") } else { format!("{text:<width$}") }
 }
 
 /// Formats a number compactly: `999`, `12.3k`, `4.8M`, `1.2G`.
@@ -129,16 +133,16 @@ pub fn stage_heading(width: usize) -> String {
 /// Formats a row of the stages table.
 pub fn stage_line(stage: &v1::QueryStage, width: usize) -> String {
     let cells = stage_cells(stage, |rows| compact_number(rows as f64));
-    let cell = |(at, width, column): (usize, usize, &ColumnLayout)| match cells[at].chars().count().saturating_sub(width) {
+    let cell = |(index, width, column): (usize, usize, &ColumnLayout)| match cells[index].chars().count().saturating_sub(width) {
         // Truncate the list of operators at its start, because joins and aggregations come last.
-        over @ 1.. if column.width == 0 => format!("…{}", cells[at].chars().skip(over + 1).collect::<String>()),
-        _ => pad_or_truncate(&cells[at], width, column.right_aligned),
+        overflow @ 1.. if column.width == 0 => format!("…{}", cells[index].chars().skip(overflow + 1).collect::<String>()),
+        _ => pad_or_truncate(&cells[index], width, column.right_aligned),
     };
     visible_columns(&STAGE_COLUMNS, width).into_iter().map(cell).collect::<Vec<_>>().join(" ")
 }
 
-fn heading(all: &[ColumnLayout], width: usize) -> String {
-    let cells: Vec<String> = visible_columns(all, width)
+fn heading(layouts: &[ColumnLayout], width: usize) -> String {
+    let cells: Vec<String> = visible_columns(layouts, width)
         .iter()
         .map(|(_, width, column)| pad_or_truncate(column.heading, *width, column.right_aligned))
         .collect();
@@ -149,14 +153,15 @@ fn heading(all: &[ColumnLayout], width: usize) -> String {
 pub fn job_line(job: &JobRow, screen: &ScreenState, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
     let (mut remaining, show_note) = (width, job.state != "running" && !job.note.is_empty());
-    for (at, width, column) in visible_columns(&JOB_COLUMNS, width) {
-        if at == PROGRESS_COLUMN && show_note {
+    for (index, width, column) in visible_columns(&JOB_COLUMNS, width) {
+        if index == PROGRESS_COLUMN && show_note {
             // A job that is not running has no progress, so its wait reason or error fills the rest of the row.
             spans.push(Span::raw(pad_or_truncate(&job.note, remaining, false)));
             return Line::from(spans).style(Style::new().fg(job_color(job)));
         }
         remaining = remaining.saturating_sub(width + 1);
-        let text = match at {
+        // The indices are positions in `JOB_COLUMNS`.
+        let text = match index {
             0 => job.job.clone(),
             1 => job.name.clone(),
             2 => if job.state == "running" && !job.phase.is_empty() { &job.phase } else { &job.state }.clone(),
@@ -209,12 +214,13 @@ fn note_or_loss_curve(job: &JobRow, screen: &ScreenState, width: usize) -> Strin
 pub fn worker_line(worker: &WorkerRow, screen: &ScreenState, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
     let columns = visible_columns(&WORKER_COLUMNS, width);
-    for (at, width, column) in columns {
-        let text = match at {
+    for (index, width, column) in columns {
+        // The indices are positions in `WORKER_COLUMNS`.
+        let text = match index {
             0 => worker.worker.to_string(),
             1 => worker.name.clone(),
             2 => display_state(worker).to_owned(),
-            3 => (worker.owed_shards + u64::from(worker.query_tasks)).to_string(),
+            3 => (worker.assigned_shards + u64::from(worker.query_tasks)).to_string(),
             4 => worker.threads.to_string(),
             5 => compact_bytes(worker.cache_bytes),
             6 => compact_bytes(worker.spilled_bytes),
@@ -232,23 +238,23 @@ pub fn worker_line(worker: &WorkerRow, screen: &ScreenState, width: usize) -> Li
 
 fn display_state(worker: &WorkerRow) -> &str {
     match worker.state.as_str() {
-        "ready" if worker.owed_shards > 0 || worker.query_tasks > 0 => "busy",
-        "ready" if !worker.trouble.is_empty() => "excluded",
+        "ready" if worker.assigned_shards > 0 || worker.query_tasks > 0 => "busy",
+        "ready" if !worker.exclusion_reason.is_empty() => "excluded",
         "ready" | "" => "idle",
         other => other,
     }
 }
 
 /// Returns a stacked bar of a worker's activities, which is empty if no time was recorded.
-pub fn activity_bar(shares: &ActivityTimes, width: usize) -> Vec<Span<'static>> {
-    let parts = shares.to_array();
-    let (all, mut sum, mut drawn) = (parts.iter().sum::<u64>(), 0, 0);
+pub fn activity_bar(times: &ActivityTimes, width: usize) -> Vec<Span<'static>> {
+    let parts = times.to_array();
+    let (total, mut sum, mut filled_columns) = (parts.iter().sum::<u64>(), 0, 0);
     let mut spans = Vec::new();
-    for (part, (sign, color)) in parts.into_iter().zip(ACTIVITY_STYLES).filter(|_| all > 0) {
+    for (part, (symbol, color)) in parts.into_iter().zip(ACTIVITY_STYLES).filter(|_| total > 0) {
         sum += part;
-        let end = ((sum as f64 / all as f64) * width as f64).round() as usize;
-        spans.push(Span::styled(sign.repeat(end.saturating_sub(drawn)), Style::new().fg(color)));
-        drawn = drawn.max(end);
+        let end = ((sum as f64 / total as f64) * width as f64).round() as usize;
+        spans.push(Span::styled(symbol.repeat(end.saturating_sub(filled_columns)), Style::new().fg(color)));
+        filled_columns = filled_columns.max(end);
     }
     spans
 }
@@ -258,10 +264,10 @@ pub fn log_line(line: &LogRow, width: usize) -> Line<'static> {
     let time = chrono::DateTime::from_timestamp_millis(line.time_ms as i64).map(|t| t.format("%H:%M:%S").to_string());
     let time = time.unwrap_or_else(|| "--:--:--".to_owned());
     // Replace control characters, so that every message takes exactly one line.
-    let words: String = line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let message: String = line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let text = match width {
-        0..56 => format!("{time} {words}"),
-        _ => format!("{time} {:<5} {:<10} {words}", line.level, line.phase),
+        0..56 => format!("{time} {message}"),
+        _ => format!("{time} {:<5} {:<10} {message}", line.level, line.phase),
     };
     let color = match line.level.as_str() {
         "error" => Color::Red,

@@ -25,11 +25,11 @@ fn snapshot() -> ClusterSnapshot {
         memory_bytes: 1 << 30,
         cache_bytes: 300 << 20,
         spilled_bytes: 0,
-        owed_shards: number - 1,
+        assigned_shards: number - 1,
         query_tasks: 0,
         rows_per_second: 1_234_567.0,
-        spent: ActivityTimes { read_ns: 100, compute_ns, merge_ns: 50, wait_ns: 150 },
-        trouble: String::new(),
+        activity_times: ActivityTimes { read_ns: 100, compute_ns, merge_ns: 50, wait_ns: 150 },
+        exclusion_reason: String::new(),
     };
     ClusterSnapshot {
         address: "127.0.0.1:7433".into(),
@@ -66,7 +66,7 @@ fn screen(snapshot: &ClusterSnapshot) -> ScreenState {
     for step in 1..=8 {
         then.jobs[0].step = Some(step);
         then.jobs[0].loss = Some(1.0 / step as f64);
-        then.workers.iter_mut().for_each(|worker| worker.spent = ActivityTimes::default());
+        then.workers.iter_mut().for_each(|worker| worker.activity_times = ActivityTimes::default());
         screen.history.add(&then);
     }
     screen.history.add(snapshot);
@@ -179,7 +179,7 @@ fn history_is_bounded() {
 fn query_shows_running_stages_and_can_be_cancelled() {
     let (mut snapshot, mut screen) = (snapshot(), ScreenState::default());
     let stage = |state: &str, does: &str| v1::QueryStage { state: state.into(), does: does.into(), ..Default::default() };
-    snapshot.questions.push(v1::QuestionSummary {
+    snapshot.queries.push(v1::QuestionSummary {
         question: "Q1".into(),
         asker: "ada".into(),
         sql: "SELECT\n  1".into(),
@@ -200,7 +200,7 @@ fn query_shows_running_stages_and_can_be_cancelled() {
 #[test]
 fn excluded_worker_is_not_shown_as_idle() {
     let mut snapshot = snapshot();
-    snapshot.workers[0].trouble = "worker 1 is excluded: no space left on device".into();
+    snapshot.workers[0].exclusion_reason = "worker 1 is excluded: no space left on device".into();
     let text = render_to_string(80, 24, &snapshot, &ScreenState::default());
     assert!(text.contains("node-1       excluded") && !text.contains("idle"), "{text}");
 }

@@ -49,7 +49,7 @@ pub fn draw(frame: &mut Frame, snapshot: &ClusterSnapshot, screen: &ScreenState)
     match &screen.dialog {
         ModalDialog::None => {}
         ModalDialog::Help => draw_help(frame),
-        ModalDialog::Confirm(_, question) => draw_confirmation(frame, question),
+        ModalDialog::Confirm(_, prompt) => draw_confirmation(frame, prompt),
     }
 }
 
@@ -57,16 +57,17 @@ pub fn draw(frame: &mut Frame, snapshot: &ClusterSnapshot, screen: &ScreenState)
 ///
 /// Each pane is as tall as its rows require, up to a fixed fraction of the screen.
 fn pane_heights(height: u16, snapshot: &ClusterSnapshot) -> (u16, u16, u16) {
+    // The header and the footer take one line each.
     let available = height.saturating_sub(2);
     let border_lines = if height < MIN_HEIGHT_FOR_BORDERS { 2 } else { 3 };
-    let wanted = |rows: usize| u16::try_from(rows).unwrap_or(u16::MAX).saturating_add(border_lines);
+    let required_height = |rows: usize| u16::try_from(rows).unwrap_or(u16::MAX).saturating_add(border_lines);
     let minimum = 4.min(available / 2);
-    let jobs = wanted(snapshot.rows().len().max(1)).min(available * 2 / 5).max(minimum);
-    let workers = wanted(snapshot.workers.len().max(1)).min(available * 7 / 20).max(minimum);
+    let jobs = required_height(snapshot.rows().len().max(1)).min(available * 2 / 5).max(minimum);
+    let workers = required_height(snapshot.workers.len().max(1)).min(available * 7 / 20).max(minimum);
     match snapshot.query_lines() {
         0 => (jobs, 0, workers),
         // The queries pane takes its space from the log pane.
-        lines => (jobs, wanted(lines).min(available.saturating_sub(jobs + workers)).min(available / 2), workers),
+        lines => (jobs, required_height(lines).min(available.saturating_sub(jobs + workers)).min(available / 2), workers),
     }
 }
 
@@ -106,7 +107,7 @@ fn draw_header(frame: &mut Frame, area: Rect, snapshot: &ClusterSnapshot, screen
 
 fn draw_jobs(frame: &mut Frame, area: Rect, snapshot: &ClusterSnapshot, screen: &ScreenState) {
     let query_count =
-        if snapshot.questions.is_empty() { String::new() } else { format!("· queries: {} ", snapshot.questions.len()) };
+        if snapshot.queries.is_empty() { String::new() } else { format!("· queries: {} ", snapshot.queries.len()) };
     let title = format!(" jobs: {} running, {} queued {query_count}", snapshot.running_jobs, snapshot.queued_jobs);
     let inner = draw_border(frame, area, title, screen.pane == FocusedPane::Jobs);
     let width = inner.width as usize;
@@ -170,21 +171,21 @@ fn draw_rows(
     selected: usize,
     empty_message: &'static str,
 ) {
-    let mut shown = vec![Line::styled(heading, Style::new().fg(Color::DarkGray))];
+    let mut visible_lines = vec![Line::styled(heading, Style::new().fg(Color::DarkGray))];
     if lines.is_empty() {
-        shown.push(Line::raw(pad_or_truncate(empty_message, area.width as usize, false)));
+        visible_lines.push(Line::raw(pad_or_truncate(empty_message, area.width as usize, false)));
     }
     let max_rows = (area.height as usize).saturating_sub(1).max(1);
     let first = (selected + 1).saturating_sub(max_rows);
-    for (at, line) in lines.into_iter().enumerate().skip(first).take(max_rows) {
-        let style = if at == selected { line.style.add_modifier(Modifier::REVERSED) } else { line.style };
-        shown.push(line.style(style));
+    for (index, line) in lines.into_iter().enumerate().skip(first).take(max_rows) {
+        let style = if index == selected { line.style.add_modifier(Modifier::REVERSED) } else { line.style };
+        visible_lines.push(line.style(style));
     }
-    frame.render_widget(Paragraph::new(shown), area);
+    frame.render_widget(Paragraph::new(visible_lines), area);
 }
 
 fn draw_help(frame: &mut Frame) {
-    let lines: Vec<Line> = HELP.iter().map(|(keys, what)| Line::raw(format!(" {keys:<9} {what}"))).collect();
+    let lines: Vec<Line> = HELP.iter().map(|(keys, description)| Line::raw(format!(" {keys:<9} {description}"))).collect();
     draw_dialog(frame, " help ", 36, HELP.len() as u16 + 2, Paragraph::new(lines));
 }
 

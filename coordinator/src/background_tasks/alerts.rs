@@ -34,6 +34,7 @@ pub fn prepare_alert(
     alert: &WebhookAlert,
 ) -> Result<Option<key_value::KeyValueChange>, ExecutionError> {
     info!(event = alert.event, subject = alert.subject, "{}", alert.text);
+    // The zero-padded timestamp makes the keys sort in chronological order.
     options.alerts.as_ref().map(|_| key_value::set(format!("{QUEUE_PREFIX}{:015}-{}", now().0, alert.id), alert)).transpose()
 }
 
@@ -45,21 +46,21 @@ pub struct AlertSender {
 }
 
 struct FailedAttempt {
-    at: Instant,
+    failed_at: Instant,
     pause: Duration,
-    fault: ExecutionError,
+    error: ExecutionError,
 }
 
 impl AlertSender {
     /// Sends the queued alerts. During the pause after a failure, it returns that failure without sending.
     pub async fn send(&self, context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
         let mut failure = self.failure.lock().await;
-        if let Some(last) = failure.as_ref().filter(|last| last.at.elapsed() < last.pause) {
-            return Err(last.fault.clone());
+        if let Some(last) = failure.as_ref().filter(|last| last.failed_at.elapsed() < last.pause) {
+            return Err(last.error.clone());
         }
         let pause = failure.take().map_or(options.poll_every, |last| last.pause * 2).min(MAX_RETRY_PAUSE);
         let outcome = send_queued(context, options).await;
-        *failure = outcome.clone().err().map(|fault| FailedAttempt { at: Instant::now(), pause, fault });
+        *failure = outcome.clone().err().map(|error| FailedAttempt { failed_at: Instant::now(), pause, error });
         outcome
     }
 }
@@ -67,13 +68,15 @@ impl AlertSender {
 async fn send_queued(context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
     let Some(webhook) = &options.alerts else { return Ok(()) };
     let [sent, failed] = ["sent", "failed"].map(|outcome| context.metrics.background().alerts.with_labels([outcome]));
-    let mut waiting: BTreeMap<String, WebhookAlert> = key_value::scan_prefix(context, QUEUE_PREFIX).await?;
-    while let Some((name, alert)) = waiting.pop_first() {
+    let mut queued: BTreeMap<String, WebhookAlert> = key_value::scan_prefix(context, QUEUE_PREFIX).await?;
+    while let Some((name, alert)) = queued.pop_first() {
         let delivery = webhook.send(&alert).await;
         if delivery.is_ok() { &sent } else { &failed }.inc();
         match delivery {
             Ok(()) => {}
-            Err(DeliveryError::Transient(why)) if waiting.len() < MAX_QUEUED_ALERTS => return Err(ExecutionError::internal(why)),
+            Err(DeliveryError::Transient(reason)) if queued.len() < MAX_QUEUED_ALERTS => {
+                return Err(ExecutionError::internal(reason));
+            }
             Err(error) => error!(%error, text = alert.text, "an alert was dropped"),
         }
         key_value::commit(context, vec![(format!("{QUEUE_PREFIX}{name}"), None)]).await?;
@@ -89,11 +92,12 @@ impl ObservationPoller {
     /// Exports new observations as metrics and queues their alerts. An unreadable history of one model does not block
     /// the others.
     pub async fn poll(&self, context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
-        let (read, mut exported, mut outcome) =
+        let (last_read, mut exported, mut outcome) =
             (key_value::scan_prefix::<u64>(context, LAST_READ_PREFIX).await?, self.0.lock().await, Ok(()));
         for name in context.registry.names().await? {
             outcome = outcome.and(
-                poll_model(context, options, &name, read.get(&name).copied(), exported.entry(name.clone()).or_default()).await,
+                poll_model(context, options, &name, last_read.get(&name).copied(), exported.entry(name.clone()).or_default())
+                    .await,
             );
         }
         outcome
@@ -111,6 +115,7 @@ async fn poll_model(
     let last = history.last().await?;
     let recent = last.saturating_sub(INITIAL_OBSERVATIONS);
     let last_read = last_read.unwrap_or(recent);
+    // Export recent observations even if they were processed before a restart, but queue alerts only for new ones.
     for number in last_read.min(recent).max(*last_exported) + 1..=last {
         let Some(observation) = history.get(number).await? else { continue };
         context.metrics.background().monitoring.export(name, &observation);

@@ -28,15 +28,19 @@ pub struct TriggerCursor {
     /// For new files: the name of a changed listing and the time since which it has been stable.
     settling: Option<(String, i64)>,
     /// For jobs: the latest end time processed, and the jobs that ended at that time.
-    ended: (Millis, Vec<JobId>),
+    #[serde(rename = "ended")]
+    processed_jobs: (Millis, Vec<JobId>),
     /// For thresholds: the number of the last observation processed.
-    observed: u64,
+    #[serde(rename = "observed")]
+    last_observation: u64,
     /// For thresholds: the time of the last firing, from which the cooldown is measured.
-    counted_ms: i64,
+    #[serde(rename = "counted_ms")]
+    last_fired_ms: i64,
 }
 
 /// An event that satisfies a trigger's condition.
 pub struct TriggerEvent {
+    /// The value of `$now` for the triggered job, in milliseconds since the Unix epoch.
     pub now_ms: i64,
     pub description: String,
     /// Whether the event is only recorded, without starting a job.
@@ -61,8 +65,10 @@ fn invalid_trigger(message: String) -> ExecutionError {
 }
 
 /// Returns whether a path component is hidden or marks a file that is still being written.
-pub fn is_hidden(part: &str) -> bool {
-    (part.starts_with(['.', '_']) && part != "_delta_log") || part.ends_with(".tmp") || part.ends_with(".part")
+pub fn is_hidden(component: &str) -> bool {
+    (component.starts_with(['.', '_']) && component != "_delta_log")
+        || component.ends_with(".tmp")
+        || component.ends_with(".part")
 }
 
 fn event_at(now_ms: i64, description: String) -> Option<TriggerEvent> {
@@ -73,15 +79,15 @@ impl ConditionEvaluator<'_> {
     /// Returns the cursor of a new trigger. Past events are ignored, except for a threshold that is currently violated.
     pub async fn initial_cursor(&self) -> Result<TriggerCursor, ExecutionError> {
         let mut cursor = TriggerCursor::default();
-        match &self.trigger.cause {
+        match &self.trigger.condition {
             TriggerCondition::Time { cron, zone, from_ms, .. } => {
                 let first = CronSchedule::new(cron, zone)
                     .map_err(invalid_trigger)?
-                    .next_after(from_ms.map_or(now().0 as i64, |from| from - 1));
+                    .next_after(from_ms.map_or(now().0 as i64, |start_ms| start_ms - 1));
                 cursor.next_ms =
                     Some(first.ok_or_else(|| invalid_trigger(format!("the schedule `{cron}` has no future occurrence")))?);
             }
-            TriggerCondition::Files { folder, .. } => {
+            TriggerCondition::Files { directory: folder, .. } => {
                 if folder.contains(['*', '?']) || self.context.stores.size(folder).await?.is_some_and(|bytes| bytes > 0) {
                     return Err(invalid_trigger(format!(
                         "{folder} is not a directory; specify the directory in which new files arrive"
@@ -91,19 +97,21 @@ impl ConditionEvaluator<'_> {
                 self.context.registry.json_store().write(&name, &listing).await?;
                 cursor.files = Some(name);
             }
-            TriggerCondition::Job { .. } => cursor.ended.0 = now(),
+            TriggerCondition::Job { .. } => cursor.processed_jobs.0 = now(),
             TriggerCondition::Limit { model, .. } => {
                 let current = self.context.registry.resolve(model).await?.pinned_reference();
                 let history = ObservationLog::for_model(self.context.registry.json_store(), model_name(model));
                 let last = history.last().await?;
-                cursor.observed = last;
+                cursor.last_observation = last;
+                // Start just before the latest checked observation of the current version, so that a current violation
+                // fires.
                 for number in (last.saturating_sub(LOOKBACK_OBSERVATIONS)..last).rev() {
                     if history
                         .get(number + 1)
                         .await?
                         .is_some_and(|observation| observation.model == current && !observation.limits.is_empty())
                     {
-                        cursor.observed = number;
+                        cursor.last_observation = number;
                         break;
                     }
                 }
@@ -114,23 +122,25 @@ impl ConditionEvaluator<'_> {
 
     /// Returns the next event, if any. Conditions that read a store are evaluated only if `poll` is set.
     pub async fn next_event(&self, cursor: &mut TriggerCursor, poll: bool) -> Result<Option<TriggerEvent>, ExecutionError> {
-        match &self.trigger.cause {
+        match &self.trigger.condition {
             TriggerCondition::Time { cron, zone, only_latest, .. } => {
                 Ok(check_schedule(&CronSchedule::new(cron, zone).map_err(invalid_trigger)?, *only_latest, cursor))
             }
             TriggerCondition::Job { name } => self.check_finished_jobs(name, cursor).await,
             _ if !poll => Ok(None),
-            TriggerCondition::Files { folder, settle_ms } => self.check_new_files(folder, *settle_ms, cursor).await,
-            TriggerCondition::Limit { model, again_ms } => self.check_violations(model, *again_ms, cursor).await,
+            TriggerCondition::Files { directory: folder, settle_ms } => self.check_new_files(folder, *settle_ms, cursor).await,
+            TriggerCondition::Limit { model, repeat_interval_ms: again_ms } => {
+                self.check_violations(model, *again_ms, cursor).await
+            }
         }
     }
 
     /// Lists a directory, skipping empty, hidden and unfinished files. Also returns a name for the listing, derived
     /// from its hash.
-    async fn list_files(&self, folder: &str) -> Result<(String, FileListing), ExecutionError> {
-        let files = retry::with_store_retries(|| self.context.stores.list_entries(folder)).await?.into_iter();
+    async fn list_files(&self, directory: &str) -> Result<(String, FileListing), ExecutionError> {
+        let files = retry::with_store_retries(|| self.context.stores.list_entries(directory)).await?.into_iter();
         let files = files.filter(|file| file.bytes > 0 && !file.name.split('/').any(is_hidden));
-        let listing: FileListing = files.map(|file| (file.name, file.bytes, file.written_ms)).collect();
+        let listing: FileListing = files.map(|file| (file.name, file.bytes, file.modified_ms)).collect();
         let hash = hash_bytes(&serde_json::to_vec(&listing).map_err(ExecutionError::internal)?);
         Ok((format!("{}/files-{}.json", self.directory, &hash[..32]), listing))
     }
@@ -138,31 +148,39 @@ impl ConditionEvaluator<'_> {
     /// Returns an event if there are new files and the listing has been stable for `settle_ms`.
     async fn check_new_files(
         &self,
-        folder: &str,
+        directory: &str,
         settle_ms: i64,
         cursor: &mut TriggerCursor,
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
-        let ((name, listing), now_ms, shelf) =
-            (self.list_files(folder).await?, now().0 as i64, self.context.registry.json_store());
-        let since = cursor.settling.take().filter(|(seen, _)| *seen == name).map_or(now_ms, |(_, since)| since);
-        let Some(before) = cursor.files.as_ref().filter(|before| **before != name) else { return Ok(None) };
-        if now_ms - since < settle_ms {
-            cursor.settling = Some((name, since));
+        let ((name, listing), now_ms, store) =
+            (self.list_files(directory).await?, now().0 as i64, self.context.registry.json_store());
+        let stable_since_ms = cursor
+            .settling
+            .take()
+            .filter(|(settling_name, _)| *settling_name == name)
+            .map_or(now_ms, |(_, stable_since_ms)| stable_since_ms);
+        let Some(previous_name) = cursor.files.as_ref().filter(|previous_name| **previous_name != name) else { return Ok(None) };
+        if now_ms - stable_since_ms < settle_ms {
+            cursor.settling = Some((name, stable_since_ms));
             return Ok(None);
         }
-        let known: FileListing = shelf.read(before).await?.unwrap_or_default();
-        let new: Vec<_> = listing.difference(&known).collect();
+        let previous_listing: FileListing = store.read(previous_name).await?.unwrap_or_default();
+        let new_files: Vec<_> = listing.difference(&previous_listing).collect();
         // Keep the old listing if files only disappeared, so that a temporarily unmounted disk does not fire the
         // trigger when it returns.
-        let Some((first, ..)) = new.first() else {
-            cursor.settling = Some((name, since));
+        let Some((first, ..)) = new_files.first() else {
+            cursor.settling = Some((name, stable_since_ms));
             return Ok(None);
         };
-        shelf.write(&name, &listing).await?;
+        store.write(&name, &listing).await?;
         cursor.files = Some(name);
         Ok(event_at(
             now_ms,
-            if new.len() == 1 { format!("new file {first}") } else { format!("new file {first}, and {} more", new.len() - 1) },
+            if new_files.len() == 1 {
+                format!("new file {first}")
+            } else {
+                format!("new file {first}, and {} more", new_files.len() - 1)
+            },
         ))
     }
 
@@ -170,28 +188,31 @@ impl ConditionEvaluator<'_> {
     ///
     /// The event inherits that job's `$now`, so that all jobs in a chain refer to the same time.
     async fn check_finished_jobs(&self, name: &str, cursor: &mut TriggerCursor) -> Result<Option<TriggerEvent>, ExecutionError> {
-        let (at, processed) = cursor.ended.clone();
-        let ended = self.context.read(|jobs| {
-            let later = jobs.0.ended.range((at, JobId(String::new()))..).filter(|(_, job)| !processed.contains(job));
-            later.filter_map(|(at, job)| Some((*at, job.clone(), jobs.0.jobs.get(job)?.clone()))).collect::<Vec<_>>()
+        let (ended_at, processed) = cursor.processed_jobs.clone();
+        let ended_jobs = self.context.read(|jobs| {
+            let unprocessed =
+                jobs.0.ended_jobs.range((ended_at, JobId(String::new()))..).filter(|(_, job)| !processed.contains(job));
+            unprocessed
+                .filter_map(|(ended_at, job)| Some((*ended_at, job.clone(), jobs.0.jobs.get(job)?.clone())))
+                .collect::<Vec<_>>()
         });
-        for (at, job, record) in ended.await? {
-            if cursor.ended.0 != at {
-                cursor.ended = (at, Vec::new());
+        for (ended_at, job, record) in ended_jobs.await? {
+            if cursor.processed_jobs.0 != ended_at {
+                cursor.processed_jobs = (ended_at, Vec::new());
             }
-            cursor.ended.1.push(job.clone());
+            cursor.processed_jobs.1.push(job.clone());
             if record.namespace == self.trigger.namespace && matches!(record.state, JobState::Ended(JobOutcome::Succeeded { .. }))
             {
                 match self.context.documents.get::<AcceptedJobSpec>(&record.spec).await {
-                    Ok(spec) if spec.order.job().name == name => {
+                    Ok(spec) if spec.request.job().name == name => {
                         return Ok(event_at(spec.now_ns / 1_000_000, format!("job {job} ({name}) has succeeded")));
                     }
                     Ok(_) => {}
-                    Err(fault) if fault.retry => return Err(fault),
-                    Err(fault) => {
+                    Err(error) if error.retry => return Err(error),
+                    Err(error) => {
                         return Ok(Some(TriggerEvent {
-                            now_ms: at.0 as i64,
-                            description: format!("could not determine whether job {job} is named {name}: {fault}"),
+                            now_ms: ended_at.0 as i64,
+                            description: format!("could not determine whether job {job} is named {name}: {error}"),
                             is_skipped: true,
                         }));
                     }
@@ -212,22 +233,23 @@ impl ConditionEvaluator<'_> {
         let (history, now_ms) =
             (ObservationLog::for_model(self.context.registry.json_store(), model_name(model)), now().0 as i64);
         let last = history.last().await?;
-        if last == cursor.observed {
+        if last == cursor.last_observation {
             return Ok(None);
         }
         let current = self.context.registry.resolve(model).await?.pinned_reference();
         let mut description = None;
-        for number in std::mem::replace(&mut cursor.observed, last) + 1..=last {
+        for number in std::mem::replace(&mut cursor.last_observation, last) + 1..=last {
             let Some(observation) = history.get(number).await?.filter(|observation| observation.model == current) else {
                 continue;
             };
-            if !observation.raised.is_empty() || now_ms - cursor.counted_ms >= cooldown_ms {
+            // A new violation fires at once. An ongoing one fires again only after the cooldown.
+            if !observation.raised.is_empty() || now_ms - cursor.last_fired_ms >= cooldown_ms {
                 description =
                     description.or(observation.violations().next().map(|limit| format!("{current} violated a limit: {limit}")));
             }
         }
         let Some(description) = description else { return Ok(None) };
-        cursor.counted_ms = now_ms;
+        cursor.last_fired_ms = now_ms;
         Ok(event_at(now_ms, description))
     }
 }
@@ -236,15 +258,15 @@ impl ConditionEvaluator<'_> {
 fn check_schedule(schedule: &CronSchedule, only_latest: bool, cursor: &mut TriggerCursor) -> Option<TriggerEvent> {
     let now_ms = now().0 as i64;
     let due = cursor.next_ms.filter(|next| *next <= now_ms)?;
-    let written = format_rfc3339(due * 1_000_000);
+    let due_text = format_rfc3339(due * 1_000_000);
     if let Some((skipped @ 1.., latest)) = only_latest.then(|| schedule.latest(due, now_ms)) {
         cursor.next_ms = Some(latest);
         return Some(TriggerEvent {
             now_ms: due,
-            description: format!("{skipped} scheduled times were missed, starting at {written}"),
+            description: format!("{skipped} scheduled times were missed, starting at {due_text}"),
             is_skipped: true,
         });
     }
     cursor.next_ms = schedule.next_after(due);
-    event_at(due, format!("scheduled time {written}"))
+    event_at(due, format!("scheduled time {due_text}"))
 }

@@ -17,7 +17,7 @@ pub async fn scan_prefix<T: DeserializeOwned>(
     context: &CoordinatorContext,
     prefix: &str,
 ) -> Result<BTreeMap<String, T>, ExecutionError> {
-    let read = |(name, text): (&String, &String)| {
+    let parse_entry = |(name, text): (&String, &String)| {
         let suffix = name.strip_prefix(prefix)?.to_owned();
         Some(
             serde_json::from_str(text)
@@ -25,7 +25,7 @@ pub async fn scan_prefix<T: DeserializeOwned>(
                 .map_err(|e| ExecutionError::internal(format!("read {name} in the log: {e}"))),
         )
     };
-    context.read(|jobs| jobs.0.kept.range(prefix.to_owned()..).map_while(read).collect()).await?
+    context.read(|jobs| jobs.0.key_values.range(prefix.to_owned()..).map_while(parse_entry).collect()).await?
 }
 
 /// Returns the change that sets a key to a value.

@@ -53,11 +53,11 @@ pub struct BackgroundTaskMetrics {
 
 impl BackgroundTaskMetrics {
     /// Registers the metrics.
-    pub fn new(e: &mut MetricsRegistry) -> Self {
+    pub fn new(registry: &mut MetricsRegistry) -> Self {
         Self {
-            firings: e.dynamic_family("trigger_firings", "Number of trigger firings", ["trigger", "outcome"]),
-            alerts: e.dynamic_family("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
-            monitoring: ModelMonitorGauges::new(e),
+            firings: registry.dynamic_family("trigger_firings", "Number of trigger firings", ["trigger", "outcome"]),
+            alerts: registry.dynamic_family("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
+            monitoring: ModelMonitorGauges::new(registry),
         }
     }
 }
@@ -69,8 +69,8 @@ pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, 
     let sender = alerts::AlertSender::default();
     let collect_garbage = || async {
         let Some(retention) = &options.retention else { return Ok(()) };
-        let cleaned = collect_garbage(&context.registry, retention).await?;
-        info!(files = cleaned.files, bytes = cleaned.bytes, held_by = cleaned.held_by, "store cleaned");
+        let report = collect_garbage(&context.registry, retention).await?;
+        info!(files = report.files, bytes = report.bytes, held_by = report.oldest_running_job, "store cleaned");
         Ok(())
     };
     tokio::select! {

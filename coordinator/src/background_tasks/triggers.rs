@@ -34,7 +34,8 @@ const MAX_TRIGGERS: usize = 1000;
 const MAX_TRANSITIONS_PER_ROUND: usize = 4;
 /// The number of firings retained per trigger.
 const MAX_FIRINGS: usize = 50;
-const MESSAGE: usize = 500;
+/// The maximum length of a message stored with a firing or a trigger, in characters.
+const MAX_MESSAGE_CHARS: usize = 500;
 
 /// The state of a trigger, as stored in the log.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -46,7 +47,8 @@ struct TriggerState {
     /// The name of the jobs that the trigger submits.
     job_name: String,
     cursor: TriggerCursor,
-    standing: TriggerStatus,
+    #[serde(rename = "standing")]
+    status: TriggerStatus,
 }
 
 /// Manages and evaluates the triggers of a coordinator.
@@ -66,44 +68,51 @@ impl TriggerManager {
 
     /// Returns the status of all triggers, sorted by name.
     pub async fn list(&self) -> Result<Vec<TriggerStatus>, ExecutionError> {
-        Ok(key_value::scan_prefix(&self.context, PREFIX).await?.into_values().map(|state: TriggerState| state.standing).collect())
+        Ok(key_value::scan_prefix(&self.context, PREFIX).await?.into_values().map(|state: TriggerState| state.status).collect())
     }
 
     /// Adds a trigger, or replaces the one with the same name.
-    pub async fn put(&self, trigger: JobTrigger, template: &JobTemplate, by: String) -> Result<TriggerStatus, ExecutionError> {
+    pub async fn put(
+        &self,
+        trigger: JobTrigger,
+        template: &JobTemplate,
+        added_by: String,
+    ) -> Result<TriggerStatus, ExecutionError> {
         let _guard = self.update_lock.lock().await;
         let mut others = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?;
-        let old = others.remove(&trigger.name);
-        let job = template.instantiate(now_ns()).map_err(|why| ExecutionError::new(ExecutionErrorKind::Job, why))?;
+        let previous = others.remove(&trigger.name);
+        let job = template.instantiate(now_ns()).map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
         self.check_output_locations(&trigger, &job)?;
         let job_name = job.name;
         validate_trigger(&trigger, &job_name, &others.into_values().collect::<Vec<_>>())
-            .map_err(|why| ExecutionError::new(ExecutionErrorKind::Job, why))?;
-        let id = old.as_ref().map_or_else(|| ulid::Ulid::new().to_string(), |old| old.id.clone());
-        let cursor = match old.as_ref().filter(|old| old.standing.trigger.cause == trigger.cause) {
-            Some(old) => old.cursor.clone(),
+            .map_err(|reason| ExecutionError::new(ExecutionErrorKind::Job, reason))?;
+        let id = previous.as_ref().map_or_else(|| ulid::Ulid::new().to_string(), |previous| previous.id.clone());
+        // Keep the cursor if the condition is unchanged, so that no event is repeated or lost.
+        let cursor = match previous.as_ref().filter(|previous| previous.status.trigger.condition == trigger.condition) {
+            Some(previous) => previous.cursor.clone(),
             None => self.evaluator(&id, &trigger).initial_cursor().await?,
         };
         let file = format!("{}/job-{}.json", trigger_directory(&id), ulid::Ulid::new());
         self.context.registry.json_store().write(&file, template).await?;
-        let firings = old.as_ref().map(|old| old.standing.firings.clone()).unwrap_or_default();
-        let status = TriggerStatus { trigger, by, next_ms: cursor.next_ms, trouble: None, firings };
-        let state = TriggerState { id, template: file, job_name, cursor, standing: status };
-        self.commit(old.as_ref(), &state, None).await?;
-        Ok(state.standing)
+        let firings = previous.as_ref().map(|previous| previous.status.firings.clone()).unwrap_or_default();
+        let status = TriggerStatus { trigger, created_by: added_by, next_ms: cursor.next_ms, error: None, firings };
+        let state = TriggerState { id, template: file, job_name, cursor, status };
+        self.commit(previous.as_ref(), &state, None).await?;
+        Ok(state.status)
     }
 
     /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
     fn check_output_locations(&self, trigger: &JobTrigger, job: &Job) -> Result<(), ExecutionError> {
-        let TriggerCondition::Files { folder, .. } = &trigger.cause else { return Ok(()) };
+        let TriggerCondition::Files { directory: folder, .. } = &trigger.condition else { return Ok(()) };
         let canonical_prefix = |location: &str| {
             self.context.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')))
         };
-        let written = job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
-        for location in written.chain([&self.context.store_root]) {
+        let output_locations =
+            job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
+        for location in output_locations.chain([&self.context.store_root]) {
             if canonical_prefix(location)?
                 .strip_prefix(&canonical_prefix(folder)?)
-                .is_some_and(|below| !below.split('/').any(is_hidden))
+                .is_some_and(|relative_path| !relative_path.split('/').any(is_hidden))
             {
                 return Err(ExecutionError::new(
                     ExecutionErrorKind::Job,
@@ -119,30 +128,31 @@ impl TriggerManager {
 
     /// Removes a trigger. Returns `false` if it does not exist.
     pub async fn remove(&self, name: &str) -> Result<bool, ExecutionError> {
-        let _turn = self.update_lock.lock().await;
-        let Some(old) = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?.remove(name) else {
+        let _guard = self.update_lock.lock().await;
+        let Some(state) = key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await?.remove(name) else {
             return Ok(false);
         };
         key_value::commit(&self.context, vec![(format!("{PREFIX}{name}"), None)]).await?;
-        self.context.stores.delete_folder(&self.context.registry.json_store().location(&trigger_directory(&old.id))).await?;
+        self.context.stores.delete_directory(&self.context.registry.json_store().location(&trigger_directory(&state.id))).await?;
         Ok(true)
     }
 
     /// Advances every trigger as far as currently possible.
     pub(super) async fn advance_all(&self) -> Result<(), ExecutionError> {
-        let mut polled = self.update_lock.lock().await;
-        let poll = polled.is_none_or(|at| at.elapsed() >= self.options.poll_every);
-        *polled = poll.then(Instant::now).or(*polled);
+        let mut last_poll = self.update_lock.lock().await;
+        let poll = last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_every);
+        *last_poll = poll.then(Instant::now).or(*last_poll);
         for (name, mut state) in key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await? {
             // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
             ["started", "refused", "skipped"]
                 .into_iter()
                 .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([&name, outcome])));
-            if state.standing.trouble.is_some() && !poll {
+            // Retry a blocked trigger only once per polling interval.
+            if state.status.error.is_some() && !poll {
                 continue;
             }
             for _ in 0..MAX_TRANSITIONS_PER_ROUND {
-                let (next, alert) = self.next_state(&state, poll).await.unwrap_or_else(|fault| record_error(&state, &fault));
+                let (next, alert) = self.next_state(&state, poll).await.unwrap_or_else(|error| record_error(&state, &error));
                 if next == state {
                     break;
                 }
@@ -165,7 +175,7 @@ impl TriggerManager {
         alert: Option<WebhookAlert>,
     ) -> Result<(), ExecutionError> {
         let alert = alert.map(|alert| alerts::prepare_alert(&self.options, &alert)).transpose()?.flatten();
-        let state = key_value::set(format!("{PREFIX}{}", new.standing.trigger.name), new)?;
+        let state = key_value::set(format!("{PREFIX}{}", new.status.trigger.name), new)?;
         key_value::commit(&self.context, alert.into_iter().chain([state]).collect()).await?;
         let files = |state: &TriggerState| state.cursor.files.iter().chain([&state.template]).cloned().collect::<Vec<_>>();
         for file in old.map(files).unwrap_or_default() {
@@ -178,8 +188,8 @@ impl TriggerManager {
 
     /// Computes one state transition: submits a due firing, checks on a started one, or looks for a new event.
     async fn next_state(&self, state: &TriggerState, poll: bool) -> Result<(TriggerState, Option<WebhookAlert>), ExecutionError> {
-        let (mut next, trigger) = (state.clone(), &state.standing.trigger);
-        let (firings, mut promoted) = (&mut next.standing.firings, None);
+        let (mut next, trigger) = (state.clone(), &state.status.trigger);
+        let (firings, mut promoted) = (&mut next.status.firings, None);
         match firings.last_mut() {
             Some(firing) if firing.state == FiringState::Due => self.submit_firing(state, firing).await?,
             Some(firing) if firing.state == FiringState::Started => promoted = self.update_from_job(firing).await?,
@@ -199,22 +209,22 @@ impl TriggerManager {
                 firings.drain(..firings.len().saturating_sub(MAX_FIRINGS));
             }
         }
-        let changed = firings.last_mut().filter(|firing| Some(&**firing) != state.standing.firings.last());
+        let changed = firings.last_mut().filter(|firing| Some(&**firing) != state.status.firings.last());
         let alert = changed.and_then(|firing| {
-            firing.message = format!("{:.MESSAGE$}", firing.message);
+            firing.message = format!("{:.MAX_MESSAGE_CHARS$}", firing.message);
             self.report_firing(state, firing, promoted)
         });
-        (next.standing.next_ms, next.standing.trouble) = (next.cursor.next_ms, None);
+        (next.status.next_ms, next.status.error) = (next.cursor.next_ms, None);
         Ok((next, alert))
     }
 
     async fn submit_firing(&self, state: &TriggerState, firing: &mut TriggerFiring) -> Result<(), ExecutionError> {
         crash::point("after-firing");
-        let (trigger, now_ns) = (&state.standing.trigger, firing.now_ms * 1_000_000);
-        let ticket =
+        let (trigger, now_ns) = (&state.status.trigger, firing.now_ms * 1_000_000);
+        let options =
             submit_options(trigger, format!("trigger/{}/{}", state.id, firing.number)).map_err(ExecutionError::internal)?;
         // Look up the idempotency key first: the job may already exist, and the template may have been replaced since.
-        if let Some(job) = ticket.find_existing_job(&self.context).await? {
+        if let Some(job) = options.find_existing_job(&self.context).await? {
             (firing.state, firing.job) = (FiringState::Started, Some(job.0));
             return Ok(());
         }
@@ -222,18 +232,18 @@ impl TriggerManager {
         let template = template
             .ok_or_else(|| ExecutionError::internal("the trigger's job file is missing from the store; add the trigger again"))?;
         (firing.state, firing.job, firing.message) = match template.instantiate(now_ns) {
-            Err(why) => (FiringState::Refused, None, why),
+            Err(reason) => (FiringState::Refused, None, reason),
             Ok(job) => {
                 let spec = AcceptedJobSpec {
                     now_ns,
                     cause: Some(format!("{}: {}", trigger.name, firing.cause)),
                     ..AcceptedJobSpec::unvalidated(JobRequest::Run { job })
                 };
-                let accepted = submit(&self.context, &self.submit_locks, spec, ticket)
+                let response = submit(&self.context, &self.submit_locks, spec, options)
                     .await
                     .map_err(|status| ExecutionError::internal(status.message()))?;
-                match accepted.errors.first() {
-                    None => (FiringState::Started, Some(accepted.job), String::new()),
+                match response.errors.first() {
+                    None => (FiringState::Started, Some(response.job), String::new()),
                     Some(error) => (FiringState::Refused, None, format!("{}: {}", error.path, error.message)),
                 }
             }
@@ -253,8 +263,8 @@ impl TriggerManager {
                 Some(JobState::Ended(JobOutcome::Failed { message, .. })) => (FiringState::Failed, message),
                 Some(JobState::Ended(JobOutcome::Succeeded { result })) => {
                     match self.context.documents.get::<JobResult>(&result).await {
-                        Err(fault) if fault.retry => return Err(fault),
-                        Err(fault) => (FiringState::Succeeded, fault.message),
+                        Err(error) if error.retry => return Err(error),
+                        Err(error) => (FiringState::Succeeded, error.message),
                         Ok(result) => {
                             promoted = result.promotion.as_ref().map(|promotion| promotion.promoted);
                             (FiringState::Succeeded, result.promotion.map(|promotion| promotion.text).unwrap_or_default())
@@ -267,7 +277,7 @@ impl TriggerManager {
 
     /// Logs and counts a firing whose state has changed. Returns an alert if users should be notified.
     fn report_firing(&self, state: &TriggerState, firing: &TriggerFiring, promoted: Option<bool>) -> Option<WebhookAlert> {
-        let (name, job) = (&state.standing.trigger.name, firing.job.as_deref().unwrap_or_default());
+        let (name, job) = (&state.status.trigger.name, firing.job.as_deref().unwrap_or_default());
         let outcome = format!("{:?}", firing.state).to_lowercase();
         info!(trigger = name, number = firing.number, outcome, job, cause = firing.cause, "trigger fired");
         if matches!(firing.state, FiringState::Started | FiringState::Refused | FiringState::Skipped) {
@@ -314,13 +324,14 @@ fn submit_options(trigger: &JobTrigger, key: String) -> Result<SubmitOptions, St
 }
 
 /// Records an error that prevents a trigger from advancing. Only the first of consecutive errors produces an alert.
-fn record_error(state: &TriggerState, fault: &ExecutionError) -> (TriggerState, Option<WebhookAlert>) {
-    let (mut next, name) = (state.clone(), &state.standing.trigger.name);
-    if next.standing.trouble.is_some() {
+fn record_error(state: &TriggerState, failure: &ExecutionError) -> (TriggerState, Option<WebhookAlert>) {
+    let (mut next, name) = (state.clone(), &state.status.trigger.name);
+    if next.status.error.is_some() {
         return (next, None);
     }
-    warn!(trigger = name, error = %fault, "a trigger is blocked by an error and will retry");
-    let text = format!("trigger {name} is blocked: {}", next.standing.trouble.insert(format!("{:.MESSAGE$}", fault.message)));
+    warn!(trigger = name, error = %failure, "a trigger is blocked by an error and will retry");
+    let text =
+        format!("trigger {name} is blocked: {}", next.status.error.insert(format!("{:.MAX_MESSAGE_CHARS$}", failure.message)));
     let advice = "fix the cause; the trigger then resumes automatically without skipping any events".to_owned();
     (
         next,
@@ -336,18 +347,18 @@ fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState
     if others.len() >= MAX_TRIGGERS {
         return Err(format!("a cluster can have at most {MAX_TRIGGERS} triggers; remove one first"));
     }
-    let TriggerCondition::Job { name } = &trigger.cause else { return Ok(()) };
+    let TriggerCondition::Job { name } = &trigger.condition else { return Ok(()) };
     let mut others: Vec<&TriggerState> =
-        others.iter().filter(|other| other.standing.trigger.namespace == trigger.namespace).collect();
+        others.iter().filter(|other| other.status.trigger.namespace == trigger.namespace).collect();
     // Follow the chain of job triggers from this trigger's job, to detect a cycle.
-    let mut started = vec![job_name];
-    while let Some(job) = started.pop() {
+    let mut pending_jobs = vec![job_name];
+    while let Some(job) = pending_jobs.pop() {
         if job == name {
             return Err(format!("running `{job_name}` after `{name}` would create a cycle in which the job triggers itself"));
         }
-        let downstream =
-            others.extract_if(.., |other| matches!(&other.standing.trigger.cause, TriggerCondition::Job { name } if name == job));
-        started.extend(downstream.map(|other| other.job_name.as_str()));
+        let downstream = others
+            .extract_if(.., |other| matches!(&other.status.trigger.condition, TriggerCondition::Job { name } if name == job));
+        pending_jobs.extend(downstream.map(|other| other.job_name.as_str()));
     }
     Ok(())
 }

@@ -89,8 +89,8 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
         let vote = *vote;
-        let saved = self.store.write(move |changes| changes.put(VOTE, &vote)).await;
-        Ok(saved.map_err(|error| StorageIOError::write_vote(AnyError::error(error)))?)
+        let result = self.store.write(move |changes| changes.put(VOTE, &vote)).await;
+        Ok(result.map_err(|error| StorageIOError::write_vote(AnyError::error(error)))?)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>> {
@@ -113,26 +113,26 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let committed = self.committed();
-        let written = self.store.write(move |changes| {
+        let write = self.store.write(move |changes| {
             entries.iter().try_for_each(|entry| changes.insert(entry))?;
             committed.map_or(Ok(()), |id| changes.put(COMMITTED, &id))
         });
-        written.await.map_err(write_logs_error)?;
+        write.await.map_err(write_logs_error)?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, log_id: LogId<u64>) -> Result<()> {
-        let removed = self.store.write(move |changes| changes.remove(log_id.index..)).await;
-        Ok(removed.map_err(write_logs_error)?)
+        let result = self.store.write(move |changes| changes.remove(log_id.index..)).await;
+        Ok(result.map_err(write_logs_error)?)
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<()> {
-        let removed = self.store.write(move |changes| {
+        let removal = self.store.write(move |changes| {
             changes.put(PURGED, &log_id)?;
             changes.remove(..=log_id.index)
         });
-        Ok(removed.await.map_err(write_logs_error)?)
+        Ok(removal.await.map_err(write_logs_error)?)
     }
 }
 

@@ -31,8 +31,8 @@ const HEARTBEAT_MS: u64 = 100;
 /// The number of entries retained in the log before a snapshot, so that a briefly disconnected member can catch up
 /// without a snapshot transfer.
 const RETAINED_SNAPSHOT_ENTRIES: u64 = 1000;
-const READY_SECONDS: u64 = 10;
-const SNAPSHOT_SECONDS: u64 = 60;
+const ELECTION_WAIT_SECONDS: u64 = 10;
+const SNAPSHOT_WAIT_SECONDS: u64 = 60;
 
 /// A member of the Raft group. Clones are handles to the same member.
 ///
@@ -45,8 +45,10 @@ pub struct ConsensusLog<M: ReplicatedMachine> {
     state: StateMachine<M>,
     store: Arc<RaftDatabase>,
     options: Arc<ConsensusOptions>,
+    /// Set by `shutdown`, so that the resulting stop is not reported as a failure.
     closing: Arc<AtomicBool>,
-    fatal: watch::Receiver<Option<String>>,
+    /// Holds the reason once the Raft core has stopped unexpectedly.
+    fatal_error: watch::Receiver<Option<String>>,
 }
 
 impl<M: ReplicatedMachine> Clone for ConsensusLog<M> {
@@ -58,7 +60,7 @@ impl<M: ReplicatedMachine> Clone for ConsensusLog<M> {
             store: Arc::clone(&self.store),
             options: Arc::clone(&self.options),
             closing: Arc::clone(&self.closing),
-            fatal: self.fatal.clone(),
+            fatal_error: self.fatal_error.clone(),
         }
     }
 }
@@ -84,12 +86,12 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
         let closing = Arc::new(AtomicBool::new(false));
         let (fatal_sender, fatal) = watch::channel(None);
         tokio::spawn(watch_core(raft.metrics(), Arc::clone(&closing), fatal_sender));
-        let node = Self { node_id: options.node_id, raft, state, store, options: Arc::new(options), closing, fatal };
+        let node = Self { node_id: options.node_id, raft, state, store, options: Arc::new(options), closing, fatal_error: fatal };
         if let Err(error) = node.become_ready().await {
             // Release the directory before returning the error. A second failure is only logged, so that it does not
             // hide the first.
-            if let Err(second) = node.shutdown().await {
-                tracing::warn!(%second, "the log could not be closed after it failed to open");
+            if let Err(shutdown_error) = node.shutdown().await {
+                tracing::warn!(second = %shutdown_error, "the log could not be closed after it failed to open");
             }
             return Err(error);
         }
@@ -113,12 +115,14 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
             return Ok(Vec::new());
         }
         let batch = encode_batch::<M>(&entries)?;
-        let written = self.raft.client_write(batch).await.map_err(|error| match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => ConsensusError::NotLeader { leader: to.leader_id },
+        let response = self.raft.client_write(batch).await.map_err(|error| match error {
+            RaftError::APIError(ClientWriteError::ForwardToLeader(redirect)) => {
+                ConsensusError::NotLeader { leader: redirect.leader_id }
+            }
             RaftError::APIError(error @ ClientWriteError::ChangeMembershipError(_)) => stopped_error(&error),
             RaftError::Fatal(fatal) => stopped_error(&fatal),
         })?;
-        let replies = written.data.0.iter().map(|bytes| postcard::from_bytes(bytes));
+        let replies = response.data.0.iter().map(|bytes| postcard::from_bytes(bytes));
         replies.collect::<std::result::Result<_, _>>().map_err(|source| ConsensusError::Codec { what: "reply", source })
     }
 
@@ -127,7 +131,9 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
     /// `f` runs under a lock that blocks applying entries, so it should only copy out what it needs.
     pub async fn read<T>(&self, f: impl FnOnce(&M) -> T + Send) -> Result<T> {
         self.raft.ensure_linearizable().await.map_err(|error| match error {
-            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(to)) => ConsensusError::NotLeader { leader: to.leader_id },
+            RaftError::APIError(CheckIsLeaderError::ForwardToLeader(redirect)) => {
+                ConsensusError::NotLeader { leader: redirect.leader_id }
+            }
             RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)) => ConsensusError::NotLeader { leader: None },
             RaftError::Fatal(fatal) => stopped_error(&fatal),
         })?;
@@ -148,7 +154,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
 
     /// Checks that entries can be proposed here: the log is running and this member believes that it is the leader.
     pub fn health(&self) -> std::result::Result<(), String> {
-        if let Some(reason) = self.fatal.borrow().as_ref() {
+        if let Some(reason) = self.fatal_error.borrow().as_ref() {
             return Err(format!("the durable log has stopped: {reason}"));
         }
         if self.closing.load(Ordering::Acquire) {
@@ -194,14 +200,14 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
     /// This also happens automatically every `snapshot_after` entries.
     pub async fn snapshot(&self) -> Result<()> {
         let target = self.raft.metrics().borrow().last_applied;
-        let done = |m: &Metrics| m.running_state.is_err() || m.snapshot.index() >= target.index();
-        let deadline = Instant::now() + Duration::from_secs(SNAPSHOT_SECONDS);
-        while !done(&self.raft.metrics().borrow()) {
+        let is_done = |m: &Metrics| m.running_state.is_err() || m.snapshot.index() >= target.index();
+        let deadline = Instant::now() + Duration::from_secs(SNAPSHOT_WAIT_SECONDS);
+        while !is_done(&self.raft.metrics().borrow()) {
             // A snapshot in progress ignores the trigger and may be too old, so keep triggering.
             self.raft.trigger().snapshot().await.map_err(|error| stopped_error(&error))?;
-            let waited = self.raft.wait(Some(Duration::from_millis(250))).metrics(done, "snapshot").await;
-            if waited.is_err() && Instant::now() > deadline {
-                return Err(ConsensusError::Timeout { what: "a snapshot of the log", seconds: SNAPSHOT_SECONDS });
+            let wait_result = self.raft.wait(Some(Duration::from_millis(250))).metrics(is_done, "snapshot").await;
+            if wait_result.is_err() && Instant::now() > deadline {
+                return Err(ConsensusError::Timeout { what: "a snapshot of the log", seconds: SNAPSHOT_WAIT_SECONDS });
             }
         }
         self.check_running()
@@ -212,7 +218,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
     /// It never resolves after [`Self::shutdown`]. When it resolves, the process should stop serving and exit with code
     /// 70 so that its supervisor restarts it.
     pub fn wait_for_failure(&self) -> impl Future<Output = String> + Send + use<M> {
-        let mut fatal = self.fatal.clone();
+        let mut fatal = self.fatal_error.clone();
         async move {
             match fatal.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone()) {
                 Some(reason) => reason,
@@ -228,12 +234,13 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
         self.closing.store(true, Ordering::Release);
         self.raft.shutdown().await.map_err(|error| stopped_error(&error))?;
         let store = Arc::clone(&self.store);
-        let closed = spawn_blocking(move || store.close()).await;
-        closed
+        let result = spawn_blocking(move || store.close()).await;
+        result
             .unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
             .map_err(|error| error.into_consensus_error(&self.options.dir))
     }
 
+    /// Forms the group at the first start, and waits until a leader is known.
     async fn become_ready(&self) -> Result<()> {
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect::<Vec<u64>>());
         let voters = voters.await.map_err(|error| stopped_error(&error))?;
@@ -249,13 +256,14 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
         }
         let has_leader =
             |m: &Metrics| m.running_state.is_err() || m.current_leader.is_some_and(|id| !is_sole_member || id == self.node_id);
-        match self.raft.wait(Some(Duration::from_secs(READY_SECONDS))).metrics(has_leader, "leader").await {
+        match self.raft.wait(Some(Duration::from_secs(ELECTION_WAIT_SECONDS))).metrics(has_leader, "leader").await {
             Ok(_) | Err(WaitError::ShuttingDown) => self.check_running()?,
             Err(WaitError::Timeout(..)) => {
-                return Err(ConsensusError::Timeout { what: "an election", seconds: READY_SECONDS });
+                return Err(ConsensusError::Timeout { what: "an election", seconds: ELECTION_WAIT_SECONDS });
             }
         }
         self.raft.runtime_config().elect(true);
+        // A linearizable read waits until the whole log has been applied.
         if is_sole_member { self.read(|_| ()).await } else { Ok(()) }
     }
 
@@ -268,12 +276,12 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
 /// corruption.
 async fn recover<M: ReplicatedMachine>(options: &ConsensusOptions) -> Result<(Arc<RaftDatabase>, LogStore, StateMachine<M>)> {
     let (dir, node_id) = (options.dir.clone(), options.node_id);
-    let opened = spawn_blocking(move || {
+    let result = spawn_blocking(move || {
         let store = Arc::new(RaftDatabase::open(&dir, node_id)?);
         Ok((Arc::clone(&store), LogStore::open(Arc::clone(&store))?, StateMachine::open(store)?))
     });
-    let opened = opened.await.unwrap_or_else(|panic| Err(StoreError::Corrupt(format!("it cannot be read: {panic}"))));
-    opened.map_err(|error| error.into_consensus_error(&options.dir))
+    let result = result.await.unwrap_or_else(|panic| Err(StoreError::Corrupt(format!("it cannot be read: {panic}"))));
+    result.map_err(|error| error.into_consensus_error(&options.dir))
 }
 
 fn build_raft_config(options: &ConsensusOptions) -> Result<Config> {
@@ -299,13 +307,13 @@ fn build_raft_config(options: &ConsensusOptions) -> Result<Config> {
 ///
 /// Each entry is also decoded as a check, because an undecodable entry would stop the log now and at every later start.
 fn encode_batch<M: ReplicatedMachine>(entries: &[M::Entry]) -> Result<EntryBatch> {
-    let codec = |source| ConsensusError::Codec { what: "entry", source };
+    let codec_error = |source| ConsensusError::Codec { what: "entry", source };
     let mut batch = Vec::with_capacity(entries.len());
     let mut total = 0;
     for entry in entries {
-        let bytes = postcard::to_stdvec(entry).map_err(codec)?;
+        let bytes = postcard::to_stdvec(entry).map_err(codec_error)?;
         check_size("entry", bytes.len(), MAX_ENTRY_BYTES)?;
-        postcard::from_bytes::<M::Entry>(&bytes).map_err(codec)?;
+        postcard::from_bytes::<M::Entry>(&bytes).map_err(codec_error)?;
         total += bytes.len();
         batch.push(bytes);
     }

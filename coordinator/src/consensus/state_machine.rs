@@ -69,7 +69,7 @@ impl From<StoredSnapshot> for Snapshot<Types> {
 pub(crate) struct AppliedState<M> {
     /// The caller's state.
     pub(crate) machine: M,
-    last: Option<LogId<u64>>,
+    last_applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, BasicNode>,
 }
 
@@ -90,11 +90,11 @@ impl<M: ReplicatedMachine> StateMachine<M> {
     pub(crate) fn open(store: Arc<RaftDatabase>) -> std::result::Result<Self, StoreError> {
         let applied = match store.get::<StoredSnapshot>(SNAPSHOT)? {
             Some(stored) => AppliedState {
-                machine: M::restore(&stored.data).map_err(|why| StoreError::Corrupt(format!("snapshot: {why}")))?,
-                last: stored.meta.last_log_id,
+                machine: M::restore(&stored.data).map_err(|reason| StoreError::Corrupt(format!("snapshot: {reason}")))?,
+                last_applied: stored.meta.last_log_id,
                 membership: stored.meta.last_membership,
             },
-            None => AppliedState { machine: M::default(), last: None, membership: StoredMembership::default() },
+            None => AppliedState { machine: M::default(), last_applied: None, membership: StoredMembership::default() },
         };
         Ok(Self { store, applied: Arc::new(RwLock::new(applied)) })
     }
@@ -110,11 +110,11 @@ impl<M: ReplicatedMachine> StateMachine<M> {
 
     /// Writes a snapshot unless a newer one is already stored.
     async fn save(&self, snapshot: StoredSnapshot) -> Result<()> {
-        let written = self.store.write(move |changes| match changes.get::<StoredSnapshot>(SNAPSHOT)? {
+        let write = self.store.write(move |changes| match changes.get::<StoredSnapshot>(SNAPSHOT)? {
             Some(newer) if newer.meta.last_log_id > snapshot.meta.last_log_id => Ok(()),
             _ => changes.put(SNAPSHOT, &snapshot),
         });
-        Ok(written.await.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)))?)
+        Ok(write.await.map_err(|error| StorageIOError::write_snapshot(None, AnyError::error(error)))?)
     }
 }
 
@@ -124,9 +124,13 @@ impl<M: ReplicatedMachine> RaftSnapshotBuilder<Types> for StateMachine<M> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>> {
         let stored = {
             let applied = self.read().map_err(|error| StorageIOError::read_state_machine(AnyError::error(error)))?;
-            let snapshot_id = applied.last.map_or_else(|| "empty".to_string(), |id| id.to_string());
+            let snapshot_id = applied.last_applied.map_or_else(|| "empty".to_string(), |id| id.to_string());
             StoredSnapshot {
-                meta: SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership.clone(), snapshot_id },
+                meta: SnapshotMeta {
+                    last_log_id: applied.last_applied,
+                    last_membership: applied.membership.clone(),
+                    snapshot_id,
+                },
                 data: applied.machine.snapshot(),
             }
         };
@@ -140,7 +144,7 @@ impl<M: ReplicatedMachine> RaftStateMachine<Types> for StateMachine<M> {
 
     async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
         let applied = self.write()?;
-        Ok((applied.last, applied.membership.clone()))
+        Ok((applied.last_applied, applied.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<ReplyBatch>>
@@ -163,10 +167,10 @@ impl<M: ReplicatedMachine> RaftStateMachine<Types> for StateMachine<M> {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta<u64, BasicNode>, snapshot: Box<Cursor<Vec<u8>>>) -> Result<()> {
         let stored = StoredSnapshot { meta: meta.clone(), data: snapshot.into_inner() };
         let machine = M::restore(&stored.data)
-            .map_err(|why| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(why)))?;
+            .map_err(|reason| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(reason)))?;
         self.save(stored).await?;
         let mut applied = self.write()?;
-        *applied = AppliedState { machine, last: meta.last_log_id, membership: meta.last_membership.clone() };
+        *applied = AppliedState { machine, last_applied: meta.last_log_id, membership: meta.last_membership.clone() };
         Ok(())
     }
 
@@ -191,8 +195,8 @@ fn apply_entry<M: ReplicatedMachine>(applied: &mut AppliedState<M>, entry: Entry
         EntryPayload::Normal(batch) => catch_unwind(AssertUnwindSafe(|| apply_batch(&mut applied.machine, &batch)))
             .unwrap_or_else(|_| Err(AnyError::error("the state machine panicked"))),
     };
-    applied.last = Some(entry.log_id);
-    Ok(ReplyBatch(replies.map_err(|why| StorageIOError::apply(entry.log_id, why))?))
+    applied.last_applied = Some(entry.log_id);
+    Ok(ReplyBatch(replies.map_err(|error| StorageIOError::apply(entry.log_id, error))?))
 }
 
 fn apply_batch<M: ReplicatedMachine>(machine: &mut M, batch: &EntryBatch) -> std::result::Result<Vec<Vec<u8>>, AnyError> {

@@ -40,7 +40,9 @@ const OLDEST_FORMAT: u32 = 2;
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 const CRC_BYTES: usize = 4;
 
+/// The slot of the [`StoreIdentity`].
 const IDENTITY: &str = "identity";
+/// The slot of the sequence number of the last commit.
 const SEQUENCE: &str = "sequence";
 /// The slot of the vote.
 pub(crate) const VOTE: &str = "vote";
@@ -232,8 +234,8 @@ impl RaftDatabase {
         F: FnOnce(&mut StoreTransaction<'_>) -> Result<()> + Send + 'static,
     {
         let store = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || store.write_blocking(change)).await;
-        written.unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
+        let result = tokio::task::spawn_blocking(move || store.write_blocking(change)).await;
+        result.unwrap_or_else(|error| Err(StoreError::Writer(error.to_string())))
     }
 
     /// Registers a callback for write durations. Only the first registration takes effect.
@@ -256,7 +258,7 @@ impl RaftDatabase {
 
     fn write_blocking(&self, change: impl FnOnce(&mut StoreTransaction<'_>) -> Result<()>) -> Result<()> {
         let mut writer = self.lock_writer()?;
-        let began = Instant::now();
+        let start = Instant::now();
         let guard = self.db.read().map_err(|_| StoreError::Writer("a reader panicked".into()))?;
         let mut txn = guard.as_ref().ok_or(StoreError::Closed)?.begin_write()?;
         let sequence = writer.sequence + 1;
@@ -270,7 +272,7 @@ impl RaftDatabase {
             changes.put(SEQUENCE, &sequence)?;
         }
         txn.commit()?;
-        self.observer.get().into_iter().for_each(|observer| observer(began.elapsed()));
+        self.observer.get().into_iter().for_each(|observer| observer(start.elapsed()));
         writer.sequence = sequence;
         writer.anchor.set(sequence)
     }
@@ -339,20 +341,20 @@ impl CommitAnchor {
         })?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(self::file_error("read the anchor file"))?;
-        let anchored = decode_record::<[u8; 8]>(RecordKey::Slot(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
-        if anchored.is_none() {
+        let anchor_sequence = decode_record::<[u8; 8]>(RecordKey::Slot(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
+        if anchor_sequence.is_none() {
             if !bytes.is_empty() {
                 tracing::warn!(dir = %dir.display(), "the anchor file is unreadable and will be rewritten");
             }
             file.sync_all().map_err(self::file_error("sync the anchor file"))?;
         }
-        Ok((Self { file }, anchored))
+        Ok((Self { file }, anchor_sequence))
     }
 
     fn set(&mut self, sequence: u64) -> Result<()> {
         let record = encode_record(RecordKey::Slot(ANCHOR_FILE), &sequence.to_be_bytes())?;
-        let written = self.file.seek(SeekFrom::Start(0)).and_then(|_| self.file.write_all(&record));
-        written.map_err(file_error("write the anchor file"))
+        let result = self.file.seek(SeekFrom::Start(0)).and_then(|_| self.file.write_all(&record));
+        result.map_err(file_error("write the anchor file"))
     }
 }
 
@@ -360,10 +362,10 @@ impl CommitAnchor {
 ///
 /// A new database is created under a temporary name, because a partially created one could never be opened after a
 /// crash.
-fn open_database(dir: &Path, anchored: Option<u64>) -> Result<Database> {
+fn open_database(dir: &Path, anchor_sequence: Option<u64>) -> Result<Database> {
     let path = dir.join(DATABASE_FILE);
     if !path.try_exists().map_err(file_error("check whether the database exists"))? {
-        if anchored.is_some() {
+        if anchor_sequence.is_some() {
             return Err(StoreError::Corrupt(format!("its database {DATABASE_FILE} is missing")));
         }
         let temporary = dir.join(format!("{DATABASE_FILE}.new"));
@@ -376,14 +378,14 @@ fn open_database(dir: &Path, anchored: Option<u64>) -> Result<Database> {
         Database::create(&temporary)?.close()?;
         fs::rename(&temporary, &path).map_err(file_error("rename the new database"))?;
         // Sync the directory, so that the entries of both files survive a power failure.
-        File::open(dir).and_then(|folder| folder.sync_all()).map_err(file_error("sync the directory"))?;
+        File::open(dir).and_then(|directory| directory.sync_all()).map_err(file_error("sync the directory"))?;
     }
     Ok(redb::Builder::new().set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true).open(path)?)
 }
 
 /// Rejects a database that is missing completed commits.
-fn check_sequence(sequence: Option<u64>, anchored: Option<u64>) -> Result<()> {
-    match (sequence.unwrap_or(0), anchored.unwrap_or(0)) {
+fn check_sequence(sequence: Option<u64>, anchor_sequence: Option<u64>) -> Result<()> {
+    match (sequence.unwrap_or(0), anchor_sequence.unwrap_or(0)) {
         (found, expected) if found < expected => {
             Err(StoreError::Corrupt(format!("the database ends at commit {found} but commit {expected} was completed")))
         }
@@ -418,12 +420,12 @@ fn encode_record<T: Serialize>(key: RecordKey<'_>, value: &T) -> Result<Vec<u8>>
 
 /// Verifies the checksum and decodes a record written by [`encode_record`].
 fn decode_record<T: DeserializeOwned>(key: RecordKey<'_>, record: &[u8]) -> Result<T> {
-    let damaged = |why: &str| StoreError::Corrupt(format!("{key}: {why}"));
-    let (crc, value) = record.split_at_checked(CRC_BYTES).ok_or_else(|| damaged("shorter than its checksum"))?;
+    let corrupt = |reason: &str| StoreError::Corrupt(format!("{key}: {reason}"));
+    let (crc, value) = record.split_at_checked(CRC_BYTES).ok_or_else(|| corrupt("shorter than its checksum"))?;
     if crc != checksum(key, value) {
-        return Err(damaged("its checksum does not match"));
+        return Err(corrupt("its checksum does not match"));
     }
-    postcard::from_bytes(value).map_err(|error| damaged(&error.to_string()))
+    postcard::from_bytes(value).map_err(|error| corrupt(&error.to_string()))
 }
 
 fn checksum(key: RecordKey<'_>, value: &[u8]) -> [u8; CRC_BYTES] {

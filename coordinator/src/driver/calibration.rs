@@ -28,7 +28,8 @@ use super::lane::StageLane;
 #[derive(Default, Serialize, Deserialize)]
 struct FittedDecision {
     calibration: Option<ProbabilityCalibration>,
-    chosen: Option<ChosenThreshold>,
+    #[serde(rename = "chosen")]
+    threshold_choice: Option<ChosenThreshold>,
 }
 
 /// Fits the calibration and threshold that the job requests and adds them to the model.
@@ -45,7 +46,7 @@ pub async fn run(
     if evaluate.calibrate.is_none() && evaluate.threshold.is_none() {
         return Ok(None);
     }
-    let FittedDecision { calibration, chosen } = match driver.enter_phase("decide", "").await? {
+    let FittedDecision { calibration, threshold_choice: chosen } = match driver.enter_phase("decide", "").await? {
         Some(decision) => decision,
         None => {
             let mut lane = StageLane::single(driver, rows.dataset);
@@ -57,12 +58,12 @@ pub async fn run(
     };
     let ChosenThreshold { threshold, precision, recall } =
         chosen.unwrap_or(ChosenThreshold { threshold: DEFAULT_THRESHOLD, precision: None, recall: None });
-    let on = evaluate.needs_holdout().then(|| folds.map_or(DataSplit::Validation.name(), FoldResults::split_name));
-    let by = evaluate.threshold.as_ref().map(ThresholdCriterion::describe);
+    let fitted_on = evaluate.needs_holdout().then(|| folds.map_or(DataSplit::Validation.name(), FoldResults::split_name));
+    let criterion = evaluate.threshold.as_ref().map(ThresholdCriterion::describe);
     let summary = DecisionRule {
         threshold: Some(threshold),
-        by,
-        on: on.map(str::to_owned),
+        by: criterion,
+        on: fitted_on.map(str::to_owned),
         precision,
         recall,
         calibration: calibration.clone(),
@@ -100,7 +101,7 @@ async fn fit_decision_rule(
     }
     if let Some(rule) = &job.evaluate.threshold {
         let chosen = choose_threshold(lane, rule, &rows.custom_metrics, &pair_models_with_views(&views, &models)).await?;
-        decision.chosen = Some(chosen.map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
+        decision.threshold_choice = Some(chosen.map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
     }
     Ok(decision)
 }
@@ -115,21 +116,22 @@ pub async fn choose_threshold(
     lane: &mut StageLane<'_>,
     rule: &ThresholdCriterion,
     custom_metrics: &CustomMetricPlan,
-    subjects: &[EvaluatedModel<'_>],
+    models: &[EvaluatedModel<'_>],
 ) -> Result<Result<ChosenThreshold, LearnError>, ExecutionError> {
     let formula = rule.metric().and_then(|name| custom_metrics.formula(name));
-    let to_score = if matches!(rule, ThresholdCriterion::At(_)) { &[] } else { subjects };
+    // A fixed threshold needs no predictions.
+    let to_score = if matches!(rule, ThresholdCriterion::At(_)) { &[] } else { models };
     Ok(rule.choose(&pool_scores(lane, formula.map(|_| custom_metrics), to_score).await?, formula))
 }
 
 async fn pool_scores(
     lane: &mut StageLane<'_>,
     custom_metrics: Option<&CustomMetricPlan>,
-    subjects: &[EvaluatedModel<'_>],
+    models: &[EvaluatedModel<'_>],
 ) -> Result<ScoreDistribution, ExecutionError> {
-    let mut all = ScoreDistribution::default();
-    for subject in subjects {
-        all.merge(lane.compute(subject.scores_request(custom_metrics)).await?);
+    let mut distribution = ScoreDistribution::default();
+    for model in models {
+        distribution.merge(lane.compute(model.scores_request(custom_metrics)).await?);
     }
-    Ok(all)
+    Ok(distribution)
 }

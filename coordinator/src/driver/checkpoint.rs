@@ -72,8 +72,8 @@ impl StagePosition {
 /// [`CheckpointWriter`] reports when the write has finished. At most one checkpoint is in flight.
 #[derive(Debug)]
 pub struct CheckpointSchedule {
-    every: Duration,
-    times: Mutex<ScheduleState>,
+    interval: Duration,
+    state: Mutex<ScheduleState>,
 }
 
 #[derive(Debug)]
@@ -85,9 +85,9 @@ struct ScheduleState {
 
 impl CheckpointSchedule {
     /// Creates a schedule whose first interval starts now.
-    pub fn new(every: Duration) -> Self {
+    pub fn new(interval: Duration) -> Self {
         let now = Instant::now();
-        Self { every, times: Mutex::new(ScheduleState { last_saved: now, last_step: now, is_writing: false }) }
+        Self { interval, state: Mutex::new(ScheduleState { last_saved: now, last_step: now, is_writing: false }) }
     }
 
     /// Returns whether to checkpoint after the step that just ended.
@@ -95,18 +95,18 @@ impl CheckpointSchedule {
     /// A checkpoint is due if another step of the same length would make the unsaved work exceed the interval. After
     /// returning `true`, it returns `false` until [`Self::mark_written`] is called.
     pub fn claim_if_due(&self) -> bool {
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
-        let took = times.last_step.elapsed();
-        times.last_step = Instant::now();
-        let due = !times.is_writing && times.last_saved.elapsed() + took >= self.every;
-        times.is_writing |= due;
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let step_duration = state.last_step.elapsed();
+        state.last_step = Instant::now();
+        let due = !state.is_writing && state.last_saved.elapsed() + step_duration >= self.interval;
+        state.is_writing |= due;
         due
     }
 
     /// Records that the checkpoint write has finished, successfully or not.
     fn mark_written(&self) {
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
-        (times.last_saved, times.is_writing) = (Instant::now(), false);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        (state.last_saved, state.is_writing) = (Instant::now(), false);
     }
 }
 
@@ -121,18 +121,18 @@ struct CheckpointHeader {
 
 fn encode(snapshot: StageSnapshot) -> Vec<u8> {
     let StageSnapshot { step, state, reports } = snapshot;
-    let head = CheckpointHeader { format: FORMAT, numeric_version: NUMERIC_VERSION, step, reports };
-    let mut bytes = postcard::to_stdvec(&head).expect("a head holds only types with known lengths");
+    let header = CheckpointHeader { format: FORMAT, numeric_version: NUMERIC_VERSION, step, reports };
+    let mut bytes = postcard::to_stdvec(&header).expect("a head holds only types with known lengths");
     bytes.extend_from_slice(&state);
     bytes
 }
 
 fn decode(bytes: &[u8]) -> Result<ResumePoint, String> {
-    let (head, state) = postcard::take_from_bytes::<CheckpointHeader>(bytes).map_err(|e| format!("it cannot be read: {e}"))?;
-    if (head.format, head.numeric_version) != (FORMAT, NUMERIC_VERSION) {
+    let (header, state) = postcard::take_from_bytes::<CheckpointHeader>(bytes).map_err(|e| format!("it cannot be read: {e}"))?;
+    if (header.format, header.numeric_version) != (FORMAT, NUMERIC_VERSION) {
         return Err("it was written by another version of Sheaf".to_owned());
     }
-    Ok(ResumePoint { step: head.step, state: Some(state.to_vec()), reports: head.reports })
+    Ok(ResumePoint { step: header.step, state: Some(state.to_vec()), reports: header.reports })
 }
 
 pub(super) fn checkpoint_directory(context: &CoordinatorContext, job: &JobId) -> String {
@@ -161,9 +161,9 @@ pub async fn load(context: &CoordinatorContext, job: &JobId, record: &Checkpoint
 
 /// Removes all checkpoint objects of a job.
 pub async fn delete_all(context: &CoordinatorContext, job: &JobId) {
-    let folder = checkpoint_directory(context, job);
-    if let Err(error) = retry::with_store_retries(|| context.stores.delete_folder(&folder)).await {
-        warn!(%job, folder, %error, "could not delete the job's checkpoints");
+    let directory = checkpoint_directory(context, job);
+    if let Err(error) = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await {
+        warn!(%job, folder = directory, %error, "could not delete the job's checkpoints");
     }
 }
 
@@ -177,14 +177,14 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    /// Creates a writer. `from` is the checkpoint that the stage resumes from, if any.
+    /// Creates a writer. `resumed_from` is the checkpoint that the stage resumes from, if any.
     pub fn new(
         context: CoordinatorContext,
         stage: StageId,
         schedule: Option<Arc<CheckpointSchedule>>,
-        from: Option<&CheckpointRecord>,
+        resumed_from: Option<&CheckpointRecord>,
     ) -> Self {
-        let current_object = match from.map(|record| &record.state) {
+        let current_object = match resumed_from.map(|record| &record.state) {
             Some(CheckpointLocation::Object { hash, .. }) => Some(hash.clone()),
             Some(CheckpointLocation::Inline(_)) | None => None,
         };
@@ -197,20 +197,20 @@ impl CheckpointWriter {
             let Some(snapshot) = position.borrow_and_update().snapshot.clone() else { continue };
             match self.save(snapshot).await {
                 Ok(()) => {}
-                Err(CheckpointError::Log(fault)) => return fault.context("write checkpoint"),
-                Err(CheckpointError::Store(why)) => {
+                Err(CheckpointError::Log(error)) => return error.context("write checkpoint"),
+                Err(CheckpointError::Store(reason)) => {
                     // The job can continue without this checkpoint. A later step tries again.
-                    warn!(job = %self.stage.job, stage = self.stage.number, why, "could not write a checkpoint; a coordinator failure would lose more work than usual");
+                    warn!(job = %self.stage.job, stage = self.stage.number, why = reason, "could not write a checkpoint; a coordinator failure would lose more work than usual");
                 }
             }
-            self.schedule.iter().for_each(|due| due.mark_written());
+            self.schedule.iter().for_each(|schedule| schedule.mark_written());
         }
         // The stage does not use checkpoints, or it has ended and its reply is about to arrive.
         std::future::pending().await
     }
 
     async fn save(&mut self, snapshot: StageSnapshot) -> Result<(), CheckpointError> {
-        let (began, step) = (Instant::now(), snapshot.step);
+        let (start, step) = (Instant::now(), snapshot.step);
         let bytes = Bytes::from(encode(snapshot));
         let size = bytes.len();
         let (state, object) = if size <= MAX_INLINE_CHECKPOINT_BYTES {
@@ -218,8 +218,8 @@ impl CheckpointWriter {
         } else {
             let hash = hash_bytes(&bytes);
             let location = location(&self.context, &self.stage.job, &hash);
-            let written = retry::with_store_retries(|| self.context.stores.put_atomic(&location, bytes.clone())).await;
-            written.map_err(|e| CheckpointError::Store(sheaf_records::error::format_error_chain(&e)))?;
+            let result = retry::with_store_retries(|| self.context.stores.put_atomic(&location, bytes.clone())).await;
+            result.map_err(|e| CheckpointError::Store(sheaf_records::error::format_error_chain(&e)))?;
             crash::point("after-checkpoint-object");
             (CheckpointLocation::Object { hash: hash.clone(), bytes: size as u64 }, Some(hash))
         };
@@ -228,10 +228,12 @@ impl CheckpointWriter {
             ClusterLogEntry::Checkpoint { job: self.stage.job.clone(), stage: self.stage.number, step, state, now: now() };
         self.context.propose(entry).await.map_err(CheckpointError::Log)?;
         crash::point("after-pointer");
-        self.context.metrics.record_checkpoint(size, began.elapsed());
-        let before = std::mem::replace(&mut self.current_object, object);
-        if let Some(before) = before.filter(|before| self.current_object.as_ref() != Some(before)) {
-            self.remove(&before).await;
+        self.context.metrics.record_checkpoint(size, start.elapsed());
+        let previous_object = std::mem::replace(&mut self.current_object, object);
+        if let Some(previous_object) =
+            previous_object.filter(|previous_object| self.current_object.as_ref() != Some(previous_object))
+        {
+            self.remove(&previous_object).await;
         }
         Ok(())
     }
@@ -272,9 +274,9 @@ mod tests {
 
     #[test]
     fn checkpoint_round_trips_state_and_reports() {
-        let (was, resume) = (snapshot(), decode(&encode(snapshot())).unwrap());
-        assert_eq!((resume.step, resume.state), (6, Some(was.state.to_vec())));
-        assert_eq!(resume.reports, was.reports);
+        let (original, resume) = (snapshot(), decode(&encode(snapshot())).unwrap());
+        assert_eq!((resume.step, resume.state), (6, Some(original.state.to_vec())));
+        assert_eq!(resume.reports, original.reports);
         assert_eq!(resume.reports.len(), 3);
     }
 
@@ -288,11 +290,11 @@ mod tests {
 
     #[test]
     fn checkpoint_is_due_after_the_interval_and_only_one_is_in_flight() {
-        let often = CheckpointSchedule::new(Duration::ZERO);
-        assert_eq!([often.claim_if_due(), often.claim_if_due()], [true, false]);
-        often.mark_written();
-        assert!(often.claim_if_due());
-        let seldom = CheckpointSchedule::new(Duration::from_secs(3600));
-        assert!(!seldom.claim_if_due());
+        let always_due = CheckpointSchedule::new(Duration::ZERO);
+        assert_eq!([always_due.claim_if_due(), always_due.claim_if_due()], [true, false]);
+        always_due.mark_written();
+        assert!(always_due.claim_if_due());
+        let hourly = CheckpointSchedule::new(Duration::from_secs(3600));
+        assert!(!hourly.claim_if_due());
     }
 }

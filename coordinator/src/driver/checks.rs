@@ -29,15 +29,16 @@ pub async fn run(
     }
     let mut groups = Vec::new();
     for (number, group) in checks::group_checks(job).into_iter().enumerate() {
-        groups.push(match &group.rows {
+        groups.push(match &group.source {
             CheckSource::Prepared => (group, planned.schema.clone(), dataset.clone()),
             rows => {
                 driver.dataset_role = DatasetRole::Check(number as u32);
                 let dates = match rows {
-                    CheckSource::Past(past) => find_replay_dates(driver, job, past, planned, dataset).await?,
+                    CheckSource::LookAhead(past) => find_replay_dates(driver, job, past, planned, dataset).await?,
                     _ => Vec::new(),
                 };
-                let check_job = rows.to_job(job, &group.job_path(), CheckContext { prepared: &planned.schema, dates: &dates })?;
+                let check_job =
+                    rows.to_job(job, &group.job_path(), CheckContext { prepared_schema: &planned.schema, cutoff_dates: &dates })?;
                 let planned = plan(&check_job, &driver.context.stores, driver.now_ns).await?;
                 let dataset = phases::prepare_allowing_empty(driver, &check_job, &planned).await?;
                 driver.dataset_role = DatasetRole::Job;
@@ -54,7 +55,7 @@ pub async fn run(
         let planned = PlannedChecks::new(job, group, schema).map_err(ExecutionError::job)?;
         outcomes.extend(evaluate_group(driver, &planned, dataset, MAX_CHECKS_WITH_EXAMPLES.saturating_sub(with_examples)).await?);
     }
-    outcomes.sort_by_key(|(at, _)| *at);
+    outcomes.sort_by_key(|(index, _)| *index);
     let outcomes: Vec<CheckOutcome> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     for outcome in outcomes.iter().filter(|o| !o.passed && o.severity == CheckSeverity::Warn) {
         driver.warn(format!("check `{}`: {}", outcome.name, outcome.message));
@@ -67,16 +68,17 @@ pub async fn run(
 async fn find_replay_dates(
     driver: &mut JobDriver,
     job: &Job,
-    past: &LookAheadCheck,
+    look_ahead: &LookAheadCheck,
     planned: &plan::DatasetPlan,
     dataset: &Dataset,
 ) -> Result<Vec<i64>, ExecutionError> {
     if let Some(dates) = driver.enter_phase("look for dates", "").await? {
         return Ok(dates);
     }
-    let request = checks::cutoff_dates_request(job, past, &planned.schema)?;
-    let found = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
-    let dates = time_quantiles::read_quantiles(&request, found)?;
+    let request = checks::cutoff_dates_request(job, look_ahead, &planned.schema)?;
+    // The last argument disables checkpoints.
+    let result = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
+    let dates = time_quantiles::read_quantiles(&request, result)?;
     driver.finish_phase(&dates).await?;
     Ok(dates)
 }
@@ -89,6 +91,7 @@ async fn evaluate_group(
     mut examples_left: usize,
 ) -> Result<Vec<(usize, CheckOutcome)>, ExecutionError> {
     let mut results = if dataset.rows() == 0 { planned.empty_results() } else { Vec::new() };
+    // An empty dataset has no shards to run a stage on.
     for request in planned.requests().into_iter().filter(|_| dataset.rows() > 0) {
         results.push(phases::run_algorithm(driver, dataset, request, false).await?.0);
     }

@@ -21,24 +21,24 @@ use crate::job_log;
 
 /// Completes a job with the given result.
 pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Result<DriverOutput, DriverStopReason>) {
-    let (outcome, mut ended) = match store_result(context, result).await {
-        Ok(settled) => settled,
-        Err(fault) => {
-            error!(%job, error = %fault, "the job's result could not be stored");
-            failure_outcome(fault)
+    let (outcome, mut end_event) = match store_result(context, result).await {
+        Ok(stored) => stored,
+        Err(failure) => {
+            error!(%job, error = %failure, "the job's result could not be stored");
+            failure_outcome(failure)
         }
     };
     store_log(context, job).await;
     crash::point("before-end");
-    if let Err(fault) = context.propose(ClusterLogEntry::JobEnded { job: job.clone(), outcome, now: now() }).await {
-        error!(%job, error = %fault, "could not record the job's end in the log");
-        ended = failure_outcome(fault.context("record the job's end")).1;
+    if let Err(failure) = context.propose(ClusterLogEntry::JobEnded { job: job.clone(), outcome, now: now() }).await {
+        error!(%job, error = %failure, "could not record the job's end in the log");
+        end_event = failure_outcome(failure.context("record the job's end")).1;
     }
-    context.metrics.job_ended(job, &ended.state);
-    info!(%job, state = ended.state, "job ended");
+    context.metrics.job_ended(job, &end_event.state);
+    info!(%job, state = end_event.state, "job ended");
     delete_temporary_files(context, job).await;
     context.events.send(LoopInput::Event(SchedulerEvent::JobEnded { job: job.clone() }));
-    context.feeds.for_job(job).send(Watch::Ended(ended));
+    context.feeds.for_job(job).send(Watch::Ended(end_event));
     // Store the job log again, now including its final line.
     store_log(context, job).await;
 }
@@ -47,9 +47,9 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
 async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
     checkpoint::delete_all(context, job).await;
     for kind in ["prepared", "exchange"] {
-        let area = join(&context.store_root, &format!("jobs/{job}/{kind}"));
-        if let Err(error) = retry::with_store_retries(|| context.stores.delete_folder(&area)).await {
-            warn!(%job, area, %error, "could not delete the job's intermediate data");
+        let directory = join(&context.store_root, &format!("jobs/{job}/{kind}"));
+        if let Err(error) = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await {
+            warn!(%job, area = directory, %error, "could not delete the job's intermediate data");
         }
     }
     if let Err(error) = release_gc_roots(context, job).await {
@@ -71,10 +71,10 @@ async fn release_gc_roots(context: &CoordinatorContext, job: &JobId) -> Result<(
 }
 
 /// Deletes the temporary files of jobs that a previous leader ended but did not clean up.
-pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended: BTreeSet<JobId>) {
+pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeSet<JobId>) {
     // An embedded cluster has no ended jobs in its log, and its store may hold thousands of other jobs, so skip the
     // listing.
-    if ended.is_empty() {
+    if ended_jobs.is_empty() {
         return;
     }
     let jobs = join(&context.store_root, "jobs");
@@ -90,8 +90,9 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended: BTreeSet<Jo
     let job_to_clean = |object: &String| {
         let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
         let (job, kind) = (JobId(parts.next()?.to_owned()), parts.next()?);
+        // Clean an ended job if it still has temporary files or has no garbage collection roots.
         ((matches!(kind, "prepared" | "exchange" | "checkpoints" | RUNNING_FILE) || !with_gc_roots.contains(job.0.as_str()))
-            && ended.contains(&job))
+            && ended_jobs.contains(&job))
         .then_some(job)
     };
     let jobs: BTreeSet<JobId> = objects.iter().filter_map(job_to_clean).collect();
@@ -103,8 +104,8 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended: BTreeSet<Jo
 
 /// Stores the job log. A failure is only logged, and does not change the job's outcome.
 async fn store_log(context: &CoordinatorContext, job: &JobId) {
-    if let Err(fault) = job_log::store(context, job).await {
-        warn!(%job, error = %fault, "the job's log lines cannot be stored");
+    if let Err(failure) = job_log::store(context, job).await {
+        warn!(%job, error = %failure, "the job's log lines cannot be stored");
     }
 }
 
@@ -113,41 +114,41 @@ async fn store_result(
     context: &CoordinatorContext,
     result: Result<DriverOutput, DriverStopReason>,
 ) -> Result<(JobOutcome, v1::JobEnded), ExecutionError> {
-    let mut ended = v1::JobEnded::default();
+    let mut end_event = v1::JobEnded::default();
     match result {
         Ok(DriverOutput { result, violation: None }) => {
             let document = context.documents.put(&result).await?;
-            ended.state = "succeeded".into();
-            ended.result = crate::service::jobs::serialize_result(context, result);
-            Ok((JobOutcome::Succeeded { result: document }, ended))
+            end_event.state = "succeeded".into();
+            end_event.result = crate::service::jobs::serialize_result(context, result);
+            Ok((JobOutcome::Succeeded { result: document }, end_event))
         }
         Ok(DriverOutput { result, violation: Some(message) }) => {
             let message = truncate_message(message);
             let document = context.documents.put(&result).await?;
-            ended.state = "failed".into();
-            ended.kind = v1::FailKind::Limit.into();
-            ended.message = message.clone();
-            ended.result = crate::service::jobs::serialize_result(context, result);
-            Ok((JobOutcome::Failed { kind: FailKind::Limit, message, result: Some(document) }, ended))
+            end_event.state = "failed".into();
+            end_event.kind = v1::FailKind::Limit.into();
+            end_event.message = message.clone();
+            end_event.result = crate::service::jobs::serialize_result(context, result);
+            Ok((JobOutcome::Failed { kind: FailKind::Limit, message, result: Some(document) }, end_event))
         }
         Err(DriverStopReason::Cancel) => {
-            ended.state = "cancelled".into();
-            Ok((JobOutcome::Cancelled, ended))
+            end_event.state = "cancelled".into();
+            Ok((JobOutcome::Cancelled, end_event))
         }
-        Err(DriverStopReason::Fail(fault)) => Ok(failure_outcome(fault)),
+        Err(DriverStopReason::Fail(error)) => Ok(failure_outcome(error)),
     }
 }
 
-fn failure_outcome(fault: ExecutionError) -> (JobOutcome, v1::JobEnded) {
-    let kind = to_fail_kind(fault.kind);
-    let ended = v1::JobEnded {
+fn failure_outcome(failure: ExecutionError) -> (JobOutcome, v1::JobEnded) {
+    let kind = to_fail_kind(failure.kind);
+    let end_event = v1::JobEnded {
         state: "failed".into(),
         kind: crate::service::jobs::wire_kind(kind).into(),
-        message: fault.message.clone(),
-        error: fault.errors.first().map(crate::service::jobs::wire_error),
+        message: failure.message.clone(),
+        error: failure.errors.first().map(crate::service::jobs::wire_error),
         result: String::new(),
     };
-    (JobOutcome::Failed { kind, message: fault.message, result: None }, ended)
+    (JobOutcome::Failed { kind, message: failure.message, result: None }, end_event)
 }
 
 fn to_fail_kind(kind: ExecutionErrorKind) -> FailKind {

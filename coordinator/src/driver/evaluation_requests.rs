@@ -16,14 +16,14 @@ use sheaf_records::error::ExecutionError;
 
 /// The prepared rows of a job, with the job's custom metrics planned against them.
 pub struct EvaluationData<'a> {
-    pub planned: &'a DatasetPlan,
+    pub plan: &'a DatasetPlan,
     pub dataset: &'a Dataset,
     pub custom_metrics: CustomMetricPlan,
 }
 
 impl<'a> EvaluationData<'a> {
     pub fn new(job: &Job, task: PredictionTask, planned: &'a DatasetPlan, dataset: &'a Dataset) -> Result<Self, ExecutionError> {
-        Ok(Self { planned, dataset, custom_metrics: CustomMetricPlan::plan(job, &planned.schema, task)? })
+        Ok(Self { plan: planned, dataset, custom_metrics: CustomMetricPlan::plan(job, &planned.schema, task)? })
     }
 }
 
@@ -45,14 +45,17 @@ impl EvaluatedModel<'_> {
     /// Creates an assessment of the given built-in and custom metrics on a data split.
     pub fn assessment_request(
         self,
-        segment: DataSplit,
+        split: DataSplit,
         metrics: Vec<String>,
         custom_metrics: &CustomMetricPlan,
     ) -> AssessmentRequest {
         let mut view = self.view.clone();
-        let assessment = AssessmentSpec::new(self.model.task(), vec![self.model.clone()], view.outputs.len(), segment, metrics);
+        let assessment = AssessmentSpec::new(self.model.task(), vec![self.model.clone()], view.outputs.len(), split, metrics);
         AssessmentRequest {
-            assessment: AssessmentSpec { measures: custom_metrics.add_to(&mut view, self.pipeline, self.model), ..assessment },
+            assessment: AssessmentSpec {
+                custom_metrics: custom_metrics.add_to(&mut view, self.pipeline, self.model),
+                ..assessment
+            },
             view,
         }
     }

@@ -17,10 +17,10 @@ use super::{DriverOutput, JobDriver, checks, monitor, phases, predict, threshold
 /// Runs all phases of the job.
 pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {
     let (job, model) = (&existing.job, &existing.model);
-    let planned = phases::plan_and_verify(driver, job).await?;
-    let dataset = phases::prepare(driver, job, &planned).await?;
+    let plan = phases::plan_and_verify(driver, job).await?;
+    let dataset = phases::prepare(driver, job, &plan).await?;
     let mut report = JobReportBuilder::new(&dataset);
-    report.checks = checks::run(driver, job, &planned, &dataset).await?;
+    report.checks = checks::run(driver, job, &plan, &dataset).await?;
     report.model = Some(ModelIdentity {
         name: model.name.clone().into(),
         version: model.version.into(),
@@ -32,13 +32,13 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
     }
     let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
     write_section::write_prepared(driver, job, &dataset, &mut report).await?;
-    write_section::write_features(driver, job, &artifact.pipeline, &planned, &dataset, &mut report).await?;
+    write_section::write_features(driver, job, &artifact.pipeline, &plan, &dataset, &mut report).await?;
     if existing.monitors {
-        return Box::pin(monitor::run(driver, existing, &artifact, (&planned, &dataset), report)).await;
+        return Box::pin(monitor::run(driver, existing, &artifact, (&plan, &dataset), report)).await;
     }
     if existing.evaluates() {
         let view = evaluation_view(job, &artifact, true);
-        let rows = EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
+        let rows = EvaluationData::new(job, artifact.model.task(), &plan, &dataset)?;
         run::evaluate(driver, job, &rows, &view, &artifact, &mut report).await?;
     }
     let mut violation = thresholds::check_thresholds(job, &mut report);
@@ -50,12 +50,12 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
     Ok(DriverOutput { result, violation })
 }
 
-/// Returns the encoded view for evaluating an existing model. Without `labels`, it contains only the features.
+/// Returns the encoded view for evaluating an existing model. Without `with_labels`, it contains only the features.
 ///
 /// The target and weight columns may have different names than in the job that trained the model.
-pub fn evaluation_view(job: &Job, artifact: &ModelArtifact, labels: bool) -> EncodingSpec {
+pub fn evaluation_view(job: &Job, artifact: &ModelArtifact, with_labels: bool) -> EncodingSpec {
     let mut view = EncodingSpec::features(job, &artifact.pipeline);
-    if !labels {
+    if !with_labels {
         (view.target, view.weight) = (None, None);
     }
     if let (Some(target), Some(column)) = (&mut view.target, &job.columns.target) {

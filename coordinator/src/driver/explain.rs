@@ -36,7 +36,7 @@ pub fn resolve_dependence_features(job: &Job, schema: &EncodedSchema) -> Result<
                 .hint(suggest_name(name, names, "available features:"))
         })
     };
-    job.evaluate.explain.iter().flat_map(|wanted| &wanted.dependence).map(feature_index).collect()
+    job.evaluate.explain.iter().flat_map(|options| &options.dependence).map(feature_index).collect()
 }
 
 /// Computes the explanation on a data split, if the job requests one.
@@ -44,15 +44,15 @@ pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
     rows: &EvaluationData<'_>,
-    subject: EvaluatedModel<'_>,
-    segment: Option<DataSplit>,
+    evaluated_model: EvaluatedModel<'_>,
+    split: Option<DataSplit>,
 ) -> Result<Option<ModelExplanation>, ExecutionError> {
-    let (Some(options), Some(segment)) = (&job.evaluate.explain, segment) else { return Ok(None) };
+    let (Some(options), Some(split)) = (&job.evaluate.explain, split) else { return Ok(None) };
     if let Some(explanation) = driver.enter_phase("explain", "").await? {
         return Ok(Some(explanation));
     }
     let mut lane = StageLane::single(driver, rows.dataset);
-    let explanation = explain(&mut lane, job, options, subject, segment).await?;
+    let explanation = explain(&mut lane, job, options, evaluated_model, split).await?;
     driver.record_lane_timings(lane.timings);
     driver.finish_phase(&explanation).await?;
     Ok(Some(explanation))
@@ -62,33 +62,40 @@ async fn explain(
     lane: &mut StageLane<'_>,
     job: &Job,
     options: &ExplanationSpec,
-    subject: EvaluatedModel<'_>,
-    segment: DataSplit,
+    evaluated_model: EvaluatedModel<'_>,
+    split: DataSplit,
 ) -> Result<ModelExplanation, ExecutionError> {
-    let (task, schema) = (subject.model.task(), &subject.pipeline.schema);
+    let (task, schema) = (evaluated_model.model.task(), &evaluated_model.pipeline.schema);
     let metric = MetricDefinition::parse(task, options.metric.as_ref().unwrap_or(&job.evaluate.metric_names(task)[0]))?;
-    let mut assessment = subject.assessment_request(segment, vec![metric.name.to_owned()], &CustomMetricPlan::default());
-    let lots = Some(assessment.view.add_auxiliary(AuxiliaryColumn::Lot(None)));
-    let params = json!({"segment": segment, "seed": job.seed, "most": (SAMPLE_VALUES / schema.features.len().max(1)).clamp(SAMPLE_ROW_RANGE.0, SAMPLE_ROW_RANGE.1)});
+    let mut assessment = evaluated_model.assessment_request(split, vec![metric.name.to_owned()], &CustomMetricPlan::default());
+    let row_key_column = Some(assessment.view.add_auxiliary(AuxiliaryColumn::Lot(None)));
+    let params = json!({"segment": split, "seed": job.seed, "most": (SAMPLE_VALUES / schema.features.len().max(1)).clamp(SAMPLE_ROW_RANGE.0, SAMPLE_ROW_RANGE.1)});
     // The sampled rows supply the permuted values, and are also the background rows for partial dependence.
-    let donors: RowSample = lane.compute(build_fit_request("sample rows", sample::NAME, assessment.view.clone(), params)).await?;
-    let background = donors.to_shard(schema);
-    assessment.assessment = AssessmentSpec { lots, seed: job.seed, repeats: options.repeats, donors, ..assessment.assessment };
-    let assessed: AssessmentResult = lane.compute(assessment.into_fit_request()).await?;
+    let sampled_rows: RowSample =
+        lane.compute(build_fit_request("sample rows", sample::NAME, assessment.view.clone(), params)).await?;
+    let background = sampled_rows.to_shard(schema);
+    assessment.assessment = AssessmentSpec {
+        sampling_key_column: row_key_column,
+        seed: job.seed,
+        repeats: options.repeats,
+        donors: sampled_rows,
+        ..assessment.assessment
+    };
+    let result: AssessmentResult = lane.compute(assessment.into_fit_request()).await?;
 
     // The importance of a feature is the mean worsening of the metric when that feature is permuted.
     let sign = if metric.higher_is_better { 1.0 } else { -1.0 };
-    let loss =
-        |shuffled: &CaseMetrics| Some(sign * (assessed.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
-    let summarize = |(at, repeats): (usize, &Vec<CaseMetrics>)| {
-        Some((at, mean_and_deviation(&repeats.iter().map(loss).collect::<Vec<_>>())?))
+    // Adding 0.0 turns a negative zero into a positive one.
+    let loss = |shuffled: &CaseMetrics| Some(sign * (result.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
+    let summarize = |(feature_index, repeats): (usize, &Vec<CaseMetrics>)| {
+        Some((feature_index, mean_and_deviation(&repeats.iter().map(loss).collect::<Vec<_>>())?))
     };
-    let mut losses: Vec<(usize, (f64, f64))> = assessed.shuffled.iter().enumerate().filter_map(summarize).collect();
-    losses.sort_by(|a, b| b.1.0.total_cmp(&a.1.0));
-    let importance = losses
+    let mut importances: Vec<(usize, (f64, f64))> = result.shuffled.iter().enumerate().filter_map(summarize).collect();
+    importances.sort_by(|a, b| b.1.0.total_cmp(&a.1.0));
+    let importance = importances
         .iter()
-        .map(|(at, (mean, std))| PermutationImportance {
-            feature: schema.features[*at].name.clone(),
+        .map(|(feature_index, (mean, std))| PermutationImportance {
+            feature: schema.features[*feature_index].name.clone(),
             mean: Some(*mean),
             std: Some(*std),
         })
@@ -96,15 +103,19 @@ async fn explain(
 
     let mut curve_features = resolve_dependence_features(job, schema)?;
     if curve_features.is_empty() {
-        curve_features = losses.iter().map(|(at, _)| *at).take(DEFAULT_DEPENDENCE_FEATURES).collect();
+        curve_features = importances.iter().map(|(feature_index, _)| *feature_index).take(DEFAULT_DEPENDENCE_FEATURES).collect();
     }
     let classes = (task == PredictionTask::Multiclass).then(|| schema.classes.clone());
-    let (model, outputs, schema) = (subject.model.create_scorer(schema), subject.model.output_count(schema), schema.clone());
+    let (model, outputs, schema) =
+        (evaluated_model.model.create_scorer(schema), evaluated_model.model.output_count(schema), schema.clone());
     let curves = move || {
-        curve_features.into_iter().filter_map(|at| partial_dependence(&*model, outputs, &schema, &background, at)).collect()
+        curve_features
+            .into_iter()
+            .filter_map(|feature_index| partial_dependence(&*model, outputs, &schema, &background, feature_index))
+            .collect()
     };
     let curves: Vec<PartialDependence> = tokio::task::spawn_blocking(curves)
         .await
         .map_err(|e| ExecutionError::internal(format!("compute partial dependence: {e}")))?;
-    Ok(ModelExplanation { segment, metric: metric.name.to_owned(), importance, classes, dependence: curves })
+    Ok(ModelExplanation { segment: split, metric: metric.name.to_owned(), importance, classes, dependence: curves })
 }

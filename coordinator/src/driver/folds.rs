@@ -30,7 +30,8 @@ pub struct FoldResults {
     iterations: Vec<u32>,
     /// The start time of each fold, for a time-based split.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    from: Vec<String>,
+    #[serde(rename = "from")]
+    start_times: Vec<String>,
     /// The metric values by name. An undefined value is `None`.
     metrics: BTreeMap<String, Vec<Option<f64>>>,
     /// The reason why a metric is undefined, by metric name.
@@ -44,8 +45,8 @@ impl FoldResults {
     /// Collects the results of a job's first `results.len()` folds.
     pub fn from_results(job: &Job, results: Vec<HoldoutResult>) -> Self {
         let from = (0..results.len() as u32).filter_map(|fold| fold_start_time(job, fold)).collect();
-        let mut out = Self { from, ..Self::default() };
-        for (fold, HoldoutResult { iterations, measured, model, .. }) in results.into_iter().enumerate() {
+        let mut out = Self { start_times: from, ..Self::default() };
+        for (fold, HoldoutResult { iterations, metrics: measured, model, .. }) in results.into_iter().enumerate() {
             out.iterations.push(iterations);
             out.rows.push(measured.rows);
             out.models.extend(model);
@@ -54,8 +55,8 @@ impl FoldResults {
                 values.resize(fold, None);
                 values.push(value);
             }
-            for (name, why) in measured.undefined {
-                out.undefined.entry(name).or_insert(format!("fold {}: {why}", fold + 1));
+            for (name, reason) in measured.undefined {
+                out.undefined.entry(name).or_insert(format!("fold {}: {reason}", fold + 1));
             }
         }
         let folds = out.rows.len();
@@ -93,18 +94,20 @@ impl FoldResults {
     pub fn mean_rounds(&self) -> u64 {
         let sum: u64 = self.iterations.iter().map(|n| u64::from(*n)).sum();
         let folds = self.iterations.len().max(1) as u64;
+        // Round to the nearest integer.
         ((sum + folds / 2) / folds).max(1)
     }
 
     /// Returns the summary for the job result.
     pub fn summary(&self) -> CrossValidation {
-        let of = |values: &Vec<Option<f64>>| FoldMetric { mean: mean(values), std: deviation(values), values: values.clone() };
+        let summarize =
+            |values: &Vec<Option<f64>>| FoldMetric { mean: mean(values), std: deviation(values), values: values.clone() };
         CrossValidation {
             count: self.rows.len(),
             rows: self.rows.clone(),
             iterations: self.iterations.clone(),
-            from: self.from.clone(),
-            metrics: self.metrics.iter().map(|(name, values)| (name.clone(), of(values))).collect(),
+            from: self.start_times.clone(),
+            metrics: self.metrics.iter().map(|(name, values)| (name.clone(), summarize(values))).collect(),
         }
     }
 }
@@ -129,20 +132,20 @@ pub async fn cross_validate(
     if let Some(folds) = driver.enter_phase("cross-validate", &format!("{folds} folds")).await? {
         return Ok(Some(folds));
     }
-    let tests: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, rows, pipeline, fold)).collect();
-    let tested: Vec<(HoldoutResult, StageTimings)> =
-        futures::stream::iter(tests).buffered(MAX_CONCURRENT_LANES).try_collect().await?;
+    let evaluations: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, rows, pipeline, fold)).collect();
+    let results: Vec<(HoldoutResult, StageTimings)> =
+        futures::stream::iter(evaluations).buffered(MAX_CONCURRENT_LANES).try_collect().await?;
     let mut timings = StageTimings::default();
     let mut warnings: BTreeMap<&String, usize> = BTreeMap::new();
-    for (test, fold_timings) in &tested {
+    for (result, fold_timings) in &results {
         timings.add(fold_timings);
-        test.warnings.iter().for_each(|warning| *warnings.entry(warning).or_default() += 1);
+        result.warnings.iter().for_each(|warning| *warnings.entry(warning).or_default() += 1);
     }
-    for (warning, times) in warnings {
-        driver.warn(format!("in {times} of {folds} folds: {warning}"));
+    for (warning, count) in warnings {
+        driver.warn(format!("in {count} of {folds} folds: {warning}"));
     }
     driver.record_lane_timings(timings);
-    let folds = FoldResults::from_results(job, tested.into_iter().map(|(test, _)| test).collect());
+    let folds = FoldResults::from_results(job, results.into_iter().map(|(result, _)| result).collect());
     driver.finish_phase(&folds).await?;
     Ok(Some(folds))
 }
@@ -165,27 +168,27 @@ async fn evaluate_fold(
     let mut lane = StageLane::new(driver, rows.dataset, driver.stage + fold, fold_count);
     let (name, metrics) = (format!("fold {} of {fold_count}", fold + 1), job.evaluate.metric_names(task_of(train)));
     let pipeline =
-        held_out.fit_features(&mut lane, rows, pipeline.target.as_ref()).await.map_err(|fault| fault.context(&name))?;
-    let tested = held_out.train_and_evaluate(&mut lane, rows, &pipeline, std::slice::from_ref(train), &metrics).await;
-    let tested = tested.map_err(|fault| fault.context(&name))?.swap_remove(0);
-    let value = |name: &String| Some(format!("{name} {:.5}", tested.measured.value(name)?));
+        held_out.fit_features(&mut lane, rows, pipeline.target.as_ref()).await.map_err(|error| error.context(&name))?;
+    let result = held_out.train_and_evaluate(&mut lane, rows, &pipeline, std::slice::from_ref(train), &metrics).await;
+    let result = result.map_err(|error| error.context(&name))?.swap_remove(0);
+    let value = |name: &String| Some(format!("{name} {:.5}", result.metrics.value(name)?));
     let values: Vec<String> = metrics.iter().filter_map(value).take(3).collect();
-    let from = fold_start_time(job, fold).map(|from| format!(", from {from}")).unwrap_or_default();
-    driver.emit(Watch::Note(v1::Note { text: format!("{name}{from}: {}", values.join(", ")) }));
-    Ok((tested, lane.timings))
+    let start_suffix = fold_start_time(job, fold).map(|start_suffix| format!(", from {start_suffix}")).unwrap_or_default();
+    driver.emit(Watch::Note(v1::Note { text: format!("{name}{start_suffix}: {}", values.join(", ")) }));
+    Ok((result, lane.timings))
 }
 
 /// Adds the cross-validation results to the job result.
 pub fn add_to_result(folds: &FoldResults, result: &mut JobResult) {
-    let segment = folds.split_name();
-    result.metrics.get_or_insert_default().insert(segment.to_owned(), folds.means());
-    result.rows.get_or_insert_default().insert(segment.to_owned(), folds.rows());
+    let split = folds.split_name();
+    result.metrics.get_or_insert_default().insert(split.to_owned(), folds.means());
+    result.rows.get_or_insert_default().insert(split.to_owned(), folds.rows());
     if !folds.undefined().is_empty() {
         let mut undefined = result.undefined.get().cloned().unwrap_or_default();
-        undefined.insert(segment.to_owned(), folds.undefined().clone());
+        undefined.insert(split.to_owned(), folds.undefined().clone());
         result.undefined = NullableField::Present(undefined);
     }
-    if segment == FOLDS {
+    if split == FOLDS {
         result.folds = Some(folds.summary());
     }
 }
@@ -198,9 +201,9 @@ mod tests {
 
     fn fold_result(iterations: u32, auc: Option<f64>) -> HoldoutResult {
         let mut tested = HoldoutResult { iterations, ..HoldoutResult::default() };
-        tested.measured.rows = 10;
-        tested.measured.metrics.insert("auc".to_owned(), auc);
-        tested.measured.undefined.extend(auc.is_none().then(|| ("auc".to_owned(), "no positive rows".to_owned())));
+        tested.metrics.rows = 10;
+        tested.metrics.metrics.insert("auc".to_owned(), auc);
+        tested.metrics.undefined.extend(auc.is_none().then(|| ("auc".to_owned(), "no positive rows".to_owned())));
         tested
     }
 

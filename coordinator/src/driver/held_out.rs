@@ -26,8 +26,10 @@ pub struct HoldoutResult {
     pub iterations: u32,
     /// Whether training was pruned because the trial could not beat the best one so far.
     #[serde(default)]
-    pub gave_up: bool,
-    pub measured: CaseMetrics,
+    #[serde(rename = "gave_up")]
+    pub was_pruned: bool,
+    #[serde(rename = "measured")]
+    pub metrics: CaseMetrics,
     pub warnings: Vec<String>,
     /// The hash of the stored pipeline and model, if a threshold or calibration will be fitted from them.
     pub model: Option<String>,
@@ -51,7 +53,7 @@ impl HoldoutEvaluator {
     }
 
     pub fn view(&self, pipeline: &FeaturePipeline) -> EncodingSpec {
-        EncodingSpec { held_out: self.fold, ..EncodingSpec::features(&self.job, pipeline) }
+        EncodingSpec { held_out_fold: self.fold, ..EncodingSpec::features(&self.job, pipeline) }
     }
 
     /// Fits the features without the held-out rows. `target` is the target specification that was fitted on all rows.
@@ -61,13 +63,13 @@ impl HoldoutEvaluator {
         rows: &EvaluationData<'_>,
         target: Option<&TargetSpec>,
     ) -> Result<FeaturePipeline, ExecutionError> {
-        let mut fitting = PipelineFitter::new(&self.job, &rows.planned.schema)
+        let mut fitter = PipelineFitter::new(&self.job, &rows.plan.schema)
             .map_err(ExecutionError::job)?
             .holding_out_fold(self.fold, target.cloned());
-        while let Some(request) = fitting.request()? {
-            fitting.supply(lane.compute(request).await?)?;
+        while let Some(request) = fitter.request()? {
+            fitter.supply(lane.compute(request).await?)?;
         }
-        Ok(fitting.pipeline())
+        Ok(fitter.pipeline())
     }
 
     /// Trains and evaluates one learner, or several learners of one regularization path in shared passes.
@@ -83,9 +85,10 @@ impl HoldoutEvaluator {
         let mut out = Vec::new();
         for learners in learners.chunks(regularization_path::max_models_per_pass(&pipeline.schema)) {
             let fitted = self.train(lane, pipeline, learners).await?;
+            // Custom metrics that read scores are tied to one model, so such models are evaluated one at a time.
             for fitted in fitted.chunks(if rows.custom_metrics.reads_scores() { 1 } else { learners.len() }) {
                 let models = fitted.iter().map(|fitted| fitted.model.clone()).collect();
-                for (fitted, measured) in fitted.iter().zip(self.evaluate(lane, rows, &scoring, models, metrics).await?) {
+                for (fitted, case_metrics) in fitted.iter().zip(self.evaluate(lane, rows, &scoring, models, metrics).await?) {
                     let documents = &lane.driver.context.documents;
                     let model = if self.job.evaluate.needs_holdout() {
                         Some(documents.put(&(&scoring, &fitted.model)).await?)
@@ -95,13 +98,13 @@ impl HoldoutEvaluator {
                     let may_prune = [trial_pruning::NAME, trial_pruning::OLDER_NAME]
                         .iter()
                         .any(|name| learners[0].params.contains_key(*name));
-                    let gave_up = !fitted.converged && may_prune;
+                    let was_pruned = !fitted.converged && may_prune;
                     let mut warnings = fitted.warnings.clone();
-                    if measured.rows == 0 {
+                    if case_metrics.rows == 0 {
                         warnings
                             .push("no rows are held out, so the metrics are undefined; use fewer folds or more rows".to_owned());
                     }
-                    out.push(HoldoutResult { iterations: fitted.iterations, gave_up, measured, warnings, model });
+                    out.push(HoldoutResult { iterations: fitted.iterations, was_pruned, metrics: case_metrics, warnings, model });
                 }
             }
         }
@@ -150,15 +153,16 @@ impl HoldoutEvaluator {
         let needs_threshold = |name: &&String| {
             MetricDefinition::parse(PredictionTask::Binary, name).is_ok_and(|metric| metric.confusion_fn().is_some())
         };
-        let by_threshold: Vec<&String> = metrics.iter().filter(needs_threshold).chain(evaluate.own.keys()).collect();
+        let threshold_metrics: Vec<&String> =
+            metrics.iter().filter(needs_threshold).chain(evaluate.custom_metrics.keys()).collect();
         let mut threshold_errors = Vec::new();
-        if let Some(rule) = evaluate.threshold.as_ref().filter(|_| !by_threshold.is_empty()) {
-            for (at, model) in models.iter_mut().enumerate() {
+        if let Some(rule) = evaluate.threshold.as_ref().filter(|_| !threshold_metrics.is_empty()) {
+            for (index, model) in models.iter_mut().enumerate() {
                 match calibration::choose_threshold(lane, rule, &rows.custom_metrics, &[EvaluatedModel { view, pipeline, model }])
                     .await?
                 {
                     Ok(chosen) => *model = with_calibration_and_threshold(model, None, chosen.threshold),
-                    Err(why) => threshold_errors.push((at, why.to_string())),
+                    Err(reason) => threshold_errors.push((index, reason.to_string())),
                 }
             }
         }
@@ -168,12 +172,12 @@ impl HoldoutEvaluator {
             &rows.custom_metrics,
         );
         assessment.assessment.models = models;
-        let AssessmentResult { models: mut measured, .. } = lane.compute(assessment.into_fit_request()).await?;
+        let AssessmentResult { models: mut results, .. } = lane.compute(assessment.into_fit_request()).await?;
         // If no threshold could be chosen for a model, its threshold-dependent metrics are undefined.
-        for (at, why) in threshold_errors {
-            measured[at].metrics.extend(by_threshold.iter().map(|name| ((*name).clone(), None)));
-            measured[at].undefined.extend(by_threshold.iter().map(|name| ((*name).clone(), why.clone())));
+        for (index, reason) in threshold_errors {
+            results[index].metrics.extend(threshold_metrics.iter().map(|name| ((*name).clone(), None)));
+            results[index].undefined.extend(threshold_metrics.iter().map(|name| ((*name).clone(), reason.clone())));
         }
-        Ok(measured)
+        Ok(results)
     }
 }

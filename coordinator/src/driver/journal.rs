@@ -19,7 +19,8 @@ pub struct JournaledPhase<T> {
     /// The warnings that the phase produced.
     pub warnings: Vec<String>,
     /// The timings of its stages.
-    pub accounts: Vec<(String, StageTimings)>,
+    #[serde(rename = "accounts")]
+    pub timings: Vec<(String, StageTimings)>,
     /// The duration of the phase.
     pub seconds: f64,
 }

@@ -47,13 +47,13 @@ impl<'a> StageLane<'a> {
         self.run(request, true).await
     }
 
-    async fn run<T: DeserializeOwned>(&mut self, request: FitRequest, checkpoints: bool) -> Result<T, ExecutionError> {
+    async fn run<T: DeserializeOwned>(&mut self, request: FitRequest, use_checkpoints: bool) -> Result<T, ExecutionError> {
         let number = self.next_stage;
         self.next_stage += self.stride;
-        let (plan, work, label) = phases::plan_algorithm_stage(self.dataset, request);
-        let ended = Box::pin(self.driver.run_stage(number, plan, work, checkpoints, true)).await;
-        let (value, ended) = phases::extract_algorithm_result(ended, &label)?;
-        self.timings.add(&ended.timings);
+        let (plan, spec, label) = phases::plan_algorithm_stage(self.dataset, request);
+        let finished_stage = Box::pin(self.driver.run_stage(number, plan, spec, use_checkpoints, true)).await;
+        let (value, finished_stage) = phases::extract_algorithm_result(finished_stage, &label)?;
+        self.timings.add(&finished_stage.timings);
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the result of `{label}`: {e}")))
     }
 }
@@ -61,8 +61,8 @@ impl<'a> StageLane<'a> {
 impl JobDriver {
     /// Records the timings of the current phase's lanes. Lanes overlap, so the wall-clock time is taken from the phase.
     pub(super) fn record_lane_timings(&mut self, mut timings: StageTimings) {
-        let began = self.open_phase.as_ref().map_or_else(Instant::now, |open| open.began);
-        timings.wall_ns = began.elapsed().as_nanos() as u64;
+        let start = self.open_phase.as_ref().map_or_else(Instant::now, |open| open.started_at);
+        timings.wall_ns = start.elapsed().as_nanos() as u64;
         self.timings.push((self.phase_name(), timings));
     }
 }

@@ -54,16 +54,16 @@ pub fn check_target_leakage(
     folds: Option<&FoldResults>,
 ) -> Option<String> {
     let target = job.columns.target.as_ref()?;
-    let (name, (segment, value)) = imbalance_robust_metrics(artifact.model.task())
+    let (name, (split, value)) = imbalance_robust_metrics(artifact.model.task())
         .iter()
         .find_map(|name| Some((name, held_out_metric(name, metrics, folds)?)))?;
     (value >= SUSPICIOUS_SCORE).then(|| {
-        let question = match dominant_feature(artifact) {
+        let advice = match dominant_feature(artifact) {
             Some(feature) => format!("most of the split gain comes from `{feature}`; check that it is"),
             None => "check that every feature is".to_owned(),
         };
         format!(
-            "possible target leakage: {segment}.{name} is {value:.4}; {question} known before the target is, and run \
+            "possible target leakage: {split}.{name} is {value:.4}; {advice} known before the target is, and run \
              `sheaf data profile … --target {target}` to find columns that predict the target on their own"
         )
     })
@@ -71,12 +71,12 @@ pub fn check_target_leakage(
 
 /// Returns the name of a held-out split with enough rows, and the value of the metric on it.
 fn held_out_metric(name: &str, metrics: Option<&MetricsOutput>, folds: Option<&FoldResults>) -> Option<(&'static str, f64)> {
-    let measured = metrics.and_then(|metrics| {
-        let segment = model_analysis::last_evaluated_split(metrics).filter(|segment| *segment != DataSplit::Train)?.name();
-        let value = (*metrics.segments.get(segment)?.get(name)?)?;
-        (*metrics.rows.get(segment)? >= MIN_HELD_OUT_ROWS).then_some((segment, value))
+    let split_metric = metrics.and_then(|metrics| {
+        let split = model_analysis::last_evaluated_split(metrics).filter(|split| *split != DataSplit::Train)?.name();
+        let value = (*metrics.splits.get(split)?.get(name)?)?;
+        (*metrics.rows.get(split)? >= MIN_HELD_OUT_ROWS).then_some((split, value))
     });
-    measured.or_else(|| {
+    split_metric.or_else(|| {
         let folds = folds.filter(|folds| folds.rows() >= MIN_HELD_OUT_ROWS)?;
         Some((folds.split_name(), folds.mean(name)?))
     })
@@ -84,7 +84,7 @@ fn held_out_metric(name: &str, metrics: Option<&MetricsOutput>, folds: Option<&F
 
 /// Returns the feature that accounts for more than half of the total split gain.
 fn dominant_feature(artifact: &ModelArtifact) -> Option<String> {
-    let all = artifact.model.kind().importances(&artifact.pipeline.schema)?;
-    let total: f64 = all.values().map(|importance| importance.gain).sum();
-    all.into_iter().find(|(_, importance)| importance.gain > total / 2.0).map(|(name, _)| name)
+    let importances = artifact.model.kind().importances(&artifact.pipeline.schema)?;
+    let total: f64 = importances.values().map(|importance| importance.gain).sum();
+    importances.into_iter().find(|(_, importance)| importance.gain > total / 2.0).map(|(name, _)| name)
 }

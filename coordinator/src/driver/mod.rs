@@ -72,7 +72,7 @@ const STAGES_PER_PHASE: u32 = 10_000;
 /// Dropping this future aborts all drivers. Their jobs resume from the log at the next start.
 pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::UnboundedReceiver<DriverCommand>) {
     let mut drivers = JoinSet::new();
-    let mut stops: BTreeMap<JobId, oneshot::Sender<DriverStopReason>> = BTreeMap::new();
+    let mut stop_senders: BTreeMap<JobId, oneshot::Sender<DriverStopReason>> = BTreeMap::new();
     loop {
         let command = tokio::select! {
             command = commands.recv() => command,
@@ -81,27 +81,27 @@ pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::Unbounde
         match command {
             None => return,
             Some(DriverCommand::Start(job)) => {
-                let (stop, stopped) = oneshot::channel();
-                stops.insert(job.clone(), stop);
+                let (stop, stop_receiver) = oneshot::channel();
+                stop_senders.insert(job.clone(), stop);
                 let span = error_span!("job", %job, phase = tracing::field::Empty);
-                drivers.spawn(drive_job(context.clone(), job, stopped).instrument(span).boxed());
+                drivers.spawn(drive_job(context.clone(), job, stop_receiver).instrument(span).boxed());
             }
-            Some(DriverCommand::Stop(job, why)) => match stops.remove(&job) {
+            Some(DriverCommand::Stop(job, reason)) => match stop_senders.remove(&job) {
                 // A driver that has just finished no longer receives the signal, which is harmless.
-                Some(stop) => drop(stop.send(why)),
-                None => completion::complete_job(&context, &job, Err(why)).await,
+                Some(stop) => drop(stop.send(reason)),
+                None => completion::complete_job(&context, &job, Err(reason)).await,
             },
         }
     }
 }
 
-async fn drive_job(context: CoordinatorContext, job: JobId, stopped: oneshot::Receiver<DriverStopReason>) {
+async fn drive_job(context: CoordinatorContext, job: JobId, stop_receiver: oneshot::Receiver<DriverStopReason>) {
     let staged = StagedOutput::default();
     let result = tokio::select! {
         result = AssertUnwindSafe(JobDriver::run(context.clone(), job.clone(), staged.clone())).catch_unwind() => {
             result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
         }
-        Ok(why) = stopped => Err(why),
+        Ok(reason) = stop_receiver => Err(reason),
     };
     staged.discard().await;
     completion::complete_job(&context, &job, result).await;
@@ -147,7 +147,9 @@ struct JobDriver {
     journal: PhaseJournal,
     /// The latest checkpoints written by a previous leader, by stage number.
     checkpoints: BTreeMap<u32, CheckpointRecord>,
+    /// The number of the current phase.
     phase: u32,
+    /// The number of the next stage.
     stage: u32,
     open_phase: Option<OpenPhase>,
     /// The duration of each finished phase, in seconds.
@@ -157,15 +159,15 @@ struct JobDriver {
     warnings: Vec<String>,
     /// The output that workers are writing.
     staged: StagedOutput,
-    work_writer: StageSpecWriter,
+    spec_writer: StageSpecWriter,
 }
 
 /// The phase that is currently running.
 struct OpenPhase {
     name: String,
-    began: Instant,
-    /// The seconds that elapsed between a previous leader entering the phase and `began`.
-    before_s: f64,
+    started_at: Instant,
+    /// The seconds that elapsed between a previous leader entering the phase and `started_at`.
+    elapsed_before_s: f64,
     /// The numbers of warnings and stage timings that existed before the phase started.
     first_warning: usize,
     first_timing: usize,
@@ -173,7 +175,7 @@ struct OpenPhase {
 
 impl OpenPhase {
     fn seconds(&self) -> f64 {
-        self.before_s + self.began.elapsed().as_secs_f64()
+        self.elapsed_before_s + self.started_at.elapsed().as_secs_f64()
     }
 }
 
@@ -193,9 +195,9 @@ impl JobDriver {
             context,
             job,
             now_ns: spec.now_ns,
-            data_fingerprint: spec.data,
-            scoring_fingerprint: spec.scored,
-            warm_start_model: spec.earlier,
+            data_fingerprint: spec.data_fingerprint,
+            scoring_fingerprint: spec.scoring_fingerprint,
+            warm_start_model: spec.warm_start_model,
             cause: spec.cause,
             dataset_role: DatasetRole::Job,
             journal: PhaseJournal::new(record.phases),
@@ -207,27 +209,27 @@ impl JobDriver {
             timings: Vec::new(),
             warnings: Vec::new(),
             staged,
-            work_writer: StageSpecWriter::default(),
+            spec_writer: StageSpecWriter::default(),
         };
         if record.started.is_some() {
             let finished = driver.journal.count_finished();
             driver.log("info", None, format!("the coordinator was restarted; resuming the job after {finished} finished phases"));
         }
-        match (spec.order, spec.existing) {
+        match (spec.request, spec.existing) {
             (JobRequest::Run { .. }, Some(existing)) => existing_model::run(&mut driver, &existing).await,
             (JobRequest::Run { job }, None) => run::run(&mut driver, &job).await,
-            (JobRequest::Predict(order), _) => predict::run(&mut driver, &order).await,
+            (JobRequest::Predict(request), _) => predict::run(&mut driver, &request).await,
         }
     }
 
     /// Returns the directory for materialized shards, relative to the store root.
     fn prepared_directory(&self) -> String {
-        let area = format!("jobs/{}/prepared", self.job);
+        let directory = format!("jobs/{}/prepared", self.job);
         match self.dataset_role {
-            DatasetRole::Job => area,
-            DatasetRole::Check(number) => format!("{area}/checked-{number}"),
-            DatasetRole::Prediction => format!("{area}/scored"),
-            DatasetRole::Labels => format!("{area}/labelled"),
+            DatasetRole::Job => directory,
+            DatasetRole::Check(number) => format!("{directory}/checked-{number}"),
+            DatasetRole::Prediction => format!("{directory}/scored"),
+            DatasetRole::Labels => format!("{directory}/labelled"),
         }
     }
 
@@ -258,23 +260,24 @@ impl JobDriver {
     /// Starts a phase. If a previous leader already finished it, returns its journaled result and moves on to the next
     /// phase.
     async fn enter_phase<T: DeserializeOwned>(&mut self, phase: &str, detail: &str) -> Result<Option<T>, ExecutionError> {
+        // Qualify the name when the phase works on other rows than the job's own.
         let phase = match self.dataset_role {
             DatasetRole::Prediction if phase != "score" => &format!("{phase} predictions"),
             DatasetRole::Labels => &format!("{phase} labels"),
             DatasetRole::Check(_) => &format!("{phase} for checks"),
             _ => phase,
         };
-        let before_s = self.journal.entered_at(self.phase).map_or(0.0, |entered| now().since(entered).0 as f64 / 1e3);
-        let (name, began) = (phase.to_owned(), Instant::now());
-        let (warnings, accounts) = (self.warnings.len(), self.timings.len());
-        self.open_phase = Some(OpenPhase { name, began, before_s, first_warning: warnings, first_timing: accounts });
+        let elapsed_before_s = self.journal.entered_at(self.phase).map_or(0.0, |entered| now().since(entered).0 as f64 / 1e3);
+        let (name, started_at) = (phase.to_owned(), Instant::now());
+        let (warnings, timings) = (self.warnings.len(), self.timings.len());
+        self.open_phase = Some(OpenPhase { name, started_at, elapsed_before_s, first_warning: warnings, first_timing: timings });
         tracing::Span::current().record("phase", phase);
         info!(detail, "phase started");
         self.emit(Watch::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
         if let Some(document) = self.journal.document(self.phase) {
-            let JournaledPhase { value, warnings, accounts, seconds } = self.context.documents.get(document).await?;
+            let JournaledPhase { value, warnings, timings, seconds } = self.context.documents.get(document).await?;
             warnings.into_iter().for_each(|warning: String| self.warn(warning));
-            self.timings.extend(accounts);
+            self.timings.extend(timings);
             self.leave_phase(seconds);
             return Ok(Some(value));
         }
@@ -289,8 +292,8 @@ impl JobDriver {
         let open =
             self.open_phase.as_ref().ok_or_else(|| ExecutionError::internal("a phase was finished that was not entered"))?;
         let seconds = open.seconds();
-        let (warnings, accounts) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
-        let document = self.context.documents.put(&JournaledPhase { value, warnings, accounts, seconds }).await?;
+        let (warnings, timings) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
+        let document = self.context.documents.put(&JournaledPhase { value, warnings, timings, seconds }).await?;
         let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase, document, now: now() };
         self.context.propose(entry).await?;
         crash::point("after-journal");
@@ -318,12 +321,14 @@ impl JobDriver {
                 self.log("info", Some(resume.step), format!("resuming from the checkpoint before step {}", resume.step));
                 (resume, Some(record))
             }
-            Err(why) => {
+            Err(reason) => {
                 let step = record.step;
                 self.log(
                     "warn",
                     None,
-                    format!("the checkpoint before step {step} cannot be used, so training restarts from the beginning: {why}"),
+                    format!(
+                        "the checkpoint before step {step} cannot be used, so training restarts from the beginning: {reason}"
+                    ),
                 );
                 (ResumePoint::default(), None)
             }
@@ -334,14 +339,14 @@ impl JobDriver {
     async fn run_next_stage(
         &mut self,
         plan: StagePlan,
-        work: StageSpecification,
-        checkpoints: bool,
+        spec: StageSpecification,
+        use_checkpoints: bool,
     ) -> Result<FinishedStage, ExecutionError> {
         let number = self.stage;
         self.stage += 1;
-        let ended = self.run_stage(number, plan, work, checkpoints, false).await?;
-        self.timings.push((self.phase_name(), ended.timings.clone()));
-        Ok(ended)
+        let finished_stage = self.run_stage(number, plan, spec, use_checkpoints, false).await?;
+        self.timings.push((self.phase_name(), finished_stage.timings.clone()));
+        Ok(finished_stage)
     }
 
     fn phase_name(&self) -> String {
@@ -354,42 +359,42 @@ impl JobDriver {
         &self,
         number: u32,
         plan: StagePlan,
-        work: StageSpecification,
-        checkpoints: bool,
+        spec: StageSpecification,
+        use_checkpoints: bool,
         is_concurrent: bool,
     ) -> Result<FinishedStage, ExecutionError> {
         let phase = self.phase_name();
         let stage = StageId { job: self.job.clone(), number };
-        let (resume, record) = if checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
-        let schedule = checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_every)));
+        let (resume, record) = if use_checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
+        let schedule = use_checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_every)));
         let checkpoint_writer = CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
-        let (position, positions) = watch::channel(StagePosition { step, reports, snapshot: None });
-        let document = self.work_writer.put(&self.context.documents, &work).await?;
-        let (reply, ended) = oneshot::channel();
-        let host = StageAggregator::start(stage.clone(), &work, plan.shards, resume, schedule, &self.context)?;
-        let position = checkpoints.then_some(position);
-        let opening = StageLaunch {
+        let (position, position_receiver) = watch::channel(StagePosition { step, reports, snapshot: None });
+        let document = self.spec_writer.put(&self.context.documents, &spec).await?;
+        let (reply, stage_result) = oneshot::channel();
+        let aggregator = StageAggregator::start(stage.clone(), &spec, plan.shards, resume, schedule, &self.context)?;
+        let position = use_checkpoints.then_some(position);
+        let launch = StageLaunch {
             stage: stage.clone(),
             phase: phase.clone(),
             is_concurrent,
             plan: plan.with_phase(&phase),
             spec_hash: document,
-            spec: Arc::new(work),
-            aggregator: host,
+            spec: Arc::new(spec),
+            aggregator,
             position,
             reply,
         };
-        self.context.events.send(LoopInput::OpenStage(Box::new(opening)));
+        self.context.events.send(LoopInput::OpenStage(Box::new(launch)));
         let _guard = CloseOnDrop { context: self.context.clone(), stage: stage.clone() };
         tokio::select! {
-            ended = ended => match ended {
-                Ok(ended) => ended,
+            stage_result = stage_result => match stage_result {
+                Ok(stage_result) => stage_result,
                 // The reply is dropped only if the event loop has ended. The process is then exiting, and the job
                 // resumes after the restart.
                 Err(_) => std::future::pending().await,
             },
-            fault = checkpoint_writer.run(positions) => Err(fault),
+            error = checkpoint_writer.run(position_receiver) => Err(error),
         }
     }
 }

@@ -26,7 +26,9 @@ pub type SlicedMetrics = Vec<(SliceValues, CaseMetrics)>;
 /// The metrics of a model on one data split.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SplitAnalysis {
-    pub all: CaseMetrics,
+    /// The metrics over all rows of the split.
+    #[serde(rename = "all")]
+    pub overall: CaseMetrics,
     /// The sliced metrics, keyed by the comma-separated names of the slicing columns.
     pub slices: BTreeMap<String, SlicedMetrics>,
 }
@@ -35,7 +37,8 @@ pub struct SplitAnalysis {
 #[derive(Serialize, Deserialize)]
 pub struct BaselineAnalysis {
     pub model: ModelId,
-    pub segments: BTreeMap<String, SplitAnalysis>,
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, SplitAnalysis>,
     /// The job's metrics minus the baseline's. Present only if the job requests confidence intervals.
     pub differences: BTreeMap<String, MetricDifference>,
 }
@@ -43,10 +46,13 @@ pub struct BaselineAnalysis {
 /// The results of the analysis.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ModelAnalysis {
-    pub segments: BTreeMap<String, SplitAnalysis>,
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, SplitAnalysis>,
     /// The baselines, keyed by the name used in the job. A baseline that does not exist yet is omitted.
     pub baselines: BTreeMap<String, BaselineAnalysis>,
-    favours_positive: bool,
+    /// Whether the favorable class of the fairness analysis is the positive class.
+    #[serde(rename = "favours_positive")]
+    favors_positive: bool,
     intervals: Option<ConfidenceIntervals>,
 }
 
@@ -58,7 +64,7 @@ pub fn is_favorable_class_positive(job: &Job, classes: &[String]) -> Result<bool
 
 /// Returns the last evaluated split in the order train, validation, test. It best indicates performance on new data.
 pub fn last_evaluated_split(metrics: &MetricsOutput) -> Option<DataSplit> {
-    DataSplit::ALL.into_iter().rfind(|segment| metrics.rows.contains_key(segment.name()))
+    DataSplit::ALL.into_iter().rfind(|split| metrics.rows.contains_key(split.name()))
 }
 
 /// Runs the analyses that the job requests, and adds the custom metrics to `metrics`.
@@ -66,21 +72,21 @@ pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
     rows: &EvaluationData<'_>,
-    subject: EvaluatedModel<'_>,
+    evaluated_model: EvaluatedModel<'_>,
     metrics: &mut MetricsOutput,
 ) -> Result<ModelAnalysis, ExecutionError> {
-    let Some(last) = last_evaluated_split(metrics).filter(|_| job.evaluate.needs_detailed_analysis()) else {
+    let Some(last_split) = last_evaluated_split(metrics).filter(|_| job.evaluate.needs_detailed_analysis()) else {
         return Ok(ModelAnalysis::default());
     };
     let analysis = match driver.enter_phase::<ModelAnalysis>("assess", "").await? {
         Some(analysis) => analysis,
         None => {
-            let mut analyzer = ModelAnalyzer { lane: StageLane::single(driver, rows.dataset), job, rows, last_split: last };
-            let analysis = analyzer.analyze(subject, metrics).await?;
+            let mut analyzer = ModelAnalyzer { lane: StageLane::single(driver, rows.dataset), job, rows, last_split };
+            let analysis = analyzer.analyze(evaluated_model, metrics).await?;
             driver.record_lane_timings(analyzer.lane.timings);
             for name in job
                 .evaluate
-                .limits
+                .metric_thresholds
                 .iter()
                 .flat_map(MetricThreshold::baselines)
                 .map(|baseline| &baseline.model)
@@ -95,11 +101,11 @@ pub async fn run(
             analysis
         }
     };
-    for (segment, SplitAnalysis { all, .. }) in &analysis.segments {
-        for name in job.evaluate.own.keys() {
-            metrics.segments.entry(segment.clone()).or_default().insert(name.clone(), all.value(name));
-            if let Some(why) = all.undefined.get(name) {
-                metrics.undefined.entry(segment.clone()).or_default().insert(name.clone(), why.clone());
+    for (split, SplitAnalysis { overall: all, .. }) in &analysis.splits {
+        for name in job.evaluate.custom_metrics.keys() {
+            metrics.splits.entry(split.clone()).or_default().insert(name.clone(), all.value(name));
+            if let Some(reason) = all.undefined.get(name) {
+                metrics.undefined.entry(split.clone()).or_default().insert(name.clone(), reason.clone());
             }
         }
     }
@@ -114,46 +120,52 @@ struct ModelAnalyzer<'a> {
 }
 
 impl ModelAnalyzer<'_> {
-    async fn analyze(&mut self, subject: EvaluatedModel<'_>, metrics: &MetricsOutput) -> Result<ModelAnalysis, ExecutionError> {
-        let (evaluate, last) = (&self.job.evaluate, self.last_split.name());
+    async fn analyze(
+        &mut self,
+        evaluated_model: EvaluatedModel<'_>,
+        metrics: &MetricsOutput,
+    ) -> Result<ModelAnalysis, ExecutionError> {
+        let (evaluate, last_split_name) = (&self.job.evaluate, self.last_split.name());
         let mut analysis = ModelAnalysis {
-            favours_positive: is_favorable_class_positive(self.job, &subject.pipeline.schema.classes)?,
+            favors_positive: is_favorable_class_positive(self.job, &evaluated_model.pipeline.schema.classes)?,
             ..ModelAnalysis::default()
         };
-        let is_wanted = |segment: &DataSplit| {
-            metrics.rows.contains_key(segment.name()) && (self.needs_full_analysis(*segment) || !evaluate.own.is_empty())
+        let is_wanted = |split: &DataSplit| {
+            metrics.rows.contains_key(split.name()) && (self.needs_full_analysis(*split) || !evaluate.custom_metrics.is_empty())
         };
-        let mut segments: Vec<DataSplit> = DataSplit::ALL.into_iter().filter(is_wanted).collect();
+        let mut splits: Vec<DataSplit> = DataSplit::ALL.into_iter().filter(is_wanted).collect();
         let bootstrap;
-        (analysis.segments, bootstrap) = self.evaluate_splits(subject, &segments).await?;
-        let model_metrics = &analysis.segments[last].all;
+        (analysis.splits, bootstrap) = self.evaluate_splits(evaluated_model, &splits).await?;
+        let model_metrics = &analysis.splits[last_split_name].overall;
         if let Some(confidence) = evaluate.confidence {
             let bounds = |name: &String| {
                 percentile_interval(&bootstrap.replicate_values(name), confidence.level).map(|intervals| intervals.map(Some))
             };
             analysis.intervals = Some(ConfidenceIntervals {
-                segment: last.to_owned(),
+                segment: last_split_name.to_owned(),
                 level: confidence.level,
                 replicates: confidence.replicates,
                 metrics: model_metrics.metrics.keys().map(|name| (name.clone(), bounds(name))).collect(),
             });
         }
-        segments.retain(|segment| self.needs_full_analysis(*segment));
+        splits.retain(|split| self.needs_full_analysis(*split));
         for name in evaluate.baselines() {
             let context = &self.lane.driver.context;
             let Some((model, artifact)) = baseline::find(&context.registry, &context.documents, self.job, name).await? else {
                 continue;
             };
-            baseline::check_same_classes(&model, &artifact.pipeline.schema.classes, &subject.pipeline.schema.classes)?;
-            let view =
-                &EncodingSpec { target: subject.view.target.clone(), ..EncodingSpec::features(self.job, &artifact.pipeline) };
-            let measured = self
-                .evaluate_splits(EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model }, &segments)
+            baseline::check_same_classes(&model, &artifact.pipeline.schema.classes, &evaluated_model.pipeline.schema.classes)?;
+            let view = &EncodingSpec {
+                target: evaluated_model.view.target.clone(),
+                ..EncodingSpec::features(self.job, &artifact.pipeline)
+            };
+            let baseline_result = self
+                .evaluate_splits(EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model }, &splits)
                 .await;
-            let (segments, baseline_bootstrap) = measured.map_err(|fault| fault.context(model.pinned_reference()))?;
+            let (splits, baseline_bootstrap) = baseline_result.map_err(|error| error.context(model.pinned_reference()))?;
             let paired_difference = |name: &String| {
                 let (difference, level) =
-                    (model_metrics.value(name)? - segments[last].all.value(name)?, evaluate.confidence?.level);
+                    (model_metrics.value(name)? - splits[last_split_name].overall.value(name)?, evaluate.confidence?.level);
                 Some((
                     name.clone(),
                     MetricDifference::paired(
@@ -165,89 +177,92 @@ impl ModelAnalyzer<'_> {
                 ))
             };
             let differences = model_metrics.metrics.keys().filter_map(paired_difference).collect();
-            analysis.baselines.insert(name.clone(), BaselineAnalysis { model, segments, differences });
+            analysis.baselines.insert(name.clone(), BaselineAnalysis { model, splits, differences });
         }
         Ok(analysis)
     }
 
     /// Returns whether a split needs more than custom metrics: it is the last split, or a threshold on it uses slices
     /// or a baseline.
-    fn needs_full_analysis(&self, segment: DataSplit) -> bool {
-        let mut limits = self.job.evaluate.limits.iter().filter(|limit| limit.segment == segment.name());
-        segment == self.last_split || limits.any(|limit| !limit.slice.is_empty() || limit.baselines().next().is_some())
+    fn needs_full_analysis(&self, split: DataSplit) -> bool {
+        let mut limits = self.job.evaluate.metric_thresholds.iter().filter(|limit| limit.split == split.name());
+        split == self.last_split || limits.any(|limit| !limit.slice.is_empty() || limit.baselines().next().is_some())
     }
 
     /// Evaluates a model on the given splits. Also returns the assessment of the last one, which holds the bootstrap
     /// replicates.
     async fn evaluate_splits(
         &mut self,
-        subject: EvaluatedModel<'_>,
-        segments: &[DataSplit],
+        evaluated_model: EvaluatedModel<'_>,
+        splits: &[DataSplit],
     ) -> Result<(BTreeMap<String, SplitAnalysis>, AssessmentResult), ExecutionError> {
         let Job { evaluate, columns, seed, .. } = self.job;
-        let names = evaluate.metric_names(subject.model.task());
+        let names = evaluate.metric_names(evaluated_model.model.task());
         let names = evaluate.built_in_metrics(
             names.iter().map(String::as_str).chain(evaluate.fairness.iter().flat_map(|_| REQUIRED_GROUP_METRICS)),
         );
-        let (mut by_split, mut assessed) = (BTreeMap::new(), AssessmentResult::default());
-        for segment in segments {
+        let (mut by_split, mut last_result) = (BTreeMap::new(), AssessmentResult::default());
+        for split in splits {
             let (names, slicings) =
-                if self.needs_full_analysis(*segment) { (names.clone(), evaluate.slice_columns()) } else { Default::default() };
-            let mut request = subject.assessment_request(*segment, names, &self.rows.custom_metrics);
+                if self.needs_full_analysis(*split) { (names.clone(), evaluate.slice_columns()) } else { Default::default() };
+            let mut request = evaluated_model.assessment_request(*split, names, &self.rows.custom_metrics);
             for slicing in &slicings {
                 request.assessment.slices.push(
                     slicing.iter().map(|column| request.view.add_auxiliary(AuxiliaryColumn::Text(column.clone()))).collect(),
                 );
             }
-            if let Some(confidence) = evaluate.confidence.filter(|_| *segment == self.last_split) {
+            if let Some(confidence) = evaluate.confidence.filter(|_| *split == self.last_split) {
                 // Rows of the same query or group are correlated, so the bootstrap resamples them together.
-                request.assessment.lots =
+                request.assessment.sampling_key_column =
                     Some(request.view.add_auxiliary(AuxiliaryColumn::Lot(columns.query.clone().or(columns.group.clone()))));
                 (request.assessment.seed, request.assessment.replicates) = (*seed, confidence.replicates);
             }
-            assessed = self.lane.compute(request.into_fit_request()).await?;
-            let slices = slicings.iter().map(|columns| columns.join(",")).zip(assessed.slices.drain(..)).collect();
-            by_split.insert(segment.name().to_owned(), SplitAnalysis { all: assessed.models.swap_remove(0), slices });
+            last_result = self.lane.compute(request.into_fit_request()).await?;
+            let slices = slicings.iter().map(|columns| columns.join(",")).zip(last_result.slices.drain(..)).collect();
+            by_split.insert(split.name().to_owned(), SplitAnalysis { overall: last_result.models.swap_remove(0), slices });
         }
-        Ok((by_split, assessed))
+        Ok((by_split, last_result))
     }
 }
 
 impl ModelAnalysis {
     /// Returns the fairness metrics across the slices that have at least `min_rows` rows.
     pub fn disparities(&self, slices: &SlicedMetrics, min_rows: u64) -> GroupMetrics {
-        let metrics =
-            slices.iter().filter(|(_, measured)| measured.rows >= min_rows).map(|(_, measured)| &measured.metrics).collect();
-        FairnessGroups { metrics, favors_positive: self.favours_positive }.disparities()
+        let metrics = slices
+            .iter()
+            .filter(|(_, slice_metrics)| slice_metrics.rows >= min_rows)
+            .map(|(_, slice_metrics)| &slice_metrics.metrics)
+            .collect();
+        FairnessGroups { metrics, favors_positive: self.favors_positive }.disparities()
     }
 
     /// Adds the analysis to the job result.
     pub fn add_to_result(&self, job: &Job, result: &mut JobResult) {
         let fairness_slicings: Vec<String> =
             job.evaluate.fairness.iter().flat_map(|fairness| &fairness.columns).map(|columns| columns.join(",")).collect();
-        for (segment, split_analysis) in &self.segments {
+        for (split, split_analysis) in &self.splits {
             for (name, slices) in &split_analysis.slices {
-                let summarize = |(values, own): &(SliceValues, CaseMetrics)| SliceMetrics {
+                let summarize = |(values, slice_metrics): &(SliceValues, CaseMetrics)| SliceMetrics {
                     values: values.clone(),
-                    rows: own.rows,
-                    metrics: own.metrics.clone(),
-                    undefined: own.undefined.clone(),
+                    rows: slice_metrics.rows,
+                    metrics: slice_metrics.metrics.clone(),
+                    undefined: slice_metrics.undefined.clone(),
                 };
-                let slicings = result.slices.get_or_insert_default().entry(segment.clone()).or_default();
+                let slicings = result.slices.get_or_insert_default().entry(split.clone()).or_default();
                 slicings.insert(name.clone(), slices.iter().map(summarize).collect());
                 if fairness_slicings.contains(name) {
-                    result.fairness.entry(segment.clone()).or_default().insert(name.clone(), self.disparities(slices, 0));
+                    result.fairness.entry(split.clone()).or_default().insert(name.clone(), self.disparities(slices, 0));
                 }
             }
         }
         result.intervals.clone_from(&self.intervals);
-        for (name, BaselineAnalysis { model, segments, differences }) in &self.baselines {
+        for (name, BaselineAnalysis { model, splits: segments, differences }) in &self.baselines {
             let comparison = BaselineComparison {
                 model: model.pinned_reference(),
                 sha256: model.sha256.clone(),
                 metrics: segments
                     .iter()
-                    .map(|(segment, split_analysis)| (segment.clone(), split_analysis.all.metrics.clone()))
+                    .map(|(split, split_analysis)| (split.clone(), split_analysis.overall.metrics.clone()))
                     .collect(),
                 differences: differences.iter().map(|(metric, difference)| (metric.clone(), difference.into())).collect(),
             };

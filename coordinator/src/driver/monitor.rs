@@ -25,37 +25,37 @@ pub async fn run(
     (planned, dataset): (&DatasetPlan, &Dataset),
     mut report: JobReportBuilder,
 ) -> Result<DriverOutput, ExecutionError> {
-    let (watcher, rows) = open_monitor(&driver.context.registry, existing, artifact, planned).await?;
-    let mut observation = observe(driver, &watcher, (dataset, rows), None, "monitor").await?;
+    let (drift_monitor, rows) = open_monitor(&driver.context.registry, existing, artifact, planned).await?;
+    let mut observation = observe(driver, &drift_monitor, (dataset, rows), None, "monitor").await?;
     let job = labeled_job(existing, artifact, planned)?;
     let skip_reason = match &job {
-        Some(job) => evaluate_labeled_rows(driver, job, artifact, watcher.monitor.effective_min_rows(), &mut report).await?,
+        Some(job) => evaluate_labeled_rows(driver, job, artifact, drift_monitor.spec.effective_min_rows(), &mut report).await?,
         None => Some("the rows have no labels; pass a table of labels with `--labels`".to_owned()),
     };
-    observation.notes.extend(skip_reason.map(|why| format!("quality is not measured: {why}")));
-    let limits = std::mem::take(&mut report.limits);
+    observation.notes.extend(skip_reason.map(|reason| format!("quality is not measured: {reason}")));
+    let limits = std::mem::take(&mut report.threshold_results);
     let mut result = report.result(driver, job.as_ref().unwrap_or(&existing.job), ResultState::Succeeded);
     add_labeled_metrics(&mut observation, &result, &limits);
     let violation = watcher::report_observation(&driver.context.registry, Some(observation), &mut result).await?;
     Ok(DriverOutput { result, violation })
 }
 
-/// Turns monitoring counts into an observation. If `tally` is `None`, the rows are scored first to collect the counts.
+/// Turns monitoring counts into an observation. If `counts` is `None`, the rows are scored first to collect them.
 pub async fn observe(
     driver: &mut JobDriver,
-    watcher: &DriftMonitor,
+    drift_monitor: &DriftMonitor,
     (dataset, rows): (&Dataset, OutputRows),
-    tally: Option<DriftCounts>,
+    counts: Option<DriftCounts>,
     source: &str,
 ) -> Result<MonitoringObservation, ExecutionError> {
     if let Some(observation) = driver.enter_phase("monitor", "").await? {
         return Ok(observation);
     }
-    let tally = match tally {
-        Some(tally) => tally,
+    let counts = match counts {
+        Some(counts) => counts,
         None => write_output::collect_monitoring_counts(driver, dataset, rows).await?,
     };
-    let observation = watcher.observe(&tally, &driver.job.0, source, driver.now_ns);
+    let observation = drift_monitor.observe(&counts, &driver.job.0, source, driver.now_ns);
     driver.finish_phase(&observation).await?;
     Ok(observation)
 }
@@ -86,8 +86,8 @@ async fn evaluate_labeled_rows(
 /// An undefined metric produces a note rather than an alert: for example, a day without any fraud has no AUC.
 fn add_labeled_metrics(observation: &mut MonitoringObservation, result: &JobResult, limits: &[LimitResult]) {
     let finite = |value: Option<f64>| value.filter(|value| value.is_finite());
-    let mut add = |subject: &str, figures: &MetricValues| {
-        for (name, value) in figures.iter().filter_map(|(name, value)| Some((name, finite(*value)?))) {
+    let mut add = |subject: &str, values_by_metric: &MetricValues| {
+        for (name, value) in values_by_metric.iter().filter_map(|(name, value)| Some((name, finite(*value)?))) {
             // A value that was computed over all rows takes precedence.
             observation.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
         }
@@ -96,7 +96,7 @@ fn add_labeled_metrics(observation: &mut MonitoringObservation, result: &JobResu
         add(LABELED_SUBJECT, metrics);
     }
     add(LABELED_SUBJECT, &MetricValues::from([("rows".to_owned(), result.row_count("test").map(|rows| rows as f64))]));
-    result.fairness.get("test").into_iter().flatten().for_each(|(column, figures)| add(column, figures));
+    result.fairness.get("test").into_iter().flatten().for_each(|(column, values_by_metric)| add(column, values_by_metric));
     for (column, slices) in result.slices.as_ref().and_then(|slices| slices.get("test")).into_iter().flatten() {
         for slice in slices {
             let values: Vec<&str> = slice.values.iter().map(|value| value.as_deref().unwrap_or("null")).collect();

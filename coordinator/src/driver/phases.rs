@@ -52,14 +52,15 @@ pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: 
         return Ok(dataset);
     }
     let source = planned.dataset.clone();
-    let dataset = match planned.needs {
+    let dataset = match planned.required_pass {
         RequiredPass::Nothing => source,
-        RequiredPass::Materialise => materialize(driver, source).await?,
+        RequiredPass::Materialize => materialize(driver, source).await?,
         RequiredPass::Query => run_prepare_query(driver, planned, None).await?,
         RequiredPass::Count => {
             let plan = StagePlan::tasks(source.units());
-            let ended = driver.run_next_stage(plan, StageSpecification::Count { dataset: source.clone() }, false).await?;
-            let counts: Vec<u64> = task_outputs(&ended)?;
+            let finished_stage =
+                driver.run_next_stage(plan, StageSpecification::Count { dataset: source.clone() }, false).await?;
+            let counts: Vec<u64> = task_outputs(&finished_stage)?;
             match source.with_counts(counts) {
                 CountOutcome::Ready(dataset) => dataset,
                 // An empty dataset needs no materialization. It is valid for checks and monitoring.
@@ -96,10 +97,11 @@ async fn materialize_filtered(
 }
 
 async fn materialize(driver: &mut JobDriver, dataset: Dataset) -> Result<Dataset, ExecutionError> {
-    let area = join(&driver.context.store_root, &driver.prepared_directory());
-    let ended = driver.run_next_stage(StagePlan::one_task(), StageSpecification::Materialise { dataset, area }, false).await?;
-    let mut written: Vec<Dataset> = task_outputs(&ended)?;
-    written.pop().ok_or_else(|| ExecutionError::internal("the task that writes the shards returned no dataset"))
+    let output_dir = join(&driver.context.store_root, &driver.prepared_directory());
+    let finished_stage =
+        driver.run_next_stage(StagePlan::one_task(), StageSpecification::Materialise { dataset, output_dir }, false).await?;
+    let mut datasets: Vec<Dataset> = task_outputs(&finished_stage)?;
+    datasets.pop().ok_or_else(|| ExecutionError::internal("the task that writes the shards returned no dataset"))
 }
 
 /// Runs the query on the distributed query engine and writes its rows as shards.
@@ -108,30 +110,30 @@ async fn run_prepare_query(
     planned: &DatasetPlan,
     result_bytes: Option<u64>,
 ) -> Result<Dataset, ExecutionError> {
-    let copies = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
-    let (area, copies) =
-        (join(&driver.context.store_root, &driver.prepared_directory()), join(&driver.context.store_root, &copies));
-    let preparing = PrepareQueryOptions { area, replica_dir: copies, partitions: None, result_bytes };
+    let replica_dir = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
+    let (output_dir, replica_dir) =
+        (join(&driver.context.store_root, &driver.prepared_directory()), join(&driver.context.store_root, &replica_dir));
+    let options = PrepareQueryOptions { output_dir, replica_dir, partitions: None, result_bytes };
     let registration = driver.context.query_registry.register(QueryOwner::Job(driver.job.clone()));
-    let (queries, mut waiting) = (driver.context.queries.with_progress_tracker(&registration.progress), false);
+    let (queries, mut logged_waiting) = (driver.context.queries.with_progress_tracker(&registration.progress), false);
     // Deduplicate by log line rather than by stage, so that the stages of a restarted query are logged again.
     let mut logged = BTreeSet::new();
     let mut log_ended_stages = || {
-        let ended = registration
+        let ended_stages = registration
             .progress
             .snapshot()
             .stages
             .into_iter()
             .filter(|s| matches!(s.state, StageState::Done | StageState::Stopped));
-        for line in ended.map(|stage| stage.to_string()).filter(|line| logged.insert(line.clone())) {
+        for line in ended_stages.map(|stage| stage.to_string()).filter(|line| logged.insert(line.clone())) {
             driver.log("info", None, line);
         }
     };
     let mut last_progress = QueryProgress::default();
-    let prepared = queries.prepare(planned, &preparing, |progress: QueryProgress| {
-        if progress == QueryProgress::default() && !waiting {
+    let prepared = queries.prepare(planned, &options, |progress: QueryProgress| {
+        if progress == QueryProgress::default() && !logged_waiting {
             driver.log("info", None, "waiting for a worker to run the query".to_owned());
-            waiting = true;
+            logged_waiting = true;
         }
         if progress != last_progress {
             last_progress = progress;
@@ -152,8 +154,8 @@ async fn run_prepare_query(
 }
 
 /// Returns the outputs of a stage of one-off tasks, in task order.
-pub fn task_outputs<T: DeserializeOwned>(ended: &FinishedStage) -> Result<Vec<T>, ExecutionError> {
-    let StageOutput::Outputs(bytes) = &ended.product else {
+pub fn task_outputs<T: DeserializeOwned>(stage: &FinishedStage) -> Result<Vec<T>, ExecutionError> {
+    let StageOutput::Outputs(bytes) = &stage.output else {
         return Err(ExecutionError::internal("a stage of one-off tasks returned no outputs"));
     };
     let outputs = decode_outputs(bytes)?;
@@ -170,28 +172,30 @@ pub async fn run_algorithm(
     driver: &mut JobDriver,
     dataset: &Dataset,
     request: FitRequest,
-    checkpoints: bool,
+    use_checkpoints: bool,
 ) -> Result<(serde_json::Value, FinishedStage), ExecutionError> {
-    let (plan, work, label) = plan_algorithm_stage(dataset, request);
-    extract_algorithm_result(driver.run_next_stage(plan, work, checkpoints).await, &label)
+    let (plan, spec, label) = plan_algorithm_stage(dataset, request);
+    extract_algorithm_result(driver.run_next_stage(plan, spec, use_checkpoints).await, &label)
 }
 
 /// Builds the plan, the specification and the label of a stage that runs a distributed algorithm.
 pub fn plan_algorithm_stage(dataset: &Dataset, request: FitRequest) -> (StagePlan, StageSpecification, String) {
-    let sticky = u64::from_str_radix(&dataset.fingerprint()[..16], 16).ok();
-    let plan = StagePlan::shards(dataset.shards(), dataset.boundaries(), sticky);
-    let work = StageSpecification::Steps { dataset: dataset.clone(), view: Box::new(request.view), program: request.program };
-    (plan, work, request.label)
+    // Derive a key from the data's fingerprint, so that stages over the same data get the same shard placement.
+    let affinity_key = u64::from_str_radix(&dataset.fingerprint()[..16], 16).ok();
+    let plan = StagePlan::shards(dataset.shards(), dataset.boundaries(), affinity_key);
+    let spec = StageSpecification::Steps { dataset: dataset.clone(), view: Box::new(request.view), program: request.program };
+    (plan, spec, request.label)
 }
 
 /// Extracts the result of a stage that ran a distributed algorithm, and adds `label` as context to errors.
 pub fn extract_algorithm_result(
-    ended: Result<FinishedStage, ExecutionError>,
+    stage: Result<FinishedStage, ExecutionError>,
     label: &str,
 ) -> Result<(serde_json::Value, FinishedStage), ExecutionError> {
-    let ended = ended.map_err(|fault| if fault.errors.is_empty() { fault.context(label) } else { fault })?;
-    let StageOutput::Value(value) = &ended.product else {
+    // Errors that already point into the job file need no label.
+    let stage = stage.map_err(|error| if error.errors.is_empty() { error.context(label) } else { error })?;
+    let StageOutput::Value(value) = &stage.output else {
         return Err(ExecutionError::internal("a stage of iterative steps returned no result"));
     };
-    Ok((value.clone(), ended))
+    Ok((value.clone(), stage))
 }

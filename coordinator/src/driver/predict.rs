@@ -35,9 +35,10 @@ pub async fn run_section(
     model: ModelId,
     result: &mut JobResult,
 ) -> Result<Option<String>, ExecutionError> {
-    let accepted = driver.scoring_fingerprint.clone();
-    driver.data_fingerprint =
-        accepted.ok_or_else(|| ExecutionError::internal("the rows to be scored were not planned when the job was accepted"))?;
+    // `score` verifies its plan against `data_fingerprint`, so switch to the fingerprint of the rows to score.
+    let scoring_fingerprint = driver.scoring_fingerprint.clone();
+    driver.data_fingerprint = scoring_fingerprint
+        .ok_or_else(|| ExecutionError::internal("the rows to be scored were not planned when the job was accepted"))?;
     driver.dataset_role = DatasetRole::Prediction;
     let (written, observation) = score(driver, &predict_request_for_section(job, section, model)?).await?;
     result.outputs.get_or_insert_default().push(written.path);
@@ -48,20 +49,23 @@ pub async fn run_section(
     watcher::report_observation(&driver.context.registry, observation, result).await
 }
 
+/// Scores the rows and writes the predictions. Also returns the drift observation if the rows are monitored.
 async fn score(
     driver: &mut JobDriver,
     request: &PredictRequest,
 ) -> Result<(WrittenOutput, Option<MonitoringObservation>), ExecutionError> {
-    let planned = phases::plan_and_verify(driver, &request.job).await?;
-    let dataset = phases::prepare(driver, &request.job, &planned).await?;
+    let dataset_plan = phases::plan_and_verify(driver, &request.job).await?;
+    let dataset = phases::prepare(driver, &request.job, &dataset_plan).await?;
     let artifact = load_artifact(&driver.context, request).await?;
-    let watcher = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
-    let rows = sheaf_score::scored_output(artifact, request, watcher.as_ref(), &planned.schema);
+    let drift_monitor = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
+    let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
     let (to, mode, format) = (request.to.as_str(), request.mode, request.format);
-    let target = OutputDestination { to, mode, format, writer: request.writer(), phase: "score", detail: &request.reference };
-    let mut written = write_output::write(driver, &dataset, rows.clone(), &target).await?;
-    let Some(watcher) = watcher else { return Ok((written, None)) };
-    let observation = monitor::observe(driver, &watcher, (&dataset, rows), written.tally.take(), "predict").await?;
+    let destination =
+        OutputDestination { to, mode, format, writer: request.writer(), phase: "score", detail: &request.reference };
+    let mut written = write_output::write(driver, &dataset, output_rows.clone(), &destination).await?;
+    let Some(drift_monitor) = drift_monitor else { return Ok((written, None)) };
+    let observation =
+        monitor::observe(driver, &drift_monitor, (&dataset, output_rows), written.drift_counts.take(), "predict").await?;
     Ok((written, Some(observation)))
 }
 

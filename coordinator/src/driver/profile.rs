@@ -25,19 +25,20 @@ use super::{JobDriver, phases};
 pub async fn profile_columns(
     driver: &mut JobDriver,
     job: &Job,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<ProfileOutput, ExecutionError> {
     if let Some(profile) = driver.enter_phase("profile", "").await? {
         return Ok(profile);
     }
-    let request = profile::request(job, &planned.schema, dataset.rows());
+    let request = profile::request(job, &dataset_plan.schema, dataset.rows());
     let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
     let mut profile: ProfileOutput =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the profile: {e}")))?;
-    let kinds: HashMap<&String, &String> = planned.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
+    let data_types: HashMap<&String, &String> =
+        dataset_plan.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
     for column in &mut profile.columns {
-        column.data_type = kinds.get(&column.name).map(|kind| (*kind).clone()).unwrap_or_default();
+        column.data_type = data_types.get(&column.name).map(|kind| (*kind).clone()).unwrap_or_default();
     }
     driver.finish_phase(&profile).await?;
     Ok(profile)
@@ -48,21 +49,23 @@ const MAX_LISTED_COLUMNS: usize = 5;
 
 /// Reports point-in-time (`history`) features with missing values, which occur when, for example, a customer is new.
 pub fn report_missing_history(driver: &JobDriver, job: &Job, profile: &ProfileOutput) {
-    let history_columns: Vec<&String> = job.tables.iter().flat_map(|table| &table.made).collect();
-    let mut gaps: Vec<&ColumnProfile> =
+    let history_columns: Vec<&String> = job.tables.iter().flat_map(|table| &table.generated_columns).collect();
+    let mut incomplete_columns: Vec<&ColumnProfile> =
         profile.columns.iter().filter(|c| c.missing > 0 && history_columns.contains(&&c.name)).collect();
-    gaps.sort_by(|a, b| b.missing.cmp(&a.missing).then(a.name.cmp(&b.name)));
-    if gaps.is_empty() {
+    incomplete_columns.sort_by(|a, b| b.missing.cmp(&a.missing).then(a.name.cmp(&b.name)));
+    if incomplete_columns.is_empty() {
         return;
     }
-    let share = |column: &&ColumnProfile| {
+    let describe_missing = |column: &&ColumnProfile| {
         let percent = 100.0 * column.missing as f64 / column.rows.max(1) as f64;
         format!("{} in {percent:.1} % of the rows", column.name)
     };
-    let mut text =
-        format!("missing history values: {}", gaps.iter().take(MAX_LISTED_COLUMNS).map(share).collect::<Vec<_>>().join(", "));
-    if gaps.len() > MAX_LISTED_COLUMNS {
-        text.push_str(&format!(", and {} more columns", gaps.len() - MAX_LISTED_COLUMNS));
+    let mut text = format!(
+        "missing history values: {}",
+        incomplete_columns.iter().take(MAX_LISTED_COLUMNS).map(describe_missing).collect::<Vec<_>>().join(", ")
+    );
+    if incomplete_columns.len() > MAX_LISTED_COLUMNS {
+        text.push_str(&format!(", and {} more columns", incomplete_columns.len() - MAX_LISTED_COLUMNS));
     }
     driver.emit(Watch::Note(v1::Note { text }));
 }

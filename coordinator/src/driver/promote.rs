@@ -23,32 +23,37 @@ pub async fn update_aliases(
     analysis: &ModelAnalysis,
 ) -> Result<Option<PromotionResult>, ExecutionError> {
     let registry = &driver.context.registry;
-    let reason = |why: &str| AliasChangeReason {
-        by: format!("job {}", job.name),
-        why: driver.cause.as_ref().map_or_else(|| why.to_owned(), |cause| format!("{why}; trigger {cause}")),
+    let reason = |explanation: &str| AliasChangeReason {
+        author: format!("job {}", job.name),
+        message: driver.cause.as_ref().map_or_else(|| explanation.to_owned(), |cause| format!("{explanation}; trigger {cause}")),
         job: Some(driver.job.0.clone()),
         ..AliasChangeReason::default()
     };
     if let Some(alias) = job.publish.as_ref().and_then(|publish| publish.alias.as_ref()) {
         registry.set_alias(name, alias, version, &reason("published")).await?;
     }
-    let Some(contest @ PromotionRule { alias, metric, .. }) = &job.evaluate.contest else { return Ok(None) };
+    let Some(rule @ PromotionRule { alias, metric, .. }) = &job.evaluate.promotion else { return Ok(None) };
     let champion = analysis.baselines.get(alias);
     let difference =
-        champion.filter(|champion| champion.segments.contains_key("test")).and_then(|champion| champion.differences.get(metric));
-    let (mut promoted, mut why) = match champion {
+        champion.filter(|champion| champion.splits.contains_key("test")).and_then(|champion| champion.differences.get(metric));
+    let (mut promoted, mut explanation) = match champion {
         None => (true, format!("no version had the alias {alias}")),
         Some(champion) if champion.model.version == Some(version) => (false, format!("it already has the alias {alias}")),
         Some(champion) => match find_promotion_blocker(registry, job, (name, version, alias), &champion.model).await? {
-            Some(why) => (false, format!("{why}; use `sheaf models promote` to promote it manually")),
-            None => compare_with_champion(contest, difference, &champion.model.pinned_reference()),
+            Some(explanation) => (false, format!("{explanation}; use `sheaf models promote` to promote it manually")),
+            None => compare_with_champion(rule, difference, &champion.model.pinned_reference()),
         },
     };
+    // Move the alias only if it still points to the version that the model was compared with.
     let instead_of = Some(champion.and_then(|champion| champion.model.version));
-    if promoted && !registry.set_alias(name, alias, version, &AliasChangeReason { instead_of, ..reason(&why) }).await? {
-        (promoted, why) = (false, format!("the alias {alias} was moved after the models were compared"));
+    if promoted
+        && !registry
+            .set_alias(name, alias, version, &AliasChangeReason { expected_version: instead_of, ..reason(&explanation) })
+            .await?
+    {
+        (promoted, explanation) = (false, format!("the alias {alias} was moved after the models were compared"));
     }
-    let text = format!("{name}@{version} is {}promoted to {alias}: {why}", if promoted { "" } else { "not " });
+    let text = format!("{name}@{version} is {}promoted to {alias}: {explanation}", if promoted { "" } else { "not " });
     let champion = champion.map(|champion| champion.model.pinned_reference());
     Ok(Some(PromotionResult {
         alias: alias.clone(),
@@ -72,14 +77,15 @@ async fn find_promotion_blocker(
 ) -> Result<Option<String>, ExecutionError> {
     let history = registry.history(name).await?;
     let rollback =
-        history.iter().find(|change| change.alias == alias && change.reason.rollback && change.before == Some(version));
+        history.iter().find(|change| change.alias == alias && change.reason.rollback && change.previous_version == Some(version));
     if let Some(change) = rollback {
-        return Ok(Some(format!("{} rolled it back at {}", change.reason.by, change.at)));
+        return Ok(Some(format!("{} rolled it back at {}", change.reason.author, change.changed_at)));
     }
     let record = registry.resolve(&champion.pinned_reference()).await?;
     let inputs = ModelArtifact::load(&registry.documents(), &champion.artifact, &champion.sha256).await?.pipeline.inputs;
     let changed_column =
         first_changed_column(&record.job, job, inputs.iter().map(|(column, _)| column).chain(&record.job.columns.target));
+    // Imported models are exempt, because they were not trained by the SQL of a job.
     let changed_column = changed_column.filter(|_| record.imported.is_none());
     Ok(changed_column.map(|column| {
         format!(
@@ -90,17 +96,18 @@ async fn find_promotion_blocker(
 }
 
 /// Returns whether the whole confidence interval of the improvement exceeds the required margin, with an explanation.
-fn compare_with_champion(contest: &PromotionRule, found: Option<&MetricDifference>, champion: &str) -> (bool, String) {
-    let PromotionRule { metric, maximize, by, .. } = contest;
-    let Some(MetricDifference { difference, interval: [low, high], .. }) = found else {
+fn compare_with_champion(rule: &PromotionRule, comparison: Option<&MetricDifference>, champion: &str) -> (bool, String) {
+    let PromotionRule { metric, maximize, margin, .. } = rule;
+    let Some(MetricDifference { difference, interval: [low, high], .. }) = comparison else {
         return (false, format!("{metric} cannot be compared with that of {champion} on the test rows"));
     };
+    // Negate the difference of a minimized metric, so that a positive value is always an improvement.
     let [gain, low, high] = if *maximize { [*difference, *low, *high] } else { [-difference, -high, -low] };
-    let side = if low > *by { "above" } else { "not entirely above" };
+    let side = if low > *margin { "above" } else { "not entirely above" };
     (
-        low > *by,
+        low > *margin,
         format!(
-            "it improves {metric} by {gain:.4} over {champion}; the confidence interval [{low:.4}, {high:.4}] is {side} {by}"
+            "it improves {metric} by {gain:.4} over {champion}; the confidence interval [{low:.4}, {high:.4}] is {side} {margin}"
         ),
     )
 }
@@ -112,7 +119,7 @@ mod tests {
     #[test]
     fn promotion_requires_the_whole_interval_to_exceed_the_margin() {
         let wins = |maximize, by, interval| {
-            let contest = PromotionRule { alias: String::new(), metric: String::new(), maximize, by };
+            let contest = PromotionRule { alias: String::new(), metric: String::new(), maximize, margin: by };
             compare_with_champion(
                 &contest,
                 Some(&MetricDifference { difference: 0.0, interval, p_value: 0.0, test: String::new() }),

@@ -44,36 +44,37 @@ use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
 /// Runs all phases of a job.
 pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, ExecutionError> {
-    let submitted = job;
-    let planned = phases::plan_and_verify(driver, job).await?;
-    let dataset = phases::prepare(driver, job, &planned).await?;
+    let submitted_job = job;
+    let dataset_plan = phases::plan_and_verify(driver, job).await?;
+    let dataset = phases::prepare(driver, job, &dataset_plan).await?;
     let mut report = JobReportBuilder::new(&dataset);
-    report.checks = checks::run(driver, job, &planned, &dataset).await?;
+    report.checks = checks::run(driver, job, &dataset_plan, &dataset).await?;
     if let Some(violation) = describe_failed_checks(&report.checks) {
         return Ok(DriverOutput { result: report.result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
     write_section::write_prepared(driver, job, &dataset, &mut report).await?;
-    let (unresolved, job) = (job, &split::resolve_split(driver, job, &planned, &dataset).await?);
-    report.profile = profile::profile_columns(driver, job, &planned, &dataset).await?;
+    let (unresolved_job, job) = (job, &split::resolve_split(driver, job, &dataset_plan, &dataset).await?);
+    report.profile = profile::profile_columns(driver, job, &dataset_plan, &dataset).await?;
     profile::report_missing_history(driver, job, &report.profile);
     if let Some(warning) = leakage::check_group_leakage(job, &report.profile.columns) {
         driver.warn(warning);
     }
-    let earlier = load_warm_start_model(driver).await?;
-    let mut pipeline = fit_features(driver, "fit features", job, (&planned, &dataset), earlier.as_ref()).await?;
-    let rows = &EvaluationData::new(job, job.train.as_ref().map_or(PredictionTask::Regression, task_of), &planned, &dataset)?;
+    let warm_start_model = load_warm_start_model(driver).await?;
+    let mut pipeline = fit_features(driver, "fit features", job, (&dataset_plan, &dataset), warm_start_model.as_ref()).await?;
+    let evaluation_data =
+        &EvaluationData::new(job, job.train.as_ref().map_or(PredictionTask::Regression, task_of), &dataset_plan, &dataset)?;
     // Check the favorable class now, so that a wrong name fails before training.
     model_analysis::is_favorable_class_positive(job, &pipeline.schema.classes)?;
-    let (searched, mut job) = (job, job.clone());
+    let (search_job, mut job) = (job, job.clone());
     // After a hyperparameter search, continue with the best candidate, and refit the features if they differ.
-    if let Some(tuned) = Box::pin(tune::run(driver, searched, rows, pipeline.target.as_ref())).await? {
-        job = searched.with_candidate(&tuned.winner)?;
-        job.split = job.split.map(|split| if searched.refits() { split.merge_validation_into_train() } else { split });
-        if searched.refits() || job.features != searched.features || searched.learners().len() > 1 {
-            pipeline = fit_features(driver, "fit features again", &job, (&planned, &dataset), None).await?;
+    if let Some(tuning) = Box::pin(tune::run(driver, search_job, evaluation_data, pipeline.target.as_ref())).await? {
+        job = search_job.with_candidate(&tuning.winner)?;
+        job.split = job.split.map(|split| if search_job.refits() { split.merge_validation_into_train() } else { split });
+        if search_job.refits() || job.features != search_job.features || search_job.learners().len() > 1 {
+            pipeline = fit_features(driver, "fit features again", &job, (&dataset_plan, &dataset), None).await?;
         }
-        report.folds = (searched.refits() || job.folds().is_some()).then_some(tuned.folds);
-        report.tune = Some(tuned.told);
+        report.folds = (search_job.refits() || job.folds().is_some()).then_some(tuning.folds);
+        report.tune = Some(tuning.summary);
     }
     let job = &job;
     report.recipe = Some(describe_recipe(job));
@@ -81,39 +82,41 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
     }
-    write_section::write_features(driver, job, &pipeline, &planned, &dataset, &mut report).await?;
+    write_section::write_features(driver, job, &pipeline, &dataset_plan, &dataset, &mut report).await?;
     let Some(train) = &job.train else {
         return Ok(DriverOutput { result: report.result(driver, job, ResultState::Succeeded), violation: None });
     };
     if job.tune.is_none() {
-        report.folds = folds::cross_validate(driver, job, train, rows, &pipeline).await?;
+        report.folds = folds::cross_validate(driver, job, train, evaluation_data, &pipeline).await?;
     }
     let params = final_params(job, train, report.folds.as_ref());
     let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
-    let trained = train_model(driver, job, (train, params), &pipeline, &dataset, earlier.as_ref()).await?;
+    let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
     report.training = Some(trained.summary(train, early_stopping));
     let model = trained.fitted.model.with_target_transform(job.columns.target_transform);
     let mut artifact = ModelArtifact::new(pipeline.for_scoring(), model);
-    artifact.expected = trained.fitted.expected;
-    report.decision = Box::pin(calibration::run(driver, searched, rows, report.folds.as_ref(), &mut artifact)).await?;
+    artifact.mean_contributions = trained.fitted.mean_contributions;
+    report.decision =
+        Box::pin(calibration::run(driver, search_job, evaluation_data, report.folds.as_ref(), &mut artifact)).await?;
     report.sha256 = artifact.sha256()?;
     // An anomaly detector is evaluated only if the job has a target column.
     if artifact.pipeline.target.is_some() || artifact.model.task() == PredictionTask::Cluster {
-        evaluate(driver, job, rows, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report).await?;
+        evaluate(driver, job, evaluation_data, &EncodingSpec::features(job, &artifact.pipeline), &artifact, &mut report).await?;
     }
     if let Some(warning) = leakage::check_target_leakage(job, &artifact, report.metrics.as_ref(), report.folds.as_ref()) {
         driver.warn(warning);
     }
     let violation = thresholds::check_thresholds(job, &mut report);
     // The model record stores the split as it was written, without the boundaries that were resolved from the data.
-    let unresolved = &Job { split: unresolved.split.clone(), ..job.clone() };
-    let mut finish = publish(driver, unresolved, (&planned, &dataset), &artifact, report, violation).await?;
-    if let (Some(section), None) = (&job.predict, &finish.violation) {
-        let model = trained_model_id(driver, &artifact, &finish.result).await?;
-        let job = scoring_job(submitted, &planned);
-        finish.violation = predict::run_section(driver, &job, section, model, &mut finish.result).await?;
+    let unresolved_job = &Job { split: unresolved_job.split.clone(), ..job.clone() };
+    let mut output = publish(driver, unresolved_job, (&dataset_plan, &dataset), &artifact, report, violation).await?;
+    // Run the `predict` section only if the model met its thresholds.
+    if let (Some(section), None) = (&job.predict, &output.violation) {
+        let model = trained_model_id(driver, &artifact, &output.result).await?;
+        let job = scoring_job(submitted_job, &dataset_plan);
+        output.violation = predict::run_section(driver, &job, section, model, &mut output.result).await?;
     }
-    Ok(finish)
+    Ok(output)
 }
 
 /// Describes the tables, the split and the feature steps for the job result. It omits paths, because reports are often
@@ -143,7 +146,7 @@ async fn trained_model_id(driver: &JobDriver, artifact: &ModelArtifact, result: 
 /// The parts from which the job result is assembled.
 #[derive(Default)]
 pub struct JobReportBuilder {
-    data: String,
+    data_fingerprint: String,
     rows: u64,
     /// The outcomes of the checks.
     pub checks: Vec<CheckOutcome>,
@@ -153,13 +156,15 @@ pub struct JobReportBuilder {
     /// The cross-validation results.
     pub folds: Option<FoldResults>,
     pub analysis: ModelAnalysis,
-    pub limits: Vec<LimitResult>,
+    /// The outcomes of the thresholds in `evaluate.limits`.
+    pub threshold_results: Vec<LimitResult>,
     tune: Option<TuningSummary>,
     recipe: Option<TrainingRecipe>,
     decision: Option<DecisionRule>,
     explanation: Option<ModelExplanation>,
     features: Option<FeatureRanking>,
     promotion: Option<PromotionResult>,
+    /// The hash of the model artifact.
     sha256: String,
     /// The model: `{name, version, sha256}`.
     pub model: Option<ModelIdentity>,
@@ -170,15 +175,15 @@ pub struct JobReportBuilder {
 impl JobReportBuilder {
     /// Creates an empty report for a prepared dataset.
     pub fn new(dataset: &Dataset) -> Self {
-        Self { data: dataset.fingerprint(), rows: dataset.rows(), ..Self::default() }
+        Self { data_fingerprint: dataset.fingerprint(), rows: dataset.rows(), ..Self::default() }
     }
 
     /// Returns the number of rows per data split. Counts from evaluation take precedence over those from profiling.
     fn split_row_counts(&self) -> BTreeMap<String, u64> {
-        let first = |columns: &Vec<ColumnMoments>| columns.first().map_or(0, |column| column.rows);
-        let profiled = self.profile.moments.segments.iter().map(|(segment, columns)| (segment.clone(), first(columns)));
-        let measured = self.metrics.iter().flat_map(|metrics| metrics.rows.clone());
-        profiled.chain(measured).collect()
+        let row_count = |columns: &Vec<ColumnMoments>| columns.first().map_or(0, |column| column.rows);
+        let profile_counts = self.profile.moments.splits.iter().map(|(split, columns)| (split.clone(), row_count(columns)));
+        let evaluation_counts = self.metrics.iter().flat_map(|metrics| metrics.rows.clone());
+        profile_counts.chain(evaluation_counts).collect()
     }
 
     /// Takes the profiles of the prepared columns and, if the model was evaluated, of its predictions.
@@ -200,20 +205,20 @@ impl JobReportBuilder {
             params: Some(job.params.clone()),
             trigger: driver.cause.clone(),
             model: self.model.clone().into(),
-            data: Some(self.data.clone()),
+            data: Some(self.data_fingerprint.clone()),
             rows: Some(rows),
             recipe: self.recipe.clone(),
             checks: Some(self.checks.clone()),
             training: self.training.clone().into(),
             tune: self.tune.clone(),
             decision: self.decision.clone(),
-            metrics: Some(metrics.map(|metrics| metrics.segments.clone()).unwrap_or_default()),
+            metrics: Some(metrics.map(|metrics| metrics.splits.clone()).unwrap_or_default()),
             undefined: metrics.map(|metrics| metrics.undefined.clone()).into(),
             classes: metrics.map(|metrics| metrics.classes.clone()).unwrap_or_default(),
             confusion: metrics.filter(has_classes).map(|metrics| metrics.confusion.clone()),
             curves: metrics.map(|metrics| metrics.curves.clone()).unwrap_or_default(),
             slices: Some(BTreeMap::new()),
-            limits: Some(self.limits.clone()),
+            limits: Some(self.threshold_results.clone()),
             features: self.features.clone(),
             explanation: self.explanation.clone(),
             promotion: self.promotion.clone(),
@@ -252,23 +257,23 @@ async fn fit_features(
     driver: &mut JobDriver,
     phase: &str,
     job: &Job,
-    (planned, dataset): (&DatasetPlan, &Dataset),
-    earlier: Option<&ModelArtifact>,
+    (dataset_plan, dataset): (&DatasetPlan, &Dataset),
+    warm_start_model: Option<&ModelArtifact>,
 ) -> Result<FeaturePipeline, ExecutionError> {
     if let Some(pipeline) = driver.enter_phase(phase, &format!("{} steps", job.features.len())).await? {
         return Ok(pipeline);
     }
-    let fitting = match earlier {
-        None => PipelineFitter::new(job, &planned.schema),
-        Some(earlier) => PipelineFitter::with_fitted_pipeline(job, &planned.schema, &earlier.pipeline),
+    let fitter = match warm_start_model {
+        None => PipelineFitter::new(job, &dataset_plan.schema),
+        Some(warm_start_model) => PipelineFitter::with_fitted_pipeline(job, &dataset_plan.schema, &warm_start_model.pipeline),
     };
-    let mut fitting = fitting.map_err(ExecutionError::job)?;
-    while let Some(request) = fitting.request()? {
+    let mut fitter = fitter.map_err(ExecutionError::job)?;
+    while let Some(request) = fitter.request()? {
         let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
-        fitting.supply(value)?;
+        fitter.supply(value)?;
     }
-    let warnings = fitting.warnings().to_vec();
-    let pipeline = earlier.map_or_else(|| fitting.pipeline(), |earlier| earlier.pipeline.clone());
+    let warnings = fitter.warnings().to_vec();
+    let pipeline = warm_start_model.map_or_else(|| fitter.pipeline(), |warm_start_model| warm_start_model.pipeline.clone());
     warnings.into_iter().for_each(|w| driver.warn(w));
     driver.finish_phase(&pipeline).await?;
     Ok(pipeline)
@@ -288,8 +293,8 @@ impl TrainingOutcome {
         // One tree may take several steps, each of which reports the same loss. Keep one value per tree.
         let trees = |report: &[ProgressMetric]| value(report, "trees");
         let is_new_round =
-            |at: &usize| *at == 0 || trees(&reports[*at]).is_none() || trees(&reports[*at]) != trees(&reports[at - 1]);
-        let series = |name| (0..reports.len()).filter(is_new_round).filter_map(|at| value(&reports[at], name)).collect();
+            |step: &usize| *step == 0 || trees(&reports[*step]).is_none() || trees(&reports[*step]) != trees(&reports[step - 1]);
+        let series = |name| (0..reports.len()).filter(is_new_round).filter_map(|step| value(&reports[step], name)).collect();
         Self { fitted, losses: series("loss"), validation_losses: series("validation_loss") }
     }
 
@@ -297,9 +302,9 @@ impl TrainingOutcome {
     fn summary(&self, train: &TrainSpec, early_stopping: bool) -> TrainingSummary {
         let FitResult { iterations, converged, .. } = self.fitted;
         // Trees and epochs are counted up to a limit; such learners have no convergence criterion.
-        let counted =
+        let budget_parameter =
             registry::learner(&train.algorithm).ok().and_then(registry::RegistryEntry::budget_parameter).map(|param| param.name);
-        let unit = counted.or(matches!(self.fitted.model, Model::Trees(_)).then_some("trees"));
+        let unit = budget_parameter.or(matches!(self.fitted.model, Model::Trees(_)).then_some("trees"));
         TrainingSummary {
             iterations,
             converged,
@@ -317,10 +322,10 @@ impl TrainingOutcome {
 /// rounds.
 fn final_params(job: &Job, train: &TrainSpec, folds: Option<&FoldResults>) -> BTreeMap<String, Value> {
     let mut params = params_with_seed(job, train);
-    let rounds = registry::learner(&train.algorithm).ok().and_then(registry::RegistryEntry::early_stopping_parameter);
-    if let (Some(folds), Some(rounds), true) = (folds, rounds, stops_early(train)) {
+    let rounds_parameter = registry::learner(&train.algorithm).ok().and_then(registry::RegistryEntry::early_stopping_parameter);
+    if let (Some(folds), Some(rounds_parameter), true) = (folds, rounds_parameter, stops_early(train)) {
         params.remove(EARLY_STOPPING);
-        params.insert(rounds.name.to_owned(), json!(folds.mean_rounds()));
+        params.insert(rounds_parameter.name.to_owned(), json!(folds.mean_rounds()));
     }
     params
 }
@@ -335,69 +340,74 @@ pub fn params_with_seed(job: &Job, train: &TrainSpec) -> BTreeMap<String, Value>
     params
 }
 
+/// Runs the `train` phase, or returns its journaled outcome. `params` replaces the parameters in `train`.
 async fn train_model(
     driver: &mut JobDriver,
     job: &Job,
     (train, mut params): (&TrainSpec, BTreeMap<String, Value>),
     pipeline: &FeaturePipeline,
     dataset: &Dataset,
-    earlier: Option<&ModelArtifact>,
+    warm_start_model: Option<&ModelArtifact>,
 ) -> Result<TrainingOutcome, ExecutionError> {
-    if let Some(trained) = driver.enter_phase("train", &train.algorithm).await? {
-        return Ok(trained);
+    if let Some(outcome) = driver.enter_phase("train", &train.algorithm).await? {
+        return Ok(outcome);
     }
-    if let Some(earlier) = earlier {
-        params.insert(warm_start::NAME.to_owned(), json!(earlier.model.base_model()));
+    if let Some(warm_start_model) = warm_start_model {
+        params.insert(warm_start::NAME.to_owned(), json!(warm_start_model.model.base_model()));
     }
     let params = json!(params);
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
     let request = FitRequest { label: "train".into(), view: EncodingSpec::features(job, pipeline).for_training(job), program };
-    let (value, ended) = phases::run_algorithm(driver, dataset, request, true).await?;
+    // `true` enables checkpoints, so that a new leader can resume training.
+    let (value, finished_stage) = phases::run_algorithm(driver, dataset, request, true).await?;
     let fitted: FitResult =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the fitted model: {e}")))?;
     for warning in &fitted.warnings {
         driver.warn(warning.clone());
     }
-    let trained = TrainingOutcome::new(fitted, &ended.reports);
-    driver.finish_phase(&trained).await?;
-    Ok(trained)
+    let outcome = TrainingOutcome::new(fitted, &finished_stage.reports);
+    driver.finish_phase(&outcome).await?;
+    Ok(outcome)
 }
 
 /// Evaluates a model on an encoded view of the rows: metrics, detailed analysis and explanation.
 pub async fn evaluate(
     driver: &mut JobDriver,
     job: &Job,
-    rows: &EvaluationData<'_>,
+    evaluation_data: &EvaluationData<'_>,
     view: &EncodingSpec,
     artifact: &ModelArtifact,
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
-    let subject = EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model };
-    let mut metrics = compute_metrics(driver, job, rows.dataset, subject).await?;
-    report.analysis = Box::pin(model_analysis::run(driver, job, rows, subject, &mut metrics)).await?;
+    let evaluated_model = EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model };
+    let mut metrics = compute_metrics(driver, job, evaluation_data.dataset, evaluated_model).await?;
+    report.analysis = Box::pin(model_analysis::run(driver, job, evaluation_data, evaluated_model, &mut metrics)).await?;
     report.explanation =
-        Box::pin(explain::run(driver, job, rows, subject, model_analysis::last_evaluated_split(&metrics))).await?;
+        Box::pin(explain::run(driver, job, evaluation_data, evaluated_model, model_analysis::last_evaluated_split(&metrics)))
+            .await?;
     report.metrics = Some(metrics);
     Ok(())
 }
 
+/// Runs the `evaluate` phase, which computes the metrics of each data split.
 async fn compute_metrics(
     driver: &mut JobDriver,
     job: &Job,
     dataset: &Dataset,
-    subject: EvaluatedModel<'_>,
+    evaluated_model: EvaluatedModel<'_>,
 ) -> Result<MetricsOutput, ExecutionError> {
-    let task = subject.model.task();
-    let names = job.evaluate.metric_names(task);
-    if let Some(output) = driver.enter_phase("evaluate", &names.join(", ")).await? {
+    let task = evaluated_model.model.task();
+    let metric_names_to_compute = job.evaluate.metric_names(task);
+    if let Some(output) = driver.enter_phase("evaluate", &metric_names_to_compute.join(", ")).await? {
         return Ok(output);
     }
-    let mut params = json!({"model": subject.model, "task": task, "metrics": names, "segments": job.evaluate.segments});
+    let mut params = json!({"model": evaluated_model.model, "task": task, "metrics": metric_names_to_compute, "segments": job.evaluate.splits});
+    // A training job also profiles a sample of the predictions in this pass, for the training profile.
     if job.train.is_some() {
         params["draw"] = json!(profile::prediction_sample(job, dataset));
     }
-    let program = ProgramSpec { name: "metrics".into(), params, schema: subject.pipeline.schema.clone() };
-    let request = FitRequest { label: "evaluate".into(), view: subject.view.clone(), program };
+    let program = ProgramSpec { name: "metrics".into(), params, schema: evaluated_model.pipeline.schema.clone() };
+    let request = FitRequest { label: "evaluate".into(), view: evaluated_model.view.clone(), program };
     let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
     let output: MetricsOutput =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read metrics: {e}")))?;
@@ -405,10 +415,12 @@ async fn compute_metrics(
     Ok(output)
 }
 
+/// Runs the `publish` phase: stores the model and its record with the job. If the job has a `publish` section and
+/// violates no threshold, also registers a version and updates its aliases.
 async fn publish(
     driver: &mut JobDriver,
     job: &Job,
-    (planned, dataset): (&DatasetPlan, &Dataset),
+    (dataset_plan, dataset): (&DatasetPlan, &Dataset),
     artifact: &ModelArtifact,
     mut report: JobReportBuilder,
     violation: Option<String>,
@@ -417,25 +429,25 @@ async fn publish(
     if let Some(result) = driver.enter_phase::<JobResult>("publish", "").await? {
         return Ok(DriverOutput { result, violation });
     }
-    let document = driver.context.documents.put(artifact).await?;
+    let artifact_hash = driver.context.documents.put(artifact).await?;
     let (columns, predictions) = report.take_profile();
     let training_profile = profile::store_training_profile(driver, job, artifact, dataset, columns, predictions).await?;
     let schema = &artifact.pipeline.schema;
     let (intercept, coefficients) = artifact.model.kind().raw_coefficients(schema).unzip();
-    let unpublished =
+    let unpublished_identity =
         ModelIdentity { name: NullableField::Null, version: NullableField::Null, reference: None, sha256: report.sha256.clone() };
-    report.model = Some(unpublished.clone());
+    report.model = Some(unpublished_identity.clone());
     let importances = artifact.model.kind().importances(schema);
     report.features = top_features(schema, importances.as_ref(), coefficients.as_ref());
     let record = ModelRecord {
         name: None,
         version: None,
         sha256: report.sha256.clone(),
-        artifact: document,
+        artifact: artifact_hash,
         job_id: driver.job.0.clone(),
         created: sheaf_records::format_rfc3339(driver.now_ns),
         job: job.clone(),
-        data_fingerprint: report.data.clone(),
+        data_fingerprint: report.data_fingerprint.clone(),
         numeric_version: artifact.numeric_version,
         code_version: env!("CARGO_PKG_VERSION").to_owned(),
         result: report.result(driver, job, state),
@@ -446,7 +458,7 @@ async fn publish(
         warm_start: driver.warm_start_model.clone(),
         imported: None,
         exports: BTreeMap::new(),
-        tables: read_options::table_read_options(job, &planned.dataset),
+        tables: read_options::table_read_options(job, &dataset_plan.dataset),
         training_profile: Some(training_profile),
     };
     let registry = driver.context.registry.clone();
@@ -455,13 +467,16 @@ async fn publish(
         // Check that the `monitor` section works with this model, so that a published model can always be served.
         sheaf_score::watcher::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
     }
-    if let (Some(target), None) = (&job.publish, &violation) {
-        let name = target.model.clone().unwrap_or_else(|| job.name.clone());
-        let exports = export_model(driver, target, &name, artifact).await?;
+    if let (Some(publish_spec), None) = (&job.publish, &violation) {
+        let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
+        let exports = export_model(driver, publish_spec, &name, artifact).await?;
         let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
         crash::point("after-publish");
-        report.model =
-            Some(ModelIdentity { name: NullableField::Present(name.clone()), version: published.version.into(), ..unpublished });
+        report.model = Some(ModelIdentity {
+            name: NullableField::Present(name.clone()),
+            version: published.version.into(),
+            ..unpublished_identity
+        });
         report.promotion =
             promote::update_aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.analysis).await?;
     }
@@ -479,35 +494,35 @@ fn top_features(
     coefficients: Option<&BTreeMap<String, f64>>,
 ) -> Option<FeatureRanking> {
     // Skip hashed features, because a hash bucket cannot be traced back to a value.
-    let hashed = schema.features.iter().filter(|feature| matches!(feature.kind, FeatureKind::Sparse { .. }));
-    let hashed: Vec<String> = hashed.map(|feature| format!("{}[", feature.name)).collect();
-    let (by, mut all): (_, Vec<(&String, f64)>) = match (importances, coefficients) {
-        (Some(all), _) => (RankingCriterion::Gain, all.iter().map(|(name, importance)| (name, importance.gain)).collect()),
-        (None, Some(all)) => (RankingCriterion::Coefficient, all.iter().map(|(name, value)| (name, *value)).collect()),
+    let hashed_prefixes = schema.features.iter().filter(|feature| matches!(feature.kind, FeatureKind::Sparse { .. }));
+    let hashed_prefixes: Vec<String> = hashed_prefixes.map(|feature| format!("{}[", feature.name)).collect();
+    let (criterion, mut scores): (_, Vec<(&String, f64)>) = match (importances, coefficients) {
+        (Some(scores), _) => (RankingCriterion::Gain, scores.iter().map(|(name, importance)| (name, importance.gain)).collect()),
+        (None, Some(scores)) => (RankingCriterion::Coefficient, scores.iter().map(|(name, value)| (name, *value)).collect()),
         (None, None) => return None,
     };
-    all.retain(|(name, _)| !hashed.iter().any(|hashed| name.starts_with(hashed)));
-    all.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
-    all.truncate(MAX_LISTED_FEATURES);
-    Some(FeatureRanking { by, largest: all.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
+    scores.retain(|(name, _)| !hashed_prefixes.iter().any(|hashed_prefixes| name.starts_with(hashed_prefixes)));
+    scores.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
+    scores.truncate(MAX_LISTED_FEATURES);
+    Some(FeatureRanking { by: criterion, largest: scores.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
 }
 
 /// Exports the model in the requested formats.
 async fn export_model(
     driver: &JobDriver,
-    target: &PublishSpec,
+    publish_spec: &PublishSpec,
     name: &str,
     artifact: &ModelArtifact,
 ) -> Result<BTreeMap<String, ExportedFile>, ExecutionError> {
-    let mut out = BTreeMap::new();
-    for format in &target.export {
-        let owned = artifact.clone();
-        let written = match format {
-            ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&owned)),
+    let mut exports = BTreeMap::new();
+    for format in &publish_spec.export {
+        let artifact_copy = artifact.clone();
+        let export_task = match format {
+            ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&artifact_copy)),
         };
-        let bytes = written.await.map_err(|e| ExecutionError::internal(format!("export the model: {e}")))??;
+        let bytes = export_task.await.map_err(|e| ExecutionError::internal(format!("export the model: {e}")))??;
         let export = driver.context.registry.export(name, format.name(), bytes.into()).await.map_err(ExecutionError::internal)?;
-        out.insert(format.name().to_owned(), export);
+        exports.insert(format.name().to_owned(), export);
     }
-    Ok(out)
+    Ok(exports)
 }

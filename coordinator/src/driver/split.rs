@@ -15,25 +15,26 @@ use super::{JobDriver, phases};
 pub async fn resolve_split(
     driver: &mut JobDriver,
     job: &Job,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<Job, ExecutionError> {
     let resolved = match &job.split {
-        Some(SplitSpec::Time(split)) => resolve_time_split(driver, job, split, planned, dataset).await?,
+        Some(SplitSpec::Time(split)) => resolve_time_split(driver, job, split, dataset_plan, dataset).await?,
         Some(split @ SplitSpec::Random { strata: Some(strata), .. }) => {
-            resolve_stratified_split(driver, job, (split, strata), planned, dataset).await?
+            resolve_stratified_split(driver, job, (split, strata), dataset_plan, dataset).await?
         }
-        Some(split) => resolve_group_folds(driver, job, split, planned, dataset).await?,
+        Some(split) => resolve_group_folds(driver, job, split, dataset_plan, dataset).await?,
         None => return Ok(job.clone()),
     };
     Ok(Job { split: Some(resolved), ..job.clone() })
 }
 
+/// Computes the boundaries of a time-based split from the quantiles of its time column.
 async fn resolve_time_split(
     driver: &mut JobDriver,
     job: &Job,
     split: &TimeSplit,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<SplitSpec, ExecutionError> {
     let resolved = match driver.enter_phase::<TimeSplit>("split", "by time").await? {
@@ -42,12 +43,13 @@ async fn resolve_time_split(
             let column = split.column.as_ref().or(job.columns.time.as_ref());
             let request = time_quantiles::quantiles_request(
                 column.map_or("", String::as_str),
-                &planned.schema,
+                &dataset_plan.schema,
                 &split.quantile_probabilities(),
             );
-            let found = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
-            let dates = request.view.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
-            let resolved = TimeSplit { dates, ..split.clone() }.resolve(&time_quantiles::read_quantiles(&request, found)?)?;
+            let quantiles = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
+            let is_date_column = request.view.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
+            let resolved =
+                TimeSplit { is_date_column, ..split.clone() }.resolve(&time_quantiles::read_quantiles(&request, quantiles)?)?;
             driver.finish_phase(&resolved).await?;
             resolved
         }
@@ -56,11 +58,12 @@ async fn resolve_time_split(
     Ok(SplitSpec::Time(resolved))
 }
 
+/// Computes the per-class cut points of a stratified random split.
 async fn resolve_stratified_split(
     driver: &mut JobDriver,
     job: &Job,
     (split, strata): (&SplitSpec, &Stratification),
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<SplitSpec, ExecutionError> {
     let SplitSpec::Random { test, validation, seed, folds, .. } = split else { return Ok(split.clone()) };
@@ -70,12 +73,12 @@ async fn resolve_stratified_split(
             let column = strata.column.as_ref().or(job.columns.target.as_ref()).map_or("", String::as_str);
             let request = strata::cuts_request(
                 column,
-                &planned.schema,
+                &dataset_plan.schema,
                 seed.unwrap_or(job.seed),
                 &cumulative_fractions(*test, *validation, *folds),
             );
-            let found = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
-            let cuts = strata::read_cuts(&request, found)?;
+            let output = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
+            let cuts = strata::read_cuts(&request, output)?;
             driver.finish_phase(&cuts).await?;
             cuts
         }
@@ -89,7 +92,7 @@ async fn resolve_group_folds(
     driver: &mut JobDriver,
     job: &Job,
     split: &SplitSpec,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     dataset: &Dataset,
 ) -> Result<SplitSpec, ExecutionError> {
     let mut split = split.clone();
@@ -98,18 +101,18 @@ async fn resolve_group_folds(
     if driver.journal.name(driver.phase).is_some_and(|name| name != "split") {
         return Ok(split);
     }
-    let assigned = match driver.enter_phase::<GroupFolds>("split", "by group").await? {
-        Some(assigned) => assigned,
+    let assignment = match driver.enter_phase::<GroupFolds>("split", "by group").await? {
+        Some(assignment) => assignment,
         None => {
-            let request = group_folds::count_request(job, column, &planned.schema);
-            let counted = phases::run_algorithm(driver, dataset, request, false).await?.0;
-            let assigned = group_folds::assign_groups(job, column, counted)?;
-            driver.finish_phase(&assigned).await?;
-            assigned
+            let request = group_folds::count_request(job, column, &dataset_plan.schema);
+            let group_counts = phases::run_algorithm(driver, dataset, request, false).await?.0;
+            let assignment = group_folds::assign_groups(job, column, group_counts)?;
+            driver.finish_phase(&assignment).await?;
+            assignment
         }
     };
     if let SplitSpec::Random { groups, .. } | SplitSpec::Column { groups, .. } = &mut split {
-        *groups = assigned;
+        *groups = assignment;
     }
     Ok(split)
 }

@@ -9,20 +9,20 @@ use crate::stage_timings::{StageTimings, StepTotals, WorkerStageTimings};
 /// Returns one entry per phase, in execution order.
 pub fn summarize_timings(timings: &[(String, StageTimings)]) -> Vec<PhaseTiming> {
     let mut phases: Vec<(&str, StageTimings)> = Vec::new();
-    for (phase, account) in timings {
+    for (phase, stage_timings) in timings {
         match phases.last_mut() {
-            Some((last, sum)) if *last == phase => sum.add(account),
-            _ => phases.push((phase, account.clone())),
+            Some((last, sum)) if *last == phase => sum.add(stage_timings),
+            _ => phases.push((phase, stage_timings.clone())),
         }
     }
-    phases.iter().map(|(phase, account)| summarize_phase(phase, account)).collect()
+    phases.iter().map(|(phase, stage_timings)| summarize_phase(phase, stage_timings)).collect()
 }
 
 /// Summarizes a phase: totals, per-worker timings, skew, stragglers and the breakdown of step time.
 fn summarize_phase(phase: &str, timings: &StageTimings) -> PhaseTiming {
-    let sum = |part: fn(&WorkerStageTimings) -> u64| timings.workers.values().map(part).sum::<u64>();
-    let contributed = |part: fn(&WorkerStageTimings) -> u64| -> BTreeMap<String, u64> {
-        timings.workers.iter().filter(|(_, w)| w.blocks > 0).map(|(worker, w)| (worker.to_string(), part(w))).collect()
+    let sum = |field: fn(&WorkerStageTimings) -> u64| timings.workers.values().map(field).sum::<u64>();
+    let per_contributor = |field: fn(&WorkerStageTimings) -> u64| -> BTreeMap<String, u64> {
+        timings.workers.iter().filter(|(_, w)| w.blocks > 0).map(|(worker, w)| (worker.to_string(), field(w))).collect()
     };
     let workers = timings.workers.iter().map(|(worker, w)| (worker.to_string(), summarize_worker(w))).collect();
     let waited_for = timings.waited_for.iter().map(|(worker, ns)| (worker.to_string(), seconds(*ns))).collect();
@@ -40,8 +40,8 @@ fn summarize_phase(phase: &str, timings: &StageTimings) -> PhaseTiming {
         workers,
         skew: skew(timings),
         waited_for,
-        blocks: contributed(|w| w.blocks),
-        shards: contributed(|w| w.shards),
+        blocks: per_contributor(|w| w.blocks),
+        shards: per_contributor(|w| w.shards),
     }
 }
 
@@ -72,10 +72,10 @@ fn summarize_steps(steps: &StepTotals) -> StepTiming {
 }
 
 /// Returns the minimum, median and maximum busy time of the workers.
-fn skew(account: &StageTimings) -> Option<WorkerSkew> {
-    let mut busy: Vec<u64> = account.workers.values().map(WorkerStageTimings::busy_ns).collect();
-    busy.sort_unstable();
-    match (busy.first(), busy.get(busy.len() / 2), busy.last()) {
+fn skew(timings: &StageTimings) -> Option<WorkerSkew> {
+    let mut busy_times: Vec<u64> = timings.workers.values().map(WorkerStageTimings::busy_ns).collect();
+    busy_times.sort_unstable();
+    match (busy_times.first(), busy_times.get(busy_times.len() / 2), busy_times.last()) {
         (Some(min), Some(median), Some(max)) => {
             Some(WorkerSkew { min_s: seconds(*min), median_s: seconds(*median), max_s: seconds(*max) })
         }
@@ -95,10 +95,11 @@ mod tests {
     use super::*;
 
     fn timings_for_worker(worker: u64, compute_ns: u64) -> StageTimings {
-        let mut account = StageTimings { wall_ns: 2_000_000_000, ..StageTimings::default() };
-        let part = WorkerStageTimings { compute_ns, wait_ns: 500_000_000, rows: 10, blocks: 1, shards: 2, ..Default::default() };
-        account.workers.insert(worker, part);
-        account
+        let mut timings = StageTimings { wall_ns: 2_000_000_000, ..StageTimings::default() };
+        let worker_timings =
+            WorkerStageTimings { compute_ns, wait_ns: 500_000_000, rows: 10, blocks: 1, shards: 2, ..Default::default() };
+        timings.workers.insert(worker, worker_timings);
+        timings
     }
 
     #[test]
@@ -108,9 +109,9 @@ mod tests {
             ("train", timings_for_worker(1, 1_000_000_000)),
             ("train", timings_for_worker(2, 3_000_000_000)),
         ];
-        let work = summarize_timings(&stages.map(|(phase, account)| (phase.to_owned(), account)));
-        assert_eq!(work.len(), 2);
-        let train = json!(work[1]);
+        let phases = summarize_timings(&stages.map(|(phase, timings)| (phase.to_owned(), timings)));
+        assert_eq!(phases.len(), 2);
+        let train = json!(phases[1]);
         assert_eq!((train["phase"].as_str(), train["wall_s"].as_f64()), (Some("train"), Some(4.0)));
         assert_eq!((train["compute_s"].as_f64(), train["wait_s"].as_f64()), (Some(4.0), Some(1.0)));
         assert_eq!(train["workers"]["2"]["compute_s"].as_f64().unwrap(), 3.0);

@@ -49,7 +49,7 @@ pub struct WrittenOutput {
     pub rows: u64,
     /// The monitoring counts, if the rows are monitored and this leader wrote them.
     #[serde(skip)]
-    pub tally: Option<DriftCounts>,
+    pub drift_counts: Option<DriftCounts>,
 }
 
 /// The output that workers are writing, until its commit begins.
@@ -76,7 +76,7 @@ impl StagedOutput {
 pub async fn write(
     driver: &mut JobDriver,
     dataset: &Dataset,
-    rows: OutputRows,
+    output_rows: OutputRows,
     target: &OutputDestination<'_>,
 ) -> Result<WrittenOutput, ExecutionError> {
     if let Some(written) = driver.enter_phase(target.phase, target.detail).await? {
@@ -84,7 +84,7 @@ pub async fn write(
     }
     let stores = driver.context.stores.clone();
     let destination = output::OutputTarget {
-        to: target.to.to_owned(),
+        location: target.to.to_owned(),
         mode: target.mode,
         format: target.format,
         writer: target.writer.clone(),
@@ -92,8 +92,8 @@ pub async fn write(
     };
     // A previous leader may have committed the output without journaling the phase.
     let written = match destination.find_committed(&stores).await? {
-        Some((path, rows)) => WrittenOutput { path, rows, tally: None },
-        None => write_and_commit(driver, dataset, rows, &destination).await?,
+        Some((path, output_rows)) => WrittenOutput { path, rows: output_rows, drift_counts: None },
+        None => write_and_commit(driver, dataset, output_rows, &destination).await?,
     };
     crash::point("after-output");
     driver.finish_phase(&written).await?;
@@ -111,24 +111,25 @@ async fn write_and_commit(
     let rows = match output.plan_layout(schema).await {
         Ok(Some(layout)) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
         Ok(None) => rows,
-        Err(fault) => {
+        Err(error) => {
             output.discard().await;
-            return Err(fault);
+            return Err(error);
         }
     };
+    // There is one task per output file. `chunks` holds the boundaries of the files, so it has one more entry.
     let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let work = StageSpecification::Write { dataset: dataset.clone(), rows, chunks, to: Some(output.staging()) };
+    let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunks, output_dir: Some(output.staging()) };
     driver.staged.replace(Some(output));
-    let ended = driver.run_next_stage(plan, work, false).await?;
-    let files: Vec<_> = phases::task_outputs::<Vec<output::StagedFile>>(&ended)?.into_iter().flatten().collect();
+    let finished_stage = driver.run_next_stage(plan, spec, false).await?;
+    let files: Vec<_> = phases::task_outputs::<Vec<output::StagedFile>>(&finished_stage)?.into_iter().flatten().collect();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
     if rows != dataset.rows() {
         return Err(ExecutionError::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
     }
     let output =
         driver.staged.replace(None).ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
-    Ok(WrittenOutput { path: output.commit(files).await?, rows, tally: extract_monitoring_counts(&ended)? })
+    Ok(WrittenOutput { path: output.commit(files).await?, rows, drift_counts: extract_monitoring_counts(&finished_stage)? })
 }
 
 /// Scores the rows to collect monitoring counts, without writing anything.
@@ -139,16 +140,16 @@ pub async fn collect_monitoring_counts(
 ) -> Result<DriftCounts, ExecutionError> {
     let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let ended = driver
-        .run_next_stage(plan, StageSpecification::Write { dataset: dataset.clone(), rows, chunks, to: None }, false)
+    let finished_stage = driver
+        .run_next_stage(plan, StageSpecification::Write { dataset: dataset.clone(), rows, chunks, output_dir: None }, false)
         .await?;
-    extract_monitoring_counts(&ended)?
+    extract_monitoring_counts(&finished_stage)?
         .ok_or_else(|| ExecutionError::internal("no monitoring counts were collected for the monitored rows"))
 }
 
-fn extract_monitoring_counts(ended: &FinishedStage) -> Result<Option<DriftCounts>, ExecutionError> {
-    let StageOutput::Outputs(bytes) = &ended.product else { return Ok(None) };
-    Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.tally))
+fn extract_monitoring_counts(finished_stage: &FinishedStage) -> Result<Option<DriftCounts>, ExecutionError> {
+    let StageOutput::Outputs(bytes) = &finished_stage.output else { return Ok(None) };
+    Ok(decode_outputs(bytes)?.into_iter().find_map(|output| output.drift_counts))
 }
 
 /// Chooses the timestamp unit of the output, and returns the rows to write with their schema.
@@ -160,19 +161,21 @@ async fn choose_timestamp_unit(
     rows: OutputRows,
 ) -> Result<(OutputRows, SchemaRef), ExecutionError> {
     let stores = &driver.context.stores;
-    let read = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
-    let written = rows.compile(SchemaRef::clone(&read), &create_session(stores, dataset.now_ns.unwrap_or_default()))?.schema();
+    let input_schema = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
+    let output_schema =
+        rows.compile(SchemaRef::clone(&input_schema), &create_session(stores, dataset.now_ns.unwrap_or_default()))?.schema();
     let (columns, chunks) =
-        (microseconds::columns_to_check(&read, &written), file_boundaries(dataset.boundaries(), dataset.shards()));
+        (microseconds::columns_to_check(&input_schema, &output_schema), file_boundaries(dataset.boundaries(), dataset.shards()));
     if columns.is_empty() {
-        return Ok((rows, written));
+        return Ok((rows, output_schema));
     }
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let ended =
+    let finished_stage =
         driver.run_next_stage(plan, StageSpecification::Times { dataset: dataset.clone(), columns, chunks }, false).await?;
-    Ok(match phases::task_outputs::<bool>(&ended)?.contains(&false) {
-        true => (rows, written),
-        false => (OutputRows::InMicroseconds(Box::new(rows)), microseconds::convert_schema(&written)),
+    // A task returns `false` if converting its timestamps to microseconds would lose precision.
+    Ok(match phases::task_outputs::<bool>(&finished_stage)?.contains(&false) {
+        true => (rows, output_schema),
+        false => (OutputRows::InMicroseconds(Box::new(rows)), microseconds::convert_schema(&output_schema)),
     })
 }
 

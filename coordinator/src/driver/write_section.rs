@@ -22,7 +22,7 @@ pub async fn write_prepared(
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
     let Some(to) = &job.write.prepared else { return Ok(()) };
-    let target = OutputDestination {
+    let destination = OutputDestination {
         to,
         mode: job.write.mode,
         format: job.write.format,
@@ -30,7 +30,7 @@ pub async fn write_prepared(
         phase: "write prepared",
         detail: "",
     };
-    report.outputs.push(write_output::write(driver, dataset, OutputRows::Prepared, &target).await?.path);
+    report.outputs.push(write_output::write(driver, dataset, OutputRows::Prepared, &destination).await?.path);
     Ok(())
 }
 
@@ -39,19 +39,19 @@ pub async fn write_features(
     driver: &mut JobDriver,
     job: &Job,
     pipeline: &FeaturePipeline,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     dataset: &Dataset,
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
     let Some(to) = &job.write.features else { return Ok(()) };
-    let left_out = if driver.warm_start_model.is_some() { Vec::new() } else { unencoded_columns(job, planned)? };
-    for column in left_out {
+    let omitted_columns = if driver.warm_start_model.is_some() { Vec::new() } else { unencoded_columns(job, dataset_plan)? };
+    for column in omitted_columns {
         driver.warn(format!(
             "write.features: column `{column}` is omitted because it is not numeric and no feature step encodes it"
         ));
     }
     let matrix = feature_matrix(job, pipeline, dataset);
-    let target = OutputDestination {
+    let destination = OutputDestination {
         to,
         mode: job.write.mode,
         format: job.write.format,
@@ -59,15 +59,15 @@ pub async fn write_features(
         phase: "write features",
         detail: "",
     };
-    report.outputs.push(write_output::write(driver, dataset, OutputRows::Features(Box::new(matrix)), &target).await?.path);
+    report.outputs.push(write_output::write(driver, dataset, OutputRows::Features(Box::new(matrix)), &destination).await?.path);
     Ok(())
 }
 
 /// Returns the feature columns that are missing from the matrix because nothing encodes them. An existing model has
 /// none.
-fn unencoded_columns(job: &Job, planned: &DatasetPlan) -> Result<Vec<String>, ExecutionError> {
+fn unencoded_columns(job: &Job, dataset_plan: &DatasetPlan) -> Result<Vec<String>, ExecutionError> {
     match job.model {
-        None => Ok(PipelineFitter::new(job, &planned.schema).map_err(ExecutionError::job)?.unencoded_columns()),
+        None => Ok(PipelineFitter::new(job, &dataset_plan.schema).map_err(ExecutionError::job)?.unencoded_columns()),
         Some(_) => Ok(Vec::new()),
     }
 }
@@ -77,7 +77,7 @@ fn feature_matrix(job: &Job, pipeline: &FeaturePipeline, dataset: &Dataset) -> F
     let columns = &job.columns;
     let roles = [&columns.target, &columns.weight, &columns.offset].into_iter().flatten();
     let exists = |name: &&String| dataset.columns.iter().any(|column| column.name == **name);
-    let carried = columns.key.iter().chain(roles).filter(exists).cloned().collect();
+    let passthrough_columns = columns.key.iter().chain(roles).filter(exists).cloned().collect();
     let split = job.split.as_ref().map(|_| SplitRule::for_job(job));
-    FeatureMatrixSpec { pipeline: pipeline.clone(), carried, split }
+    FeatureMatrixSpec { pipeline: pipeline.clone(), passthrough_columns, split }
 }

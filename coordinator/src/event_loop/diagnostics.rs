@@ -13,6 +13,7 @@ use crate::context::now;
 /// A line of a job's log.
 struct SchedulingLogLine {
     is_warning: bool,
+    /// The kind of scheduling event. It is logged under the key `what`.
     what: &'static str,
     text: String,
     phase: String,
@@ -33,31 +34,31 @@ impl EventLoop {
     }
 
     /// Records a scheduling event in the job log and the metrics.
-    pub(super) fn record_scheduling_event(&mut self, note: SchedulingNote) {
-        let SchedulingNote { stage, step, worker, shards, kind: what, text } = note;
-        if what == SchedulingNoteKind::Excluded
+    pub(super) fn record_scheduling_event(&mut self, event: SchedulingNote) {
+        let SchedulingNote { stage, step, worker, shards, kind: note_kind, text } = event;
+        if note_kind == SchedulingNoteKind::Excluded
             && let Some(entry) = worker.and_then(|worker| self.workers.get_mut(&worker))
         {
             entry.summary.trouble.clone_from(&text);
         }
         let phase = self.stages.get(&stage).map(|entry| entry.launch.phase.clone()).unwrap_or_default();
         let (step, worker) = (step.map(|step| step.0), worker.map(|worker| worker.0));
-        self.metrics.record_scheduling_event(what.name(), shards.iter().map(|r| r.len() as u64).sum());
+        self.metrics.record_scheduling_event(note_kind.name(), shards.iter().map(|r| r.len() as u64).sum());
         let shards = shards.iter().map(|r| format!("{}..{}", r.start, r.end)).collect::<Vec<_>>().join(",");
         self.log(
             &stage.job,
-            &SchedulingLogLine { is_warning: what.is_problem(), what: what.name(), text, phase, step, worker, shards },
+            &SchedulingLogLine { is_warning: note_kind.is_problem(), what: note_kind.name(), text, phase, step, worker, shards },
         );
     }
 
     /// Writes a line to both the job log and the process log.
     fn log(&self, job: &JobId, line: &SchedulingLogLine) {
-        let SchedulingLogLine { is_warning: trouble, what, text, phase, step, worker, shards } = line;
-        match trouble {
+        let SchedulingLogLine { is_warning: is_problem, what, text, phase, step, worker, shards } = line;
+        match is_problem {
             true => warn!(%job, phase, step, worker, shards, what, "{text}"),
             false => info!(%job, phase, step, worker, shards, what, "{text}"),
         }
-        let level = if *trouble { "warn" } else { "info" }.to_owned();
+        let level = if *is_problem { "warn" } else { "info" }.to_owned();
         let (time_ms, phase, text) = (now().0, phase.clone(), text.clone());
         self.feeds.for_job(job).send(Watch::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
     }
@@ -65,9 +66,10 @@ impl EventLoop {
     /// Builds the error of a failed job. It keeps the kind that the worker reported, because the scheduler only knows
     /// the message.
     pub(super) fn build_job_error(&self, job: &JobId, kind: FailKind, message: String) -> ExecutionError {
-        let worker_error = self.stages.iter().filter(|(stage, _)| stage.job == *job).find_map(|(_, entry)| entry.fault.as_ref());
+        let worker_error =
+            self.stages.iter().filter(|(stage, _)| stage.job == *job).find_map(|(_, entry)| entry.worker_error.as_ref());
         let kind = match (kind, worker_error) {
-            (FailKind::Data | FailKind::Input | FailKind::Job, Some(fault)) => fault.kind,
+            (FailKind::Data | FailKind::Input | FailKind::Job, Some(error)) => error.kind,
             (FailKind::Job, None) => ExecutionErrorKind::Job,
             (FailKind::Input | FailKind::Data, None) => ExecutionErrorKind::Data,
             (FailKind::Limit, _) => ExecutionErrorKind::Limit,

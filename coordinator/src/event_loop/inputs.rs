@@ -49,7 +49,7 @@ pub enum LoopInput {
         /// The shard that failed.
         shard: u32,
         /// The error.
-        fault: ExecutionError,
+        error: ExecutionError,
     },
     /// A driver starts a stage.
     OpenStage(Box<StageLaunch>),
@@ -60,7 +60,7 @@ pub enum LoopInput {
         /// The stage.
         stage: StageId,
         /// The output of the stage.
-        product: StageOutput,
+        output: StageOutput,
         /// The report of the last step.
         report: Vec<ProgressMetric>,
     },
@@ -69,7 +69,7 @@ pub enum LoopInput {
         /// The stage.
         stage: StageId,
         /// The error.
-        fault: ExecutionError,
+        error: ExecutionError,
     },
     /// A worker requests the input of a step.
     FetchStepInput {
@@ -117,11 +117,11 @@ pub struct ReadyStep {
     /// The number by which workers know this attempt.
     pub step: Step,
     /// The number of completed steps, which is lower if attempts were aborted.
-    pub completed: u64,
+    pub completed_steps: u64,
     /// The step input, which is sent to all workers.
-    pub message: KeyedPayload,
+    pub step_input: KeyedPayload,
     /// The broadcast variables that were added for this step.
-    pub chapters: Vec<KeyedPayload>,
+    pub broadcast_variables: Vec<KeyedPayload>,
     /// The partitions of a reduce-scatter step.
     pub exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
     /// The serialized state before this step, if a checkpoint is due.
@@ -135,7 +135,7 @@ pub struct ReadyStep {
 pub struct PushedValue {
     /// The part of the step that it is for.
     pub label: ValueLabel,
-    /// `None` is the empty leaf.
+    /// The serialized value. `None` is an empty leaf of the reduction tree.
     pub value: Option<Bytes>,
     /// The hash of `value`.
     pub digest: u64,
@@ -164,9 +164,9 @@ pub struct PushedPartials {
     /// The fencing token of the assignment.
     pub token: FencingToken,
     /// The partials or results.
-    pub blocks: Vec<PushedValue>,
+    pub values: Vec<PushedValue>,
     /// The times that the worker reports.
-    pub spent: v1::Spent,
+    pub worker_times: v1::Spent,
 }
 
 /// A driver's request to start a stage.
@@ -197,7 +197,7 @@ pub struct StageLaunch {
 #[derive(Debug, Clone)]
 pub struct FinishedStage {
     /// The output of the stage.
-    pub product: StageOutput,
+    pub output: StageOutput,
     /// The number of completed steps.
     pub steps: u64,
     /// Reports of all steps.

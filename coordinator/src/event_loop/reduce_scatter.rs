@@ -13,7 +13,7 @@ use crate::stage_aggregator::AggregatorCommand;
 
 /// With fewer workers, the extra round trips of an exchange cost more than the coordinator's merging.
 const MIN_WORKERS: usize = 4;
-/// The same holds below this size of all partials of a step together.
+/// An exchange also costs more than it saves if the partials of a step total fewer bytes than this.
 const MIN_BYTES: u64 = 4 << 20;
 
 /// When workers exchange partials and relay broadcasts among themselves. The choice never changes a result.
@@ -69,10 +69,11 @@ impl EventLoop {
 
     /// Describes the cluster for the next step of a stage.
     pub(super) fn create_offer(&self, stage: &StageId) -> ExchangeOffer {
-        let members = self.engine.progress(stage).map_or(0, |progress| progress.workers);
+        let stage_workers = self.scheduler.progress(stage).map_or(0, |progress| progress.workers);
         // A worker without a load unit computes nothing, and so owns nothing.
-        let workers = members.min(self.stages.get(stage).map_or(0, |entry| entry.units));
+        let workers = stage_workers.min(self.stages.get(stage).map_or(0, |entry| entry.load_unit_count));
         let shuffle = self.measure_shuffle_capacity(workers as u32);
+        // Offering zero workers disables reduce-scatter for the step.
         let workers = if self.can_exchange() && workers >= self.min_workers() { workers as u32 } else { 0 };
         let min_bytes = if self.reduce_scatter == ReduceScatterMode::Always { 0 } else { MIN_BYTES };
         ExchangeOffer { workers, min_bytes, are_caches_lost: false, shuffle }
@@ -83,24 +84,25 @@ impl EventLoop {
         if self.reduce_scatter == ReduceScatterMode::Never || self.workers.values().any(|entry| entry.peer_address.is_empty()) {
             return ShuffleCapacity::default();
         }
-        let measure = |summary: &v1::WorkerSummary| {
+        let available_bytes = |summary: &v1::WorkerSummary| {
             // A worker's cache always leaves this much for running work. Of the other free memory a step takes only a quarter,
             // because the last heartbeat may be outdated and other stages run at the same time.
             let reserved = (summary.memory_bytes / 5).min(256 << 20);
             reserved.max(summary.memory_bytes.saturating_sub(reserved + summary.cache_bytes) / 4)
         };
-        let bytes_per_worker = self.workers.values().map(|entry| measure(&entry.summary)).min().unwrap_or_default();
+        let bytes_per_worker = self.workers.values().map(|entry| available_bytes(&entry.summary)).min().unwrap_or_default();
         ShuffleCapacity { workers, bytes_per_worker }
     }
 
     /// Sends a worker the addresses of all workers, if it needs them and they have changed. This is done just before they are
     /// used, so that starting a hundred workers does not send ten thousand lists.
     pub(super) fn send_peers(&mut self, worker: WorkerId) {
-        // Numbers only rise, so the count and the highest number identify the set of workers.
-        let current = self.workers.last_key_value().map(|(last, _)| (self.workers.len(), *last));
-        let Some(entry) = self.workers.get(&worker).filter(|entry| entry.known_peers != current) else { return };
+        // Worker ids only increase, so the count and the highest id identify the set of workers.
+        let peer_set = self.workers.last_key_value().map(|(last, _)| (self.workers.len(), *last));
+        let Some(entry) = self.workers.get(&worker).filter(|entry| entry.known_peers != peer_set) else { return };
         // A step that began with enough workers needs the addresses to its end.
         let is_exchanging = self.stages.values().any(|stage| stage.exchange.is_some());
+        // Skip a worker that does not support the exchange, and defer the first list until an exchange is possible.
         if entry.peer_address.is_empty() || (entry.known_peers.is_none() && !is_exchanging && !self.can_exchange()) {
             return;
         }
@@ -108,7 +110,7 @@ impl EventLoop {
         let peers = reachable.map(|(worker, entry)| v1::Peer { worker: worker.0, address: entry.peer_address.clone() }).collect();
         self.send_to_worker(worker, Wire::Peers(v1::Peers { peers }));
         if let Some(entry) = self.workers.get_mut(&worker) {
-            entry.known_peers = current;
+            entry.known_peers = peer_set;
         }
     }
 
@@ -152,8 +154,8 @@ impl EventLoop {
             }
             ExchangeCommand::Abort => {
                 self.metrics.exchange_aborted();
-                let host = entry.launch.aggregator.clone();
-                host.send(AggregatorCommand::Repeat(self.create_offer(&stage)));
+                let aggregator = entry.launch.aggregator.clone();
+                aggregator.send(AggregatorCommand::Repeat(self.create_offer(&stage)));
             }
         }
     }

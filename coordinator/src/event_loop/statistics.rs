@@ -22,31 +22,38 @@ pub(super) struct WorkerActivity {
     totals: WorkerStageTimings,
     last_heartbeat: v1::Heartbeat,
     /// Recent row counts, each with the time at which it was reported.
-    recent: VecDeque<(Instant, u64)>,
+    recent_row_counts: VecDeque<(Instant, u64)>,
 }
 
 impl WorkerActivity {
-    fn record_times(&mut self, spent: &v1::Spent, now: Instant) {
-        self.totals.read_ns += spent.read_ns;
-        self.totals.compute_ns += spent.compute_ns;
-        self.totals.merge_ns += spent.merge_ns;
-        self.totals.rows += spent.rows;
-        self.totals.bytes_read += spent.bytes_read;
-        self.recent.push_back((now, spent.rows));
+    fn record_times(&mut self, times: &v1::Spent, now: Instant) {
+        self.totals.read_ns += times.read_ns;
+        self.totals.compute_ns += times.compute_ns;
+        self.totals.merge_ns += times.merge_ns;
+        self.totals.rows += times.rows;
+        self.totals.bytes_read += times.bytes_read;
+        self.recent_row_counts.push_back((now, times.rows));
         self.evict_old_reports(now);
     }
 
     fn evict_old_reports(&mut self, now: Instant) {
-        while self.recent.front().is_some_and(|(then, _)| now.saturating_duration_since(*then) > RATE_WINDOW) {
-            self.recent.pop_front();
+        while self
+            .recent_row_counts
+            .front()
+            .is_some_and(|(reported_at, _)| now.saturating_duration_since(*reported_at) > RATE_WINDOW)
+        {
+            self.recent_row_counts.pop_front();
         }
     }
 
     /// Returns the recent throughput in rows per second. It falls to 0 if the worker stops reporting.
     fn rows_per_second(&self, now: Instant) -> f64 {
-        let recent = || self.recent.iter().filter(|(then, _)| now.saturating_duration_since(*then) <= RATE_WINDOW);
-        let Some((first, _)) = recent().next() else { return 0.0 };
-        let seconds = now.saturating_duration_since(*first).as_secs_f64().max(1.0);
+        let recent = || {
+            self.recent_row_counts.iter().filter(|(reported_at, _)| now.saturating_duration_since(*reported_at) <= RATE_WINDOW)
+        };
+        let Some((first_report_at, _)) = recent().next() else { return 0.0 };
+        // Use at least one second, so that a single recent report does not give an extreme rate.
+        let seconds = now.saturating_duration_since(*first_report_at).as_secs_f64().max(1.0);
         recent().map(|(_, rows)| *rows).sum::<u64>() as f64 / seconds
     }
 }
@@ -54,7 +61,7 @@ impl WorkerActivity {
 impl StageEntry {
     /// Returns the stage's timings up to now.
     pub(super) fn current_timings(&self) -> StageTimings {
-        StageTimings { wall_ns: self.opened.elapsed().as_nanos() as u64, ..self.timings.clone() }
+        StageTimings { wall_ns: self.opened_at.elapsed().as_nanos() as u64, ..self.timings.clone() }
     }
 }
 
@@ -66,24 +73,27 @@ impl EventLoop {
 
     /// Adds a worker's reported times to the stage's timings and, if they belong to the current step, to the step
     /// clock.
-    pub(super) fn record_worker_times(&mut self, worker: WorkerId, stage: &StageId, step: Step, spent: &v1::Spent) {
+    pub(super) fn record_worker_times(&mut self, worker: WorkerId, stage: &StageId, step: Step, times: &v1::Spent) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
-        entry.timings.record_worker_times(worker.0, spent, entry.steps == entry.resumed_steps);
+        // The last argument is true during the first step that this leader runs.
+        entry.timings.record_worker_times(worker.0, times, entry.completed_steps == entry.resumed_steps);
         if let Some(clock) = entry.clock.as_mut().filter(|_| entry.step == step) {
-            clock.record_worker_times(worker.0, spent);
+            clock.record_worker_times(worker.0, times);
         }
-        self.metrics.record_worker_times(spent);
+        self.metrics.record_worker_times(times);
         if let Some(worker) = self.workers.get_mut(&worker) {
-            worker.activity.record_times(spent, Instant::now());
+            worker.activity.record_times(times, Instant::now());
         }
     }
 
     /// Stops the clock of the current step, if there is one, and records its timings.
     pub(super) fn end_step(&mut self, stage: &StageId) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
-        let Some(ended) = entry.clock.take().and_then(|clock| clock.end(Instant::now(), &mut entry.timings)) else { return };
-        self.metrics.record_step(&ended.totals);
-        for (worker, ns) in ended.waited {
+        let Some(step_timings) = entry.clock.take().and_then(|clock| clock.end(Instant::now(), &mut entry.timings)) else {
+            return;
+        };
+        self.metrics.record_step(&step_timings.totals);
+        for (worker, ns) in step_timings.idle_ns {
             if let Some(worker) = self.workers.get_mut(&WorkerId(worker)) {
                 worker.activity.totals.wait_ns += ns;
             }
@@ -99,9 +109,9 @@ impl EventLoop {
     }
 
     /// Records a worker's heartbeat.
-    pub(super) fn record_heartbeat(&mut self, worker: WorkerId, beat: &v1::Heartbeat) {
+    pub(super) fn record_heartbeat(&mut self, worker: WorkerId, heartbeat: &v1::Heartbeat) {
         if let Some(entry) = self.workers.get_mut(&worker) {
-            entry.activity.last_heartbeat = *beat;
+            entry.activity.last_heartbeat = *heartbeat;
         }
         self.dispatch(SchedulerEvent::Heartbeat { worker });
     }
@@ -129,21 +139,21 @@ impl EventLoop {
     /// Returns the timings of a job's stages so far, finished stages first.
     pub(super) fn job_timings(&self, job: &JobId) -> Vec<(String, StageTimings)> {
         let mut timings = self.finished_timings.get(job).cloned().unwrap_or_default();
-        let open = self.stages.iter().filter(|(stage, _)| stage.job == *job);
-        timings.extend(open.map(|(_, entry)| (entry.launch.phase.clone(), entry.current_timings())));
+        let open_stages = self.stages.iter().filter(|(stage, _)| stage.job == *job);
+        timings.extend(open_stages.map(|(_, entry)| (entry.launch.phase.clone(), entry.current_timings())));
         timings
     }
 
     /// Returns the status of every connected worker.
     pub(super) fn worker_summaries(&self) -> Vec<v1::WorkerSummary> {
         let now = Instant::now();
-        let statuses = self.engine.workers();
+        let statuses = self.scheduler.workers();
         let status = |worker: WorkerId| statuses.iter().find(|status| status.worker == worker);
         let summary = |(worker, entry): (&WorkerId, &super::WorkerEntry)| {
-            let (totals, beat) = (&entry.activity.totals, &entry.activity.last_heartbeat);
+            let (totals, heartbeat) = (&entry.activity.totals, &entry.activity.last_heartbeat);
             let mut summary = entry.summary.clone();
-            summary.cache_bytes = beat.cache_bytes;
-            summary.spilled_bytes = beat.spilled_bytes;
+            summary.cache_bytes = heartbeat.cache_bytes;
+            summary.spilled_bytes = heartbeat.spilled_bytes;
             summary.rows = totals.rows;
             summary.read_ns = totals.read_ns;
             summary.compute_ns = totals.compute_ns;
@@ -152,7 +162,7 @@ impl EventLoop {
             summary.rows_per_second = entry.activity.rows_per_second(now);
             if let Some(status) = status(*worker) {
                 summary.owed_shards = u64::from(status.outstanding_shards);
-                summary.seen_ms = status.seen.0;
+                summary.seen_ms = status.last_seen.0;
                 summary.state = if status.draining { "draining" } else { "ready" }.into();
             }
             summary
@@ -174,7 +184,7 @@ mod tests {
             activity.record_times(&v1::Spent { rows: 100, ..Default::default() }, at(second));
         }
         assert_eq!(activity.rows_per_second(at(30)), 100.0);
-        assert!(activity.recent.len() <= 11);
+        assert!(activity.recent_row_counts.len() <= 11);
         assert_eq!(activity.rows_per_second(at(60)), 0.0);
         assert_eq!(activity.totals.rows, 3000);
     }

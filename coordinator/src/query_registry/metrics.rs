@@ -22,55 +22,57 @@ pub struct SqlQueryMetrics {
     running: FixedLabelFamily<GaugeMetric>,
     ended: FixedLabelFamily<CounterMetric>,
     rows: FixedLabelFamily<CounterMetric>,
-    seconds: DurationHistogram,
+    duration: DurationHistogram,
     task_seconds: SecondsCounter,
     skew: RatioHistogram,
-    waiting: GaugeMetric,
-    /// The part of `waiting` that comes from the scheduler state machine. It is not exported separately.
-    waiting_for_jobs: GaugeMetric,
+    pending_work: GaugeMetric,
+    /// The part of `pending_work` that comes from the scheduler state machine. It is not exported separately.
+    pending_job_work: GaugeMetric,
 }
 
 impl SqlQueryMetrics {
     /// Registers the metrics.
-    pub fn new(e: &mut MetricsRegistry) -> Self {
+    pub fn new(registry: &mut MetricsRegistry) -> Self {
         Self {
-            running: e.gauge_family("queries_running", "Number of running SQL queries", "kind", KINDS),
-            ended: e.counter_family("queries_ended", "Number of finished SQL queries", "outcome", OUTCOMES),
-            rows: e.counter_family("query_rows", "Rows produced by the stages of finished queries", "kind", KINDS),
-            seconds: e.duration_histogram("query_seconds", "Query duration from start to end"),
-            task_seconds: e.seconds_counter("query_task_seconds", "Total duration of the completed tasks of finished queries"),
-            skew: e.ratio_histogram("query_stage_skew", "Ratio of the longest to the median task duration in a query stage"),
-            waiting: e.gauge(
+            running: registry.gauge_family("queries_running", "Number of running SQL queries", "kind", KINDS),
+            ended: registry.counter_family("queries_ended", "Number of finished SQL queries", "outcome", OUTCOMES),
+            rows: registry.counter_family("query_rows", "Rows produced by the stages of finished queries", "kind", KINDS),
+            duration: registry.duration_histogram("query_seconds", "Query duration from start to end"),
+            task_seconds: registry
+                .seconds_counter("query_task_seconds", "Total duration of the completed tasks of finished queries"),
+            skew: registry
+                .ratio_histogram("query_stage_skew", "Ratio of the longest to the median task duration in a query stage"),
+            pending_work: registry.gauge(
                 "work_waiting",
                 "Pending shards and query tasks, plus jobs and queries that are waiting for a first worker",
             ),
-            waiting_for_jobs: GaugeMetric::default(),
+            pending_job_work: GaugeMetric::default(),
         }
     }
 
     /// Records the pending work of the scheduler state machine: unfinished shards, plus all jobs if no worker is
     /// available.
-    pub fn observe_engine(&self, engine: &SchedulerStateMachine) {
-        let begun = engine.stages().into_iter().filter(|stage| stage.step.is_some());
-        let shards: i64 = begun.map(|stage| i64::from(stage.shards.saturating_sub(stage.covered))).sum();
-        let no_active_workers = engine.workers().iter().all(|worker| worker.draining);
-        let jobs = if no_active_workers { engine.running().len() + engine.queue().len() } else { 0 };
-        self.waiting_for_jobs.set(shards + jobs as i64);
+    pub fn observe_scheduler(&self, scheduler: &SchedulerStateMachine) {
+        let started_stages = scheduler.stages().into_iter().filter(|stage| stage.step.is_some());
+        let shards: i64 = started_stages.map(|stage| i64::from(stage.shards.saturating_sub(stage.covered))).sum();
+        let no_active_workers = scheduler.workers().iter().all(|worker| worker.draining);
+        let jobs = if no_active_workers { scheduler.running().len() + scheduler.queue().len() } else { 0 };
+        self.pending_job_work.set(shards + jobs as i64);
     }
 
     /// Adds the pending work of queries and publishes the sum.
-    pub(super) fn observe_queries(&self, waiting: u64) {
-        self.waiting.set(self.waiting_for_jobs.get() + waiting as i64);
+    pub(super) fn observe_queries(&self, pending_query_work: u64) {
+        self.pending_work.set(self.pending_job_work.get() + pending_query_work as i64);
     }
 
     pub(super) fn record_start(&self, kind: &str) {
         self.running.with_label(kind).inc();
     }
 
-    pub(super) fn record_end(&self, kind: &str, outcome: &str, took_ms: u64, progress: &QueryProgressSnapshot) {
+    pub(super) fn record_end(&self, kind: &str, outcome: &str, elapsed_ms: u64, progress: &QueryProgressSnapshot) {
         self.running.with_label(kind).dec();
         self.ended.with_label(outcome).inc();
-        self.seconds.observe(Duration::from_millis(took_ms));
+        self.duration.observe(Duration::from_millis(elapsed_ms));
         for stage in &progress.stages {
             self.rows.with_label(kind).inc_by(stage.rows);
             self.task_seconds.add(Duration::from_millis(stage.busy_ms));
@@ -97,9 +99,9 @@ mod tests {
         );
         let mut after = |event| {
             engine.handle(event, Millis(1));
-            counts.observe_engine(&engine);
+            counts.observe_scheduler(&engine);
             counts.observe_queries(100);
-            counts.waiting.get()
+            counts.pending_work.get()
         };
         let stage = StageId { job: "a".into(), number: 0 };
         let job = SchedulerEvent::JobQueued {

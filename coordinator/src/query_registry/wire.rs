@@ -16,7 +16,7 @@ const MAX_USER_NAME_CHARS: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AdHocQueryInfo {
     /// The name of the authenticated peer.
-    asker: String,
+    peer_name: String,
     /// The user name that the client reported.
     user: String,
     address: String,
@@ -27,7 +27,7 @@ impl AdHocQueryInfo {
     /// Extracts the details from an authenticated request.
     pub fn from_request(request: &Request<v1::RunQueryRequest>) -> Self {
         Self {
-            asker: request.extensions().get::<AuthenticatedPeer>().map(|peer| peer.name.clone()).unwrap_or_default(),
+            peer_name: request.extensions().get::<AuthenticatedPeer>().map(|peer| peer.name.clone()).unwrap_or_default(),
             user: sanitize_for_display(&request.get_ref().user, MAX_USER_NAME_CHARS).replace('\n', " "),
             address: request.extensions().get::<ConnectionOrigin>().map(|origin| origin.address.clone()).unwrap_or_default(),
             sql: sanitize_for_display(&request.get_ref().sql, MAX_TEXT_CHARS),
@@ -38,7 +38,7 @@ impl AdHocQueryInfo {
 /// Returns the summary of an ad-hoc query, or `None` for the query of a job.
 pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary> {
     let QueryOwner::AdHoc(info) = &entry.owner else { return None };
-    let (AdHocQueryInfo { asker, user, address, sql }, progress) = (info.clone(), entry.progress.snapshot());
+    let (AdHocQueryInfo { peer_name, user, address, sql }, progress) = (info.clone(), entry.progress.snapshot());
     let (rows, error) = match &entry.end {
         Some((_, QueryEndState::Succeeded(rows))) => (Some(*rows), String::new()),
         Some((_, QueryEndState::Failed(error))) => (None, sanitize_for_display(error, MAX_TEXT_CHARS)),
@@ -46,14 +46,14 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
     };
     Some(v1::QuestionSummary {
         question: entry.id.clone(),
-        asker,
+        asker: peer_name,
         user,
         address,
         sql,
         state: entry.state().to_owned(),
         waiting: if progress.waits_for_worker && entry.end.is_none() { "waiting for a worker" } else { "" }.to_owned(),
         started_ms: entry.started_ms,
-        ended_ms: entry.end.as_ref().map_or(0, |(at, _)| *at),
+        ended_ms: entry.end.as_ref().map_or(0, |(ended_ms, _)| *ended_ms),
         rows,
         error,
         stages: summarize_stages(progress),
@@ -62,16 +62,16 @@ pub(super) fn summarize_query(entry: &QueryEntry) -> Option<v1::QuestionSummary>
 
 pub(super) fn summarize_stages(progress: QueryProgressSnapshot) -> Vec<v1::QueryStage> {
     let spread = |TaskMetricSummary { min, median, max }| v1::Spread { min, median, max };
-    let stage = |view: QueryStageProgress| v1::QueryStage {
-        stage: view.stage,
-        does: view.description,
-        state: view.state.name().to_owned(),
-        tasks: view.tasks,
-        tasks_done: view.tasks_done,
-        tasks_running: view.running.len() as u32,
-        rows: view.rows,
-        task_rows: view.task_rows.map(spread),
-        task_ms: view.task_ms.map(spread),
+    let stage = |stage_progress: QueryStageProgress| v1::QueryStage {
+        stage: stage_progress.stage,
+        does: stage_progress.description,
+        state: stage_progress.state.name().to_owned(),
+        tasks: stage_progress.tasks,
+        tasks_done: stage_progress.tasks_done,
+        tasks_running: stage_progress.running_executors.len() as u32,
+        rows: stage_progress.rows,
+        task_rows: stage_progress.task_rows.map(spread),
+        task_ms: stage_progress.task_ms.map(spread),
     };
     progress.stages.into_iter().map(stage).collect()
 }
@@ -80,9 +80,9 @@ pub(super) fn summarize_stages(progress: QueryProgressSnapshot) -> Vec<v1::Query
 /// terminal.
 fn sanitize_for_display(text: &str, max_chars: usize) -> String {
     let mut chars = text.trim().chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c });
-    let mut shown: String = chars.by_ref().take(max_chars).collect();
-    shown.extend(chars.next().map(|_| '…'));
-    shown
+    let mut sanitized: String = chars.by_ref().take(max_chars).collect();
+    sanitized.extend(chars.next().map(|_| '…'));
+    sanitized
 }
 
 #[cfg(test)]

@@ -53,12 +53,12 @@ impl JobService for JobServiceImpl {
         let deadline_ms = (request.deadline_ms > 0).then_some(request.deadline_ms);
         let options = SubmitOptions::new(request.idempotency_key, request.namespace, request.priority, deadline_ms)?;
         let spec = AcceptedJobSpec::unvalidated(job_request);
-        let accepted = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
+        let outcome = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
         Ok(Response::new(v1::SubmitJobResponse {
-            job: accepted.job,
-            fresh: accepted.fresh,
-            errors: accepted.errors,
-            estimate: accepted.estimate,
+            job: outcome.job,
+            fresh: outcome.is_new,
+            errors: outcome.errors,
+            estimate: outcome.estimate,
         }))
     }
 
@@ -72,17 +72,17 @@ impl JobService for JobServiceImpl {
                 return Err(Status::failed_precondition(message));
             }
         }
-        let old: AcceptedJobSpec = self.context.documents.get(&record.spec).await.map_err(internal)?;
+        let original_spec: AcceptedJobSpec = self.context.documents.get(&record.spec).await.map_err(internal_status)?;
         // Keep the pinned time, so that the retry produces the same model as the first attempt would have.
-        let spec = AcceptedJobSpec { retry_of: Some(job.0.clone()), ..old };
+        let spec = AcceptedJobSpec { retry_of: Some(job.0.clone()), ..original_spec };
         let deadline_ms = record.deadline.map(|deadline| deadline.since(record.submitted).0);
         let options = SubmitOptions::new(request.idempotency_key, record.namespace, record.priority, deadline_ms)?;
-        let accepted = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
+        let outcome = submit::submit(&self.context, &self.submit_locks, spec, options).await?;
         Ok(Response::new(v1::RetryJobResponse {
-            job: accepted.job,
-            fresh: accepted.fresh,
-            errors: accepted.errors,
-            estimate: accepted.estimate,
+            job: outcome.job,
+            fresh: outcome.is_new,
+            errors: outcome.errors,
+            estimate: outcome.estimate,
             retry_of: job.0,
         }))
     }
@@ -107,13 +107,13 @@ impl JobService for JobServiceImpl {
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
             // The job ended under a previous leader. Its lines are in the store, and its outcome is in the Raft log.
-            let mut lines = job_log::load(&self.context, &job).await.map_err(internal)?;
+            let mut lines = job_log::load(&self.context, &job).await.map_err(internal_status)?;
             // The final line is added below, whether or not the previous leader managed to store it.
-            let end = format!("job {}", state_name(&record.state));
-            let stored = lines.pop_if(|line| line.text.starts_with(&end));
-            let ended = self.build_end_event(&record).await?;
+            let final_line_prefix = format!("job {}", state_name(&record.state));
+            let stored_final_line = lines.pop_if(|line| line.text.starts_with(&final_line_prefix));
+            let end_event = self.build_end_event(&record).await?;
             feed.restore(lines);
-            feed.restore_end(ended, stored, record.ended.map_or(0, |at| at.0));
+            feed.restore_end(end_event, stored_final_line, record.ended.map_or(0, |end_time| end_time.0));
         }
         let (lines, stream) = mpsc::channel(64);
         let follow = request.follow.then(|| self.context.closing.clone());
@@ -156,7 +156,7 @@ impl JobService for JobServiceImpl {
                 .log
                 .propose(ClusterLogEntry::CancelRequested { job: job.clone(), now: now() })
                 .await
-                .map_err(unavailable)?;
+                .map_err(unavailable_status)?;
             self.context.events.send(LoopInput::Event(SchedulerEvent::CancelRequested { job: job.clone() }));
         }
         Ok(Response::new(v1::CancelJobResponse { job: job.0, state: state_name(&record.state).to_owned(), question: false }))
@@ -167,15 +167,15 @@ impl JobService for JobServiceImpl {
         let excluded = self.context.queries.scheduler().excluded_workers();
         for worker in &mut workers {
             worker.query_tasks = tasks.get(&worker.worker).copied().unwrap_or_default();
-            if let Some(why) = excluded.get(&worker.worker) {
-                worker.trouble = format!("worker {} is excluded from queries: {why}", worker.worker);
+            if let Some(reason) = excluded.get(&worker.worker) {
+                worker.trouble = format!("worker {} is excluded from queries: {reason}", worker.worker);
             }
         }
         let count = |jobs: &crate::replicated_state::ReplicatedJobs| {
             let count_in_state = |state: JobState| jobs.0.jobs.values().filter(|job| job.state == state).count() as u64;
             (count_in_state(JobState::Queued), count_in_state(JobState::Running))
         };
-        let (queued_jobs, running_jobs) = self.context.log.read(count).await.map_err(unavailable)?;
+        let (queued_jobs, running_jobs) = self.context.log.read(count).await.map_err(unavailable_status)?;
         Ok(Response::new(v1::GetClusterResponse {
             workers,
             term: self.context.log.term(),
@@ -189,7 +189,7 @@ impl JobService for JobServiceImpl {
 
     async fn drain_worker(&self, request: Request<v1::DrainWorkerRequest>) -> Result<Response<v1::DrainWorkerResponse>, Status> {
         let worker = request.into_inner().worker;
-        if !list_workers(&self.context).await?.iter().any(|known| known.worker == worker) {
+        if !list_workers(&self.context).await?.iter().any(|summary| summary.worker == worker) {
             return Err(Status::not_found(format!("worker {worker} not found")));
         }
         self.context.events.send(LoopInput::Event(SchedulerEvent::DrainRequested { worker: WorkerId(worker) }));
@@ -223,11 +223,11 @@ async fn forward_events(
     let mut cursor = 0;
     loop {
         changes.borrow_and_update();
-        let (found, next) = feed.events_since(cursor);
-        cursor = next;
-        for event in found {
-            let last = matches!(event.event, Some(Watch::Ended(_)));
-            if events.send(Ok(event)).await.is_err() || last {
+        let (new_events, next_cursor) = feed.events_since(cursor);
+        cursor = next_cursor;
+        for event in new_events {
+            let is_last = matches!(event.event, Some(Watch::Ended(_)));
+            if events.send(Ok(event)).await.is_err() || is_last {
                 return;
             }
         }
@@ -240,7 +240,8 @@ async fn forward_events(
     }
 }
 
-/// Streams a job's log lines. With `follow`, continues until the job ends.
+/// Streams a job's log lines. With `follow`, continues until the job ends or that token is cancelled. A nonzero `tail`
+/// keeps only that many of the existing lines, and `trace` includes trace-level lines.
 async fn forward_lines(
     feed: Arc<JobFeed>,
     lines: mpsc::Sender<Result<v1::GetJobLogResponse, Status>>,
@@ -249,17 +250,17 @@ async fn forward_lines(
     trace: bool,
 ) {
     let mut changes = feed.changes();
-    let (mut cursor, mut first) = (0, true);
+    let (mut cursor, mut is_first_batch) = (0, true);
     loop {
         changes.borrow_and_update();
-        let (mut found, next, ended) = feed.lines_since(cursor);
-        cursor = next;
-        found.retain(|line| trace || line.level != TRACE);
-        if first && tail > 0 {
-            found.drain(..found.len().saturating_sub(tail));
+        let (mut new_lines, next_cursor, ended) = feed.lines_since(cursor);
+        cursor = next_cursor;
+        new_lines.retain(|line| trace || line.level != TRACE);
+        if is_first_batch && tail > 0 {
+            new_lines.drain(..new_lines.len().saturating_sub(tail));
         }
-        first = false;
-        for line in found {
+        is_first_batch = false;
+        for line in new_lines {
             if lines.send(Ok(v1::GetJobLogResponse { line: Some(line) })).await.is_err() {
                 return;
             }
@@ -303,10 +304,10 @@ pub fn wire_error(error: &JobError) -> v1::JobError {
     v1::JobError { path: error.path.clone(), message: error.message.clone(), hint: error.hint.clone().unwrap_or_default() }
 }
 
-fn internal(fault: ExecutionError) -> Status {
-    Status::internal(fault.message)
+fn internal_status(error: ExecutionError) -> Status {
+    Status::internal(error.message)
 }
 
-fn unavailable(error: impl std::fmt::Display) -> Status {
+fn unavailable_status(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }

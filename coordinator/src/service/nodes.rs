@@ -21,10 +21,10 @@ pub struct NodeServiceImpl {
 }
 
 impl NodeServiceImpl {
-    /// Creates the service. Without `enrolling`, it issues no certificates.
-    pub fn new(context: CoordinatorContext, enrolling: Option<&EnrollmentOptions>) -> Result<Self, PkiError> {
-        let authority = enrolling.map(|e| CertificateAuthority::open(&e.dir)).transpose()?.map(Arc::new);
-        Ok(Self { context, authority, certificate_lifetime: enrolling.map_or(Duration::ZERO, |e| e.lifetime) })
+    /// Creates the service. Without `enrollment`, it issues no certificates.
+    pub fn new(context: CoordinatorContext, enrollment: Option<&EnrollmentOptions>) -> Result<Self, PkiError> {
+        let authority = enrollment.map(|e| CertificateAuthority::open(&e.dir)).transpose()?.map(Arc::new);
+        Ok(Self { context, authority, certificate_lifetime: enrollment.map_or(Duration::ZERO, |e| e.lifetime) })
     }
 
     fn authority(&self) -> Result<&CertificateAuthority, Status> {
@@ -44,8 +44,8 @@ impl NodeServiceImpl {
         role: PeerRole,
         name: String,
     ) -> Result<String, Status> {
-        let order = CertificateSpec { role, name, hosts: Vec::new(), lifetime: self.certificate_lifetime };
-        authority.sign(request, &order).map_err(pki_status)
+        let spec = CertificateSpec { role, name, hosts: Vec::new(), lifetime: self.certificate_lifetime };
+        authority.sign(request, &spec).map_err(pki_status)
     }
 }
 
@@ -62,11 +62,11 @@ impl NodeService for NodeServiceImpl {
                 _ => Status::permission_denied(error.to_string()),
             }
         })?;
-        let node = NodeRequest::read(&enrollment.request).map_err(pki_status)?;
+        let signing_request = NodeRequest::read(&enrollment.request).map_err(pki_status)?;
         // Sign before consuming the token, so that an invalid name does not use it up.
-        let certificate = self.sign(authority, &node, token.role(), enrollment.name.clone())?;
+        let certificate = self.sign(authority, &signing_request, token.role(), enrollment.name.clone())?;
         let expires = Millis(u64::try_from(token.expires()).unwrap_or(0).saturating_mul(1000));
-        let entry = ClusterLogEntry::TokenUsed { token: token.digest(), key: node.key_digest(), expires, now: now() };
+        let entry = ClusterLogEntry::TokenUsed { token: token.digest(), key: signing_request.key_digest(), expires, now: now() };
         match self.context.log.propose(entry).await.map_err(|e| Status::unavailable(e.to_string()))? {
             LogEntryReply::Rejected(reason) => {
                 warn!(from, token = token.digest(), reason, "a node was not enrolled");
@@ -97,11 +97,11 @@ impl NodeService for NodeServiceImpl {
                 "loopback connections do not use certificates, so there is nothing to renew",
             ));
         };
-        let node = NodeRequest::read(&request.into_inner().request).map_err(pki_status)?;
-        let certificate = self.sign(authority, &node, role, peer.name.clone())?;
+        let signing_request = NodeRequest::read(&request.into_inner().request).map_err(pki_status)?;
+        let certificate = self.sign(authority, &signing_request, role, peer.name.clone())?;
         // Extend the connection's validity to that of the new certificate.
-        let until = i64::try_from(now().0 / 1000 + self.certificate_lifetime.as_secs()).unwrap_or(i64::MAX);
-        origin.validity.extend(until.min(authority.leaf().not_after));
+        let valid_until = i64::try_from(now().0 / 1000 + self.certificate_lifetime.as_secs()).unwrap_or(i64::MAX);
+        origin.expiry.extend(valid_until.min(authority.leaf().not_after));
         info!(name = peer.name, from = origin.address, "certificate renewed");
         Ok(Response::new(v1::RenewCertificateResponse { certificate, authority: authority.pem().to_owned() }))
     }

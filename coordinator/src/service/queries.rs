@@ -59,12 +59,12 @@ impl QueryService for QueryServiceImpl {
         self.context.check_accepting()?;
         let info = AdHocQueryInfo::from_request(&request);
         let query = DecodedQuery::decode(request.into_inner())?;
-        let full = |_| {
+        let limit_error = |_| {
             Status::resource_exhausted(format!(
                 "the limit of {MAX_CONCURRENT_QUERIES} concurrent queries has been reached; try again later"
             ))
         };
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(full)?;
+        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(limit_error)?;
         let (responses, stream) = mpsc::channel(RESPONSE_BUFFER);
         let registration = self.context.query_registry.register(QueryOwner::AdHoc(info));
         tokio::spawn(serve_query(self.context.clone(), query, registration, responses, permit));
@@ -82,7 +82,7 @@ struct DecodedQuery {
 
 impl DecodedQuery {
     fn decode(request: v1::RunQueryRequest) -> Result<Self, Status> {
-        let malformed = |what: &str, e: serde_json::Error| Status::invalid_argument(format!("malformed {what}: {e}"));
+        let malformed = |field: &str, e: serde_json::Error| Status::invalid_argument(format!("malformed {field}: {e}"));
         let v1::RunQueryRequest { sql, tables, params, max_rows, max_bytes, explain, partitions, now_ns, user: _ } = request;
         let tables = serde_json::from_str(&tables).map_err(|e| malformed("tables", e))?;
         let params = match params.is_empty() {
@@ -94,9 +94,9 @@ impl DecodedQuery {
         // Compute one extra row, to detect whether the result was truncated.
         let stop_after = (max_rows > 0).then(|| max_rows.saturating_add(1));
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MAX_PARTITIONS));
-        let request = QueryRequest { sql, tables, params, now_ns, stop_after, partitions };
-        let no_limit = |limit: u64| if limit == 0 { u64::MAX } else { limit };
-        Ok(Self { request, max_rows: no_limit(max_rows), max_bytes: no_limit(max_bytes), explain })
+        let request = QueryRequest { sql, tables, params, now_ns, row_limit: stop_after, partitions };
+        let zero_to_unlimited = |limit: u64| if limit == 0 { u64::MAX } else { limit };
+        Ok(Self { request, max_rows: zero_to_unlimited(max_rows), max_bytes: zero_to_unlimited(max_bytes), explain })
     }
 }
 
@@ -132,7 +132,7 @@ async fn execute_query(
     query: DecodedQuery,
     responses: &ResponseSender,
 ) -> Result<QueryEndState, Status> {
-    let began = Instant::now();
+    let start_time = Instant::now();
     let end = match query.explain {
         true => queries.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
         false => send_rows_and_progress(queries, query, responses).await.map(|end| (None, end)),
@@ -140,14 +140,14 @@ async fn execute_query(
     let (plan, end) = match end {
         Ok(output) => output,
         Err(DataError::Job(error)) => (None, error_end_message(&error)),
-        Err(error) => return Err(status(error)),
+        Err(error) => return Err(to_status(error)),
     };
     if let Some(plan) = plan {
         send(responses, plan).await;
     }
     let outcome =
         end.error.as_ref().map_or(QueryEndState::Succeeded(end.rows), |error| QueryEndState::Failed(error.message.clone()));
-    send(responses, Part::End(v1::QueryEnd { seconds: began.elapsed().as_secs_f64(), ..end })).await;
+    send(responses, Part::End(v1::QueryEnd { seconds: start_time.elapsed().as_secs_f64(), ..end })).await;
     Ok(outcome)
 }
 
@@ -198,26 +198,31 @@ async fn stream_rows(
     let mut encoder = QueryResultEncoder::new(&result)?;
     let mut end = v1::QueryEnd { warnings: std::mem::take(&mut result.warnings), ..v1::QueryEnd::default() };
     'rows: while let Some(batch) = result.next().await? {
-        let left = max_rows - end.rows;
-        if batch.num_rows() as u64 > left {
+        let remaining_rows = max_rows - end.rows;
+        if batch.num_rows() as u64 > remaining_rows {
             end.set_cut(v1::QueryCut::Rows);
         }
-        let taken = usize::try_from(left).map_or(batch.num_rows(), |left| batch.num_rows().min(left));
-        for slice in split_batch(&batch.slice(0, taken)) {
-            let piece = encoder.encode(&slice)?;
-            if piece.len() > MAX_ROW_BYTES {
+        let rows_to_send =
+            usize::try_from(remaining_rows).map_or(batch.num_rows(), |remaining_rows| batch.num_rows().min(remaining_rows));
+        for slice in split_batch(&batch.slice(0, rows_to_send)) {
+            let encoded_rows = encoder.encode(&slice)?;
+            if encoded_rows.len() > MAX_ROW_BYTES {
                 return Err(DataError::input(
                     "query",
-                    format!("{} rows with a total of {} bytes exceed the maximum message size", slice.num_rows(), piece.len()),
+                    format!(
+                        "{} rows with a total of {} bytes exceed the maximum message size",
+                        slice.num_rows(),
+                        encoded_rows.len()
+                    ),
                 ));
             }
-            if end.bytes + piece.len() as u64 > max_bytes {
+            if end.bytes + encoded_rows.len() as u64 > max_bytes {
                 end.set_cut(v1::QueryCut::Bytes);
                 break 'rows;
             }
             end.rows += slice.num_rows() as u64;
-            end.bytes += piece.len() as u64;
-            send(responses, Part::Rows(piece)).await;
+            end.bytes += encoded_rows.len() as u64;
+            send(responses, Part::Rows(encoded_rows)).await;
         }
         if end.cut() == v1::QueryCut::Rows {
             break;
@@ -228,13 +233,13 @@ async fn stream_rows(
 }
 
 /// Converts an error that is not a mistake in the query text to a gRPC status.
-fn status(error: DataError) -> Status {
-    let fault = ExecutionError::from(error);
-    match fault.kind {
-        ExecutionErrorKind::Job => Status::invalid_argument(fault.message),
-        ExecutionErrorKind::Data => Status::aborted(fault.message),
+fn to_status(error: DataError) -> Status {
+    let execution_error = ExecutionError::from(error);
+    match execution_error.kind {
+        ExecutionErrorKind::Job => Status::invalid_argument(execution_error.message),
+        ExecutionErrorKind::Data => Status::aborted(execution_error.message),
         ExecutionErrorKind::Limit | ExecutionErrorKind::Deadline | ExecutionErrorKind::Internal => {
-            Status::internal(fault.message)
+            Status::internal(execution_error.message)
         }
     }
 }

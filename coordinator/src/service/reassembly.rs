@@ -21,34 +21,38 @@ pub struct PartialAssembler(Arc<Mutex<HashMap<u64, Vec<IncompletePartial>>>>);
 struct IncompletePartial {
     /// The request without its values, which identifies the partial.
     identity: PushBlocksRequest,
-    spent: Option<Spent>,
+    worker_times: Option<Spent>,
     value: BytesMut,
     /// The number of bytes still missing.
     remaining: u64,
     /// Its share of the merge queue.
     ticket: Option<QueueTicket>,
-    last_piece: Instant,
+    last_piece_at: Instant,
 }
 
 /// Returns a request with one value, without that value: it identifies the partial of which the value is a piece.
 fn identify_partial(request: &PushBlocksRequest) -> Option<PushBlocksRequest> {
-    let [only] = &request.blocks[..] else { return None };
-    let blocks = vec![BlockValue { value: Default::default(), more: 0, ..only.clone() }];
+    let [block] = &request.blocks[..] else { return None };
+    let blocks = vec![BlockValue { value: Default::default(), more: 0, ..block.clone() }];
     Some(PushBlocksRequest { blocks, spent: None, ..request.clone() })
 }
 
 impl PartialAssembler {
     /// Returns whether the request has a further piece of a partial that has begun to arrive.
     pub(crate) fn is_continued_by(&self, request: &PushBlocksRequest) -> bool {
-        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(partials) = held.get(&request.worker).filter(|partials| !partials.is_empty()) else { return false };
-        identify_partial(request).is_some_and(|identity| partials.iter().any(|held| held.identity == identity))
+        let pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(partials) = pending.get(&request.worker).filter(|partials| !partials.is_empty()) else { return false };
+        identify_partial(request).is_some_and(|identity| partials.iter().any(|pending| pending.identity == identity))
     }
 
     /// Frees the queue shares of partials whose senders have stopped, usually because the step went on without them.
-    pub(crate) fn release_stalled(&self, after: Duration) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        held.values_mut().flatten().filter(|held| held.last_piece.elapsed() >= after).for_each(|held| held.ticket = None);
+    pub(crate) fn release_stalled(&self, timeout: Duration) {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending
+            .values_mut()
+            .flatten()
+            .filter(|pending| pending.last_piece_at.elapsed() >= timeout)
+            .for_each(|pending| pending.ticket = None);
     }
 
     /// Adds a piece. Returns the request with complete values, or `None` if more pieces are expected.
@@ -63,42 +67,44 @@ impl PartialAssembler {
         ticket: Option<QueueTicket>,
     ) -> Result<Option<PushBlocksRequest>, Status> {
         let Some(identity) = identify_partial(&request) else { return Ok(Some(attach_ticket(request, ticket))) };
-        let (length, more) = (request.blocks[0].value.len() as u64, request.blocks[0].more);
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let partials = held.entry(request.worker).or_default();
+        let (length, remaining_bytes) = (request.blocks[0].value.len() as u64, request.blocks[0].more);
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let partials = pending.entry(request.worker).or_default();
         // The sender has abandoned its partials of earlier steps.
-        partials.retain(|held| held.identity.stage != identity.stage || held.identity.step >= identity.step);
-        let begun = partials.iter().position(|held| held.identity == identity).map(|at| partials.swap_remove(at));
+        partials.retain(|pending| pending.identity.stage != identity.stage || pending.identity.step >= identity.step);
+        let in_progress =
+            partials.iter().position(|pending| pending.identity == identity).map(|index| partials.swap_remove(index));
         // If this piece does not continue where the last one ended, the sender has restarted from the beginning.
-        let begun = begun.filter(|held| held.remaining == length.saturating_add(more));
-        drop(held);
-        if more == 0 && begun.is_none() {
+        let in_progress = in_progress.filter(|pending| pending.remaining == length.saturating_add(remaining_bytes));
+        drop(pending);
+        // The partial fits in a single message.
+        if remaining_bytes == 0 && in_progress.is_none() {
             return Ok(Some(attach_ticket(request, ticket)));
         }
         let last_piece = Instant::now();
-        let mut partial = begun.unwrap_or_else(|| IncompletePartial {
+        let mut partial = in_progress.unwrap_or_else(|| IncompletePartial {
             identity,
-            spent: request.spent,
+            worker_times: request.spent,
             value: BytesMut::new(),
             remaining: 0,
             ticket,
-            last_piece,
+            last_piece_at: last_piece,
         });
         let Some(piece) = request.blocks.first_mut() else { return Ok(None) };
-        if more.saturating_add(partial.value.len() as u64 + length) > MAX_PARTIAL_BYTES {
+        if remaining_bytes.saturating_add(partial.value.len() as u64 + length) > MAX_PARTIAL_BYTES {
             return Err(Status::resource_exhausted(format!("a partial result exceeds the limit of {MAX_PARTIAL_BYTES} bytes")));
         }
         if partial.value.is_empty() {
-            partial.value.reserve(piece.value.len() + more as usize);
+            partial.value.reserve(piece.value.len() + remaining_bytes as usize);
         }
         partial.value.extend_from_slice(&piece.value);
-        (partial.remaining, partial.last_piece) = (more, last_piece);
-        if more > 0 {
+        (partial.remaining, partial.last_piece_at) = (remaining_bytes, last_piece);
+        if remaining_bytes > 0 {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(request.worker).or_default().push(partial);
             return Ok(None);
         }
         piece.value = partial.value.freeze();
-        request.spent = request.spent.or(partial.spent);
+        request.spent = request.spent.or(partial.worker_times);
         Ok(Some(attach_ticket(request, partial.ticket)))
     }
 
@@ -130,22 +136,22 @@ mod tests {
 
     #[test]
     fn pieces_of_several_partials_do_not_mix() {
-        let pieces = PartialAssembler::default();
-        let join = |request| pieces.add_piece(request, None);
+        let assembler = PartialAssembler::default();
+        let add_piece = |request| assembler.add_piece(request, None);
         let spent = Some(Spent { rows: 7, ..Spent::default() });
-        assert_eq!(join(PushBlocksRequest { spent, ..request(1, 0, b"ab", 3) }).unwrap(), None);
-        assert_eq!(join(request(1, 1, b"AB", 1)).unwrap(), None);
-        assert_eq!(join(request(2, 0, b"xy", 0)).unwrap(), Some(request(2, 0, b"xy", 0)));
-        assert_eq!(join(request(1, 0, b"cd", 1)).unwrap(), None);
-        assert_eq!(join(request(1, 1, b"C", 0)).unwrap(), Some(request(1, 1, b"ABC", 0)));
-        let whole = join(request(1, 0, b"e", 0)).unwrap();
-        assert_eq!(whole, Some(PushBlocksRequest { spent, ..request(1, 0, b"abcde", 0) }));
-        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None);
-        assert_eq!(join(request(1, 4, b"ab", 2)).unwrap(), None, "sent again from the start");
-        assert_eq!(join(request(1, 4, b"cd", 0)).unwrap(), Some(request(1, 4, b"abcd", 0)));
-        assert_eq!(join(request(1, 2, b"a", 1)).unwrap(), None);
-        pieces.discard_worker(1);
-        assert_eq!(join(request(1, 2, b"b", 0)).unwrap(), Some(request(1, 2, b"b", 0)));
-        assert!(join(request(1, 3, b"a", u64::MAX / 2)).is_err());
+        assert_eq!(add_piece(PushBlocksRequest { spent, ..request(1, 0, b"ab", 3) }).unwrap(), None);
+        assert_eq!(add_piece(request(1, 1, b"AB", 1)).unwrap(), None);
+        assert_eq!(add_piece(request(2, 0, b"xy", 0)).unwrap(), Some(request(2, 0, b"xy", 0)));
+        assert_eq!(add_piece(request(1, 0, b"cd", 1)).unwrap(), None);
+        assert_eq!(add_piece(request(1, 1, b"C", 0)).unwrap(), Some(request(1, 1, b"ABC", 0)));
+        let complete_request = add_piece(request(1, 0, b"e", 0)).unwrap();
+        assert_eq!(complete_request, Some(PushBlocksRequest { spent, ..request(1, 0, b"abcde", 0) }));
+        assert_eq!(add_piece(request(1, 4, b"ab", 2)).unwrap(), None);
+        assert_eq!(add_piece(request(1, 4, b"ab", 2)).unwrap(), None, "sent again from the start");
+        assert_eq!(add_piece(request(1, 4, b"cd", 0)).unwrap(), Some(request(1, 4, b"abcd", 0)));
+        assert_eq!(add_piece(request(1, 2, b"a", 1)).unwrap(), None);
+        assembler.discard_worker(1);
+        assert_eq!(add_piece(request(1, 2, b"b", 0)).unwrap(), Some(request(1, 2, b"b", 0)));
+        assert!(add_piece(request(1, 3, b"a", u64::MAX / 2)).is_err());
     }
 }

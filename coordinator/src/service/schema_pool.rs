@@ -36,12 +36,12 @@ pub(crate) struct SchemaMetrics {
 }
 
 impl SchemaMetrics {
-    pub(crate) fn new(e: &mut MetricsRegistry) -> Self {
+    pub(crate) fn new(registry: &mut MetricsRegistry) -> Self {
         let outcomes = &["completed", "failed", "lost", "local"];
         Self {
-            workers: e.gauge("schema_inference_workers", "Workers that accept schema inference tasks"),
-            bytes: e.counter("schema_inference_bytes", "Bytes of input that workers read to infer schemas"),
-            tasks: e.counter_family("schema_inference_tasks", "Attempts at schema inference tasks", "outcome", outcomes),
+            workers: registry.gauge("schema_inference_workers", "Workers that accept schema inference tasks"),
+            bytes: registry.counter("schema_inference_bytes", "Bytes of input that workers read to infer schemas"),
+            tasks: registry.counter_family("schema_inference_tasks", "Attempts at schema inference tasks", "outcome", outcomes),
         }
     }
 }
@@ -59,7 +59,7 @@ struct PoolState {
     /// The last number that was given to a worker's stream or to a task.
     last_id: u64,
     /// The number of workers that are starting, and the time until which they are awaited.
-    expected: Option<(usize, Instant)>,
+    expected_workers: Option<(usize, Instant)>,
 }
 
 struct PoolWorker {
@@ -110,7 +110,7 @@ impl SchemaPool {
 
     /// Makes large inputs wait briefly for workers that are starting, instead of being read by the coordinator.
     pub(crate) fn expect_workers(&self, count: usize) {
-        self.lock().expected = Some((count, Instant::now() + STARTUP_TIMEOUT));
+        self.lock().expected_workers = Some((count, Instant::now() + STARTUP_TIMEOUT));
     }
 
     /// Adds the worker of a new stream until the stream ends. Its tasks are sent to `commands`.
@@ -163,30 +163,31 @@ impl SchemaPool {
         {
             warn!(worker = worker.name, error, "a worker could not read a file to infer its schema; it is read elsewhere");
         }
-        if let Some(waiting) = worker.pending.remove(&result.id) {
+        if let Some(reply) = worker.pending.remove(&result.id) {
             // The task may have been cancelled in the meantime.
-            let _ = waiting.send(result);
+            let _ = reply.send(result);
         }
     }
 
     /// Sends a task to the least loaded worker that has not tried it.
-    fn assign(&self, kind: &str, task: &Bytes, tried: &[u64]) -> Option<TaskAttempt<'_>> {
+    fn assign(&self, kind: &str, task: &Bytes, tried_workers: &[u64]) -> Option<TaskAttempt<'_>> {
         let mut state = self.lock();
         state.last_id += 1;
         let id = state.last_id;
-        let candidates = state.workers.iter_mut().filter(|(number, _)| !tried.contains(*number));
-        let (number, worker) =
+        let candidates = state.workers.iter_mut().filter(|(worker_id, _)| !tried_workers.contains(*worker_id));
+        // Compare pending tasks per slot, cross-multiplied to avoid a division.
+        let (worker_id, worker) =
             candidates.min_by(|(_, a), (_, b)| (a.pending.len() * b.slots).cmp(&(b.pending.len() * a.slots)))?;
         let (reply, result) = oneshot::channel();
         worker.pending.insert(id, reply);
         worker.send(Command::Run(v1::SchemaTask { id, kind: kind.to_owned(), task: task.clone() }));
-        Some(TaskAttempt { pool: self, worker: *number, task: id, result })
+        Some(TaskAttempt { pool: self, worker: *worker_id, task: id, result })
     }
 
     /// Returns the time until which to wait, if some expected workers have not connected.
     fn find_startup_deadline(&self) -> Option<Instant> {
         let state = self.lock();
-        state.expected.filter(|(count, _)| state.workers.len() < *count).map(|(_, deadline)| deadline)
+        state.expected_workers.filter(|(count, _)| state.workers.len() < *count).map(|(_, deadline)| deadline)
     }
 
     fn lock(&self) -> MutexGuard<'_, PoolState> {
@@ -208,10 +209,10 @@ impl SchemaWorkers for SchemaPool {
     }
 
     async fn run(&self, kind: &'static str, task: Bytes) -> Result<Option<Bytes>, String> {
-        let (mut tried, mut losses, mut failures) = (Vec::new(), 0, 0);
+        let (mut tried_workers, mut losses, mut failures) = (Vec::new(), 0, 0);
         while failures < MAX_FAILURES {
-            let Some(mut attempt) = self.assign(kind, &task, &tried) else { break };
-            tried.push(attempt.worker);
+            let Some(mut attempt) = self.assign(kind, &task, &tried_workers) else { break };
+            tried_workers.push(attempt.worker);
             let Ok(result) = (&mut attempt.result).await else {
                 self.metrics.tasks.with_label("lost").inc();
                 losses += 1;
@@ -230,6 +231,7 @@ impl SchemaWorkers for SchemaPool {
             self.metrics.tasks.with_label("failed").inc();
             failures += usize::from(!result.is_worker_specific);
         }
+        // No worker could run the task, so the caller reads the file on the coordinator.
         self.metrics.tasks.with_label("local").inc();
         Ok(None)
     }

@@ -35,7 +35,7 @@ pub struct WorkerServiceImpl {
     pub context: CoordinatorContext,
     /// The hash of the coordinator's kernel self-test. A worker with a different hash would not give bit-for-bit
     /// identical results.
-    pub kernels: String,
+    pub kernel_hash: String,
     /// Reassembles partials that arrive in several pieces.
     pub assembler: PartialAssembler,
     /// The workers that accept schema inference tasks.
@@ -61,6 +61,7 @@ impl WorkerServiceImpl {
         }
     }
 
+    /// Returns a piece of the step input, reduce request or broadcast variable with this content key.
     async fn fetch_payload(&self, key: String, piece: Option<v1::Piece>) -> Result<v1::FetchDocumentResponse, Status> {
         let (reply, payload) = oneshot::channel();
         self.context.events.send(LoopInput::FetchPayload(key, reply));
@@ -85,22 +86,22 @@ impl WorkerService for WorkerServiceImpl {
         let Some(Report::Hello(hello)) = reports.message().await?.and_then(|r| r.report) else {
             return Err(Status::invalid_argument("the first message from a worker must be a hello"));
         };
-        if hello.kernels != self.kernels {
+        if hello.kernels != self.kernel_hash {
             return Err(Status::failed_precondition(format!(
                 "the worker's numerical kernels give different results than the coordinator's (self-test {} instead of \
                  {}); use the same build and a supported processor",
-                hello.kernels, self.kernels
+                hello.kernels, self.kernel_hash
             )));
         }
         let (commands, outgoing) = mpsc::unbounded_channel();
-        let (reply, number) = oneshot::channel();
+        let (reply, assigned_id) = oneshot::channel();
         let events = self.context.events.clone();
         events.send(LoopInput::Joined { hello, address, commands, reply });
-        let worker = number.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-        let pieces = self.assembler.clone();
+        let worker = assigned_id.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
+        let assembler = self.assembler.clone();
         tokio::spawn(async move {
             forward_reports(worker, reports, events).await;
-            pieces.discard_worker(worker.0);
+            assembler.discard_worker(worker.0);
         });
         // End the stream at shutdown, or it would keep the coordinator from stopping.
         let outgoing = UnboundedReceiverStream::new(outgoing);
@@ -122,7 +123,7 @@ impl WorkerService for WorkerServiceImpl {
             Some(v1::Piece { from, most }) => documents.get_range(&hash, from..from.saturating_add(most)).await,
             None => documents.get_bytes(&hash).await.map(|document| (document, 0)),
         };
-        let (document, size) = document.map_err(|fault| Status::internal(fault.message))?;
+        let (document, size) = document.map_err(|error| Status::internal(error.message))?;
         self.context.metrics.document_sent(document.len());
         Ok(Response::new(v1::FetchDocumentResponse { document, size }))
     }
@@ -150,14 +151,14 @@ impl WorkerService for WorkerServiceImpl {
     ) -> Result<Response<v1::FetchChaptersResponse>, Status> {
         let request = request.into_inner();
         let DecodedStage(stage) = request.stage.try_into()?;
-        let (reply, chapters) = oneshot::channel();
+        let (reply, variables) = oneshot::channel();
         let (range, accepts_keys) = (request.from..request.to, request.accepts_keys);
         self.context.events.send(LoopInput::FetchBroadcastVariables { stage, range, accepts_keys, reply });
-        let chapters = chapters.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-        let chapters =
-            chapters.ok_or_else(|| Status::not_found("the stage is over or does not have the requested broadcast variables"))?;
-        self.context.metrics.broadcast_variables_sent(chapters.chapters.iter().map(Bytes::len).sum());
-        Ok(Response::new(chapters))
+        let variables = variables.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
+        let variables =
+            variables.ok_or_else(|| Status::not_found("the stage is over or does not have the requested broadcast variables"))?;
+        self.context.metrics.broadcast_variables_sent(variables.chapters.iter().map(Bytes::len).sum());
+        Ok(Response::new(variables))
     }
 
     type FollowQueriesStream = Pin<Box<dyn Stream<Item = Result<v1::FollowQueriesResponse, Status>> + Send>>;
@@ -211,16 +212,16 @@ impl WorkerService for WorkerServiceImpl {
         let request = request.into_inner();
         let ticket = self.admit(&request).await;
         let is_small = request.blocks.iter().map(|block| block.value.len()).sum::<usize>() <= SMALL_PARTIAL_BYTES;
-        let is_quick = is_small && !self.assembler.is_continued_by(&request);
-        let (pieces, events) = (self.assembler.clone(), self.context.events.clone());
+        let can_run_inline = is_small && !self.assembler.is_continued_by(&request);
+        let (assembler, events) = (self.assembler.clone(), self.context.events.clone());
         let receive = move || {
-            if let Some(request) = pieces.add_piece(request, ticket)? {
+            if let Some(request) = assembler.add_piece(request, ticket)? {
                 events.send(LoopInput::Blocks(decode_partials(request)?));
             }
             Ok::<(), Status>(())
         };
         // Copying and hashing megabytes would delay the heartbeats that this runtime reads.
-        if is_quick {
+        if can_run_inline {
             receive()?;
         } else {
             tokio::task::spawn_blocking(receive).await.map_err(|error| Status::internal(error.to_string()))??;
@@ -261,11 +262,19 @@ fn decode_partials(request: v1::PushBlocksRequest) -> Result<PushedPartials, Mis
             (None, Some(range)) => ValueLabel::Sum(range.start..range.end),
             (None, None) => ValueLabel::Block(DecodedBlock::try_from(value.block)?.0),
         };
+        // Seed the hash with `present`, so that an empty leaf and a value of zero bytes have different digests.
         let digest = xxhash_rust::xxh3::xxh3_64_with_seed(&value.value, u64::from(value.present));
         blocks.push(PushedValue { label, value: value.present.then_some(value.value), digest });
     }
     let spent = request.spent.unwrap_or_default();
-    Ok(PushedPartials { worker: WorkerId(request.worker), stage, step: Step(request.step), token, blocks, spent })
+    Ok(PushedPartials {
+        worker: WorkerId(request.worker),
+        stage,
+        step: Step(request.step),
+        token,
+        values: blocks,
+        worker_times: spent,
+    })
 }
 
 /// Forwards a worker's reports until its stream ends, and then reports the worker as lost.
@@ -287,29 +296,29 @@ async fn forward_reports(worker: WorkerId, mut reports: Streaming<v1::JoinCluste
 fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingFieldError> {
     Ok(match report {
         Report::Hello(_) => return Err(MissingFieldError("a valid report (the worker sent a second hello)")),
-        Report::Heartbeat(beat) => LoopInput::Heartbeat(worker, beat),
+        Report::Heartbeat(heartbeat) => LoopInput::Heartbeat(worker, heartbeat),
         Report::Leaving(_) => LoopInput::Event(SchedulerEvent::DrainRequested { worker }),
         Report::Prepared(prepared) => {
             let DecodedStage(stage) = prepared.stage.try_into()?;
             let DecodedToken(token) = prepared.token.try_into()?;
             LoopInput::Event(SchedulerEvent::Prepared { worker, stage, token })
         }
-        Report::ShardFailed(failed) => {
-            let kind = failed.kind();
-            let DecodedStage(stage) = failed.stage.try_into()?;
-            let DecodedToken(token) = failed.token.try_into()?;
-            let fault = ExecutionError {
-                retry: failed.retry,
-                own: failed.own,
-                ..ExecutionError::new(decode_error_kind(kind), failed.message)
+        Report::ShardFailed(failure) => {
+            let kind = failure.kind();
+            let DecodedStage(stage) = failure.stage.try_into()?;
+            let DecodedToken(token) = failure.token.try_into()?;
+            let error = ExecutionError {
+                retry: failure.retry,
+                own: failure.own,
+                ..ExecutionError::new(decode_error_kind(kind), failure.message)
             };
-            LoopInput::ShardFailed { worker, stage, token, shard: failed.shard, fault }
+            LoopInput::ShardFailed { worker, stage, token, shard: failure.shard, error }
         }
-        Report::ReduceFailed(failed) => {
-            let DecodedStage(stage) = failed.stage.try_into()?;
-            let DecodedToken(token) = failed.token.try_into()?;
-            let body = ExchangeEvent::Failed { worker, token, message: failed.message };
-            LoopInput::Event(SchedulerEvent::Exchange(ExchangeMessage { stage, step: Step(failed.step), body }))
+        Report::ReduceFailed(failure) => {
+            let DecodedStage(stage) = failure.stage.try_into()?;
+            let DecodedToken(token) = failure.token.try_into()?;
+            let body = ExchangeEvent::Failed { worker, token, message: failure.message };
+            LoopInput::Event(SchedulerEvent::Exchange(ExchangeMessage { stage, step: Step(failure.step), body }))
         }
         Report::ShardsReturned(returned) => {
             let DecodedStage(stage) = returned.stage.try_into()?;

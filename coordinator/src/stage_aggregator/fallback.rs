@@ -12,18 +12,21 @@ const FIRST_PAUSE_STEPS: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ExchangeFallback {
-    failures: u32,
+    consecutive_failures: u32,
+    /// The number of times that the coordinator has taken over.
     pauses: u32,
+    /// The number of steps that the coordinator still merges itself.
     paused_steps: u64,
 }
 
 impl ExchangeFallback {
     /// Records an aborted step. Returns the number of steps for which the coordinator takes over, if it does.
     pub fn record_failure(&mut self) -> Option<u64> {
-        self.failures += 1;
-        if self.failures < MAX_FAILURES {
+        self.consecutive_failures += 1;
+        if self.consecutive_failures < MAX_FAILURES {
             return None;
         }
+        // Double the pause each time, up to 20 times.
         self.paused_steps = FIRST_PAUSE_STEPS << self.pauses.min(20);
         self.pauses += 1;
         Some(self.paused_steps)
@@ -31,7 +34,7 @@ impl ExchangeFallback {
 
     /// Records a completed step.
     pub fn record_success(&mut self) {
-        self.failures = 0;
+        self.consecutive_failures = 0;
         self.paused_steps = self.paused_steps.saturating_sub(1);
     }
 
@@ -39,7 +42,7 @@ impl ExchangeFallback {
     pub fn restrict(&self, offer: ExchangeOffer) -> ExchangeOffer {
         ExchangeOffer {
             workers: if self.paused_steps > 0 { 0 } else { offer.workers },
-            are_caches_lost: self.failures > 0,
+            are_caches_lost: self.consecutive_failures > 0,
             shuffle: if self.paused_steps > 0 { ShuffleCapacity::default() } else { offer.shuffle },
             ..offer
         }

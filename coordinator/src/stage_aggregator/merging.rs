@@ -23,7 +23,7 @@ pub(super) struct StepMerger {
     shared: Arc<SharedState>,
     pool: MergePool,
     /// The outcome of each merge that was given to the pool.
-    running: Vec<mpsc::Receiver<Result<(), ExecutionError>>>,
+    pending_merges: Vec<mpsc::Receiver<Result<(), ExecutionError>>>,
 }
 
 struct SharedState {
@@ -35,7 +35,7 @@ struct SharedState {
 impl StepMerger {
     pub fn new(program: Option<Arc<dyn DistributedProgram>>, shards: u32, pool: MergePool) -> Self {
         let merger = SharedMerger::new(shards, program.as_ref().map_or(MergeStrategy::Tree, |program| program.merge_strategy()));
-        Self { shared: Arc::new(SharedState { program, merger }), pool, running: Vec::new() }
+        Self { shared: Arc::new(SharedState { program, merger }), pool, pending_merges: Vec::new() }
     }
 
     /// Merges a partial, now or in the background.
@@ -43,12 +43,12 @@ impl StepMerger {
         if value.as_ref().is_none_or(|bytes| bytes.len() <= SMALL_PARTIAL_BYTES) {
             return self.shared.insert(shards, value);
         }
-        let (shared, (send, done)) = (Arc::clone(&self.shared), mpsc::channel());
-        self.running.push(done);
+        let (shared, (sender, receiver)) = (Arc::clone(&self.shared), mpsc::channel());
+        self.pending_merges.push(receiver);
         self.pool.spawn(move || {
             // After a panic the sender is dropped unused, which `take_total` reports. The receiver is gone if the stage has ended.
             if let Ok(result) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| shared.insert(shards, value))) {
-                let _ = send.send(result);
+                let _ = sender.send(result);
             }
         });
         Ok(())
@@ -60,7 +60,7 @@ impl StepMerger {
         program: &dyn DistributedProgram,
         state: &mut ProgramState,
     ) -> Result<AlgorithmProgress, ExecutionError> {
-        let is_large = !self.running.is_empty() && program.merge_strategy() == MergeStrategy::Sum;
+        let is_large = !self.pending_merges.is_empty() && program.merge_strategy() == MergeStrategy::Sum;
         let total = if let Some(MergedValue::Partial(total)) = self.take_total()? { Some(total) } else { None };
         let update = || program.update(state, total);
         Ok(if is_large { self.pool.install(update) } else { update() }?)
@@ -68,8 +68,8 @@ impl StepMerger {
 
     /// Waits for the background merges and returns the total.
     pub fn take_total(&mut self) -> Result<Option<MergedValue>, ExecutionError> {
-        for done in self.running.drain(..) {
-            done.recv().map_err(|_| ExecutionError::internal("merging partials panicked"))??;
+        for receiver in self.pending_merges.drain(..) {
+            receiver.recv().map_err(|_| ExecutionError::internal("merging partials panicked"))??;
         }
         Ok(self.shared.merger.take_total()?)
     }

@@ -12,8 +12,8 @@ const ERROR_PATH: &str = "evaluate.limits";
 /// Returns the full reference of a baseline. A name without `@` is an alias of the model that the job publishes or
 /// evaluates.
 pub fn reference(job: &Job, name: &str) -> String {
-    let published = job.publish.as_ref().and_then(|publish| publish.model.as_deref());
-    let model_name = published.or_else(|| job.model.as_ref()?.split('@').next()).unwrap_or(&job.name);
+    let published_name = job.publish.as_ref().and_then(|publish| publish.model.as_deref());
+    let model_name = published_name.or_else(|| job.model.as_ref()?.split('@').next()).unwrap_or(&job.name);
     if name.contains('@') { name.to_owned() } else { format!("{model_name}@{name}") }
 }
 
@@ -34,7 +34,7 @@ pub async fn find(
             ModelArtifact::load(documents, &record.artifact, &record.sha256).await?,
         ))),
         Err(RegistryError::NotFound(_)) if reference != name => Ok(None),
-        Err(RegistryError::Store(fault)) => Err(fault),
+        Err(RegistryError::Store(error)) => Err(error),
         Err(other) => Err(JobError::at(ERROR_PATH, other.to_string()).into()),
     }
 }

@@ -18,7 +18,7 @@ pub async fn check(
     sources: &ValidationSources<'_>,
     job: &Job,
     task: PredictionTask,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
 ) -> Result<(), ExecutionError> {
     let evaluate = &job.evaluate;
     let binary_only = [
@@ -26,7 +26,7 @@ pub async fn check(
         ("threshold", evaluate.threshold.is_some()),
         ("fairness", evaluate.fairness.is_some()),
     ];
-    let mut errors: Vec<JobError> = CustomMetricPlan::plan(job, &planned.schema, task).err().into_iter().collect();
+    let mut errors: Vec<JobError> = CustomMetricPlan::plan(job, &dataset_plan.schema, task).err().into_iter().collect();
     for (key, _) in binary_only.into_iter().filter(|(_, is_set)| *is_set && task != PredictionTask::Binary) {
         let error = JobError::at(
             format!("evaluate.{key}"),
@@ -47,19 +47,21 @@ pub async fn check(
     {
         errors.push(unknown_metric("evaluate.explain.metric".to_owned(), name, task));
     }
-    errors.extend(slicing_columns(job).filter_map(|(place, column)| check_slice_column(place, column, planned)));
+    errors.extend(slicing_columns(job).filter_map(|(path, column)| check_slice_column(path, column, dataset_plan)));
     for name in evaluate.baselines() {
         let Some((model, artifact)) = baseline::find(sources.registry, sources.documents, job, name).await? else { continue };
         let compiled = EncodingSpec::scoring(&artifact.pipeline)
-            .compile(planned.schema.clone(), &create_session(sources.stores, planned.now_ns));
+            .compile(dataset_plan.schema.clone(), &create_session(sources.stores, dataset_plan.now_ns));
         let other_task = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
-        if let Some(why) = other_task.or_else(|| compiled.err().map(|error| ExecutionError::from(error).message)) {
-            let (place, instead) = match evaluate.contest.as_ref().is_some_and(|contest| contest.alias == *name) {
+        if let Some(reason) = other_task.or_else(|| compiled.err().map(|error| ExecutionError::from(error).message)) {
+            let (path, alternative) = match evaluate.promotion.as_ref().is_some_and(|rule| rule.alias == *name) {
                 true => ("publish.promote", "remove `promote` for this run"),
                 false => ("evaluate.limits", "use a numeric limit instead"),
             };
-            let error = JobError::at(place, format!("{} cannot be evaluated on these rows: {why}", model.pinned_reference()));
-            errors.push(error.hint(format!("keep its columns in `prepare` and list them under `columns.ignore`, or {instead}")));
+            let error = JobError::at(path, format!("{} cannot be evaluated on these rows: {reason}", model.pinned_reference()));
+            errors.push(
+                error.hint(format!("keep its columns in `prepare` and list them under `columns.ignore`, or {alternative}")),
+            );
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
@@ -68,20 +70,23 @@ pub async fn check(
 /// Returns the columns that are used for slicing, each with its path in the job file.
 fn slicing_columns(job: &Job) -> impl Iterator<Item = (String, &String)> {
     let slices = job.evaluate.slices.iter().enumerate().map(|(i, columns)| (format!("evaluate.slices[{i}]"), columns));
-    let fair = job
+    let fairness_columns = job
         .evaluate
         .fairness
         .iter()
         .flat_map(|fairness| &fairness.columns)
         .map(|columns| ("evaluate.fairness.columns".to_owned(), columns));
-    let thresholds = job.evaluate.limits.iter().map(|limit| (threshold_path(limit), &limit.slice));
-    slices.chain(fair).chain(thresholds).flat_map(|(place, columns)| columns.iter().map(move |column| (place.clone(), column)))
+    let thresholds = job.evaluate.metric_thresholds.iter().map(|threshold| (threshold_path(threshold), &threshold.slice));
+    slices
+        .chain(fairness_columns)
+        .chain(thresholds)
+        .flat_map(|(path, columns)| columns.iter().map(move |column| (path.clone(), column)))
 }
 
 /// Returns an error if a column does not exist or cannot be used for slicing.
-pub(super) fn check_slice_column(path: String, column: &str, planned: &DatasetPlan) -> Option<JobError> {
-    let Ok(field) = planned.schema.field_with_name(column) else {
-        let names = planned.schema.fields().iter().map(|field| field.name().as_str());
+pub(super) fn check_slice_column(path: String, column: &str, dataset_plan: &DatasetPlan) -> Option<JobError> {
+    let Ok(field) = dataset_plan.schema.field_with_name(column) else {
+        let names = dataset_plan.schema.fields().iter().map(|field| field.name().as_str());
         return Some(JobError::at(path, format!("column `{column}` not found")).hint(suggest_name(
             column,
             names,

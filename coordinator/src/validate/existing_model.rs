@@ -30,39 +30,40 @@ pub async fn plan_with(
         None => resolve(sources, job, reference).await?,
     };
     let artifact = ModelArtifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
-    let merged = &existing.job;
+    let merged_job = &existing.job;
     let mut errors = static_errors(job, &artifact);
     errors.extend(check_evaluable(&existing, &artifact));
-    errors.extend(sections::check_output_directories(sources.stores, merged).await);
-    let planned = match plan(merged, sources.stores, now_ns).await {
-        Ok(planned) => planned,
+    errors.extend(sections::check_output_directories(sources.stores, merged_job).await);
+    let dataset_plan = match plan(merged_job, sources.stores, now_ns).await {
+        Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
             errors.insert(0, attribute_to_model(job, reference, error));
             return Err(ExecutionError::job(errors));
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(check_errors(sources.stores, merged, &planned, now_ns).await?);
-    errors.extend(check_input_columns(sources, &existing, &artifact, &planned, now_ns).err());
+    errors.extend(check_errors(sources.stores, merged_job, &dataset_plan, now_ns).await?);
+    errors.extend(check_input_columns(sources, &existing, &artifact, &dataset_plan, now_ns).err());
     if !errors.is_empty() {
         return Err(ExecutionError::job(errors));
     }
     match existing.monitors {
-        true => super::monitor::check_monitoring_job(sources, &existing, &artifact, &planned).await?,
-        false => super::evaluation::check(sources, merged, task_of(&artifact), &planned).await?,
+        true => super::monitor::check_monitoring_job(sources, &existing, &artifact, &dataset_plan).await?,
+        false => super::evaluation::check(sources, merged_job, task_of(&artifact), &dataset_plan).await?,
     }
-    let scored = plan_scoring(sources, &existing, artifact.clone(), now_ns).await?;
-    let mut plan = describe_plan(merged, &planned, describe_column_use(&artifact, &planned), scored);
+    let scoring_plan = plan_scoring(sources, &existing, artifact.clone(), now_ns).await?;
+    let mut plan = describe_plan(merged_job, &dataset_plan, describe_column_use(&artifact, &dataset_plan), scoring_plan);
+    // `describe_plan` lists the `evaluate` phase only for training jobs, so insert it here.
     if existing.evaluates() {
-        let at = plan
+        let index = plan
             .phases
             .iter()
             .position(|phase| ["assess", "explain", "predict"].contains(&phase.as_str()))
             .unwrap_or(plan.phases.len());
-        plan.phases.insert(at, "evaluate".to_owned());
+        plan.phases.insert(index, "evaluate".to_owned());
     }
     plan.phases.extend(existing.monitors.then(|| "monitor".to_owned()));
-    Ok(ValidatedJobPlan { existing: Some(existing), planned: Some(planned), ..plan })
+    Ok(ValidatedJobPlan { existing_model: Some(existing), dataset_plan: Some(dataset_plan), ..plan })
 }
 
 async fn resolve(sources: &ValidationSources<'_>, job: &Job, reference: &str) -> Result<ExistingModelJob, ExecutionError> {
@@ -74,7 +75,7 @@ async fn resolve(sources: &ValidationSources<'_>, job: &Job, reference: &str) ->
             }
             Some(error) => Err(error.into()),
         },
-        Err(RegistryError::Store(fault)) => Err(fault),
+        Err(RegistryError::Store(store_error)) => Err(store_error),
         Err(other) => Err(JobError::at("model", other.to_string()).into()),
     }
 }
@@ -103,8 +104,8 @@ fn attribute_to_model(job: &Job, reference: &str, error: JobError) -> JobError {
 /// Returns an error if the job evaluates a model that was trained without a target.
 fn check_evaluable(existing: &ExistingModelJob, artifact: &ModelArtifact) -> Option<JobError> {
     let error = || JobError::at("model", "the model was trained without a target, so it cannot be evaluated");
-    let missing = existing.evaluates() && artifact.pipeline.target.is_none() && task_of(artifact) != PredictionTask::Cluster;
-    missing.then(|| error().hint("to score rows, add `predict` and remove `evaluate`"))
+    let lacks_target = existing.evaluates() && artifact.pipeline.target.is_none() && task_of(artifact) != PredictionTask::Cluster;
+    lacks_target.then(|| error().hint("to score rows, add `predict` and remove `evaluate`"))
 }
 
 /// Returns the errors that can be found without data.
@@ -118,21 +119,22 @@ fn static_errors(job: &Job, artifact: &ModelArtifact) -> Vec<JobError> {
         ("columns.offset", job.columns.offset.is_some()),
         ("columns.target_transform", job.columns.target_transform.is_some()),
     ];
-    let refused = |path: &str| {
+    let conflict_error = |path: &str| {
         JobError::at(
             path,
             format!("`{path}` cannot be combined with `model`: the existing model is used unchanged, and every row is `test`"),
         )
     };
-    let mut errors: Vec<JobError> = training_only.iter().filter(|(_, is_set)| *is_set).map(|(path, _)| refused(path)).collect();
+    let mut errors: Vec<JobError> =
+        training_only.iter().filter(|(_, is_set)| *is_set).map(|(path, _)| conflict_error(path)).collect();
     errors.extend(metric_errors(job, task_of(artifact)));
     if !job.evaluate.evaluates_split("test") {
         let error = JobError::at("evaluate.segments", "there is nothing to evaluate: with `model` every row is `test`");
         errors.push(error.hint("remove `segments`"));
     }
-    for limit in job.evaluate.limits.iter().filter(|limit| limit.segment != "test") {
-        let message = format!("there is no {} split: with `model` every row is `test`", limit.segment);
-        errors.push(JobError::at(threshold_path(limit), message).hint(format!("use `test.{}`", limit.metric)));
+    for threshold in job.evaluate.metric_thresholds.iter().filter(|threshold| threshold.split != "test") {
+        let message = format!("there is no {} split: with `model` every row is `test`", threshold.split);
+        errors.push(JobError::at(threshold_path(threshold), message).hint(format!("use `test.{}`", threshold.metric)));
     }
     errors
 }
@@ -147,7 +149,7 @@ fn check_input_columns(
     sources: &ValidationSources<'_>,
     existing: &ExistingModelJob,
     artifact: &ModelArtifact,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     now_ns: i64,
 ) -> Result<(), JobError> {
     if !existing.evaluates() && existing.job.write.features.is_none() {
@@ -155,7 +157,7 @@ fn check_input_columns(
     }
     let session = create_session(sources.stores, now_ns);
     let view = evaluation_view(&existing.job, artifact, existing.evaluates());
-    let compiled = view.compile(planned.schema.clone(), &session);
+    let compiled = view.compile(dataset_plan.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at("model", ExecutionError::from(error).message))
 }
 
@@ -167,34 +169,34 @@ async fn plan_scoring(
     now_ns: i64,
 ) -> Result<Option<DatasetPlan>, ExecutionError> {
     let Some(section) = &existing.job.predict else { return Ok(None) };
-    let planned = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
+    let dataset_plan = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
     let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
     let session = create_session(sources.stores, now_ns);
-    let watcher = DriftMonitor::for_request(sources.registry, &request, &artifact).await?;
-    match sheaf_score::scored_output(artifact, &request, watcher.as_ref(), &planned.schema)
-        .compile(planned.schema.clone(), &session)
+    let drift_monitor = DriftMonitor::for_request(sources.registry, &request, &artifact).await?;
+    match sheaf_score::scored_output(artifact, &request, drift_monitor.as_ref(), &dataset_plan.schema)
+        .compile(dataset_plan.schema.clone(), &session)
         .map_err(ExecutionError::from)
     {
-        Ok(_) => Ok(Some(planned)),
-        Err(fault) if fault.kind == ExecutionErrorKind::Data => Err(JobError::at("predict", fault.message).into()),
-        Err(fault) => Err(fault),
+        Ok(_) => Ok(Some(dataset_plan)),
+        Err(error) if error.kind == ExecutionErrorKind::Data => Err(JobError::at("predict", error.message).into()),
+        Err(error) => Err(error),
     }
 }
 
 /// Describes each prepared column and whether the model reads it.
-pub(super) fn describe_column_use(artifact: &ModelArtifact, planned: &DatasetPlan) -> Vec<ColumnUse> {
+pub(super) fn describe_column_use(artifact: &ModelArtifact, dataset_plan: &DatasetPlan) -> Vec<ColumnUse> {
     let target = artifact.pipeline.target.as_ref().map(|target| target.column.as_str());
     let describe_column = |column: &ColumnSpec| {
         let name = &column.name;
-        let read = artifact.pipeline.inputs.iter().any(|(input, _)| input == name);
+        let is_input = artifact.pipeline.inputs.iter().any(|(input, _)| input == name);
         let is_target = target == Some(name.as_str());
-        let (role, why) = match (read, is_target) {
+        let (role, why) = match (is_input, is_target) {
             (true, _) => ("feature", "the model reads it"),
             (_, true) => ("target", "the model is evaluated against it"),
             _ => ("", "the model does not read it"),
         };
         let data_type = column.kind.clone();
-        ColumnUse { name: name.clone(), data_type, role: role.into(), used: read || is_target, why: why.into() }
+        ColumnUse { name: name.clone(), data_type, role: role.into(), used: is_input || is_target, reason: why.into() }
     };
-    planned.dataset.columns.iter().map(describe_column).collect()
+    dataset_plan.dataset.columns.iter().map(describe_column).collect()
 }

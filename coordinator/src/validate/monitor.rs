@@ -20,20 +20,20 @@ use super::{ValidationSources, unknown_metric};
 use crate::driver::evaluation_view;
 
 /// Runs the checks that do not need a trained model.
-pub(super) fn check(job: &Job, task: PredictionTask, planned: &DatasetPlan) -> Result<(), ExecutionError> {
+pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan) -> Result<(), ExecutionError> {
     let Some(monitor) = &job.monitor else { return Ok(()) };
-    let columns = |bounds: &[MonitorThreshold]| {
-        bounds.iter().flat_map(|bound| bound.columns.iter().chain(&bound.except)).cloned().collect::<Vec<_>>()
+    let columns = |thresholds: &[MonitorThreshold]| {
+        thresholds.iter().flat_map(|threshold| threshold.columns.iter().chain(&threshold.except)).cloned().collect::<Vec<_>>()
     };
-    let named = [
+    let columns_by_key = [
         ("drift", columns(&monitor.drift)),
         ("fairness", columns(&monitor.fairness)),
         ("quality", columns(&monitor.quality)),
         ("slices", monitor.slices.clone()),
     ];
     let mut errors = Vec::new();
-    for (key, columns) in named {
-        errors.extend(columns.iter().filter_map(|column| check_slice_column(format!("monitor.{key}"), column, planned)));
+    for (key, columns) in columns_by_key {
+        errors.extend(columns.iter().filter_map(|column| check_slice_column(format!("monitor.{key}"), column, dataset_plan)));
     }
     let outputs: &[&str] = match task {
         PredictionTask::Binary => &["prediction", "probability"],
@@ -49,11 +49,10 @@ pub(super) fn check(job: &Job, task: PredictionTask, planned: &DatasetPlan) -> R
                 .hint(format!("its outputs are {}", outputs.join(" and "))),
         );
     }
-    let unknown = monitor
-        .quality
-        .iter()
-        .filter(|bound| job.evaluate.is_built_in(&bound.metric) && MetricDefinition::parse(task, &bound.metric).is_err());
-    errors.extend(unknown.map(|bound| unknown_metric("monitor.quality".to_owned(), &bound.metric, task)));
+    let unknown_metrics = monitor.quality.iter().filter(|threshold| {
+        job.evaluate.is_built_in(&threshold.metric) && MetricDefinition::parse(task, &threshold.metric).is_err()
+    });
+    errors.extend(unknown_metrics.map(|threshold| unknown_metric("monitor.quality".to_owned(), &threshold.metric, task)));
     if task != PredictionTask::Binary && !monitor.fairness.is_empty() {
         let error = JobError::at(
             "monitor.fairness",
@@ -71,9 +70,13 @@ pub(super) fn check_drift_columns(job: &Job, columns: &[ColumnUse]) -> Result<()
             column.name == *name && column.used && super::sections::is_feature(column) && is_monitored_type(&column.data_type)
         })
     };
-    let unread =
-        job.monitor.iter().flat_map(|monitor| &monitor.drift).flat_map(|bound| &bound.columns).find(|name| !is_read(name));
-    unread.map_or(Ok(()), |name| {
+    let unused_column = job
+        .monitor
+        .iter()
+        .flat_map(|monitor| &monitor.drift)
+        .flat_map(|threshold| &threshold.columns)
+        .find(|name| !is_read(name));
+    unused_column.map_or(Ok(()), |name| {
         Err(JobError::at("monitor.drift", format!("the model does not use `{name}` as a numeric or categorical feature"))
             .hint("use `slices` to track the value frequencies of any column"))
     })
@@ -84,14 +87,14 @@ pub(super) async fn check_monitoring_job(
     sources: &ValidationSources<'_>,
     existing: &ExistingModelJob,
     artifact: &ModelArtifact,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
 ) -> Result<(), ExecutionError> {
-    let (task, session) = (artifact.model.task(), create_session(sources.stores, planned.now_ns));
-    check(&existing.job, task, planned)?;
-    let (_, rows) = open_monitor(sources.registry, existing, artifact, planned).await?;
-    rows.compile(planned.schema.clone(), &session)?;
-    let Some(job) = labeled_job(existing, artifact, planned)? else { return Ok(()) };
-    let planned = plan(&job, sources.stores, planned.now_ns).await.map_err(|error| match error {
+    let (task, session) = (artifact.model.task(), create_session(sources.stores, dataset_plan.now_ns));
+    check(&existing.job, task, dataset_plan)?;
+    let (_, output_rows) = open_monitor(sources.registry, existing, artifact, dataset_plan).await?;
+    output_rows.compile(dataset_plan.schema.clone(), &session)?;
+    let Some(job) = labeled_job(existing, artifact, dataset_plan)? else { return Ok(()) };
+    let dataset_plan = plan(&job, sources.stores, dataset_plan.now_ns).await.map_err(|error| match error {
         DataError::Job(error) if !error.path.starts_with("tables.") => {
             let required = job.columns.key.iter().chain(&job.columns.target).cloned().collect::<Vec<_>>().join(", ");
             JobError::at("monitor.labels", error.message)
@@ -100,8 +103,8 @@ pub(super) async fn check_monitoring_job(
         }
         other => ExecutionError::from(other),
     })?;
-    evaluation_view(&job, artifact, true).compile(planned.schema.clone(), &session)?;
-    evaluation::check(sources, &job, task, &planned).await
+    evaluation_view(&job, artifact, true).compile(dataset_plan.schema.clone(), &session)?;
+    evaluation::check(sources, &job, task, &dataset_plan).await
 }
 
 /// Returns the monitor of a monitoring job, and the scoring operation that collects its counts.
@@ -109,21 +112,21 @@ pub async fn open_monitor(
     registry: &ModelRegistry,
     existing: &ExistingModelJob,
     artifact: &ModelArtifact,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
 ) -> Result<(DriftMonitor, OutputRows), ExecutionError> {
     let record = registry.resolve(&existing.model.pinned_reference()).await?;
-    let watcher = DriftMonitor::open(registry, &record, artifact, existing.job.monitor.as_deref()).await?;
+    let drift_monitor = DriftMonitor::open(registry, &record, artifact, existing.job.monitor.as_deref()).await?;
     let scorer = ScorerSpec::new(artifact.pipeline.clone(), artifact.model.clone())
-        .with_monitoring(Some(watcher.watch.clone()), &planned.schema);
-    Ok((watcher, OutputRows::Scores(Box::new(scorer))))
+        .with_monitoring(Some(drift_monitor.drift_spec.clone()), &dataset_plan.schema);
+    Ok((drift_monitor, OutputRows::Scores(Box::new(scorer))))
 }
 
 /// Returns the job restricted to its labeled rows, or `None` if there can be no labels.
 pub fn labeled_job(
     existing: &ExistingModelJob,
     artifact: &ModelArtifact,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
 ) -> Result<Option<Job>, JobError> {
-    let columns: Vec<&str> = planned.schema.fields().iter().map(|field| field.name().as_str()).collect();
+    let columns: Vec<&str> = dataset_plan.schema.fields().iter().map(|field| field.name().as_str()).collect();
     Ok(existing.labeled_rows_job(&columns)?.filter(|_| artifact.pipeline.target.is_some()))
 }

@@ -23,29 +23,30 @@ pub async fn check(
     plan: &ValidatedJobPlan,
     now_ns: i64,
 ) -> Result<(), ExecutionError> {
-    let job = plan.existing.as_ref().map_or(job, |existing| &existing.job);
-    let stage = |to: &String, section: &str| OutputTarget {
-        to: to.clone(),
+    let job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
+    let output_target = |to: &String, section: &str| OutputTarget {
+        location: to.clone(),
         mode: job.write.mode,
         format: job.write.format,
         writer: output_owner(job, section),
         token: String::new(),
     };
+    // Each entry holds the job-file path, the target, and the known columns with whether they are all of the columns.
     let mut outputs = Vec::new();
     if let Some(to) = &job.write.prepared {
-        outputs.push(("write.prepared", stage(to, "prepared"), (Arc::clone(&plan.prepared_schema), true)));
+        outputs.push(("write.prepared", output_target(to, "prepared"), (Arc::clone(&plan.prepared_schema), true)));
     }
     if let Some(to) = &job.write.features {
         let roles = [&job.columns.target, &job.columns.weight, &job.columns.offset].into_iter().flatten();
-        let carried = select(&plan.prepared_schema, job.columns.key.iter().chain(roles));
-        outputs.push(("write.features", stage(to, "features"), (Arc::new(Schema::new(carried)), false)));
+        let passthrough_fields = select_fields(&plan.prepared_schema, job.columns.key.iter().chain(roles));
+        outputs.push(("write.features", output_target(to, "features"), (Arc::new(Schema::new(passthrough_fields)), false)));
     }
-    if let (Some(section), Some(rows)) = (&job.predict, &plan.scored_schema) {
-        let target = OutputTarget { mode: section.mode, format: section.format, ..stage(&section.to, "predict") };
+    if let (Some(section), Some(input_schema)) = (&job.predict, &plan.scored_schema) {
+        let target = OutputTarget { mode: section.mode, format: section.format, ..output_target(&section.to, "predict") };
         if target.is_delta_table(sources.stores).await? {
-            let columns = match &plan.existing {
-                Some(existing) => (columns_of_existing_model(sources, existing, section, rows, now_ns).await?, true),
-                None => columns_before_training(job, section, rows),
+            let columns = match &plan.existing_model {
+                Some(existing) => (columns_of_existing_model(sources, existing, section, input_schema, now_ns).await?, true),
+                None => columns_before_training(job, section, input_schema),
             };
             outputs.push(("predict.to", target, columns));
         }
@@ -54,8 +55,8 @@ pub async fn check(
     for (path, target, (columns, is_complete)) in outputs {
         match target.check_columns(sources.stores, columns, is_complete).await {
             Ok(()) => {}
-            Err(fault) if fault.errors.is_empty() => return Err(fault),
-            Err(fault) => errors.extend(fault.errors.into_iter().map(|error| JobError { path: path.to_owned(), ..error })),
+            Err(failure) if failure.errors.is_empty() => return Err(failure),
+            Err(failure) => errors.extend(failure.errors.into_iter().map(|error| JobError { path: path.to_owned(), ..error })),
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
@@ -65,17 +66,17 @@ async fn columns_of_existing_model(
     sources: &ValidationSources<'_>,
     existing: &ExistingModelJob,
     section: &PredictSection,
-    rows: &SchemaRef,
+    input_schema: &SchemaRef,
     now_ns: i64,
 ) -> Result<SchemaRef, ExecutionError> {
     let artifact = ModelArtifact::load(sources.documents, &existing.model.artifact, &existing.model.sha256).await?;
-    let order = predict_request_for_section(&existing.job, section, existing.model.clone())?;
+    let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
     let session = create_session(sources.stores, now_ns);
-    Ok(sheaf_score::scored_output(artifact, &order, None, rows).compile(Arc::clone(rows), &session)?.schema())
+    Ok(sheaf_score::scored_output(artifact, &request, None, input_schema).compile(Arc::clone(input_schema), &session)?.schema())
 }
 
 /// Returns the columns that the job's model will write, as far as they are known before training, and whether these are all.
-fn columns_before_training(job: &Job, section: &PredictSection, rows: &Schema) -> (SchemaRef, bool) {
+fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &Schema) -> (SchemaRef, bool) {
     // The type of a predicted class is decided when the target is fitted.
     let (outputs, is_complete) = match job.train.as_ref().map(task_of) {
         Some(PredictionTask::Regression | PredictionTask::Ranking) => (vec![("prediction", DataType::Float64)], true),
@@ -85,13 +86,13 @@ fn columns_before_training(job: &Job, section: &PredictSection, rows: &Schema) -
         Some(PredictionTask::Cluster) => (vec![("cluster", DataType::Int32), ("distance", DataType::Float64)], true),
         None => (Vec::new(), false),
     };
-    let mut fields = select(rows, job.columns.key.iter().chain(&section.keep));
+    let mut fields = select_fields(input_schema, job.columns.key.iter().chain(&section.keep));
     fields.extend(outputs.into_iter().map(|(name, data_type)| Field::new(name, data_type, true)));
     (Arc::new(Schema::new(fields)), is_complete && section.details == PredictionDetails::default())
 }
 
 /// Returns the named columns that the rows have, each once.
-fn select<'n>(rows: &Schema, names: impl Iterator<Item = &'n String>) -> Vec<Field> {
+fn select_fields<'n>(schema: &Schema, names: impl Iterator<Item = &'n String>) -> Vec<Field> {
     let names: Vec<&String> = names.collect();
-    rows.fields().iter().filter(|field| names.contains(&field.name())).map(|field| Field::clone(field)).collect()
+    schema.fields().iter().filter(|field| names.contains(&field.name())).map(|field| Field::clone(field)).collect()
 }

@@ -11,7 +11,7 @@ use sheaf_records::error::ExecutionError;
 use super::{check_features, static_errors};
 
 /// Checks the search of a job, if it has one.
-pub fn check(job: &Job, planned: &DatasetPlan) -> Result<(), ExecutionError> {
+pub fn check(job: &Job, dataset_plan: &DatasetPlan) -> Result<(), ExecutionError> {
     let Some(tune) = &job.tune else { return Ok(()) };
     if job.train.is_none() || tune.learners.is_empty() || !(1..=MAX_TRIALS).contains(&tune.trials) {
         return Err(JobError::at("tune", format!("a search requires a learner and between 1 and {MAX_TRIALS} trials")).into());
@@ -20,19 +20,19 @@ pub fn check(job: &Job, planned: &DatasetPlan) -> Result<(), ExecutionError> {
         // An invalid combination of values is not an error here. It becomes a failed trial.
         let trial_job = job.with_candidate(candidate).ok()?;
         let feature_error = || {
-            PipelineFitter::new(&trial_job, &planned.schema)
-                .map_or_else(|errors| errors.into_iter().next(), |fitting| check_features(&trial_job, &fitting))
+            PipelineFitter::new(&trial_job, &dataset_plan.schema)
+                .map_or_else(|errors| errors.into_iter().next(), |fitter| check_features(&trial_job, &fitter))
         };
         let error = static_errors(&trial_job).into_iter().next().or_else(feature_error)?;
         Some(JobError { path, ..error })
     };
     let with_defaults = |learner: usize| SearchCandidate { learner, ..SearchCandidate::default() };
     let mut errors: Vec<JobError> =
-        (0..tune.learners.len()).filter_map(|at| check_candidate(&with_defaults(at), format!("train[{at}]"))).collect();
-    for (at, axis) in tune.space.iter().enumerate().filter(|(_, axis)| axis.path.starts_with("features.")) {
+        (0..tune.learners.len()).filter_map(|index| check_candidate(&with_defaults(index), format!("train[{index}]"))).collect();
+    for (index, axis) in tune.space.iter().enumerate().filter(|(_, axis)| axis.path.starts_with("features.")) {
         let mut values = axis.domain.boundary_values().into_iter();
         errors.extend(
-            values.find_map(|value| check_candidate(&with_defaults(0).with_value(axis, value), format!("tune.space[{at}]"))),
+            values.find_map(|value| check_candidate(&with_defaults(0).with_value(axis, value), format!("tune.space[{index}]"))),
         );
     }
     if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }

@@ -18,57 +18,58 @@ use sheaf_storage::stores::StoreRegistry;
 
 /// Returns an error for each output directory that the job may not write or replace.
 pub async fn check_output_directories(stores: &StoreRegistry, job: &Job) -> Vec<JobError> {
-    let all = [
+    let outputs = [
         ("predict", "predict.to", job.predict.as_ref().map(|section| (&section.to, section.mode, section.format))),
         ("prepared", "write.prepared", job.write.prepared.as_ref().map(|to| (to, job.write.mode, job.write.format))),
         ("features", "write.features", job.write.features.as_ref().map(|to| (to, job.write.mode, job.write.format))),
     ];
     let mut errors = Vec::new();
-    for (section, path, output) in all {
+    for (section, path, output) in outputs {
         let Some((to, mode, format)) = output else { continue };
         // Only the same section of the same job may replace an output.
-        let target = OutputTarget { to: to.clone(), mode, format, writer: output_owner(job, section), token: String::new() };
-        if let Err(fault) = target.check(stores).await {
-            errors.push(match fault.errors.into_iter().next() {
+        let target =
+            OutputTarget { location: to.clone(), mode, format, writer: output_owner(job, section), token: String::new() };
+        if let Err(failure) = target.check(stores).await {
+            errors.push(match failure.errors.into_iter().next() {
                 Some(error) => JobError { path: path.to_owned(), ..error },
-                None => JobError::at(path, fault.message),
+                None => JobError::at(path, failure.message),
             });
         }
     }
     errors
 }
 
-/// Plans the rows that the `predict` section scores, with the read options used in training (`trained`).
+/// Plans the rows that the `predict` section scores, with the read options of `training_plan`.
 ///
 /// Fails if they lack a column that the model reads.
 pub async fn plan_scored(
     stores: &StoreRegistry,
     job: &Job,
     section: &PredictSection,
-    trained: &DatasetPlan,
+    training_plan: &DatasetPlan,
     columns: &[ColumnUse],
     now_ns: i64,
 ) -> Result<DatasetPlan, ExecutionError> {
-    let job = &scoring_job(job, trained);
-    let planned = plan_rows(stores, job, section, now_ns).await?;
+    let job = &scoring_job(job, training_plan);
+    let scoring_plan = plan_rows(stores, job, section, now_ns).await?;
     let features = columns.iter().filter(|c| c.used && is_feature(c));
-    let read: Vec<&str> = features.map(|c| c.name.as_str()).collect();
-    check_scoring_columns(&planned, &read, job, section).map_err(ExecutionError::job)?;
-    Ok(planned)
+    let input_columns: Vec<&str> = features.map(|c| c.name.as_str()).collect();
+    check_scoring_columns(&scoring_plan, &input_columns, job, section).map_err(ExecutionError::job)?;
+    Ok(scoring_plan)
 }
 
-/// Returns a training job as its `predict` section uses it: new tables are read like those of training (`trained`).
+/// Returns a training job as its `predict` section uses it: new tables are read like those of `training_plan`.
 ///
 /// The section is planned before and after training, and both plans must agree. The feature columns are therefore taken
 /// from the job, not from the fitted model.
-pub fn scoring_job(job: &Job, trained: &DatasetPlan) -> Job {
-    let read = read_options::table_read_options(job, &trained.dataset);
-    let used: HashSet<String> = match PipelineFitter::new(job, &trained.schema) {
-        Ok(fitting) => {
-            fitting.roles().into_iter().filter(|column| column.used && is_feature(column)).map(|column| column.name).collect()
+pub fn scoring_job(job: &Job, training_plan: &DatasetPlan) -> Job {
+    let table_options = read_options::table_read_options(job, &training_plan.dataset);
+    let feature_names: HashSet<String> = match PipelineFitter::new(job, &training_plan.schema) {
+        Ok(fitter) => {
+            fitter.roles().into_iter().filter(|column| column.used && is_feature(column)).map(|column| column.name).collect()
         }
         // A warm start takes its feature steps from the earlier model, so the job's own need not fit the columns.
-        Err(_) => trained
+        Err(_) => training_plan
             .dataset
             .columns
             .iter()
@@ -76,10 +77,10 @@ pub fn scoring_job(job: &Job, trained: &DatasetPlan) -> Job {
             .filter(|name| Some(name) != job.columns.target.as_ref())
             .collect(),
     };
-    let features = trained.dataset.columns.iter().filter(|column| used.contains(&column.name));
+    let features = training_plan.dataset.columns.iter().filter(|column| feature_names.contains(&column.name));
     let features: Vec<(String, String)> = features.map(|column| (column.name.clone(), column.kind.clone())).collect();
-    let mut job = read_options::with_training_read_options(job.clone(), &read);
-    set_input(&mut job, &read, &features, LabelUse::Optional);
+    let mut job = read_options::with_training_read_options(job.clone(), &table_options);
+    set_input(&mut job, &table_options, &features, LabelUse::Optional);
     job
 }
 
@@ -110,15 +111,20 @@ pub async fn plan_rows(
 }
 
 /// Checks that the rows have the model's input columns, the key columns and the columns in `keep`.
-fn check_scoring_columns(planned: &DatasetPlan, read: &[&str], job: &Job, section: &PredictSection) -> Result<(), Vec<JobError>> {
-    let names: Vec<&str> = planned.dataset.columns.iter().map(|c| c.name.as_str()).collect();
-    let at = if section.from.is_some() { "predict.from" } else { "predict" };
-    let read = read.iter().map(|name| (at, *name, format!("the model reads column `{name}`")));
-    let key = job.columns.key.iter().map(|name| (at, name.as_str(), format!("the key includes column `{name}`")));
+fn check_scoring_columns(
+    scoring_plan: &DatasetPlan,
+    input_columns: &[&str],
+    job: &Job,
+    section: &PredictSection,
+) -> Result<(), Vec<JobError>> {
+    let names: Vec<&str> = scoring_plan.dataset.columns.iter().map(|c| c.name.as_str()).collect();
+    let source_path = if section.from.is_some() { "predict.from" } else { "predict" };
+    let input_columns = input_columns.iter().map(|name| (source_path, *name, format!("the model reads column `{name}`")));
+    let key = job.columns.key.iter().map(|name| (source_path, name.as_str(), format!("the key includes column `{name}`")));
     let keep = section.keep.iter().map(|name| ("predict.keep", name.as_str(), format!("`keep` lists column `{name}`")));
     let mut errors = Vec::new();
-    for (path, name, what) in read.chain(key).chain(keep).filter(|(_, name, _)| !names.contains(name)) {
-        let error = JobError::at(path, format!("{what}, which is missing from the rows to score"));
+    for (path, name, requirement) in input_columns.chain(key).chain(keep).filter(|(_, name, _)| !names.contains(name)) {
+        let error = JobError::at(path, format!("{requirement}, which is missing from the rows to score"));
         errors.push(error.hint(suggest_name(name, names.iter().copied(), "available columns:")));
     }
     if errors.is_empty() { Ok(()) } else { Err(errors) }

@@ -36,7 +36,7 @@ pub async fn plan_with(
     let to_resolve = pinned_model.as_ref().map_or_else(|| reference.to_owned(), ModelId::pinned_reference);
     let record = match sources.registry.resolve(&to_resolve).await {
         Ok(record) => record,
-        Err(RegistryError::Store(fault)) => return Err(fault),
+        Err(RegistryError::Store(store_error)) => return Err(store_error),
         Err(other) => {
             errors.push(JobError::at(ERROR_PATH, other.to_string()));
             return Err(ExecutionError::job(errors));
@@ -45,44 +45,48 @@ pub async fn plan_with(
     let artifact = ModelArtifact::load(sources.documents, &record.artifact, &record.sha256).await?;
     errors.extend(job.train.iter().flat_map(|train| check_learner(train, &record, &artifact, reference)));
     errors.extend(check_columns(job, &record, &artifact, reference));
-    let planned = match plan(job, sources.stores, now_ns).await {
-        Ok(planned) => planned,
+    let dataset_plan = match plan(job, sources.stores, now_ns).await {
+        Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
             errors.insert(0, error);
             return Err(ExecutionError::job(errors));
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(check_errors(sources.stores, job, &planned, now_ns).await?);
-    match PipelineFitter::with_fitted_pipeline(job, &planned.schema, &artifact.pipeline) {
-        Ok(fitting) => errors.extend(check_features(job, &fitting)),
-        Err(more) => errors.extend(more),
+    errors.extend(check_errors(sources.stores, job, &dataset_plan, now_ns).await?);
+    match PipelineFitter::with_fitted_pipeline(job, &dataset_plan.schema, &artifact.pipeline) {
+        Ok(fitter) => errors.extend(check_features(job, &fitter)),
+        Err(feature_errors) => errors.extend(feature_errors),
     }
     if errors.is_empty() {
-        errors.extend(check_input_columns(sources, job, &artifact, &planned, now_ns).err());
+        errors.extend(check_input_columns(sources, job, &artifact, &dataset_plan, now_ns).err());
     }
     if !errors.is_empty() {
         return Err(ExecutionError::job(errors));
     }
-    super::evaluation::check(sources, job, artifact.model.task(), &planned).await?;
-    let columns = describe_column_use(&artifact, &planned);
-    let scored = match &job.predict {
-        Some(section) => Some(sections::plan_scored(sources.stores, job, section, &planned, &columns, now_ns).await?),
+    super::evaluation::check(sources, job, artifact.model.task(), &dataset_plan).await?;
+    let columns = describe_column_use(&artifact, &dataset_plan);
+    let scoring_plan = match &job.predict {
+        Some(section) => Some(sections::plan_scored(sources.stores, job, section, &dataset_plan, &columns, now_ns).await?),
         None => None,
     };
-    let plan = describe_plan(job, &planned, columns, scored);
-    Ok(ValidatedJobPlan { earlier: Some(ModelId::from_record(reference, &record)), planned: Some(planned), ..plan })
+    let plan = describe_plan(job, &dataset_plan, columns, scoring_plan);
+    Ok(ValidatedJobPlan {
+        warm_start_model: Some(ModelId::from_record(reference, &record)),
+        dataset_plan: Some(dataset_plan),
+        ..plan
+    })
 }
 
 /// Returns an error unless the job's learner and parameters can continue the earlier model.
 fn check_learner(train: &TrainSpec, record: &ModelRecord, artifact: &ModelArtifact, reference: &str) -> Option<JobError> {
-    let before = record.job.train.as_ref();
-    let algorithm = before.map_or("no algorithm", |before| before.algorithm.as_str());
+    let previous_train = record.job.train.as_ref();
+    let algorithm = previous_train.map_or("no algorithm", |previous_train| previous_train.algorithm.as_str());
     if algorithm != train.algorithm || !matches!(artifact.model.base_model(), Model::Trees(_)) {
         let message = format!("{reference} was trained with `{algorithm}`, so `{}` cannot continue from it", train.algorithm);
         return Some(JobError::at(ERROR_PATH, message).hint("use a model of the same algorithm, or remove `warm_start`"));
     }
-    match warm_start::check_same_objective(&train.params, &before?.params) {
+    match warm_start::check_same_objective(&train.params, &previous_train?.params) {
         Ok(()) => None,
         Err(LearnError::Param { message, .. }) => Some(JobError::at(ERROR_PATH, format!("{reference}: {message}"))),
         Err(other) => Some(JobError::at(ERROR_PATH, format!("{reference}: {other}"))),
@@ -91,7 +95,7 @@ fn check_learner(train: &TrainSpec, record: &ModelRecord, artifact: &ModelArtifa
 
 /// Returns an error for each column role or feature setting that differs from the earlier model.
 fn check_columns(job: &Job, record: &ModelRecord, artifact: &ModelArtifact, reference: &str) -> Vec<JobError> {
-    let (current, before) = (&job.columns, &record.job.columns);
+    let (current, previous) = (&job.columns, &record.job.columns);
     let target = artifact.pipeline.target.as_ref().map(|target| &target.column);
     let mut errors = Vec::new();
     let mut reject = |path: &str, message: String| errors.push(JobError::at(path, message));
@@ -116,9 +120,9 @@ fn check_columns(job: &Job, record: &ModelRecord, artifact: &ModelArtifact, refe
     // Unchanged settings may be repeated, so that the model's original job file can be rerun with `warm_start`.
     let changed = [
         ("features", !job.features.is_empty() && job.features != record.job.features),
-        ("columns.positive", current.positive.is_some() && current.positive != before.positive),
-        ("columns.categorical", !current.categorical.is_empty() && current.categorical != before.categorical),
-        ("columns.ignore", !current.ignore.is_empty() && current.ignore != before.ignore),
+        ("columns.positive", current.positive.is_some() && current.positive != previous.positive),
+        ("columns.categorical", !current.categorical.is_empty() && current.categorical != previous.categorical),
+        ("columns.ignore", !current.ignore.is_empty() && current.ignore != previous.ignore),
     ];
     for (path, _) in changed.into_iter().filter(|(_, changed)| *changed) {
         reject(

@@ -46,24 +46,26 @@ fn tree_height(shards: u32) -> u32 {
 /// Returns the fewest blocks that exactly cover `range`, in ascending order, in the tree with `shards` leaves.
 pub fn covering_blocks(range: Range<u32>, shards: u32) -> Vec<ShardBlock> {
     let mut blocks = Vec::new();
-    let mut at = range.start;
+    let mut start = range.start;
     let end = range.end.min(shards);
-    while at < end {
-        let mut level = if at == 0 { tree_height(shards) } else { at.trailing_zeros().min(tree_height(shards)) };
+    while start < end {
+        // The largest block that can start here is limited by the alignment of the start, which is its number of
+        // trailing zero bits.
+        let mut level = if start == 0 { tree_height(shards) } else { start.trailing_zeros().min(tree_height(shards)) };
         // Shrink the largest aligned block until it fits. The loop terminates because a level-0 block is one shard.
-        while (ShardBlock { level, index: block_index(at, level) }).range(shards).end > end {
+        while (ShardBlock { level, index: block_index(start, level) }).range(shards).end > end {
             level -= 1;
         }
-        let block = ShardBlock { level, index: block_index(at, level) };
-        at = block.range(shards).end;
+        let block = ShardBlock { level, index: block_index(start, level) };
+        start = block.range(shards).end;
         blocks.push(block);
     }
     blocks
 }
 
-/// Returns the index of the block at `level` that contains shard `at`.
-fn block_index(at: u32, level: u32) -> u32 {
-    (u64::from(at) >> level) as u32
+/// Returns the index of the block at `level` that contains `shard`.
+fn block_index(shard: u32, level: u32) -> u32 {
+    (u64::from(shard) >> level) as u32
 }
 
 /// The result of inserting a block into a [`ShardCoverage`].
@@ -114,6 +116,7 @@ impl ShardCoverage {
     /// Blocks are compared by their range. Blocks of different levels that cover the same shards are equal, because the
     /// leaves beyond the end of the dataset are empty.
     pub fn check(&self, range: Range<u32>, digest: u64) -> CoverageResult {
+        // Accepted ranges are disjoint, so only the last one that starts before the end of `range` needs to be checked.
         match self.accepted.range(..range.end).next_back() {
             Some((start, (end, accepted_digest))) if *start == range.start && *end == range.end => {
                 if *accepted_digest == digest {
@@ -140,16 +143,16 @@ impl ShardCoverage {
     /// Returns the uncovered parts of `range` in ascending order.
     pub fn missing(&self, range: Range<u32>) -> Vec<Range<u32>> {
         let mut gaps = Vec::new();
-        let first = self.accepted.range(..=range.start).next_back().map_or(range.start, |(_, (end, _))| *end);
-        let mut at = range.start.max(first);
-        for (start, (end, _)) in self.accepted.range(at..range.end.max(at)) {
-            if at < *start {
-                gaps.push(at..*start);
+        let previous_end = self.accepted.range(..=range.start).next_back().map_or(range.start, |(_, (end, _))| *end);
+        let mut cursor = range.start.max(previous_end);
+        for (start, (end, _)) in self.accepted.range(cursor..range.end.max(cursor)) {
+            if cursor < *start {
+                gaps.push(cursor..*start);
             }
-            at = *end;
+            cursor = *end;
         }
-        if at < range.end {
-            gaps.push(at..range.end);
+        if cursor < range.end {
+            gaps.push(cursor..range.end);
         }
         gaps
     }

@@ -208,7 +208,8 @@ pub struct PhaseRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PhaseCompletion {
     /// The end time.
-    pub at: Millis,
+    #[serde(rename = "at")]
+    pub finished_at: Millis,
     /// A reference to the stored result, or a small inline JSON document.
     pub document: String,
 }
@@ -223,7 +224,8 @@ pub struct CheckpointRecord {
     /// The state.
     pub state: CheckpointLocation,
     /// When it was committed.
-    pub at: Millis,
+    #[serde(rename = "at")]
+    pub committed_at: Millis,
 }
 
 /// The replicated record of a job.
@@ -270,14 +272,16 @@ pub struct ReplicatedState {
     /// Jobs by idempotency key.
     pub keys: BTreeMap<String, JobId>,
     /// Ended jobs ordered by end time, so that the oldest can be evicted.
-    pub ended: BTreeSet<(Millis, JobId)>,
+    #[serde(rename = "ended")]
+    pub ended_jobs: BTreeSet<(Millis, JobId)>,
     /// Largest time seen in an entry.
     pub clock: Millis,
     /// Used join tokens by digest, retained until they expire.
     pub tokens: BTreeMap<String, UsedToken>,
     /// The key-value state written by [`ClusterLogEntry::Kept`].
     #[serde(default)]
-    pub kept: BTreeMap<String, String>,
+    #[serde(rename = "kept")]
+    pub key_values: BTreeMap<String, String>,
 }
 
 /// A join token that was used.
@@ -297,7 +301,8 @@ pub enum LogEntryReply {
         /// The job's ID. If the idempotency key was already registered, this is the ID of the earlier job.
         job: JobId,
         /// Whether this entry created the job.
-        fresh: bool,
+        #[serde(rename = "fresh")]
+        is_new: bool,
     },
     /// The entry was applied, or an identical one had been applied before.
     Ok,
@@ -336,9 +341,9 @@ impl ReplicatedState {
             ClusterLogEntry::PhaseFinished { job, number, document, now } => {
                 self.update_job(&job, now, |record, now| record.finish_phase(number, document, now))
             }
-            ClusterLogEntry::Checkpoint { job, stage, step, state, now } => {
-                self.update_job(&job, now, |record, now| record.save_checkpoint(CheckpointRecord { stage, step, state, at: now }))
-            }
+            ClusterLogEntry::Checkpoint { job, stage, step, state, now } => self.update_job(&job, now, |record, now| {
+                record.save_checkpoint(CheckpointRecord { stage, step, state, committed_at: now })
+            }),
             ClusterLogEntry::CancelRequested { job, now } => self.update_job(&job, now, |record, _| record.cancel()),
             ClusterLogEntry::JobEnded { job, outcome, now } => {
                 let reply = self.update_job(&job, now, |record, now| record.end(outcome, now))?;
@@ -348,10 +353,10 @@ impl ReplicatedState {
             ClusterLogEntry::TokenUsed { token, key, expires, now } => self.use_token(token, UsedToken { key, expires }, now),
             ClusterLogEntry::Kept { changes, now } => {
                 self.advance_clock(now);
-                for (name, text) in changes {
-                    match text {
-                        Some(text) => self.kept.insert(name, text),
-                        None => self.kept.remove(&name),
+                for (name, value) in changes {
+                    match value {
+                        Some(value) => self.key_values.insert(name, value),
+                        None => self.key_values.remove(&name),
                     };
                 }
                 Ok(LogEntryReply::Ok)
@@ -366,18 +371,18 @@ impl ReplicatedState {
     }
 
     fn index_ended_job(&mut self, job: JobId) {
-        if let Some(at) = self.jobs.get(&job).and_then(|record| record.ended) {
-            self.ended.insert((at, job));
+        if let Some(ended_at) = self.jobs.get(&job).and_then(|record| record.ended) {
+            self.ended_jobs.insert((ended_at, job));
         }
         self.evict_ended_jobs();
     }
 
     /// Evicts ended jobs that exceed the count or age limit, oldest first. Every replica evicts them at the same entry.
     fn evict_ended_jobs(&mut self) {
-        while let Some((at, _)) = self.ended.first()
-            && (self.ended.len() > MAX_ENDED_JOBS || self.clock.since(*at) > ENDED_JOB_RETENTION)
+        while let Some((ended_at, _)) = self.ended_jobs.first()
+            && (self.ended_jobs.len() > MAX_ENDED_JOBS || self.clock.since(*ended_at) > ENDED_JOB_RETENTION)
         {
-            let Some((_, job)) = self.ended.pop_first() else { return };
+            let Some((_, job)) = self.ended_jobs.pop_first() else { return };
             let key = self.jobs.remove(&job).and_then(|record| record.key);
             if let Some(key) = key.filter(|key| self.keys.get(key) == Some(&job)) {
                 self.keys.remove(&key);
@@ -401,31 +406,31 @@ impl ReplicatedState {
     ///
     /// The same public key may present the token again, so that a node can retry after a lost response. Only expired
     /// tokens are evicted, and the clock is monotonic, so an evicted token cannot be reused.
-    fn use_token(&mut self, token: String, used: UsedToken, now: Millis) -> Result<LogEntryReply, String> {
+    fn use_token(&mut self, token: String, usage: UsedToken, now: Millis) -> Result<LogEntryReply, String> {
         let now = self.advance_clock(now);
-        if used.expires <= now {
+        if usage.expires <= now {
             return Err("the join token has expired according to the cluster's clock; create a new one".to_owned());
         }
         if let Some(previous) = self.tokens.get(&token) {
-            let same = previous.key == used.key;
-            return same
+            let is_same_node = previous.key == usage.key;
+            return is_same_node
                 .then_some(LogEntryReply::Ok)
                 .ok_or("the join token has been used already and is valid only once; create a new one".to_owned());
         }
         self.tokens.retain(|_, previous| previous.expires > now);
-        self.tokens.insert(token, used);
+        self.tokens.insert(token, usage);
         Ok(LogEntryReply::Ok)
     }
 
     fn submit(&mut self, job: JobId, record: JobRecord) -> Result<LogEntryReply, String> {
-        if let Some(earlier) = record.key.as_ref().and_then(|key| self.keys.get(key)) {
-            return Ok(LogEntryReply::Submitted { job: earlier.clone(), fresh: false });
+        if let Some(existing_job) = record.key.as_ref().and_then(|key| self.keys.get(key)) {
+            return Ok(LogEntryReply::Submitted { job: existing_job.clone(), is_new: false });
         }
         if let Some(existing) = self.jobs.get(&job) {
             // A client that received no response may retry, so an identical proposal refers to the same job.
-            let same = existing.spec == record.spec && existing.key == record.key;
-            return if same {
-                Ok(LogEntryReply::Submitted { job, fresh: false })
+            let is_duplicate = existing.spec == record.spec && existing.key == record.key;
+            return if is_duplicate {
+                Ok(LogEntryReply::Submitted { job, is_new: false })
             } else {
                 Err(format!("job {job} already exists with a different specification; submit it under a new ID"))
             };
@@ -434,7 +439,7 @@ impl ReplicatedState {
             self.keys.insert(key.clone(), job.clone());
         }
         self.jobs.insert(job.clone(), record);
-        Ok(LogEntryReply::Submitted { job, fresh: true })
+        Ok(LogEntryReply::Submitted { job, is_new: true })
     }
 }
 
@@ -503,10 +508,10 @@ impl JobRecord {
                 (false, _) => Err(format!("phase {number} is {}, not {name}", existing.name)),
             };
         }
-        if let Some((last, _)) = self.phases.last_key_value()
-            && *last > number
+        if let Some((last_number, _)) = self.phases.last_key_value()
+            && *last_number > number
         {
-            return Err(format!("cannot enter phase {number} ({name}) after phase {last}; phase numbers must increase"));
+            return Err(format!("cannot enter phase {number} ({name}) after phase {last_number}; phase numbers must increase"));
         }
         self.phases.insert(number, PhaseRecord { name, entered: now, finished: None });
         Ok(())
@@ -517,7 +522,7 @@ impl JobRecord {
         let phase = self.phases.get_mut(&number).ok_or_else(|| format!("phase {number} was never entered"))?;
         match &phase.finished {
             None => {
-                phase.finished = Some(PhaseCompletion { at: now, document });
+                phase.finished = Some(PhaseCompletion { finished_at: now, document });
                 self.checkpoints.clear();
                 Ok(())
             }
@@ -526,9 +531,9 @@ impl JobRecord {
         }
     }
 
-    fn save_checkpoint(&mut self, new: CheckpointRecord) -> Result<(), String> {
+    fn save_checkpoint(&mut self, checkpoint: CheckpointRecord) -> Result<(), String> {
         self.ensure_running()?;
-        if let CheckpointLocation::Inline(bytes) = &new.state
+        if let CheckpointLocation::Inline(bytes) = &checkpoint.state
             && bytes.len() > MAX_INLINE_CHECKPOINT_BYTES
         {
             return Err(format!(
@@ -537,7 +542,7 @@ impl JobRecord {
             ));
         }
         // An earlier step may replace a later one: that happens when a leader finds the latest checkpoint corrupt.
-        self.checkpoints.insert(new.stage, new);
+        self.checkpoints.insert(checkpoint.stage, checkpoint);
         Ok(())
     }
 

@@ -29,7 +29,7 @@ use crate::placement::PlacementCache;
 use crate::poison_shards::RecentLosses;
 use crate::stage::StagePlan;
 use crate::stage_run::{SchedulingContext, StageRun};
-use crate::throughput::{PaceVerdict, first_probe_delay};
+use crate::throughput::{ThroughputVerdict, first_probe_delay};
 
 /// The scheduler state machine of one leader.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ use context;
 impl SchedulerStateMachine {
     /// Creates a scheduler without workers or jobs for the leader of `term`.
     pub fn new(options: SchedulingOptions, term: Term) -> SchedulerStateMachine {
-        let placement_cache = PlacementCache::new(options.remembered_views);
+        let placement_cache = PlacementCache::new(options.placement_cache_size);
         let jobs = JobQueue::new(NamespaceShares { weights: options.weights.clone(), limits: options.namespace_limits.clone() });
         SchedulerStateMachine {
             options,
@@ -129,12 +129,15 @@ impl SchedulerStateMachine {
                 self.handle_partial(ReportSource { worker, stage, token }, step, PartialShards::Sum(range), digest, out);
             }
             SchedulerEvent::Exchange(message) => self.handle_exchange(message, out),
-            SchedulerEvent::ShardFailed { worker, stage, token, shard, retry, is_worker_local: own, message } => {
-                let from = ReportSource { worker, stage, token };
+            SchedulerEvent::ShardFailed { worker, stage, token, shard, retry, is_worker_local, message } => {
+                let source = ReportSource { worker, stage, token };
                 // A worker-local failure excludes the worker from the job if possible. Otherwise it counts as a shard
                 // failure.
-                if !(own && self.workers.touch(worker, self.now) && self.try_exclude_worker(&from, shard, &message, out)) {
-                    self.handle_shard_failure(from, shard, retry, &message, out);
+                if !(is_worker_local
+                    && self.workers.touch(worker, self.now)
+                    && self.try_exclude_worker(&source, shard, &message, out))
+                {
+                    self.handle_shard_failure(source, shard, retry, &message, out);
                 }
             }
             SchedulerEvent::ShardsReturned { worker, stage, token, ranges } => {
@@ -160,8 +163,8 @@ impl SchedulerStateMachine {
 
     /// Replaces lost or draining workers in stages that limit their number of workers.
     fn refill_limited_stages(&mut self, out: &mut Vec<SchedulerCommand>) {
-        let limited = |(stage, run): (&StageId, &StageRun)| run.has_worker_limit().then(|| stage.clone());
-        let stages: Vec<StageId> = self.stages.iter().filter_map(limited).collect();
+        let id_if_limited = |(stage, run): (&StageId, &StageRun)| run.has_worker_limit().then(|| stage.clone());
+        let stages: Vec<StageId> = self.stages.iter().filter_map(id_if_limited).collect();
         for stage in stages {
             self.add_stage_workers(&stage, &self.all_workers(), out);
         }
@@ -276,12 +279,17 @@ impl SchedulerStateMachine {
     }
 
     /// Updates the workers' measured throughput with the verdicts from a completed step.
-    fn apply_pace_verdicts(&mut self, stage: &StageId, verdicts: Vec<(WorkerId, PaceVerdict)>, out: &mut Vec<SchedulerCommand>) {
+    fn apply_throughput_verdicts(
+        &mut self,
+        stage: &StageId,
+        verdicts: Vec<(WorkerId, ThroughputVerdict)>,
+        out: &mut Vec<SchedulerCommand>,
+    ) {
         for (worker, verdict) in verdicts {
-            if self.workers.apply_pace_verdict(worker, verdict, self.now) {
+            if self.workers.apply_throughput_verdict(worker, verdict, self.now) {
                 self.handle_weight_change(worker, out);
             }
-            if matches!(verdict, PaceVerdict::Overtaken(_))
+            if matches!(verdict, ThroughputVerdict::Overtaken(_))
                 && let Some(run) = self.stages.get_mut(stage)
             {
                 run.transfer_straggler_units(worker, &self.workers);
@@ -291,23 +299,24 @@ impl SchedulerStateMachine {
 
     /// Schedules a rebalance of the worker's stages after its measured throughput has changed.
     fn handle_weight_change(&mut self, worker: WorkerId, out: &mut Vec<SchedulerCommand>) {
-        let pace = self.workers.weight_and_pace(worker).map_or(0, |(_, pace)| pace);
+        let relative_throughput =
+            self.workers.weight_and_throughput(worker).map_or(0, |(_, relative_throughput)| relative_throughput);
         for run in self.stages.values_mut() {
             run.invalidate_layout_for(worker);
-            run.note_pace(worker, pace, context!(self, &mut *out));
+            run.note_throughput_change(worker, relative_throughput, context!(self, &mut *out));
         }
     }
 
     /// Retries a failed shard, or fails the job if the error is permanent or the attempts are used up.
     fn handle_shard_failure(
         &mut self,
-        from: ReportSource,
+        source: ReportSource,
         shard: u32,
         retry: bool,
         message: &str,
         out: &mut Vec<SchedulerCommand>,
     ) {
-        let ReportSource { worker, stage, token } = from;
+        let ReportSource { worker, stage, token } = source;
         if !self.workers.touch(worker, self.now) {
             return;
         }
@@ -315,15 +324,17 @@ impl SchedulerStateMachine {
         if run.handle_prepare_failure(worker, token, message, context!(self, &mut *out)) {
             return;
         }
-        let Some(failed) = run.step.as_mut().and_then(|step| step.record_failure(worker, token, shard, self.now)) else { return };
-        if retry && failed.attempts < self.options.max_attempts {
-            if failed.missing {
+        let Some(failure) = run.step.as_mut().and_then(|step| step.record_failure(worker, token, shard, self.now)) else {
+            return;
+        };
+        if retry && failure.attempts < self.options.max_attempts {
+            if failure.needs_reassignment {
                 run.retry(shard, worker, message, context!(self, &mut *out));
             }
             self.finish_drains(out);
             return;
         }
-        let attempts = match failed.attempts {
+        let attempts = match failure.attempts {
             1 => format!("on worker {worker}"),
             attempts => format!("{attempts} times, most recently on worker {worker}"),
         };
@@ -331,8 +342,8 @@ impl SchedulerStateMachine {
         self.fail_job_with_shard(&stage.job.clone(), FailKind::Data, message, Some((stage, shard)), out);
     }
 
-    fn handle_returned_shards(&mut self, from: ReportSource, ranges: &[Range<u32>], out: &mut Vec<SchedulerCommand>) {
-        let ReportSource { worker, stage, token } = from;
+    fn handle_returned_shards(&mut self, source: ReportSource, ranges: &[Range<u32>], out: &mut Vec<SchedulerCommand>) {
+        let ReportSource { worker, stage, token } = source;
         if !self.workers.touch(worker, self.now) {
             return;
         }
@@ -352,8 +363,8 @@ impl SchedulerStateMachine {
     }
 
     fn close_stages(&mut self, job: &JobId, out: &mut Vec<SchedulerCommand>) {
-        let number = |number| StageId { job: job.clone(), number };
-        let stages: Vec<StageId> = self.stages.range(number(0)..=number(u32::MAX)).map(|(stage, _)| stage.clone()).collect();
+        let stage_id = |stage_id| StageId { job: job.clone(), number: stage_id };
+        let stages: Vec<StageId> = self.stages.range(stage_id(0)..=stage_id(u32::MAX)).map(|(stage, _)| stage.clone()).collect();
         for stage in stages {
             self.close_stage(&stage, out);
         }
@@ -371,9 +382,12 @@ impl SchedulerStateMachine {
         for worker in timed_out {
             self.handle_worker_loss(worker, &format!("it was silent for {timeout} ms"), out);
         }
-        let after = self.options.pace_recovery;
-        let step = self.stages.values().filter(|run| run.has_step_in_progress()).filter_map(StageRun::typical_step_time).max();
-        for worker in self.workers.recover_slow_workers(first_probe_delay(step, after), after, self.now) {
+        let recovery_delay = self.options.max_probe_interval;
+        let max_step_time =
+            self.stages.values().filter(|run| run.has_step_in_progress()).filter_map(StageRun::typical_step_time).max();
+        for worker in
+            self.workers.recover_slow_workers(first_probe_delay(max_step_time, recovery_delay), recovery_delay, self.now)
+        {
             self.handle_weight_change(worker, out);
         }
         self.readmit_excluded_workers(out);
@@ -382,8 +396,8 @@ impl SchedulerStateMachine {
             run.speculate_on_stragglers(context!(self, &mut *out));
         }
         for job in self.jobs.expire(self.now) {
-            let why = self.waiting(&job).map_or_else(String::new, |waiting| format!(": the job {waiting}"));
-            self.fail_job(&job, FailKind::Deadline, format!("deadline passed{why}"), out);
+            let reason_suffix = self.waiting(&job).map_or_else(String::new, |waiting| format!(": the job {waiting}"));
+            self.fail_job(&job, FailKind::Deadline, format!("deadline passed{reason_suffix}"), out);
         }
     }
 }

@@ -82,9 +82,9 @@ impl Step {
 }
 
 impl Millis {
-    /// Returns this time plus `span`, saturating on overflow.
-    pub fn plus(self, span: Millis) -> Self {
-        Self(self.0.saturating_add(span.0))
+    /// Returns this time plus `duration`, saturating on overflow.
+    pub fn plus(self, duration: Millis) -> Self {
+        Self(self.0.saturating_add(duration.0))
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.

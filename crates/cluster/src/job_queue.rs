@@ -67,8 +67,8 @@ struct JobList<'a>(&'a [JobId]);
 
 impl fmt::Display for JobList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named: Vec<_> = self.0.iter().take(MAX_LISTED_JOBS).map(|job| job.0.as_str()).collect();
-        f.write_str(&named.join(", "))?;
+        let listed_ids: Vec<_> = self.0.iter().take(MAX_LISTED_JOBS).map(|job| job.0.as_str()).collect();
+        f.write_str(&listed_ids.join(", "))?;
         match self.0.len().saturating_sub(MAX_LISTED_JOBS) {
             0 => Ok(()),
             1 => f.write_str(" and 1 other"),
@@ -107,7 +107,7 @@ impl fmt::Display for WaitReason {
                 match *draining {
                     0 => Ok(()),
                     1 => f.write_str(", 1 worker is draining"),
-                    several => write!(f, ", {several} workers are draining"),
+                    count => write!(f, ", {count} workers are draining"),
                 }
             }
             WaitReason::Preparing { stage, workers } => {
@@ -115,10 +115,10 @@ impl fmt::Display for WaitReason {
                 write!(f, "waits for workers to get ready: {} {verb} {stage}", pluralize(*workers, "worker"))
             }
             WaitReason::Isolation { stage, shards } => {
-                let how = if *shards == 1 { "is computed alone" } else { "are computed one at a time" };
+                let isolation_text = if *shards == 1 { "is computed alone" } else { "are computed one at a time" };
                 write!(
                     f,
-                    "waits for a free worker: {} of {stage} may have crashed other workers and {how}",
+                    "waits for a free worker: {} of {stage} may have crashed other workers and {isolation_text}",
                     pluralize(*shards, "shard")
                 )
             }
@@ -146,12 +146,15 @@ pub(crate) struct JobSchedulingInfo {
 enum QueueState {
     Queued,
     Running,
-    Ending { started: bool },
+    /// The job is being stopped. It holds a slot only if it had started.
+    Ending {
+        started: bool,
+    },
 }
 
 #[derive(Debug, Clone)]
 struct QueueEntry {
-    ticket: JobSchedulingInfo,
+    info: JobSchedulingInfo,
     state: QueueState,
 }
 
@@ -178,15 +181,15 @@ impl JobQueue {
     }
 
     /// Adds a job to the queue. Does nothing if the job is already known.
-    pub fn enqueue(&mut self, id: JobId, ticket: JobSchedulingInfo) {
+    pub fn enqueue(&mut self, id: JobId, info: JobSchedulingInfo) {
         if self.jobs.contains_key(&id) {
             return;
         }
-        if let Some(deadline) = ticket.deadline {
+        if let Some(deadline) = info.deadline {
             self.deadlines.insert((deadline, id.clone()));
         }
         self.queued.insert(id.clone());
-        self.jobs.insert(id, QueueEntry { ticket, state: QueueState::Queued });
+        self.jobs.insert(id, QueueEntry { info, state: QueueState::Queued });
     }
 
     /// Starts and returns the next eligible job, if fewer than `limit` slots are in use.
@@ -194,24 +197,24 @@ impl JobQueue {
         if self.used_slots >= limit {
             return None;
         }
-        let allowed = |id: &&JobId| self.jobs.get(id).is_some_and(|job| self.reached_limit(&job.ticket.namespace).is_none());
-        let id = self.queued.iter().filter(allowed).min_by_key(|id| self.sort_key(id))?.clone();
+        let is_below_limit = |id: &&JobId| self.jobs.get(id).is_some_and(|job| self.reached_limit(&job.info.namespace).is_none());
+        let id = self.queued.iter().filter(is_below_limit).min_by_key(|id| self.sort_key(id))?.clone();
         self.queued.remove(&id);
         let job = self.jobs.get_mut(&id)?;
         job.state = QueueState::Running;
         self.used_slots += 1;
-        *self.used_slots_by_namespace.entry(job.ticket.namespace.clone()).or_default() += 1;
+        *self.used_slots_by_namespace.entry(job.info.namespace.clone()).or_default() += 1;
         Some(id)
     }
 
     /// Returns the job's sort key. The job with the smallest key starts first.
     fn sort_key<'a>(&'a self, id: &'a JobId) -> impl Ord + 'a {
         self.jobs.get(id).map(|job| {
-            let ticket = &job.ticket;
-            let weight = self.shares.weights.get(&ticket.namespace).copied().unwrap_or(1).max(1);
+            let info = &job.info;
+            let weight = self.shares.weights.get(&info.namespace).copied().unwrap_or(1).max(1);
             // Running jobs per unit of weight, in fixed point.
-            let share = ((self.slots_used_by(&ticket.namespace) as u64) << 32) / u64::from(weight);
-            (share, Reverse(ticket.priority), ticket.submitted, id)
+            let share = ((self.slots_used_by(&info.namespace) as u64) << 32) / u64::from(weight);
+            (share, Reverse(info.priority), info.submitted, id)
         })
     }
 
@@ -246,15 +249,15 @@ impl JobQueue {
     pub fn remove(&mut self, id: &JobId) {
         let Some(job) = self.jobs.remove(id) else { return };
         self.queued.remove(id);
-        if let Some(deadline) = job.ticket.deadline {
+        if let Some(deadline) = job.info.deadline {
             self.deadlines.remove(&(deadline, id.clone()));
         }
         if job.has_slot() {
             self.used_slots -= 1;
-            if let Some(share) = self.used_slots_by_namespace.get_mut(&job.ticket.namespace) {
-                *share -= 1;
-                if *share == 0 {
-                    self.used_slots_by_namespace.remove(&job.ticket.namespace);
+            if let Some(slot_count) = self.used_slots_by_namespace.get_mut(&job.info.namespace) {
+                *slot_count -= 1;
+                if *slot_count == 0 {
+                    self.used_slots_by_namespace.remove(&job.info.namespace);
                 }
             }
         }
@@ -270,16 +273,17 @@ impl JobQueue {
     }
 
     /// Returns the reason why a queued job has not started, or `None` if it is not queued.
-    pub fn wait_reason(&self, id: &JobId, slots: usize) -> Option<WaitReason> {
+    pub fn wait_reason(&self, id: &JobId, max_slots: usize) -> Option<WaitReason> {
         self.queued.get(id)?;
-        let namespace = &self.jobs.get(id)?.ticket.namespace;
-        if let Some(limit) = self.reached_limit(namespace).filter(|_| self.used_slots < slots) {
+        let namespace = &self.jobs.get(id)?.info.namespace;
+        // Report the namespace's limit only if a slot is free, because then it is the only obstacle.
+        if let Some(limit) = self.reached_limit(namespace).filter(|_| self.used_slots < max_slots) {
             return Some(WaitReason::NamespaceLimit { namespace: namespace.clone(), limit });
         }
         let mut ahead = self.queue();
         ahead.truncate(ahead.iter().position(|other| other == id)?);
         // A job whose namespace is at its limit cannot start first, even if it is earlier in the queue.
-        ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.reached_limit(&job.ticket.namespace).is_none()));
+        ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.reached_limit(&job.info.namespace).is_none()));
         Some(WaitReason::Queued { ahead, running: self.running() })
     }
 

@@ -60,23 +60,23 @@ struct Lease {
 impl Lease {
     /// Returns whether the lease includes all of `range`.
     fn includes(&self, range: &Range<u32>) -> bool {
-        let at = self.ranges.partition_point(|held| held.end <= range.start);
-        self.ranges.get(at).is_some_and(|held| held.start <= range.start && range.end <= held.end)
+        let index = self.ranges.partition_point(|leased| leased.end <= range.start);
+        self.ranges.get(index).is_some_and(|leased| leased.start <= range.start && range.end <= leased.end)
     }
 
     /// Returns the parts of `range` that the lease includes.
     fn intersect(&self, range: &Range<u32>) -> Vec<Range<u32>> {
-        let at = self.ranges.partition_point(|held| held.end <= range.start);
-        let held = self.ranges[at..].iter().take_while(|held| held.start < range.end);
-        held.map(|held| held.start.max(range.start)..held.end.min(range.end)).collect()
+        let index = self.ranges.partition_point(|leased| leased.end <= range.start);
+        let leased = self.ranges[index..].iter().take_while(|leased| leased.start < range.end);
+        leased.map(|leased| leased.start.max(range.start)..leased.end.min(range.end)).collect()
     }
 
     /// Removes `range`, which the lease must include.
     fn remove(&mut self, range: &Range<u32>) {
-        let at = self.ranges.partition_point(|held| held.end <= range.start);
-        let held = self.ranges[at].clone();
-        let parts = [held.start..range.start, range.end..held.end];
-        self.ranges.splice(at..=at, parts.into_iter().filter(|part| !part.is_empty()));
+        let index = self.ranges.partition_point(|leased| leased.end <= range.start);
+        let leased = self.ranges[index].clone();
+        let parts = [leased.start..range.start, range.end..leased.end];
+        self.ranges.splice(index..=index, parts.into_iter().filter(|part| !part.is_empty()));
     }
 }
 
@@ -86,8 +86,9 @@ struct WorkerLeases {
     leases: Vec<Lease>,
     /// Number of shards that the worker has yet to deliver.
     outstanding: u32,
-    /// Total number of shards assigned to the worker. `delivered` counts those that were accepted from it.
+    /// Total number of shards assigned to the worker.
     granted: u32,
+    /// Number of shards that were accepted from the worker.
     delivered: u32,
     /// The time of the worker's first assignment.
     first_assigned: Millis,
@@ -106,17 +107,17 @@ impl WorkerLeases {
     }
 }
 
-/// A range of shards that is outstanding on two workers: the original one (`first`) and the speculative one (`second`).
+/// A range of shards that is outstanding on two workers: the original one and the speculative one.
 #[derive(Debug, Clone, Copy)]
 struct SpeculativeRange {
     end: u32,
-    first: WorkerId,
-    second: WorkerId,
+    original: WorkerId,
+    speculative: WorkerId,
 }
 
 impl SpeculativeRange {
     fn involves(&self, worker: WorkerId) -> bool {
-        self.first == worker || self.second == worker
+        self.original == worker || self.speculative == worker
     }
 }
 
@@ -125,7 +126,7 @@ impl SpeculativeRange {
 struct ShardAttempts {
     failures: u32,
     workers: BTreeSet<WorkerId>,
-    suspicion: ShardLossHistory,
+    loss_history: ShardLossHistory,
 }
 
 /// The shards that were outstanding on a worker when they were revoked from it.
@@ -143,15 +144,16 @@ pub(crate) struct FailedAttempt {
     /// Number of failed attempts so far.
     pub attempts: u32,
     /// Whether the shard is no longer outstanding on any worker and must be reassigned.
-    pub missing: bool,
+    pub needs_reassignment: bool,
 }
 
 /// The progress and timings of one worker in a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WorkerStepStats {
     pub worker: WorkerId,
-    /// Total number of shards assigned to the worker. `delivered` counts those that were accepted from it.
+    /// Total number of shards assigned to the worker.
     pub granted: u32,
+    /// Number of shards that were accepted from the worker.
     pub delivered: u32,
     /// The time of the worker's first assignment.
     pub first_assigned: Millis,
@@ -228,22 +230,22 @@ pub(crate) struct StepRun {
     speculative: BTreeMap<u32, SpeculativeRange>,
     attempts: BTreeMap<u32, ShardAttempts>,
     /// Uncovered shards that are not assigned to any worker.
-    waiting: Vec<Range<u32>>,
-    /// Suspected poison shards that are waiting to run in isolation. They are not included in `waiting`.
+    deferred: Vec<Range<u32>>,
+    /// Suspected poison shards that are waiting to run in isolation. They are not included in `deferred`.
     pending_isolation: BTreeSet<u32>,
 }
 
 impl StepRun {
-    pub fn new(step: Step, shards: u32, begun: Millis) -> Self {
+    pub fn new(step: Step, shards: u32, started_at: Millis) -> Self {
         Self {
             step,
-            started_at: begun,
+            started_at,
             shards,
             coverage: ShardCoverage::new(shards),
             worker_leases: BTreeMap::new(),
             speculative: BTreeMap::new(),
             attempts: BTreeMap::new(),
-            waiting: Vec::new(),
+            deferred: Vec::new(),
             pending_isolation: BTreeSet::new(),
         }
     }
@@ -257,21 +259,21 @@ impl StepRun {
     }
 
     pub fn outstanding_shards(&self, worker: WorkerId) -> u32 {
-        self.worker_leases.get(&worker).map_or(0, |holding| holding.outstanding)
+        self.worker_leases.get(&worker).map_or(0, |entry| entry.outstanding)
     }
 
     pub fn busy_workers(&self) -> usize {
-        self.worker_leases.values().filter(|holding| holding.outstanding > 0).count()
+        self.worker_leases.values().filter(|entry| entry.outstanding > 0).count()
     }
 
     /// Returns the number of uncovered shards that are not assigned to any worker.
     pub fn unassigned_shards(&self) -> u32 {
-        count_shards(&self.waiting) + self.pending_isolation.len() as u32
+        count_shards(&self.deferred) + self.pending_isolation.len() as u32
     }
 
     /// Leases `ranges` to the worker. The shards must be uncovered and, except for speculative leases, unassigned.
     pub fn grant(&mut self, worker: WorkerId, token: FencingToken, ranges: Vec<Range<u32>>, now: Millis) {
-        let fresh = || WorkerLeases {
+        let new_entry = || WorkerLeases {
             leases: Vec::new(),
             outstanding: 0,
             granted: 0,
@@ -280,7 +282,7 @@ impl StepRun {
             last_assigned: now,
             finished_at: None,
         };
-        let entry = self.worker_leases.entry(worker).or_insert_with(fresh);
+        let entry = self.worker_leases.entry(worker).or_insert_with(new_entry);
         let shards = count_shards(&ranges);
         entry.outstanding += shards;
         entry.granted += shards;
@@ -290,37 +292,38 @@ impl StepRun {
 
     /// Grants a speculative lease. Each range is paired with its original worker, which must be its only holder so far.
     pub fn grant_speculative(&mut self, worker: WorkerId, token: FencingToken, ranges: &[(WorkerId, Range<u32>)], now: Millis) {
-        for (first, range) in ranges {
-            self.speculative.insert(range.start, SpeculativeRange { end: range.end, first: *first, second: worker });
+        for (original, range) in ranges {
+            self.speculative.insert(range.start, SpeculativeRange { end: range.end, original: *original, speculative: worker });
         }
-        let mut joined = Vec::new();
-        ranges.iter().for_each(|(_, range)| push_merged(&mut joined, range.clone()));
-        self.grant(worker, token, joined, now);
+        let mut merged_ranges = Vec::new();
+        ranges.iter().for_each(|(_, range)| push_merged(&mut merged_ranges, range.clone()));
+        self.grant(worker, token, merged_ranges, now);
     }
 
     /// Validates a block, and marks its shards as covered if it is accepted.
     pub fn submit_block(
         &mut self,
-        from: (WorkerId, FencingToken),
+        sender: (WorkerId, FencingToken),
         term: Term,
         block: ShardBlock,
         digest: u64,
         now: Millis,
     ) -> PartialVerdict {
+        // Map an invalid block to an empty range, which `submit_range` rejects.
         let range = if block.is_valid_for(self.shards) { block.range(self.shards) } else { 0..0 };
-        self.submit_range(from, term, range, digest, now)
+        self.submit_range(sender, term, range, digest, now)
     }
 
     /// Validates a partial over any range of shards, and marks them as covered if it is accepted.
     pub fn submit_range(
         &mut self,
-        from: (WorkerId, FencingToken),
+        sender: (WorkerId, FencingToken),
         term: Term,
         range: Range<u32>,
         digest: u64,
         now: Millis,
     ) -> PartialVerdict {
-        let (worker, token) = from;
+        let (worker, token) = sender;
         if token.term != term {
             return PartialVerdict::Reject(RejectionReason::OtherTerm { current: term });
         }
@@ -334,17 +337,17 @@ impl StepRun {
             CoverageResult::Overlaps => return self.handle_overlap(worker, token, range, now),
             CoverageResult::Fresh => {}
         }
-        if !self.lease_mut(worker, token).is_some_and(|order| order.includes(&range)) {
+        if !self.lease_mut(worker, token).is_some_and(|lease| lease.includes(&range)) {
             return PartialVerdict::Reject(RejectionReason::NotLeased);
         }
         self.coverage.insert(range.clone(), digest);
         self.reduce_outstanding(worker, range.end - range.start, now);
-        if let Some(holding) = self.worker_leases.get_mut(&worker) {
-            holding.delivered += range.end - range.start;
+        if let Some(entry) = self.worker_leases.get_mut(&worker) {
+            entry.delivered += range.end - range.start;
         }
         // The other worker of a speculative pair no longer needs to deliver these shards.
         for (part, pair) in self.take_speculative(&range) {
-            let other = if pair.first == worker { pair.second } else { pair.first };
+            let other = if pair.original == worker { pair.speculative } else { pair.original };
             self.reduce_outstanding(other, part.end - part.start, now);
         }
         // Clear the attempt history of the covered shards.
@@ -356,60 +359,61 @@ impl StepRun {
 
     fn lease_mut(&mut self, worker: WorkerId, token: FencingToken) -> Option<&mut Lease> {
         // Within a step, each of a worker's leases has a different token.
-        self.worker_leases.get_mut(&worker)?.leases.iter_mut().find(|order| order.token == token)
+        self.worker_leases.get_mut(&worker)?.leases.iter_mut().find(|lease| lease.token == token)
     }
 
     fn reduce_outstanding(&mut self, worker: WorkerId, shards: u32, now: Millis) {
-        if let Some(holding) = self.worker_leases.get_mut(&worker) {
-            holding.reduce_outstanding(shards, now);
+        if let Some(entry) = self.worker_leases.get_mut(&worker) {
+            entry.reduce_outstanding(shards, now);
         }
     }
 
     /// Removes the parts of `range` that are outstanding on two workers from the speculative ranges, and returns them
     /// in ascending order.
     fn take_speculative(&mut self, range: &Range<u32>) -> Vec<(Range<u32>, SpeculativeRange)> {
-        let mut found = Vec::new();
+        let mut overlaps = Vec::new();
         while let Some((start, pair)) = self.speculative.range(..range.end).next_back().map(|(start, pair)| (*start, *pair)) {
             if pair.end <= range.start {
                 break;
             }
             self.speculative.remove(&start);
+            // Put back the parts of the speculative range that lie outside `range`.
             if start < range.start {
                 self.speculative.insert(start, SpeculativeRange { end: range.start, ..pair });
             }
             if pair.end > range.end {
                 self.speculative.insert(range.end, pair);
             }
-            found.push((start.max(range.start)..pair.end.min(range.end), pair));
+            overlaps.push((start.max(range.start)..pair.end.min(range.end), pair));
         }
-        found.reverse();
-        found
+        overlaps.reverse();
+        overlaps
     }
 
     /// Revokes the uncovered shards in `range` that are leased to the worker under `token`.
     fn revoke_range(&mut self, worker: WorkerId, token: FencingToken, range: &Range<u32>, now: Millis) -> RevokedShards {
         let missing = self.coverage.missing(range.clone());
         let Some(lease) = self.lease_mut(worker, token) else { return RevokedShards::default() };
-        let held: Vec<Range<u32>> = missing.iter().flat_map(|part| lease.intersect(part)).collect();
-        held.iter().for_each(|part| lease.remove(part));
-        self.reduce_outstanding(worker, count_shards(&held), now);
-        let missing = held.iter().flat_map(|part| self.end_speculation(worker, part)).collect();
-        RevokedShards { outstanding: held, missing }
+        let revoked: Vec<Range<u32>> = missing.iter().flat_map(|part| lease.intersect(part)).collect();
+        revoked.iter().for_each(|part| lease.remove(part));
+        self.reduce_outstanding(worker, count_shards(&revoked), now);
+        let missing = revoked.iter().flat_map(|part| self.end_speculation(worker, part)).collect();
+        RevokedShards { outstanding: revoked, missing }
     }
 
     /// Ends speculation on `range` after it was revoked from the worker. Returns the parts that no other worker holds.
     fn end_speculation(&mut self, worker: WorkerId, range: &Range<u32>) -> Vec<Range<u32>> {
         let mut unassigned = Vec::new();
-        let mut at = range.start;
+        let mut cursor = range.start;
         for (part, pair) in self.take_speculative(range) {
             debug_assert!(pair.involves(worker), "shards are revoked only from a worker that holds them");
-            if at < part.start {
-                unassigned.push(at..part.start);
+            if cursor < part.start {
+                unassigned.push(cursor..part.start);
             }
-            at = part.end;
+            cursor = part.end;
         }
-        if at < range.end {
-            unassigned.push(at..range.end);
+        if cursor < range.end {
+            unassigned.push(cursor..range.end);
         }
         unassigned
     }
@@ -419,7 +423,7 @@ impl StepRun {
     /// If the whole block is leased to its sender, the sender will not deliver the uncovered shards separately, so they
     /// are revoked for reassignment.
     fn handle_overlap(&mut self, worker: WorkerId, token: FencingToken, range: Range<u32>, now: Millis) -> PartialVerdict {
-        let is_leased = self.lease_mut(worker, token).is_some_and(|order| order.includes(&range));
+        let is_leased = self.lease_mut(worker, token).is_some_and(|lease| lease.includes(&range));
         if !is_leased || self.coverage.missing(range.clone()).is_empty() {
             return PartialVerdict::Reject(RejectionReason::Covered);
         }
@@ -428,8 +432,8 @@ impl StepRun {
 
     /// Revokes all leases of a worker that has left the stage.
     pub fn revoke(&mut self, worker: WorkerId) -> RevokedShards {
-        let Some(holding) = self.worker_leases.remove(&worker) else { return RevokedShards::default() };
-        let ranges = holding.leases.into_iter().flat_map(|order| order.ranges);
+        let Some(entry) = self.worker_leases.remove(&worker) else { return RevokedShards::default() };
+        let ranges = entry.leases.into_iter().flat_map(|lease| lease.ranges);
         let mut uncovered: Vec<_> = ranges.flat_map(|range| self.coverage.missing(range)).collect();
         uncovered.sort_by_key(|range| range.start);
         let missing = uncovered.iter().flat_map(|range| self.end_speculation(worker, range)).collect();
@@ -449,7 +453,7 @@ impl StepRun {
         let history = self.attempts.entry(shard).or_default();
         history.failures += 1;
         history.workers.insert(worker);
-        Some(FailedAttempt { attempts: history.failures, missing: !revoked.missing.is_empty() })
+        Some(FailedAttempt { attempts: history.failures, needs_reassignment: !revoked.missing.is_empty() })
     }
 
     /// Revokes the shards in `ranges` that are outstanding on the worker under `token`. Returns those that must be
@@ -462,48 +466,52 @@ impl StepRun {
         now: Millis,
     ) -> Vec<Range<u32>> {
         let shards = self.shards;
-        let valid = ranges.iter().filter(|range| range.start < range.end && range.end <= shards);
-        let mut missing: Vec<Range<u32>> = valid.flat_map(|range| self.revoke_range(worker, token, range, now).missing).collect();
+        let valid_ranges = ranges.iter().filter(|range| range.start < range.end && range.end <= shards);
+        let mut missing: Vec<Range<u32>> =
+            valid_ranges.flat_map(|range| self.revoke_range(worker, token, range, now).missing).collect();
         missing.sort_by_key(|range| range.start);
         missing
     }
 
     /// Returns whether the shard has failed on this worker.
     pub fn failed_on(&self, shard: u32, worker: WorkerId) -> bool {
-        self.attempts.get(&shard).is_some_and(|tries| tries.workers.contains(&worker))
+        self.attempts.get(&shard).is_some_and(|attempts| attempts.workers.contains(&worker))
     }
 
     /// Records the loss of a worker on which `shard` was outstanding, and returns the shard's loss history.
     pub fn record_worker_loss(&mut self, shard: u32, cause: Arc<str>, loss: Option<u64>) -> &ShardLossHistory {
-        let suspicion = &mut self.attempts.entry(shard).or_default().suspicion;
-        suspicion.add(cause, loss);
-        suspicion
+        let history = &mut self.attempts.entry(shard).or_default().loss_history;
+        history.add(cause, loss);
+        history
     }
 
     /// Returns the shard's loss history, or `None` if it has lost no workers.
-    pub fn suspicion(&self, shard: u32) -> Option<&ShardLossHistory> {
-        self.attempts.get(&shard).map(|tries| &tries.suspicion).filter(|suspicion| suspicion.count() > 0)
+    pub fn loss_history(&self, shard: u32) -> Option<&ShardLossHistory> {
+        self.attempts.get(&shard).map(|attempts| &attempts.loss_history).filter(|suspicion| suspicion.count() > 0)
     }
 
     /// Returns the shards in `range` that have lost workers, in ascending order.
     pub fn suspects(&self, range: Range<u32>) -> impl Iterator<Item = (u32, &ShardLossHistory)> {
-        self.attempts.range(range).map(|(shard, tries)| (*shard, &tries.suspicion)).filter(|(_, suspicion)| suspicion.count() > 0)
+        self.attempts
+            .range(range)
+            .map(|(shard, attempts)| (*shard, &attempts.loss_history))
+            .filter(|(_, suspicion)| suspicion.count() > 0)
     }
 
     /// Queues shards until a worker is available to compute them.
     pub fn defer_shards(&mut self, ranges: Vec<Range<u32>>) {
-        self.waiting.extend(ranges);
-        self.waiting.sort_by_key(|range| range.start);
+        self.deferred.extend(ranges);
+        self.deferred.sort_by_key(|range| range.start);
     }
 
     /// Removes and returns the deferred shards.
-    pub fn take_waiting(&mut self) -> Vec<Range<u32>> {
-        std::mem::take(&mut self.waiting)
+    pub fn take_deferred(&mut self) -> Vec<Range<u32>> {
+        std::mem::take(&mut self.deferred)
     }
 
     /// Returns whether any shards are deferred.
-    pub fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     /// Queues a suspect shard until an idle worker can run it in isolation.
@@ -523,44 +531,45 @@ impl StepRun {
 
     /// Returns whether `shard` is outstanding on the worker.
     pub fn is_outstanding_on(&self, worker: WorkerId, shard: u32) -> bool {
-        let leases = self.worker_leases.get(&worker).map_or(&[][..], |holding| &holding.leases);
-        !self.coverage.contains(shard) && leases.iter().any(|order| order.includes(&(shard..shard + 1)))
+        let leases = self.worker_leases.get(&worker).map_or(&[][..], |entry| &entry.leases);
+        !self.coverage.contains(shard) && leases.iter().any(|lease| lease.includes(&(shard..shard + 1)))
     }
 
     /// Returns the progress and timings of every worker that has had a lease in this step.
     pub fn worker_stats(&self) -> impl Iterator<Item = WorkerStepStats> {
-        self.worker_leases.iter().map(|(worker, holding)| WorkerStepStats {
+        self.worker_leases.iter().map(|(worker, entry)| WorkerStepStats {
             worker: *worker,
-            granted: holding.granted,
-            delivered: holding.delivered,
-            first_assigned: holding.first_assigned,
-            last_assigned: holding.last_assigned,
-            finished_at: holding.finished_at,
-            outstanding: holding.outstanding,
+            granted: entry.granted,
+            delivered: entry.delivered,
+            first_assigned: entry.first_assigned,
+            last_assigned: entry.last_assigned,
+            finished_at: entry.finished_at,
+            outstanding: entry.outstanding,
         })
     }
 
     /// Returns the shards that are outstanding on this worker and no other, in ascending order.
     pub fn exclusively_outstanding(&self, worker: WorkerId) -> Vec<Range<u32>> {
-        let leases = self.worker_leases.get(&worker).map_or(&[][..], |holding| &holding.leases);
+        let leases = self.worker_leases.get(&worker).map_or(&[][..], |entry| &entry.leases);
         let mut uncovered: Vec<_> =
-            leases.iter().flat_map(|o| o.ranges.iter().cloned()).flat_map(|r| self.coverage.missing(r)).collect();
+            leases.iter().flat_map(|lease| lease.ranges.iter().cloned()).flat_map(|r| self.coverage.missing(r)).collect();
         uncovered.sort_by_key(|range| range.start);
         uncovered.into_iter().flat_map(|range| self.exclude_speculative(range)).collect()
     }
 
+    /// Returns the parts of `range` that are not outstanding on two workers.
     fn exclude_speculative(&self, range: Range<u32>) -> Vec<Range<u32>> {
-        let mut at = range.start;
+        let mut cursor = range.start;
         let mut parts = Vec::new();
-        let before = self.speculative.range(..range.start).next_back();
-        for (start, pair) in before.into_iter().chain(self.speculative.range(range.clone())) {
-            if at < *start {
-                parts.push(at..*start);
+        let preceding = self.speculative.range(..range.start).next_back();
+        for (start, pair) in preceding.into_iter().chain(self.speculative.range(range.clone())) {
+            if cursor < *start {
+                parts.push(cursor..*start);
             }
-            at = at.max(pair.end);
+            cursor = cursor.max(pair.end);
         }
-        if at < range.end {
-            parts.push(at..range.end);
+        if cursor < range.end {
+            parts.push(cursor..range.end);
         }
         parts
     }
@@ -568,8 +577,8 @@ impl StepRun {
     /// Returns the leases that have outstanding shards.
     pub fn leases(&self, stage: &StageId) -> Vec<LeaseStatus> {
         let mut leases = Vec::new();
-        for (worker, holding) in &self.worker_leases {
-            for lease in &holding.leases {
+        for (worker, entry) in &self.worker_leases {
+            for lease in &entry.leases {
                 let ranges: Vec<_> = lease.ranges.iter().flat_map(|r| self.coverage.missing(r.clone())).collect();
                 if !ranges.is_empty() {
                     let (stage, worker, token) = (stage.clone(), *worker, lease.token);

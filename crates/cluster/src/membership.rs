@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{Millis, StageId, WorkerId};
-use crate::throughput::{PaceVerdict, WorkerPace};
+use crate::throughput::{ThroughputEstimate, ThroughputVerdict};
 
 /// A worker, as shown in status output.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,16 +18,16 @@ pub struct WorkerStatus {
     /// Compute threads.
     pub threads: u32,
     /// The time of the worker's last message.
-    pub seen: Millis,
+    pub last_seen: Millis,
     /// Whether the worker is draining.
     pub draining: bool,
     /// Number of outstanding shards over all stages.
     pub outstanding_shards: u32,
     /// Measured throughput relative to the worker's thread count, where 1,024 is full speed. It scales the worker's
     /// share of shards.
-    pub pace: u32,
+    pub relative_throughput: u32,
     /// The stage for which the worker is reserved to run a suspected poison shard in isolation.
-    pub reserved: Option<StageId>,
+    pub reserved_for: Option<StageId>,
     /// Whether the worker is preloading shards for any stage. It gets no suspect shard until it has finished.
     pub preloading: bool,
 }
@@ -35,11 +35,11 @@ pub struct WorkerStatus {
 #[derive(Debug, Clone)]
 pub(crate) struct WorkerState {
     pub threads: u32,
-    pub seen: Millis,
+    pub last_seen: Millis,
     pub draining: bool,
     /// Whether the worker has missed the heartbeat timeout. It is about to be removed and gets no new shards.
     pub timed_out: bool,
-    pub pace: WorkerPace,
+    pub throughput: ThroughputEstimate,
 }
 
 /// The reservation of a worker for running a suspected poison shard in isolation.
@@ -62,8 +62,8 @@ pub(crate) struct WorkerMembership {
 impl WorkerMembership {
     pub fn join(&mut self, id: WorkerId, threads: u32, now: Millis) {
         self.remove(id);
-        let (threads, pace) = (threads.max(1), WorkerPace::new(now));
-        self.workers.insert(id, WorkerState { threads, seen: now, draining: false, timed_out: false, pace });
+        let (threads, throughput) = (threads.max(1), ThroughputEstimate::new(now));
+        self.workers.insert(id, WorkerState { threads, last_seen: now, draining: false, timed_out: false, throughput });
     }
 
     /// Removes a worker. Returns false if it is unknown.
@@ -76,7 +76,7 @@ impl WorkerMembership {
     /// Records that a message was received from a worker. Returns false if it is unknown.
     pub fn touch(&mut self, id: WorkerId, now: Millis) -> bool {
         let Some(worker) = self.workers.get_mut(&id) else { return false };
-        worker.seen = worker.seen.max(now);
+        worker.last_seen = worker.last_seen.max(now);
         true
     }
 
@@ -92,10 +92,11 @@ impl WorkerMembership {
         &self.draining
     }
 
-    /// Returns the worker's placement weight (threads times pace), or `None` if it does not accept new leases.
+    /// Returns the worker's placement weight (threads times relative throughput), or `None` if it does not accept new
+    /// leases.
     pub fn weight(&self, id: WorkerId) -> Option<u64> {
         let worker = self.workers.get(&id).filter(|worker| !worker.draining && !worker.timed_out)?;
-        Some(u64::from(worker.threads) * u64::from(worker.pace.share()))
+        Some(u64::from(worker.threads) * u64::from(worker.throughput.share()))
     }
 
     /// Like [`Self::weight`], but also returns `None` for a reserved worker.
@@ -108,21 +109,21 @@ impl WorkerMembership {
         self.workers.len() - self.draining.len()
     }
 
-    /// Returns the weight and the pace of a worker, even if it is draining.
-    pub fn weight_and_pace(&self, id: WorkerId) -> Option<(u64, u32)> {
+    /// Returns the weight and the relative throughput of a worker, even if it is draining.
+    pub fn weight_and_throughput(&self, id: WorkerId) -> Option<(u64, u32)> {
         let worker = self.workers.get(&id)?;
-        let pace = worker.pace.share();
-        Some((u64::from(worker.threads) * u64::from(pace), pace))
+        let relative_throughput = worker.throughput.share();
+        Some((u64::from(worker.threads) * u64::from(relative_throughput), relative_throughput))
     }
 
     /// Applies a throughput verdict to a worker. Returns whether its weight changed.
-    pub fn apply_pace_verdict(&mut self, id: WorkerId, verdict: PaceVerdict, now: Millis) -> bool {
-        self.workers.get_mut(&id).is_some_and(|worker| worker.pace.apply_verdict(verdict, now))
+    pub fn apply_throughput_verdict(&mut self, id: WorkerId, verdict: ThroughputVerdict, now: Millis) -> bool {
+        self.workers.get_mut(&id).is_some_and(|worker| worker.throughput.apply_verdict(verdict, now))
     }
 
-    /// Raises the pace of slow workers that have not been measured for a while, and returns their IDs.
-    pub fn recover_slow_workers(&mut self, first: Millis, after: Millis, now: Millis) -> Vec<WorkerId> {
-        let recovers = |worker: &mut WorkerState| worker.pace.probe_recovery(first, after, now);
+    /// Raises the throughput estimate of slow workers that have not been measured for a while, and returns their IDs.
+    pub fn recover_slow_workers(&mut self, initial_delay: Millis, max_delay: Millis, now: Millis) -> Vec<WorkerId> {
+        let recovers = |worker: &mut WorkerState| worker.throughput.probe_recovery(initial_delay, max_delay, now);
         self.workers.iter_mut().filter_map(|(id, worker)| recovers(worker).then_some(*id)).collect()
     }
 
@@ -153,11 +154,11 @@ impl WorkerMembership {
         self.last_tick = Some(now);
         if leader_was_paused {
             for worker in self.workers.values_mut() {
-                worker.seen = worker.seen.max(now);
+                worker.last_seen = worker.last_seen.max(now);
             }
         }
         for worker in self.workers.values_mut() {
-            worker.timed_out = now.since(worker.seen) > timeout;
+            worker.timed_out = now.since(worker.last_seen) > timeout;
         }
         self.iter().filter(|(_, worker)| worker.timed_out).map(|(id, _)| id).collect()
     }

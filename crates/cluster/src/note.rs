@@ -22,7 +22,7 @@ pub enum SchedulingNoteKind {
     /// A straggler's shards are being executed speculatively on other workers.
     Speculated,
     /// A worker's share of shards changed because of its measured throughput.
-    Paced,
+    ThroughputChanged,
     /// A shard failed or was returned, and is being retried.
     Retried,
     /// A worker was excluded from the job after a worker-local failure.
@@ -48,7 +48,7 @@ impl SchedulingNoteKind {
             SchedulingNoteKind::Joining => "joining",
             SchedulingNoteKind::Moved => "moved",
             SchedulingNoteKind::Speculated => "doubled",
-            SchedulingNoteKind::Paced => "paced",
+            SchedulingNoteKind::ThroughputChanged => "paced",
             SchedulingNoteKind::Retried => "retried",
             SchedulingNoteKind::Excluded => "set aside",
             SchedulingNoteKind::Suspected => "suspected",
@@ -82,8 +82,8 @@ const MAX_LISTED_RANGES: usize = 6;
 
 impl fmt::Display for DisplayShards<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let single = matches!(self.0, [range] if range.len() == 1);
-        f.write_str(if single { "shard " } else { "shards " })?;
+        let is_single_shard = matches!(self.0, [range] if range.len() == 1);
+        f.write_str(if is_single_shard { "shard " } else { "shards " })?;
         for (index, range) in self.0.iter().take(MAX_LISTED_RANGES).enumerate() {
             let comma = if index > 0 { ", " } else { "" };
             match range.len() {
@@ -92,8 +92,8 @@ impl fmt::Display for DisplayShards<'_> {
             }
         }
         if self.0.len() > MAX_LISTED_RANGES {
-            let all: usize = self.0.iter().map(ExactSizeIterator::len).sum();
-            write!(f, " and others, {all} in total")?;
+            let total: usize = self.0.iter().map(ExactSizeIterator::len).sum();
+            write!(f, " and others, {total} in total")?;
         }
         Ok(())
     }

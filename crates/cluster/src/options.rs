@@ -17,7 +17,8 @@ pub struct SchedulingOptions {
     /// Maximum number of concurrently running jobs.
     pub max_running_jobs: usize,
     /// Number of encoded views whose shard placement is cached for later stages.
-    pub remembered_views: usize,
+    #[serde(rename = "remembered_views")]
+    pub placement_cache_size: usize,
     /// Fair-share weights by namespace. A namespace of weight 2 may run twice as many jobs as one of the default
     /// weight 1.
     pub weights: BTreeMap<String, u32>,
@@ -33,10 +34,12 @@ pub struct SchedulingOptions {
     /// Minimum time before a worker can be considered a straggler.
     pub speculate_floor: Millis,
     /// Minimum total duration of the consecutive steps over which workers' throughput is compared.
-    pub pace_window: Millis,
+    #[serde(rename = "pace_window")]
+    pub throughput_window: Millis,
     /// A slow worker that has not been measured for this long gets a larger share again. If steps are short, the first
     /// increases come sooner, starting at an eighth of this time.
-    pub pace_recovery: Millis,
+    #[serde(rename = "pace_recovery")]
+    pub max_probe_interval: Millis,
 }
 
 impl Default for SchedulingOptions {
@@ -45,14 +48,14 @@ impl Default for SchedulingOptions {
             heartbeat_timeout: Millis(10_000),
             max_attempts: 3,
             max_running_jobs: 4,
-            remembered_views: 128,
+            placement_cache_size: 128,
             weights: BTreeMap::new(),
             namespace_limits: BTreeMap::new(),
             speculate: true,
             speculate_percent: 200,
             speculate_floor: Millis(250),
-            pace_window: Millis(500),
-            pace_recovery: Millis(10_000),
+            throughput_window: Millis(500),
+            max_probe_interval: Millis(10_000),
         }
     }
 }

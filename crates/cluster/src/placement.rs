@@ -3,6 +3,8 @@
 //! Placement works on load units, which are ranges of shards that are read together (a Parquet row group). `cuts` lists
 //! the boundaries between them. Workers get contiguous runs of units in proportion to their weights, and units move as
 //! little as possible, so that workers can reuse their cached shards.
+//!
+//! Cache affinity is Sheaf's form of data locality.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +13,7 @@ use std::ops::Range;
 use crate::id::WorkerId;
 use crate::stage::push_merged;
 
-/// The placement weight of each eligible worker: its compute threads times its measured pace (at least 1).
+/// The placement weight of each eligible worker: its compute threads times its relative throughput (at least 1).
 pub(crate) type WorkerWeights = BTreeMap<WorkerId, u64>;
 
 /// The shards of each worker, as ascending disjoint ranges with adjacent ones merged.
@@ -19,23 +21,23 @@ pub(crate) type ShardLayout = BTreeMap<WorkerId, Vec<Range<u32>>>;
 
 /// Assigns every load unit to a worker, and returns the owner of each unit.
 ///
-/// `cuts` holds the first shard of each unit, followed by the total number of shards. `home` holds each unit's current
-/// owner; owners that are not in `weights` are ignored. `weights` must not be empty.
+/// `cuts` holds the first shard of each unit, followed by the total number of shards. `current_owners` holds each
+/// unit's current owner; owners that are not in `weights` are ignored. `weights` must not be empty.
 ///
 /// Units first stay with their current owners. Unowned units then go, in contiguous runs, to workers that have less
 /// than their share. Finally, single units move from the most loaded worker to the least loaded one, as long as the
 /// receiver ends up less loaded than the donor was. A balanced placement does not change.
-pub(crate) fn place_units(cuts: &[u32], home: &[Option<WorkerId>], weights: &WorkerWeights) -> Vec<WorkerId> {
-    let (mut plan, had_owners) = PlacementBuilder::with_all_units_assigned(cuts, home, weights);
+pub(crate) fn place_units(cuts: &[u32], current_owners: &[Option<WorkerId>], weights: &WorkerWeights) -> Vec<WorkerId> {
+    let (mut builder, had_owners) = PlacementBuilder::with_all_units_assigned(cuts, current_owners, weights);
     if had_owners {
-        plan.balance();
+        builder.balance();
     }
-    plan.owners(home.len())
+    builder.owners(current_owners.len())
 }
 
 /// Like [`place_units`], but assigns only the unowned units and does not rebalance.
-pub(crate) fn place_unowned_units(cuts: &[u32], home: &[Option<WorkerId>], weights: &WorkerWeights) -> Vec<WorkerId> {
-    PlacementBuilder::with_all_units_assigned(cuts, home, weights).0.owners(home.len())
+pub(crate) fn place_unowned_units(cuts: &[u32], current_owners: &[Option<WorkerId>], weights: &WorkerWeights) -> Vec<WorkerId> {
+    PlacementBuilder::with_all_units_assigned(cuts, current_owners, weights).0.owners(current_owners.len())
 }
 
 /// Splits items into contiguous runs whose sizes are proportional to `shares`. Returns an index into `shares` for each
@@ -44,19 +46,19 @@ pub(crate) fn place_unowned_units(cuts: &[u32], home: &[Option<WorkerId>], weigh
 /// The items are laid end to end, and each belongs to the share that contains its midpoint. At least one share must be
 /// positive.
 pub(crate) fn split_proportionally(sizes: &[u32], shares: &[u128]) -> Vec<usize> {
-    let total: u128 = sizes.iter().map(|size| u128::from(*size)).sum();
-    let sum: u128 = shares.iter().sum();
-    let (mut owner, mut filled, mut before) = (0, shares.first().copied().unwrap_or(0), 0_u128);
+    let total_size: u128 = sizes.iter().map(|size| u128::from(*size)).sum();
+    let total_shares: u128 = shares.iter().sum();
+    let (mut owner, mut cumulative_shares, mut offset) = (0, shares.first().copied().unwrap_or(0), 0_u128);
     let mut owners = Vec::with_capacity(sizes.len());
     for size in sizes {
         let size = u128::from(*size);
-        // Tests `middle / (2 * total) >= filled / sum` in integer arithmetic.
-        let middle = 2 * before + size;
-        while middle * sum >= 2 * total * filled && owner + 1 < shares.len() {
+        // Tests `doubled_midpoint / (2 * total_size) >= cumulative_shares / total_shares` in integer arithmetic.
+        let doubled_midpoint = 2 * offset + size;
+        while doubled_midpoint * total_shares >= 2 * total_size * cumulative_shares && owner + 1 < shares.len() {
             owner += 1;
-            filled += shares[owner];
+            cumulative_shares += shares[owner];
         }
-        before += size;
+        offset += size;
         owners.push(owner);
     }
     owners
@@ -88,24 +90,24 @@ struct PlacementBuilder<'a> {
 impl<'a> PlacementBuilder<'a> {
     fn new(cuts: &'a [u32], worker_weights: &WorkerWeights) -> Self {
         let load = |(worker, weight): (&WorkerId, &u64)| (*worker, WorkerLoad { weight: *weight, shards: 0, units: Vec::new() });
-        let weights = worker_weights.values().map(|weight| u128::from(*weight)).sum();
-        Self { cuts, loads: worker_weights.iter().map(load).collect(), total_weight: weights }
+        let total_weight = worker_weights.values().map(|weight| u128::from(*weight)).sum();
+        Self { cuts, loads: worker_weights.iter().map(load).collect(), total_weight }
     }
 
     /// Gives each unit to its current owner and distributes the unowned ones. Also returns whether any unit had an
     /// owner.
-    fn with_all_units_assigned(cuts: &'a [u32], home: &[Option<WorkerId>], weights: &WorkerWeights) -> (Self, bool) {
-        let mut plan = PlacementBuilder::new(cuts, weights);
+    fn with_all_units_assigned(cuts: &'a [u32], current_owners: &[Option<WorkerId>], weights: &WorkerWeights) -> (Self, bool) {
+        let mut builder = PlacementBuilder::new(cuts, weights);
         let mut unowned = Vec::new();
-        for (unit, worker) in home.iter().enumerate() {
+        for (unit, worker) in current_owners.iter().enumerate() {
             match worker.filter(|worker| weights.contains_key(worker)) {
-                Some(worker) => plan.assign(unit, worker),
+                Some(worker) => builder.assign(unit, worker),
                 None => unowned.push(unit),
             }
         }
-        let had_owners = unowned.len() < home.len();
-        plan.distribute_unowned(&unowned);
-        (plan, had_owners)
+        let had_owners = unowned.len() < current_owners.len();
+        builder.distribute_unowned(&unowned);
+        (builder, had_owners)
     }
 
     fn size(&self, unit: usize) -> u32 {
@@ -124,12 +126,13 @@ impl<'a> PlacementBuilder<'a> {
     /// deficit.
     fn distribute_unowned(&mut self, unowned: &[usize]) {
         let shards = u128::from(self.cuts.last().copied().unwrap_or(0));
+        // Deficits are scaled by the total weight, which keeps them integers.
         let deficits: Vec<(WorkerId, u128)> = self
             .loads
             .iter()
             .map(|(worker, load)| {
-                let due = shards * u128::from(load.weight);
-                (*worker, due.saturating_sub(u128::from(load.shards) * self.total_weight))
+                let scaled_share = shards * u128::from(load.weight);
+                (*worker, scaled_share.saturating_sub(u128::from(load.shards) * self.total_weight))
             })
             .filter(|(_, deficit)| *deficit > 0)
             .collect();
@@ -153,9 +156,9 @@ impl<'a> PlacementBuilder<'a> {
     /// or lowers the larger of two workers' loads without raising any other.
     fn balance(&mut self) {
         self.loads.values_mut().for_each(|load| sort_by_run_length(&mut load.units));
-        let order: Vec<_> = self.loads.keys().map(|worker| self.relative_load(*worker)).collect();
-        let mut donors: BTreeSet<_> = order.iter().copied().collect();
-        let mut receivers: BTreeSet<_> = order.into_iter().collect();
+        let loads: Vec<_> = self.loads.keys().map(|worker| self.relative_load(*worker)).collect();
+        let mut donors: BTreeSet<_> = loads.iter().copied().collect();
+        let mut receivers: BTreeSet<_> = loads.into_iter().collect();
         while let (Some(donor), Some(receiver)) = (donors.last().copied(), receivers.first().copied()) {
             let Some(unit) = self.movable_unit(donor.1, receiver.1) else {
                 donors.remove(&donor);
@@ -167,6 +170,7 @@ impl<'a> PlacementBuilder<'a> {
                 load.shards -= size;
             }
             self.assign(unit, receiver.1);
+            // Both loads have changed, so update their positions in the ordered sets.
             for old in [donor, receiver] {
                 let new = self.relative_load(old.1);
                 for set in [&mut donors, &mut receivers] {
@@ -180,12 +184,13 @@ impl<'a> PlacementBuilder<'a> {
 
     /// Returns the donor's last unit if moving it would leave the receiver less loaded than the donor is now.
     fn movable_unit(&self, donor: WorkerId, receiver: WorkerId) -> Option<usize> {
-        let (from, to) = (&self.loads[&donor], &self.loads[&receiver]);
-        let unit = *from.units.last().filter(|_| donor != receiver)?;
+        let (donor_load, receiver_load) = (&self.loads[&donor], &self.loads[&receiver]);
+        let unit = *donor_load.units.last().filter(|_| donor != receiver)?;
         let size = u64::from(self.size(unit));
-        let before = u128::from(from.shards) * u128::from(to.weight);
-        let after = u128::from(to.shards + size) * u128::from(from.weight);
-        (after < before).then_some(unit)
+        // Compare shards per weight by cross-multiplying.
+        let donor_before = u128::from(donor_load.shards) * u128::from(receiver_load.weight);
+        let receiver_after = u128::from(receiver_load.shards + size) * u128::from(donor_load.weight);
+        (receiver_after < donor_before).then_some(unit)
     }
 
     fn owners(&self, units: usize) -> Vec<WorkerId> {
@@ -218,8 +223,9 @@ fn sort_by_run_length(units: &mut [usize]) {
 /// shards.
 #[derive(Debug, Clone)]
 pub(crate) struct PlacementCache {
-    limit: usize,
-    uses: u64,
+    capacity: usize,
+    /// A counter that increases with every use, and orders the entries for eviction.
+    clock: u64,
     views: BTreeMap<u64, CachedPlacement>,
 }
 
@@ -231,18 +237,18 @@ struct CachedPlacement {
 }
 
 impl PlacementCache {
-    /// Creates a cache that retains the `limit` most recently used views.
-    pub fn new(limit: usize) -> Self {
-        Self { limit, uses: 0, views: BTreeMap::new() }
+    /// Creates a cache that retains the `capacity` most recently used views.
+    pub fn new(capacity: usize) -> Self {
+        Self { capacity, clock: 0, views: BTreeMap::new() }
     }
 
     pub fn store(&mut self, key: u64, shards: u32, layout: &ShardLayout) {
-        let held = layout.iter().flat_map(|(worker, ranges)| ranges.iter().map(|range| (range.clone(), *worker)));
-        let mut runs: Vec<_> = held.collect();
+        let owned_ranges = layout.iter().flat_map(|(worker, ranges)| ranges.iter().map(|range| (range.clone(), *worker)));
+        let mut runs: Vec<_> = owned_ranges.collect();
         runs.sort_by_key(|(range, _)| range.start);
-        self.uses += 1;
-        self.views.insert(key, CachedPlacement { last_used: self.uses, shards, runs });
-        while self.views.len() > self.limit {
+        self.clock += 1;
+        self.views.insert(key, CachedPlacement { last_used: self.clock, shards, runs });
+        while self.views.len() > self.capacity {
             let oldest = self.views.iter().min_by_key(|(_, view)| view.last_used).map(|(key, _)| *key);
             oldest.and_then(|key| self.views.remove(&key));
         }
@@ -255,8 +261,8 @@ impl PlacementCache {
         let shards = cuts[units];
         let view = key.and_then(|key| self.views.get_mut(&key)).filter(|view| view.shards == shards);
         let Some(view) = view else { return vec![None; units] };
-        self.uses += 1;
-        view.last_used = self.uses;
+        self.clock += 1;
+        view.last_used = self.clock;
         let mut runs = view.runs.iter().peekable();
         let owner = |start: &u32| {
             while runs.next_if(|(range, _)| range.end <= *start).is_some() {}

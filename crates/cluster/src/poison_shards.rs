@@ -78,14 +78,14 @@ impl RecentLosses {
     }
 
     pub fn evict_expired(&mut self, now: Millis) {
-        while self.recent.front().is_some_and(|(_, at)| now.since(*at) > LOSS_RETENTION) {
+        while self.recent.front().is_some_and(|(_, lost_at)| now.since(*lost_at) > LOSS_RETENTION) {
             self.recent.pop_front();
         }
     }
 
     /// Returns the number of losses that confirms the shard as poison, provided that it ran in isolation.
-    pub fn confirmation_threshold(&self, suspicion: &ShardLossHistory, max_attempts: u32) -> u32 {
-        let related = self.recent.iter().filter(|(number, _)| suspicion.loss_ids.contains(number)).count();
+    pub fn confirmation_threshold(&self, history: &ShardLossHistory, max_attempts: u32) -> u32 {
+        let related = self.recent.iter().filter(|(id, _)| history.loss_ids.contains(id)).count();
         let unrelated = (self.recent.len() - related) as u32;
         let base = max_attempts.max(1);
         base.saturating_add(unrelated * THRESHOLD_INCREMENT).min(base.saturating_mul(MAX_THRESHOLD_FACTOR))
@@ -95,13 +95,13 @@ impl RecentLosses {
     ///
     /// Isolation starts before the earliest loss that could confirm the shard, even if the threshold has been raised,
     /// so that its crashes are not attributed to other shards.
-    pub fn requires_isolation(suspicion: &ShardLossHistory, max_attempts: u32) -> bool {
-        suspicion.count() >= max_attempts.saturating_sub(1).max(1)
+    pub fn requires_isolation(history: &ShardLossHistory, max_attempts: u32) -> bool {
+        history.count() >= max_attempts.saturating_sub(1).max(1)
     }
 
     /// Removes the losses caused by a confirmed poison shard, since they were not random.
-    pub fn remove_explained(&mut self, suspicion: &ShardLossHistory) {
-        self.recent.retain(|(number, _)| !suspicion.loss_ids.contains(number));
+    pub fn remove_explained(&mut self, history: &ShardLossHistory) {
+        self.recent.retain(|(id, _)| !history.loss_ids.contains(id));
     }
 }
 

@@ -86,9 +86,9 @@ impl StagePlan {
         if let Some(boundary) = self.boundaries.last().copied().filter(|last| *last > self.shards) {
             return Err(PlanError::Beyond { boundary, shards: self.shards });
         }
-        let inner = self.boundaries.iter().copied().filter(|cut| *cut > 0 && *cut < self.shards);
+        let inner_cuts = self.boundaries.iter().copied().filter(|cut| *cut > 0 && *cut < self.shards);
         let mut cuts = vec![0];
-        cuts.extend(inner);
+        cuts.extend(inner_cuts);
         if self.shards > 0 {
             cuts.push(self.shards);
         }
@@ -108,9 +108,9 @@ pub struct StageProgress {
     /// Number of shards whose partials have been accepted in this step.
     pub covered: u32,
     /// Number of shards in this step that are waiting for a worker.
-    pub waiting: u32,
+    pub unassigned_shards: u32,
     /// Number of workers that have outstanding shards.
-    pub busy: usize,
+    pub busy_workers: usize,
     /// Number of workers that have been sent the stage.
     pub workers: usize,
     /// Number of those workers that have not reported ready yet.

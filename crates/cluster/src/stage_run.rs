@@ -66,16 +66,16 @@ pub(crate) struct StageRun {
     /// The current owner of each load unit. It may name a worker that has left.
     unit_owners: Vec<Option<WorkerId>>,
     /// The units that joining workers preload and will take over, with the future owner of each.
-    promised: BTreeMap<usize, WorkerId>,
+    promised_units: BTreeMap<usize, WorkerId>,
     /// The shard ranges of each worker as of the last placement. They are leased under `token`.
     layout: ShardLayout,
     token: FencingToken,
     /// The most recent token issued for this stage. A stage's tokens increase across all of its workers.
     latest_token: FencingToken,
     /// Whether the layout is out of date.
-    stale: bool,
+    is_layout_stale: bool,
     /// The workers that have units in this step that are not in their cache yet.
-    cold: BTreeSet<WorkerId>,
+    cold_workers: BTreeSet<WorkerId>,
     /// The workers whose shards were executed speculatively in this step.
     stragglers: BTreeSet<WorkerId>,
     /// The worker that received the speculative lease for each unit in this step.
@@ -94,8 +94,9 @@ pub(crate) struct StageRun {
 }
 
 impl StageRun {
-    /// Creates a stage without workers. `cuts` comes from the plan, and `home` holds the initial owner of each unit.
-    pub fn new(stage: StageId, plan: &StagePlan, cuts: Vec<u32>, home: Vec<Option<WorkerId>>) -> Self {
+    /// Creates a stage without workers. `cuts` comes from the plan, and `unit_owners` holds the initial owner of each
+    /// unit.
+    pub fn new(stage: StageId, plan: &StagePlan, cuts: Vec<u32>, unit_owners: Vec<Option<WorkerId>>) -> Self {
         Self {
             name: plan.name(&stage),
             stage,
@@ -103,13 +104,13 @@ impl StageRun {
             affinity_key: plan.affinity_key,
             max_workers: plan.max_workers,
             members: BTreeMap::new(),
-            unit_owners: home,
-            promised: BTreeMap::new(),
+            unit_owners,
+            promised_units: BTreeMap::new(),
             layout: BTreeMap::new(),
             token: FencingToken::default(),
             latest_token: FencingToken::default(),
-            stale: true,
-            cold: BTreeSet::new(),
+            is_layout_stale: true,
+            cold_workers: BTreeSet::new(),
             stragglers: BTreeSet::new(),
             speculative_owners: BTreeMap::new(),
             window: ThroughputWindow::default(),
@@ -163,8 +164,8 @@ impl StageRun {
             step: step.map(|step| step.step),
             shards: self.shards(),
             covered: step.map_or(0, StepRun::covered),
-            waiting: step.map_or(0, StepRun::unassigned_shards),
-            busy: step.map_or(0, StepRun::busy_workers),
+            unassigned_shards: step.map_or(0, StepRun::unassigned_shards),
+            busy_workers: step.map_or(0, StepRun::busy_workers),
             workers: self.members.len(),
             preparing: self.members.values().filter(|member| !member.acknowledged).count(),
         }
@@ -177,20 +178,20 @@ impl StageRun {
 
     /// Returns the number of shards that each worker currently owns.
     fn shards_per_owner(&self) -> BTreeMap<WorkerId, u32> {
-        let mut held = BTreeMap::new();
+        let mut shard_counts = BTreeMap::new();
         for (worker, pair) in self.unit_owners.iter().zip(self.cuts.windows(2)) {
             if let Some(worker) = worker {
-                *held.entry(*worker).or_default() += pair[1] - pair[0];
+                *shard_counts.entry(*worker).or_default() += pair[1] - pair[0];
             }
         }
-        held
+        shard_counts
     }
 
     /// Handles the start of a drain: the worker gets no new leases, but still delivers its outstanding shards.
     pub fn handle_drain(&mut self, worker: WorkerId, cx: &mut SchedulingContext) {
         if self.members.contains_key(&worker) {
-            self.stale = true;
-            self.promised.retain(|_, owner| *owner != worker);
+            self.is_layout_stale = true;
+            self.promised_units.retain(|_, owner| *owner != worker);
             let outstanding = self.outstanding_shards(worker);
             let text =
                 format!("worker {worker} is draining: it finishes its {outstanding} outstanding shards and gets no new ones");
@@ -202,8 +203,8 @@ impl StageRun {
     pub fn remove(&mut self, worker: WorkerId) -> Option<RevokedShards> {
         self.members.remove(&worker)?;
         self.lose_holder(worker);
-        self.stale = true;
-        self.promised.retain(|_, owner| *owner != worker);
+        self.is_layout_stale = true;
+        self.promised_units.retain(|_, owner| *owner != worker);
         Some(self.step.as_mut().map(|step| step.revoke(worker)).unwrap_or_default())
     }
 
@@ -248,8 +249,9 @@ impl StageRun {
         if self.has_step_in_progress() || self.step.as_ref().is_some_and(|last| last.step >= step) {
             return;
         }
-        (self.cold, self.stragglers, self.speculative_owners) = Default::default();
+        (self.cold_workers, self.stragglers, self.speculative_owners) = Default::default();
         let mut run = StepRun::new(step, self.shards(), cx.now);
+        // A stage without shards completes each step immediately.
         if run.is_complete() {
             cx.out.push(SchedulerCommand::CompleteStep { stage: self.stage.clone(), step });
         } else if self.refresh_layout(cx) {
@@ -292,22 +294,24 @@ impl StageRun {
 
     /// Marks the layout as stale after a member's weight has changed, so that it is rebalanced before the next step.
     pub fn invalidate_layout_for(&mut self, worker: WorkerId) {
-        self.stale |= self.members.contains_key(&worker);
+        self.is_layout_stale |= self.members.contains_key(&worker);
     }
 
     /// Recomputes the layout if it is stale. Returns false if no worker is available.
     fn refresh_layout(&mut self, cx: &mut SchedulingContext) -> bool {
-        if self.stale {
+        if self.is_layout_stale {
             let weights = self.member_weights(cx.workers);
             if weights.is_empty() {
                 return false;
             }
             let owners = self.compute_owners(&weights, cx.workers);
             self.apply_placement(owners, cx);
-            self.promised.retain(|_, worker| !weights.contains_key(worker));
-            self.stale = false;
+            self.promised_units.retain(|_, worker| !weights.contains_key(worker));
+            self.is_layout_stale = false;
             self.token = self.issue_token(cx);
         }
+        // A newer token may have been issued since the last placement, and the tokens that a worker sees must not
+        // decrease.
         if self.token < self.latest_token {
             self.token = self.issue_token(cx);
         }
@@ -317,16 +321,16 @@ impl StageRun {
     /// Returns the next owner of each unit. A unit that is promised to a worker that is not ready yet stays with its
     /// current owner.
     fn compute_owners(&self, weights: &WorkerWeights, workers: &WorkerMembership) -> Vec<WorkerId> {
-        if self.promised.is_empty() {
+        if self.promised_units.is_empty() {
             return place_units(&self.cuts, &self.unit_owners, weights);
         }
         let target = self.target_owners(&[], workers);
-        let stays = |(unit, owner): (usize, WorkerId)| match weights.contains_key(&owner) {
+        let ready_owner = |(unit, owner): (usize, WorkerId)| match weights.contains_key(&owner) {
             true => Some(owner),
-            false => self.unit_owners[unit].filter(|home| weights.contains_key(home)),
+            false => self.unit_owners[unit].filter(|current| weights.contains_key(current)),
         };
-        let home: Vec<_> = target.into_iter().enumerate().map(stays).collect();
-        place_unowned_units(&self.cuts, &home, weights)
+        let current: Vec<_> = target.into_iter().enumerate().map(ready_owner).collect();
+        place_unowned_units(&self.cuts, &current, weights)
     }
 
     /// Applies a new placement, and emits a note if shards moved.
@@ -334,22 +338,26 @@ impl StageRun {
         let mut moved = BTreeMap::<WorkerId, Vec<Range<u32>>>::new();
         for (unit, owner) in owners.iter().enumerate() {
             if self.unit_owners[unit] != Some(*owner) {
-                if self.promised.get(&unit) != Some(owner) {
-                    self.cold.insert(*owner);
+                // A worker that was promised the unit has preloaded it, so its cache is not cold.
+                if self.promised_units.get(&unit) != Some(owner) {
+                    self.cold_workers.insert(*owner);
                 }
                 let range = self.cuts[unit]..self.cuts[unit + 1];
                 crate::stage::push_merged(moved.entry(*owner).or_default(), range);
             }
         }
-        let first = self.layout.is_empty();
+        let is_first_placement = self.layout.is_empty();
         self.unit_owners = owners.into_iter().map(Some).collect();
         self.layout = layout_from_owners(&self.cuts, self.unit_owners.iter().copied());
+        // Timings under the old placement are not comparable with later ones.
         self.window = ThroughputWindow::default();
-        if !first && !moved.is_empty() {
-            let taken = moved.iter().take(8).map(|(worker, shards)| format!("worker {worker} takes {}", DisplayShards(shards)));
+        if !is_first_placement && !moved.is_empty() {
+            // Name at most eight workers, to keep the log line short.
+            let descriptions =
+                moved.iter().take(8).map(|(worker, shards)| format!("worker {worker} takes {}", DisplayShards(shards)));
             let rest =
                 if moved.len() > 8 { format!("; and {} more workers take shards", moved.len() - 8) } else { String::new() };
-            let text = format!("shards move {}: {}{rest}", self.describe_position(), taken.collect::<Vec<_>>().join("; "));
+            let text = format!("shards move {}: {}{rest}", self.describe_position(), descriptions.collect::<Vec<_>>().join("; "));
             let mut shards: Vec<_> = moved.into_values().flatten().collect();
             shards.sort_by_key(|range| range.start);
             self.emit_note(SchedulingNoteKind::Moved, None, shards, text, cx);

@@ -120,7 +120,7 @@ proptest! {
                 prop_assert!(!reason.is_empty());
                 prop_assert_eq!(&state, &ReplicatedState { clock: state.clock, ..before.clone() });
             }
-            if let (ClusterLogEntry::JobSubmitted { key: Some(key), .. }, LogEntryReply::Submitted { job, fresh }) = (&entry, &reply) {
+            if let (ClusterLogEntry::JobSubmitted { key: Some(key), .. }, LogEntryReply::Submitted { job, is_new: fresh }) = (&entry, &reply) {
                 prop_assert_eq!(*fresh, !keys.contains_key(key) && !before.jobs.contains_key(job));
                 prop_assert_eq!(keys.entry(key.clone()).or_insert_with(|| job.clone()), job);
             }
@@ -137,7 +137,7 @@ proptest! {
             let second = state.apply(entry.clone());
             prop_assert_eq!(&state, &once);
             match (first, second) {
-                (LogEntryReply::Submitted { job, .. }, again) => prop_assert_eq!(again, LogEntryReply::Submitted { job, fresh: false }),
+                (LogEntryReply::Submitted { job, .. }, again) => prop_assert_eq!(again, LogEntryReply::Submitted { job, is_new: false }),
                 // All other entries get the same reply both times.
                 (first, again) => prop_assert_eq!(again, first),
             }
@@ -165,12 +165,12 @@ fn rejected(reason: &str) -> LogEntryReply {
 }
 
 fn fresh(job: &str) -> LogEntryReply {
-    LogEntryReply::Submitted { job: job.into(), fresh: true }
+    LogEntryReply::Submitted { job: job.into(), is_new: true }
 }
 
 #[test]
 fn an_idempotency_key_creates_one_job() {
-    let duplicate = LogEntryReply::Submitted { job: "a".into(), fresh: false };
+    let duplicate = LogEntryReply::Submitted { job: "a".into(), is_new: false };
     let state = check(&[
         (submit("a", Some("k"), "s", 5), fresh("a")),
         (submit("b", Some("k"), "s", 3), duplicate.clone()),
@@ -253,7 +253,7 @@ fn the_oldest_ended_jobs_are_evicted_beyond_the_limit() {
         state.apply(submit(&job, Some(&format!("key{number:06}")), "s", number));
         state.apply(end(&job, number));
     }
-    assert_eq!((state.jobs.len(), state.keys.len(), state.ended.len()), (MAX_ENDED_JOBS, MAX_ENDED_JOBS, MAX_ENDED_JOBS));
+    assert_eq!((state.jobs.len(), state.keys.len(), state.ended_jobs.len()), (MAX_ENDED_JOBS, MAX_ENDED_JOBS, MAX_ENDED_JOBS));
     assert_eq!(state.jobs.keys().next().map(|job| job.0.as_str()), Some("job000002"));
 }
 

@@ -39,7 +39,7 @@ fn a_worker_at_10_percent_speed_slows_a_job_by_at_most_50_percent() {
         let ratio = disturbed as f64 / undisturbed as f64;
         println!("steps {steps} x {compute} ms: {undisturbed} ms, with a worker at 10 %: {disturbed} ms, {ratio:.2} x");
         assert!(ratio <= 1.5, "{ratio}");
-        let pace = world.engine.workers()[3].pace;
+        let pace = world.engine.workers()[3].relative_throughput;
         assert!(pace <= 2 * 102, "its pace is {pace} of 1024");
     }
 }
@@ -50,11 +50,11 @@ fn a_recovered_worker_regains_its_share() {
     let mut least = 1_024;
     let (_, world) = run_timed(&work, |world| {
         set_last_worker_speed(world, if world.now < 8_000 { 100 } else { 1_000 });
-        least = least.min(world.engine.workers()[3].pace);
+        least = least.min(world.engine.workers()[3].relative_throughput);
     });
-    println!("pace fell to {least} and is {} of 1024", world.engine.workers()[3].pace);
+    println!("pace fell to {least} and is {} of 1024", world.engine.workers()[3].relative_throughput);
     assert!(least < 256);
-    assert!(world.engine.workers()[3].pace > 900);
+    assert!(world.engine.workers()[3].relative_throughput > 900);
 }
 
 /// When steps are short, a worker that was paused briefly must soon get its full share back.
@@ -66,7 +66,7 @@ fn a_briefly_paused_worker_soon_regains_its_share() {
     let (_, world) = run_timed(&work, |world| {
         let stopped = pause.contains(&world.now);
         world.processes.iter_mut().filter(|(id, _)| **id == WorkerId(4)).for_each(|(_, p)| p.stopped = stopped);
-        let pace = world.engine.workers()[3].pace;
+        let pace = world.engine.workers()[3].relative_throughput;
         least = least.min(pace);
         if world.now > pause.end && pace == 1_024 && back.is_none() {
             back = Some(world.now - pause.end);
@@ -87,7 +87,7 @@ fn without_speculation_every_worker_contributes_its_full_share() {
     assert_eq!(
         (
             world.count_notes(SchedulingNoteKind::Speculated),
-            world.count_notes(SchedulingNoteKind::Paced),
+            world.count_notes(SchedulingNoteKind::ThroughputChanged),
             world.count_notes(SchedulingNoteKind::Moved)
         ),
         (0, 0, 0),
@@ -120,7 +120,7 @@ fn speed_jitter_does_not_move_shards() {
     world.submit("a", Workload { steps: 200, ..Workload::default() });
     world.run(600_000);
     assert_eq!(
-        (world.count_notes(SchedulingNoteKind::Moved), world.count_notes(SchedulingNoteKind::Paced)),
+        (world.count_notes(SchedulingNoteKind::Moved), world.count_notes(SchedulingNoteKind::ThroughputChanged)),
         (0, 0),
         "{:?}",
         world.notes

@@ -54,36 +54,36 @@ pub enum CheckSource {
     /// The result of an SQL query.
     Query(String),
     /// The prepared rows, compared with their values as of earlier dates (a look-ahead check).
-    Past(LookAheadCheck),
+    LookAhead(LookAheadCheck),
 }
 
 /// Information needed to plan the input rows of a check.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckContext<'a> {
     /// Schema of the prepared rows.
-    pub prepared: &'a ArrowSchema,
-    /// Cutoff dates for [`CheckSource::Past`], in nanoseconds since the Unix epoch.
-    pub dates: &'a [i64],
+    pub prepared_schema: &'a ArrowSchema,
+    /// Cutoff dates for [`CheckSource::LookAhead`], in nanoseconds since the Unix epoch.
+    pub cutoff_dates: &'a [i64],
 }
 
-/// Returns the request that computes the cutoff dates of a look-ahead check: `past.dates` evenly spaced quantiles of
+/// Returns the request that computes the cutoff dates of a look-ahead check: `check.dates` evenly spaced quantiles of
 /// the time column.
 ///
 /// # Errors
 /// Returns an error if the prepared rows have no time column.
-pub fn cutoff_dates_request(job: &Job, past: &LookAheadCheck, prepared: &ArrowSchema) -> Result<FitRequest, JobError> {
-    let inputs = roles::columns(prepared).inputs();
-    let quantiles: Vec<f64> = (1..=past.dates).map(|part| f64::from(part) / f64::from(past.dates)).collect();
-    Ok(time_quantiles::quantiles_request(past.time_column(job, &inputs)?, prepared, &quantiles))
+pub fn cutoff_dates_request(job: &Job, check: &LookAheadCheck, prepared_schema: &ArrowSchema) -> Result<FitRequest, JobError> {
+    let inputs = roles::to_feature_schema(prepared_schema).inputs();
+    let quantiles: Vec<f64> = (1..=check.dates).map(|part| f64::from(part) / f64::from(check.dates)).collect();
+    Ok(time_quantiles::quantiles_request(check.time_column(job, &inputs)?, prepared_schema, &quantiles))
 }
 
 impl CheckSource {
-    /// Returns a job whose prepared rows are this source's rows. `place` is the job-file path of the first check that
+    /// Returns a job whose prepared rows are this source's rows. `path` is the job-file path of the first check that
     /// uses the source.
     ///
     /// # Errors
     /// Returns an error if the table does not exist, or if a look-ahead check lacks the time columns that it needs.
-    pub fn to_job(&self, job: &Job, place: &str, context: CheckContext<'_>) -> Result<Job, JobError> {
+    pub fn to_job(&self, job: &Job, path: &str, context: CheckContext<'_>) -> Result<Job, JobError> {
         let mut tables = job.tables.clone();
         let prepare = match self {
             CheckSource::Prepared => return Ok(job.clone()),
@@ -91,22 +91,27 @@ impl CheckSource {
                 let Some(index) = tables.iter().position(|table| table.name == *name) else {
                     let names = tables.iter().map(|table| table.name.as_str()).chain([PREPARED]);
                     let hint = suggest_name(name, names.clone(), "there are:");
-                    return Err(JobError::at(format!("{place}.table"), format!("unknown table `{name}`")).hint(hint));
+                    return Err(JobError::at(format!("{path}.table"), format!("unknown table `{name}`")).hint(hint));
                 };
                 // A job without `prepare` reads its last table.
                 tables.truncate(index + 1);
                 None
             }
             CheckSource::Query(sql) => {
-                let last = tables.last().map(|table| format!("SELECT * FROM \"{}\"", table.name.replace('"', "\"\"")));
-                let prepared = job.prepare.clone().or(last).unwrap_or_default();
+                // Expose the prepared rows to the query as a view, unless the job has a table of that name.
+                let last_table_sql = tables.last().map(|table| format!("SELECT * FROM \"{}\"", table.name.replace('"', "\"\"")));
+                let prepared_sql = job.prepare.clone().or(last_table_sql).unwrap_or_default();
                 if tables.iter().all(|table| table.name != PREPARED) {
-                    tables.push(TableSpec::view(PREPARED, prepared));
+                    tables.push(TableSpec::view(PREPARED, prepared_sql));
                 }
                 Some(sql.clone())
             }
-            CheckSource::Past(past) => {
-                let (views, sql) = past.comparison_query(job, &roles::columns(context.prepared).inputs(), context.dates)?;
+            CheckSource::LookAhead(check) => {
+                let (views, sql) = check.comparison_query(
+                    job,
+                    &roles::to_feature_schema(context.prepared_schema).inputs(),
+                    context.cutoff_dates,
+                )?;
                 tables = views;
                 Some(sql)
             }
@@ -142,7 +147,7 @@ fn check_source(check: &CheckSpec) -> CheckSource {
     let kind = find_check(&check.rule.kind);
     match (kind.map_or(CheckInput::Rows, |kind| (kind.input)(&check.rule.args, check.table.as_deref())), &check.table) {
         (CheckInput::Query(query), _) => CheckSource::Query(query),
-        (CheckInput::PointInTime(past), _) => CheckSource::Past(past),
+        (CheckInput::PointInTime(look_ahead), _) => CheckSource::LookAhead(look_ahead),
         (CheckInput::Rows, Some(table)) => CheckSource::Table(table.clone()),
         (CheckInput::Rows, None) => CheckSource::Prepared,
     }
@@ -153,7 +158,7 @@ pub(crate) fn may_read(check: &CheckSpec, table: &str) -> bool {
     match check_source(check) {
         CheckSource::Table(name) => name == table,
         CheckSource::Query(query) => query.contains(table),
-        CheckSource::Prepared | CheckSource::Past(_) => false,
+        CheckSource::Prepared | CheckSource::LookAhead(_) => false,
     }
 }
 
@@ -161,7 +166,7 @@ pub(crate) fn may_read(check: &CheckSpec, table: &str) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckGroup {
     /// The rows to validate.
-    pub rows: CheckSource,
+    pub source: CheckSource,
     /// Indices into the job's `checks`, in ascending order.
     pub checks: Vec<usize>,
 }
@@ -175,19 +180,19 @@ impl CheckGroup {
 
 /// Groups the job's checks by the rows that they validate.
 pub fn group_checks(job: &Job) -> Vec<CheckGroup> {
-    let mut out: Vec<CheckGroup> = Vec::new();
-    for (index, rows) in job.checks.iter().map(check_source).enumerate() {
-        match out.iter_mut().find(|group| group.rows == rows) {
+    let mut groups: Vec<CheckGroup> = Vec::new();
+    for (index, source) in job.checks.iter().map(check_source).enumerate() {
+        match groups.iter_mut().find(|group| group.source == source) {
             Some(group) => group.checks.push(index),
-            None => out.push(CheckGroup { rows, checks: vec![index] }),
+            None => groups.push(CheckGroup { source, checks: vec![index] }),
         }
     }
-    out
+    groups
 }
 
 /// Returns the number of additional datasets that are prepared only for checks.
 pub fn extra_dataset_count(job: &Job) -> usize {
-    group_checks(job).iter().filter(|group| group.rows != CheckSource::Prepared).count()
+    group_checks(job).iter().filter(|group| group.source != CheckSource::Prepared).count()
 }
 
 /// The checks of one group, planned against the schema of its rows.
@@ -195,79 +200,84 @@ pub struct PlannedChecks<'a> {
     job: &'a Job,
     /// Whether the rows are the output of a look-ahead check, whose string columns only describe what changed.
     is_change_report: bool,
-    frame: FeatureSchema,
+    schema: FeatureSchema,
+    /// Each check with its index in the job's `checks` and its plan.
     checks: Vec<(usize, &'a CheckSpec, CheckPlan)>,
 }
 
 impl<'a> PlannedChecks<'a> {
-    /// Plans the checks of `group` against the schema `rows`.
+    /// Plans the checks of `group` against the schema of its rows.
     ///
     /// # Errors
     /// Returns all validation errors, each with its path in the job file.
-    pub fn new(job: &'a Job, group: &CheckGroup, rows: &ArrowSchema) -> Result<Self, Vec<JobError>> {
-        let frame = roles::columns(rows);
+    pub fn new(job: &'a Job, group: &CheckGroup, row_schema: &ArrowSchema) -> Result<Self, Vec<JobError>> {
+        let schema = roles::to_feature_schema(row_schema);
         let (mut checks, mut errors) = (Vec::new(), Vec::new());
-        let beside: Vec<String> = job.columns.key.iter().chain(&job.columns.time).cloned().collect();
+        let role_columns: Vec<String> = job.columns.key.iter().chain(&job.columns.time).cloned().collect();
         for index in &group.checks {
             let check = &job.checks[*index];
             let path = format!("checks[{index}].{}", check.rule.kind);
-            let (sql, params, beside) = (&expression::ExpressionPlanner, &job.params, beside.clone());
-            let mut scope =
-                CheckPlanner { frame: &frame, sql, params, role_columns: beside, path: path.clone(), errors: Vec::new() };
+            let (sql, params, role_columns) = (&expression::ExpressionPlanner, &job.params, role_columns.clone());
+            let mut planner = CheckPlanner { schema: &schema, sql, params, role_columns, path: path.clone(), errors: Vec::new() };
             let Some(kind) = find_check(&check.rule.kind) else {
                 errors.push(JobError::at(path, format!("`{}` is not a kind of check", check.rule.kind)));
                 continue;
             };
             // Validate the arguments here too, because jobs submitted through the API bypass the job file parser.
-            if let Value::Object(written) = &check.rule.args
-                && let Err((_, message, hint)) = (kind.normalize)(written.clone())
+            if let Value::Object(args) = &check.rule.args
+                && let Err((_, message, hint)) = (kind.normalize)(args.clone())
             {
-                scope.error(message, hint);
+                planner.error(message, hint);
             }
-            let planned = (kind.plan)(&check.rule.args, &mut scope);
+            let plan_result = (kind.plan)(&check.rule.args, &mut planner);
             if let Some(filter) = &check.filter {
-                scope.path = format!("checks[{index}].where");
-                scope.validate_predicate(filter);
+                planner.path = format!("checks[{index}].where");
+                planner.validate_predicate(filter);
             }
-            errors.append(&mut scope.errors);
-            match planned {
+            errors.append(&mut planner.errors);
+            match plan_result {
                 Ok(plan) => checks.push((*index, check, plan)),
                 Err(error) => errors.push(JobError::at(path, error.to_string())),
             }
         }
-        let tells_changes = matches!(group.rows, CheckSource::Past(_));
-        if errors.is_empty() { Ok(Self { job, is_change_report: tells_changes, frame, checks }) } else { Err(errors) }
+        let is_change_report = matches!(group.source, CheckSource::LookAhead(_));
+        if errors.is_empty() { Ok(Self { job, is_change_report, schema, checks }) } else { Err(errors) }
     }
 
     fn view(&self) -> EncodingSpec {
-        EncodingSpec { params: self.job.params.clone(), ..EncodingSpec::new(self.frame.inputs()) }
+        EncodingSpec { params: self.job.params.clone(), ..EncodingSpec::new(self.schema.inputs()) }
     }
 
     /// Returns the statistics to compute: one `counts` request if any check needs it, followed by one `duplicates`
     /// request per uniqueness check.
     pub fn requests(&self) -> Vec<FitRequest> {
-        let mut out = Vec::new();
-        let flags: Vec<EncodedOutput> = self.checks.iter().flat_map(|(at, check, plan)| flag_outputs(*at, check, plan)).collect();
+        let mut requests = Vec::new();
+        let flags: Vec<EncodedOutput> =
+            self.checks.iter().flat_map(|(index, check, plan)| flag_outputs(*index, check, plan)).collect();
         if !flags.is_empty() {
-            out.push(fit_request("check rows".into(), ("counts", json!({})), EncodingSpec { outputs: flags, ..self.view() }));
+            requests.push(fit_request(
+                "check rows".into(),
+                ("counts", json!({})),
+                EncodingSpec { outputs: flags, ..self.view() },
+            ));
         }
         for (_, check, plan) in &self.checks {
             if let CheckCounts::Duplicates(columns) = &plan.counts {
                 let row_ids = RowIds::OfColumns(columns.clone());
                 let view = EncodingSpec { row_ids, filter: check.filter.clone(), ..self.view() };
-                out.push(fit_request(format!("check unique {}", columns.join(", ")), ("duplicates", json!({})), view));
+                requests.push(fit_request(format!("check unique {}", columns.join(", ")), ("duplicates", json!({})), view));
             }
         }
-        out
+        requests
     }
 
     /// Returns the results that the requests would produce for an empty dataset.
     pub fn empty_results(&self) -> Vec<Value> {
-        let none = |request: &FitRequest| match request.program.name.as_str() {
+        let empty_result = |request: &FitRequest| match request.program.name.as_str() {
             "duplicates" => json!({"rows": 0, "distinct": 0, "duplicates": 0}),
             _ => json!(CountsOutput::default()),
         };
-        self.requests().iter().map(none).collect()
+        self.requests().iter().map(empty_result).collect()
     }
 
     /// Evaluates each check from `results`, which must be in the order of [`Self::requests`].
@@ -276,50 +286,54 @@ impl<'a> PlannedChecks<'a> {
     /// Returns an error if a result is missing or malformed.
     pub fn evaluate(&self, results: &[Value]) -> Result<Vec<EvaluatedCheck<'_>>, FitError> {
         let mut results = results.iter();
-        let mut next = |label: &str| {
+        let mut next_result = |label: &str| {
             let missing = || FitError::Data(format!("the result of `{label}` is missing"));
             results.next().cloned().ok_or_else(missing)
         };
         let has_row_checks = self.checks.iter().any(|(_, _, plan)| matches!(plan.counts, CheckCounts::Rows(_)));
-        let counts: CountsOutput =
-            if has_row_checks { statistics::decode_result("check rows", next("check rows")?)? } else { CountsOutput::default() };
+        let counts: CountsOutput = if has_row_checks {
+            statistics::decode_result("check rows", next_result("check rows")?)?
+        } else {
+            CountsOutput::default()
+        };
         // An empty dataset has no counts.
-        let count = |name: String| counts.all.columns.iter().find(|column| column.name == name).map_or(0, |column| column.count);
-        let mut out = Vec::new();
-        for (at, check, plan) in &self.checks {
-            let mut repeated = Vec::new();
-            let counted = match &plan.counts {
+        let count =
+            |name: String| counts.overall.columns.iter().find(|column| column.name == name).map_or(0, |column| column.count);
+        let mut evaluated_checks = Vec::new();
+        for (index, check, plan) in &self.checks {
+            let mut duplicate_ids = Vec::new();
+            let violation_counts = match &plan.counts {
                 CheckCounts::Rows(tests) => ViolationCounts {
-                    rows: count(flag_name(*at, None)),
-                    violations: (0..tests.len()).map(|test| count(flag_name(*at, Some(test)))).collect(),
+                    rows: count(flag_name(*index, None)),
+                    violations: (0..tests.len()).map(|test| count(flag_name(*index, Some(test)))).collect(),
                 },
                 CheckCounts::Duplicates(_) => {
-                    let found: DuplicatesOutput = statistics::decode_result("check unique", next("check unique")?)?;
-                    repeated = found.repeated;
-                    ViolationCounts { rows: found.rows, violations: vec![found.duplicates] }
+                    let duplicates: DuplicatesOutput = statistics::decode_result("check unique", next_result("check unique")?)?;
+                    duplicate_ids = duplicates.duplicated_ids;
+                    ViolationCounts { rows: duplicates.rows, violations: vec![duplicates.duplicates] }
                 }
             };
-            let verdict = plan.evaluate(&counted);
+            let verdict = plan.evaluate(&violation_counts);
             let passed = verdict.violations == 0;
             let outcome = CheckOutcome {
                 name: check.name.clone(),
                 severity: check.severity,
                 passed,
                 violations: verdict.violations,
-                rows: counted.rows,
-                message: if passed { format!("passed on {} rows", counted.rows) } else { verdict.message },
+                rows: violation_counts.rows,
+                message: if passed { format!("passed on {} rows", violation_counts.rows) } else { verdict.message },
                 examples: None,
             };
-            out.push(EvaluatedCheck {
-                index: *at,
+            evaluated_checks.push(EvaluatedCheck {
+                index: *index,
                 outcome,
                 check,
                 plan,
-                violations: counted.violations,
-                duplicate_ids: repeated,
+                violations: violation_counts.violations,
+                duplicate_ids,
             });
         }
-        Ok(out)
+        Ok(evaluated_checks)
     }
 
     /// Returns a request for example rows that violate a failed check, or `None` if there are none to show. The checked
@@ -329,21 +343,22 @@ impl<'a> PlannedChecks<'a> {
             _ if evaluated.outcome.passed => return None,
             CheckCounts::Rows(tests) if tests.is_empty() => return None,
             CheckCounts::Rows(tests) => {
-                let broken = tests.iter().zip(&evaluated.violations).filter(|(_, rows)| **rows > 0);
-                broken.map(|((column, test), _)| (test, column)).unzip()
+                let failed_tests = tests.iter().zip(&evaluated.violations).filter(|(_, rows)| **rows > 0);
+                failed_tests.map(|((column, test), _)| (test, column)).unzip()
             }
             CheckCounts::Duplicates(columns) => (Vec::new(), columns.iter().collect()),
         };
-        let flags = tests.iter().enumerate().map(|(number, test)| EncodedOutput {
-            name: number.to_string(),
+        let flags = tests.iter().enumerate().map(|(index, test)| EncodedOutput {
+            name: index.to_string(),
             source: OutputSource::Flag { test: (*test).clone(), filter: evaluated.check.filter.clone() },
         });
         let mut outputs: Vec<EncodedOutput> = flags.collect();
-        let (inputs, key) = (self.frame.inputs(), &self.job.columns.key);
-        let others =
+        let (inputs, key) = (self.schema.inputs(), &self.job.columns.key);
+        let other_columns =
             inputs.iter().map(|(name, ty)| (name, *ty)).filter(|(_, ty)| !self.is_change_report || *ty != FeatureType::Text);
-        let all = checked_columns.into_iter().chain(key).chain(others.map(|(name, _)| name));
-        for name in all.filter(|name| inputs.iter().any(|(input, _)| input == *name)) {
+        let column_names = checked_columns.into_iter().chain(key).chain(other_columns.map(|(name, _)| name));
+        // Add each column once. The first `tests.len()` outputs are the indicator columns.
+        for name in column_names.filter(|name| inputs.iter().any(|(input, _)| input == *name)) {
             if outputs[tests.len()..].iter().all(|output| output.name != *name) {
                 outputs.push(EncodedOutput { name: name.clone(), source: OutputSource::Glimpse(name.clone()) });
             }
@@ -386,8 +401,10 @@ fn flag_name(check: usize, test: Option<usize>) -> String {
 fn flag_outputs(index: usize, check: &CheckSpec, plan: &CheckPlan) -> Vec<EncodedOutput> {
     let source = |test: &RowPredicate| OutputSource::Flag { test: test.clone(), filter: check.filter.clone() };
     let CheckCounts::Rows(tests) = &plan.counts else { return Vec::new() };
-    let violations =
-        tests.iter().enumerate().map(|(test, (_, of))| EncodedOutput { name: flag_name(index, Some(test)), source: source(of) });
+    let violations = tests
+        .iter()
+        .enumerate()
+        .map(|(test, (_, predicate))| EncodedOutput { name: flag_name(index, Some(test)), source: source(predicate) });
     std::iter::once(EncodedOutput { name: flag_name(index, None), source: source(&RowPredicate::Row) })
         .chain(violations)
         .collect()

@@ -82,15 +82,17 @@ pub struct TargetAssociation {
     pub column: String,
     /// Fraction of the target that the column explains, from 0 to 1: explained variance, or explained entropy if both
     /// are categorical.
-    pub share: f64,
+    #[serde(rename = "share")]
+    pub explained_fraction: f64,
     /// The p-value of the association.
-    pub p: f64,
+    #[serde(rename = "p")]
+    pub p_value: f64,
 }
 
 /// Profiles the prepared rows of a job.
 pub struct DataProfiler<'a> {
     /// The local query runner that reads the rows.
-    pub local: &'a LocalQueryRunner,
+    pub runner: &'a LocalQueryRunner,
     /// The object stores that hold the input files.
     pub stores: &'a StoreRegistry,
     /// The job whose prepared rows are profiled.
@@ -120,46 +122,48 @@ impl DataProfiler<'_> {
     /// # Errors
     /// Returns an error if the rows cannot be read or the target column does not exist.
     pub async fn describe(&self, options: &DataProfileOptions) -> Result<DataProfileReport, DataError> {
-        let counted = self.count().await?;
-        let (rows, schema) = counted;
-        let typed: Vec<(String, FeatureType)> = schema
+        let row_count_and_schema = self.count().await?;
+        let (rows, schema) = row_count_and_schema;
+        let typed_columns: Vec<(String, FeatureType)> = schema
             .fields()
             .iter()
             .filter_map(|field| Some((field.name().clone(), FeatureType::from_arrow(field.data_type())?)))
             .collect();
-        let (vectors, typed): (Vec<_>, Vec<_>) = typed.into_iter().partition(|(_, ty)| *ty == FeatureType::Vector);
+        let (vectors, typed_columns): (Vec<_>, Vec<_>) =
+            typed_columns.into_iter().partition(|(_, ty)| *ty == FeatureType::Vector);
         let output = |(name, ty): &(String, FeatureType)| {
             let source =
                 if *ty == FeatureType::Text { OutputSource::Glimpse(name.clone()) } else { OutputSource::Number(name.clone()) };
             EncodedOutput { name: name.clone(), source }
         };
-        let view = EncodingSpec { outputs: typed.iter().map(output).collect(), ..EncodingSpec::new(typed.clone()) };
+        let view =
+            EncodingSpec { outputs: typed_columns.iter().map(output).collect(), ..EncodingSpec::new(typed_columns.clone()) };
         let params = json!({"draw": ProfileSampler { seed: 0, rows, edges: 0 }});
         let profile = self.run_program(&view, "profile", params).await?;
         let profile: ProfileOutput = serde_json::from_value(profile).map_err(|e| DataError::internal("profile", e))?;
         let mut columns = profile.columns;
-        let types: BTreeMap<&String, FeatureType> = typed.iter().map(|(name, ty)| (name, *ty)).collect();
+        let types: BTreeMap<&String, FeatureType> = typed_columns.iter().map(|(name, ty)| (name, *ty)).collect();
         for column in &mut columns {
             column.data_type = types.get(&column.name).map_or_else(String::new, |ty| ty.name());
         }
-        let mut out =
+        let mut report =
             DataProfileReport { rows, warnings: column_warnings(rows, &columns), columns, ..DataProfileReport::default() };
-        out.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` is a vector column and is not profiled")));
+        report.warnings.extend(vectors.iter().map(|(name, _)| format!("`{name}` is a vector column and is not profiled")));
         if let Some(target) = &options.target {
-            self.add_target_associations(target, &typed, &mut out).await?;
+            self.add_target_associations(target, &typed_columns, &mut report).await?;
         }
-        self.run_extra_pass(options, &typed, &mut out).await?;
+        self.run_extra_pass(options, &typed_columns, &mut report).await?;
         if options.duplicates {
-            self.count_duplicates(options.target.as_deref(), &schema, &mut out).await?;
+            self.count_duplicates(options.target.as_deref(), &schema, &mut report).await?;
         }
-        Ok(out)
+        Ok(report)
     }
 
     /// Returns the number of rows and their schema.
     async fn count(&self) -> Result<(u64, SchemaRef), DataError> {
-        let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
-        let (schema, mut rows) = (Arc::clone(&read.schema), 0);
-        while let Some(batch) = read.next().await? {
+        let mut reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+        let (schema, mut rows) = (Arc::clone(&reader.schema), 0);
+        while let Some(batch) = reader.next().await? {
             rows += batch.num_rows() as u64;
         }
         Ok((rows, schema))
@@ -172,37 +176,38 @@ impl DataProfiler<'_> {
         program: &str,
         params: serde_json::Value,
     ) -> Result<serde_json::Value, DataError> {
-        let failed = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
+        let to_data_error = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
         let spec = ProgramSpec { name: program.to_owned(), params, schema: view.schema() };
-        let program: Arc<dyn DistributedProgram> = Arc::from(spec.build().map_err(failed)?);
-        let mut state = program.start().map_err(failed)?;
+        let program: Arc<dyn DistributedProgram> = Arc::from(spec.build().map_err(to_data_error)?);
+        let mut state = program.start().map_err(to_data_error)?;
         loop {
-            let message = Arc::new(program.step_input(&state).map_err(failed)?);
-            let read = self.local.prepared(self.job, self.now_ns, None).await?;
-            let compiled = Arc::new(view.compile(Arc::clone(&read.schema), &create_session(self.stores, self.now_ns))?);
-            let (schema, threads) = (Arc::clone(&read.schema), std::thread::available_parallelism().map_or(1, usize::from));
-            let parts = into_shards(read.rows, schema).map(|shard| {
-                let (program, message, view) = (Arc::clone(&program), Arc::clone(&message), Arc::clone(&compiled));
+            let step_input = Arc::new(program.step_input(&state).map_err(to_data_error)?);
+            let reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+            let compiled = Arc::new(view.compile(Arc::clone(&reader.schema), &create_session(self.stores, self.now_ns))?);
+            let (schema, threads) = (Arc::clone(&reader.schema), std::thread::available_parallelism().map_or(1, usize::from));
+            let partials = into_shards(reader.rows, schema).map(|shard| {
+                let (program, step_input, view) = (Arc::clone(&program), Arc::clone(&step_input), Arc::clone(&compiled));
                 async move {
-                    let partial = tokio::task::spawn_blocking(move || compute_partial(&*program, &message, &view, &shard?)).await;
+                    let partial =
+                        tokio::task::spawn_blocking(move || compute_partial(&*program, &step_input, &view, &shard?)).await;
                     partial.map_err(|e| DataError::internal("profile", e))?
                 }
             });
-            let mut parts = Box::pin(parts.buffered(threads));
+            let mut partials = Box::pin(partials.buffered(threads));
             // Merge along the reduction tree, as a cluster does. The result does not depend on the tree's size.
             let mut merger = ReductionTreeMerger::new(u32::MAX);
             let mut index = 0;
-            while let Some(partial) = parts.next().await {
-                merger.insert(ReductionBlock { level: 0, index }, partial?, |a, b| program.merge(a, b)).map_err(failed)?;
+            while let Some(partial) = partials.next().await {
+                merger.insert(ReductionBlock { level: 0, index }, partial?, |a, b| program.merge(a, b)).map_err(to_data_error)?;
                 index += 1;
             }
             let mut total: Option<ErasedPartial> = None;
-            for (_, part) in merger.into_blocks().into_iter().rev() {
-                total = merge_optional(total, part, |a, b| program.merge(a, b)).map_err(failed)?;
+            for (_, block_partial) in merger.into_blocks().into_iter().rev() {
+                total = merge_optional(total, block_partial, |a, b| program.merge(a, b)).map_err(to_data_error)?;
             }
-            drop(parts);
-            if program.update(&mut state, total).map_err(failed)? == AlgorithmProgress::Done {
-                return program.finish(state).map_err(failed);
+            drop(partials);
+            if program.update(&mut state, total).map_err(to_data_error)? == AlgorithmProgress::Done {
+                return program.finish(state).map_err(to_data_error);
             }
         }
     }
@@ -212,32 +217,34 @@ impl DataProfiler<'_> {
     async fn add_target_associations(
         &self,
         target: &str,
-        typed: &[(String, FeatureType)],
-        out: &mut DataProfileReport,
+        typed_columns: &[(String, FeatureType)],
+        report: &mut DataProfileReport,
     ) -> Result<(), DataError> {
-        let profile = out.columns.iter().find(|column| column.name == target);
-        let (Some(profile), Some((_, data_type))) = (profile, typed.iter().find(|(name, _)| name == target)) else {
-            let names: Vec<&str> = typed.iter().map(|(name, _)| name.as_str()).collect();
+        let profile = report.columns.iter().find(|column| column.name == target);
+        let (Some(profile), Some((_, data_type))) = (profile, typed_columns.iter().find(|(name, _)| name == target)) else {
+            let names: Vec<&str> = typed_columns.iter().map(|(name, _)| name.as_str()).collect();
             return Err(DataError::input(
                 "profile",
                 format!("target column `{target}` not found; available columns: {}", names.join(", ")),
             ));
         };
         if profile.missing > 0 {
-            out.warnings.push(format!(
+            report.warnings.push(format!(
                 "`{target}` is missing in {} of {} rows; filter them out before training",
-                profile.missing, out.rows
+                profile.missing, report.rows
             ));
         }
-        let names = out.rows - profile.missing;
+        let names = report.rows - profile.missing;
         if names == 0 {
             return Ok(());
         }
         let classes = (profile.exact && profile.distinct <= MAX_CLASSES).then(|| class_labels(profile, *data_type)).flatten();
+        // Warn about rare classes only if there are fewer than ten classes. With more, small classes are to be
+        // expected.
         for frequent in profile.top.iter().filter(|_| classes.is_some() && profile.distinct < 10) {
             let share = frequent.rows as f64 / names as f64;
             if share < RARE_CLASS_FRACTION {
-                out.warnings.push(format!(
+                report.warnings.push(format!(
                     "`{target}` has the rare class {}: {} of {names} rows",
                     format_value(&frequent.value),
                     frequent.rows
@@ -246,38 +253,45 @@ impl DataProfiler<'_> {
         }
         let kind = classes.map_or(TargetKind::Number, |values| TargetKind::Multiclass { values });
         if *data_type == FeatureType::Text && kind == TargetKind::Number {
-            out.warnings.push(format!(
+            report.warnings.push(format!(
                 "`{target}` is a string column with {} distinct values, too many to measure its association with other columns",
                 profile.distinct
             ));
             return Ok(());
         }
-        let few = |name: &str| {
-            out.columns.iter().any(|c| c.name == name && c.distinct <= MAX_CATEGORIES / 2 && c.distinct * 10 < c.rows)
+        // Measure a string column only if it has few categories, with more than ten rows per category on average.
+        let is_low_cardinality = |name: &str| {
+            report.columns.iter().any(|c| c.name == name && c.distinct <= MAX_CATEGORIES / 2 && c.distinct * 10 < c.rows)
         };
         let output = |(name, ty): &(String, FeatureType)| match ty {
             _ if name == target => None,
             FeatureType::Text => {
-                few(name).then(|| EncodedOutput { name: name.clone(), source: OutputSource::Text(name.clone()) })
+                is_low_cardinality(name).then(|| EncodedOutput { name: name.clone(), source: OutputSource::Text(name.clone()) })
             }
             _ => Some(EncodedOutput { name: name.clone(), source: OutputSource::Number(name.clone()) }),
         };
-        let outputs = typed.iter().filter_map(output).collect();
+        let outputs = typed_columns.iter().filter_map(output).collect();
         let spec = TargetSpec { column: target.to_owned(), data_type: *data_type, kind };
         // Row IDs derived from the target exclude the rows where it is missing.
         let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Without };
-        let view = EncodingSpec { outputs, target: Some(spec), row_ids, ..EncodingSpec::new(typed.to_vec()) };
-        let found = self.run_program(&view, "relations", json!({"limit": MAX_CATEGORIES})).await?;
-        let found: RelationsOutput = serde_json::from_value(found).map_err(|e| DataError::internal("relations", e))?;
+        let view = EncodingSpec { outputs, target: Some(spec), row_ids, ..EncodingSpec::new(typed_columns.to_vec()) };
+        let relations = self.run_program(&view, "relations", json!({"limit": MAX_CATEGORIES})).await?;
+        let relations: RelationsOutput = serde_json::from_value(relations).map_err(|e| DataError::internal("relations", e))?;
         let association = |(column, relation): (String, TargetRelation)| {
-            let p = relation.test().p;
-            TargetAssociation { column, share: relation.explained_fraction(), p: if p.is_finite() { p } else { 1.0 } }
+            let p = relation.test().p_value;
+            TargetAssociation {
+                column,
+                explained_fraction: relation.explained_fraction(),
+                p_value: if p.is_finite() { p } else { 1.0 },
+            }
         };
-        out.target = found.columns.into_iter().map(association).collect();
-        out.target.sort_by(|a, b| b.share.total_cmp(&a.share).then_with(|| a.column.cmp(&b.column)));
-        for association in out.target.iter().filter(|association| association.share >= LEAKAGE_THRESHOLD) {
-            let share = format::percent(association.share);
-            out.warnings.push(format!("`{}` alone explains {share} of `{target}`: possible target leakage", association.column));
+        report.target = relations.columns.into_iter().map(association).collect();
+        report.target.sort_by(|a, b| b.explained_fraction.total_cmp(&a.explained_fraction).then_with(|| a.column.cmp(&b.column)));
+        for association in report.target.iter().filter(|association| association.explained_fraction >= LEAKAGE_THRESHOLD) {
+            let share = format::percent(association.explained_fraction);
+            report
+                .warnings
+                .push(format!("`{}` alone explains {share} of `{target}`: possible target leakage", association.column));
         }
         Ok(())
     }
@@ -287,34 +301,37 @@ impl DataProfiler<'_> {
         &self,
         target: Option<&str>,
         schema: &Schema,
-        out: &mut DataProfileReport,
+        report: &mut DataProfileReport,
     ) -> Result<(), DataError> {
-        let others: Vec<usize> =
-            (0..schema.fields().len()).filter(|at| Some(schema.field(*at).name().as_str()) != target).collect();
+        let other_columns: Vec<usize> =
+            (0..schema.fields().len()).filter(|index| Some(schema.field(*index).name().as_str()) != target).collect();
         let target_index = target.and_then(|target| schema.index_of(target).ok());
-        let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
-        let mut seen: Vec<(u128, u64)> = Vec::new();
-        while let Some(batch) = read.next().await? {
-            let hashes = hash_rows(&batch, &others)?;
+        let mut reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+        // For each row, the hash of its other columns and the hash of its target.
+        let mut row_hashes: Vec<(u128, u64)> = Vec::new();
+        while let Some(batch) = reader.next().await? {
+            let hashes = hash_rows(&batch, &other_columns)?;
             let targets = target_index.map(|target_index| self::hash_rows(&batch, &[target_index])).transpose()?;
             let target_hash = |row: usize| targets.as_ref().map_or(0, |targets| targets[row] as u64);
-            seen.extend(hashes.into_iter().enumerate().map(|(row, hash)| (hash, target_hash(row))));
+            row_hashes.extend(hashes.into_iter().enumerate().map(|(row, hash)| (hash, target_hash(row))));
         }
-        seen.sort_unstable();
+        row_hashes.sort_unstable();
         let (mut duplicates, mut conflicts) = (0, 0);
-        for group in seen.chunk_by(|a, b| a.0 == b.0) {
-            let different = group.chunk_by(|a, b| a.1 == b.1).count();
-            duplicates += (group.len() - different) as u64;
-            conflicts += if different > 1 { group.len() as u64 } else { 0 };
+        for group in row_hashes.chunk_by(|a, b| a.0 == b.0) {
+            let distinct_targets = group.chunk_by(|a, b| a.1 == b.1).count();
+            duplicates += (group.len() - distinct_targets) as u64;
+            conflicts += if distinct_targets > 1 { group.len() as u64 } else { 0 };
         }
-        out.duplicates = Some(duplicates);
+        report.duplicates = Some(duplicates);
         if duplicates > 0 {
-            out.warnings.push(format!("{duplicates} duplicate rows: the train and test splits may share them"));
+            report.warnings.push(format!("{duplicates} duplicate rows: the train and test splits may share them"));
         }
         if let Some(target) = target {
-            out.conflicts = Some(conflicts);
+            report.conflicts = Some(conflicts);
             if conflicts > 0 {
-                out.warnings.push(format!("{conflicts} rows have conflicting labels: they are identical except for `{target}`"));
+                report
+                    .warnings
+                    .push(format!("{conflicts} rows have conflicting labels: they are identical except for `{target}`"));
             }
         }
         Ok(())
@@ -330,15 +347,15 @@ fn hash_rows(batch: &RecordBatch, columns: &[usize]) -> Result<Vec<u128>, DataEr
 /// Returns the target's values as class labels, with numbers in ascending order and strings in byte order.
 fn class_labels(profile: &ColumnProfile, ty: FeatureType) -> Option<Vec<String>> {
     let is_integer = |x: f64| x.fract() == 0.0;
-    let text = |value: &ProfileValue| match value {
-        ProfileValue::Text(text) => Some((0.0, String::from_utf8(text.0.clone()).ok()?)),
+    let to_label = |value: &ProfileValue| match value {
+        ProfileValue::Text(to_label) => Some((0.0, String::from_utf8(to_label.0.clone()).ok()?)),
         ProfileValue::Number(x) if ty == FeatureType::Bool => Some((*x, (*x != 0.0).to_string())),
         ProfileValue::Number(x) if ty.is_integer() && is_integer(*x) => Some((*x, format!("{x}"))),
         ProfileValue::Number(_) => None,
     };
-    let mut values: Vec<(f64, String)> = profile.top.iter().map(|met| text(&met.value)).collect::<Option<_>>()?;
+    let mut values: Vec<(f64, String)> = profile.top.iter().map(|frequent| to_label(&frequent.value)).collect::<Option<_>>()?;
     values.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
-    (values.len() as u64 == profile.distinct).then(|| values.into_iter().map(|(_, text)| text).collect())
+    (values.len() as u64 == profile.distinct).then(|| values.into_iter().map(|(_, to_label)| to_label).collect())
 }
 
 fn format_value(value: &ProfileValue) -> String {
@@ -350,23 +367,23 @@ fn format_value(value: &ProfileValue) -> String {
 
 /// Returns warnings for columns that are constant, mostly missing, identifiers, or contain infinite values.
 fn column_warnings(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
-    let mut out = Vec::new();
+    let mut warnings = Vec::new();
     for column in columns.iter().filter(|_| rows > 1) {
-        let (name, values) = (&column.name, column.rows - column.missing);
-        let missing = column.missing as f64 / rows as f64;
+        let (name, non_missing) = (&column.name, column.rows - column.missing);
+        let missing_fraction = column.missing as f64 / rows as f64;
         let could_be_id = matches!(column.data_type.as_str(), "utf8") || column.data_type.contains("int");
         if column.distinct <= 1 && column.missing == 0 {
-            out.push(format!("`{name}` is constant"));
-        } else if missing >= MOSTLY_MISSING {
-            out.push(format!("`{name}` is missing in {} of the rows", format::percent(missing)));
-        } else if could_be_id && values > 20 && column.distinct as f64 >= IDENTIFIER_DISTINCT_FRACTION * values as f64 {
-            out.push(format!("`{name}` is distinct in almost every row: it looks like an identifier, not a feature"));
+            warnings.push(format!("`{name}` is constant"));
+        } else if missing_fraction >= MOSTLY_MISSING {
+            warnings.push(format!("`{name}` is missing in {} of the rows", format::percent(missing_fraction)));
+        } else if could_be_id && non_missing > 20 && column.distinct as f64 >= IDENTIFIER_DISTINCT_FRACTION * non_missing as f64 {
+            warnings.push(format!("`{name}` is distinct in almost every row: it looks like an identifier, not a feature"));
         }
         if let Some(numbers) = column.numbers.as_ref().filter(|numbers| numbers.infinite > 0) {
-            out.push(format!("`{name}` is infinite in {} rows", numbers.infinite));
+            warnings.push(format!("`{name}` is infinite in {} rows", numbers.infinite));
         }
     }
-    out
+    warnings
 }
 
 /// Number formatting for messages.
@@ -379,13 +396,13 @@ mod format {
 /// Computes one shard's partial result for a step.
 fn compute_partial(
     program: &dyn DistributedProgram,
-    message: &[u8],
+    step_input: &[u8],
     view: &CompiledView,
     shard: &PreparedShard,
 ) -> Result<Option<ErasedPartial>, DataError> {
     let encoded = view.encode(shard)?;
-    let chapters = program.new_broadcast_variables();
-    let step = program.open_step(&chapters, 0, message).map_err(|e| DataError::internal("profile", e))?;
+    let broadcast_variables = program.new_broadcast_variables();
+    let step = program.open_step(&broadcast_variables, 0, step_input).map_err(|e| DataError::internal("profile", e))?;
     Ok(step.partial(&encoded, &mut program.new_shard_state()))
 }
 
@@ -401,28 +418,28 @@ fn into_shards(
         buffered_rows: usize,
         index: u32,
     }
-    let cut = ShardBuffer { rows, schema, batches: Vec::new(), buffered_rows: 0, index: 0 };
-    stream::try_unfold(cut, |mut cut| async move {
-        while cut.buffered_rows < SHARD_ROWS {
-            match cut.rows.next().await.transpose()? {
+    let buffer = ShardBuffer { rows, schema, batches: Vec::new(), buffered_rows: 0, index: 0 };
+    stream::try_unfold(buffer, |mut buffer| async move {
+        while buffer.buffered_rows < SHARD_ROWS {
+            match buffer.rows.next().await.transpose()? {
                 Some(batch) => {
-                    cut.buffered_rows += batch.num_rows();
-                    cut.batches.push(batch);
+                    buffer.buffered_rows += batch.num_rows();
+                    buffer.batches.push(batch);
                 }
                 None => break,
             }
         }
-        if cut.buffered_rows == 0 {
+        if buffer.buffered_rows == 0 {
             return Ok(None);
         }
-        let all = concat_batches(&cut.schema, &cut.batches).map_err(|e| DataError::internal("profile", e))?;
-        let taken = all.num_rows().min(SHARD_ROWS);
-        let rest = all.slice(taken, all.num_rows() - taken);
-        cut.buffered_rows = rest.num_rows();
-        cut.batches = if cut.buffered_rows > 0 { vec![rest] } else { Vec::new() };
-        let shard = PreparedShard { index: cut.index, batch: all.slice(0, taken), row_ids: vec![0; taken] };
-        cut.index += 1;
-        Ok(Some((shard, cut)))
+        let combined = concat_batches(&buffer.schema, &buffer.batches).map_err(|e| DataError::internal("profile", e))?;
+        let shard_len = combined.num_rows().min(SHARD_ROWS);
+        let rest = combined.slice(shard_len, combined.num_rows() - shard_len);
+        buffer.buffered_rows = rest.num_rows();
+        buffer.batches = if buffer.buffered_rows > 0 { vec![rest] } else { Vec::new() };
+        let shard = PreparedShard { index: buffer.index, batch: combined.slice(0, shard_len), row_ids: vec![0; shard_len] };
+        buffer.index += 1;
+        Ok(Some((shard, buffer)))
     })
 }
 

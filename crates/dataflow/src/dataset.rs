@@ -56,13 +56,15 @@ pub struct Dataset {
     /// Prepared columns that identify a row.
     pub key: Vec<String>,
     /// The query ID column for ranking. Rows with the same value stay in one shard. Once the dataset is materialized,
-    /// each load unit is one shard, with as many complete groups as fit in [`Dataset::default_shard_rows`].
+    /// each load unit is one shard, with as many complete groups as fit in [`default_shard_rows`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub query: Option<String>,
+    #[serde(rename = "query")]
+    pub query_id_column: Option<String>,
     /// Number of rows per shard.
     pub shard_rows: u32,
     /// Whether [`LoadUnit::rows`] holds the row counts after filtering.
-    pub counted: bool,
+    #[serde(rename = "counted")]
+    pub is_counted: bool,
     /// Load units in global order.
     pub units: Vec<LoadUnit>,
     /// Fingerprint of the dataset that this one was materialized from.
@@ -91,7 +93,7 @@ impl Dataset {
 
     /// Returns whether each load unit is one shard, in which case shard sizes vary.
     fn is_grouped(&self) -> bool {
-        self.query.is_some() && self.source == DatasetSource::Sink
+        self.query_id_column.is_some() && self.source == DatasetSource::Sink
     }
 
     /// Returns the global row range of `shards`, clamped to the end of the dataset.
@@ -104,11 +106,11 @@ impl Dataset {
         rows_before(shards.start)..rows_before(shards.end)
     }
 
-    /// Returns the number of rows in `shard`, whose first row has the global index `first`.
-    pub(crate) fn shard_row_count(&self, shard: u32, first: u64) -> u64 {
+    /// Returns the number of rows in `shard`, whose first row has the global index `first_row`.
+    pub(crate) fn shard_row_count(&self, shard: u32, first_row: u64) -> u64 {
         match self.is_grouped() {
             true => self.units.get(shard as usize).map_or(0, |unit| unit.rows),
-            false => self.rows().saturating_sub(first).min(u64::from(self.shard_rows)),
+            false => self.rows().saturating_sub(first_row).min(u64::from(self.shard_rows)),
         }
     }
 
@@ -156,14 +158,14 @@ impl Dataset {
     /// enclosing row groups are known.
     pub fn describe_shard(&self, shard: u32) -> String {
         let Range { start, end } = self.shard_row_range(shard..shard.saturating_add(1));
-        let mut first = 0;
+        let mut unit_start = 0;
         let mut locations = Vec::new();
         for unit in &self.units {
-            let (from, to) = (start.max(first), end.min(first + unit.rows));
+            let (from, to) = (start.max(unit_start), end.min(unit_start + unit.rows));
             if from < to {
-                locations.push(self.describe_unit_rows(unit, from - first..to - first));
+                locations.push(self.describe_unit_rows(unit, from - unit_start..to - unit_start));
             }
-            first += unit.rows;
+            unit_start += unit.rows;
         }
         locations.join(" and ")
     }
@@ -200,15 +202,16 @@ impl Dataset {
         let query = (&self.sql, &self.views, &self.params, self.now_ns);
         let shape = (&self.table_columns, &self.columns, &self.key, self.shard_rows);
         // Exclude the survey results, which are derived from the files.
-        let without_survey = |table: &QueryTable| QueryTable { surveyed: None, ..table.clone() };
+        let without_survey = |table: &QueryTable| QueryTable { survey: None, ..table.clone() };
         let source = match &self.source {
             DatasetSource::Query(tables) => DatasetSource::Query(tables.iter().map(without_survey).collect()),
             other => other.clone(),
         };
-        let all = (self.format, &self.table, source, &self.files, unfiltered, query, shape);
-        let bytes = match &self.query {
-            None => serde_json::to_vec(&all),
-            Some(query) => serde_json::to_vec(&(all, query)),
+        let identity = (self.format, &self.table, source, &self.files, unfiltered, query, shape);
+        // The query ID column is hashed only if there is one.
+        let bytes = match &self.query_id_column {
+            None => serde_json::to_vec(&identity),
+            Some(query) => serde_json::to_vec(&(identity, query)),
         };
         let bytes = bytes.expect("plain data always serializes");
         Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect()
@@ -224,7 +227,8 @@ impl Dataset {
         for (unit, rows) in self.units.iter_mut().zip(counts) {
             unit.rows = rows;
         }
-        self.counted = true;
+        self.is_counted = true;
+        // Materialize if the filter retains less than an eighth of the rows.
         match self.rows().saturating_mul(8) < unfiltered_rows {
             true => CountOutcome::Materialize(self),
             false => CountOutcome::Ready(self),
@@ -277,9 +281,10 @@ impl Dataset {
 /// Returns the default shard size for `schema`: 65,536 rows, halved until the numeric values fit in 64 MiB, but at
 /// least 1,024.
 pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
-    let numeric = schema.fields().iter().map(|f| types::numeric_values_per_row(f.data_type())).sum::<u64>();
+    let numeric_values = schema.fields().iter().map(|f| types::numeric_values_per_row(f.data_type())).sum::<u64>();
     let mut rows = SHARD_ROWS;
-    while rows > SHARD_ROWS_FLOOR && u64::from(rows) * numeric * 8 > SHARD_BYTES {
+    // Each numeric value takes 8 bytes.
+    while rows > SHARD_ROWS_FLOOR && u64::from(rows) * numeric_values * 8 > SHARD_BYTES {
         rows /= 2;
     }
     rows
@@ -306,9 +311,9 @@ pub(crate) mod tests {
             now_ns: None,
             columns: Vec::new(),
             key: Vec::new(),
-            query: None,
+            query_id_column: None,
             shard_rows,
-            counted: true,
+            is_counted: true,
             units: rows.iter().enumerate().map(unit).collect(),
             origin: None,
         }
@@ -333,7 +338,7 @@ pub(crate) mod tests {
             size: 0,
             etag: None,
             modified_ns: 0,
-            packing: None,
+            decoding: None,
         };
         data.files = vec![file("a.parquet"), file("b.parquet")];
         data.units[2].file = 1;
@@ -349,13 +354,13 @@ pub(crate) mod tests {
     #[test]
     fn ranking_shards_are_load_units() {
         let mut data = dataset(&[15, 3, 9], 10);
-        (data.query, data.source) = (Some("q".into()), DatasetSource::Sink);
+        (data.query_id_column, data.source) = (Some("q".into()), DatasetSource::Sink);
         assert_eq!((data.shards(), data.boundaries()), (3, vec![0, 1, 2]));
         assert_eq!((data.shard_row_range(1..3), data.shard_row_range(0..1), data.shard_row_range(2..9)), (15..27, 0..15, 18..27));
         assert_eq!((data.shard_row_count(1, 15), data.max_shard_rows()), (3, 15));
         let plain = dataset(&[15, 3, 9], 10);
         assert_eq!((plain.shard_row_range(1..3), plain.shard_row_range(7..9), plain.shard_row_count(2, 20)), (10..27, 27..27, 7));
-        assert_ne!(Dataset { query: Some("q".into()), ..plain.clone() }.fingerprint(), plain.fingerprint());
+        assert_ne!(Dataset { query_id_column: Some("q".into()), ..plain.clone() }.fingerprint(), plain.fingerprint());
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl FeaturePipeline {
     pub fn for_scoring(mut self) -> Self {
         for op in self.steps.iter_mut().flat_map(|step| &mut step.ops) {
             if let FeatureOp::Table(table) = op {
-                table.crossed = None;
+                table.cross_fitting = None;
             }
         }
         self

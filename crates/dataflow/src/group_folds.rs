@@ -22,9 +22,13 @@ use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 const MAX_ASSIGNED_GROUPS: u64 = 1_000;
 
 /// Returns the request that counts the training rows of each value of `column`.
-pub fn count_request(job: &Job, column: &str, prepared: &Schema) -> FitRequest {
+pub fn count_request(job: &Job, column: &str, prepared_schema: &Schema) -> FitRequest {
     let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Text(column.to_owned()) }];
-    let view = EncodingSpec { outputs, split: SplitRule::for_job(job), ..EncodingSpec::new(roles::columns(prepared).inputs()) };
+    let view = EncodingSpec {
+        outputs,
+        split: SplitRule::for_job(job),
+        ..EncodingSpec::new(roles::to_feature_schema(prepared_schema).inputs())
+    };
     let params = json!({"limit": MAX_ASSIGNED_GROUPS, "segment": "train", "only_few": true});
     let program = ProgramSpec { name: "vocabulary".into(), params, schema: view.schema() };
     FitRequest { label: format!("count the groups of {column}"), view, program }
@@ -34,14 +38,16 @@ pub fn count_request(job: &Job, column: &str, prepared: &Schema) -> FitRequest {
 ///
 /// # Errors
 /// The training rows have fewer groups than there are folds.
-pub fn assign_groups(job: &Job, column: &str, counted: Value) -> Result<GroupFolds, FitError> {
-    let vocabularies = statistics::vocabulary("split", counted)?;
-    let seen = statistics::find_column("split", &vocabularies, column)?;
-    if seen.values.is_empty() && seen.rows > seen.nulls {
+pub fn assign_groups(job: &Job, column: &str, counts: Value) -> Result<GroupFolds, FitError> {
+    let vocabularies = statistics::vocabulary("split", counts)?;
+    let vocabulary = statistics::find_column("split", &vocabularies, column)?;
+    // No values despite non-null rows means that there were more than `MAX_ASSIGNED_GROUPS` groups.
+    if vocabulary.values.is_empty() && vocabulary.rows > vocabulary.nulls {
         return Ok(GroupFolds::new());
     }
-    let mut groups: Vec<(Option<String>, u64)> = seen.values.iter().map(|(value, rows)| (Some(value.clone()), *rows)).collect();
-    groups.extend((seen.nulls > 0).then_some((None, seen.nulls)));
+    let mut groups: Vec<(Option<String>, u64)> =
+        vocabulary.values.iter().map(|(value, rows)| (Some(value.clone()), *rows)).collect();
+    groups.extend((vocabulary.nulls > 0).then_some((None, vocabulary.nulls)));
     let folds = job.folds().unwrap_or(1);
     if groups.len() < folds as usize {
         return Err(FitError::Data(format!(
@@ -64,12 +70,12 @@ fn balance(mut groups: Vec<(Option<String>, u64)>, folds: u32, seed: u64) -> Gro
         hasher.bytes(value.as_deref().unwrap_or_default().as_bytes());
         (Reverse(*rows), salted_bits(hasher.finish(), "fold", seed))
     });
-    let (mut sizes, mut assigned) = (vec![0; folds as usize], GroupFolds::new());
+    let (mut sizes, mut assignment) = (vec![0; folds as usize], GroupFolds::new());
     for (value, rows) in groups {
         let smallest = (0..folds).min_by_key(|fold| sizes[*fold as usize]).unwrap_or(0);
         sizes[smallest as usize] += rows;
-        assigned.push((value, smallest));
+        assignment.push((value, smallest));
     }
-    assigned.sort();
-    assigned
+    assignment.sort();
+    assignment
 }

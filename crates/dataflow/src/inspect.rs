@@ -20,7 +20,7 @@ use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
-use crate::query::{QueryRows, RowStream, failure};
+use crate::query::{QueryRows, RowStream, to_data_error};
 
 /// The schema and size of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -49,7 +49,7 @@ pub struct ColumnInfo {
     pub name: String,
     /// Name of its type.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub data_type: String,
     /// The number of nulls, if it is known.
     pub nulls: Option<u64>,
     /// False for types that no query can read.
@@ -67,35 +67,36 @@ pub struct TablePreview {
 
 /// Finds and opens the files of a table, and returns its schema and size.
 pub async fn inspect_table(stores: &StoreRegistry, table: &TableSpec) -> Result<TableInfo, DataError> {
-    let open = open_table::open_table(stores, table).await?;
-    let row_groups = matches!(open.source, DatasetSource::Parquet).then_some(open.units.len());
+    let opened_table = open_table::open_table(stores, table).await?;
+    let row_groups = matches!(opened_table.source, DatasetSource::Parquet).then_some(opened_table.units.len());
     Ok(TableInfo {
-        format: open.format,
-        files: open.files.len(),
-        rows: open.rows(),
-        bytes: open.files.iter().map(|file| file.size).sum(),
+        format: opened_table.format,
+        files: opened_table.files.len(),
+        rows: opened_table.rows(),
+        bytes: opened_table.files.iter().map(|file| file.size).sum(),
         row_groups,
-        columns: describe_columns(&open),
-        warnings: open.warnings,
+        columns: describe_columns(&opened_table),
+        warnings: opened_table.warnings,
     })
 }
 
 /// Returns the first `rows` rows of a table.
 pub async fn preview_table(stores: &StoreRegistry, table: &TableSpec, rows: usize) -> Result<TablePreview, DataError> {
-    let open = open_table::open_table(stores, table).await?;
-    let provider = scan::table_provider(stores, &table.name, &open)?;
-    let (readable, unreadable): (Vec<_>, Vec<_>) = describe_columns(&open).into_iter().partition(|column| column.readable);
+    let opened_table = open_table::open_table(stores, table).await?;
+    let provider = scan::table_provider(stores, &table.name, &opened_table)?;
+    let (readable, unreadable): (Vec<_>, Vec<_>) =
+        describe_columns(&opened_table).into_iter().partition(|column| column.readable);
     let names = readable.iter().map(|column| Expr::from(Column::from_name(&column.name)));
     // DataFusion plans a projection in time quadratic in its width, so one that would keep every column is left out.
     let frame = preview_session(stores)
         .read_table(provider)
         .and_then(|frame| if unreadable.is_empty() { Ok(frame) } else { frame.select(names.collect::<Vec<_>>()) })
         .and_then(|f| f.limit(0, Some(rows)));
-    let frame = frame.map_err(|e| failure(&e))?;
-    let stream = frame.execute_stream().await.map_err(|e| failure(&e))?;
+    let frame = frame.map_err(|e| to_data_error(&e))?;
+    let stream = frame.execute_stream().await.map_err(|e| to_data_error(&e))?;
     let schema = stream.schema();
-    let rows: RowStream = Box::pin(stream.map_err(|e| failure(&e)));
-    Ok(TablePreview { rows: QueryRows { schema, rows, warnings: open.warnings }, unreadable })
+    let rows: RowStream = Box::pin(stream.map_err(|e| to_data_error(&e)));
+    Ok(TablePreview { rows: QueryRows { schema, rows, warnings: opened_table.warnings }, unreadable })
 }
 
 /// Returns a session with one partition, so that rows arrive in order, and with small batches.
@@ -105,12 +106,12 @@ fn preview_session(stores: &StoreRegistry) -> SessionContext {
     SessionContext::new_with_state(SessionStateBuilder::new_from_existing(state).with_config(config).build())
 }
 
-fn describe_columns(open: &OpenTable) -> Vec<ColumnInfo> {
+fn describe_columns(table: &OpenTable) -> Vec<ColumnInfo> {
     let info = |(column, nulls): (&types::ColumnSpec, Option<u64>)| ColumnInfo {
         name: column.name.clone(),
-        kind: column.kind.clone(),
+        data_type: column.kind.clone(),
         nulls,
         readable: types::parse(&column.kind).is_some_and(|kind| !kind.is_null()),
     };
-    open.columns.iter().zip(open.stats.null_counts(open.columns.len())).map(info).collect()
+    table.columns.iter().zip(table.stats.null_counts(table.columns.len())).map(info).collect()
 }

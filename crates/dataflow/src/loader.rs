@@ -68,6 +68,7 @@ enum RowIdSource {
 #[derive(Debug)]
 pub(crate) struct CompiledPrepare {
     query: RowwiseQuery,
+    /// The types of the table columns that the query reads.
     types: Vec<DataType>,
     ids: RowIdSource,
     /// The indexes of the output columns in the query's result.
@@ -85,27 +86,27 @@ impl CompiledPrepare {
         columns: Option<&[String]>,
         ids: bool,
     ) -> Result<Self, DataError> {
-        let wanted = resolve_columns(dataset, columns)?;
+        let output_columns = resolve_columns(dataset, columns)?;
         let key: &[String] = if ids { &dataset.key } else { &[] };
-        let mut names = wanted.clone();
-        names.extend(key.iter().filter(|k| !wanted.contains(k)).cloned());
-        let stored = dataset.source == DatasetSource::Sink;
-        let query = match stored {
+        let mut names = output_columns.clone();
+        names.extend(key.iter().filter(|k| !output_columns.contains(k)).cloned());
+        let is_materialized = dataset.source == DatasetSource::Sink;
+        let query = match is_materialized {
             true => materialized_query(dataset, &names, ids)?,
             false => compile_query(dataset, stores, &names).await?,
         };
         let positions = types::index_by_name(&query.schema);
         let position = |name: &String| find_position(&positions, name);
-        let ids = match (ids, stored) {
+        let ids = match (ids, is_materialized) {
             (false, _) => RowIdSource::Disabled,
             (true, true) => RowIdSource::Stored(query.schema.fields().len() - 1),
             (true, false) if key.is_empty() => RowIdSource::Physical,
             (true, false) => RowIdSource::Keyed(key.iter().map(position).collect::<Result<_, _>>()?),
         };
-        let output = wanted.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+        let output = output_columns.iter().map(position).collect::<Result<Vec<_>, _>>()?;
         let schema = Arc::new(query.schema.project(&output).map_err(|e| DataError::internal("prepared columns", e))?);
-        let all = source_types(dataset);
-        let types = query.source.iter().map(|i| all[*i].clone()).collect();
+        let table_types = source_types(dataset);
+        let types = query.source_columns.iter().map(|i| table_types[*i].clone()).collect();
         Ok(Self { query, types, ids, output, schema })
     }
 
@@ -123,8 +124,8 @@ impl CompiledPrepare {
         first_row: u64,
     ) -> Result<PreparedBatch, DataError> {
         let evaluated = self.query.evaluate(columns, rows).map_err(|e| {
-            let last = first_row + rows as u64;
-            DataError::input(&file.location, format!("`prepare` failed in rows {first_row} to {last}: {}", sql::message(&e)))
+            let end_row = first_row + rows as u64;
+            DataError::input(&file.location, format!("`prepare` failed in rows {first_row} to {end_row}: {}", sql::message(&e)))
         })?;
         let ids = self.row_ids(&evaluated.batch, &evaluated.source_rows, file, first_row)?;
         let columns = self.output.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
@@ -136,7 +137,7 @@ impl CompiledPrepare {
 
     /// Returns the indexes of the table columns that the query reads.
     pub(crate) fn source_columns(&self) -> &[usize] {
-        &self.query.source
+        &self.query.source_columns
     }
 
     fn row_ids(
@@ -144,7 +145,7 @@ impl CompiledPrepare {
         batch: &RecordBatch,
         selected_rows: &UInt32Array,
         file: &FileOrigin,
-        first: u64,
+        first_row: u64,
     ) -> Result<Vec<u128>, DataError> {
         match &self.ids {
             RowIdSource::Disabled => Ok(Vec::new()),
@@ -152,7 +153,7 @@ impl CompiledPrepare {
             RowIdSource::Stored(column) => rowid::from_array(batch.column(*column)),
             RowIdSource::Physical => {
                 let mut rows = FileRowIds::new(&file.table, &file.path);
-                Ok(selected_rows.values().iter().map(|row| rows.row_id(first + u64::from(*row))).collect())
+                Ok(selected_rows.values().iter().map(|row| rows.row_id(first_row + u64::from(*row))).collect())
             }
         }
     }
@@ -167,7 +168,7 @@ pub(crate) struct FileOrigin {
 }
 
 impl FileOrigin {
-    pub(crate) fn of(dataset: &Dataset, file: u32) -> Self {
+    pub(crate) fn for_file(dataset: &Dataset, file: u32) -> Self {
         let pinned = &dataset.files[file as usize];
         Self { table: dataset.table.clone(), path: pinned.path.clone(), location: pinned.location.clone() }
     }
@@ -175,16 +176,16 @@ impl FileOrigin {
 
 /// Returns the requested column names in the order of the dataset, or an error for an unknown name.
 fn resolve_columns(dataset: &Dataset, columns: Option<&[String]>) -> Result<Vec<String>, DataError> {
-    let all = dataset.columns.iter().map(|c| c.name.clone());
-    let Some(columns) = columns else { return Ok(all.collect()) };
-    let known: HashSet<&String> = dataset.columns.iter().map(|c| &c.name).collect();
-    if let Some(unknown) = columns.iter().find(|name| !known.contains(name)) {
+    let all_names = dataset.columns.iter().map(|c| c.name.clone());
+    let Some(columns) = columns else { return Ok(all_names.collect()) };
+    let known_names: HashSet<&String> = dataset.columns.iter().map(|c| &c.name).collect();
+    if let Some(unknown) = columns.iter().find(|name| !known_names.contains(name)) {
         let available = dataset.columns.iter().map(|c| c.name.as_str());
         let hint = suggest_name(unknown, available, "the prepared rows have");
         return Err(DataError::input("rows", format!("column `{unknown}` not found; {hint}")));
     }
     let columns: HashSet<&String> = columns.iter().collect();
-    Ok(all.filter(|name| columns.contains(name)).collect())
+    Ok(all_names.filter(|name| columns.contains(name)).collect())
 }
 
 fn find_position(positions: &HashMap<&str, usize>, name: &str) -> Result<usize, DataError> {
@@ -195,6 +196,7 @@ fn source_types(dataset: &Dataset) -> Vec<DataType> {
     let schema = table::planning_schema(&dataset.table_columns);
     let mut types: Vec<_> = schema.fields().iter().map(|f| f.data_type().clone()).collect();
     if dataset.source == DatasetSource::Sink {
+        // A materialized file has the 128-bit row id as its last column.
         types.push(DataType::FixedSizeBinary(16));
     }
     types
@@ -216,16 +218,17 @@ fn materialized_query(dataset: &Dataset, names: &[String], ids: bool) -> Result<
 async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[String]) -> Result<RowwiseQuery, DataError> {
     let now_ns = dataset.now_ns.unwrap_or_default();
     let session = create_session(stores, now_ns);
-    let shape = SqlTable { name: dataset.table.clone(), schema: table::planning_schema(&dataset.table_columns), provider: None };
+    let sql_table =
+        SqlTable { name: dataset.table.clone(), schema: table::planning_schema(&dataset.table_columns), provider: None };
     let (path, text) = match &dataset.sql {
         Some(text) => ("prepare".to_owned(), text.clone()),
         None => {
-            let last = dataset.views.last().map_or(&dataset.table, |view| &view.name);
-            (format!("tables.{last}"), sql::select_all_sql(last))
+            let last_table = dataset.views.last().map_or(&dataset.table, |view| &view.name);
+            (format!("tables.{last_table}"), sql::select_all_sql(last_table))
         }
     };
     let views = sql::to_sql_views(&dataset.views);
-    let query = sql::plan(&session, &[shape], &views, &text, &dataset.params, now_ns, &path).await?.without_ordering(&path);
+    let query = sql::plan(&session, &[sql_table], &views, &text, &dataset.params, now_ns, &path).await?.without_ordering(&path);
     query.row_wise_table(&path)?;
     RowwiseQuery::compile(&session, &query.plan, Some(names), &path)
 }
@@ -238,7 +241,7 @@ pub(crate) struct UnitLoader {
     files: StageDataset,
     stores: StoreRegistry,
     /// One cell per file, so that different files can be opened concurrently.
-    open: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
+    open_files: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
     /// counted.
     count_query: OnceCell<Arc<CompiledPrepare>>,
@@ -251,26 +254,29 @@ impl UnitLoader {
             dataset: Arc::clone(files.without_paged_files()),
             files,
             stores,
-            open: Mutex::default(),
+            open_files: Mutex::default(),
             count_query: OnceCell::new(),
         }
     }
 
-    /// Fetches the bytes for a range of rows of a unit. `wanted` counts only the rows that pass the filter.
+    /// Fetches the bytes for a range of rows of a unit. `requested_rows` counts only the rows that pass the filter.
     pub(crate) async fn fetch(
         &self,
         query: &Arc<CompiledPrepare>,
         unit: LoadUnit,
-        wanted: Range<u64>,
+        requested_rows: Range<u64>,
     ) -> Result<DecodeJob, DataError> {
-        let step = BATCH_ROWS as u64;
+        let batch_rows = BATCH_ROWS as u64;
         // With a filter, the whole unit must be decoded to find the wanted rows. Otherwise the range is widened to
         // whole batches.
         let rows = match query.has_filter() {
             true => 0..unit.source_rows,
-            false => wanted.start / step * step..wanted.end.next_multiple_of(step).min(unit.source_rows),
+            false => {
+                requested_rows.start / batch_rows * batch_rows
+                    ..requested_rows.end.next_multiple_of(batch_rows).min(unit.source_rows)
+            }
         };
-        let skip = if query.has_filter() { wanted.start } else { wanted.start - rows.start };
+        let skip = if query.has_filter() { requested_rows.start } else { requested_rows.start - rows.start };
         let file = self.file(unit.file).await?;
         let group = file.fetch(unit.group as usize, rows.clone(), query.source_columns()).await?;
         Ok(DecodeJob {
@@ -279,7 +285,7 @@ impl UnitLoader {
             origin: self.load_origin(unit.file).await?,
             first_row: unit.first_row + rows.start,
             skip,
-            take: Some(wanted.end - wanted.start),
+            take: Some(requested_rows.end - requested_rows.start),
         })
     }
 
@@ -300,6 +306,7 @@ impl UnitLoader {
 
     /// Counts the rows of a unit that pass the filter.
     pub(crate) async fn count(&self, unit: LoadUnit) -> Result<u64, DataError> {
+        // Counting needs neither output columns nor row ids.
         let compile = || async { CompiledPrepare::compile(&self.dataset, &self.stores, Some(&[]), false).await.map(Arc::new) };
         let query = self.count_query.get_or_try_init(compile).await?;
         if !query.has_filter() {
@@ -307,8 +314,8 @@ impl UnitLoader {
         }
         let mut batches = self.load_all(query, unit).await?;
         let mut rows = 0;
-        while let Some(piece) = batches.next().await? {
-            rows += piece.rows() as u64;
+        while let Some(batch) = batches.next().await? {
+            rows += batch.rows() as u64;
         }
         Ok(rows)
     }
@@ -338,7 +345,7 @@ impl UnitLoader {
     }
 
     fn file_cell(&self, index: u32) -> Arc<OnceCell<ParquetFile>> {
-        Arc::clone(self.open.lock().unwrap_or_else(PoisonError::into_inner).entry(index).or_default())
+        Arc::clone(self.open_files.lock().unwrap_or_else(PoisonError::into_inner).entry(index).or_default())
     }
 }
 
@@ -348,6 +355,7 @@ pub(crate) struct DecodeJob {
     group: RowGroup,
     origin: FileOrigin,
     first_row: u64,
+    /// The number of rows to skip after filtering.
     skip: u64,
     /// The number of rows to return after the skipped ones, or `None` for all.
     take: Option<u64>,
@@ -362,7 +370,7 @@ pub(crate) struct DecodedBatches {
 impl DecodedBatches {
     /// Starts to decode on a blocking thread.
     pub(crate) fn spawn(job: DecodeJob) -> Self {
-        let (sender, pieces) = mpsc::channel(BUFFERED_BATCHES);
+        let (sender, receiver) = mpsc::channel(BUFFERED_BATCHES);
         tokio::task::spawn_blocking(move || {
             let location = job.origin.location.clone();
             // The file is untrusted input, so a panic in the decoder is reported as a corrupt file.
@@ -372,7 +380,7 @@ impl DecodedBatches {
                 let _ = sender.blocking_send(Err(e));
             }
         });
-        Self { receiver: pieces }
+        Self { receiver }
     }
 
     /// Returns the next non-empty batch, or `None` at the end of the unit.
@@ -388,8 +396,8 @@ fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<PreparedBatch, DataEr
         let batch = job.query.evaluate_batch(columns, rows, &job.origin, row)?;
         row += rows as u64;
         let skipped = job.skip.min(batch.rows() as u64);
-        let left = batch.rows() as u64 - skipped;
-        let taken = job.take.map_or(left, |take| take.min(left));
+        let available = batch.rows() as u64 - skipped;
+        let taken = job.take.map_or(available, |take| take.min(available));
         job.skip -= skipped;
         job.take = job.take.map(|take| take - taken);
         if taken > 0 && sender.blocking_send(Ok(batch.slice(skipped as usize, taken as usize))).is_err() {

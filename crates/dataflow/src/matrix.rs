@@ -34,7 +34,8 @@ pub struct FeatureMatrixSpec {
     /// The fitted feature pipeline.
     pub pipeline: FeaturePipeline,
     /// Prepared columns that are copied unchanged before the features, such as the key, target and weight.
-    pub carried: Vec<String>,
+    #[serde(rename = "carried")]
+    pub passthrough_columns: Vec<String>,
     /// The rule that assigns rows to splits. If `None`, no split column is written.
     pub split: Option<SplitRule>,
 }
@@ -42,13 +43,13 @@ pub struct FeatureMatrixSpec {
 impl FeatureMatrixSpec {
     /// Returns the prepared columns that are read, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let mut out = EncodingSpec::scoring(&self.pipeline).inputs();
-        out.extend(self.carried.iter().cloned());
-        out.extend(self.split.as_ref().and_then(SplitRule::input_column).map(str::to_owned));
-        out.extend(self.split.as_ref().and_then(SplitRule::fold_column).map(str::to_owned));
-        out.sort();
-        out.dedup();
-        out
+        let mut columns = EncodingSpec::scoring(&self.pipeline).inputs();
+        columns.extend(self.passthrough_columns.iter().cloned());
+        columns.extend(self.split.as_ref().and_then(SplitRule::input_column).map(str::to_owned));
+        columns.extend(self.split.as_ref().and_then(SplitRule::fold_column).map(str::to_owned));
+        columns.sort();
+        columns.dedup();
+        columns
     }
 
     /// Compiles the specification for shards with the schema `prepared`.
@@ -56,12 +57,12 @@ impl FeatureMatrixSpec {
         // The split is needed because cross-fitted steps encode training rows differently.
         let split = self.split.clone().unwrap_or(SplitRule::None);
         let view = EncodingSpec { split, ..EncodingSpec::scoring(&self.pipeline) }.compile(Arc::clone(&prepared), session)?;
-        let (mut fields, mut carried) = (Vec::new(), Vec::new());
-        for name in &self.carried {
-            let at = output_column_index(&prepared, name)?;
-            if !carried.contains(&at) {
-                carried.push(at);
-                fields.push(prepared.field(at).clone());
+        let (mut fields, mut passthrough_indices) = (Vec::new(), Vec::new());
+        for name in &self.passthrough_columns {
+            let index = output_column_index(&prepared, name)?;
+            if !passthrough_indices.contains(&index) {
+                passthrough_indices.push(index);
+                fields.push(prepared.field(index).clone());
             }
         }
         fields.extend(view.schema().features.iter().map(feature_field));
@@ -71,14 +72,20 @@ impl FeatureMatrixSpec {
             Some(name) => Some((output_column_index(&prepared, name)?, name.to_owned())),
             None => None,
         };
-        Ok(CompiledMatrix { view, carried, split: self.split.clone(), split_column, schema: Arc::new(Schema::new(fields)) })
+        Ok(CompiledMatrix {
+            view,
+            passthrough_indices,
+            split: self.split.clone(),
+            split_column,
+            schema: Arc::new(Schema::new(fields)),
+        })
     }
 }
 
 /// A compiled [`FeatureMatrixSpec`], which can be shared between threads.
 pub struct CompiledMatrix {
     view: CompiledView,
-    carried: Vec<usize>,
+    passthrough_indices: Vec<usize>,
     split: Option<SplitRule>,
     split_column: Option<(usize, String)>,
     schema: SchemaRef,
@@ -93,7 +100,8 @@ impl CompiledMatrix {
     /// Computes the feature matrix of a shard, preserving its row order.
     pub fn transform(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
         let encoded = self.view.encode_in_order(shard)?;
-        let mut columns: Vec<ArrayRef> = self.carried.iter().map(|at| Arc::clone(shard.batch.column(*at))).collect();
+        let mut columns: Vec<ArrayRef> =
+            self.passthrough_indices.iter().map(|index| Arc::clone(shard.batch.column(*index))).collect();
         let features = &self.view.schema().features;
         for (feature, column) in features.iter().zip(&encoded.columns) {
             columns.push(feature_array(feature, column, &encoded)?);
@@ -107,16 +115,16 @@ impl CompiledMatrix {
 
     fn split_names(&self, split: &SplitRule, shard: &PreparedShard) -> Result<ArrayRef, FitError> {
         let split_values = match &self.split_column {
-            Some((at, name)) => {
-                let column = shard.batch.column(*at);
+            Some((index, name)) => {
+                let column = shard.batch.column(*index);
                 Some(split.input_type().map_or_else(|| Ok(Arc::clone(column)), |ty| cast_to(name, column, ty))?)
             }
             None => None,
         };
         let assignment = split.assign(shard.batch.num_rows(), &shard.row_ids, split_values.as_ref())?;
-        let left_out = |row: usize| assignment.excluded.get(row).copied().unwrap_or(false);
-        let name = |(row, segment): (usize, &DataSplit)| Some(if left_out(row) { GAP } else { segment.name() });
-        Ok(Arc::new(assignment.segments.iter().enumerate().map(name).collect::<StringArray>()))
+        let is_excluded = |row: usize| assignment.excluded.get(row).copied().unwrap_or(false);
+        let name = |(row, data_split): (usize, &DataSplit)| Some(if is_excluded(row) { GAP } else { data_split.name() });
+        Ok(Arc::new(assignment.splits.iter().enumerate().map(name).collect::<StringArray>()))
     }
 }
 
@@ -149,9 +157,9 @@ fn feature_array(feature: &EncodedFeature, column: &EncodedColumn, shard: &Encod
             Ok(Arc::new((0..shard.rows).map(number).collect::<Float64Array>()))
         }
         (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) => {
-            let mut out = StringBuilder::new();
-            codes.iter().for_each(|code| out.append_option(names.get(*code as usize)));
-            Ok(Arc::new(out.finish()))
+            let mut builder = StringBuilder::new();
+            codes.iter().for_each(|code| builder.append_option(names.get(*code as usize)));
+            Ok(Arc::new(builder.finish()))
         }
         (kind, EncodedColumn::Sparse { offsets, entries }) if kind.is_sparse() => sparse_array(kind, offsets, entries),
         (kind, EncodedColumn::Packed { offsets, entries }) if kind.is_sparse() => sparse_array(kind, offsets, entries),
@@ -163,17 +171,18 @@ fn sparse_array(kind: &FeatureKind, offsets: &[u32], entries: &[impl SparseEntry
     let arrow_error = |source| FitError::Arrow { what: "write sparse features".into(), source };
     // The rows may be a slice of a larger shared buffer.
     let row_entries = &entries[offsets.first().map_or(0, |start| *start as usize)..offsets.last().map_or(0, |end| *end as usize)];
-    let (slots, fields): (ArrayRef, Fields) = match kind {
+    let (keys, fields): (ArrayRef, Fields) = match kind {
         FeatureKind::Words { names } => {
-            let words = row_entries.iter().map(|entry| names.get(entry.slot()).map_or("", String::as_str));
+            let words = row_entries.iter().map(|entry| names.get(entry.feature_index()).map_or("", String::as_str));
             (Arc::new(StringArray::from_iter_values(words)), word_entry_fields())
         }
-        _ => {
-            (Arc::new(UInt32Array::from_iter_values(row_entries.iter().map(|entry| entry.slot() as u32))), hashed_entry_fields())
-        }
+        _ => (
+            Arc::new(UInt32Array::from_iter_values(row_entries.iter().map(|entry| entry.feature_index() as u32))),
+            hashed_entry_fields(),
+        ),
     };
     let values: ArrayRef = Arc::new(Float32Array::from_iter_values(row_entries.iter().map(|entry| entry.value() as f32)));
-    let items = StructArray::try_new(fields.clone(), vec![slots, values], None).map_err(arrow_error)?;
+    let items = StructArray::try_new(fields.clone(), vec![keys, values], None).map_err(arrow_error)?;
     let lengths = offsets.windows(2).map(|pair| (pair[1] - pair[0]) as usize);
     let item = Arc::new(Field::new("item", DataType::Struct(fields), false));
     let list = ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), Arc::new(items), None).map_err(arrow_error)?;
@@ -203,8 +212,15 @@ mod tests {
         };
         FeatureMatrixSpec {
             pipeline,
-            carried: vec!["id".into()],
-            split: Some(SplitRule::Random { seed: 1, test: 0.5, validation: 0.0, query: None, folds: 0, groups: Vec::new() }),
+            passthrough_columns: vec!["id".into()],
+            split: Some(SplitRule::Random {
+                seed: 1,
+                test: 0.5,
+                validation: 0.0,
+                group_column: None,
+                folds: 0,
+                groups: Vec::new(),
+            }),
         }
     }
 

@@ -120,25 +120,29 @@ impl CompiledRows {
     }
 
     /// Returns empty drift counts if the rows are monitored.
-    pub fn empty_tally(&self) -> Option<DriftCounts> {
+    pub fn empty_drift_counts(&self) -> Option<DriftCounts> {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,
-            CompiledRows::Scores(scorer) => scorer.empty_tally(),
-            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.empty_tally(),
+            CompiledRows::Scores(scorer) => scorer.empty_drift_counts(),
+            CompiledRows::InMicroseconds(rows) | CompiledRows::Delta { rows, .. } => rows.empty_drift_counts(),
         }
     }
 
-    /// Like [`Self::transform`], but also adds the rows to the drift counts in `tally`.
-    pub fn transform_and_count(&self, shard: &PreparedShard, tally: &mut Option<DriftCounts>) -> Result<RecordBatch, FitError> {
+    /// Like [`Self::transform`], but also adds the rows to `drift_counts`.
+    pub fn transform_and_count(
+        &self,
+        shard: &PreparedShard,
+        drift_counts: &mut Option<DriftCounts>,
+    ) -> Result<RecordBatch, FitError> {
         if let CompiledRows::InMicroseconds(rows) = self {
-            return Ok(microseconds::convert_batch(&rows.transform_and_count(shard, tally)?));
+            return Ok(microseconds::convert_batch(&rows.transform_and_count(shard, drift_counts)?));
         }
         if let CompiledRows::Delta { rows, layout, .. } = self {
-            return layout.convert(&rows.transform_and_count(shard, tally)?).map_err(rejected_value);
+            return layout.convert(&rows.transform_and_count(shard, drift_counts)?).map_err(rejected_value);
         }
         let output = self.transform(shard)?;
-        if let (CompiledRows::Scores(scorer), Some(tally)) = (self, tally) {
-            scorer.count(&shard.batch, &output, tally)?;
+        if let (CompiledRows::Scores(scorer), Some(drift_counts)) = (self, drift_counts) {
+            scorer.update_drift_counts(&shard.batch, &output, drift_counts)?;
         }
         Ok(output)
     }

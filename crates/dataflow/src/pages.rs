@@ -38,7 +38,8 @@ pub struct PageIndex {
     source_rows: Vec<Vec<u64>>,
     /// For each row group, the rows that the filter keeps. It is absent if no row is dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    kept_rows: Option<Vec<u64>>,
+    #[serde(rename = "kept_rows")]
+    filtered_rows: Option<Vec<u64>>,
 }
 
 impl PageIndex {
@@ -53,9 +54,9 @@ impl PageIndex {
             source_rows.get_mut(unit.file as usize)?.push(unit.source_rows);
         }
         let is_filtered = dataset.units.iter().any(|unit| unit.rows != unit.source_rows);
-        let kept_rows = is_filtered.then(|| dataset.units.iter().map(|unit| unit.rows).collect());
+        let filtered_rows = is_filtered.then(|| dataset.units.iter().map(|unit| unit.rows).collect());
         let page_files = dataset.files.len().div_ceil(MAX_PAGES).max(MIN_PAGE_FILES);
-        let index = Self { page_files, pages: Vec::new(), source_rows, kept_rows };
+        let index = Self { page_files, pages: Vec::new(), source_rows, filtered_rows };
         // The index can only describe units that are all the row groups of their files, in order.
         (index.expand_units() == dataset.units).then_some(index)
     }
@@ -65,7 +66,7 @@ impl PageIndex {
         for (file, groups) in (0..).zip(&self.source_rows) {
             let mut first_row = 0;
             for (group, &source_rows) in (0..).zip(groups) {
-                let rows = self.kept_rows.as_ref().and_then(|kept| kept.get(units.len()).copied()).unwrap_or(source_rows);
+                let rows = self.filtered_rows.as_ref().and_then(|counts| counts.get(units.len()).copied()).unwrap_or(source_rows);
                 units.push(LoadUnit { file, group, first_row, source_rows, rows });
                 first_row += source_rows;
             }

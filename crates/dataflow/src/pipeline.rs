@@ -57,50 +57,50 @@ pub struct PipelineFitter {
     pub(crate) inputs: Vec<(String, FeatureType)>,
     pub(crate) split: SplitRule,
     /// The cross-validation fold that is excluded from fitting.
-    pub(crate) held_out: Option<u32>,
+    pub(crate) held_out_fold: Option<u32>,
     pub(crate) roles: ColumnRoles,
     /// Whether the target holds class labels; `None` if neither a learner nor a feature step reads it.
-    pub(crate) classifier: Option<bool>,
+    pub(crate) is_classification: Option<bool>,
     /// Whether the target is multiclass.
-    pub(crate) multiclass: bool,
+    pub(crate) is_multiclass: bool,
     /// Whether the job has a learner, as opposed to feature steps only.
-    pub(crate) trains: bool,
+    pub(crate) has_learner: bool,
     pub(crate) preconditions: VecDeque<FitPrecondition>,
     steps: Vec<PlannedStep>,
     pub(crate) target: Option<TargetSpec>,
-    frame: FeatureSchema,
+    feature_schema: FeatureSchema,
     warnings: Vec<String>,
-    uses: Vec<ColumnUse>,
+    column_uses: Vec<ColumnUse>,
 }
 
 impl PipelineFitter {
     /// Validates the roles and feature steps against the prepared columns. Returns all errors, each with its path in
     /// the job file.
-    pub fn new(job: &Job, prepared: &ArrowSchema) -> Result<PipelineFitter, Vec<JobError>> {
-        let plan = crate::roles::plan(job, prepared)?;
-        let uses = column_usage::column_uses(job, prepared, &plan);
+    pub fn new(job: &Job, prepared_schema: &ArrowSchema) -> Result<PipelineFitter, Vec<JobError>> {
+        let plan = crate::roles::plan(job, prepared_schema)?;
+        let uses = column_usage::column_uses(job, prepared_schema, &plan);
         let classifier = target::has_class_labels(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Numbers));
-        let mut out = PipelineFitter {
+        let mut fitter = PipelineFitter {
             inputs: plan.inputs,
             split: SplitRule::for_job(job),
-            held_out: None,
+            held_out_fold: None,
             roles: job.columns.clone(),
-            classifier,
-            multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
+            is_classification: classifier,
+            is_multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
                 || plan.transform_target == Some(TargetType::Multiclass),
-            trains: job.train.is_some(),
+            has_learner: job.train.is_some(),
             preconditions: VecDeque::new(),
             steps: plan.steps,
             target: None,
-            frame: plan.frame,
+            feature_schema: plan.schema,
             warnings: plan.warnings,
-            uses,
+            column_uses: uses,
         };
-        out.preconditions = out.required_preconditions();
-        if out.classifier == Some(false) {
-            out.target = out.target_spec(TargetKind::Number);
+        fitter.preconditions = fitter.required_preconditions();
+        if fitter.is_classification == Some(false) {
+            fitter.target = fitter.target_spec(TargetKind::Number);
         }
-        Ok(out)
+        Ok(fitter)
     }
 
     /// Holds out `fold` for cross-validation. Preconditions are skipped, and `target` is the one determined from all
@@ -108,14 +108,14 @@ impl PipelineFitter {
     #[must_use]
     pub fn holding_out_fold(mut self, fold: Option<u32>, target: Option<TargetSpec>) -> Self {
         self.preconditions.clear();
-        (self.held_out, self.target) = (fold, target);
+        (self.held_out_fold, self.target) = (fold, target);
         self
     }
 
     /// Treats the target as numeric, and verifies it accordingly.
     #[must_use]
     pub(crate) fn with_numeric_target(mut self) -> Self {
-        self.classifier = Some(false);
+        self.is_classification = Some(false);
         self.preconditions = self.required_preconditions();
         self
     }
@@ -124,9 +124,10 @@ impl PipelineFitter {
     /// step is fitted on it.
     #[must_use]
     pub(crate) fn without_preconditions(mut self) -> Self {
-        let reads_target = |step: &PlannedStep| matches!(&step.action, StepAction::Fit(learn) if learn.statistic.reads_target());
+        let reads_target =
+            |step: &PlannedStep| matches!(&step.action, StepAction::Fit(unfitted) if unfitted.statistic.reads_target());
         if self.steps.iter().any(reads_target) {
-            self.preconditions.retain(|fact| *fact == FitPrecondition::Classes);
+            self.preconditions.retain(|precondition| *precondition == FitPrecondition::Classes);
             return self;
         }
         self.preconditions.clear();
@@ -136,16 +137,16 @@ impl PipelineFitter {
 
     /// Returns the next request, or `None` once every step is fitted.
     pub fn request(&self) -> Result<Option<FitRequest>, FitError> {
-        if let Some(fact) = self.preconditions.front() {
-            return Ok(Some(fit_statistics::precondition_request(self, *fact)));
+        if let Some(precondition) = self.preconditions.front() {
+            return Ok(Some(fit_statistics::precondition_request(self, *precondition)));
         }
         Ok(FitWave::next(&self.steps).map(|wave| wave.request(self)))
     }
 
     /// Consumes the result of the last request, and verifies the precondition or fits the steps that it was for.
     pub fn supply(&mut self, result: Value) -> Result<(), FitError> {
-        if let Some(fact) = self.preconditions.front().copied() {
-            if let Some(kind) = fit_statistics::verify_precondition(self, fact, result)? {
+        if let Some(precondition) = self.preconditions.front().copied() {
+            if let Some(kind) = fit_statistics::verify_precondition(self, precondition, result)? {
                 self.target = self.target_spec(kind);
             }
             self.preconditions.pop_front();
@@ -153,9 +154,9 @@ impl PipelineFitter {
             for (index, fitted) in wave.fit(&self.steps, result)? {
                 self.steps[index].action = StepAction::Ready(fitted.ops);
                 self.warnings.extend(fitted.warnings);
-                fitted.added.into_iter().for_each(|column| self.frame.put(column));
+                fitted.added.into_iter().for_each(|column| self.feature_schema.put(column));
                 for name in fitted.excluded {
-                    if let Some(column) = self.frame.get_mut(&name) {
+                    if let Some(column) = self.feature_schema.get_mut(&name) {
                         column.feature = false;
                     }
                 }
@@ -169,12 +170,13 @@ impl PipelineFitter {
     /// Returns the fitted pipeline. Call this only after [`Self::request`] returns `None`; otherwise the pipeline is
     /// incomplete.
     pub fn pipeline(self) -> FeaturePipeline {
-        let names: Vec<String> = self.frame.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
+        let names: Vec<String> =
+            self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, names.iter().cloned());
         let outputs = names.into_iter().map(|name| EncodedOutput { name, source: OutputSource::Feature }).collect();
         let view = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
-        let needed = view.required_ops().1;
-        let inputs = view.columns.iter().filter(|(name, _)| needed.contains(name));
+        let required_columns = view.required_ops().1;
+        let inputs = view.columns.iter().filter(|(name, _)| required_columns.contains(name));
         FeaturePipeline {
             schema: view.schema(),
             inputs: inputs.map(|(name, ty)| (name.clone(), ty.name())).collect(),
@@ -187,7 +189,7 @@ impl PipelineFitter {
     /// Returns the non-numeric feature columns that no step encodes, which are left out of the feature matrix. A job
     /// with a learner has none, because learners reject them.
     pub fn unencoded_columns(&self) -> Vec<String> {
-        self.frame.features().filter(|c| !is_encodable(&c.kind)).map(|c| c.name.clone()).collect()
+        self.feature_schema.features().filter(|c| !is_encodable(&c.kind)).map(|c| c.name.clone()).collect()
     }
 
     /// Returns the names and kinds of the output features, as far as they are known before fitting. Categories and
@@ -200,7 +202,7 @@ impl PipelineFitter {
             FeatureColumnKind::Plain(_) | FeatureColumnKind::Other(_) => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
         };
         let feature = |c: &FeatureColumn| EncodedFeature { name: c.name.clone(), kind: kind(&c.kind) };
-        let features = self.frame.features().filter(|c| is_encodable(&c.kind)).map(feature).collect();
+        let features = self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(feature).collect();
         EncodedSchema { features, classes: Vec::new() }
     }
 
@@ -209,8 +211,8 @@ impl PipelineFitter {
     pub fn learner_error(&self, job: &Job) -> Option<JobError> {
         let train = job.train.as_ref()?;
         // A warm-start model is validated separately, against the features that it was fitted on.
-        let own = train.params.iter().filter(|(name, _)| *name != warm_start::NAME);
-        let params = Value::Object(own.map(|(name, value)| (name.clone(), value.clone())).collect());
+        let learner_params = train.params.iter().filter(|(name, _)| *name != warm_start::NAME);
+        let params = Value::Object(learner_params.map(|(name, value)| (name.clone(), value.clone())).collect());
         let spec = ProgramSpec { name: train.algorithm.clone(), params, schema: self.unfitted_schema() };
         spec.build().err().map(JobError::from_learn_error)
     }
@@ -222,7 +224,7 @@ impl PipelineFitter {
 
     /// Returns every prepared column with its role, and whether and why it is used.
     pub fn roles(&self) -> Vec<ColumnUse> {
-        self.uses.clone()
+        self.column_uses.clone()
     }
 
     pub(crate) fn warn(&mut self, warning: String) {
@@ -230,17 +232,17 @@ impl PipelineFitter {
     }
 
     fn required_preconditions(&self) -> VecDeque<FitPrecondition> {
-        let numeric_target = self.classifier == Some(false);
-        let mut out = VecDeque::new();
+        let numeric_target = self.is_classification == Some(false);
+        let mut preconditions = VecDeque::new();
         // Rows with a null key would all get the same ID and land in the same split. This does not matter with a split
         // column.
         let splits_by_row_id = self.split.reads_row_ids();
-        out.extend((splits_by_row_id && !self.roles.key.is_empty()).then_some(FitPrecondition::Key));
-        out.extend(self.split.column().map(|_| FitPrecondition::Split));
-        out.extend((self.classifier == Some(true)).then_some(FitPrecondition::Classes));
-        let numbers = numeric_target || self.roles.weight.is_some() || self.roles.offset.is_some();
-        out.extend(numbers.then_some(FitPrecondition::Numbers));
-        out
+        preconditions.extend((splits_by_row_id && !self.roles.key.is_empty()).then_some(FitPrecondition::Key));
+        preconditions.extend(self.split.column().map(|_| FitPrecondition::Split));
+        preconditions.extend((self.is_classification == Some(true)).then_some(FitPrecondition::Classes));
+        let has_numeric_roles = numeric_target || self.roles.weight.is_some() || self.roles.offset.is_some();
+        preconditions.extend(has_numeric_roles.then_some(FitPrecondition::Numbers));
+        preconditions
     }
 
     fn target_spec(&self, kind: TargetKind) -> Option<TargetSpec> {

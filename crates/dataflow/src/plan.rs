@@ -44,12 +44,12 @@ pub const MATERIALIZED_SPLIT_WARNING: &str =
 pub struct DatasetPlan {
     /// Prepared columns.
     pub schema: SchemaRef,
-    /// The dataset. Its row counts do not reflect filters until `needs` has been carried out.
+    /// The dataset. Its row counts do not reflect filters until `required_pass` has been carried out.
     pub dataset: Dataset,
     /// Number of rows before filters. It is 0 (unknown) for a query that is not row-wise.
     pub rows: u64,
     /// The pass that must run before shards can be read.
-    pub needs: RequiredPass,
+    pub required_pass: RequiredPass,
     /// A human-readable description of the plan.
     pub explain: String,
     /// Warnings for the user.
@@ -57,7 +57,7 @@ pub struct DatasetPlan {
     /// The job's timestamp, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
     /// The query, if the distributed query engine computes the rows.
-    pub general: Option<Arc<DistributedQuery>>,
+    pub distributed_query: Option<Arc<DistributedQuery>>,
 }
 
 impl DatasetPlan {
@@ -75,7 +75,7 @@ pub enum RequiredPass {
     /// The rows that pass the filter are counted per load unit (see [`Dataset::with_counts`]).
     Count,
     /// The rows are materialized by the shard writer.
-    Materialise,
+    Materialize,
     /// The distributed query engine computes and materializes the rows.
     Query,
 }
@@ -84,23 +84,24 @@ pub enum RequiredPass {
 #[inline(never)]
 pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
-        let mut planned = plan_once(job, stores, now_ns, false).await;
-        if planned.as_ref().is_ok_and(|planned| needs_shuffle(job, planned)) {
-            planned = plan_once(job, stores, now_ns, true).await;
+        let mut result = plan_once(job, stores, now_ns, false).await;
+        if result.as_ref().is_ok_and(|result| needs_shuffle(job, result)) {
+            // Plan again with `shuffled` set.
+            result = plan_once(job, stores, now_ns, true).await;
         }
         let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
         // If the job's SQL fails to plan, retry with the legacy rules for reading text tables, so that older queries
         // keep working.
-        let (Err(DataError::Job(_)), true, Some(tables)) = (&planned, has_sql, read_options::with_legacy_csv_rules(&job.tables))
+        let (Err(DataError::Job(_)), true, Some(tables)) = (&result, has_sql, read_options::with_legacy_csv_rules(&job.tables))
         else {
-            return planned.map_err(|error| add_missing_target_hint(error, job));
+            return result.map_err(|error| add_missing_target_hint(error, job));
         };
         match plan_once(&Job { tables, ..job.clone() }, stores, now_ns, false).await {
             Ok(mut fallback) => {
                 fallback.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                 Ok(fallback)
             }
-            Err(_) => planned.map_err(|error| add_missing_target_hint(error, job)),
+            Err(_) => result.map_err(|error| add_missing_target_hint(error, job)),
         }
     })
 }
@@ -115,8 +116,9 @@ pub fn replan<'a>(
 ) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
         if let DatasetSource::Query(tables) = &previous.dataset.source
-            && let Ok(read) = QueryInputs::open(job, stores, previous.now_ns).await
-            && distributed_query::query_tables(read.open, |name| tables.iter().any(|table| table.name == *name)) == *tables
+            && let Ok(inputs) = QueryInputs::open(job, stores, previous.now_ns).await
+            && distributed_query::query_tables(inputs.open_tables, |name| tables.iter().any(|table| table.name == *name))
+                == *tables
         {
             return Ok(previous);
         }
@@ -126,9 +128,9 @@ pub fn replan<'a>(
 
 /// Returns whether the rows must be shuffled: a learner trains on mini-batches, and several shards are in storage
 /// order. A batch would otherwise contain rows that were written together, such as one day or one class.
-fn needs_shuffle(job: &Job, planned: &DatasetPlan) -> bool {
+fn needs_shuffle(job: &Job, dataset_plan: &DatasetPlan) -> bool {
     let mut learners = job.learners().iter().filter_map(|train| sheaf_learn::registry::learner(&train.algorithm).ok());
-    learners.any(|learner| learner.needs_shuffled_rows) && planned.general.is_none() && planned.shards() > 1
+    learners.any(|learner| learner.needs_shuffled_rows) && dataset_plan.distributed_query.is_none() && dataset_plan.shards() > 1
 }
 
 /// Adds a hint if the missing column is the target, since a query that selects the label cannot prepare unlabeled rows.
@@ -145,7 +147,7 @@ fn add_missing_target_hint(error: DataError, job: &Job) -> DataError {
 /// A job's query and the opened tables that it may read.
 struct QueryInputs {
     query: JobQuery,
-    open: Vec<(String, OpenTable)>,
+    open_tables: Vec<(String, OpenTable)>,
 }
 
 impl QueryInputs {
@@ -156,33 +158,33 @@ impl QueryInputs {
     /// Opens the files that `query` may need.
     async fn open_for(job: &Job, query: JobQuery, stores: &StoreRegistry, now_ns: i64) -> Result<Self, DataError> {
         for (i, table) in job.tables.iter().enumerate() {
-            if !table.again && job.tables[..i].iter().any(|t| t.name == table.name) {
+            if !table.replaces_existing && job.tables[..i].iter().any(|t| t.name == table.name) {
                 return Err(JobError::at(format!("tables.{}", table.name), "duplicate table name").into());
             }
         }
         let removed = removed_columns::find_names(job);
         let file_tables = job.tables.iter().filter(|table| table.sql.is_none());
         let file_tables: Vec<_> =
-            file_tables.map(|table| sheaf_job::TableSpec { removed: removed.clone(), ..table.clone() }).collect();
+            file_tables.map(|table| sheaf_job::TableSpec { removed_columns: removed.clone(), ..table.clone() }).collect();
         let file_tables: Vec<_> = file_tables.iter().collect();
-        let question = PruningQuery {
+        let pruning_query = PruningQuery {
             sql: &query.text,
             views: &query.views,
             params: &job.params,
             now_ns,
             unpruned_tables: checked_tables(job),
         };
-        let mut open = open_table::open_for_query(stores, &file_tables, &question).await?;
-        libsvm::add_absent_features(job, &mut open);
-        Ok(Self { query, open })
+        let mut open_tables = open_table::open_for_query(stores, &file_tables, &pruning_query).await?;
+        libsvm::add_absent_features(job, &mut open_tables);
+        Ok(Self { query, open_tables })
     }
 
     /// Resets the query to the job's own, and adapts it to the open tables if the job scores rows.
     async fn adapt(&mut self, job: &Job, session: &SessionContext, now_ns: i64) -> Result<ScoringAdaptation, JobError> {
-        let shapes: Vec<_> = self.open.iter().map(|(name, table)| table_shape(name, table)).collect();
-        let formats: Vec<TableFormat> = self.open.iter().map(|(_, table)| table.format).collect();
+        let sql_tables: Vec<_> = self.open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
+        let formats: Vec<TableFormat> = self.open_tables.iter().map(|(_, table)| table.format).collect();
         self.query = JobQuery::new(job)?;
-        Ok(scoring::adapt(session, job, (&shapes, &formats), &mut self.query, now_ns).await)
+        Ok(scoring::adapt(session, job, (&sql_tables, &formats), &mut self.query, now_ns).await)
     }
 }
 
@@ -192,27 +194,32 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
     let mut input = QueryInputs::open(job, stores, now_ns).await?;
     let mut adaptation = input.adapt(job, &session, now_ns).await?;
     // Filters that scoring drops may have pruned partitions or Delta files whose rows are wanted after all.
-    let may_be_pruned = input.open.iter().any(|(_, table)| table.format == TableFormat::Delta || !table.partitions.is_empty());
-    if let Some(unfiltered) = adaptation.unfiltered.take().filter(|_| may_be_pruned) {
+    let may_be_pruned =
+        input.open_tables.iter().any(|(_, table)| table.format == TableFormat::Delta || !table.partitions.is_empty());
+    if let Some(unfiltered) = adaptation.unfiltered_query.take().filter(|_| may_be_pruned) {
         input = QueryInputs::open_for(job, unfiltered, stores, now_ns).await?;
         adaptation = input.adapt(job, &session, now_ns).await?;
     }
-    let QueryInputs { query: JobQuery { path, text, views: texts }, mut open } = input;
-    let shapes: Vec<_> = open.iter().map(|(name, table)| table_shape(name, table)).collect();
-    let mut query = sql::plan(&session, &shapes, &texts, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
+    let QueryInputs { query: JobQuery { path, text, views: view_definitions }, open_tables: mut open } = input;
+    let sql_tables: Vec<_> = open.iter().map(|(name, table)| to_sql_table(name, table)).collect();
+    let mut query =
+        sql::plan(&session, &sql_tables, &view_definitions, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
     query.warnings.extend(adaptation.warnings);
     if query.tables.is_empty() {
         return Err(JobError::at(path, "the query reads no table of the job").hint("SELECT … FROM one of `tables`").into());
     }
-    let to_view = |view: SqlView| StoredView { name: view.name, sql: view.sql, again: view.replaces_existing };
-    let views: Vec<StoredView> = sql::view_dependencies(&texts, &text).into_iter().map(to_view).collect();
-    let is_for_engine = |read: &String| open.iter().any(|(name, table)| name == read && table.needs_datafusion_scan());
-    let read = match &query.shape {
+    let to_view = |view: SqlView| StoredView { name: view.name, sql: view.sql, replaces_existing: view.replaces_existing };
+    let views: Vec<StoredView> = sql::view_dependencies(&view_definitions, &text).into_iter().map(to_view).collect();
+    let needs_engine =
+        |source_table: &String| open.iter().any(|(name, table)| name == source_table && table.needs_datafusion_scan());
+    // A row-wise query over one table reads its shards directly from the files. Any other query needs the distributed
+    // query engine.
+    let source_table = match &query.shape {
         // Ranking groups must be contiguous, which requires a shuffle, so they also need the distributed query engine.
-        QueryShape::RowWise { table, .. } if job.columns.query.is_none() && !shuffled && !is_for_engine(table) => Some(table),
+        QueryShape::RowWise { table, .. } if job.columns.query.is_none() && !shuffled && !needs_engine(table) => Some(table),
         _ => None,
     };
-    let Some(read) = read else {
+    let Some(source_table) = source_table else {
         return distributed_query::plan(
             job,
             stores,
@@ -224,18 +231,28 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
         .await;
     };
     let table_warnings = warnings_of_tables(&open, &query);
-    let used = open.iter().position(|(name, _)| name == read).expect("the query reads a table of the job");
-    let (_, table) = open.swap_remove(used);
+    let table_index = open.iter().position(|(name, _)| name == source_table).expect("the query reads a table of the job");
+    let (_, table) = open.swap_remove(table_index);
     let compiled = compile(&session, &query, &table, &path)?;
     check_key(job, &compiled.schema)?;
-    let dataset = build_dataset(job, &query, &compiled, (read, table), (text, views), now_ns)?;
+    let dataset = build_dataset(job, &query, &compiled, (source_table, table), (text, views), now_ns)?;
     // Only plain Parquet gets here. Other formats go through the distributed query engine.
-    let needs = if query.is_filtered() { RequiredPass::Count } else { RequiredPass::Nothing };
+    let required_pass = if query.is_filtered() { RequiredPass::Count } else { RequiredPass::Nothing };
     dataset.check_rows()?;
-    let explain = explain(&dataset, &session, &query, &compiled, needs);
-    let warnings = [table_warnings, query.warnings.clone(), warnings(job, &query, dataset.key.is_empty(), needs)].concat();
+    let explain = explain(&dataset, &session, &query, &compiled, required_pass);
+    let warnings =
+        [table_warnings, query.warnings.clone(), warnings(job, &query, dataset.key.is_empty(), required_pass)].concat();
     let rows = dataset.rows();
-    Ok(DatasetPlan { schema: Arc::clone(&compiled.schema), dataset, rows, needs, explain, warnings, now_ns, general: None })
+    Ok(DatasetPlan {
+        schema: Arc::clone(&compiled.schema),
+        dataset,
+        rows,
+        required_pass,
+        explain,
+        warnings,
+        now_ns,
+        distributed_query: None,
+    })
 }
 
 /// Returns the names of the tables that checks may read.
@@ -245,22 +262,23 @@ fn checked_tables(job: &Job) -> Vec<String> {
 }
 
 /// Returns the warnings of the tables that a query reads.
-fn warnings_of_tables(open: &[(String, OpenTable)], query: &PlannedQuery) -> Vec<String> {
-    open.iter().filter(|(name, _)| query.tables.contains(name)).flat_map(|(_, table)| table.warnings.clone()).collect()
+fn warnings_of_tables(open_tables: &[(String, OpenTable)], query: &PlannedQuery) -> Vec<String> {
+    open_tables.iter().filter(|(name, _)| query.tables.contains(name)).flat_map(|(_, table)| table.warnings.clone()).collect()
 }
 
-fn table_shape(name: &str, table: &OpenTable) -> SqlTable {
+fn to_sql_table(name: &str, table: &OpenTable) -> SqlTable {
     SqlTable { name: name.to_owned(), schema: table::planning_schema(&table.columns), provider: None }
 }
 
 fn compile(session: &SessionContext, query: &PlannedQuery, table: &OpenTable, path: &str) -> Result<RowwiseQuery, DataError> {
     // Columns of unsupported types are planned as null-typed. If the query selects one directly, report that first.
-    let opaque = |name: &str| table.columns.iter().position(|c| c.name == name && types::parse(&c.kind).is_none());
+    let unsupported_index = |name: &str| table.columns.iter().position(|c| c.name == name && types::parse(&c.kind).is_none());
     let fields = query.plan.schema().fields();
-    let selected: Vec<_> = fields.iter().filter(|f| f.data_type().is_null()).filter_map(|f| opaque(f.name())).collect();
+    let selected: Vec<_> =
+        fields.iter().filter(|f| f.data_type().is_null()).filter_map(|f| unsupported_index(f.name())).collect();
     table::check_readable(&table.columns, &selected, path)?;
     let compiled = RowwiseQuery::compile(session, &query.plan, None, path)?;
-    table::check_readable(&table.columns, &compiled.source, path)?;
+    table::check_readable(&table.columns, &compiled.source_columns, path)?;
     if compiled.schema.fields().is_empty() {
         return Err(JobError::at(path, "the query returns no columns").into());
     }
@@ -282,15 +300,15 @@ fn build_dataset(
     job: &Job,
     query: &PlannedQuery,
     compiled: &RowwiseQuery,
-    (read, table): (&str, OpenTable),
+    (table_name, table): (&str, OpenTable),
     (text, views): (String, Vec<StoredView>),
     now_ns: i64,
 ) -> Result<Dataset, DataError> {
     let params = job.params.iter().filter(|(name, _)| query.params.contains(*name));
     Ok(Dataset {
         format: FORMAT,
-        table: read.to_owned(),
-        counted: !query.is_filtered(),
+        table: table_name.to_owned(),
+        is_counted: !query.is_filtered(),
         source: table.source,
         files: table.files,
         table_columns: table.columns,
@@ -301,7 +319,7 @@ fn build_dataset(
         now_ns: query.uses_now.then_some(now_ns),
         columns: column_specs(&compiled.schema),
         key: job.columns.key.clone(),
-        query: None,
+        query_id_column: None,
         shard_rows: shard_rows(job, &compiled.schema)?,
         units: table.units,
         origin: None,
@@ -325,20 +343,20 @@ fn explain(
     session: &SessionContext,
     query: &PlannedQuery,
     compiled: &RowwiseQuery,
-    needs: RequiredPass,
+    required_pass: RequiredPass,
 ) -> String {
     let bytes: u64 = dataset.files.iter().map(|f| f.size).sum();
     let (files, units) = (dataset.files.len(), dataset.units.len());
-    let how = match needs {
+    let strategy = match required_pass {
         RequiredPass::Nothing => "pass-through: shards are read directly from the files",
         RequiredPass::Count => "pass-through with a filter: a counting pass comes first",
-        RequiredPass::Materialise | RequiredPass::Query => "materialized: the rows are written once in canonical order",
+        RequiredPass::Materialize | RequiredPass::Query => "materialized: the rows are written once in canonical order",
     };
-    let reads: Vec<_> = compiled.source.iter().map(|i| dataset.table_columns[*i].name.as_str()).collect();
+    let reads: Vec<_> = compiled.source_columns.iter().map(|i| dataset.table_columns[*i].name.as_str()).collect();
     // The plan has been optimized successfully before. If that fails now, show the unoptimized plan.
     let plan = session.state().optimize(&query.plan).unwrap_or_else(|_| query.plan.clone());
     format!(
-        "table {}: {files} files, {units} load units, {} rows, {bytes} bytes\n{how}\nreads {} of {} columns: {}\nshards \
+        "table {}: {files} files, {units} load units, {} rows, {bytes} bytes\n{strategy}\nreads {} of {} columns: {}\nshards \
          of {} rows\n{}",
         dataset.table,
         dataset.rows(),
@@ -350,14 +368,14 @@ fn explain(
     )
 }
 
-fn warnings(job: &Job, query: &PlannedQuery, keyless: bool, needs: RequiredPass) -> Vec<String> {
+fn warnings(job: &Job, query: &PlannedQuery, keyless: bool, required_pass: RequiredPass) -> Vec<String> {
     let mut warnings = Vec::new();
     let is_read = |name: &String| query.tables.contains(name) || job.checks.iter().any(|check| checks::may_read(check, name));
     for table in job.tables.iter().filter(|t| t.sql.is_none() && !is_read(&t.name)) {
         warnings.push(format!("tables.{}: the query does not read this table", table.name));
     }
-    let by_row = job.split.is_some() && job.columns.query.is_none();
-    if matches!(needs, RequiredPass::Materialise | RequiredPass::Query) && keyless && by_row {
+    let splits_by_row = job.split.is_some() && job.columns.query.is_none();
+    if matches!(required_pass, RequiredPass::Materialize | RequiredPass::Query) && keyless && splits_by_row {
         warnings.push(MATERIALIZED_SPLIT_WARNING.to_owned());
     }
     warnings

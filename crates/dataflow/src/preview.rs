@@ -57,7 +57,7 @@ pub struct StageColumn {
     pub name: String,
     /// The name of the column's type.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub type_name: String,
     /// `feature`, `target`, `key`, `segment`, …; several are separated by commas.
     pub role: String,
     /// The feature's encoding. Empty for prepared columns and for columns that are not features.
@@ -73,14 +73,14 @@ pub async fn prepared_columns(stores: &StoreRegistry, job: &Job, now_ns: i64) ->
 
 fn columns_with_roles(job: &Job, prepared: &Schema) -> Result<Vec<StageColumn>, PreviewError> {
     let mut errors = Vec::new();
-    let frame = roles::assign_roles(job, prepared, &mut errors);
+    let feature_schema = roles::assign_roles(job, prepared, &mut errors);
     if !errors.is_empty() {
         return Err(PreviewError::Job(errors));
     }
     let column = |field: &arrow::datatypes::FieldRef| StageColumn {
         name: field.name().clone(),
-        kind: type_name(field.data_type()),
-        role: frame.get(field.name()).and_then(|col| col.role.clone()).unwrap_or_else(|| "feature".to_owned()),
+        type_name: type_name(field.data_type()),
+        role: feature_schema.get(field.name()).and_then(|col| col.role.clone()).unwrap_or_else(|| "feature".to_owned()),
         encoding: String::new(),
     };
     Ok(prepared.fields().iter().map(column).collect())
@@ -94,7 +94,8 @@ pub struct PreviewSample {
     /// Number of training rows among them, or `None` if no step needs fitting.
     pub training_rows: Option<u64>,
     /// Whether the dataset has more rows than were read.
-    pub more: bool,
+    #[serde(rename = "more")]
+    pub has_more_rows: bool,
 }
 
 /// The feature matrix of the first prepared rows.
@@ -102,7 +103,7 @@ pub struct FeaturePreview {
     /// Columns in order.
     pub columns: Vec<StageColumn>,
     /// The rows on which the steps were fitted.
-    pub fitted: PreviewSample,
+    pub sample: PreviewSample,
     /// Warnings for the user.
     pub warnings: Vec<String>,
     matrix: CompiledMatrix,
@@ -113,60 +114,61 @@ impl FeaturePreview {
     /// Fits the job's steps on the training rows among the first `limit` prepared rows, or among all rows if it is
     /// `None`.
     pub async fn fit(
-        local: &LocalQueryRunner,
+        runner: &LocalQueryRunner,
         stores: &StoreRegistry,
         job: &Job,
         now_ns: i64,
         limit: Option<u64>,
     ) -> Result<Self, PreviewError> {
-        let frozen = [("model", job.model.is_some()), ("train.warm_start", job.warm_start().is_some())];
-        if let Some((place, _)) = frozen.into_iter().find(|(_, frozen)| *frozen) {
-            let error = JobError::at(place, "this job reuses the features of an existing model");
+        let reuses_features = [("model", job.model.is_some()), ("train.warm_start", job.warm_start().is_some())];
+        if let Some((path, _)) = reuses_features.into_iter().find(|(_, reuses_features)| *reuses_features) {
+            let error = JobError::at(path, "this job reuses the features of an existing model");
             return Err(PreviewError::Job(vec![
                 error.hint("preview the job that trained the model, or write the features with write.features"),
             ]));
         }
-        let read = local.prepared(job, now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
-        let mut warnings = read.warnings.clone();
-        let (batch, more) = collect_rows(read, limit).await?;
+        // Read one extra row to find out whether the dataset has more than `limit` rows.
+        let query_rows = runner.prepared(job, now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
+        let mut warnings = query_rows.warnings.clone();
+        let (batch, has_more_rows) = collect_rows(query_rows, limit).await?;
         let shards = split_into_shards(job, &batch)?;
-        let mut fitting = PipelineFitter::new(job, &batch.schema()).map_err(PreviewError::Job)?.without_preconditions();
-        if let Some(error) = fitting.learner_error(job) {
+        let mut fitter = PipelineFitter::new(job, &batch.schema()).map_err(PreviewError::Job)?.without_preconditions();
+        if let Some(error) = fitter.learner_error(job) {
             return Err(PreviewError::Job(vec![error]));
         }
         warnings.extend(
-            fitting
+            fitter
                 .unencoded_columns()
                 .iter()
                 .map(|column| format!("column `{column}` is left out: it is not numeric, and no step encodes it")),
         );
         let mut training_rows = None;
-        while let Some(request) = fitting.request()? {
+        while let Some(request) = fitter.request()? {
             let (value, rows) = run_request(stores, now_ns, &request, &batch.schema(), &shards)?;
-            fitting.supply(value)?;
+            fitter.supply(value)?;
             training_rows = Some(rows);
         }
-        warnings.extend(fitting.warnings().iter().cloned());
-        let matrix = matrix_spec(job, fitting.pipeline(), &batch.schema());
+        warnings.extend(fitter.warnings().iter().cloned());
+        let matrix = matrix_spec(job, fitter.pipeline(), &batch.schema());
         let columns = matrix_columns(job, &matrix, &batch.schema())?;
         let matrix = matrix.compile(batch.schema(), &create_session(stores, now_ns))?;
-        let fitted = PreviewSample { rows: batch.num_rows() as u64, training_rows, more };
-        Ok(Self { columns, fitted, warnings, matrix, shards })
+        let sample = PreviewSample { rows: batch.num_rows() as u64, training_rows, has_more_rows };
+        Ok(Self { columns, sample, warnings, matrix, shards })
     }
 
     /// Returns the first `rows` rows of the feature matrix.
     pub fn head(&self, rows: usize) -> Result<QueryRows, PreviewError> {
         let (mut batches, mut remaining) = (Vec::new(), rows);
         for shard in &self.shards {
-            let taken = remaining.min(shard.batch.num_rows());
-            if taken == 0 {
+            let row_count = remaining.min(shard.batch.num_rows());
+            if row_count == 0 {
                 break;
             }
-            remaining -= taken;
-            let row_ids = shard.row_ids[..taken].to_vec();
+            remaining -= row_count;
+            let row_ids = shard.row_ids[..row_count].to_vec();
             batches.push(self.matrix.transform(&PreparedShard {
                 index: shard.index,
-                batch: shard.batch.slice(0, taken),
+                batch: shard.batch.slice(0, row_count),
                 row_ids,
             })?);
         }
@@ -176,12 +178,13 @@ impl FeaturePreview {
 }
 
 /// Returns the first `limit` rows as one batch, and whether there are more.
-async fn collect_rows(read: QueryRows, limit: Option<u64>) -> Result<(RecordBatch, bool), DataError> {
-    let schema = Arc::clone(&read.schema);
-    let batches: Vec<RecordBatch> = read.rows.try_collect().await?;
+async fn collect_rows(query_rows: QueryRows, limit: Option<u64>) -> Result<(RecordBatch, bool), DataError> {
+    let schema = Arc::clone(&query_rows.schema);
+    let batches: Vec<RecordBatch> = query_rows.rows.try_collect().await?;
     let batch = concat_batches(&schema, &batches).map_err(|e| DataError::internal("prepared rows", e))?;
-    let taken = limit.and_then(|limit| usize::try_from(limit).ok()).map_or(batch.num_rows(), |limit| limit.min(batch.num_rows()));
-    Ok((batch.slice(0, taken), taken < batch.num_rows()))
+    let row_count =
+        limit.and_then(|limit| usize::try_from(limit).ok()).map_or(batch.num_rows(), |limit| limit.min(batch.num_rows()));
+    Ok((batch.slice(0, row_count), row_count < batch.num_rows()))
 }
 
 /// Splits the rows into shards. Row IDs are hashes of the key if the job has one, and otherwise of all values.
@@ -195,10 +198,10 @@ fn split_into_shards(job: &Job, batch: &RecordBatch) -> Result<Vec<PreparedShard
             (0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect()
         }
     };
-    let size = job.shard_rows.unwrap_or(SHARD_ROWS).max(1) as usize;
-    let starts = (0..batch.num_rows()).step_by(size);
+    let shard_rows = job.shard_rows.unwrap_or(SHARD_ROWS).max(1) as usize;
+    let starts = (0..batch.num_rows()).step_by(shard_rows);
     let shard = |(index, start): (usize, usize)| {
-        let rows = size.min(batch.num_rows() - start);
+        let rows = shard_rows.min(batch.num_rows() - start);
         PreparedShard { index: index as u32, batch: batch.slice(start, rows), row_ids: row_ids[start..start + rows].to_vec() }
     };
     Ok(starts.enumerate().map(shard).collect())
@@ -214,40 +217,42 @@ fn run_request(
 ) -> Result<(Value, u64), FitError> {
     let view = request.view.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
     let encoded = shards.iter().map(|shard| view.encode(shard)).collect::<Result<Vec<_>, _>>()?;
-    let failed = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("{}: {e}", request.label));
-    let value = program::run(request.program.build().map_err(failed)?.as_ref(), &encoded).map_err(failed)?;
-    let training = |shard: &EncodedShard| (shard.bounds[1] - shard.bounds[0]) as u64;
-    Ok((value, encoded.iter().map(training).sum()))
+    let to_fit_error = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("{}: {e}", request.label));
+    let value = program::run(request.program.build().map_err(to_fit_error)?.as_ref(), &encoded).map_err(to_fit_error)?;
+    // The training rows are the first range of `bounds`.
+    let training_row_count = |shard: &EncodedShard| (shard.bounds[1] - shard.bounds[0]) as u64;
+    Ok((value, encoded.iter().map(training_row_count).sum()))
 }
 
 /// Returns the matrix that `write.features` would write: the key, target, weight, offset and features, plus the split
 /// name if the job has a split.
 fn matrix_spec(job: &Job, pipeline: FeaturePipeline, prepared: &Schema) -> FeatureMatrixSpec {
     let roles = &job.columns;
-    let single = [&roles.target, &roles.weight, &roles.offset].into_iter().flatten();
+    let single_column_roles = [&roles.target, &roles.weight, &roles.offset].into_iter().flatten();
     let exists = |name: &&String| prepared.index_of(name).is_ok();
-    let carried = roles.key.iter().chain(single).filter(exists).cloned().collect();
+    let passthrough_columns = roles.key.iter().chain(single_column_roles).filter(exists).cloned().collect();
     // The boundaries of time and stratified splits depend on all rows, so a preview omits them.
-    let unknown = |split: &&SplitSpec| match split {
+    let lacks_boundaries = |split: &&SplitSpec| match split {
         SplitSpec::Time(TimeSplit { bounds, .. }) => bounds.is_none(),
         SplitSpec::Random { strata: Some(strata), .. } => strata.cuts.is_empty(),
         _ => false,
     };
-    let split = job.split.as_ref().filter(|split| !unknown(split)).map(|_| SplitRule::for_job(job));
-    FeatureMatrixSpec { pipeline, carried, split }
+    let split = job.split.as_ref().filter(|split| !lacks_boundaries(split)).map(|_| SplitRule::for_job(job));
+    FeatureMatrixSpec { pipeline, passthrough_columns, split }
 }
 
+/// Describes the matrix columns in order: pass-through columns, features, and the split column.
 fn matrix_columns(job: &Job, matrix: &FeatureMatrixSpec, prepared: &Schema) -> Result<Vec<StageColumn>, PreviewError> {
     let roles = columns_with_roles(job, prepared)?;
     let mut columns: Vec<StageColumn> = Vec::new();
-    for name in &matrix.carried {
-        let known = columns.iter().any(|column| column.name == *name);
-        columns.extend(roles.iter().find(|column| column.name == *name && !known).cloned());
+    for name in &matrix.passthrough_columns {
+        let is_duplicate = columns.iter().any(|column| column.name == *name);
+        columns.extend(roles.iter().find(|column| column.name == *name && !is_duplicate).cloned());
     }
     columns.extend(matrix.pipeline.schema.features.iter().map(feature_column));
     columns.extend(matrix.split.as_ref().map(|_| StageColumn {
         name: SPLIT_COLUMN.to_owned(),
-        kind: "utf8".to_owned(),
+        type_name: "utf8".to_owned(),
         role: "segment".to_owned(),
         encoding: String::new(),
     }));
@@ -262,5 +267,5 @@ fn feature_column(feature: &EncodedFeature) -> StageColumn {
         FeatureKind::Sparse { width } => ("list", format!("hashed into {width} buckets")),
         FeatureKind::Words { names } => ("list", format!("{} words", names.len())),
     };
-    StageColumn { name: feature.name.clone(), kind: kind.to_owned(), role: "feature".to_owned(), encoding }
+    StageColumn { name: feature.name.clone(), type_name: kind.to_owned(), role: "feature".to_owned(), encoding }
 }

@@ -25,33 +25,36 @@ use crate::view::{EncodedOutput, EncodingSpec, OutputSource, RowPredicate};
 /// numeric columns.
 pub fn request(job: &Job, prepared: &ArrowSchema, rows: u64) -> FitRequest {
     // Role errors were already reported when the job was submitted.
-    let frame = roles::assign_roles(job, prepared, &mut Vec::new());
-    let trains = job.train.is_some();
-    let fitted = fitted_as_text(job, prepared);
+    let feature_schema = roles::assign_roles(job, prepared, &mut Vec::new());
+    let has_training = job.train.is_some();
+    let categorical_columns = fitted_as_text(job, prepared);
     let source = |column: &FeatureColumn| {
         let (name, ty) = (column.name.clone(), column.ty()?);
         match ty {
             _ if ty.is_numeric_feature() => Some(OutputSource::Number(name)),
-            FeatureType::Date | FeatureType::Timestamp if trains && column.role.as_deref() != Some("ignore") => {
+            FeatureType::Date | FeatureType::Timestamp if has_training && column.role.as_deref() != Some("ignore") => {
                 Some(OutputSource::Number(name))
             }
-            FeatureType::Text if trains && column.role.as_deref() == Some("target") => Some(OutputSource::Text(name)),
-            FeatureType::Text if trains && column.role.is_none() => match fitted.contains(&name) {
+            FeatureType::Text if has_training && column.role.as_deref() == Some("target") => Some(OutputSource::Text(name)),
+            // Read full strings only if a step reads them anyway.
+            FeatureType::Text if has_training && column.role.is_none() => match categorical_columns.contains(&name) {
                 true => Some(OutputSource::Text(name)),
                 false => Some(OutputSource::Glimpse(name)),
             },
             _ => None,
         }
     };
-    let outputs =
-        frame.cols.iter().filter_map(|column| Some(EncodedOutput { name: column.name.clone(), source: source(column)? }));
+    let outputs = feature_schema
+        .cols
+        .iter()
+        .filter_map(|column| Some(EncodedOutput { name: column.name.clone(), source: source(column)? }));
     let mut outputs: Vec<EncodedOutput> = outputs.collect();
     // The rows of each split are counted from a column, so a transform job without numeric columns gets a constant one.
-    if outputs.is_empty() && !trains {
+    if outputs.is_empty() && !has_training {
         outputs.push(EncodedOutput { name: String::new(), source: OutputSource::Flag { test: RowPredicate::Row, filter: None } });
     }
-    let view = EncodingSpec { outputs, split: SplitRule::for_job(job), ..EncodingSpec::new(frame.inputs()) };
-    let (program, params) = match trains {
+    let view = EncodingSpec { outputs, split: SplitRule::for_job(job), ..EncodingSpec::new(feature_schema.inputs()) };
+    let (program, params) = match has_training {
         true => ("profile", json!({"draw": sample_spec(job, rows)})),
         false => ("moments", json!({})),
     };
@@ -69,10 +72,10 @@ pub fn sample_spec(job: &Job, rows: u64) -> ProfileSampler {
 /// from an earlier model and cannot be planned against these columns.
 fn fitted_as_text(job: &Job, prepared: &ArrowSchema) -> BTreeSet<String> {
     let steps = plan(job, prepared).map(|plan| plan.steps).unwrap_or_default();
-    let columns = |what| match what {
-        StepAction::Fit(mut learn) => {
-            learn.columns.retain(|column| learn.statistic.reads_text(column));
-            learn.columns
+    let columns = |action| match action {
+        StepAction::Fit(mut fit) => {
+            fit.columns.retain(|column| fit.statistic.reads_text(column));
+            fit.columns
         }
         StepAction::Ready(_) => Vec::new(),
     };

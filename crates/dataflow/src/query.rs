@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 use tokio::sync::watch;
 
-pub use self::failure::{INPUT_CHANGED_PREFIX, failure};
+pub use self::failure::{INPUT_CHANGED_PREFIX, to_data_error};
 use sheaf_job::{JobParam, TableSpec};
 pub use sheaf_sql::sql::JOB_PATH;
 use sheaf_storage::error::DataError;
@@ -34,7 +34,7 @@ pub struct QueryRequest {
     /// The value of `now()`, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
     /// Row limit. Without an ORDER BY, it is unspecified which rows are returned.
-    pub stop_after: Option<u64>,
+    pub row_limit: Option<u64>,
     /// Number of shuffle partitions, or `None` to let the runner choose.
     pub partitions: Option<usize>,
 }

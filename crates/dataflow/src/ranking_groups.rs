@@ -19,14 +19,15 @@ use crate::features::column_types::type_name;
 /// Maximum number of rows in a group, as in LightGBM. Gradients are computed over pairs of rows.
 pub const MAX_GROUP_ROWS: usize = 10_000;
 
-const PATH: &str = "columns.query";
+/// The job-file path at which errors about the query ID column are reported.
+const QUERY_COLUMN_PATH: &str = "columns.query";
 
 /// Checks that the job's query ID column, if any, exists and has a string or integer type.
 pub(crate) fn check_column(job: &Job, schema: &SchemaRef) -> Result<(), JobError> {
     let Some(query) = &job.columns.query else { return Ok(()) };
     let Ok(field) = schema.field_with_name(query) else {
         let names: Vec<_> = schema.fields().iter().map(|f| f.name().as_str()).collect();
-        let error = JobError::at(PATH, format!("column `{query}` is not in the prepared rows"));
+        let error = JobError::at(QUERY_COLUMN_PATH, format!("column `{query}` is not in the prepared rows"));
         return Err(error.hint(format!("prepared columns: {}", names.join(", "))));
     };
     match field.data_type() {
@@ -34,7 +35,7 @@ pub(crate) fn check_column(job: &Job, schema: &SchemaRef) -> Result<(), JobError
         integer if integer.is_integer() => Ok(()),
         other => {
             let message = format!("column `{query}` is {}; a query ID must be a string or an integer", type_name(other));
-            Err(JobError::at(PATH, message).hint("cast it in `prepare`"))
+            Err(JobError::at(QUERY_COLUMN_PATH, message).hint("cast it in `prepare`"))
         }
     }
 }
@@ -48,7 +49,7 @@ pub(crate) fn group_ids(column: &ArrayRef) -> Result<Vec<u128>, DataError> {
 /// Returns the group ID of each row of `batch`, from the column named `query`.
 pub(crate) fn batch_group_ids(batch: &RecordBatch, query: &str) -> Result<Vec<u128>, DataError> {
     let column = batch.column_by_name(query);
-    group_ids(column.ok_or_else(|| DataError::internal(PATH, format!("prepared rows have no column `{query}`")))?)
+    group_ids(column.ok_or_else(|| DataError::internal(QUERY_COLUMN_PATH, format!("prepared rows have no column `{query}`")))?)
 }
 
 /// Rejects rows without a query and queries with too many rows.
@@ -57,22 +58,22 @@ pub(crate) fn batch_group_ids(batch: &RecordBatch, query: &str) -> Result<Vec<u1
 /// batch holds.
 pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier_rows: usize) -> Result<(), DataError> {
     let Some(column) = batch.column_by_name(query) else { return Ok(()) };
-    let mut first = 0;
-    for length in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
-        let rows = if first == 0 { length + earlier_rows } else { length };
-        if column.is_null(first) {
+    let mut group_start = 0;
+    for group_len in ids.chunk_by(|a, b| a == b).map(<[u128]>::len) {
+        let rows = if group_start == 0 { group_len + earlier_rows } else { group_len };
+        if column.is_null(group_start) {
             let message = format!("{rows} rows have no query ID: `{query}` is null; remove them in `prepare`");
-            return Err(DataError::input(PATH, message));
+            return Err(DataError::input(QUERY_COLUMN_PATH, message));
         }
         if rows > MAX_GROUP_ROWS {
-            let name = format_value(column, first);
+            let name = format_value(column, group_start);
             let message = format!(
                 "query `{name}` of `{query}` has {rows} rows, more than {MAX_GROUP_ROWS}; keep only its most relevant \
                      rows in `prepare`"
             );
-            return Err(DataError::input(PATH, message));
+            return Err(DataError::input(QUERY_COLUMN_PATH, message));
         }
-        first += length;
+        group_start += group_len;
     }
     Ok(())
 }
@@ -80,22 +81,23 @@ pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier
 /// Numbers the groups of a shard from 0, and returns the number of each row's group. Rows of a group must be
 /// contiguous.
 pub(crate) fn group_numbers(ids: &[u128]) -> Vec<u32> {
-    let queries = (0..).zip(ids.chunk_by(|a, b| a == b));
-    queries.flat_map(|(number, rows)| std::iter::repeat_n(number, rows.len())).collect()
+    let groups = (0..).zip(ids.chunk_by(|a, b| a == b));
+    groups.flat_map(|(number, rows)| std::iter::repeat_n(number, rows.len())).collect()
 }
 
 /// Returns an error if a group has rows in more than one split.
 pub(crate) fn check_groups_not_split(
     name: &str,
     column: &ArrayRef,
-    numbers: &[u32],
-    segments: &[DataSplit],
+    group_numbers: &[u32],
+    splits: &[DataSplit],
 ) -> Result<(), FitError> {
-    let cut = numbers.windows(2).zip(segments.windows(2)).position(|(n, s)| n[0] == n[1] && s[0] != s[1]);
-    let Some(row) = cut else { return Ok(()) };
-    let (query, here, there) = (format_value(column, row), segments[row].name(), segments[row + 1].name());
+    // Rows of a group are contiguous, so it is enough to compare adjacent rows.
+    let split_change = group_numbers.windows(2).zip(splits.windows(2)).position(|(n, s)| n[0] == n[1] && s[0] != s[1]);
+    let Some(row) = split_change else { return Ok(()) };
+    let (query, first_split, second_split) = (format_value(column, row), splits[row].name(), splits[row + 1].name());
     Err(FitError::Data(format!(
-        "query `{query}` of `{name}` has rows in {here} and in {there}, but all rows of a query must be in the same \
+        "query `{query}` of `{name}` has rows in {first_split} and in {second_split}, but all rows of a query must be in the same \
          split; derive the split column from the query ID alone, or split by: random"
     )))
 }

@@ -19,7 +19,8 @@ pub struct TableReadOptions {
     /// The table's name in SQL.
     pub name: String,
     /// The version of the parsing rules.
-    pub reading: ReadRules,
+    #[serde(rename = "reading")]
+    pub rules: ReadRules,
     /// The file format.
     pub format: TableFormat,
     /// The CSV options, or `None` for other formats.
@@ -58,7 +59,8 @@ pub struct ResolvedCsvOptions {
     pub thousands: Option<char>,
     /// The columns that use a decimal point although the rest of the table uses a decimal comma.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub points: Vec<String>,
+    #[serde(rename = "points")]
+    pub decimal_point_columns: Vec<String>,
     /// The order of day and month in dates that do not begin with the year.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dates: Option<DateOrder>,
@@ -73,19 +75,20 @@ impl ResolvedCsvOptions {
             escape: options.escape,
             comment: options.comment,
             header: options.header,
+            // The empty string is always null.
             null: [String::new()].into_iter().chain(options.null.clone()).collect(),
             trim: options.lenient,
             encoding: options.encoding.clone().unwrap_or_else(|| "utf-8".to_owned()),
             decimal: options.decimal,
             thousands: options.thousands,
-            points: options.points.clone(),
+            decimal_point_columns: options.points.clone(),
             dates: options.dates,
         }
     }
 
     /// Returns only the options for parsing values: number format, date order and null markers.
     pub fn value_options(&self) -> CsvOptions {
-        let Self { decimal, thousands, points, dates, null, trim: lenient, .. } = self.clone();
+        let Self { decimal, thousands, decimal_point_columns: points, dates, null, trim: lenient, .. } = self.clone();
         CsvOptions { decimal, thousands, points, dates, null, lenient, ..CsvOptions::default() }
     }
 
@@ -93,21 +96,21 @@ impl ResolvedCsvOptions {
     ///
     /// The dialect (delimiter, quotes) is detected again if the rules allow it. The number format and the date order
     /// stay those of training.
-    fn options_for_new_file(&self, given: &CsvOptions, rules: ReadRules) -> CsvOptions {
+    fn options_for_new_file(&self, job_options: &CsvOptions, rules: ReadRules) -> CsvOptions {
         if !rules.detects_options() {
             let null = self.null.iter().filter(|text| !text.is_empty()).cloned().collect();
             return CsvOptions { delimiter: Some(self.delimiter), header: self.header, null, ..CsvOptions::default() };
         }
-        let points = self.points.clone();
-        CsvOptions { decimal: self.decimal, thousands: self.thousands, points, dates: self.dates, ..given.clone() }
+        let points = self.decimal_point_columns.clone();
+        CsvOptions { decimal: self.decimal, thousands: self.thousands, points, dates: self.dates, ..job_options.clone() }
     }
 }
 
 /// Returns the read options of each table that a job's planned dataset reads. Unused tables are left out.
-pub fn table_read_options(job: &Job, planned: &Dataset) -> Vec<TableReadOptions> {
+pub fn table_read_options(job: &Job, dataset: &Dataset) -> Vec<TableReadOptions> {
     let describe = |name: &str, format: TableFormat, csv: Option<&CsvOptions>, columns: &[ColumnSpec]| TableReadOptions {
         name: name.to_owned(),
-        reading: match job.tables.iter().find(|table| table.name == name) {
+        rules: match job.tables.iter().find(|table| table.name == name) {
             // The table was parsed strictly, so record the first version of the rules even if the job would use a newer
             // one.
             Some(_) if csv.is_some_and(|csv| !csv.lenient) => ReadRules::FIRST,
@@ -117,15 +120,15 @@ pub fn table_read_options(job: &Job, planned: &Dataset) -> Vec<TableReadOptions>
         csv: csv.map(ResolvedCsvOptions::resolve),
         columns: columns.to_vec(),
     };
-    match &planned.source {
+    match &dataset.source {
         DatasetSource::Query(tables) => {
             tables.iter().map(|table| describe(&table.name, table.storage_format(), table.csv.as_ref(), &table.columns)).collect()
         }
         source => vec![describe(
-            &planned.table,
+            &dataset.table,
             source.format().unwrap_or(TableFormat::Parquet),
             source.csv_options(),
-            &planned.table_columns,
+            &dataset.table_columns,
         )],
     }
 }
@@ -139,30 +142,30 @@ pub(crate) const LEGACY_CSV_RULES_WARNING: &str = "the query is only valid with 
 /// Returns `None` if no table could be affected.
 pub(crate) fn with_legacy_csv_rules(tables: &[TableSpec]) -> Option<Vec<TableSpec>> {
     let format = |table: &TableSpec| table.format.or_else(|| TableFormat::from_file_name(&table.path));
-    let is_text = |table: &TableSpec| table.sql.is_none() && format(table).is_none_or(|format| format == TableFormat::Csv);
-    let downgrade = |table: &TableSpec| match is_text(table) {
+    let may_be_csv = |table: &TableSpec| table.sql.is_none() && format(table).is_none_or(|format| format == TableFormat::Csv);
+    let downgrade = |table: &TableSpec| match may_be_csv(table) {
         true => TableSpec { rules: ReadRules::FIRST, ..table.clone() },
         false => table.clone(),
     };
-    tables.iter().any(|table| is_text(table) && table.rules.detects_options()).then(|| tables.iter().map(downgrade).collect())
+    tables.iter().any(|table| may_be_csv(table) && table.rules.detects_options()).then(|| tables.iter().map(downgrade).collect())
 }
 
 /// Applies the read options of training to a model's job, so that new files for its tables are parsed the same way.
 #[must_use]
-pub fn with_training_read_options(mut job: Job, stored: &[TableReadOptions]) -> Job {
+pub fn with_training_read_options(mut job: Job, training_options: &[TableReadOptions]) -> Job {
     for table in &mut job.tables {
-        if let Some(reading) = stored.iter().find(|reading| reading.name == table.name) {
-            apply_read_options(table, reading);
+        if let Some(options) = training_options.iter().find(|options| options.name == table.name) {
+            apply_read_options(table, options);
         }
     }
     job
 }
 
-fn apply_read_options(table: &mut TableSpec, reading: &TableReadOptions) {
-    table.rules = reading.reading;
-    table.types = reading.columns.iter().map(|c| (c.name.clone(), c.kind.clone())).collect::<BTreeMap<_, _>>();
-    if let Some(text) = &reading.csv {
-        table.csv = text.options_for_new_file(&table.csv, reading.reading);
+fn apply_read_options(table: &mut TableSpec, options: &TableReadOptions) {
+    table.rules = options.rules;
+    table.types = options.columns.iter().map(|c| (c.name.clone(), c.kind.clone())).collect::<BTreeMap<_, _>>();
+    if let Some(csv) = &options.csv {
+        table.csv = csv.options_for_new_file(&table.csv, options.rules);
     }
 }
 

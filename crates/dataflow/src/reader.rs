@@ -33,7 +33,7 @@ const MAX_OPEN_PAGE_BYTES: u64 = 64 << 20;
 #[derive(Debug, Clone)]
 pub struct ShardReader {
     loader: Arc<UnitLoader>,
-    query: Arc<CompiledPrepare>,
+    prepare: Arc<CompiledPrepare>,
 }
 
 impl ShardReader {
@@ -61,7 +61,7 @@ impl ShardReader {
         dataset: StageDataset,
         stores: StoreRegistry,
         columns: Option<Vec<String>>,
-        ids: bool,
+        with_row_ids: bool,
     ) -> BoxFuture<'static, Result<Self, DataError>> {
         Box::pin(async move {
             dataset.validate()?;
@@ -74,15 +74,16 @@ impl ShardReader {
                     "text files and query results must be materialized before they are read as shards",
                 ));
             }
-            let query = CompiledPrepare::compile(dataset.without_paged_files(), &stores, columns.as_deref(), ids).await?;
+            let query =
+                CompiledPrepare::compile(dataset.without_paged_files(), &stores, columns.as_deref(), with_row_ids).await?;
             let loader = UnitLoader::new(dataset, stores);
-            Ok(Self { loader: Arc::new(loader), query: Arc::new(query) })
+            Ok(Self { loader: Arc::new(loader), prepare: Arc::new(query) })
         })
     }
 
     /// Returns the schema of the shards. Its columns have the order of the prepared schema.
     pub fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.query.schema)
+        Arc::clone(&self.prepare.schema)
     }
 
     /// Counts the rows of a load unit that pass the filter.
@@ -99,33 +100,38 @@ impl ShardReader {
     /// prefetched.
     pub async fn estimate_working_bytes(&self, range: Range<u32>) -> Result<u64, DataError> {
         let dataset = &self.loader.dataset;
-        let (size, wanted) = (dataset.max_shard_rows(), dataset.shard_row_range(range));
-        let (mut first, mut units) = (0, Vec::new());
+        let (shard_rows, row_range) = (dataset.max_shard_rows(), dataset.shard_row_range(range));
+        let (mut unit_start, mut units) = (0, Vec::new());
         for unit in &dataset.units {
-            let rows = first..first + unit.rows;
-            first = rows.end;
-            if rows.start < wanted.end && rows.end > wanted.start {
+            let rows = unit_start..unit_start + unit.rows;
+            unit_start = rows.end;
+            if rows.start < row_range.end && rows.end > row_range.start {
                 units.push(*unit);
             }
         }
         // The sizes are in the footers, which are read concurrently.
-        let measure = |unit: LoadUnit| async move { self.loader.sizes(&self.query, &unit).await.map(|sizes| (unit, sizes)) };
-        let sizes: Vec<_> = futures::stream::iter(units).map(measure).buffered(PREFETCH_UNITS).try_collect().await?;
-        let (mut peak, mut prefetched) = (0, 0);
+        let fetch_sizes =
+            |unit: LoadUnit| async move { self.loader.sizes(&self.prepare, &unit).await.map(|sizes| (unit, sizes)) };
+        let sizes: Vec<_> = futures::stream::iter(units).map(fetch_sizes).buffered(PREFETCH_UNITS).try_collect().await?;
+        let (mut peak_bytes, mut prefetched_bytes) = (0, 0);
         for (index, (unit, (compressed, uncompressed))) in sizes.into_iter().enumerate() {
+            // Each row also has a 128-bit row ID.
             let row_bytes = uncompressed.div_ceil(unit.source_rows.max(1)) + size_of::<u128>() as u64;
-            let in_flight = 2 * size + (BUFFERED_BATCHES as u64 + 2) * BATCH_ROWS as u64;
-            peak = peak.max(compressed + uncompressed.min(MAX_OPEN_PAGE_BYTES) + row_bytes * in_flight);
-            let remote = self.loader.estimate_remote_bytes(&self.query, &unit);
-            prefetched += remote.filter(|bytes| index > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
+            // A shard's rows exist twice while they are concatenated. Two batches are allowed for in addition to the
+            // buffered ones.
+            let rows_in_flight = 2 * shard_rows + (BUFFERED_BATCHES as u64 + 2) * BATCH_ROWS as u64;
+            peak_bytes = peak_bytes.max(compressed + uncompressed.min(MAX_OPEN_PAGE_BYTES) + row_bytes * rows_in_flight);
+            let remote_bytes = self.loader.estimate_remote_bytes(&self.prepare, &unit);
+            // The first unit is not prefetched, and neither is a unit above the prefetch limit.
+            prefetched_bytes += remote_bytes.filter(|bytes| index > 0 && *bytes <= PREFETCH_BYTES).unwrap_or(0);
         }
-        Ok(peak + prefetched.min(PREFETCH_BYTES))
+        Ok(peak_bytes + prefetched_bytes.min(PREFETCH_BYTES))
     }
 
     /// Streams the shards of a range in order, ignoring any beyond the end of the dataset. The dataset's rows must have
     /// been counted.
     pub fn shards(&self, range: Range<u32>) -> BoxStream<'static, Result<PreparedShard, DataError>> {
-        let cursor = ShardCursor::new(Arc::clone(&self.loader), Arc::clone(&self.query), range);
+        let cursor = ShardCursor::new(Arc::clone(&self.loader), Arc::clone(&self.prepare), range);
         try_unfold(cursor, |mut cursor| async move { Ok(cursor.next().await?.map(|shard| (shard, cursor))) }).boxed()
     }
 }
@@ -133,13 +139,17 @@ impl ShardReader {
 /// Iterates over load units and regroups their batches into shards.
 struct ShardCursor {
     loader: Arc<UnitLoader>,
-    query: Arc<CompiledPrepare>,
+    prepare: Arc<CompiledPrepare>,
+    /// The index of the next shard to return.
     shard: u32,
+    /// The exclusive end of the shard range.
     end: u32,
     /// The global row number at which `shard` starts.
     first_row: u64,
     units: UnitQueue,
+    /// The remaining batches of the current load unit.
     batches: Option<DecodedBatches>,
+    /// Decoded batches that are not yet part of a shard.
     pending: VecDeque<PreparedBatch>,
     pending_rows: usize,
 }
@@ -149,14 +159,14 @@ impl ShardCursor {
         let dataset = &loader.dataset;
         let end = range.end.min(dataset.shards());
         let rows = dataset.shard_row_range(range.start..end);
-        let first = rows.start;
+        let first_row = rows.start;
         let units = UnitQueue::new(Arc::clone(&loader), Arc::clone(&query), rows);
         Self {
             loader,
-            query,
+            prepare: query,
             shard: range.start,
             end,
-            first_row: first,
+            first_row,
             units,
             batches: None,
             pending: VecDeque::new(),
@@ -169,7 +179,7 @@ impl ShardCursor {
         if self.shard >= self.end {
             return Ok(None);
         }
-        if !dataset.counted {
+        if !dataset.is_counted {
             return Err(DataError::internal("reader", "the rows that pass the filter have not been counted"));
         }
         let rows = dataset.shard_row_count(self.shard, self.first_row) as usize;
@@ -188,39 +198,40 @@ impl ShardCursor {
     async fn next_batch(&mut self) -> Result<PreparedBatch, DataError> {
         loop {
             if let Some(batches) = &mut self.batches
-                && let Some(piece) = batches.next().await?
+                && let Some(batch) = batches.next().await?
             {
-                return Ok(piece);
+                return Ok(batch);
             }
-            let too_few = || DataError::internal("reader", "the row groups have fewer rows than the dataset");
-            self.batches = Some(self.units.next().await?.ok_or_else(too_few)?);
+            let too_few_rows = || DataError::internal("reader", "the row groups have fewer rows than the dataset");
+            self.batches = Some(self.units.next().await?.ok_or_else(too_few_rows)?);
         }
     }
 
     /// Builds the current shard from the first `rows` rows of the pending batches.
     fn take_shard(&mut self, rows: usize) -> Result<PreparedShard, DataError> {
         let (mut batches, mut row_ids) = (Vec::new(), Vec::with_capacity(rows));
-        let mut missing = rows;
-        while missing > 0 {
-            let piece = self.pending.pop_front().expect("enough rows for the shard are pending");
-            let taken = missing.min(piece.rows());
-            if taken < piece.rows() {
-                self.pending.push_front(piece.clone().slice(taken, piece.rows() - taken));
+        let mut remaining_rows = rows;
+        while remaining_rows > 0 {
+            let batch = self.pending.pop_front().expect("enough rows for the shard are pending");
+            let row_count = remaining_rows.min(batch.rows());
+            if row_count < batch.rows() {
+                self.pending.push_front(batch.clone().slice(row_count, batch.rows() - row_count));
             }
-            let piece = piece.slice(0, taken);
-            missing -= taken;
-            row_ids.extend_from_slice(&piece.ids);
-            batches.push(piece.batch);
+            let batch = batch.slice(0, row_count);
+            remaining_rows -= row_count;
+            row_ids.extend_from_slice(&batch.ids);
+            batches.push(batch.batch);
         }
         self.pending_rows -= rows;
-        Ok(PreparedShard { index: self.shard, batch: concat_shard(&self.query.schema, &batches, rows)?, row_ids })
+        Ok(PreparedShard { index: self.shard, batch: concat_shard(&self.prepare.schema, &batches, rows)?, row_ids })
     }
 }
 
+/// Concatenates the batches. Without columns, the row count must be set explicitly.
 fn concat_shard(schema: &SchemaRef, batches: &[RecordBatch], rows: usize) -> Result<RecordBatch, DataError> {
-    let joined = match schema.fields().is_empty() {
+    let batch = match schema.fields().is_empty() {
         true => sheaf_formats::batches::new_batch(schema, Vec::new(), rows),
         false => concat_batches(schema, batches).map_err(Into::into),
     };
-    joined.map_err(|e| DataError::internal("shard", e))
+    batch.map_err(|e| DataError::internal("shard", e))
 }

@@ -23,9 +23,9 @@ impl PipelineFitter {
         pipeline: &FeaturePipeline,
     ) -> Result<PipelineFitter, Vec<JobError>> {
         let without_steps = Job { features: Vec::new(), train: None, ..job.clone() };
-        let fitting = PipelineFitter::new(&without_steps, prepared)?;
+        let fitter = PipelineFitter::new(&without_steps, prepared)?;
         // The classes are already known. An unknown class is rejected when the rows are encoded.
-        let numeric = pipeline.target.as_ref().is_some_and(|target| target.kind == TargetKind::Number);
-        Ok(if numeric { fitting.with_numeric_target() } else { fitting })
+        let has_numeric_target = pipeline.target.as_ref().is_some_and(|target| target.kind == TargetKind::Number);
+        Ok(if has_numeric_target { fitter.with_numeric_target() } else { fitter })
     }
 }

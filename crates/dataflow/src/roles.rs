@@ -14,7 +14,7 @@ use crate::target;
 
 /// Returns the prepared columns with their roles assigned, and appends any validation errors to `errors`.
 pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobError>) -> FeatureSchema {
-    let mut frame = columns(prepared);
+    let mut feature_schema = to_feature_schema(prepared);
     let mut names = HashSet::new();
     for field in prepared.fields() {
         if !names.insert(field.name()) {
@@ -23,20 +23,20 @@ pub(crate) fn assign_roles(job: &Job, prepared: &Schema, errors: &mut Vec<JobErr
         }
     }
     for (path, role, name) in declared_roles(job) {
-        assign_role(&mut frame, &path, role, &name, errors);
+        assign_role(&mut feature_schema, &path, role, &name, errors);
     }
-    for col in frame.cols.iter_mut().filter(|col| col.role.is_none() && is_pandas_index(&col.name)) {
-        (col.role, col.feature) = (Some(ROW_LABEL.to_owned()), false);
+    for col in feature_schema.cols.iter_mut().filter(|col| col.role.is_none() && is_pandas_index(&col.name)) {
+        (col.role, col.feature) = (Some(PANDAS_INDEX_ROLE.to_owned()), false);
     }
-    mark_categorical(job, &mut frame, errors);
-    validate_role_types(job, &frame, errors);
+    mark_categorical(job, &mut feature_schema, errors);
+    validate_role_types(job, &feature_schema, errors);
     validate_split_fractions(job, errors);
-    frame
+    feature_schema
 }
 
 /// Role of a pandas index column. It is excluded from the features, because it leaks the target if the rows were sorted
 /// by it.
-pub(crate) const ROW_LABEL: &str = "row label";
+pub(crate) const PANDAS_INDEX_ROLE: &str = "row label";
 
 /// Returns whether `name` is an index column written by pandas, such as `__index_level_0__`.
 fn is_pandas_index(name: &str) -> bool {
@@ -45,12 +45,13 @@ fn is_pandas_index(name: &str) -> bool {
 }
 
 /// Returns the prepared columns without roles.
-pub(crate) fn columns(prepared: &Schema) -> FeatureSchema {
+pub(crate) fn to_feature_schema(prepared: &Schema) -> FeatureSchema {
     let column = |field: &FieldRef| {
         let kind = match FeatureType::from_arrow(field.data_type()) {
             Some(ty) => FeatureColumnKind::Plain(ty),
             None => FeatureColumnKind::Other(type_name(field.data_type())),
         };
+        // `Bool` is a placeholder, because `kind` is overridden.
         FeatureColumn { kind, ..FeatureColumn::plain(field.name(), FeatureType::Bool) }
     };
     prepared.fields().iter().map(column).collect()
@@ -59,8 +60,8 @@ pub(crate) fn columns(prepared: &Schema) -> FeatureSchema {
 /// Returns the `(path, role, column)` of every role in the job, with the exclusive roles first.
 fn declared_roles(job: &Job) -> Vec<(String, &'static str, String)> {
     let roles = &job.columns;
-    let mut out = Vec::new();
-    let single = [
+    let mut declared = Vec::new();
+    let single_column_roles = [
         ("target", &roles.target),
         ("weight", &roles.weight),
         ("offset", &roles.offset),
@@ -68,49 +69,52 @@ fn declared_roles(job: &Job) -> Vec<(String, &'static str, String)> {
         ("group", &roles.group),
         ("query", &roles.query),
     ];
-    for (role, name) in single {
-        out.extend(name.iter().map(|n| (format!("columns.{role}"), role, n.clone())));
+    for (role, name) in single_column_roles {
+        declared.extend(name.iter().map(|n| (format!("columns.{role}"), role, n.clone())));
     }
     if let Some(SplitSpec::Column { column, .. }) = &job.split {
-        out.push(("split.column".into(), "split", column.clone()));
+        declared.push(("split.column".into(), "split", column.clone()));
     }
     if let Some(SplitSpec::Time(TimeSplit { column: Some(column), .. })) = &job.split {
-        out.push(("split.column".into(), "split", column.clone()));
+        declared.push(("split.column".into(), "split", column.clone()));
     }
     if let Some(SplitSpec::Random { strata: Some(Stratification { column: Some(column), .. }), .. }) = &job.split {
-        out.push(("split.column".into(), "split", column.clone()));
+        declared.push(("split.column".into(), "split", column.clone()));
     }
     for (role, names) in [("key", &roles.key), ("ignore", &roles.ignore)] {
         let path = |i: usize| if names.len() == 1 { format!("columns.{role}") } else { format!("columns.{role}[{i}]") };
-        out.extend(names.iter().enumerate().map(|(i, n)| (path(i), role, n.clone())));
+        declared.extend(names.iter().enumerate().map(|(i, n)| (path(i), role, n.clone())));
     }
-    out
+    declared
 }
 
 /// Assigns `role` to the column `name`. Target, weight and offset are exclusive. Key, time, group, query, split and
 /// ignore may share a column.
-fn assign_role(frame: &mut FeatureSchema, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
-    let Some(col) = frame.get_mut(name) else {
-        errors.push(frame.unknown_column_error(path, name));
+fn assign_role(feature_schema: &mut FeatureSchema, path: &str, role: &str, name: &str, errors: &mut Vec<JobError>) {
+    let Some(col) = feature_schema.get_mut(name) else {
+        errors.push(feature_schema.unknown_column_error(path, name));
         return;
     };
     match &mut col.role {
         None => col.role = Some(role.to_string()),
-        Some(other) if ["target", "weight", "offset"].contains(&other.as_str()) || ["weight", "offset"].contains(&role) => {
-            let message = format!("column `{name}` cannot be both {role} and {other}");
-            errors.push(JobError::at(path, message).hint(format!("name another column, or remove columns.{other}")));
+        Some(existing_role)
+            if ["target", "weight", "offset"].contains(&existing_role.as_str()) || ["weight", "offset"].contains(&role) =>
+        {
+            let message = format!("column `{name}` cannot be both {role} and {existing_role}");
+            errors.push(JobError::at(path, message).hint(format!("name another column, or remove columns.{existing_role}")));
         }
-        Some(other) if other != role && role != "ignore" => *other = format!("{other}, {role}"),
+        Some(existing_role) if existing_role != role && role != "ignore" => *existing_role = format!("{existing_role}, {role}"),
         Some(_) => {}
     }
     col.feature = false;
 }
 
-fn mark_categorical(job: &Job, frame: &mut FeatureSchema, errors: &mut Vec<JobError>) {
+/// Marks the integer columns in `columns.categorical` as categorical, and reports those of unsupported types.
+fn mark_categorical(job: &Job, feature_schema: &mut FeatureSchema, errors: &mut Vec<JobError>) {
     for (i, name) in job.columns.categorical.iter().enumerate() {
         let path = format!("columns.categorical[{i}]");
-        match frame.get_mut(name) {
-            None => errors.push(frame.unknown_column_error(&path, name)),
+        match feature_schema.get_mut(name) {
+            None => errors.push(feature_schema.unknown_column_error(&path, name)),
             Some(col) if col.ty().is_some_and(FeatureType::is_integer) => col.categorical = true,
             // Strings and booleans are always categorical.
             Some(col) if matches!(col.ty(), Some(FeatureType::Text | FeatureType::Bool)) => {}
@@ -123,16 +127,17 @@ fn mark_categorical(job: &Job, frame: &mut FeatureSchema, errors: &mut Vec<JobEr
     }
 }
 
-fn validate_role_types(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobError>) {
+/// Checks that the weight, offset, split and target columns have types that suit their roles.
+fn validate_role_types(job: &Job, feature_schema: &FeatureSchema, errors: &mut Vec<JobError>) {
     for (role, name) in [("weight", &job.columns.weight), ("offset", &job.columns.offset)] {
-        let Some(col) = name.as_deref().and_then(|n| frame.get(n)) else { continue };
+        let Some(col) = name.as_deref().and_then(|n| feature_schema.get(n)) else { continue };
         if !col.ty().is_some_and(FeatureType::is_number) {
             let message = format!("column `{}` is {}; the {role} must be numeric", col.name, col.kind.name());
             errors.push(JobError::at(format!("columns.{role}"), message).hint("cast it in `prepare`"));
         }
     }
     if let Some(SplitSpec::Column { column, .. }) = &job.split
-        && let Some(col) = frame.get(column)
+        && let Some(col) = feature_schema.get(column)
         && col.ty() != Some(FeatureType::Text)
     {
         let message =
@@ -142,21 +147,21 @@ fn validate_role_types(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobErr
         );
     }
     if let Some(SplitSpec::Time(split)) = &job.split
-        && let Some(col) = split.column.as_ref().or(job.columns.time.as_ref()).and_then(|name| frame.get(name))
+        && let Some(col) = split.column.as_ref().or(job.columns.time.as_ref()).and_then(|name| feature_schema.get(name))
         && !matches!(col.ty(), Some(FeatureType::Date | FeatureType::Timestamp))
     {
         let message = format!("column `{}` is {}; a split by time needs a date or timestamp column", col.name, col.kind.name());
         errors.push(JobError::at("split", message).hint("create one in `prepare`: CAST(… AS TIMESTAMP)"));
     }
     if let Some(SplitSpec::Random { strata: Some(strata), .. }) = &job.split
-        && let Some(col) = strata.column.as_ref().or(job.columns.target.as_ref()).and_then(|name| frame.get(name))
+        && let Some(col) = strata.column.as_ref().or(job.columns.target.as_ref()).and_then(|name| feature_schema.get(name))
         && !col.ty().is_some_and(|ty| ty.is_category() || ty.is_number())
     {
         let message =
             format!("column `{}` is {}; a stratified split needs a categorical or numeric column", col.name, col.kind.name());
         errors.push(JobError::at("split", message).hint("set `column: …` to a column of class labels, or use `by: random`"));
     }
-    target::validate(job, frame, errors);
+    target::validate(job, feature_schema, errors);
 }
 
 fn validate_split_fractions(job: &Job, errors: &mut Vec<JobError>) {
@@ -171,6 +176,6 @@ fn validate_split_fractions(job: &Job, errors: &mut Vec<JobError>) {
 /// Validates roles and steps against the prepared columns.
 pub(crate) fn plan(job: &Job, prepared: &Schema) -> Result<FeaturePlan, Vec<JobError>> {
     let mut errors = Vec::new();
-    let frame = assign_roles(job, prepared, &mut errors);
-    sheaf_job::features::plan_features(job, frame, errors, &expression::ExpressionPlanner)
+    let feature_schema = assign_roles(job, prepared, &mut errors);
+    sheaf_job::features::plan_features(job, feature_schema, errors, &expression::ExpressionPlanner)
 }

@@ -50,10 +50,12 @@ pub struct ScorerSpec {
     pub details: PredictionDetails,
     /// The mean contribution of each feature of a linear model, which is the baseline for its contributions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub expected: Vec<f64>,
+    #[serde(rename = "expected")]
+    pub mean_contributions: Vec<f64>,
     /// The drift monitoring to perform while scoring.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watch: Option<Arc<DriftSpec>>,
+    #[serde(rename = "watch")]
+    pub drift: Option<Arc<DriftSpec>>,
 }
 
 impl ScorerSpec {
@@ -65,8 +67,8 @@ impl ScorerSpec {
             key: Vec::new(),
             keep: Vec::new(),
             details: PredictionDetails::default(),
-            expected: Vec::new(),
-            watch: None,
+            mean_contributions: Vec::new(),
+            drift: None,
         }
     }
 
@@ -74,43 +76,45 @@ impl ScorerSpec {
     ///
     /// The inputs of an imported model are also matched to the schema, with [`match_imported_names`].
     #[must_use]
-    pub fn with_monitoring(mut self, mut watch: Option<Arc<DriftSpec>>, prepared: &Schema) -> Self {
+    pub fn with_monitoring(mut self, mut drift: Option<Arc<DriftSpec>>, prepared: &Schema) -> Self {
         match_imported_names(&mut self.pipeline, prepared);
-        if let Some(watch) = &mut watch {
-            Arc::make_mut(watch).slices.retain(|name| prepared.column_with_name(name).is_some());
+        if let Some(drift) = &mut drift {
+            Arc::make_mut(drift).slices.retain(|name| prepared.column_with_name(name).is_some());
         }
-        Self { watch, ..self }
+        Self { drift, ..self }
     }
 
     /// Returns the prepared columns that scoring reads, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let mut out = EncodingSpec::scoring(&self.pipeline).inputs();
-        out.extend(self.key.iter().chain(&self.keep).cloned());
-        out.extend(self.watch.iter().flat_map(|watch| watch.slices.clone()));
-        out.sort();
-        out.dedup();
-        out
+        let mut columns = EncodingSpec::scoring(&self.pipeline).inputs();
+        columns.extend(self.key.iter().chain(&self.keep).cloned());
+        columns.extend(self.drift.iter().flat_map(|drift| drift.slices.clone()));
+        columns.sort();
+        columns.dedup();
+        columns
     }
 
     /// Compiles the scorer for batches with the schema `prepared`. Target, weight and split columns are not required.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledScorer, FitError> {
         let view = EncodingSpec::scoring(&self.pipeline).compile(Arc::clone(&prepared), session)?;
-        let mismatch =
+        let to_mismatch_error =
             |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("the model does not match its features: {e}"));
         // The view has no target, and so no classes.
         let features = EncodedSchema { classes: self.pipeline.schema.classes.clone(), ..view.schema().clone() };
-        self.model.check(&features).map_err(mismatch)?;
+        self.model.check(&features).map_err(to_mismatch_error)?;
+        // The output starts with the key and `keep` columns, each written once.
         let mut fields: Vec<Field> = Vec::new();
-        let mut carried = Vec::new();
+        let mut passthrough_indices = Vec::new();
         for name in self.key.iter().chain(&self.keep) {
             if fields.iter().any(|f| f.name() == name) {
                 continue;
             }
-            let at = output_column_index(&prepared, name)?;
-            carried.push(at);
-            fields.push(prepared.field(at).clone());
+            let index = output_column_index(&prepared, name)?;
+            passthrough_indices.push(index);
+            fields.push(prepared.field(index).clone());
         }
-        let number = |name: &str| Field::new(name, DataType::Float64, true);
+        // The prediction columns follow, and then the optional outputs.
+        let float_field = |name: &str| Field::new(name, DataType::Float64, true);
         let classes = match self.model.task() {
             PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly | PredictionTask::Cluster => None,
             PredictionTask::Binary | PredictionTask::Multiclass => Some(ClassLabels::from_target(self.pipeline.target.as_ref())?),
@@ -118,15 +122,15 @@ impl ScorerSpec {
         match &classes {
             Some(classes) => {
                 fields.push(Field::new("prediction", classes.values.data_type().clone(), true));
-                fields.extend(classes.probability_columns().iter().map(|name| number(name)));
+                fields.extend(classes.probability_columns().iter().map(|name| float_field(name)));
             }
             None if self.model.task() == PredictionTask::Cluster => {
-                fields.extend([Field::new("cluster", DataType::Int32, true), number("distance")]);
+                fields.extend([Field::new("cluster", DataType::Int32, true), float_field("distance")]);
             }
-            None => fields.push(number("prediction")),
+            None => fields.push(float_field("prediction")),
         }
-        let finds_anomalies = self.model.kind().anomaly_threshold().is_some();
-        fields.extend(finds_anomalies.then(|| Field::new("anomaly", DataType::Boolean, true)));
+        let is_anomaly_detector = self.model.kind().anomaly_threshold().is_some();
+        fields.extend(is_anomaly_detector.then(|| Field::new("anomaly", DataType::Boolean, true)));
         let details = DetailColumns::new(self, &features)?;
         fields.extend(details.iter().flat_map(DetailColumns::fields));
         check_unique_names(&fields)?;
@@ -137,10 +141,10 @@ impl ScorerSpec {
             model: self.model.clone(),
             features,
             view,
-            carried,
+            passthrough_indices,
             classes,
             details,
-            watch: self.watch.clone(),
+            drift: self.drift.clone(),
             schema: Arc::new(Schema::new(fields)),
         })
     }
@@ -155,10 +159,11 @@ pub struct CompiledScorer {
     predictor: Box<dyn ModelScorer>,
     features: EncodedSchema,
     view: CompiledView,
-    carried: Vec<usize>,
+    /// The indices of the key and `keep` columns in the prepared schema.
+    passthrough_indices: Vec<usize>,
     classes: Option<ClassLabels>,
     details: Option<DetailColumns>,
-    watch: Option<Arc<DriftSpec>>,
+    drift: Option<Arc<DriftSpec>>,
     schema: SchemaRef,
 }
 
@@ -205,20 +210,21 @@ impl CompiledScorer {
     /// predictions.
     pub fn score(&self, batch: &RecordBatch) -> Result<RecordBatch, FitError> {
         let rows = batch.num_rows();
+        // The shard index and row IDs are placeholders.
         let shard = PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; rows] };
         let encoded: EncodedShard = self.view.encode(&shard)?;
         let scores = self.predictor.predict(&encoded, 0..rows);
-        let outputs = self.model.output_count(&self.features);
-        let mut columns: Vec<ArrayRef> = self.carried.iter().map(|at| Arc::clone(batch.column(*at))).collect();
+        let output_count = self.model.output_count(&self.features);
+        let mut columns: Vec<ArrayRef> = self.passthrough_indices.iter().map(|index| Arc::clone(batch.column(*index))).collect();
         columns
             .extend(self.classes.as_ref().map(|classes| classes.predict(&scores, self.model.decision_threshold())).transpose()?);
-        columns.extend((0..outputs).map(|output| {
-            let numbers = scores.iter().skip(output).step_by(outputs).map(|s| (!s.is_nan()).then_some(*s));
+        // Scores are row-major, with one value per output. NaN becomes null.
+        columns.extend((0..output_count).map(|output| {
+            let values = scores.iter().skip(output).step_by(output_count).map(|s| (!s.is_nan()).then_some(*s));
             match (self.model.task(), output) {
-                (PredictionTask::Cluster, 0) => {
-                    Arc::new(numbers.map(|s| s.map(|s| s as i32)).collect::<Int32Array>()) as ArrayRef
-                }
-                _ => Arc::new(numbers.collect::<Float64Array>()) as ArrayRef,
+                // The first output of a clustering model is the cluster index.
+                (PredictionTask::Cluster, 0) => Arc::new(values.map(|s| s.map(|s| s as i32)).collect::<Int32Array>()) as ArrayRef,
+                _ => Arc::new(values.collect::<Float64Array>()) as ArrayRef,
             }
         }));
         columns.extend(self.model.anomalies(&scores).map(|flags| Arc::new(BooleanArray::from(flags)) as ArrayRef));
@@ -236,16 +242,16 @@ impl ClassLabels {
             FitError::Data("the model predicts classes, but its pipeline has none; the model is corrupt or was modified".into())
         })?;
         let names = target.classes();
-        let value = |text: &String| match target.data_type {
+        let parse_value = |text: &String| match target.data_type {
             // A decimal class is written as a number.
             FeatureType::Decimal(..) => parse_scalar(text, FeatureType::Float64),
             ty => parse_scalar(text, ty),
         };
-        let class = |text: &String| {
+        let parse_class = |text: &String| {
             let (column, ty) = (&target.column, target.data_type.name());
-            value(text).ok_or_else(|| FitError::Data(format!("class `{text}` of target `{column}` is not a valid {ty}")))
+            parse_value(text).ok_or_else(|| FitError::Data(format!("class `{text}` of target `{column}` is not a valid {ty}")))
         };
-        let values = names.iter().map(class).collect::<Result<Vec<_>, _>>()?;
+        let values = names.iter().map(parse_class).collect::<Result<Vec<_>, _>>()?;
         let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
         let values = arrow::compute::concat(&values).map_err(class_output_error)?;
         Ok(ClassLabels { values, multiclass_names: matches!(target.kind, TargetKind::Multiclass { .. }).then_some(names) })
@@ -262,13 +268,13 @@ impl ClassLabels {
     /// Returns the predicted class of every row. A binary model predicts the positive class if the score is at least
     /// `threshold`.
     fn predict(&self, scores: &[f64], threshold: f64) -> Result<ArrayRef, FitError> {
-        let class = |row: &[f64]| match row {
+        let class_index = |row: &[f64]| match row {
             row if row.iter().any(|s| s.is_nan()) => None,
             [score] => Some(u32::from(*score >= threshold)),
             row => Some(most_probable_class(row) as u32),
         };
         let rows = scores.chunks_exact(self.multiclass_names.as_ref().map_or(1, Vec::len));
-        arrow::compute::take(&self.values, &rows.map(class).collect::<UInt32Array>(), None).map_err(class_output_error)
+        arrow::compute::take(&self.values, &rows.map(class_index).collect::<UInt32Array>(), None).map_err(class_output_error)
     }
 }
 
@@ -277,7 +283,7 @@ fn class_output_error(source: arrow::error::ArrowError) -> FitError {
 }
 
 pub(crate) fn output_column_index(prepared: &SchemaRef, name: &str) -> Result<usize, FitError> {
-    prepared.column_with_name(name).map(|(at, _)| at).ok_or_else(|| {
+    prepared.column_with_name(name).map(|(index, _)| index).ok_or_else(|| {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
         let hint = suggest_name(name, names, "available columns:");
         FitError::Data(format!("output column `{name}` not found; {hint}"))

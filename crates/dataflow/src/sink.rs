@@ -49,9 +49,9 @@ const OVERFLOW_BUCKETS: usize = 64;
 /// Maximum number of buckets. Each holds a file open while rows are spilled.
 const MAX_BUCKETS: u64 = 512;
 
-/// Writes the rows of `dataset` under the directory `area`, and returns the dataset that reads them.
-pub async fn materialize(dataset: &Dataset, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
-    materialize_with_bucket_size(dataset, stores, area, BUCKET_BYTES).await
+/// Writes the rows of `dataset` under `output_dir`, and returns the dataset that reads them.
+pub async fn materialize(dataset: &Dataset, stores: &StoreRegistry, output_dir: &str) -> Result<Dataset, DataError> {
+    materialize_with_bucket_size(dataset, stores, output_dir, BUCKET_BYTES).await
 }
 
 /// Like [`materialize`], with a custom bucket size in input bytes.
@@ -61,39 +61,41 @@ pub async fn materialize(dataset: &Dataset, stores: &StoreRegistry, area: &str) 
 pub fn materialize_with_bucket_size<'a>(
     dataset: &'a Dataset,
     stores: &'a StoreRegistry,
-    area: &'a str,
+    output_dir: &'a str,
     bucket_bytes: u64,
 ) -> BoxFuture<'a, Result<Dataset, DataError>> {
     Box::pin(async move {
         dataset.validate()?;
-        if dataset.counted {
+        if dataset.is_counted {
             dataset.check_rows()?;
         }
-        let count = estimate_bytes(dataset).div_ceil(bucket_bytes.max(1)).clamp(1, MAX_BUCKETS).next_power_of_two();
-        let program = Arc::new(CompiledPrepare::compile(dataset, stores, None, false).await?);
-        let mut buckets =
-            BucketPartitioner::new(dataset.schema(), RowOrdering::for_dataset(dataset), count as usize, bucket_bytes)?;
-        let (sender, mut rows) = mpsc::channel::<SinkInput>(CHANNEL_CAPACITY);
-        let fill = tokio::task::spawn_blocking({
-            let program = Arc::clone(&program);
+        // The count is a power of two, because buckets are selected by the top bits of a hash.
+        let bucket_count = estimate_bytes(dataset).div_ceil(bucket_bytes.max(1)).clamp(1, MAX_BUCKETS).next_power_of_two();
+        // The sink assigns row IDs itself, so the query does not compute them.
+        let prepare = Arc::new(CompiledPrepare::compile(dataset, stores, None, false).await?);
+        let mut partitioner =
+            BucketPartitioner::new(dataset.schema(), RowOrdering::for_dataset(dataset), bucket_count as usize, bucket_bytes)?;
+        let (sender, mut receiver) = mpsc::channel::<SinkInput>(CHANNEL_CAPACITY);
+        let partition_task = tokio::task::spawn_blocking({
+            let prepare = Arc::clone(&prepare);
             move || {
-                while let Some(input) = rows.blocking_recv() {
-                    buckets.add(&input.prepared(&program)?)?;
+                while let Some(input) = receiver.blocking_recv() {
+                    partitioner.add(&input.into_prepared(&prepare)?)?;
                 }
-                buckets.finish()
+                partitioner.finish()
             }
         });
-        let read = match &dataset.source {
-            DatasetSource::Csv(options) => read_text(dataset, options, stores, &program, &sender).await,
-            DatasetSource::Parquet | DatasetSource::Sink => read_units(dataset, stores, &program, &sender).await,
+        let read_result = match &dataset.source {
+            DatasetSource::Csv(options) => read_csv(dataset, options, stores, &prepare, &sender).await,
+            DatasetSource::Parquet | DatasetSource::Sink => read_units(dataset, stores, &prepare, &sender).await,
             DatasetSource::Query(_) | DatasetSource::Rows(_) => {
                 Err(sink_error("rows of a query are written by the query engine"))
             }
         };
         drop(sender);
-        let filled = fill.await.map_err(sink_error)?;
-        read?;
-        write_buckets(dataset, stores, area, filled?).await
+        let partition_result = partition_task.await.map_err(sink_error)?;
+        read_result?;
+        write_buckets(dataset, stores, output_dir, partition_result?).await
     })
 }
 
@@ -101,39 +103,40 @@ pub fn materialize_with_bucket_size<'a>(
 pub(crate) async fn materialize_rows(
     dataset: &Dataset,
     stores: &StoreRegistry,
-    area: &str,
+    output_dir: &str,
     rows: impl futures::Stream<Item = Result<RecordBatch, DataError>>,
 ) -> Result<Dataset, DataError> {
-    let mut buckets = BucketPartitioner::new(dataset.schema(), RowOrdering::for_dataset(dataset), 1, BUCKET_BYTES)?;
+    let mut partitioner = BucketPartitioner::new(dataset.schema(), RowOrdering::for_dataset(dataset), 1, BUCKET_BYTES)?;
     let mut rows = std::pin::pin!(rows);
     while let Some(batch) = rows.next().await {
-        buckets.add(&batch?)?;
+        partitioner.add(&batch?)?;
     }
-    write_buckets(dataset, stores, area, buckets.finish()?).await
+    write_buckets(dataset, stores, output_dir, partitioner.finish()?).await
 }
 
+/// Sorts and writes each bucket in turn, and returns the dataset of the written files.
 async fn write_buckets(
     dataset: &Dataset,
     stores: &StoreRegistry,
-    area: &str,
+    output_dir: &str,
     buckets: Vec<Bucket>,
 ) -> Result<Dataset, DataError> {
-    let mut written = MaterializedDatasetBuilder::new(dataset, area);
+    let mut builder = MaterializedDatasetBuilder::new(dataset, output_dir);
     for bucket in buckets {
-        let (by, shard_rows) = (RowOrdering::for_dataset(dataset), dataset.shard_rows as usize);
+        let (ordering, shard_rows) = (RowOrdering::for_dataset(dataset), dataset.shard_rows as usize);
         let encode = move || {
-            let rows = SortedRows::sort(bucket.read()?, &by)?;
+            let rows = SortedRows::sort(bucket.read()?, &ordering)?;
             BucketEncoder::new(
-                BucketLayout { ordering: by, shard_rows, single_file_bucket_bits: None, file_bytes: usize::MAX },
+                BucketLayout { ordering, shard_rows, single_file_bucket_bits: None, target_file_bytes: usize::MAX },
                 rows.num_rows(),
             )
             .push(rows)
         };
-        for file in blocking(encode).await? {
-            written.add(stores, file).await?;
+        for file in run_blocking(encode).await? {
+            builder.add(stores, file).await?;
         }
     }
-    let result = written.dataset;
+    let result = builder.dataset;
     result.check_shards()?;
     Ok(result)
 }
@@ -142,8 +145,8 @@ async fn write_buckets(
 ///
 /// This underestimates well-compressed strings, which [`BucketPartitioner`] handles by spilling.
 fn estimate_bytes(dataset: &Dataset) -> u64 {
-    let files = dataset.files.iter().fold(0, |bytes, f| u64::saturating_add(bytes, f.size));
-    files.max(dataset.rows().saturating_mul(16 + 8 * dataset.columns.len() as u64))
+    let file_bytes = dataset.files.iter().fold(0, |bytes, f| u64::saturating_add(bytes, f.size));
+    file_bytes.max(dataset.rows().saturating_mul(16 + 8 * dataset.columns.len() as u64))
 }
 
 /// A batch sent from the reader to the partitioning thread.
@@ -155,29 +158,29 @@ enum SinkInput {
 }
 
 impl SinkInput {
-    fn prepared(self, program: &CompiledPrepare) -> Result<RecordBatch, DataError> {
+    fn into_prepared(self, prepare: &CompiledPrepare) -> Result<RecordBatch, DataError> {
         match self {
             SinkInput::Rows(batch) => Ok(batch),
             SinkInput::Columns { columns, rows, origin, first_row } => {
-                Ok(program.evaluate_batch(columns, rows, &origin, first_row)?.batch)
+                Ok(prepare.evaluate_batch(columns, rows, &origin, first_row)?.batch)
             }
         }
     }
 }
 
-/// Sends all load units to `out`. Stops without an error if the receiver has failed, since its error is the one to
+/// Sends all load units to `sender`. Stops without an error if the receiver has failed, since its error is the one to
 /// report.
 async fn read_units(
     dataset: &Dataset,
     stores: &StoreRegistry,
-    program: &Arc<CompiledPrepare>,
-    out: &mpsc::Sender<SinkInput>,
+    prepare: &Arc<CompiledPrepare>,
+    sender: &mpsc::Sender<SinkInput>,
 ) -> Result<(), DataError> {
     let loader = UnitLoader::new(Arc::new(dataset.clone()), stores.clone());
     for unit in &dataset.units {
-        let mut batches = loader.load_all(program, *unit).await?;
-        while let Some(piece) = batches.next().await? {
-            if out.send(SinkInput::Rows(piece.batch)).await.is_err() {
+        let mut batches = loader.load_all(prepare, *unit).await?;
+        while let Some(prepared) = batches.next().await? {
+            if sender.send(SinkInput::Rows(prepared.batch)).await.is_err() {
                 return Ok(());
             }
         }
@@ -185,22 +188,23 @@ async fn read_units(
     Ok(())
 }
 
-async fn read_text(
+/// Like [`read_units`], but for CSV files.
+async fn read_csv(
     dataset: &Dataset,
     options: &CsvOptions,
     stores: &StoreRegistry,
-    program: &Arc<CompiledPrepare>,
-    out: &mpsc::Sender<SinkInput>,
+    prepare: &Arc<CompiledPrepare>,
+    sender: &mpsc::Sender<SinkInput>,
 ) -> Result<(), DataError> {
     let schema = table::planning_schema(&dataset.table_columns);
     for (i, file) in dataset.files.iter().enumerate() {
-        let mut typed = CsvTypedReader::open(stores, file, options, Arc::clone(&schema)).await?;
+        let mut reader = CsvTypedReader::open(stores, file, options, Arc::clone(&schema)).await?;
         let mut first_row = 0;
-        while let Some(columns) = typed.next().await? {
+        while let Some(columns) = reader.next().await? {
             let rows = columns.first().map_or(0, |c| c.len());
-            let columns = program.source_columns().iter().map(|c| Arc::clone(&columns[*c])).collect();
-            let origin = FileOrigin::of(dataset, i as u32);
-            if out.send(SinkInput::Columns { columns, rows, origin, first_row }).await.is_err() {
+            let columns = prepare.source_columns().iter().map(|c| Arc::clone(&columns[*c])).collect();
+            let origin = FileOrigin::for_file(dataset, i as u32);
+            if sender.send(SinkInput::Columns { columns, rows, origin, first_row }).await.is_err() {
                 return Ok(());
             }
             first_row += rows as u64;
@@ -209,8 +213,8 @@ async fn read_text(
     Ok(())
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, DataError> + Send + 'static) -> Result<T, DataError> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| DataError::internal("sink", e))?
+async fn run_blocking<T: Send + 'static>(task: impl FnOnce() -> Result<T, DataError> + Send + 'static) -> Result<T, DataError> {
+    tokio::task::spawn_blocking(task).await.map_err(|e| DataError::internal("sink", e))?
 }
 
 fn sink_error(error: impl ToString) -> DataError {
@@ -232,11 +236,13 @@ fn arrow_spill_error(error: ArrowError) -> DataError {
 struct BucketPartitioner {
     schema: SchemaRef,
     ordering: RowOrdering,
-    memory: Vec<RecordBatch>,
-    /// Current and maximum size of the rows in memory, in bytes.
-    bytes: u64,
-    limit: u64,
-    spilled: Vec<StreamWriter<File>>,
+    buffered_batches: Vec<RecordBatch>,
+    /// The size of the buffered batches in bytes.
+    buffered_bytes: u64,
+    /// The size above which the buffered batches are spilled.
+    max_buffered_bytes: u64,
+    /// One writer per bucket. Empty while the rows are in memory.
+    spill_writers: Vec<StreamWriter<File>>,
 }
 
 /// The unsorted rows of one bucket.
@@ -246,19 +252,26 @@ enum Bucket {
 }
 
 impl BucketPartitioner {
-    fn new(schema: SchemaRef, by: RowOrdering, count: usize, limit: u64) -> Result<Self, DataError> {
-        let mut buckets = Self { schema, ordering: by, memory: Vec::new(), bytes: 0, limit, spilled: Vec::new() };
-        if count > 1 {
-            buckets.open(count)?;
+    fn new(schema: SchemaRef, ordering: RowOrdering, bucket_count: usize, max_buffered_bytes: u64) -> Result<Self, DataError> {
+        let mut partitioner = Self {
+            schema,
+            ordering,
+            buffered_batches: Vec::new(),
+            buffered_bytes: 0,
+            max_buffered_bytes,
+            spill_writers: Vec::new(),
+        };
+        if bucket_count > 1 {
+            partitioner.open_spill_files(bucket_count)?;
         }
-        Ok(buckets)
+        Ok(partitioner)
     }
 
-    fn open(&mut self, count: usize) -> Result<(), DataError> {
+    fn open_spill_files(&mut self, count: usize) -> Result<(), DataError> {
         for _ in 0..count {
             // The file is anonymous, so it disappears however the process ends.
             let file = tempfile::tempfile().map_err(spill_error("create a file"))?;
-            self.spilled.push(StreamWriter::try_new(file, &self.schema).map_err(arrow_spill_error)?);
+            self.spill_writers.push(StreamWriter::try_new(file, &self.schema).map_err(arrow_spill_error)?);
         }
         Ok(())
     }
@@ -268,14 +281,14 @@ impl BucketPartitioner {
         if batch.num_rows() == 0 {
             return Ok(());
         }
-        if !self.spilled.is_empty() {
+        if !self.spill_writers.is_empty() {
             return self.spill(&batch);
         }
-        self.bytes = self.bytes.saturating_add(slice_bytes(&batch)?);
-        self.memory.push(batch);
-        if self.bytes > self.limit {
-            self.open(OVERFLOW_BUCKETS)?;
-            for batch in std::mem::take(&mut self.memory) {
+        self.buffered_bytes = self.buffered_bytes.saturating_add(slice_bytes(&batch)?);
+        self.buffered_batches.push(batch);
+        if self.buffered_bytes > self.max_buffered_bytes {
+            self.open_spill_files(OVERFLOW_BUCKETS)?;
+            for batch in std::mem::take(&mut self.buffered_batches) {
                 self.spill(&batch)?;
             }
         }
@@ -283,12 +296,13 @@ impl BucketPartitioner {
     }
 
     fn spill(&mut self, batch: &RecordBatch) -> Result<(), DataError> {
-        let bits = self.spilled.len().trailing_zeros();
-        let mut rows = vec![Vec::new(); self.spilled.len()];
+        // The number of buckets is a power of two, so the top `bits` bits of a hash select one.
+        let bits = self.spill_writers.len().trailing_zeros();
+        let mut rows = vec![Vec::new(); self.spill_writers.len()];
         for (row, hash) in self.ordering.bucket_hashes(batch)?.into_iter().enumerate() {
             rows[(hash >> (128 - bits)) as usize].push(row as u32);
         }
-        for (writer, rows) in self.spilled.iter_mut().zip(rows) {
+        for (writer, rows) in self.spill_writers.iter_mut().zip(rows) {
             if !rows.is_empty() {
                 let part = take_record_batch(batch, &UInt32Array::from(rows)).map_err(sink_error)?;
                 writer.write(&part).map_err(arrow_spill_error)?;
@@ -298,11 +312,11 @@ impl BucketPartitioner {
     }
 
     fn finish(self) -> Result<Vec<Bucket>, DataError> {
-        if self.spilled.is_empty() {
-            return Ok(vec![Bucket::Memory(self.schema, self.memory)]);
+        if self.spill_writers.is_empty() {
+            return Ok(vec![Bucket::Memory(self.schema, self.buffered_batches)]);
         }
         let mut buckets = Vec::new();
-        for mut writer in self.spilled {
+        for mut writer in self.spill_writers {
             writer.finish().map_err(arrow_spill_error)?;
             let file = writer.into_inner().map_err(arrow_spill_error)?;
             buckets.push(Bucket::Spilled(Arc::clone(&self.schema), file));
@@ -356,32 +370,32 @@ pub fn sort_hashes(batch: &RecordBatch, key: &[String]) -> Result<Vec<u128>, Dat
 pub struct MaterializedDatasetBuilder {
     /// The dataset, with the files added so far.
     pub dataset: Dataset,
-    area: String,
+    output_dir: String,
 }
 
 impl MaterializedDatasetBuilder {
-    /// Starts an empty materialization of `from` in the directory `area`.
-    pub fn new(from: &Dataset, area: &str) -> Self {
+    /// Starts an empty materialization of `source_dataset` in `output_dir`.
+    pub fn new(source_dataset: &Dataset, output_dir: &str) -> Self {
         let dataset = Dataset {
             source: DatasetSource::Sink,
             files: Vec::new(),
-            table_columns: from.columns.clone(),
+            table_columns: source_dataset.columns.clone(),
             sql: None,
             views: Vec::new(),
             params: Default::default(),
             now_ns: None,
-            counted: true,
+            is_counted: true,
             units: Vec::new(),
-            origin: Some(from.fingerprint()),
-            ..from.clone()
+            origin: Some(source_dataset.fingerprint()),
+            ..source_dataset.clone()
         };
-        Self { dataset, area: area.trim_end_matches('/').to_owned() }
+        Self { dataset, output_dir: output_dir.trim_end_matches('/').to_owned() }
     }
 
     /// Writes a file, unless an earlier attempt wrote the same one.
     async fn add(&mut self, stores: &StoreRegistry, file: EncodedFile) -> Result<(), DataError> {
         let name = file.name(self.dataset.files.len());
-        let location = stores.canonical(&format!("{}/{name}", self.area))?;
+        let location = stores.canonical(&format!("{}/{name}", self.output_dir))?;
         stores.put_content_addressed(&location, file.bytes.into()).await?;
         self.push_file(PinnedFile::pin(stores, &location, name).await?, &file.groups);
         Ok(())
@@ -389,7 +403,7 @@ impl MaterializedDatasetBuilder {
 
     /// Returns the location of the file `name`.
     pub fn location(&self, stores: &StoreRegistry, name: &str) -> Result<String, DataError> {
-        stores.canonical(&format!("{}/{name}", self.area))
+        stores.canonical(&format!("{}/{name}", self.output_dir))
     }
 
     /// Appends a file that has already been written. `groups` holds the row count of each row group.
@@ -418,7 +432,7 @@ pub struct RowOrdering {
 impl RowOrdering {
     /// Returns the ordering of `dataset`.
     pub fn for_dataset(dataset: &Dataset) -> Self {
-        Self { key: dataset.key.clone(), query: dataset.query.clone() }
+        Self { key: dataset.key.clone(), query: dataset.query_id_column.clone() }
     }
 
     /// Returns the hash whose top bits select each row's bucket: the hash of its query ID if there is one, and

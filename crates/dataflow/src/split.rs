@@ -36,7 +36,8 @@ pub enum SplitRule {
         validation: f64,
         /// A column to hash instead of the row ID, so that the rows of a query or group stay together.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        query: Option<String>,
+        #[serde(rename = "query")]
+        group_column: Option<String>,
         /// Number of cross-validation folds, or 0 for none.
         #[serde(default, skip_serializing_if = "is_zero")]
         folds: u32,
@@ -65,7 +66,8 @@ pub enum SplitRule {
         values: [String; 3],
         /// Whether validation rows are used for training too.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        joined: bool,
+        #[serde(rename = "joined")]
+        train_on_validation: bool,
         /// The cross-validation folds of the training rows.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         folds: Option<RandomFoldSpec>,
@@ -98,7 +100,7 @@ fn is_zero(folds: &u32) -> bool {
 /// The split and fold of each row of a shard.
 pub(crate) struct SplitAssignment {
     /// The split of each row.
-    pub segments: Vec<DataSplit>,
+    pub splits: Vec<DataSplit>,
     /// Whether each row is excluded from all splits. Empty if no row is.
     pub excluded: Vec<bool>,
     /// The fold of each row, which is meaningful only for training rows. Empty if there are no folds.
@@ -125,24 +127,26 @@ impl SplitRule {
                     seed,
                     test: *test,
                     validation: *validation,
-                    query,
+                    group_column: query,
                     folds: folds.unwrap_or(0),
                     groups: groups.clone(),
                 }
             }
-            Some(SplitSpec::Column { column, train, validation, test, folds, joined, groups }) => {
-                let value = |given: &Option<String>, segment: DataSplit| given.clone().unwrap_or_else(|| segment.name().into());
+            Some(SplitSpec::Column { column, train, validation, test, folds, train_on_validation: joined, groups }) => {
+                let value = |value_in_job: &Option<String>, data_split: DataSplit| {
+                    value_in_job.clone().unwrap_or_else(|| data_split.name().into())
+                };
                 let values =
                     [value(train, DataSplit::Train), value(validation, DataSplit::Validation), value(test, DataSplit::Test)];
                 let group = job.fold_group().map(str::to_owned);
                 let folds = folds.map(|count| RandomFoldSpec { seed: job.seed, count, group, groups: groups.clone() });
-                SplitRule::Column { column: column.clone(), values, joined: *joined, folds }
+                SplitRule::Column { column: column.clone(), values, train_on_validation: *joined, folds }
             }
             Some(SplitSpec::Time(split)) => {
                 let column = split.column.clone().or_else(|| job.columns.time.clone()).unwrap_or_default();
                 // Until the time boundaries are computed, all rows are training rows.
-                let all = TimeSplitBounds { train: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
-                SplitRule::Time { column, bounds: split.bounds.unwrap_or(all) }
+                let all_training = TimeSplitBounds { train: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
+                SplitRule::Time { column, bounds: split.bounds.unwrap_or(all_training) }
             }
         }
     }
@@ -159,7 +163,7 @@ impl SplitRule {
     /// hashed.
     pub fn input_column(&self) -> Option<&str> {
         match self {
-            SplitRule::Random { query: Some(column), .. }
+            SplitRule::Random { group_column: Some(column), .. }
             | SplitRule::Strata { column, .. }
             | SplitRule::Column { column, .. }
             | SplitRule::Time { column, .. } => Some(column),
@@ -174,7 +178,7 @@ impl SplitRule {
 
     /// Returns whether the rule reads row IDs.
     pub(crate) fn reads_row_ids(&self) -> bool {
-        matches!(self, SplitRule::Random { query: None, .. } | SplitRule::Strata { .. })
+        matches!(self, SplitRule::Random { group_column: None, .. } | SplitRule::Strata { .. })
             || matches!(self, SplitRule::Column { folds: Some(RandomFoldSpec { group: None, .. }), .. })
     }
 
@@ -195,8 +199,8 @@ impl SplitRule {
     ) -> Result<SplitAssignment, FitError> {
         let SplitRule::Column { folds: Some(spec), .. } = self else { return Ok(assignment) };
         let ids = groups.map(ranking_groups::group_ids).transpose().map_err(|e| FitError::Data(e.to_string()))?;
-        let fold = RandomFolds::new(spec.seed, "fold", spec.count);
-        let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| fold.fold_of(*id)).collect();
+        let random_folds = RandomFolds::new(spec.seed, "fold", spec.count);
+        let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| random_folds.fold_of(*id)).collect();
         if let Some(groups) = groups {
             apply_assignment(&spec.groups, groups, &mut folds)?;
         }
@@ -206,37 +210,37 @@ impl SplitRule {
     /// Assigns each of `rows` rows to a split and fold. `column` holds the values of [`Self::input_column`], if there
     /// is one.
     pub(crate) fn assign(&self, rows: usize, row_ids: &[u128], column: Option<&ArrayRef>) -> Result<SplitAssignment, FitError> {
-        let segments = match (self, column) {
-            (SplitRule::Random { seed, test, validation, query, folds, groups }, values) => {
+        let splits = match (self, column) {
+            (SplitRule::Random { seed, test, validation, group_column: query, folds, groups }, values) => {
                 let split = RandomSplit::new(*seed, *test, *validation);
                 let hashed_ids = match (query, values) {
                     (Some(_), Some(values)) => &ranking_groups::group_ids(values).map_err(|e| FitError::Data(e.to_string()))?,
                     (Some(query), None) => return Err(FitError::Data(format!("split column `{query}` is missing"))),
                     (None, _) => row_ids,
                 };
-                let (fold, fold_count) = (RandomFolds::new(*seed, "fold", *folds), *folds);
+                let (random_folds, fold_count) = (RandomFolds::new(*seed, "fold", *folds), *folds);
                 let mut folds =
-                    if fold_count == 0 { Vec::new() } else { hashed_ids.iter().map(|id| fold.fold_of(*id)).collect() };
+                    if fold_count == 0 { Vec::new() } else { hashed_ids.iter().map(|id| random_folds.fold_of(*id)).collect() };
                 if let Some(values) = values {
                     apply_assignment(groups, values, &mut folds)?;
                 }
-                let segments = hashed_ids.iter().map(|id| split.segment(*id)).collect();
-                return Ok(SplitAssignment { segments, excluded: Vec::new(), folds, fold_count });
+                let splits = hashed_ids.iter().map(|id| split.split_of(*id)).collect();
+                return Ok(SplitAssignment { splits, excluded: Vec::new(), folds, fold_count });
             }
             (SplitRule::Strata { cuts, .. }, _) if cuts.is_empty() => vec![DataSplit::Train; rows],
             (SplitRule::Strata { seed, column, folds, cuts }, Some(classes)) => {
                 return assign_stratified(column, (StratificationBuckets::new(*seed), *folds, cuts), classes, row_ids);
             }
             (SplitRule::Time { column, bounds }, Some(times)) => return assign_by_time(column, *bounds, times),
-            (SplitRule::Column { column, values, joined, .. }, Some(text)) => {
+            (SplitRule::Column { column, values, train_on_validation: joined, .. }, Some(text)) => {
                 let merge_validation =
-                    |segment| if *joined && segment == DataSplit::Validation { DataSplit::Train } else { segment };
+                    |data_split| if *joined && data_split == DataSplit::Validation { DataSplit::Train } else { data_split };
                 assign_by_value(column, values, text)?.into_iter().map(merge_validation).collect()
             }
             (SplitRule::Test, _) => vec![DataSplit::Test; rows],
             _ => vec![DataSplit::Train; rows],
         };
-        Ok(SplitAssignment { segments, excluded: Vec::new(), folds: Vec::new(), fold_count: 0 })
+        Ok(SplitAssignment { splits, excluded: Vec::new(), folds: Vec::new(), fold_count: 0 })
     }
 
     /// For a split by time, returns row IDs that encode each row's timestamp.
@@ -246,14 +250,14 @@ impl SplitRule {
     }
 
     /// Checks that the split column has only the expected values, given its value counts over all rows.
-    pub(crate) fn validate_values(&self, seen: &DistinctValueCounts) -> Result<(), FitError> {
+    pub(crate) fn validate_values(&self, counts: &DistinctValueCounts) -> Result<(), FitError> {
         let SplitRule::Column { column, values, .. } = self else { return Ok(()) };
-        if seen.nulls > 0 {
-            return Err(invalid_value_error(column, values, "null", seen.nulls, seen.rows));
+        if counts.nulls > 0 {
+            return Err(invalid_value_error(column, values, "null", counts.nulls, counts.rows));
         }
-        match seen.values.iter().find(|(v, _)| !values.contains(v)) {
+        match counts.values.iter().find(|(v, _)| !values.contains(v)) {
             None => Ok(()),
-            Some((value, rows)) => Err(invalid_value_error(column, values, &format!("`{value}`"), *rows, seen.rows)),
+            Some((value, rows)) => Err(invalid_value_error(column, values, &format!("`{value}`"), *rows, counts.rows)),
         }
     }
 }
@@ -271,21 +275,22 @@ fn to_timestamps(column: &str, times: &ArrayRef) -> Result<TimestampNanosecondAr
 fn assign_by_time(column: &str, bounds: TimeSplitBounds, times: &ArrayRef) -> Result<SplitAssignment, FitError> {
     let times = to_timestamps(column, times)?;
     let within = |[from, to]: [i64; 2], time: i64| from <= time && time < to;
-    let segment = |time: &i64| match *time {
+    let split_of = |time: &i64| match *time {
         time if time < bounds.train => Some(DataSplit::Train),
         time if within(bounds.validation, time) => Some(DataSplit::Validation),
         time if within(bounds.test, time) => Some(DataSplit::Test),
         _ => None,
     };
-    let found: Vec<Option<DataSplit>> = times.values().iter().map(segment).collect();
-    let left_out = if found.iter().all(Option::is_some) { Vec::new() } else { found.iter().map(Option::is_none).collect() };
-    let segments = found.into_iter().map(|segment| segment.unwrap_or(DataSplit::Train)).collect();
-    Ok(SplitAssignment { segments, excluded: left_out, folds: Vec::new(), fold_count: 0 })
+    let row_splits: Vec<Option<DataSplit>> = times.values().iter().map(split_of).collect();
+    let excluded =
+        if row_splits.iter().all(Option::is_some) { Vec::new() } else { row_splits.iter().map(Option::is_none).collect() };
+    let splits = row_splits.into_iter().map(|split_of| split_of.unwrap_or(DataSplit::Train)).collect();
+    Ok(SplitAssignment { splits, excluded, folds: Vec::new(), fold_count: 0 })
 }
 
 fn assign_stratified(
     column: &str,
-    (cells, fold_count, cuts): (StratificationBuckets, u32, &[(String, Vec<u32>)]),
+    (buckets, fold_count, cuts): (StratificationBuckets, u32, &[(String, Vec<u32>)]),
     classes: &ArrayRef,
     row_ids: &[u128],
 ) -> Result<SplitAssignment, FitError> {
@@ -300,28 +305,29 @@ fn assign_stratified(
                 "split column `{column}` has a class that was not present when the stratified split was computed"
             ))
         })?;
-        let cell = cells.bucket_of(*id);
-        let before = |cuts: &[u32]| cuts.iter().filter(|end| **end <= cell).count();
-        Ok(match before(&cuts[..cuts.len().min(2)]) {
+        let bucket = buckets.bucket_of(*id);
+        let cuts_passed = |cuts: &[u32]| cuts.iter().filter(|end| **end <= bucket).count();
+        // The first two cuts end the test and validation splits. The others separate the folds of the training rows.
+        Ok(match cuts_passed(&cuts[..cuts.len().min(2)]) {
             0 => (DataSplit::Test, 0),
             1 => (DataSplit::Validation, 0),
-            _ => (DataSplit::Train, before(&cuts[2..]) as u32),
+            _ => (DataSplit::Train, cuts_passed(&cuts[2..]) as u32),
         })
     };
-    let placed = codes.iter().zip(row_ids).map(assign_row).collect::<Result<Vec<_>, _>>()?;
-    let (segments, folds) = placed.into_iter().unzip();
-    Ok(SplitAssignment { segments, excluded: Vec::new(), folds: if fold_count == 0 { Vec::new() } else { folds }, fold_count })
+    let assignments = codes.iter().zip(row_ids).map(assign_row).collect::<Result<Vec<_>, _>>()?;
+    let (splits, folds) = assignments.into_iter().unzip();
+    Ok(SplitAssignment { splits, excluded: Vec::new(), folds: if fold_count == 0 { Vec::new() } else { folds }, fold_count })
 }
 
 fn assign_by_value(column: &str, values: &[String; 3], text: &ArrayRef) -> Result<Vec<DataSplit>, FitError> {
     let text = text.as_string::<i32>();
     let split_of = |v: &str| DataSplit::ALL.into_iter().zip(values).find(|(_, name)| *name == v).map(|(s, _)| s);
-    let segments: Option<Vec<DataSplit>> = text.iter().map(|v| split_of(v?)).collect();
-    segments.ok_or_else(|| {
+    let splits: Option<Vec<DataSplit>> = text.iter().map(|v| split_of(v?)).collect();
+    splits.ok_or_else(|| {
         let invalid = text.iter().find(|v| v.is_none_or(|v| split_of(v).is_none())).flatten();
         let rows = text.iter().filter(|v| *v == invalid).count() as u64;
-        let shown = invalid.map_or("null".to_string(), |v| format!("`{v}`"));
-        invalid_value_error(column, values, &shown, rows, text.len() as u64)
+        let displayed_value = invalid.map_or("null".to_string(), |v| format!("`{v}`"));
+        invalid_value_error(column, values, &displayed_value, rows, text.len() as u64)
     })
 }
 
@@ -338,63 +344,66 @@ pub(crate) struct SplitPermutation {
     /// The original index of each row in the new order, or `None` if the order is unchanged.
     pub order: Option<Vec<u32>>,
     /// The sizes of the splits and folds in the new order.
-    pub frame: ShardRowLayout,
+    pub layout: ShardRowLayout,
 }
 
 /// Groups rows by split and fold with a stable sort, in the layout that [`ShardRowLayout`] describes.
 pub(crate) fn group_by_split(assignment: &SplitAssignment) -> SplitPermutation {
-    let segments = &assignment.segments;
+    let splits = &assignment.splits;
     if assignment.fold_count > 0 {
         return group_by_fold(assignment);
     }
     let is_included = |row: usize| !assignment.excluded.get(row).copied().unwrap_or(false);
-    let count = |segment| segments.iter().enumerate().filter(|(row, s)| **s == segment && is_included(*row)).count();
-    let frame = ShardRowLayout { split_rows: DataSplit::ALL.map(count), folds: Vec::new() };
-    if segments.is_sorted() && assignment.excluded.is_empty() {
-        return SplitPermutation { order: None, frame };
+    let count = |split| splits.iter().enumerate().filter(|(row, s)| **s == split && is_included(*row)).count();
+    let layout = ShardRowLayout { split_rows: DataSplit::ALL.map(count), folds: Vec::new() };
+    if splits.is_sorted() && assignment.excluded.is_empty() {
+        return SplitPermutation { order: None, layout };
     }
-    let [train, validation, _] = frame.split_rows;
-    let mut next = [0, train, train + validation];
-    let mut order = vec![0; frame.stored_rows()];
-    for (row, segment) in segments.iter().enumerate().filter(|(row, _)| is_included(*row)) {
-        order[next[*segment as usize]] = row as u32;
-        next[*segment as usize] += 1;
+    let [train, validation, _] = layout.split_rows;
+    // Counting sort: `next_position` holds the next output position of each split.
+    let mut next_position = [0, train, train + validation];
+    let mut order = vec![0; layout.stored_rows()];
+    for (row, split) in splits.iter().enumerate().filter(|(row, _)| is_included(*row)) {
+        order[next_position[*split as usize]] = row as u32;
+        next_position[*split as usize] += 1;
     }
-    SplitPermutation { order: Some(order), frame }
+    SplitPermutation { order: Some(order), layout }
 }
 
 fn group_by_fold(assignment: &SplitAssignment) -> SplitPermutation {
     let mut folds = vec![Vec::new(); assignment.fold_count as usize];
-    let mut others = [Vec::new(), Vec::new()];
-    for (row, (segment, fold)) in (0..).zip(assignment.segments.iter().zip(&assignment.folds)) {
-        match segment {
+    let mut evaluation_rows = [Vec::new(), Vec::new()];
+    for (row, (split, fold)) in (0..).zip(assignment.splits.iter().zip(&assignment.folds)) {
+        match split {
             DataSplit::Train => folds[*fold as usize].push(row),
-            DataSplit::Validation => others[0].push(row),
-            DataSplit::Test => others[1].push(row),
+            DataSplit::Validation => evaluation_rows[0].push(row),
+            DataSplit::Test => evaluation_rows[1].push(row),
         }
     }
-    let [validation, test] = &others;
-    let once = folds.concat();
-    let frame =
-        ShardRowLayout { split_rows: [once.len(), validation.len(), test.len()], folds: folds.iter().map(Vec::len).collect() };
+    let [validation, test] = &evaluation_rows;
+    let training_rows = folds.concat();
+    let layout = ShardRowLayout {
+        split_rows: [training_rows.len(), validation.len(), test.len()],
+        folds: folds.iter().map(Vec::len).collect(),
+    };
     // Store all folds but the last a second time, so that the training rows for any held-out fold are contiguous.
     folds.pop();
-    SplitPermutation { order: Some([once, folds.concat(), others.concat()].concat()), frame }
+    SplitPermutation { order: Some([training_rows, folds.concat(), evaluation_rows.concat()].concat()), layout }
 }
 
 impl SplitPermutation {
     /// Returns the identity permutation, which ignores the splits.
-    pub(crate) fn identity(places: &SplitAssignment) -> Self {
-        Self { order: None, frame: ShardRowLayout { split_rows: [places.segments.len(), 0, 0], folds: Vec::new() } }
+    pub(crate) fn identity(assignment: &SplitAssignment) -> Self {
+        Self { order: None, layout: ShardRowLayout { split_rows: [assignment.splits.len(), 0, 0], folds: Vec::new() } }
     }
 
     /// Returns `value(row)` for every row, in the new order.
     pub(crate) fn gather<T: Clone>(&self, rows: usize, value: impl Fn(usize) -> T) -> Vec<T> {
         let Some(order) = &self.order else { return (0..rows).map(value).collect() };
         // Copy the repeated folds instead of computing them again.
-        let (train, mut out) = (self.frame.split_rows[0], Vec::with_capacity(order.len()));
-        out.extend(order[..train].iter().map(|row| value(*row as usize)));
-        out.extend_from_within(..self.frame.folds.last().map_or(0, |last| train - last));
+        let (training_rows, mut out) = (self.layout.split_rows[0], Vec::with_capacity(order.len()));
+        out.extend(order[..training_rows].iter().map(|row| value(*row as usize)));
+        out.extend_from_within(..self.layout.folds.last().map_or(0, |last| training_rows - last));
         out.extend(order[out.len()..].iter().map(|row| value(*row as usize)));
         out
     }
@@ -410,31 +419,32 @@ impl SplitPermutation {
     /// Reorders sparse rows in CSR form.
     pub(crate) fn apply_sparse(&self, offsets: &[u32], entries: &[(u32, f32)]) -> (Vec<u32>, Vec<(u32, f32)>) {
         let Some(order) = &self.order else { return (offsets.to_vec(), entries.to_vec()) };
-        let mut moved = Vec::with_capacity(entries.len());
-        let mut starts = Vec::with_capacity(offsets.len());
-        starts.push(0);
+        let mut new_entries = Vec::with_capacity(entries.len());
+        let mut new_offsets = Vec::with_capacity(offsets.len());
+        new_offsets.push(0);
         for i in order {
             let i = *i as usize;
-            moved.extend_from_slice(&entries[offsets[i] as usize..offsets[i + 1] as usize]);
-            starts.push(moved.len() as u32);
+            new_entries.extend_from_slice(&entries[offsets[i] as usize..offsets[i + 1] as usize]);
+            new_offsets.push(new_entries.len() as u32);
         }
-        (starts, moved)
+        (new_offsets, new_entries)
     }
 }
 
 /// Overwrites the hashed fold of each row whose group has been assigned to one.
-fn apply_assignment(assigned: &GroupFolds, groups: &ArrayRef, folds: &mut [u32]) -> Result<(), FitError> {
-    if assigned.is_empty() {
+fn apply_assignment(group_folds: &GroupFolds, groups: &ArrayRef, folds: &mut [u32]) -> Result<(), FitError> {
+    if group_folds.is_empty() {
         return Ok(());
     }
     let fold_of = |value: Option<&[u8]>| {
-        let at = assigned.binary_search_by(|(known, _)| known.as_deref().map(str::as_bytes).cmp(&value));
-        at.ok().map(|at| assigned[at].1)
+        let index = group_folds.binary_search_by(|(group, _)| group.as_deref().map(str::as_bytes).cmp(&value));
+        index.ok().map(|index| group_folds[index].1)
     };
     let (codes, values) = distinct_strings(groups, FeatureType::from_arrow(groups.data_type()).unwrap_or(FeatureType::Text))?;
-    let (by_code, of_null): (Vec<Option<u32>>, _) = (values.iter().map(|value| fold_of(Some(&**value))).collect(), fold_of(None));
+    let (fold_by_code, null_fold): (Vec<Option<u32>>, _) =
+        (values.iter().map(|value| fold_of(Some(&**value))).collect(), fold_of(None));
     for (fold, code) in folds.iter_mut().zip(codes) {
-        *fold = by_code.get(code as usize).copied().unwrap_or(of_null).unwrap_or(*fold);
+        *fold = fold_by_code.get(code as usize).copied().unwrap_or(null_fold).unwrap_or(*fold);
     }
     Ok(())
 }
@@ -447,7 +457,7 @@ mod tests {
     use std::sync::Arc;
 
     fn places(segments: &[DataSplit]) -> SplitAssignment {
-        SplitAssignment { segments: segments.to_vec(), excluded: Vec::new(), folds: Vec::new(), fold_count: 0 }
+        SplitAssignment { splits: segments.to_vec(), excluded: Vec::new(), folds: Vec::new(), fold_count: 0 }
     }
 
     #[test]
@@ -457,9 +467,9 @@ mod tests {
         let rule = SplitRule::Time { column: "at".into(), bounds };
         let times: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![25, 9, 10, 12, 19, 20, 21, 3, 30]));
         let places = rule.assign(9, &[], Some(&times)).unwrap();
-        assert_eq!([places.segments[0], places.segments[1], places.segments[3]], [Test, Train, Validation]);
+        assert_eq!([places.splits[0], places.splits[1], places.splits[3]], [Test, Train, Validation]);
         let grouped = group_by_split(&places);
-        assert_eq!(grouped.frame.split_rows, [2, 2, 2]);
+        assert_eq!(grouped.layout.split_rows, [2, 2, 2]);
         assert_eq!(grouped.apply((0..9).collect()), [1, 7, 3, 4, 0, 6]);
         let nulls: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![Some(1), None]));
         assert_eq!(rule.assign(2, &[], Some(&nulls)).err().unwrap().to_string(), "split column `at` is null in 1 of 2 rows");
@@ -469,7 +479,7 @@ mod tests {
     fn grouping_is_stable() {
         use DataSplit::{Test, Train, Validation};
         let grouped = group_by_split(&places(&[Test, Train, Validation, Train, Test]));
-        assert_eq!(grouped.frame.split_rows, [2, 1, 2]);
+        assert_eq!(grouped.layout.split_rows, [2, 1, 2]);
         assert_eq!(grouped.apply(vec![0, 1, 2, 3, 4]), [1, 3, 2, 0, 4]);
         let (offsets, entries) = grouped.apply_sparse(&[0, 1, 1, 2, 4, 4], &[(7, 1.0), (8, 1.0), (1, 1.0), (2, 1.0)]);
         assert_eq!(offsets, [0, 0, 2, 3, 4, 4]);
@@ -481,32 +491,48 @@ mod tests {
     fn folds_are_contiguous_and_all_but_the_last_repeat() {
         use DataSplit::{Test, Train, Validation};
         let segments = vec![Train, Test, Train, Train, Validation, Train];
-        let grouped =
-            group_by_split(&SplitAssignment { segments, excluded: Vec::new(), folds: vec![1, 0, 0, 2, 1, 0], fold_count: 3 });
+        let grouped = group_by_split(&SplitAssignment {
+            splits: segments,
+            excluded: Vec::new(),
+            folds: vec![1, 0, 0, 2, 1, 0],
+            fold_count: 3,
+        });
         assert_eq!(grouped.order, Some(vec![2, 5, 0, 3, 2, 5, 0, 4, 1]));
-        assert_eq!(grouped.frame, ShardRowLayout { split_rows: [4, 1, 1], folds: vec![2, 1, 1] });
-        assert_eq!(grouped.frame.stored_rows(), 9);
+        assert_eq!(grouped.layout, ShardRowLayout { split_rows: [4, 1, 1], folds: vec![2, 1, 1] });
+        assert_eq!(grouped.layout.stored_rows(), 9);
         assert_eq!(Some(grouped.gather(6, |row| row as u32)), grouped.order);
     }
 
     #[test]
     fn folds_are_balanced_and_keep_groups_together() {
-        let rule =
-            SplitRule::Random { seed: 3, test: 0.2, validation: 0.0, query: Some("q".into()), folds: 5, groups: Vec::new() };
+        let rule = SplitRule::Random {
+            seed: 3,
+            test: 0.2,
+            validation: 0.0,
+            group_column: Some("q".into()),
+            folds: 5,
+            groups: Vec::new(),
+        };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..40_000).map(|i| i / 4)));
         let places = rule.assign(40_000, &[], Some(&column)).unwrap();
         assert!(places.folds.chunks(4).all(|group| group.iter().all(|fold| *fold == group[0])));
-        let frame = group_by_split(&places).frame;
+        let frame = group_by_split(&places).layout;
         // 8,000 training groups give 1,600 per fold, within five standard deviations.
         assert!(frame.folds.iter().all(|rows| rows.abs_diff(6_400) < 4 * 180), "{frame:?}");
     }
 
     #[test]
     fn rows_of_a_query_share_a_split() {
-        let rule =
-            SplitRule::Random { seed: 3, test: 0.5, validation: 0.0, query: Some("q".into()), folds: 0, groups: Vec::new() };
+        let rule = SplitRule::Random {
+            seed: 3,
+            test: 0.5,
+            validation: 0.0,
+            group_column: Some("q".into()),
+            folds: 0,
+            groups: Vec::new(),
+        };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..4000).map(|i| i / 4)));
-        let segments = rule.assign(4000, &[], Some(&column)).unwrap().segments;
+        let segments = rule.assign(4000, &[], Some(&column)).unwrap().splits;
         assert!(segments.chunks(4).all(|query| query.iter().all(|s| *s == query[0])));
         let test = segments.iter().filter(|s| **s == DataSplit::Test).count();
         assert!((1800..2200).contains(&test), "{test}");
@@ -516,11 +542,11 @@ mod tests {
     #[test]
     fn error_names_an_unknown_split_value() {
         let values = DataSplit::ALL.map(|s| s.name().to_string());
-        let rule = SplitRule::Column { column: "part".into(), values, joined: false, folds: None };
+        let rule = SplitRule::Column { column: "part".into(), values, train_on_validation: false, folds: None };
         let text: ArrayRef = Arc::new(StringArray::from(vec!["train", "holdout", "holdout", "test"]));
         let error = rule.assign(4, &[], Some(&text)).err().unwrap().to_string();
         assert!(error.starts_with("split column `part` is `holdout` in 2 of 4 rows"), "{error}");
         let text: ArrayRef = Arc::new(StringArray::from(vec!["test", "train"]));
-        assert_eq!(rule.assign(2, &[], Some(&text)).unwrap().segments, [DataSplit::Test, DataSplit::Train]);
+        assert_eq!(rule.assign(2, &[], Some(&text)).unwrap().splits, [DataSplit::Test, DataSplit::Train]);
     }
 }

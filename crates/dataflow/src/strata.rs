@@ -17,11 +17,12 @@ const MAX_CLASSES: u64 = 1_000;
 /// A class's canonical string, and the hash cells at which its rows are divided.
 pub type ClassCuts = (String, Vec<u32>);
 
-/// Returns the request that computes each class's cut points for the ascending cumulative fractions `shares`.
-pub fn cuts_request(column: &str, prepared: &Schema, seed: u64, shares: &[f64]) -> FitRequest {
+/// Returns the request that computes each class's cut points for the ascending cumulative `fractions`.
+pub fn cuts_request(column: &str, prepared: &Schema, seed: u64, fractions: &[f64]) -> FitRequest {
     let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Text(column.to_owned()) }];
-    let view = EncodingSpec { outputs, row_ids: RowIds::OfRows, ..EncodingSpec::new(roles::columns(prepared).inputs()) };
-    let params = json!({"seed": seed, "shares": shares, "limit": MAX_CLASSES});
+    let view =
+        EncodingSpec { outputs, row_ids: RowIds::OfRows, ..EncodingSpec::new(roles::to_feature_schema(prepared).inputs()) };
+    let params = json!({"seed": seed, "shares": fractions, "limit": MAX_CLASSES});
     let program = ProgramSpec { name: "strata".into(), params, schema: view.schema() };
     FitRequest { label: format!("count the classes of {column}"), view, program }
 }
@@ -31,20 +32,20 @@ pub fn cuts_request(column: &str, prepared: &Schema, seed: u64, shares: &[f64]) 
 /// # Errors
 /// Returns an error if the result is malformed, a row has no class, or a numeric column has a non-integer value.
 pub fn read_cuts(request: &FitRequest, result: Value) -> Result<Vec<ClassCuts>, FitError> {
-    let found: StrataOutput = statistics::decode_result(&request.label, result)?;
+    let strata: StrataOutput = statistics::decode_result(&request.label, result)?;
     let column = request.view.outputs.first().map_or("", |output| output.name.as_str());
-    if found.nulls > 0 {
-        let rows = found.nulls + found.classes.iter().map(|class| class.rows).sum::<u64>();
+    if strata.nulls > 0 {
+        let rows = strata.nulls + strata.classes.iter().map(|class| class.rows).sum::<u64>();
         return Err(FitError::Data(format!(
             "`{column}` is null in {} of {rows} rows: a stratified split needs a class for every row",
-            found.nulls
+            strata.nulls
         )));
     }
     let cuts: Vec<ClassCuts> =
-        found.classes.into_iter().map(|class| (String::from_utf8_lossy(&class.value.0).into_owned(), class.cuts)).collect();
+        strata.classes.into_iter().map(|class| (String::from_utf8_lossy(&class.value.0).into_owned(), class.cuts)).collect();
     // Floats may hold class labels, as in Spark. The canonical text of an integer value has no decimal point.
-    let numeric = request.view.columns.iter().any(|(name, ty)| name == column && ty.is_number());
-    match cuts.iter().find(|(value, _)| numeric && value.parse::<i128>().is_err()) {
+    let is_numeric = request.view.columns.iter().any(|(name, ty)| name == column && ty.is_number());
+    match cuts.iter().find(|(value, _)| is_numeric && value.parse::<i128>().is_err()) {
         None => Ok(cuts),
         Some((value, _)) => Err(FitError::Data(format!(
             "`{column}` has the value {value}, but a stratified split needs class labels; name a column of integers or \

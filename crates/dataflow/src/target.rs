@@ -66,8 +66,8 @@ impl TargetSpec {
 
     /// Encodes target values as numbers. `array` must have the type `data_type`. A null or an unknown class is an
     /// error.
-    pub(crate) fn read(&self, array: &ArrayRef) -> Result<Vec<f64>, FitError> {
-        let out = match &self.kind {
+    pub(crate) fn encode(&self, array: &ArrayRef) -> Result<Vec<f64>, FitError> {
+        let encoded = match &self.kind {
             TargetKind::Number => to_f64(array, self.data_type),
             TargetKind::Binary { negative, positive } => self.classify(
                 array,
@@ -83,39 +83,46 @@ impl TargetSpec {
                 )?
             }
         };
-        match out.iter().filter(|v| v.is_nan()).count() {
-            0 => Ok(out),
-            nulls => Err(null_error(&self.column, nulls as u64, out.len() as u64)),
+        match encoded.iter().filter(|v| v.is_nan()).count() {
+            0 => Ok(encoded),
+            nulls => Err(null_error(&self.column, nulls as u64, encoded.len() as u64)),
         }
     }
 
-    /// Returns each row's class index, with NaN for nulls. `what` completes the error message for an unknown value.
+    /// Returns each row's class index, with NaN for nulls. `describe_expected` completes the error message for an
+    /// unknown value.
     fn classify(
         &self,
         array: &ArrayRef,
         class_of: impl Fn(&str) -> Option<f64>,
-        what: impl FnOnce() -> String,
+        describe_expected: impl FnOnce() -> String,
     ) -> Result<Vec<f64>, FitError> {
-        let mut out = Vec::with_capacity(array.len());
-        let mut unknown = None;
+        let mut indices = Vec::with_capacity(array.len());
+        let mut first_unknown = None;
         for_each_string(array, self.data_type, |_, text| {
             let class = text.as_deref().map_or(Some(f64::NAN), &class_of);
-            if class.is_none() && unknown.is_none() {
-                unknown = text;
+            if class.is_none() && first_unknown.is_none() {
+                first_unknown = text;
             }
-            out.push(class.unwrap_or(0.0));
+            indices.push(class.unwrap_or(0.0));
         });
-        match unknown {
-            None => Ok(out),
-            Some(value) => Err(FitError::Data(format!("target `{}` has the value `{value}`, which is {}", self.column, what()))),
+        match first_unknown {
+            None => Ok(indices),
+            Some(value) => {
+                Err(FitError::Data(format!("target `{}` has the value `{value}`, which is {}", self.column, describe_expected())))
+            }
         }
     }
 }
 
 /// Formats the first few values, followed by the number of remaining ones.
 fn abbreviate_values(values: &[String]) -> String {
-    let shown = values.iter().take(MAX_LISTED_CLASSES).map(|v| format!("`{v}`")).collect::<Vec<_>>().join(", ");
-    if values.len() > MAX_LISTED_CLASSES { format!("{shown} and {} more", values.len() - MAX_LISTED_CLASSES) } else { shown }
+    let listed_values = values.iter().take(MAX_LISTED_CLASSES).map(|v| format!("`{v}`")).collect::<Vec<_>>().join(", ");
+    if values.len() > MAX_LISTED_CLASSES {
+        format!("{listed_values} and {} more", values.len() - MAX_LISTED_CLASSES)
+    } else {
+        listed_values
+    }
 }
 
 /// Returns the task of the model that `train` produces.
@@ -137,6 +144,7 @@ pub(crate) fn is_classifier(train: &TrainSpec) -> bool {
 pub(crate) fn has_class_labels(job: &Job) -> Option<bool> {
     let train = job.train.as_ref()?;
     match task(train)? {
+        // Anomaly detection is unsupervised, but a target provides labels for its evaluation.
         PredictionTask::Anomaly => job.columns.target.as_ref().map(|_| true),
         task if !task.info().is_supervised => None,
         _ => Some(is_classifier(train)),
@@ -153,8 +161,8 @@ fn reject_supervised_roles(job: &Job, train: &TrainSpec, errors: &mut Vec<JobErr
     let weight = job.columns.weight.as_ref().filter(|_| task(train) == Some(PredictionTask::Anomaly));
     let offset = job.columns.offset.as_ref();
     let roles = [("weight", weight, "samples all rows uniformly"), ("offset", offset, "has no linear predictor")];
-    for (role, _, why) in roles.into_iter().filter(|(_, column, _)| column.is_some()) {
-        let error = JobError::at(format!("columns.{role}"), format!("{} {why}, so it takes no {role}", train.algorithm));
+    for (role, _, reason) in roles.into_iter().filter(|(_, column, _)| column.is_some()) {
+        let error = JobError::at(format!("columns.{role}"), format!("{} {reason}, so it takes no {role}", train.algorithm));
         errors.push(
             error.hint(format!(
                 "remove `columns.{role}`, and list the column in `columns.ignore` to exclude it from the features"
@@ -180,9 +188,9 @@ pub(crate) fn transform_value(column: &str, transform: TargetTransform, value: f
     if transformed.is_finite() {
         return Ok(transformed);
     }
-    let other = if value == 0.0 { "use `log1p`, or " } else { "" };
+    let log1p_hint = if value == 0.0 { "use `log1p`, or " } else { "" };
     Err(FitError::Data(format!(
-        "target `{column}` has the value {value}, but `target_transform: {}` needs values that are {}; {other}remove \
+        "target `{column}` has the value {value}, but `target_transform: {}` needs values that are {}; {log1p_hint}remove \
          these rows in `prepare`",
         transform.name(),
         transform.domain(),
@@ -190,7 +198,7 @@ pub(crate) fn transform_value(column: &str, transform: TargetTransform, value: f
 }
 
 /// Checks the target's role against the algorithm, before any row is read.
-pub(crate) fn validate(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobError>) {
+pub(crate) fn validate(job: &Job, feature_schema: &FeatureSchema, errors: &mut Vec<JobError>) {
     let path = "columns.target";
     errors.extend(check_transform(job));
     let Some(train) = &job.train else { return };
@@ -198,12 +206,12 @@ pub(crate) fn validate(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobErr
         errors.push(JobError::at("train.algorithm", error.to_string()));
         return;
     }
-    let unsupervised = is_unsupervised(train);
-    if unsupervised {
+    let lacks_supervision = is_unsupervised(train);
+    if lacks_supervision {
         reject_supervised_roles(job, train, errors);
     }
     let Some(name) = &job.columns.target else {
-        if unsupervised {
+        if lacks_supervision {
             return;
         }
         let error = JobError::at(path, format!("{} needs a target", train.algorithm));
@@ -213,33 +221,35 @@ pub(crate) fn validate(job: &Job, frame: &FeatureSchema, errors: &mut Vec<JobErr
     if task(train) == Some(PredictionTask::Cluster) {
         return;
     }
-    let classifier = unsupervised || is_classifier(train);
-    let ranks = registry::task(&train.algorithm, &train.params) == Some(PredictionTask::Ranking);
-    if ranks && job.columns.query.is_none() {
+    // The only unsupervised task left is anomaly detection, whose target holds class labels.
+    let has_classes = lacks_supervision || is_classifier(train);
+    let is_ranking = registry::task(&train.algorithm, &train.params) == Some(PredictionTask::Ranking);
+    if is_ranking && job.columns.query.is_none() {
         let error =
             JobError::at("columns.query", format!("{} ranks rows within queries and needs a query ID column", train.algorithm));
         errors.push(error.hint("name the column that groups rows into queries"));
     }
-    if job.columns.positive.is_some() && (!classifier || is_multiclass(train)) {
-        let (what, hint) = match classifier {
+    if job.columns.positive.is_some() && (!has_classes || is_multiclass(train)) {
+        let (target_description, hint) = match has_classes {
             true => ("a multiclass target here, which has no positive class", "remove it, or use `task: binary`"),
             false => (
                 "a numeric target here, which has no positive class",
                 "remove it, or use a classification algorithm or objective",
             ),
         };
-        errors.push(JobError::at("columns.positive", format!("{} learns {what}", train.algorithm)).hint(hint));
+        errors.push(JobError::at("columns.positive", format!("{} learns {target_description}", train.algorithm)).hint(hint));
     }
     if job.columns.offset.is_some() && is_multiclass(train) {
         let error =
             JobError::at("columns.offset", format!("{} does not support an offset for multiclass targets", train.algorithm));
         errors.push(error.hint("remove it"));
     }
-    let Some(col) = frame.get(name) else { return };
-    let fits = |ty: FeatureType| ty.is_numeric_feature() || (classifier && ty == FeatureType::Text);
-    if !col.ty().is_some_and(fits) {
-        let takes = if classifier { "text, bool or numeric" } else { "numeric" };
-        let message = format!("column `{name}` is {}; the target of {} must be {takes}", col.kind.name(), train.algorithm);
+    let Some(col) = feature_schema.get(name) else { return };
+    let is_valid_type = |ty: FeatureType| ty.is_numeric_feature() || (has_classes && ty == FeatureType::Text);
+    if !col.ty().is_some_and(is_valid_type) {
+        let expected_types = if has_classes { "text, bool or numeric" } else { "numeric" };
+        let message =
+            format!("column `{name}` is {}; the target of {} must be {expected_types}", col.kind.name(), train.algorithm);
         errors.push(JobError::at(path, message).hint("cast it in `prepare`, or name another column"));
     }
 }
@@ -250,25 +260,25 @@ pub(crate) const TOO_MANY_CLASSES_HINT: &str = "that is the maximum number of cl
 
 /// Determines the target's classes from its value counts over all rows. There must be exactly two, or at least two if
 /// `multiclass` is set.
-pub(crate) fn classes(
+pub(crate) fn determine_classes(
     ty: FeatureType,
-    seen: &DistinctValueCounts,
+    counts: &DistinctValueCounts,
     positive: Option<&Value>,
-    multiclass: bool,
+    is_multiclass_task: bool,
 ) -> Result<TargetKind, FitError> {
-    let name = &seen.name;
-    if seen.nulls > 0 {
-        return Err(null_error(name, seen.nulls, seen.rows));
+    let name = &counts.name;
+    if counts.nulls > 0 {
+        return Err(null_error(name, counts.nulls, counts.rows));
     }
-    let values: Vec<&str> = seen.values.iter().map(|(v, _)| v.as_str()).collect();
-    if let [only] = values[..] {
+    let values: Vec<&str> = counts.values.iter().map(|(v, _)| v.as_str()).collect();
+    if let [single_class] = values[..] {
         let message = format!(
-            "target `{name}` has the single class `{only}` in all {} rows; training needs at least two classes",
-            seen.rows
+            "target `{name}` has the single class `{single_class}` in all {} rows; training needs at least two classes",
+            counts.rows
         );
         return Err(FitError::Data(message));
     }
-    if multiclass {
+    if is_multiclass_task {
         return sort_classes(ty, name, &values).map(|values| TargetKind::Multiclass { values });
     }
     let [first, second] = values[..] else {
@@ -287,6 +297,7 @@ pub(crate) fn classes(
         Some(p) => Err(JobError::at("columns.positive", format!("target `{name}` has no value `{p}`"))
             .hint(format!("its values are `{first}` and `{second}`"))
             .into()),
+        // Booleans and 0/1 labels have an obvious positive class, which sorts second.
         None if ty == FeatureType::Bool || (ty.is_number() && (first, second) == ("0", "1")) => Ok(binary(first, second)),
         None => Err(JobError::at("columns.positive", format!("target `{name}` has the values `{first}` and `{second}`"))
             .hint(format!("specify the positive class, for example positive: {second}"))
@@ -335,7 +346,7 @@ mod tests {
     fn check(ty: FeatureType, values: &[&str], positive: Option<Value>, expected: Result<(&str, &str), &str>) {
         let values = values.iter().map(|v| (v.to_string(), 5)).collect();
         let seen = DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values };
-        let found = classes(ty, &seen, positive.as_ref(), false);
+        let found = determine_classes(ty, &seen, positive.as_ref(), false);
         match expected {
             Ok((negative, positive)) => {
                 let expected = TargetKind::Binary { negative: negative.into(), positive: positive.into() };
@@ -375,7 +386,7 @@ mod tests {
 
     fn check_many(ty: FeatureType, values: &[&str], expected: Result<&[&str], &str>) {
         let values = values.iter().map(|v| (v.to_string(), 5)).collect();
-        let found = classes(ty, &DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values }, None, true);
+        let found = determine_classes(ty, &DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values }, None, true);
         match expected {
             Ok(values) => {
                 let values = values.iter().map(|v| (*v).to_owned()).collect();
@@ -410,7 +421,7 @@ mod tests {
         let spec = TargetSpec { column: "y".into(), data_type: FeatureType::Text, kind: TargetKind::Multiclass { values } };
         let read = |rows: Vec<Option<&str>>| {
             let array: ArrayRef = std::sync::Arc::new(arrow::array::StringArray::from(rows));
-            spec.read(&array).map_err(|e| e.to_string())
+            spec.encode(&array).map_err(|e| e.to_string())
         };
         assert_eq!(read(vec![Some("g"), Some("a"), Some("c")]), Ok(vec![6.0, 0.0, 2.0]));
         let unknown = "target `y` has the value `z`, which is not one of the model's classes: `a`, `b`, `c`, `d`, `e` and 2 more";

@@ -16,7 +16,7 @@ const DAY_NS: i64 = 86_400_000_000_000;
 /// Returns the request that computes the given quantiles of a date or timestamp column.
 pub fn quantiles_request(column: &str, prepared: &Schema, probabilities: &[f64]) -> FitRequest {
     let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Number(column.to_owned()) }];
-    let view = EncodingSpec { outputs, ..EncodingSpec::new(roles::columns(prepared).inputs()) };
+    let view = EncodingSpec { outputs, ..EncodingSpec::new(roles::to_feature_schema(prepared).inputs()) };
     let program =
         ProgramSpec { name: "quantiles".into(), params: json!({"probabilities": probabilities}), schema: view.schema() };
     FitRequest { label: format!("compute the time quantiles of {column}"), view, program }

@@ -54,7 +54,8 @@ pub struct EncodingSpec {
     pub split: SplitRule,
     /// The cross-validation fold that is used for validation instead of training.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub held_out: Option<u32>,
+    #[serde(rename = "held_out")]
+    pub held_out_fold: Option<u32>,
     /// An SQL predicate over prepared columns. Only matching rows are encoded.
     pub filter: Option<String>,
     /// Values of the parameters that predicates use.
@@ -125,7 +126,7 @@ impl EncodingSpec {
             offset: None,
             query: None,
             split: SplitRule::None,
-            held_out: None,
+            held_out_fold: None,
             filter: None,
             params: BTreeMap::new(),
             row_ids: RowIds::Without,
@@ -163,19 +164,19 @@ impl EncodingSpec {
 
     /// Returns the prepared columns that are read, sorted by name.
     pub fn inputs(&self) -> Vec<String> {
-        let (ops, mut out) = self.required_ops();
-        out.extend(self.fold_group_column(&ops).map(String::from));
+        let (ops, mut inputs) = self.required_ops();
+        inputs.extend(self.fold_group_column(&ops).map(String::from));
         let target = self.target.as_ref().map(|t| t.column.as_str());
         let roles = [target, self.weight.as_deref(), self.offset.as_deref(), self.query.as_deref(), self.split.input_column()];
-        out.extend(roles.into_iter().flatten().chain(self.split.fold_column()).map(String::from));
+        inputs.extend(roles.into_iter().flatten().chain(self.split.fold_column()).map(String::from));
         if let RowIds::OfColumns(columns) = &self.row_ids {
-            out.extend(columns.iter().cloned());
+            inputs.extend(columns.iter().cloned());
         }
-        out.extend(self.auxiliary_columns().flat_map(AuxiliaryColumn::inputs));
+        inputs.extend(self.auxiliary_columns().flat_map(AuxiliaryColumn::inputs));
         for filter in self.predicates() {
-            out.extend(crate::features::expression::referenced_columns(filter, &self.columns, &self.params));
+            inputs.extend(crate::features::expression::referenced_columns(filter, &self.columns, &self.params));
         }
-        out.into_iter().collect()
+        inputs.into_iter().collect()
     }
 
     /// Returns the group column that replaces row IDs when a target encoder's folds are fitted or applied.
@@ -192,23 +193,23 @@ impl EncodingSpec {
             OutputSource::Flag { test, filter } => Some((test, filter)),
             _ => None,
         });
-        let tested = flags.clone().filter_map(|(test, _)| match test {
+        let test_predicates = flags.clone().filter_map(|(test, _)| match test {
             RowPredicate::True(condition) => Some(condition.as_str()),
             _ => None,
         });
-        tested.chain(flags.filter_map(|(_, filter)| filter.as_deref())).chain(self.filter.as_deref())
+        test_predicates.chain(flags.filter_map(|(_, filter)| filter.as_deref())).chain(self.filter.as_deref())
     }
 
     fn auxiliary_columns(&self) -> impl Iterator<Item = &AuxiliaryColumn> {
         self.outputs
             .iter()
-            .filter_map(|output| if let OutputSource::Beside(beside) = &output.source { Some(beside) } else { None })
+            .filter_map(|output| if let OutputSource::Beside(column) = &output.source { Some(column) } else { None })
     }
 
     /// Appends an auxiliary column unless it is already present, and returns its index.
     pub fn add_auxiliary(&mut self, column: AuxiliaryColumn) -> usize {
         let output = EncodedOutput { name: column.name(), source: OutputSource::Beside(column) };
-        self.outputs.iter().position(|known| *known == output).unwrap_or_else(|| {
+        self.outputs.iter().position(|existing| *existing == output).unwrap_or_else(|| {
             self.outputs.push(output);
             self.outputs.len() - 1
         })
@@ -217,16 +218,17 @@ impl EncodingSpec {
     /// Returns whether the IDs of the prepared rows are read.
     pub(crate) fn reads_row_ids(&self) -> bool {
         self.row_ids == RowIds::OfRows
-            || self.auxiliary_columns().any(|beside| *beside == AuxiliaryColumn::Lot(None))
+            || self.auxiliary_columns().any(|column| *column == AuxiliaryColumn::Lot(None))
             || self.split.reads_row_ids()
             || run::has_cross_fitting(&self.required_ops().0)
     }
 
     /// Returns the schema of the encoded shards.
     pub fn schema(&self) -> EncodedSchema {
-        let traced: BTreeMap<String, EncodedFeature> = self.trace_features().0.into_iter().map(|f| (f.name.clone(), f)).collect();
+        let traced_features: BTreeMap<String, EncodedFeature> =
+            self.trace_features().0.into_iter().map(|f| (f.name.clone(), f)).collect();
         let feature = |output: &EncodedOutput| match &output.source {
-            OutputSource::Feature => traced.get(&output.name).cloned().unwrap_or_else(|| numeric_feature(&output.name)),
+            OutputSource::Feature => traced_features.get(&output.name).cloned().unwrap_or_else(|| numeric_feature(&output.name)),
             OutputSource::Text(_) | OutputSource::Glimpse(_) | OutputSource::Beside(AuxiliaryColumn::Text(_)) => {
                 EncodedFeature { name: output.name.clone(), kind: FeatureKind::Slots { names: Vec::new() } }
             }
@@ -251,8 +253,8 @@ impl EncodingSpec {
 
     /// Returns the operations that the outputs need, and the prepared columns that these read.
     pub(crate) fn required_ops(&self) -> (Vec<TypedOp>, BTreeSet<String>) {
-        let all = run::lower(&self.steps, &self.columns, &self.trace_features().1);
-        all.dependencies_of(self.outputs.iter().filter_map(EncodedOutput::column).map(String::from))
+        let ops = run::lower(&self.steps, &self.columns, &self.trace_features().1);
+        ops.dependencies_of(self.outputs.iter().filter_map(EncodedOutput::column).map(String::from))
     }
 }
 

@@ -55,7 +55,7 @@ fn categories_are_encoded_as_indices() {
     let test = encoded[0].bounds[2];
     assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "a category unseen in training is missing too");
     let uses = PipelineFitter::new(&job, &batch().schema()).unwrap().roles();
-    let why = |name: &str| uses.iter().find(|u| u.name == name).unwrap().why.clone();
+    let why = |name: &str| uses.iter().find(|u| u.name == name).unwrap().reason.clone();
     assert_eq!((why("city"), why("zone")), ("feature, treated as categorical".into(), "feature, treated as categorical".into()));
 }
 

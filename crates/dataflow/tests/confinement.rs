@@ -12,7 +12,7 @@ use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry};
 
 fn with_bucket(folder: &TestDirectory) -> StoreRegistry {
     let access = serde_json::from_value(json!({"endpoint": "http://127.0.0.1:9", "allow_http": true})).unwrap();
-    let remotes = vec![RemoteStoreConfig { prefix: "s3://bucket/mine".into(), access }];
+    let remotes = vec![RemoteStoreConfig { prefix: "s3://bucket/mine".into(), settings: access }];
     StoreRegistry::new(StoreOptions { local_roots: vec![folder.dir.path().to_owned()], remotes, ..StoreOptions::default() })
         .unwrap()
 }

@@ -260,7 +260,7 @@ fn legacy_csv_dataset(planned: &DatasetPlan, sql: &str) -> Dataset {
         files: table.files,
         table_columns: table.columns,
         sql: Some(sql.to_owned()),
-        counted: false,
+        is_counted: false,
         ..planned.dataset.clone()
     }
 }
@@ -275,7 +275,7 @@ async fn delimited_text_gives_the_same_shards_for_every_file_order_and_cut() {
     let mut found = Vec::new();
     for (table, bucket) in [("one", 1 << 30), ("many", 1 << 30), ("many", 20_000)] {
         let planned = plan::plan(&with_null(&folder, table), &folder.stores, NOW_NS).await.unwrap();
-        assert_eq!(planned.needs, RequiredPass::Query);
+        assert_eq!(planned.required_pass, RequiredPass::Query);
         let before = legacy_csv_dataset(&planned, csv_job()["prepare"].as_str().unwrap());
         let area = folder.location(&format!("area/{table}-{bucket}"));
         let dataset = sink::materialize_with_bucket_size(&before, &folder.stores, &area, bucket).await.unwrap();

@@ -297,7 +297,7 @@ fn sql_steps_bind_parameters_and_must_be_row_wise() {
         ("$nothing", "parameter `$nothing` is unknown"),
         ("age +", "cannot be planned"),
         ("age, 1", "cannot be planned"),
-        ("['a']", "cannot"),
+        ("['a']", "not supported for features"),
     ] {
         let text = refused(expression);
         assert!(text.contains(part), "{expression}: {text}");
@@ -486,7 +486,7 @@ fn column_uses_are_explained() {
     fields.push(Arc::new(Field::new("__index_level_0__", DataType::Int64, true)));
     let fitting = PipelineFitter::new(&logistic(parts), &Schema::new(fields)).unwrap();
     let roles = fitting.roles();
-    let of = |name: &str| roles.iter().find(|r| r.name == name).map(|r| (r.role.as_str(), r.used, r.why.as_str())).unwrap();
+    let of = |name: &str| roles.iter().find(|r| r.name == name).map(|r| (r.role.as_str(), r.used, r.reason.as_str())).unwrap();
     assert_eq!(of("y"), ("target", true, "target of logistic_regression"));
     assert_eq!(of("id"), ("key", true, "identifies the row"));
     assert_eq!(of("at"), ("time", true, "not a feature, but read by a step"));

@@ -29,7 +29,7 @@ use crate::support::{self, NOW_NS, TestDirectory, write_parquet};
 fn query_request(folder: &TestDirectory, path: &str, sql: &str) -> (LocalQueryRunner, QueryRequest) {
     let options = LocalOptions { partitions: NonZeroUsize::new(2).unwrap(), memory_bytes: None };
     let tables = vec![TableSpec::from_path("t", folder.location(path))];
-    let request = QueryRequest { sql: sql.into(), tables, params: [].into(), now_ns: NOW_NS, stop_after: None, partitions: None };
+    let request = QueryRequest { sql: sql.into(), tables, params: [].into(), now_ns: NOW_NS, row_limit: None, partitions: None };
     (LocalQueryRunner::new(folder.stores.clone(), options), request)
 }
 
@@ -105,7 +105,7 @@ async fn json_types_are_inferred_from_all_records() {
         .unwrap();
     fs::write(folder.path("t/3.json"), "").unwrap();
     let info = inspect_table(&folder.stores, &TableSpec::from_path("t", folder.location("t"))).await.unwrap();
-    let columns: Vec<_> = info.columns.iter().map(|column| format!("{} {}", column.name, column.kind)).collect();
+    let columns: Vec<_> = info.columns.iter().map(|column| format!("{} {}", column.name, column.data_type)).collect();
     assert_eq!(columns, ["n float64", "zip utf8", "at timestamp", "mixed int64", "late_tags utf8"]);
     let found = run_query(&folder, "t", "SELECT sum(n) AS n, max(late_tags) AS l, count(mixed) AS m FROM t").await.unwrap();
     assert!(found.contains("| 3.5 | [1, \"x\"] | 1 |"), "{found}");
@@ -115,7 +115,7 @@ async fn json_types_are_inferred_from_all_records() {
         ..TableSpec::from_path("t", folder.location(path))
     };
     fs::write(folder.path("id.json"), "{\"id\": 7}").unwrap();
-    assert_eq!(inspect_table(&folder.stores, &declared("id.json")).await.unwrap().columns[0].kind, "utf8");
+    assert_eq!(inspect_table(&folder.stores, &declared("id.json")).await.unwrap().columns[0].data_type, "utf8");
     let mut typed = StreamWriter::try_new(File::create(folder.path("id.arrow")).unwrap(), &batch(0, 1).schema()).unwrap();
     typed.write(&batch(0, 1)).unwrap();
     typed.finish().unwrap();

@@ -48,7 +48,7 @@ async fn queries_that_are_not_row_wise_are_distributed() {
         "SELECT id FROM t WHERE EXISTS (SELECT 1 FROM t)",
     ] {
         let planned = plan::plan(&folder.job("t.parquet", json!({"prepare": sql})), &folder.stores, NOW_NS).await;
-        assert_eq!(planned.unwrap_or_else(|e| panic!("{sql}: {e}")).needs, RequiredPass::Query, "{sql}");
+        assert_eq!(planned.unwrap_or_else(|e| panic!("{sql}: {e}")).required_pass, RequiredPass::Query, "{sql}");
     }
 }
 
@@ -240,13 +240,13 @@ async fn plans_report_their_required_pass() {
         async move { plan::plan(&job, &stores, NOW_NS).await.unwrap() }
     };
     let plain = needs(json!({})).await;
-    assert_eq!((plain.needs, plain.dataset.rows(), plain.dataset.units()), (RequiredPass::Nothing, 100, 4));
+    assert_eq!((plain.required_pass, plain.dataset.rows(), plain.dataset.units()), (RequiredPass::Nothing, 100, 4));
     assert!(plain.explain.contains("100 rows") && plain.explain.contains("amount"), "{}", plain.explain);
     let filtered = needs(json!({"prepare": "SELECT id FROM (SELECT * FROM t) s WHERE amount > 3"})).await;
-    assert_eq!(filtered.needs, RequiredPass::Count);
+    assert_eq!(filtered.required_pass, RequiredPass::Count);
     assert!(filtered.explain.contains("reads 2 of 6 columns: id, amount"), "{}", filtered.explain);
     let with = needs(json!({"prepare": "WITH a AS (SELECT id + 1 AS b FROM t) SELECT b * 2 AS c FROM a"})).await;
-    assert_eq!((with.needs, with.schema.field(0).name().as_str()), (RequiredPass::Nothing, "c"));
+    assert_eq!((with.required_pass, with.schema.field(0).name().as_str()), (RequiredPass::Nothing, "c"));
     let text = serde_json::to_string(&with.dataset).unwrap();
     assert_eq!(serde_json::from_str::<sheaf_dataflow::dataset::Dataset>(&text).unwrap(), with.dataset);
 }
@@ -343,7 +343,7 @@ async fn compatible_file_schemas_are_merged() {
         write_columns(&folder, "d/b.parquet", columns.into_iter().map(|(n, a)| (n, Arc::clone(a))).collect());
         let planned = plan::plan(&folder.job("d", json!({})), &folder.stores, 0).await.unwrap();
         let found: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
-        assert_eq!((found, planned.needs), (kinds, RequiredPass::Query));
+        assert_eq!((found, planned.required_pass), (kinds, RequiredPass::Query));
         assert_eq!(
             planned.warnings.iter().any(|w| w.contains("it is null in their rows")),
             warned.is_some(),
@@ -409,7 +409,7 @@ async fn csv_types_are_inferred_from_all_rows_and_errors_are_located() {
     let planned = plan::plan(&text_job(&folder, json!({})), &folder.stores, 0).await.unwrap();
     let kinds: Vec<_> = planned.dataset.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
     assert_eq!(kinds, [("n", "float64"), ("s", "utf8")]);
-    assert_eq!((planned.needs, planned.rows), (RequiredPass::Query, 9002));
+    assert_eq!((planned.required_pass, planned.rows), (RequiredPass::Query, 9002));
 
     let error = plan_error(&folder, &text_job(&folder, json!({"n": "int64"}))).await.to_string();
     assert!(error.contains("b.csv") && error.contains("record 1, column `n`: cannot parse `0.5` as int64"), "{error}");

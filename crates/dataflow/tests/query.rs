@@ -35,7 +35,7 @@ impl Fixture {
 
     fn request(&self, sql: &str) -> QueryRequest {
         let params = [("least".to_owned(), JobParam::Int(3))].into();
-        QueryRequest { sql: sql.into(), tables: self.tables.clone(), params, now_ns: NOW_NS, stop_after: None, partitions: None }
+        QueryRequest { sql: sql.into(), tables: self.tables.clone(), params, now_ns: NOW_NS, row_limit: None, partitions: None }
     }
 
     async fn query(&self, partitions: usize, sql: &str) -> String {
@@ -88,7 +88,7 @@ async fn now_is_fixed_for_a_query() {
 #[tokio::test]
 async fn row_limit_is_applied() {
     let world = Fixture::new();
-    let request = QueryRequest { stop_after: Some(3), ..world.request("SELECT id FROM t ORDER BY id DESC") };
+    let request = QueryRequest { row_limit: Some(3), ..world.request("SELECT id FROM t ORDER BY id DESC") };
     let found = run_query(&world.local(4, None), request).await.unwrap();
     assert_eq!(found.lines().count(), 3 + 4, "{found}");
     assert!(found.contains("| 17145 |"), "{found}");

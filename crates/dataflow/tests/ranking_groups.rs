@@ -69,7 +69,7 @@ async fn shards_hold_whole_queries_whatever_the_files_were() {
     let mut all = Vec::new();
     for table in ["one", "many"] {
         let planned = plan::plan(&job(&folder, table, json!({})), &folder.stores, NOW_NS).await.unwrap();
-        assert_eq!(planned.needs, RequiredPass::Query);
+        assert_eq!(planned.required_pass, RequiredPass::Query);
         let dataset = run_required_pass(planned, &folder.stores, &folder.location(&format!("area/{table}"))).await.unwrap();
         let shards = read_all(&dataset, &folder.stores).await;
         let found = check(&dataset, &shards);
@@ -99,7 +99,7 @@ async fn a_general_query_gives_the_same_shards() {
         async move {
             let job = job(folder, "t", json!({"prepare": prepare}));
             let planned = plan::plan(&job, &folder.stores, NOW_NS).await.unwrap();
-            assert_eq!(planned.needs, RequiredPass::Query);
+            assert_eq!(planned.required_pass, RequiredPass::Query);
             let dataset = run_required_pass(planned, &folder.stores, &folder.location(area)).await.unwrap();
             let shards = read_all(&dataset, &folder.stores).await;
             check(&dataset, &shards);

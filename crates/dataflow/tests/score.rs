@@ -68,13 +68,13 @@ fn train(job: &Job, batch: &RecordBatch) -> ScorerSpec {
     let output = sheaf_learn::program::run(program.as_ref(), &encoded).unwrap();
     let model: Model = serde_json::from_value(output["model"].clone()).unwrap();
     let scorer = ScorerSpec {
-        watch: None,
+        drift: None,
         pipeline,
         model,
         key: vec!["id".into()],
         keep: vec!["city".into()],
         details: PredictionDetails::default(),
-        expected: Vec::new(),
+        mean_contributions: Vec::new(),
     };
     serde_json::from_str(&serde_json::to_string(&scorer).unwrap()).unwrap()
 }

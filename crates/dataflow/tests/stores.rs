@@ -39,7 +39,7 @@ async fn start_s3_server(root: &std::path::Path) -> RemoteStoreConfig {
         }
     });
     let access = json!({"access_key": "access", "secret_key": "secret-canary", "endpoint": endpoint, "allow_http": true});
-    RemoteStoreConfig { prefix: "s3://bucket/area".into(), access: serde_json::from_value(access).unwrap() }
+    RemoteStoreConfig { prefix: "s3://bucket/area".into(), settings: serde_json::from_value(access).unwrap() }
 }
 
 async fn bytes(store: &dyn ObjectStore, path: &Path) -> Bytes {
@@ -131,7 +131,7 @@ async fn check_helpers(stores: &StoreRegistry, folder: &str) {
     assert_eq!(stores.list(folder).await.unwrap(), [format!("{folder}/a"), one.clone()]);
     stores.delete(&one).await.unwrap();
     stores.delete(&one).await.unwrap();
-    assert_eq!(stores.delete_folder(folder).await.unwrap(), 1);
+    assert_eq!(stores.delete_directory(folder).await.unwrap(), 1);
     assert!(stores.list(folder).await.unwrap().is_empty());
 }
 
@@ -156,7 +156,7 @@ async fn partial_uploads_are_not_listed_and_are_deleted_with_their_directory() {
     std::fs::write(&unfinished, "li").unwrap();
     std::fs::write(format!("{jobs}/j/kept#1a"), "an object").unwrap();
     assert_eq!(folder.stores.list(&jobs).await.unwrap(), [format!("{jobs}/j/kept#1a"), log]);
-    assert_eq!(folder.stores.delete_folder(&jobs).await.unwrap(), 2);
+    assert_eq!(folder.stores.delete_directory(&jobs).await.unwrap(), 2);
     assert!(!std::fs::exists(&unfinished).unwrap());
 }
 
@@ -204,8 +204,8 @@ async fn secrets_are_redacted() {
     let options = StoreOptions { remotes: vec![prefix.clone()], ..StoreOptions::default() };
     let stores = StoreRegistry::new(options.clone()).unwrap();
     assert!(!format!("{options:?} {stores:?}").contains("canary"), "{stores:?}");
-    let text = serde_json::to_string(&prefix.access).unwrap();
-    prefix.access = serde_json::from_str(&text.replace("secret-canary", "wrong")).unwrap();
+    let text = serde_json::to_string(&prefix.settings).unwrap();
+    prefix.settings = serde_json::from_str(&text.replace("secret-canary", "wrong")).unwrap();
     let stores = StoreRegistry::new(StoreOptions { remotes: vec![prefix], ..StoreOptions::default() }).unwrap();
     let error = stores.get("s3://bucket/area/x").await.unwrap_err();
     assert!(!error.is_retryable(), "{error:?}");

@@ -19,8 +19,8 @@ use crate::{rowid, types, vectors};
 pub const BATCH_ROWS: usize = 8192;
 
 /// Formats 16 bytes as a UUID in `8-4-4-4-12` form.
-fn format_uuid(key: &[u8]) -> String {
-    let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+fn format_uuid(bytes: &[u8]) -> String {
+    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &hex[part]).join("-")
 }
 
@@ -29,9 +29,11 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
     if array.data_type() == to {
         return Ok(Arc::clone(array));
     }
+    // Binary values of 16 bytes are UUIDs.
     if let (DataType::Utf8, Some(keys)) = (to, array.as_fixed_size_binary_opt().filter(|keys| keys.value_length() == 16)) {
         return Ok(Arc::new(keys.iter().map(|key| key.map(format_uuid)).collect::<StringArray>()));
     }
+    // A struct that is cast to a list is a Spark ML vector.
     if let (DataType::List(_), Some(vectors)) = (to, array.as_struct_opt()) {
         return vectors::to_dense(vectors).map_err(DataFusionError::Execution);
     }
@@ -76,6 +78,7 @@ pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
         }
         DataType::Float64 => Arc::new(array.as_primitive::<Float64Type>().unary::<_, Float64Type>(hash::canonical_f64)),
         DataType::Float32 => {
+            // `0x7fc0_0000` is the standard quiet NaN, and adding 0.0 turns -0.0 into 0.0.
             let canonical = |v: f32| if v.is_nan() { f32::from_bits(0x7fc0_0000) } else { v + 0.0 };
             Arc::new(array.as_primitive::<Float32Type>().unary::<_, Float32Type>(canonical))
         }
@@ -84,7 +87,7 @@ pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
 }
 
 /// Returns the prepared schema for a query's output schema. Rejects unsupported types and reserved or duplicate names.
-pub fn prepared_schema(given: &Schema, path: &str) -> Result<SchemaRef, JobError> {
+pub fn prepared_schema(output_schema: &Schema, path: &str) -> Result<SchemaRef, JobError> {
     let field = |field: &Arc<Field>| match types::prepared_type(field.data_type()) {
         Some(data_type) => Ok(Field::new(field.name(), data_type, true)),
         None => Err(JobError::at(
@@ -93,7 +96,7 @@ pub fn prepared_schema(given: &Schema, path: &str) -> Result<SchemaRef, JobError
         )
         .hint("leave it out of the SELECT or CAST it to a number, text, boolean, date, timestamp or list of numbers")),
     };
-    let fields = given.fields().iter().map(field).collect::<Result<Vec<_>, _>>()?;
+    let fields = output_schema.fields().iter().map(field).collect::<Result<Vec<_>, _>>()?;
     let mut names = HashSet::new();
     for field in &fields {
         if field.name() == rowid::ROW_ID {

@@ -68,8 +68,9 @@ pub fn convert(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptio
         |row: usize| ConversionError { column: column.to_owned(), row, value: format_value(array, row), expected: to.clone() };
     if array.data_type() == &DataType::Utf8 && to != &DataType::Utf8 && !array.is_empty() {
         // CSV files are read as f64 first. Parsing straight to f32 could round differently.
-        let wide = if to.is_floating() { &DataType::Float64 } else { to };
-        let mut parsed = text::parse_column(array, column, wide, options);
+        let parse_type = if to.is_floating() { &DataType::Float64 } else { to };
+        let mut parsed = text::parse_column(array, column, parse_type, options);
+        // Retry with integers that are formatted as floats, such as "1.0", rewritten as plain digits.
         if parsed.is_err() && is_discrete(to) {
             parsed = text::parse_column(
                 &normalize_integer_strings(array.as_string(), &options.for_column(column)),
@@ -83,6 +84,7 @@ pub fn convert(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptio
     }
     let converted = cast_or_null(array, to).unwrap_or_else(|| new_null_array(to, array.len()));
     let nulls = array.logical_nulls();
+    // The cast added no nulls, so every value fits.
     if converted.null_count() == nulls.as_ref().map_or(0, |nulls| nulls.null_count()) {
         return Ok(converted);
     }
@@ -93,40 +95,42 @@ pub fn convert(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptio
     }
 }
 
-fn is_discrete(kind: &DataType) -> bool {
-    kind.is_integer() || *kind == DataType::Boolean
+fn is_discrete(data_type: &DataType) -> bool {
+    data_type.is_integer() || *data_type == DataType::Boolean
 }
 
 /// Rewrites integers that are formatted as floats, such as "3e0" and "1.0", as plain digits. Other strings are
 /// unchanged.
-fn normalize_integer_strings(texts: &StringArray, options: &CsvOptions) -> ArrayRef {
+fn normalize_integer_strings(strings: &StringArray, options: &CsvOptions) -> ArrayRef {
     let has_decimal_points = options.decimal.is_none_or(|sign| sign == '.') && options.thousands != Some('.');
     let parse = |text: &str| {
+        // A point may be a thousands separator, and a numeric string may be a null marker.
         let is_number = (has_decimal_points || !text.contains('.')) && options.null.iter().all(|null| null != text);
         let number: f64 = text.trim().parse().ok().filter(|_| is_number)?;
         // The limit itself may have been rounded from the next integer.
         (number.fract() == 0.0 && number.abs() < MAX_EXACT_INTEGER).then_some(number as i64)
     };
-    let normalized = texts.iter().map(|text| text.map(|text| parse(text).map_or(Cow::Borrowed(text), |n| n.to_string().into())));
+    let normalized =
+        strings.iter().map(|text| text.map(|text| parse(text).map_or(Cow::Borrowed(text), |n| n.to_string().into())));
     Arc::new(normalized.collect::<StringArray>())
 }
 
 /// Replaces dictionaries, string views and half floats by the plain arrays that hold the same values.
 fn decode(array: &ArrayRef) -> ArrayRef {
-    let plain = match array.data_type() {
+    let plain_type = match array.data_type() {
         DataType::Dictionary(_, values) => values.as_ref().clone(),
         DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8,
         DataType::Float16 => DataType::Float32,
         _ => return Arc::clone(array),
     };
     // If the cast fails, the caller reports the first value as one that does not fit.
-    cast(array, &plain).map_or_else(|_| Arc::clone(array), |plain| decode(&plain))
+    cast(array, &plain_type).map_or_else(|_| Arc::clone(array), |plain_type| decode(&plain_type))
 }
 
 /// Casts an array, with nulls for the values that do not fit. Returns `None` if no value of its type can fit.
 fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
     use DataType as T;
-    let is_number = |kind: &DataType| kind.is_numeric() || *kind == T::Boolean;
+    let is_number = |data_type: &DataType| data_type.is_numeric() || *data_type == T::Boolean;
     match (array.data_type(), to) {
         (from, to) if from == to => Some(Arc::clone(array)),
         (T::Float32 | T::Float64, _) if is_discrete(to) => {
@@ -140,6 +144,7 @@ fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
             let digits: StringArray = array.as_primitive::<Float64Type>().iter().map(|x| x.map(|x| x.to_string())).collect();
             cast(&digits, to).ok()
         }
+        // Reject values that do not survive a round trip, such as 2 for a boolean.
         (from, _) if is_number(from) && is_discrete(to) => {
             let converted = cast(array, to).ok()?;
             null_where_changed(array, &cast(&converted, from).ok()?, &converted)
@@ -184,12 +189,13 @@ fn format_value(array: &ArrayRef, row: usize) -> String {
 }
 
 /// Returns whether JSON records that never mention the field `name` mean that it is null, as writers such as Spark
-/// leave out null fields. They do not if one of the `given` fields looks like a misspelling of it, or if none of them is
-/// among the `trained` columns.
-pub fn is_omitted_field(name: &str, given: &[&str], trained: &[&str]) -> bool {
+/// leave out null fields. They do not if one of `record_fields` looks like a misspelling of it, or if none of them is
+/// among `training_columns`.
+pub fn is_omitted_field(name: &str, record_fields: &[&str], training_columns: &[&str]) -> bool {
+    // A nested field `a` is flattened to columns such as `a_b`.
     let holds =
         |field: &str, column: &str| column.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
-    let (known, unknown): (Vec<&str>, Vec<&str>) =
-        given.iter().partition(|field| trained.iter().any(|column| holds(field, column)));
-    !known.is_empty() && closest_name(name, unknown).is_none()
+    let (known_fields, unknown_fields): (Vec<&str>, Vec<&str>) =
+        record_fields.iter().partition(|field| training_columns.iter().any(|column| holds(field, column)));
+    !known_fields.is_empty() && closest_name(name, unknown_fields).is_none()
 }

@@ -12,25 +12,26 @@ const SAMPLE_SIZE: usize = 256;
 /// Average number of occurrences per value in a row group above which dictionary encoding is used.
 const MIN_REPEATS: usize = 4;
 
-/// Returns writer properties for row groups of about `group_rows` rows, based on the `first` batch.
+/// Returns writer properties for row groups of about `group_rows` rows, based on `first_batch`.
 ///
 /// Uses Snappy, and dictionary encoding except for float columns that rarely repeat. Dictionaries for those columns
 /// cost about a tenth of a job's time and make the file larger.
-pub fn writer_properties(first: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
-    let columns = first.schema_ref().fields().iter().zip(first.columns());
-    let plain = columns.filter(|(_, column)| is_high_cardinality(column, group_rows)).map(|(field, _)| field.name().as_str());
-    let all = WriterProperties::builder().set_compression(Compression::SNAPPY);
-    plain.fold(all, |all, name| all.set_column_dictionary_enabled(name.into(), false))
+pub fn writer_properties(first_batch: &RecordBatch, group_rows: usize) -> WriterPropertiesBuilder {
+    let columns = first_batch.schema_ref().fields().iter().zip(first_batch.columns());
+    let plain_columns =
+        columns.filter(|(_, column)| is_high_cardinality(column, group_rows)).map(|(field, _)| field.name().as_str());
+    let builder = WriterProperties::builder().set_compression(Compression::SNAPPY);
+    plain_columns.fold(builder, |builder, name| builder.set_column_dictionary_enabled(name.into(), false))
 }
 
 /// Returns writer properties for small files that the job reads back immediately: no compression, and only cheap
 /// encodings.
 pub fn fast_writer_properties(columns: &Schema) -> WriterPropertiesBuilder {
-    let all = WriterProperties::builder().set_compression(Compression::UNCOMPRESSED);
-    columns.fields().iter().filter(|field| field.data_type().is_primitive()).fold(all, |all, field| {
+    let builder = WriterProperties::builder().set_compression(Compression::UNCOMPRESSED);
+    columns.fields().iter().filter(|field| field.data_type().is_primitive()).fold(builder, |builder, field| {
         let (name, is_integer) = (field.name().as_str(), field.data_type().is_integer());
         let encoding = if is_integer { Encoding::DELTA_BINARY_PACKED } else { Encoding::PLAIN };
-        all.set_column_dictionary_enabled(name.into(), false).set_column_encoding(name.into(), encoding)
+        builder.set_column_dictionary_enabled(name.into(), false).set_column_encoding(name.into(), encoding)
     })
 }
 
@@ -38,15 +39,17 @@ pub fn fast_writer_properties(columns: &Schema) -> WriterPropertiesBuilder {
 ///
 /// A sample of `m` values from `d` distinct ones contains about `m² / 2d` repeats (the birthday problem).
 fn is_high_cardinality(column: &ArrayRef, rows: usize) -> bool {
-    let first: Vec<u64> = match column.data_type() {
+    let sample: Vec<u64> = match column.data_type() {
         DataType::Float64 => column.as_primitive::<Float64Type>().iter().flatten().take(SAMPLE_SIZE).map(f64::to_bits).collect(),
         DataType::Float32 => {
             column.as_primitive::<Float32Type>().iter().flatten().take(SAMPLE_SIZE).map(|x| x.to_bits().into()).collect()
         }
         _ => return false,
     };
-    let repeats = first.len() - first.iter().collect::<HashSet<_>>().len();
-    first.len() == SAMPLE_SIZE && repeats <= SAMPLE_SIZE / 8 && repeats * rows <= MIN_REPEATS * SAMPLE_SIZE * SAMPLE_SIZE / 2
+    let repeats = sample.len() - sample.iter().collect::<HashSet<_>>().len();
+    // The last condition is `rows / d <= MIN_REPEATS`, with `d` estimated from the repeats. The estimate holds only for
+    // a full sample with few repeats.
+    sample.len() == SAMPLE_SIZE && repeats <= SAMPLE_SIZE / 8 && repeats * rows <= MIN_REPEATS * SAMPLE_SIZE * SAMPLE_SIZE / 2
 }
 
 #[cfg(test)]

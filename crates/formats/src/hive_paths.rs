@@ -7,9 +7,9 @@ const HIVE_NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// Returns the column name and the unescaped value of each `name=value` directory in a path. `None` is null.
 pub(crate) fn parse_partition_segments(path: &str) -> Vec<(&str, Option<String>)> {
-    let folders = path.rsplit_once('/').map_or("", |(folders, _)| folders);
-    let segments = folders.split('/').filter_map(|folder| {
-        let (name, value) = folder.split_once('=').filter(|(name, _)| !name.is_empty())?;
+    let directories = path.rsplit_once('/').map_or("", |(directories, _)| directories);
+    let segments = directories.split('/').filter_map(|directory| {
+        let (name, value) = directory.split_once('=').filter(|(name, _)| !name.is_empty())?;
         let text = percent_decode_str(value).decode_utf8_lossy().into_owned();
         Some((name, (text != HIVE_NULL).then_some(text)))
     });

@@ -62,16 +62,16 @@ impl ParquetFile {
                 let footer = footer.map_err(|e| read_error(file, e))?;
                 let fields = footer.schema().fields();
                 let is_duplicate =
-                    |(at, field): (usize, &Arc<Field>)| fields[..at].iter().any(|other| other.name() == field.name());
+                    |(index, field): (usize, &Arc<Field>)| fields[..index].iter().any(|other| other.name() == field.name());
                 let is_retyped = fields.iter().any(|field| is_boolean_dictionary(field.data_type()))
                     || fields.iter().enumerate().any(is_duplicate);
                 (override_decoded_types(footer).map_err(|e| read_error(file, e))?, is_retyped)
             }
-            Err(_) => return Err(corrupt(file, "the footer cannot be decoded")),
+            Err(_) => return Err(corrupt_file_error(file, "the footer cannot be decoded")),
         };
-        let opened = Self { object, footer, is_retyped };
-        opened.validate_footer(file)?;
-        Ok(opened)
+        let parquet_file = Self { object, footer, is_retyped };
+        parquet_file.validate_footer(file)?;
+        Ok(parquet_file)
     }
 
     /// Returns the Arrow schema of the file.
@@ -124,18 +124,18 @@ impl ParquetFile {
     fn validate_footer(&self, file: &PinnedFile) -> Result<(), DataError> {
         let rows = self.row_group_rows().try_fold(0u64, u64::checked_add);
         if rows.is_none_or(|rows| rows > MAX_FILE_ROWS) {
-            return Err(corrupt(file, &format!("the footer declares more than {MAX_FILE_ROWS} rows")));
+            return Err(corrupt_file_error(file, &format!("the footer declares more than {MAX_FILE_ROWS} rows")));
         }
         for (i, group) in self.footer.metadata().row_groups().iter().enumerate() {
             if group.num_rows() < 0 {
-                return Err(corrupt(file, &format!("row group {i} has a negative number of rows")));
+                return Err(corrupt_file_error(file, &format!("row group {i} has a negative number of rows")));
             }
             for column in group.columns() {
                 let start = column.dictionary_page_offset().unwrap_or(column.data_page_offset()).min(column.data_page_offset());
                 let end = start.checked_add(column.compressed_size());
-                let fits = start >= 0 && column.compressed_size() >= 0 && end.is_some_and(|end| end as u64 <= file.size);
-                if !fits {
-                    return Err(corrupt(file, &format!("the byte range of row group {i} is outside the file")));
+                let is_in_bounds = start >= 0 && column.compressed_size() >= 0 && end.is_some_and(|end| end as u64 <= file.size);
+                if !is_in_bounds {
+                    return Err(corrupt_file_error(file, &format!("the byte range of row group {i} is outside the file")));
                 }
             }
         }
@@ -148,8 +148,8 @@ impl ParquetFile {
         let (roots, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
         let leaves = group.columns().iter().enumerate().filter(|(leaf, _)| columns.contains(&roots.get_column_root_idx(*leaf)));
         let size = |bytes: i64| u64::try_from(bytes).unwrap_or_default();
-        leaves.fold((0, 0), |(stored, plain), (_, leaf)| {
-            (stored + size(leaf.compressed_size()), plain + size(leaf.uncompressed_size()))
+        leaves.fold((0, 0), |(compressed, uncompressed), (_, leaf)| {
+            (compressed + size(leaf.compressed_size()), uncompressed + size(leaf.uncompressed_size()))
         })
     }
 
@@ -157,9 +157,10 @@ impl ParquetFile {
     /// between columns that are fetched in one request.
     pub fn estimate_fetch_bytes(&self, group: usize, columns: &[usize]) -> u64 {
         let Some(chunks) = self.metadata().row_groups().get(group).map(|group| group.columns()) else { return 0 };
-        let whole = chunks.iter().fold(0, |bytes, chunk| u64::saturating_add(bytes, chunk.compressed_size().unsigned_abs()));
+        let row_group_bytes =
+            chunks.iter().fold(0, |bytes, chunk| u64::saturating_add(bytes, chunk.compressed_size().unsigned_abs()));
         let gaps = columns.len().saturating_sub(1) as u64 * OBJECT_STORE_COALESCE_DEFAULT;
-        whole.min(self.column_sizes(group, columns).0 + gaps)
+        row_group_bytes.min(self.column_sizes(group, columns).0 + gaps)
     }
 
     /// Reads all columns of the given row ranges, with the file's own types. The ranges are positions in the file, in
@@ -220,6 +221,7 @@ pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usiz
 pub struct RowGroup {
     reader: Option<ParquetRecordBatchReader>,
     file: PinnedFile,
+    /// For each requested column, its index in the decoded batches, which are in file order.
     positions: Vec<usize>,
 }
 
@@ -229,17 +231,17 @@ impl RowGroup {
     pub fn next(&mut self, types: &[DataType]) -> Result<Option<(usize, Vec<ArrayRef>)>, DataError> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let Some(batch) = reader.next() else { return Ok(None) };
-        let batch = batch.map_err(|e| corrupt(&self.file, &e.to_string()))?;
+        let batch = batch.map_err(|e| corrupt_file_error(&self.file, &e.to_string()))?;
         let cast = |(position, to): (&usize, &DataType)| cast_strict(batch.column(*position), to);
         let columns = self.positions.iter().zip(types).map(cast).collect::<Result<Vec<_>, _>>();
-        Ok(Some((batch.num_rows(), columns.map_err(|e| corrupt(&self.file, &e.strip_backtrace()))?)))
+        Ok(Some((batch.num_rows(), columns.map_err(|e| corrupt_file_error(&self.file, &e.strip_backtrace()))?)))
     }
 }
 
 /// Returns whether the type is a dictionary of booleans, which pandas writes for a boolean categorical. The Parquet
 /// decoder does not support it.
-fn is_boolean_dictionary(kind: &DataType) -> bool {
-    matches!(kind, DataType::Dictionary(_, value) if **value == DataType::Boolean)
+fn is_boolean_dictionary(data_type: &DataType) -> bool {
+    matches!(data_type, DataType::Dictionary(_, value) if **value == DataType::Boolean)
 }
 
 /// Overrides the Arrow types that the decoder would choose for INT96 timestamps and for dictionaries of booleans.
@@ -268,7 +270,7 @@ fn override_decoded_types(footer: ArrowReaderMetadata) -> Result<ArrowReaderMeta
     ArrowReaderMetadata::try_new(Arc::clone(footer.metadata()), ArrowReaderOptions::new().with_schema(Arc::new(schema)))
 }
 
-fn corrupt(file: &PinnedFile, message: &str) -> DataError {
+fn corrupt_file_error(file: &PinnedFile, message: &str) -> DataError {
     DataError::input(&file.location, format!("not a readable Parquet file: {message}"))
 }
 
@@ -276,27 +278,27 @@ fn corrupt(file: &PinnedFile, message: &str) -> DataError {
 fn read_error(file: &PinnedFile, error: ParquetError) -> DataError {
     match error {
         ParquetError::External(inner) => match inner.downcast::<DataError>() {
-            Ok(own) => *own,
-            Err(other) => corrupt(file, &other.to_string()),
+            Ok(data_error) => *data_error,
+            Err(other) => corrupt_file_error(file, &other.to_string()),
         },
-        other => corrupt(file, &other.to_string()),
+        other => corrupt_file_error(file, &other.to_string()),
     }
 }
 
 /// Feeds the Parquet decoder from a pinned file.
 struct ObjectReader(PinnedObject);
 
-fn external(error: DataError) -> ParquetError {
+fn to_parquet_error(error: DataError) -> ParquetError {
     ParquetError::External(Box::new(error))
 }
 
 impl AsyncFileReader for ObjectReader {
     fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, parquet::errors::Result<Bytes>> {
-        async move { self.0.read(range).await.map_err(external) }.boxed()
+        async move { self.0.read(range).await.map_err(to_parquet_error) }.boxed()
     }
 
     fn get_byte_ranges(&mut self, ranges: Vec<Range<u64>>) -> BoxFuture<'_, parquet::errors::Result<Vec<Bytes>>> {
-        async move { self.0.read_ranges(&ranges).await.map_err(external) }.boxed()
+        async move { self.0.read_ranges(&ranges).await.map_err(to_parquet_error) }.boxed()
     }
 
     fn get_metadata<'a>(

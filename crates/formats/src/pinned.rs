@@ -40,8 +40,8 @@ pub fn is_pinned_scheme(scheme: &str) -> bool {
 /// Returns the store of pinned files for a URL from [`store_url`], or `None` if the underlying store is not configured.
 pub fn pinned_store(stores: &StoreRegistry, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
     let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED_SCHEME_PREFIX)?);
-    let inner = stores.by_url(&url::Url::parse(&root).ok()?)?;
-    Some(Arc::new(PinnedStore { inner, root, meter: stores.meter() }))
+    let inner = stores.store_for_url(&url::Url::parse(&root).ok()?)?;
+    Some(Arc::new(PinnedStore { inner, root, meter: stores.byte_counter() }))
 }
 
 /// Returns the URL of the store that serves a pinned file.
@@ -68,8 +68,8 @@ pub fn pinned_object_meta(stores: &StoreRegistry, file: &PinnedFile) -> std::res
 fn format_pin(file: &PinnedFile) -> String {
     let hex = |tag: &String| tag.bytes().map(|b| format!("{b:02x}")).collect::<String>();
     let tag = file.etag.as_ref().map_or_else(|| "n".to_owned(), |tag| format!("t{}", hex(tag)));
-    let packing = file.packing.as_ref().map_or_else(String::new, |packing| format!(".{packing}"));
-    format!("{}.{}.{tag}{packing}", file.size, file.modified_ns)
+    let decoding = file.decoding.as_ref().map_or_else(String::new, |decoding| format!(".{decoding}"));
+    format!("{}.{}.{tag}{decoding}", file.size, file.modified_ns)
 }
 
 /// Removes a file's pin from the text of a plan, for display.
@@ -79,15 +79,15 @@ pub fn without_pin(text: &str, file: &PinnedFile) -> String {
 
 /// Returns whether the file behind a pinned path is converted as it is read, so that it cannot be read by range.
 pub(crate) fn is_converted(path: &Path) -> bool {
-    path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin)).is_some_and(|file| file.packing.is_some())
+    path.as_ref().split_once('/').and_then(|(pin, _)| parse_pin(pin)).is_some_and(|file| file.decoding.is_some())
 }
 
 /// Parses a pin. The path and the location of the result are empty.
 fn parse_pin(text: &str) -> Option<PinnedFile> {
     let (size, rest) = text.split_once('.')?;
     let (time, rest) = rest.split_once('.')?;
-    let (tag, packing) = match rest.split_once('.') {
-        Some((tag, packing)) => (tag, Some(packing.parse().ok()?)),
+    let (tag, decoding) = match rest.split_once('.') {
+        Some((tag, decoding)) => (tag, Some(decoding.parse().ok()?)),
         None => (rest, None),
     };
     let etag = match tag.strip_prefix('t') {
@@ -96,7 +96,7 @@ fn parse_pin(text: &str) -> Option<PinnedFile> {
         Some(hex) => Some(from_hex(hex)?),
     };
     let (size, modified_ns) = (size.parse().ok()?, time.parse().ok()?);
-    Some(PinnedFile { path: String::new(), location: String::new(), size, etag, modified_ns, packing })
+    Some(PinnedFile { path: String::new(), location: String::new(), size, etag, modified_ns, decoding })
 }
 
 /// A read-only object store whose paths start with a pin. It checks the version of a file on every read.
@@ -116,12 +116,12 @@ impl fmt::Display for PinnedStore {
 
 impl PinnedStore {
     fn open(&self, location: &Path) -> Result<PinnedObject> {
-        let unpinned = || Error::NotFound {
+        let not_pinned_error = || Error::NotFound {
             path: location.to_string(),
             source: "the path does not start with a pinned file version".into(),
         };
-        let (pin, path) = location.as_ref().split_once('/').ok_or_else(unpinned)?;
-        let file = parse_pin(pin).ok_or_else(unpinned)?;
+        let (pin, path) = location.as_ref().split_once('/').ok_or_else(not_pinned_error)?;
+        let file = parse_pin(pin).ok_or_else(not_pinned_error)?;
         let path = Path::parse(path).map_err(|source| Error::InvalidPath { source })?;
         let file = PinnedFile { location: canonical_location(&self.root, &path), ..file };
         Ok(file.open_in(Arc::clone(&self.inner), path, Arc::clone(&self.meter)))
@@ -130,18 +130,18 @@ impl PinnedStore {
 
 /// Converts an error to an object store error. The message of a changed input is preserved.
 fn store_error(error: DataError) -> Error {
-    let changed = match &error {
+    let changed_path = match &error {
         DataError::InputChanged { file } => Some(file.clone()),
         _ => None,
     };
-    match (error, changed) {
+    match (error, changed_path) {
         (DataError::Store { source, .. }, _) => source,
         (error, Some(path)) => Error::Precondition { path, source: Box::new(error) },
         (error, None) => Error::Generic { store: "pinned", source: Box::new(error) },
     }
 }
 
-fn read_only(operation: &str) -> Error {
+fn read_only_error(operation: &str) -> Error {
     Error::NotSupported { source: format!("unsupported operation on read-only pinned files: {operation}").into() }
 }
 
@@ -163,11 +163,11 @@ impl ObjectStore for PinnedStore {
         let (size, e_tag) = (file.size, file.etag.clone());
         let meta = ObjectMeta { location: location.clone(), last_modified, size, e_tag, version: None };
         let range = if options.head { 0..0 } else { clamp_range(options.range.as_ref(), size) };
-        let bytes = match &file.packing {
+        let bytes = match &file.decoding {
             // Offsets in the decoded content cannot be mapped to offsets in the stored file.
-            Some(_) if options.range.is_some() => return Err(read_only("range read of a compressed or transcoded file")),
-            Some(FileDecoding { rewritten: Some(rewrite), .. }) if !options.head => delta::rewrite_to_ipc(&object, rewrite),
-            Some(packing) if !options.head => text::decoded_text(&object, packing),
+            Some(_) if options.range.is_some() => return Err(read_only_error("range read of a compressed or transcoded file")),
+            Some(FileDecoding { parquet_rewrite: Some(rewrite), .. }) if !options.head => delta::rewrite_to_ipc(&object, rewrite),
+            Some(decoding) if !options.head => text::decoded_text(&object, decoding),
             _ => object.stream_range(range.clone()),
         };
         let payload = GetResultPayload::Stream(bytes.map_err(store_error).boxed());
@@ -179,27 +179,27 @@ impl ObjectStore for PinnedStore {
     }
 
     async fn put_opts(&self, _: &Path, _: PutPayload, _: PutOptions) -> Result<PutResult> {
-        Err(read_only("put"))
+        Err(read_only_error("put"))
     }
 
     async fn put_multipart_opts(&self, _: &Path, _: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
-        Err(read_only("put"))
+        Err(read_only_error("put"))
     }
 
     fn delete_stream(&self, _: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        stream::once(async { Err(read_only("delete")) }).boxed()
+        stream::once(async { Err(read_only_error("delete")) }).boxed()
     }
 
     fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream::once(async { Err(read_only("list")) }).boxed()
+        stream::once(async { Err(read_only_error("list")) }).boxed()
     }
 
     async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
-        Err(read_only("list"))
+        Err(read_only_error("list"))
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
-        Err(read_only("copy"))
+        Err(read_only_error("copy"))
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
             size: 17,
             etag: etag.map(str::to_owned),
             modified_ns,
-            packing: None,
+            decoding: None,
         }
     }
 
@@ -226,7 +226,7 @@ mod tests {
             assert!(Path::parse(&text).is_ok() && !text.contains('/'), "{text}");
             assert_eq!(parse_pin(&text).unwrap(), file);
         }
-        let packed = PinnedFile { packing: Some("gzip+windows-1252+2".parse().unwrap()), ..file(None, 3) };
+        let packed = PinnedFile { decoding: Some("gzip+windows-1252+2".parse().unwrap()), ..file(None, 3) };
         assert_eq!(parse_pin(&format_pin(&packed)).unwrap(), packed);
         for bad in ["1.2.n.tar", "", "1", "1.2", "1.2.x", "1.2.t0", "1.2.tzz", "x.2.n", "1.2.3.n"] {
             assert_eq!(parse_pin(bad), None, "{bad}");

@@ -13,10 +13,10 @@ pub const ROW_ID: &str = "__row_id";
 
 /// Appends the values of some columns of a row to a hasher.
 pub struct RowValues<'a> {
-    columns: Vec<Append<'a>>,
+    columns: Vec<ColumnAppender<'a>>,
 }
 
-type Append<'a> = Box<dyn Fn(&mut ValueHasher, usize) + Send + 'a>;
+type ColumnAppender<'a> = Box<dyn Fn(&mut ValueHasher, usize) + Send + 'a>;
 
 impl<'a> RowValues<'a> {
     /// Creates a hasher input over `columns`, in order. They must have prepared column types.
@@ -49,7 +49,7 @@ macro_rules! primitive {
     }};
 }
 
-fn column_appender(array: &ArrayRef) -> Result<Append<'_>, DataError> {
+fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
     use DataType as T;
     Ok(match array.data_type() {
         T::Int8 => primitive!(array, Int8Type, i64, i64),
@@ -120,9 +120,9 @@ pub fn from_key(batch: &RecordBatch, key: &[usize]) -> Result<Vec<u128>, DataErr
 
 /// Decodes the row ID column of a materialized file.
 pub fn from_array(array: &ArrayRef) -> Result<Vec<u128>, DataError> {
-    let wrong = || DataError::internal("materialized file", format!("`{ROW_ID}` does not have 16 bytes per row"));
-    let array = array.as_any().downcast_ref::<FixedSizeBinaryArray>().ok_or_else(wrong)?;
-    let read = |bytes: Option<&[u8]>| bytes.and_then(|b| b.try_into().ok()).map(u128::from_le_bytes).ok_or_else(wrong);
+    let invalid_width = || DataError::internal("materialized file", format!("`{ROW_ID}` does not have 16 bytes per row"));
+    let array = array.as_any().downcast_ref::<FixedSizeBinaryArray>().ok_or_else(invalid_width)?;
+    let read = |bytes: Option<&[u8]>| bytes.and_then(|b| b.try_into().ok()).map(u128::from_le_bytes).ok_or_else(invalid_width);
     array.iter().map(read).collect()
 }
 

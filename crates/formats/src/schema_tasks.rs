@@ -80,8 +80,9 @@ pub(crate) struct TaskRunner {
     stores: StoreRegistry,
     workers: Option<Arc<dyn SchemaWorkers>>,
     /// The number of tasks in flight.
-    window: usize,
-    fallback: Arc<Semaphore>,
+    max_in_flight: usize,
+    /// Limits the tasks that this process runs when no worker can take them.
+    fallback_permits: Arc<Semaphore>,
 }
 
 impl TaskRunner {
@@ -105,8 +106,8 @@ impl TaskRunner {
         Self {
             stores: stores.clone(),
             workers: workers.filter(|_| slots > 0),
-            window: (slots * TASKS_PER_SLOT).max(1),
-            fallback: Arc::new(Semaphore::new(FALLBACK_TASKS)),
+            max_in_flight: (slots * TASKS_PER_SLOT).max(1),
+            fallback_permits: Arc::new(Semaphore::new(FALLBACK_TASKS)),
         }
     }
 
@@ -117,11 +118,13 @@ impl TaskRunner {
 
     /// Runs a task. Dropping the future cancels it.
     pub(crate) fn run<T: SchemaTask>(&self, task: T) -> BoxFuture<'static, Result<T::Output, DataError>> {
-        let (stores, fallback) = (self.stores.clone(), Arc::clone(&self.fallback));
+        let (stores, fallback) = (self.stores.clone(), Arc::clone(&self.fallback_permits));
         let Some(workers) = self.workers.clone() else { return async move { task.run(&stores).await }.boxed() };
         let delegated = async move {
             let encoded = serde_json::to_vec(&task).map_err(|error| DataError::internal(task.location(), error))?;
-            let reply = workers.run(T::KIND, encoded.into()).await.map_err(|why| DataError::internal(task.location(), why))?;
+            let reply =
+                workers.run(T::KIND, encoded.into()).await.map_err(|reason| DataError::internal(task.location(), reason))?;
+            // No worker could take the task, so run it in this process.
             let Some(reply) = reply else {
                 let _slot = fallback.acquire().await;
                 return task.run(&stores).await;
@@ -142,6 +145,6 @@ impl TaskRunner {
     /// Runs tasks in parallel and returns their outputs in order.
     pub(crate) fn run_all<T: SchemaTask>(&self, tasks: Vec<T>) -> BoxStream<'static, Result<T::Output, DataError>> {
         let runner = self.clone();
-        stream::iter(tasks).map(move |task| runner.run(task)).buffered(self.window).boxed()
+        stream::iter(tasks).map(move |task| runner.run(task)).buffered(self.max_in_flight).boxed()
     }
 }

@@ -52,10 +52,12 @@ pub struct QueryTable {
     pub format: Option<TableFormat>,
     /// Results of the schema inference pass over all files, if one was needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub surveyed: Option<TableSurvey>,
+    #[serde(rename = "surveyed")]
+    pub survey: Option<TableSurvey>,
     /// Columns whose values come from table metadata instead of the files or their paths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stated: Option<MetadataColumns>,
+    #[serde(rename = "stated")]
+    pub metadata_columns: Option<MetadataColumns>,
     /// Files in order.
     pub files: Vec<PinnedFile>,
     /// Columns of the files.
@@ -65,8 +67,8 @@ pub struct QueryTable {
 impl QueryTable {
     /// Returns the format of the stored files, which is Parquet if they were rewritten.
     pub fn storage_format(&self) -> TableFormat {
-        let packing = self.files.first().and_then(|file| file.packing.as_ref());
-        if packing.is_some_and(|packing| packing.rewritten.is_some()) { TableFormat::Parquet } else { self.format() }
+        let decoding = self.files.first().and_then(|file| file.decoding.as_ref());
+        if decoding.is_some_and(|decoding| decoding.parquet_rewrite.is_some()) { TableFormat::Parquet } else { self.format() }
     }
 
     /// Returns the table's logical file format.
@@ -82,7 +84,8 @@ pub struct TableSurvey {
     /// Total number of rows in all files.
     pub rows: u64,
     /// Number of trailing columns that are partition columns taken from file paths.
-    pub in_paths: u32,
+    #[serde(rename = "in_paths")]
+    pub partition_column_count: u32,
     /// Whether a file can be split at any line boundary.
     pub splittable: bool,
 }
@@ -107,7 +110,8 @@ pub struct StoredView {
     pub sql: String,
     /// Whether this view shadows an earlier table or view of the same name for all later SQL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub again: bool,
+    #[serde(rename = "again")]
+    pub replaces_existing: bool,
 }
 
 /// A load unit: one Parquet row group, which is read and decoded as a whole.

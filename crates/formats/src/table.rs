@@ -83,7 +83,7 @@ impl OpenTable {
             (_, TableFileStats::Text { rows, splittable, .. }) => (*rows, *splittable),
             _ => return None,
         };
-        Some(TableSurvey { rows, in_paths: self.partitions.columns.len() as u32, splittable })
+        Some(TableSurvey { rows, partition_column_count: self.partitions.columns.len() as u32, splittable })
     }
 
     /// Returns the partition columns and values from the Delta log, if the table is read by that metadata.
@@ -99,8 +99,8 @@ pub fn planning_schema(columns: &[ColumnSpec]) -> SchemaRef {
 }
 
 /// Returns an error if a query reads a column whose type is not supported.
-pub fn check_readable(columns: &[ColumnSpec], read: &[usize], path: &str) -> Result<(), JobError> {
-    for column in read.iter().filter_map(|i| columns.get(*i)) {
+pub fn check_readable(columns: &[ColumnSpec], column_indices: &[usize], path: &str) -> Result<(), JobError> {
+    for column in column_indices.iter().filter_map(|i| columns.get(*i)) {
         if types::parse(&column.kind).is_none_or(|t| t == DataType::Null) {
             let message = format!("column `{}` has the type {}, which is not supported", column.name, column.kind);
             return Err(

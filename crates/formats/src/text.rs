@@ -76,7 +76,7 @@ pub(crate) struct SchemaHints {
     /// The types from a model's training. Each is used if all values can be parsed as that type.
     pub(crate) training_types: BTreeMap<String, DataType>,
     /// The column names that the job ignores, drops or excludes.
-    pub(crate) removed: Vec<String>,
+    pub(crate) removed_columns: Vec<String>,
 }
 
 impl SchemaHints {
@@ -87,16 +87,18 @@ impl SchemaHints {
 
     /// Returns whether the job declares or removes the column, or the model was trained on a table that had it.
     pub(crate) fn mentions(&self, name: &str) -> bool {
-        self.is_declared(name) || self.training_types.contains_key(name) || self.removed.iter().any(|removed| removed == name)
+        self.is_declared(name)
+            || self.training_types.contains_key(name)
+            || self.removed_columns.iter().any(|removed| removed == name)
     }
 
     /// Returns the type of a column: the declared type, else the training type if all values fit it, else the inferred
     /// type.
     pub(crate) fn data_type(&self, name: &str, inference: &TypeInference, options: &CsvOptions) -> DataType {
         let options = &*options.for_column(name);
-        let of = |types: &BTreeMap<String, DataType>| types.get(name).cloned();
-        of(&self.declared)
-            .or_else(|| inference.compatible_type(&of(&self.training_types)?, options))
+        let lookup_type = |types: &BTreeMap<String, DataType>| types.get(name).cloned();
+        lookup_type(&self.declared)
+            .or_else(|| inference.compatible_type(&lookup_type(&self.training_types)?, options))
             .unwrap_or_else(|| inference.data_type(options))
     }
 }
@@ -115,9 +117,9 @@ pub(crate) async fn infer_csv_table(
         let options = CsvOptions { escape: Some('\\'), ..options.clone() };
         return Box::pin(infer_csv_table(stores, files, &options, hints, job_path)).await;
     }
-    let present: HashSet<&String> = summary.names.iter().collect();
+    let column_names: HashSet<&String> = summary.names.iter().collect();
     for name in hints.declared.keys() {
-        if !present.contains(name) {
+        if !column_names.contains(name) {
             let error = JobError::at(format!("{job_path}.schema.{name}"), format!("column `{name}` not found in the files"));
             return Err(error.hint(format!("columns: {}", summary.names.join(", "))).into());
         }
@@ -125,27 +127,40 @@ pub(crate) async fn infer_csv_table(
     let has_explicit_decimal = options.decimal.is_some();
     let options = type_inference::infer_locale(options, &summary.names, &summary.inferences);
     let columns = summary.names.iter().zip(&summary.inferences);
-    let typed: Vec<DataType> = columns.clone().map(|(name, guess)| hints.data_type(name, guess, &options)).collect();
-    let type_warning = |((name, guess), to): ((&String, &TypeInference), &DataType)| {
-        if *to == DataType::Utf8 && !hints.is_declared(name) { guess.warning(name) } else { None }
+    let data_types: Vec<DataType> = columns.clone().map(|(name, inference)| hints.data_type(name, inference, &options)).collect();
+    let type_warning = |((name, inference), data_type): ((&String, &TypeInference), &DataType)| {
+        if *data_type == DataType::Utf8 && !hints.is_declared(name) { inference.warning(name) } else { None }
     };
     let separator_warnings = if has_explicit_decimal {
         Vec::new()
     } else {
         type_inference::thousands_point_warnings(&options, &summary.names, &summary.inferences)
     };
-    let warnings =
-        summary.warnings.iter().cloned().chain(columns.clone().zip(&typed).filter_map(type_warning)).chain(separator_warnings);
+    let warnings = summary
+        .warnings
+        .iter()
+        .cloned()
+        .chain(columns.clone().zip(&data_types).filter_map(type_warning))
+        .chain(separator_warnings);
     let warnings = warnings.chain(column_alignment::missing_column_warnings(&files)).collect();
     // Markers such as `NA` are null only in columns that are not strings.
-    let missing =
-        |((nulls, guess), to): ((&u64, &TypeInference), &DataType)| nulls + if *to == DataType::Utf8 { 0 } else { guess.missing };
-    let nulls = summary.nulls.iter().zip(&summary.inferences).zip(&typed).map(missing).collect();
-    let columns = summary.names.iter().zip(&typed).map(|(name, to)| ColumnSpec { name: name.clone(), kind: types::name(to) });
-    let columns: Vec<ColumnSpec> = columns.collect();
-    let violates_declared_type = |(name, guess): (&String, &TypeInference)| {
-        hints.declared.get(name).is_some_and(|to| guess.compatible_type(to, &options.for_column(name)).is_none())
+    let null_count = |((nulls, inference), data_type): ((&u64, &TypeInference), &DataType)| {
+        nulls + if *data_type == DataType::Utf8 { 0 } else { inference.missing_count }
     };
+    let nulls = summary.nulls.iter().zip(&summary.inferences).zip(&data_types).map(null_count).collect();
+    let columns = summary
+        .names
+        .iter()
+        .zip(&data_types)
+        .map(|(name, data_type)| ColumnSpec { name: name.clone(), kind: types::name(data_type) });
+    let columns: Vec<ColumnSpec> = columns.collect();
+    let violates_declared_type = |(name, inference): (&String, &TypeInference)| {
+        hints
+            .declared
+            .get(name)
+            .is_some_and(|data_type| inference.compatible_type(data_type, &options.for_column(name)).is_none())
+    };
+    // If a value contradicts a declared type, read the files again to report its position.
     if summary.names.iter().zip(&summary.inferences).any(violates_declared_type) {
         check_declared_types(stores, &files, &options, &columns).await?;
     }
@@ -208,6 +223,7 @@ impl CsvTableSummary {
         let mut summaries = runner.read_files(CsvPass::new(&runner, files, options).await?, files);
         let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
+            // The first file defines the columns.
             if summary.rows.is_empty() {
                 summary.inferences = vec![TypeInference::default(); header.names.len()];
                 summary.nulls = vec![0; header.names.len()];
@@ -218,18 +234,18 @@ impl CsvTableSummary {
             }
             summary.multiline |= header.multiline;
             if summary.partition_warning.is_none() {
-                summary.partition_warning = header.folder_warning;
+                summary.partition_warning = header.partition_warning;
                 summary.warnings.extend(summary.partition_warning.clone());
             }
             match records? {
-                Some(found) => summary.add_file(found),
+                Some(file_summary) => summary.add_file(file_summary),
                 None => return Ok(SUMMARIES.put(key, Self { needs_escape: true, ..Self::default() })),
             }
         }
         if options.lenient && summary.empty_rows > 0 {
-            let first = summary.names.first().map_or("", String::as_str);
+            let first_column = summary.names.first().map_or("", String::as_str);
             let rows = if summary.empty_rows == 1 { "1 row has".to_owned() } else { format!("{} rows have", summary.empty_rows) };
-            let remedy = format!("filter such rows with `WHERE \"{first}\" IS NOT NULL`");
+            let remedy = format!("filter such rows with `WHERE \"{first_column}\" IS NOT NULL`");
             summary.warnings.push(format!("{rows} only delimiters and no value in any column; {remedy}"));
         }
         Ok(SUMMARIES.put(key, summary))
@@ -239,8 +255,8 @@ impl CsvTableSummary {
     fn add_file(&mut self, file: CsvRecordSummary) {
         self.rows.push(file.rows);
         self.multiline |= file.multiline;
-        self.empty_rows += file.empty;
-        self.inferences.iter_mut().zip(file.guesses).for_each(|(inference, next)| inference.merge(next));
+        self.empty_rows += file.empty_rows;
+        self.inferences.iter_mut().zip(file.inferences).for_each(|(inference, next)| inference.merge(next));
         self.nulls.iter_mut().zip(file.nulls).for_each(|(nulls, next)| *nulls += next);
     }
 }
@@ -264,6 +280,7 @@ pub(crate) struct CsvStringReader {
     options: CsvOptions,
     decoder: FieldDecoder,
     bytes: BoxStream<'static, Result<Bytes, DataError>>,
+    /// The part of the current chunk that the decoder has not consumed.
     pending: Bytes,
     records_read: u64,
     is_eof: bool,
@@ -278,16 +295,16 @@ impl CsvStringReader {
     /// Opens a file and reads the names of its columns.
     pub(crate) async fn open(stores: &StoreRegistry, file: &PinnedFile, options: &CsvOptions) -> Result<Self, DataError> {
         let object = file.open(stores)?;
-        let mut bytes = decoded_text(&object, &file.packing.clone().unwrap_or_default());
+        let mut bytes = decoded_text(&object, &file.decoding.clone().unwrap_or_default());
         // The first chunk contains a header of any reasonable length.
-        let first = bytes.next().await.transpose()?.unwrap_or_default();
-        let start = if first.starts_with(BOM) { BOM.len() } else { 0 };
-        let pending = first.slice(start..);
+        let first_chunk = bytes.next().await.transpose()?.unwrap_or_default();
+        let start = if first_chunk.starts_with(BOM) { BOM.len() } else { 0 };
+        let pending = first_chunk.slice(start..);
         let head = &pending[..pending.len().min(decode::HEAD_BYTES)];
         let ParsedHeader { names, warnings, multiline } =
             read_header(head, options).map_err(|m| DataError::input(&file.location, m))?;
         let (file, options, decoder) = (file.clone(), options.clone(), field_decoder(&names, options, options.header));
-        let mut text = Self {
+        let mut reader = Self {
             file,
             names,
             warnings,
@@ -300,8 +317,8 @@ impl CsvStringReader {
             multiline,
             has_escaped_quotes: false,
         };
-        text.detect_escaped_quotes();
-        Ok(text)
+        reader.detect_escaped_quotes();
+        Ok(reader)
     }
 
     /// Returns the next batch, or `None` at the end of the file.
@@ -315,8 +332,8 @@ impl CsvStringReader {
             }
             // An empty buffer signals the end of the file to the decoder.
             self.is_eof = self.pending.is_empty();
-            let used = self.decoder.decode(&self.pending).map_err(|e| self.error(&e))?;
-            self.pending = self.pending.slice(used..);
+            let consumed = self.decoder.decode(&self.pending).map_err(|e| self.error(&e))?;
+            self.pending = self.pending.slice(consumed..);
             if self.decoder.capacity() == 0 || self.is_eof {
                 let batch = self.decoder.flush().map_err(|e| self.error(&e))?;
                 match batch {
@@ -343,7 +360,7 @@ impl CsvStringReader {
         let (text, delimiter) = (&self.pending, self.options.delimiter.map_or(b',', |delimiter| delimiter as u8));
         self.has_escaped_quotes = memchr::memmem::find_iter(text, b"\\\"").any(|position| {
             let is_in_quoted_field = memchr::memrchr(b'"', &text[..position]).is_some_and(|quote| match quote.checked_sub(1) {
-                Some(before) => text[before] == delimiter || matches!(text[before], b'\n' | b'\r'),
+                Some(previous) => text[previous] == delimiter || matches!(text[previous], b'\n' | b'\r'),
                 None => true,
             });
             is_in_quoted_field
@@ -359,14 +376,14 @@ impl CsvStringReader {
 /// Returns the message for text that cannot be split into fields.
 fn parse_error_message(error: &ArrowError) -> String {
     let message = error.to_string();
-    let plain = message.strip_prefix("Csv error: ").or_else(|| message.strip_prefix("Parser error: ")).unwrap_or(&message);
-    let remedy = if plain.contains("UTF-8") {
+    let cause = message.strip_prefix("Csv error: ").or_else(|| message.strip_prefix("Parser error: ")).unwrap_or(&message);
+    let remedy = if cause.contains("UTF-8") {
         "; the file is not UTF-8: set its encoding, for example `encoding: windows-1252` under `csv` in the job file, or \
          --encoding windows-1252"
     } else {
         ""
     };
-    format!("not readable as delimited text: {plain}{remedy}")
+    format!("not readable as delimited text: {cause}{remedy}")
 }
 
 /// Adds a hint to an input error if the records at the start of the file have different numbers of fields.
@@ -378,17 +395,17 @@ pub(crate) async fn add_error_hint(
 ) -> DataError {
     let DataError::Input { what, message } = error else { return error };
     let is_failed_file = |file: &&PinnedFile| file.location == what;
-    let found = async {
+    let hint = async {
         let file = files.iter().find(is_failed_file)?;
         let (_, head) = decode::detect_decoding(&file.open(stores).ok()?, options, "").await.ok()?;
-        let skip = file.packing.as_ref().map_or(0, |packing| packing.skip);
+        let skip = file.decoding.as_ref().map_or(0, |packing| packing.skip_lines);
         let (line, is_blank) = dialect::first_ragged_line(&head.text, skip, options)?;
         if is_blank {
             return Some(format!("line {line} contains only whitespace; remove it"));
         }
         dialect::ragged_rows_hint(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
     };
-    match found.await {
+    match hint.await {
         Some(advice) => DataError::Input { what, message: format!("{message}; {advice}") },
         None => DataError::Input { what, message },
     }
@@ -433,11 +450,11 @@ impl CsvTypedReader {
 
     /// Returns the columns of the next batch, or `None` at the end of the file.
     pub async fn next(&mut self) -> Result<Option<Vec<ArrayRef>>, DataError> {
-        let first = self.reader.records_read;
+        let first_record = self.reader.records_read;
         let Some(batch) = self.reader.next().await? else { return Ok(None) };
         let read = |(column, field): (&ArrayRef, &Arc<Field>)| {
             parse_column(column, field.name(), field.data_type(), &self.reader.options).map_err(|(row, message)| {
-                let record = row.map_or_else(String::new, |row| format!("record {}, ", first + row as u64 + 1));
+                let record = row.map_or_else(String::new, |row| format!("record {}, ", first_record + row as u64 + 1));
                 DataError::input(&self.reader.file.location, format!("{record}{message}"))
             })
         };
@@ -450,9 +467,9 @@ pub(crate) fn schema_hints(table: &TableSpec, job_path: &str) -> Result<SchemaHi
     let mut declared = BTreeMap::new();
     for (name, kind) in &table.schema {
         let unknown = || JobError::at(format!("{job_path}.schema.{name}"), format!("unknown type `{kind}`"));
-        let data_type = types::parse(kind).ok_or_else(|| unknown().hint(format!("types: {}", types::DECLARABLE)))?;
+        let data_type = types::parse(kind).ok_or_else(|| unknown().hint(format!("types: {}", types::DECLARABLE_TYPES)))?;
         declared.insert(name.clone(), data_type);
     }
     let training_types = table.types.iter().filter_map(|(name, kind)| Some((name.clone(), types::parse(kind)?))).collect();
-    Ok(SchemaHints { declared, training_types, removed: table.removed.clone() })
+    Ok(SchemaHints { declared, training_types, removed_columns: table.removed_columns.clone() })
 }

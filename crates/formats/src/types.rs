@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub const UTC: &str = "UTC";
 
 /// Field metadata key that marks an opaque column. Its value is the name of the original type.
-pub const OPAQUE: &str = "opaque";
+pub const OPAQUE_KEY: &str = "opaque";
 
 /// Type name for strings in Parquet files that lack the UTF8 annotation, as written by Impala and Hive. They must be
 /// read as binary.
@@ -81,17 +81,17 @@ pub fn spark_vector() -> DataType {
 }
 
 fn is_spark_vector(kind: &DataType) -> bool {
-    let (DataType::Struct(found), DataType::Struct(known)) = (kind, spark_vector()) else { return false };
-    let same = |(a, b): (&Arc<Field>, &Arc<Field>)| match (a.data_type(), b.data_type()) {
+    let (DataType::Struct(fields), DataType::Struct(expected)) = (kind, spark_vector()) else { return false };
+    let same_type = |(a, b): (&Arc<Field>, &Arc<Field>)| match (a.data_type(), b.data_type()) {
         (DataType::List(a), DataType::List(b)) => a.data_type() == b.data_type(),
         (a, b) => a == b,
     };
-    found.len() == known.len() && found.iter().zip(&known).all(|(a, b)| a.name() == b.name() && same((a, b)))
+    fields.len() == expected.len() && fields.iter().zip(&expected).all(|(a, b)| a.name() == b.name() && same_type((a, b)))
 }
 
 /// Returns the name of the type that SQL sees for a field of a file.
 pub fn field_type_name(field: &Field) -> String {
-    let has_metadata = |key: &str, what: &str| field.metadata().get(key).is_some_and(|value| value == what);
+    let has_metadata = |key: &str, expected: &str| field.metadata().get(key).is_some_and(|value| value == expected);
     match field.data_type() {
         DataType::Time32(_) | DataType::Time64(_) => TIME_OF_DAY.to_owned(),
         DataType::FixedSizeBinary(16)
@@ -105,12 +105,12 @@ pub fn field_type_name(field: &Field) -> String {
 }
 
 /// Makes names unique by appending the next free number to duplicates: `a`, `a_2`.
-pub(crate) fn deduplicate_names(given: &[String]) -> Vec<String> {
-    let mut taken: HashSet<String> = given.iter().cloned().collect();
+pub(crate) fn deduplicate_names(raw_names: &[String]) -> Vec<String> {
+    let mut used_names: HashSet<String> = raw_names.iter().cloned().collect();
     // The last number that was tried for each name. No number is tried twice, which keeps the time linear.
     let mut numbers: HashMap<&str, usize> = HashMap::new();
-    let mut names = Vec::with_capacity(given.len());
-    for name in given {
+    let mut names = Vec::with_capacity(raw_names.len());
+    for name in raw_names {
         let number = numbers.entry(name).or_default();
         names.push(loop {
             *number += 1;
@@ -118,7 +118,7 @@ pub(crate) fn deduplicate_names(given: &[String]) -> Vec<String> {
                 break name.clone();
             }
             let candidate = format!("{name}_{number}");
-            if taken.insert(candidate.clone()) {
+            if used_names.insert(candidate.clone()) {
                 break candidate;
             }
         });
@@ -133,7 +133,7 @@ pub const WIDE_COLUMNS: usize = 256;
 /// Returns the position of each column by its name, for callers that look up many. `Schema::index_of` searches linearly.
 pub fn index_by_name(schema: &Schema) -> HashMap<&str, usize> {
     // Reversed, so that the first of several columns with one name wins.
-    schema.fields().iter().enumerate().rev().map(|(at, field)| (field.name().as_str(), at)).collect()
+    schema.fields().iter().enumerate().rev().map(|(index, field)| (field.name().as_str(), index)).collect()
 }
 
 /// Returns the prepared column type for an expression's type, or `None` if it is not supported.
@@ -204,14 +204,14 @@ pub fn parse(name: &str) -> Option<DataType> {
 }
 
 /// The type names that a job file may declare, for error messages.
-pub const DECLARABLE: &str =
+pub const DECLARABLE_TYPES: &str =
     "bool, int8 … int64, uint8 … uint64, float32, float64, utf8, date, timestamp, decimal(precision,scale), vector";
 
 fn parse_decimal(name: &str) -> Option<DataType> {
     let (precision, scale) = name.strip_prefix("decimal(")?.strip_suffix(')')?.split_once(',')?;
     let (precision, scale) = (precision.trim().parse::<u8>().ok()?, scale.trim().parse::<i8>().ok()?);
-    let fits = (1..=38).contains(&precision) && (0..=precision as i8).contains(&scale);
-    fits.then_some(DataType::Decimal128(precision, scale))
+    let is_valid = (1..=38).contains(&precision) && (0..=precision as i8).contains(&scale);
+    is_valid.then_some(DataType::Decimal128(precision, scale))
 }
 
 fn parse_timestamp(name: &str) -> Option<DataType> {
@@ -239,7 +239,7 @@ fn unit_name(unit: TimeUnit) -> &'static str {
 pub fn schema(columns: &[ColumnSpec]) -> SchemaRef {
     let field = |c: &ColumnSpec| match parse(&c.kind) {
         Some(kind) => Field::new(&c.name, kind, true),
-        None => Field::new(&c.name, DataType::Null, true).with_metadata([(OPAQUE.to_owned(), c.kind.clone())].into()),
+        None => Field::new(&c.name, DataType::Null, true).with_metadata([(OPAQUE_KEY.to_owned(), c.kind.clone())].into()),
     };
     Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
 }

@@ -20,10 +20,10 @@ pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
     let (indices, values) = (part("indices")?.as_list::<i32>(), part("values")?.as_list::<i32>());
     let (mut lengths, mut numbers) = (Vec::with_capacity(vectors.len()), Vec::<f64>::new());
     for row in 0..vectors.len() {
-        let before = numbers.len();
+        let row_start = numbers.len();
         if vectors.is_valid(row) {
-            let given = values.value(row);
-            let given = given.as_primitive::<Float64Type>().values();
+            let row_values = values.value(row);
+            let row_values = row_values.as_primitive::<Float64Type>().values();
             if kinds.is_valid(row) && kinds.value(row) == SPARSE {
                 let (size, positions) = (usize::try_from(sizes.value(row)).unwrap_or(usize::MAX), indices.value(row));
                 if size > MAX_DENSE_LENGTH {
@@ -32,16 +32,16 @@ pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
                          the original text and use the `hash_words` step instead"
                     ));
                 }
-                numbers.resize(before + size, 0.0);
-                for (index, value) in positions.as_primitive::<Int32Type>().values().iter().zip(given) {
-                    let slot = usize::try_from(*index).ok().and_then(|index| numbers[before..].get_mut(index));
+                numbers.resize(row_start + size, 0.0);
+                for (index, value) in positions.as_primitive::<Int32Type>().values().iter().zip(row_values) {
+                    let slot = usize::try_from(*index).ok().and_then(|index| numbers[row_start..].get_mut(index));
                     *slot.ok_or_else(|| format!("index {index} is out of range for a vector of size {size}"))? = *value;
                 }
             } else {
-                numbers.extend(given);
+                numbers.extend(row_values);
             }
         }
-        lengths.push(numbers.len() - before);
+        lengths.push(numbers.len() - row_start);
     }
     let item = Arc::new(Field::new_list_field(arrow::datatypes::DataType::Float64, true));
     let nulls: Option<NullBuffer> = vectors.nulls().cloned();
@@ -76,14 +76,14 @@ pub(crate) fn is_vector_literal(text: &str) -> bool {
 
 /// Parses strings as vectors. Invalid strings become null.
 pub(crate) fn parse_vectors(texts: &StringArray) -> ArrayRef {
-    let mut out = ListBuilder::new(Float64Builder::new());
+    let mut builder = ListBuilder::new(Float64Builder::new());
     for text in texts {
         match text.and_then(parse_vector) {
-            Some(numbers) => out.append_value(numbers),
-            None => out.append_null(),
+            Some(numbers) => builder.append_value(numbers),
+            None => builder.append_null(),
         }
     }
-    Arc::new(out.finish())
+    Arc::new(builder.finish())
 }
 
 #[cfg(test)]

@@ -41,14 +41,15 @@ const DEFAULT_TREES: u64 = 100;
 impl PredictionDetails {
     /// Returns which of the keys `explain`, `leaves` and `staged` are set.
     pub fn requested_keys(&self) -> Vec<&'static str> {
-        let all = [("explain", self.explain.is_some()), ("leaves", self.leaves), ("staged", self.staged.is_some())];
-        all.into_iter().filter_map(|(key, requested)| requested.then_some(key)).collect()
+        let keys = [("explain", self.explain.is_some()), ("leaves", self.leaves), ("staged", self.staged.is_some())];
+        keys.into_iter().filter_map(|(key, requested)| requested.then_some(key)).collect()
     }
 
     /// Returns an error for the first requested output that this learner does not support.
     pub fn unsupported_error(&self, algorithm: &str) -> Option<JobError> {
         let supported = sheaf_learn::registry::learner(algorithm).map_or(&[][..], |learner| learner.details);
         let key = self.requested_keys().into_iter().find(|key| !supported.contains(key))?;
+        // Only tree models support `leaves`. For them, the one output that can be unsupported is `staged`.
         if !supported.contains(&"leaves") {
             return Some(requires_tree_model(key, &format!("`{algorithm}`")).into_job_error(key));
         }
@@ -60,7 +61,7 @@ impl PredictionDetails {
     /// too long.
     pub fn error_for_training(&self, train: &TrainSpec) -> Option<JobError> {
         let trees = train.params.get("trees").and_then(Value::as_u64).unwrap_or(DEFAULT_TREES) as usize;
-        let too_many = || self.list_length_error(trees, trees).map(|(key, refusal)| refusal.into_job_error(key));
+        let too_many = || self.list_length_error(trees, trees).map(|(key, error)| error.into_job_error(key));
         self.unsupported_error(&train.algorithm).or_else(too_many)
     }
 
@@ -80,8 +81,8 @@ impl PredictionDetails {
 
     /// Returns an error if there would be too many contribution columns. There is one for each feature and class.
     pub fn column_count_error(&self, columns: usize) -> Option<JobError> {
-        let wide = self.explain == Some(ContributionOutput::All) && columns > MAX_CONTRIBUTIONS;
-        wide.then(|| {
+        let is_too_wide = self.explain == Some(ContributionOutput::All) && columns > MAX_CONTRIBUTIONS;
+        is_too_wide.then(|| {
             let message = format!("`explain` would write {columns} columns of contributions; the maximum is {MAX_CONTRIBUTIONS}");
             JobError::at("predict.explain", message)
                 .hint("write only the largest contributions of each row, as a list: `explain: 20`")
@@ -105,13 +106,15 @@ impl PredictionDetailError {
 
 /// Returns the error for requesting a tree-specific output from another kind of model, which `model_kind` names.
 pub fn requires_tree_model(key: &str, model_kind: &str) -> PredictionDetailError {
-    let (others, hint) = match key {
+    let (other_models, hint) = match key {
         "explain" => (" and linear models", "remove it; `evaluate: {explain: true}` computes feature importance for any model"),
         _ => ("", "remove it"),
     };
-    let mut trees: Vec<_> = sheaf_learn::registry::learners().filter(|l| l.details.contains(&"leaves")).map(|l| l.name).collect();
-    trees.sort_unstable();
-    let message = format!("`{key}` is supported only for tree models ({}){others}, not for {model_kind}", trees.join(", "));
+    let mut tree_learners: Vec<_> =
+        sheaf_learn::registry::learners().filter(|l| l.details.contains(&"leaves")).map(|l| l.name).collect();
+    tree_learners.sort_unstable();
+    let message =
+        format!("`{key}` is supported only for tree models ({}){other_models}, not for {model_kind}", tree_learners.join(", "));
     let hint = hint.to_owned();
     PredictionDetailError { message, hint }
 }

@@ -48,9 +48,10 @@ impl JobDuration {
     /// Parses a duration; returns `None` if it is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let (count, unit, unit_seconds) = parse_parts(text)?;
-        let exact = count * unit_seconds;
-        let seconds = exact.round() as u64;
-        if unit.is_empty() || seconds == 0 || (exact - exact.round()).abs() > 1e-6 {
+        let exact_seconds = count * unit_seconds;
+        let seconds = exact_seconds.round() as u64;
+        // The tolerance allows for rounding in products such as `0.1 * 3600`.
+        if unit.is_empty() || seconds == 0 || (exact_seconds - exact_seconds.round()).abs() > 1e-6 {
             return None;
         }
         let (size, name) = match unit {

@@ -20,11 +20,14 @@ pub struct EvaluateSpec {
     pub metrics: Vec<String>,
     /// Custom metrics by name, defined as SQL over the predictions.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub own: BTreeMap<String, String>,
+    #[serde(rename = "own")]
+    pub custom_metrics: BTreeMap<String, String>,
     /// Splits to evaluate: train, validation or test. If empty, all are evaluated.
-    pub segments: Vec<String>,
+    #[serde(rename = "segments")]
+    pub splits: Vec<String>,
     /// Metric thresholds, in the order of the job file.
-    pub limits: Vec<MetricThreshold>,
+    #[serde(rename = "limits")]
+    pub metric_thresholds: Vec<MetricThreshold>,
     /// Probability calibration method.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub calibrate: Option<CalibrationMethod>,
@@ -45,7 +48,8 @@ pub struct EvaluateSpec {
     pub explain: Option<ExplanationSpec>,
     /// Champion/challenger comparison, written as `publish.promote` in a job file.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub contest: Option<PromotionRule>,
+    #[serde(rename = "contest")]
+    pub promotion: Option<PromotionRule>,
 }
 
 /// A promotion rule: the new model takes over an alias if it beats the alias's current model on the test split.
@@ -59,23 +63,27 @@ pub struct PromotionRule {
     /// Whether higher values are better.
     pub maximize: bool,
     /// The entire confidence interval of the improvement must be above this margin.
-    pub by: f64,
+    #[serde(rename = "by")]
+    pub margin: f64,
 }
 
 impl EvaluateSpec {
     /// Returns whether a split is evaluated. Cross-validation folds always are.
-    pub fn evaluates_split(&self, segment: &str) -> bool {
-        segment == FOLDS || self.segments.is_empty() || self.segments.iter().any(|name| name == segment)
+    pub fn evaluates_split(&self, split: &str) -> bool {
+        split == FOLDS || self.splits.is_empty() || self.splits.iter().any(|name| name == split)
     }
 
     /// Returns the built-in metrics to compute: the requested or default ones, plus those needed by metric thresholds,
     /// the decision threshold and promotion. Custom and fairness metrics are excluded.
     pub fn metric_names(&self, task: PredictionTask) -> Vec<String> {
         let defaults = if self.metrics.is_empty() { metrics::default_metric_names(task) } else { Vec::new() };
-        let needed =
-            self.limits.iter().map(|limit| &limit.metric).chain(self.threshold.iter().filter_map(ThresholdCriterion::metric));
-        let needed = needed.chain(self.contest.iter().map(|contest| &contest.metric));
-        self.built_in_metrics(defaults.into_iter().chain(self.metrics.iter().chain(needed).map(String::as_str)))
+        let required_metrics = self
+            .metric_thresholds
+            .iter()
+            .map(|metric_threshold| &metric_threshold.metric)
+            .chain(self.threshold.iter().filter_map(ThresholdCriterion::metric));
+        let required_metrics = required_metrics.chain(self.promotion.iter().map(|rule| &rule.metric));
+        self.built_in_metrics(defaults.into_iter().chain(self.metrics.iter().chain(required_metrics).map(String::as_str)))
     }
 
     /// Returns the distinct canonical names of the built-in metrics among `names`.
@@ -86,15 +94,19 @@ impl EvaluateSpec {
 
     /// Returns whether a name refers to neither a custom metric nor a fairness metric.
     pub fn is_built_in(&self, name: &str) -> bool {
-        !self.own.contains_key(name) && fairness::find_fairness_metric(name).is_none()
+        !self.custom_metrics.contains_key(name) && fairness::find_fairness_metric(name).is_none()
     }
 
     /// Returns all column combinations to slice by: the requested ones, plus those needed by fairness metrics and
     /// metric thresholds.
     pub fn slice_columns(&self) -> Vec<Vec<String>> {
-        let limited = self.limits.iter().map(|limit| &limit.slice).filter(|slice| !slice.is_empty());
+        let threshold_slices = self.metric_thresholds.iter().map(|limit| &limit.slice).filter(|slice| !slice.is_empty());
         unique_in_order(
-            self.slices.iter().chain(self.fairness.iter().flat_map(|fairness| &fairness.columns)).chain(limited).cloned(),
+            self.slices
+                .iter()
+                .chain(self.fairness.iter().flat_map(|fairness| &fairness.columns))
+                .chain(threshold_slices)
+                .cloned(),
         )
     }
 
@@ -105,25 +117,29 @@ impl EvaluateSpec {
 
     /// Returns whether the job needs more than the built-in metrics of entire splits.
     pub fn needs_detailed_analysis(&self) -> bool {
-        !self.own.is_empty() || self.confidence.is_some() || !self.slice_columns().is_empty() || !self.baselines().is_empty()
+        !self.custom_metrics.is_empty()
+            || self.confidence.is_some()
+            || !self.slice_columns().is_empty()
+            || !self.baselines().is_empty()
     }
 
     /// Returns the distinct baseline models that metric thresholds and the promotion rule refer to.
     pub fn baselines(&self) -> Vec<&String> {
-        let limiting = self.limits.iter().flat_map(MetricThreshold::baselines).map(|baseline| &baseline.model);
-        unique_in_order(limiting.chain(self.contest.iter().map(|contest| &contest.alias)))
+        let threshold_baselines =
+            self.metric_thresholds.iter().flat_map(MetricThreshold::baselines).map(|baseline| &baseline.model);
+        unique_in_order(threshold_baselines.chain(self.promotion.iter().map(|rule| &rule.alias)))
     }
 }
 
 /// Removes duplicates, retaining the first occurrence of each item.
 pub(crate) fn unique_in_order<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
-    let mut out = Vec::new();
+    let mut unique = Vec::new();
     for item in items {
-        if !out.contains(&item) {
-            out.push(item);
+        if !unique.contains(&item) {
+            unique.push(item);
         }
     }
-    out
+    unique
 }
 
 /// The groups to compare with fairness metrics.
@@ -169,7 +185,8 @@ pub struct ExplanationSpec {
 #[serde(deny_unknown_fields)]
 pub struct MetricThreshold {
     /// train, validation, test or [`FOLDS`].
-    pub segment: String,
+    #[serde(rename = "segment")]
+    pub split: String,
     /// Name of a built-in, custom or fairness metric.
     pub metric: String,
     /// Slice columns. The threshold must hold for each of their values. For a fairness metric, these are the group
@@ -197,7 +214,7 @@ impl MetricThreshold {
     /// Returns the threshold's key in a job file, such as `test.auc[region]`.
     pub fn name(&self) -> String {
         let slice = if self.slice.is_empty() { String::new() } else { format!("[{}]", self.slice.join(",")) };
-        format!("{}.{}{slice}", self.segment, self.metric)
+        format!("{}.{}{slice}", self.split, self.metric)
     }
 
     /// Returns the baseline models that the threshold refers to.
@@ -213,5 +230,6 @@ pub struct BaselineModel {
     /// An alias of the job's own model, or `NAME@…`.
     pub model: String,
     /// Tolerance by which the new model may be worse than the baseline.
-    pub by: f64,
+    #[serde(rename = "by")]
+    pub tolerance: f64,
 }

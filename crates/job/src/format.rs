@@ -81,11 +81,11 @@ const COMPRESSION_EXTENSIONS: &[&str] = &[".gz", ".zst", ".bz2", ".xz"];
 impl TableFormat {
     /// Returns all formats, the most common first.
     pub fn all() -> impl Iterator<Item = TableFormat> {
-        FORMATS.iter().map(|facts| facts.format)
+        FORMATS.iter().map(|info| info.format)
     }
 
     fn info(self) -> &'static FormatInfo {
-        FORMATS.iter().find(|facts| facts.format == self).expect("every format has an entry in FORMATS")
+        FORMATS.iter().find(|info| info.format == self).expect("every format has an entry in FORMATS")
     }
 
     /// Returns the name used in job files and stored documents.
@@ -99,18 +99,18 @@ impl TableFormat {
     }
 
     /// Looks up a format by name or file extension.
-    pub fn from_name(word: &str) -> Option<TableFormat> {
-        let is = |facts: &&FormatInfo| facts.name == word || facts.extensions.contains(&word);
-        FORMATS.iter().find(is).map(|facts| facts.format)
+    pub fn from_name(name: &str) -> Option<TableFormat> {
+        let matches_name = |info: &&FormatInfo| info.name == name || info.extensions.contains(&name);
+        FORMATS.iter().find(matches_name).map(|info| info.format)
     }
 
     /// Infers the format from a file name's extension, which a compression extension may follow.
     pub fn from_file_name(name: &str) -> Option<TableFormat> {
         let name = name.to_ascii_lowercase();
-        let uncompressed = COMPRESSION_EXTENSIONS.iter().find_map(|packed| name.strip_suffix(packed));
+        let uncompressed = COMPRESSION_EXTENSIONS.iter().find_map(|suffix| name.strip_suffix(suffix));
         let (_, extension) = uncompressed.unwrap_or(&name).rsplit_once('.')?;
-        let found = FORMATS.iter().find(|facts| facts.extensions.contains(&extension))?;
-        (uncompressed.is_none() || found.compressible).then_some(found.format)
+        let format_info = FORMATS.iter().find(|info| info.extensions.contains(&extension))?;
+        (uncompressed.is_none() || format_info.compressible).then_some(format_info.format)
     }
 }
 

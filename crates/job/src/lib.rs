@@ -140,11 +140,11 @@ impl From<FeatureStep> for SerializedStep {
 impl TryFrom<SerializedStep> for FeatureStep {
     type Error = String;
 
-    fn try_from(form: SerializedStep) -> Result<Self, String> {
-        let mut kinds = form.kind.into_iter();
+    fn try_from(serialized: SerializedStep) -> Result<Self, String> {
+        let mut kinds = serialized.kind.into_iter();
         match (kinds.next(), kinds.next()) {
-            (Some((name, args)), None) => Ok(Self { id: form.id, name, args }),
-            _ => Err(format!("step `{}` must have exactly one kind", form.id)),
+            (Some((name, args)), None) => Ok(Self { id: serialized.id, name, args }),
+            _ => Err(format!("step `{}` must have exactly one kind", serialized.id)),
         }
     }
 }
@@ -195,14 +195,15 @@ pub struct TableSpec {
     pub schema: BTreeMap<String, String>,
     /// Columns that the `history` section generates. Set only on that section's view.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub made: Vec<String>,
+    #[serde(rename = "made")]
+    pub generated_columns: Vec<String>,
     /// If set, this table shadows the earlier table of the same name for all tables declared after it. A job file
     /// cannot set it.
     #[serde(skip)]
-    pub again: bool,
+    pub replaces_existing: bool,
     /// The column names that the job ignores, drops or excludes. The planner sets them; a job file cannot.
     #[serde(skip)]
-    pub removed: Vec<String>,
+    pub removed_columns: Vec<String>,
     /// Version of the rules for reading the files. A job file cannot set it.
     #[serde(default = "ReadRules::first", skip_serializing_if = "ReadRules::is_first")]
     pub rules: ReadRules,
@@ -316,8 +317,8 @@ impl From<CheckRule> for BTreeMap<String, Value> {
 impl TryFrom<BTreeMap<String, Value>> for CheckRule {
     type Error = &'static str;
 
-    fn try_from(form: BTreeMap<String, Value>) -> Result<Self, Self::Error> {
-        let mut kinds = form.into_iter();
+    fn try_from(serialized: BTreeMap<String, Value>) -> Result<Self, Self::Error> {
+        let mut kinds = serialized.into_iter();
         match (kinds.next(), kinds.next()) {
             (Some((kind, args)), None) => Ok(Self { kind, args }),
             _ => Err("a check must have exactly one kind"),

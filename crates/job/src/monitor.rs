@@ -67,15 +67,15 @@ impl MonitorSpec {
     /// Returns these settings, with unset keys taken from `fallback`.
     #[must_use]
     pub fn with_fallback(self, fallback: MonitorSpec) -> MonitorSpec {
-        fn or<T>(own: Vec<T>, fallback: Vec<T>) -> Vec<T> {
-            if own.is_empty() { fallback } else { own }
+        fn non_empty_or<T>(primary: Vec<T>, fallback: Vec<T>) -> Vec<T> {
+            if primary.is_empty() { fallback } else { primary }
         }
         MonitorSpec {
-            drift: or(self.drift, fallback.drift),
-            prediction: or(self.prediction, fallback.prediction),
-            fairness: or(self.fairness, fallback.fairness),
-            quality: or(self.quality, fallback.quality),
-            slices: or(self.slices, fallback.slices),
+            drift: non_empty_or(self.drift, fallback.drift),
+            prediction: non_empty_or(self.prediction, fallback.prediction),
+            fairness: non_empty_or(self.fairness, fallback.fairness),
+            quality: non_empty_or(self.quality, fallback.quality),
+            slices: non_empty_or(self.slices, fallback.slices),
             favorable: self.favorable.or(fallback.favorable),
             labels: self.labels.or(fallback.labels),
             min_rows: self.min_rows.or(fallback.min_rows),
@@ -86,7 +86,7 @@ impl MonitorSpec {
     /// Adds the default thresholds if there are none at all.
     #[must_use]
     pub fn with_default_thresholds(self) -> MonitorSpec {
-        if [&self.drift, &self.prediction, &self.fairness, &self.quality].iter().any(|bounds| !bounds.is_empty()) {
+        if [&self.drift, &self.prediction, &self.fairness, &self.quality].iter().any(|thresholds| !thresholds.is_empty()) {
             return self;
         }
         let at_most =
@@ -110,35 +110,38 @@ impl MonitorSpec {
 
     /// Returns the distinct slice and fairness columns.
     pub fn groups(&self) -> Vec<String> {
-        crate::evaluate::unique_in_order(self.slices.iter().chain(self.fairness.iter().flat_map(|bound| &bound.columns)).cloned())
+        crate::evaluate::unique_in_order(
+            self.slices.iter().chain(self.fairness.iter().flat_map(|threshold| &threshold.columns)).cloned(),
+        )
     }
 
     /// Extends evaluation settings with the slices and thresholds that require labels.
     pub fn with_labels(&self, mut evaluate: EvaluateSpec) -> EvaluateSpec {
         evaluate.slices.extend(self.slices.iter().map(|column| vec![column.clone()]));
-        for bound in self
+        for threshold in self
             .quality
             .iter()
-            .chain(self.fairness.iter().filter(|bound| !LABEL_FREE_FAIRNESS_METRICS.contains(&bound.metric.as_str())))
+            .chain(self.fairness.iter().filter(|threshold| !LABEL_FREE_FAIRNESS_METRICS.contains(&threshold.metric.as_str())))
         {
             let overall = MetricThreshold {
-                segment: "test".into(),
-                metric: bound.metric.clone(),
-                min: bound.min,
-                max: bound.max,
+                split: "test".into(),
+                metric: threshold.metric.clone(),
+                min: threshold.min,
+                max: threshold.max,
                 ..MetricThreshold::default()
             };
-            let slices = bound.columns.iter().map(|column| vec![column.clone()]);
-            if fairness::find_fairness_metric(&bound.metric).is_some() {
+            let slices = threshold.columns.iter().map(|column| vec![column.clone()]);
+            if fairness::find_fairness_metric(&threshold.metric).is_some() {
                 let favorable = self.favorable.clone().unwrap_or_else(|| true.to_string());
                 evaluate.fairness.get_or_insert(FairnessSpec { columns: Vec::new(), favorable }).columns.extend(slices.clone());
             }
-            evaluate.limits.extend(slices.map(|slice| MetricThreshold {
+            evaluate.metric_thresholds.extend(slices.map(|slice| MetricThreshold {
                 slice,
                 min_rows: Some(self.effective_min_rows()),
                 ..overall.clone()
             }));
-            evaluate.limits.extend(bound.columns.is_empty().then_some(overall));
+            // A threshold without columns applies to the overall metric.
+            evaluate.metric_thresholds.extend(threshold.columns.is_empty().then_some(overall));
         }
         evaluate
     }

@@ -36,7 +36,7 @@ impl ReadRules {
     }
 
     /// Fails if this build does not support the version, because it could read different values.
-    pub fn ensure_supported(self, at: &str) -> Result<Self, JobError> {
+    pub fn ensure_supported(self, key_path: &str) -> Result<Self, JobError> {
         if (Self::FIRST..=Self::NEWEST).contains(&self) {
             return Ok(self);
         }
@@ -45,7 +45,7 @@ impl ReadRules {
             self.0,
             Self::NEWEST.0
         );
-        Err(JobError::at(at, message).hint("use the version of Sheaf that trained the model, or a newer one"))
+        Err(JobError::at(key_path, message).hint("use the version of Sheaf that trained the model, or a newer one"))
     }
 }
 

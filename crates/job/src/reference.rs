@@ -24,30 +24,30 @@ pub fn describe_param(param: &ParameterSpec) -> [String; 5] {
 /// Returns the metrics of a task, grouped by description. Each group has its names, its description, and whether it is
 /// reported by default.
 pub fn metrics_of(task: PredictionTask) -> Vec<(Vec<&'static str>, &'static str, bool)> {
-    let mut all: Vec<(Vec<&str>, &str, bool)> = Vec::new();
+    let mut groups: Vec<(Vec<&str>, &str, bool)> = Vec::new();
     for metric in metrics::metrics_for_task(task) {
         let is_default = metric.default_for.contains(&task);
-        match all.last_mut().filter(|(_, doc, _)| *doc == metric.doc) {
+        match groups.last_mut().filter(|(_, doc, _)| *doc == metric.doc) {
             Some((names, _, group_is_default)) => {
                 names.push(metric.name);
                 *group_is_default |= is_default;
             }
-            None => all.push((vec![metric.name], metric.doc, is_default)),
+            None => groups.push((vec![metric.name], metric.doc, is_default)),
         }
     }
-    all
+    groups
 }
 
 /// Returns a one-line description of the features that a learner supports.
 pub fn describe_supported_features(entry: &RegistryEntry) -> String {
-    let text = if entry.accepts_categories {
+    let column_support = if entry.accepts_categories {
         "numeric, string and categorical columns are supported natively"
     } else {
         "numeric columns only (encode strings with `one_hot` or `hash`)"
     };
     let missing =
         if entry.accepts_missing { "missing values are supported" } else { "missing values are not supported (use `impute`)" };
-    format!("{text}; {missing}")
+    format!("{column_support}; {missing}")
 }
 
 /// Formats names as a comma-separated list of Markdown code spans.
@@ -55,9 +55,9 @@ fn code_list<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     names.into_iter().map(|name| format!("`{}`", name.as_ref())).collect::<Vec<_>>().join(", ")
 }
 
-fn write_parameter_table(page: &mut String, rows: &[ParameterSpec]) {
+fn write_parameter_table(page: &mut String, parameters: &[ParameterSpec]) {
     let _ = writeln!(page, "\n| name | value | default | description | aliases |\n|---|---|---|---|---|");
-    for param in rows {
+    for param in parameters {
         let [name, value, default, doc, _] = describe_param(param);
         let _ = writeln!(page, "| `{name}` | {value} | {default} | {doc} | {} |", code_list(param.aliases));
     }
@@ -79,7 +79,7 @@ If another tool's parameter has no exact equivalent, the error message explains 
 ",
     );
     for entry in registry::learners() {
-        let _ = writeln!(page, "| [`{0}`](#{0}) | {1} | {2} |", entry.name, tasks(entry), entry.summary);
+        let _ = writeln!(page, "| [`{0}`](#{0}) | {1} | {2} |", entry.name, format_task_names(entry), entry.summary);
     }
     for entry in registry::learners() {
         let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, describe_supported_features(entry));
@@ -93,7 +93,7 @@ If another tool's parameter has no exact equivalent, the error message explains 
         match step.syntax {
             StepSyntax::Expressions => page.push_str("\n`sql: {new: expression}`\n"),
             StepSyntax::Renames => page.push_str("\n`rename: {old: new}`\n"),
-            StepSyntax::Keys(rows, _) => write_parameter_table(&mut page, rows),
+            StepSyntax::Keys(parameters, _) => write_parameter_table(&mut page, parameters),
         }
     }
     page.push_str("\n## Checks\n");
@@ -102,12 +102,17 @@ If another tool's parameter has no exact equivalent, the error message explains 
         write_parameter_table(&mut page, kind.keys);
     }
     page.push_str("\n## Metrics\n\nMetrics in bold are reported by default.\n");
-    for facts in TASKS {
-        let _ =
-            writeln!(page, "\n### {}\n\nTarget: {}. Predictions: {}.\n", capitalize(facts.name), facts.target, facts.predictions);
+    for task_info in TASKS {
+        let _ = writeln!(
+            page,
+            "\n### {}\n\nTarget: {}. Predictions: {}.\n",
+            capitalize(task_info.name),
+            task_info.target,
+            task_info.predictions
+        );
         let _ = writeln!(page, "| metric | description |\n|---|---|");
-        let defaults = metrics::default_metric_names(facts.task);
-        for (names, doc, _) in metrics_of(facts.task) {
+        let defaults = metrics::default_metric_names(task_info.task);
+        for (names, doc, _) in metrics_of(task_info.task) {
             let name = |name: &str| if defaults.contains(&name) { format!("**`{name}`**") } else { format!("`{name}`") };
             let names: Vec<String> = names.into_iter().map(name).collect();
             let _ = writeln!(page, "| {} | {doc} |", names.join(", "));
@@ -118,9 +123,10 @@ If another tool's parameter has no exact equivalent, the error message explains 
 
 fn write_tasks_and_model_kinds(page: &mut String) {
     page.push_str("\n## Tasks\n\n| task | target | predictions | algorithms |\n|---|---|---|---|\n");
-    for facts in TASKS {
-        let learners = code_list(registry::learners().filter(|entry| entry.tasks.contains(&facts.task)).map(|entry| entry.name));
-        let _ = writeln!(page, "| `{}` | {} | {} | {learners} |", facts.name, facts.target, facts.predictions);
+    for task_info in TASKS {
+        let learners =
+            code_list(registry::learners().filter(|entry| entry.tasks.contains(&task_info.task)).map(|entry| entry.name));
+        let _ = writeln!(page, "| `{}` | {} | {} | {learners} |", task_info.name, task_info.target, task_info.predictions);
     }
     page.push_str("\n## Kinds of model\n\n| kind | description |\n|---|---|\n");
     for (name, doc) in sheaf_learn::model::KINDS {
@@ -129,7 +135,7 @@ fn write_tasks_and_model_kinds(page: &mut String) {
 }
 
 /// Returns the names of a learner's tasks, separated by commas.
-pub fn tasks(entry: &RegistryEntry) -> String {
+pub fn format_task_names(entry: &RegistryEntry) -> String {
     entry.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", ")
 }
 

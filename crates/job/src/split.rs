@@ -51,7 +51,7 @@ pub enum SplitSpec {
         /// Whether validation rows are used for training; see [`SplitSpec::merge_validation_into_train`]. A job file
         /// cannot set it.
         #[serde(skip)]
-        joined: bool,
+        train_on_validation: bool,
         /// The fold of each group, if there are few groups. Filled in after the rows have been counted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         groups: GroupFolds,
@@ -91,9 +91,13 @@ impl SplitSpec {
         match &mut self {
             SplitSpec::Random { validation, strata, .. } => {
                 *validation = 0.0;
-                strata.iter_mut().flat_map(|strata| &mut strata.cuts).for_each(|(_, ends)| ends[1] = ends[0]);
+                // Make the validation range empty by ending it where the test range ends.
+                strata
+                    .iter_mut()
+                    .flat_map(|strata| &mut strata.cuts)
+                    .for_each(|(_, bucket_ends)| bucket_ends[1] = bucket_ends[0]);
             }
-            SplitSpec::Column { joined, .. } => *joined = true,
+            SplitSpec::Column { train_on_validation: joined, .. } => *joined = true,
             SplitSpec::Time(split) => {
                 split.validation = None;
                 split.bounds = split.bounds.map(|old| TimeSplitBounds {

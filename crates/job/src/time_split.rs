@@ -7,7 +7,7 @@ use crate::JobError;
 
 const SECOND_NS: i64 = 1_000_000_000;
 /// Timestamps are measured as 64-bit floats, whose resolution in this century is 256 ns.
-const STEP_NS: i64 = 256;
+const RESOLUTION_NS: i64 = 256;
 
 /// A split by time. Rows with the same timestamp are always in the same split.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -28,10 +28,12 @@ pub struct TimeSplit {
     pub bounds: Option<TimeSplitBounds>,
     /// Evenly spaced quantiles of the timestamps. Filled in together with `bounds`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub parts: Vec<i64>,
+    #[serde(rename = "parts")]
+    pub quantiles: Vec<i64>,
     /// Whether the column holds dates rather than timestamps. Filled in together with `bounds`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub dates: bool,
+    #[serde(rename = "dates")]
+    pub is_date_column: bool,
 }
 
 /// Number of equal-sized parts that the quantiles divide the rows into.
@@ -65,23 +67,24 @@ impl TimeSplit {
     /// Returns the probabilities of the timestamp quantiles that [`Self::resolve`] needs: the minimum, the maximum, the
     /// starts of the test and validation periods, and then evenly spaced quantiles.
     pub fn quantile_probabilities(&self) -> Vec<f64> {
-        let share = |since: &Option<PeriodStart>| match since {
-            Some(PeriodStart::Share(share)) => *share,
+        let fraction = |period_start: &Option<PeriodStart>| match period_start {
+            Some(PeriodStart::Share(fraction)) => *fraction,
             _ => 0.0,
         };
-        let test = 1.0 - share(&self.test);
-        let begin = [0.0, 1.0, test, (test - share(&self.validation)).max(0.0)];
-        begin.into_iter().chain((1..PARTS).map(|part| f64::from(part) / f64::from(PARTS))).collect()
+        let test_start = 1.0 - fraction(&self.test);
+        let boundary_probabilities = [0.0, 1.0, test_start, (test_start - fraction(&self.validation)).max(0.0)];
+        boundary_probabilities.into_iter().chain((1..PARTS).map(|part| f64::from(part) / f64::from(PARTS))).collect()
     }
 
     /// Returns the times that divide the training rows into about `parts` equal parts. Tied timestamps can result in
     /// fewer. A row belongs to the part that starts at the last cut at or before its time.
     pub fn cuts(&self, parts: u32) -> Vec<i64> {
-        let train = self.bounds.map_or(i64::MIN, |bounds| bounds.train);
-        let mut inside: Vec<i64> = self.parts.iter().copied().filter(|time| *time < train).collect();
-        inside.dedup();
-        let mut cuts: Vec<i64> =
-            (1..parts as usize).filter_map(|part| inside.get(inside.len() * part / parts as usize).copied()).collect();
+        let train_end = self.bounds.map_or(i64::MIN, |bounds| bounds.train);
+        let mut train_quantiles: Vec<i64> = self.quantiles.iter().copied().filter(|time| *time < train_end).collect();
+        train_quantiles.dedup();
+        let mut cuts: Vec<i64> = (1..parts as usize)
+            .filter_map(|part| train_quantiles.get(train_quantiles.len() * part / parts as usize).copied())
+            .collect();
         cuts.dedup();
         cuts
     }
@@ -94,17 +97,17 @@ impl TimeSplit {
         let (&[oldest, newest, test_start, validation_start, ref parts @ ..], gap) = (times, seconds_to_ns(self.gap)) else {
             return Err(JobError::at("split", "the rows have no timestamps"));
         };
-        let end = newest.saturating_add(STEP_NS);
-        let begins = |since: &Option<PeriodStart>, end: i64, share: i64| match since {
+        let end = newest.saturating_add(RESOLUTION_NS);
+        let period_start = |start: &Option<PeriodStart>, end: i64, quantile_time: i64| match start {
             None => end,
             Some(PeriodStart::Ago(seconds)) => end.saturating_sub(seconds_to_ns(*seconds)),
-            Some(PeriodStart::Share(_)) => share.min(end),
-            Some(PeriodStart::From(at)) => (*at).min(end),
+            Some(PeriodStart::Share(_)) => quantile_time.min(end),
+            Some(PeriodStart::From(time)) => (*time).min(end),
         };
-        let test = [begins(&self.test, end, test_start), end];
+        let test = [period_start(&self.test, end, test_start), end];
         let before_test = if self.test.is_some() { test[0].saturating_sub(gap) } else { end };
-        let validation = [begins(&self.validation, before_test, validation_start), before_test];
-        let train = if self.validation.is_some() { validation[0].saturating_sub(gap) } else { before_test };
+        let validation = [period_start(&self.validation, before_test, validation_start), before_test];
+        let train_end = if self.validation.is_some() { validation[0].saturating_sub(gap) } else { before_test };
         for (name, is_requested, [from, to]) in
             [("test", self.test.is_some(), test), ("validation", self.validation.is_some(), validation)]
         {
@@ -116,10 +119,14 @@ impl TimeSplit {
                 ));
             }
         }
-        if train <= oldest {
+        if train_end <= oldest {
             return Err(self.empty_split_error("split", "no rows are left for training", [oldest, newest]));
         }
-        let resolved = Self { bounds: Some(TimeSplitBounds { train, validation, test }), parts: parts.to_vec(), ..self.clone() };
+        let resolved = Self {
+            bounds: Some(TimeSplitBounds { train: train_end, validation, test }),
+            quantiles: parts.to_vec(),
+            ..self.clone()
+        };
         match resolved.folds {
             Some(_) if resolved.backtest_fold(0).and_then(|fold| fold.bounds).is_none_or(|bounds| bounds.train <= oldest) => Err(
                 self.empty_split_error("split.folds", "no rows are left for training before the first fold", [oldest, newest]),
@@ -133,7 +140,7 @@ impl TimeSplit {
     /// A duration is counted back from just after the most recent row, so a row at the rounded-down time is in the
     /// earlier split.
     pub fn round_up(&self, bound: i64) -> i64 {
-        let unit = if self.dates { 86_400 * SECOND_NS } else { SECOND_NS };
+        let unit = if self.is_date_column { 86_400 * SECOND_NS } else { SECOND_NS };
         bound.saturating_add((unit - bound.rem_euclid(unit)) % unit)
     }
 
@@ -148,9 +155,10 @@ impl TimeSplit {
     pub fn backtest_fold(&self, fold: u32) -> Option<Self> {
         let TimeSplitBounds { train, test, .. } = self.bounds?;
         let (folds, length) = (i64::from(self.folds?), test[1] - test[0]);
-        let from = train.saturating_sub(length.saturating_mul(folds - i64::from(fold)));
-        let validation = [from, from.saturating_add(length)];
-        let bounds = TimeSplitBounds { train: from.saturating_sub(seconds_to_ns(self.gap)), validation, test: [i64::MAX; 2] };
+        let validation_start = train.saturating_sub(length.saturating_mul(folds - i64::from(fold)));
+        let validation = [validation_start, validation_start.saturating_add(length)];
+        let bounds =
+            TimeSplitBounds { train: validation_start.saturating_sub(seconds_to_ns(self.gap)), validation, test: [i64::MAX; 2] };
         Some(Self { folds: None, bounds: Some(bounds), ..self.clone() })
     }
 }
@@ -188,15 +196,15 @@ mod tests {
         };
         let found = days(&split, 100);
         // The most recent row is at the very end of the ten-day test period.
-        assert_eq!(found.test, [90 * DAY + STEP_NS, 100 * DAY + STEP_NS]);
-        assert_eq!(found.validation, [84 * DAY + STEP_NS, 89 * DAY + STEP_NS]);
-        assert_eq!(found.train, 83 * DAY + STEP_NS);
+        assert_eq!(found.test, [90 * DAY + RESOLUTION_NS, 100 * DAY + RESOLUTION_NS]);
+        assert_eq!(found.validation, [84 * DAY + RESOLUTION_NS, 89 * DAY + RESOLUTION_NS]);
+        assert_eq!(found.train, 83 * DAY + RESOLUTION_NS);
     }
 
     #[test]
     fn bounds_round_up_to_the_resolution_of_the_column() {
-        let (dates, timestamps) = (TimeSplit { dates: true, ..Default::default() }, TimeSplit::default());
-        let bounds = [-DAY + STEP_NS, 3 * DAY - STEP_NS, 3 * DAY, 3 * DAY + STEP_NS];
+        let (dates, timestamps) = (TimeSplit { is_date_column: true, ..Default::default() }, TimeSplit::default());
+        let bounds = [-DAY + RESOLUTION_NS, 3 * DAY - RESOLUTION_NS, 3 * DAY, 3 * DAY + RESOLUTION_NS];
         assert_eq!(bounds.map(|bound| dates.round_up(bound)), [0, 3 * DAY, 3 * DAY, 4 * DAY]);
         assert_eq!(bounds.map(|bound| timestamps.round_up(bound)), [-DAY + SECOND_NS, 3 * DAY, 3 * DAY, 3 * DAY + SECOND_NS]);
     }
@@ -219,8 +227,15 @@ mod tests {
             TimeSplit { test: Some(PeriodStart::Ago(10 * 86_400)), folds: Some(3), gap: 2 * 86_400, ..Default::default() };
         let split = split.resolve(&[0, 100 * DAY, 0, 0]).unwrap();
         let folds: Vec<TimeSplitBounds> = (0..3).map(|fold| split.backtest_fold(fold).unwrap().bounds.unwrap()).collect();
-        assert_eq!(folds[2].validation, [78 * DAY + STEP_NS, 88 * DAY + STEP_NS], "the last fold ends with the training period");
-        assert_eq!((folds[0].train, folds[0].validation), (56 * DAY + STEP_NS, [58 * DAY + STEP_NS, 68 * DAY + STEP_NS]));
+        assert_eq!(
+            folds[2].validation,
+            [78 * DAY + RESOLUTION_NS, 88 * DAY + RESOLUTION_NS],
+            "the last fold ends with the training period"
+        );
+        assert_eq!(
+            (folds[0].train, folds[0].validation),
+            (56 * DAY + RESOLUTION_NS, [58 * DAY + RESOLUTION_NS, 68 * DAY + RESOLUTION_NS])
+        );
     }
 
     #[test]

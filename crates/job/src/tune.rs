@@ -42,13 +42,14 @@ pub struct TuneSpec {
     pub seed: Option<u64>,
     /// The only candidate to try, when a trial of an earlier search is retrained. A job file cannot set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub only: Option<SearchCandidate>,
+    #[serde(rename = "only")]
+    pub fixed_candidate: Option<SearchCandidate>,
 }
 
 impl TuneSpec {
     /// Returns the search space.
     pub fn space(&self) -> SearchSpace<'_> {
-        SearchSpace { learners: self.learners.len(), axes: &self.space }
+        SearchSpace { learners: self.learners.len(), dimensions: &self.space }
     }
 }
 
@@ -68,35 +69,38 @@ impl Job {
     /// # Errors
     /// Fails if a setting's path does not exist in the job, or if the combination of values is invalid.
     pub fn with_candidate(&self, candidate: &SearchCandidate) -> Result<Job, JobError> {
-        let unknown = |path: &str| JobError::at("tune.space", format!("the job has no `{path}`"));
-        let mut train = self.learners().get(candidate.learner).ok_or_else(|| unknown("train"))?.clone();
+        let unknown_path_error = |path: &str| JobError::at("tune.space", format!("the job has no `{path}`"));
+        let mut train = self.learners().get(candidate.learner).ok_or_else(|| unknown_path_error("train"))?.clone();
         let mut steps = self.tune.as_ref().map(|tune| tune.steps.clone()).unwrap_or_default();
         for (path, value) in &candidate.settings {
             match path.split('.').collect::<Vec<_>>()[..] {
-                ["train", name, ref inner @ ..] => set_nested(train.params.entry(name.to_owned()).or_default(), inner, value),
-                ["features", id, key] => {
-                    drop(steps.get_mut(id).ok_or_else(|| unknown(path))?.insert(key.to_owned(), value.clone()))
+                ["train", name, ref nested_keys @ ..] => {
+                    set_nested(train.params.entry(name.to_owned()).or_default(), nested_keys, value)
                 }
-                _ => return Err(unknown(path)),
+                ["features", id, key] => {
+                    drop(steps.get_mut(id).ok_or_else(|| unknown_path_error(path))?.insert(key.to_owned(), value.clone()))
+                }
+                _ => return Err(unknown_path_error(path)),
             }
         }
         registry::check_params(&train.algorithm, &train.params).map_err(JobError::from_learn_error)?;
         let mut job = Job { train: Some(train), ..self.clone() };
         for step in &mut job.features {
-            let takes = STEPS.iter().find(|known| known.name == step.name).map(|known| &known.syntax);
-            if let (Some(written), Some(StepSyntax::Keys(_, keep))) = (steps.remove(&step.id), takes) {
+            let step_syntax = STEPS.iter().find(|definition| definition.name == step.name).map(|definition| &definition.syntax);
+            if let (Some(arguments), Some(StepSyntax::Keys(_, keep))) = (steps.remove(&step.id), step_syntax) {
                 let to_error = |(key, message, hint)| JobError::at(format!("features.{}.{key}", step.id), message).hint(hint);
-                step.args = keep(written).map_err(to_error)?;
+                step.args = keep(arguments).map_err(to_error)?;
             }
         }
         Ok(job)
     }
 }
 
-fn set_nested(at: &mut Value, keys: &[&str], value: &Value) {
-    let Some((key, inner)) = keys.split_first() else { return at.clone_from(value) };
-    if !at.is_object() {
-        *at = Value::Object(Map::new());
+/// Sets the value at the path `keys` below `target`, creating objects as needed.
+fn set_nested(target: &mut Value, keys: &[&str], value: &Value) {
+    let Some((key, remaining_keys)) = keys.split_first() else { return target.clone_from(value) };
+    if !target.is_object() {
+        *target = Value::Object(Map::new());
     }
-    set_nested(&mut at[*key], inner, value);
+    set_nested(&mut target[*key], remaining_keys, value);
 }

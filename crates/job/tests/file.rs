@@ -22,7 +22,7 @@ const BAD: &str = include_str!("file/bad.yaml");
 fn overrides() -> JobOverrides {
     let env = |name: &str| (name == "SHEAF_TEST_REGION").then(|| "eu-1".to_owned());
     JobOverrides {
-        base: PathBuf::from("/jobs"),
+        base_dir: PathBuf::from("/jobs"),
         env: Box::new(env),
         now_ns: 1_790_000_000_000_000_000,
         ..JobOverrides::default()
@@ -51,7 +51,7 @@ fn a_query_column_is_a_role() {
     let ranking = "columns: {target: grade, query: search}\ntrain: {algorithm: gradient_boosting, objective: lambdarank}\n\
                    evaluate: {metrics: [ndcg@10, map, mrr], limits: {train.ndcg@5: {min: 0.5}}}";
     let job = parse_valid(&minimal_job_with(ranking), &overrides()).job;
-    assert_eq!((job.columns.query.as_deref(), job.evaluate.limits[0].metric.as_str()), (Some("search"), "ndcg@5"));
+    assert_eq!((job.columns.query.as_deref(), job.evaluate.metric_thresholds[0].metric.as_str()), (Some("search"), "ndcg@5"));
     let both = errors(&minimal_job_with("columns: {target: grade, query: grade}"), &overrides());
     assert!(both[0].message.contains("`grade` cannot be both target and query"), "{}", both[0].message);
     let other = errors(&minimal_job_with(&ranking.replace("ndcg@10", "auc")), &overrides());
@@ -107,7 +107,7 @@ fn full_example_parses() {
     assert_eq!((job.features[4].name.as_str(), &job.features[4].args), ("standardize", &standardize));
     let train = job.train.unwrap();
     assert_eq!(train.params["class_weight"], json!({"0": 1, "1": 10.5}));
-    assert_eq!(job.evaluate.limits[1].metric, "log_loss");
+    assert_eq!(job.evaluate.metric_thresholds[1].metric, "log_loss");
     assert_eq!(job.publish.unwrap().alias.as_deref(), Some("candidate"));
 }
 
@@ -580,8 +580,9 @@ fn random_split_with_time_column_gets_a_leakage_note() {
         [("time: at", 1), ("time: at, key: id", 1), ("time: at, group: shop", 1), ("time: at, key: [shop, at]", 2)]
     {
         let found = notes(columns, "{by: random, test: 0.2}");
-        assert!(found.len() == count && found[0].message.contains("trains on rows with a later `at`"), "{columns}: {found:?}");
-        assert!(count == 1 || found[1].message.contains("rows of the same `shop` at different times"), "{found:?}");
+        let has_note = |text: &str| found.iter().any(|note| note.message.contains(text));
+        assert!(found.len() == count && has_note("trains on rows with a later `at`"), "{columns}: {found:?}");
+        assert!(count == 1 || has_note("rows of the same `shop` at different times"), "{found:?}");
         assert!(notes(columns, "{by: time, test: 0.2}").is_empty(), "{columns}");
     }
     assert!(notes("key: id", "{by: random, test: 0.2}").is_empty());

@@ -79,7 +79,7 @@ impl SimdKernel for ReadBaselineKernel<'_, '_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> f64 {
         let mut sums = [V::splat(0.0); LANES];
-        for (_, term) in &self.0.terms {
+        for (_, term) in &self.0.columns {
             let DesignColumn::F32(x) = term else { continue };
             for block in x.as_chunks::<LANES>().0 {
                 for (part, sum) in sums.iter_mut().enumerate().take(V::PARTS) {

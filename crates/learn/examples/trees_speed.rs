@@ -188,7 +188,7 @@ fn time_kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> 
         node,
         column: binned.column(j),
         rule: SplitRule::Below { bin: 119, missing_left: false },
-        missing: 255,
+        missing_bin: 255,
     };
     let mut cut = f64::INFINITY;
     for _ in 0..20 {
@@ -243,7 +243,7 @@ fn time_split_search(level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, 
             scale: GradientScale { gradient: 1.0, hessian: 0.25, dispersion: 1.0 },
             bounds: [f64::NEG_INFINITY, f64::INFINITY],
         };
-        let node = NodeHistogram { sums: &sums, first: 0, totals: whole };
+        let node = NodeHistogram { sums: &sums, first_feature: 0, totals: whole };
         let rules = &boosting.settings.regularization;
         let time = fastest_ns(|| {
             black_box(split::find_best_split(level, rules, bins, node, &features, |_| None, |_| 0));

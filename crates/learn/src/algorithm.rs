@@ -35,9 +35,9 @@ pub(crate) fn merge_into<P: MergeablePartial>(total: &mut Option<P>, partial: P)
 }
 
 /// Keeps the lexicographically smaller of two error messages, so that the result does not depend on merge order.
-pub(crate) fn keep_smallest_error(fault: &mut String, other: String) {
-    if other < *fault {
-        *fault = other;
+pub(crate) fn keep_smallest_error(error: &mut String, other: String) {
+    if other < *error {
+        *error = other;
     }
 }
 
@@ -146,7 +146,7 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
     /// Returns the shards that can have a partial for an encoded step input, in ascending order; `None` means all of
     /// them. Workers skip the others, so a step over a few shards costs the same on any amount of data. The input is
     /// encoded so that an implementation can decode only its beginning. Only [`MergeStrategy::Tree`] uses this.
-    fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+    fn active_shards(&self, _step_input: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
         Ok(None)
     }
     /// Returns a broadcast variable by index. The variables of a state are those from 0 up to the first `None`. Once a
@@ -154,30 +154,30 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
     fn broadcast_variable(&self, _state: &Self::State, _index: usize) -> Option<Self::BroadcastVariable> {
         None
     }
-    /// Brings the shard state `local` up to date with a step input and its broadcast variables.
+    /// Brings `shard_state` up to date with a step input and its broadcast variables.
     ///
     /// This must be idempotent, and must work from an empty, an older or a newer shard state. The last case occurs when
     /// a coordinator resumes from a checkpoint and repeats steps that the workers have already run.
     fn advance_shard_state(
         &self,
-        _message: &Self::StepInput,
-        _chapters: &[Self::BroadcastVariable],
+        _step_input: &Self::StepInput,
+        _broadcasts: &[Self::BroadcastVariable],
         _shard: &EncodedShard,
-        _local: &mut Self::ShardState,
+        _shard_state: &mut Self::ShardState,
     ) {
     }
     /// Returns whether `advance_shard_state` and `partial` read the shard's columns. If not, the shard state replaces
     /// them, and the shard may be passed without its columns.
-    fn reads_columns(&self, _message: &Self::StepInput, _local: &Self::ShardState) -> bool {
+    fn reads_columns(&self, _step_input: &Self::StepInput, _shard_state: &Self::ShardState) -> bool {
         true
     }
     /// Returns the approximate heap size of a shard state.
-    fn shard_state_bytes(&self, _local: &Self::ShardState) -> usize {
+    fn shard_state_bytes(&self, _shard_state: &Self::ShardState) -> usize {
         0
     }
     /// Returns the sections in which a worker spills a shard state that does not fit in memory. With `None`, the worker
     /// drops the state instead and `advance_shard_state` recomputes it.
-    fn save_shard_state<'l>(&self, _local: &'l Self::ShardState) -> Option<Vec<StateSection<'l>>> {
+    fn save_shard_state<'l>(&self, _shard_state: &'l Self::ShardState) -> Option<Vec<StateSection<'l>>> {
         None
     }
     /// Restores a shard state from the sections of [`DistributedAlgorithm::save_shard_state`].
@@ -188,22 +188,22 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
     /// it twice gives the same bytes.
     fn partial(
         &self,
-        message: &Self::StepInput,
-        chapters: &[Self::BroadcastVariable],
+        step_input: &Self::StepInput,
+        broadcasts: &[Self::BroadcastVariable],
         shard: &EncodedShard,
-        local: &Self::ShardState,
+        shard_state: &Self::ShardState,
     ) -> Option<Self::Partial>;
     /// Adds the shard's partial to `total`. It is called only with [`MergeStrategy::Sum`], and must give the same total
     /// as merging the partials.
     fn accumulate(
         &self,
-        message: &Self::StepInput,
-        chapters: &[Self::BroadcastVariable],
+        step_input: &Self::StepInput,
+        broadcasts: &[Self::BroadcastVariable],
         shard: &EncodedShard,
-        local: &Self::ShardState,
+        shard_state: &Self::ShardState,
         total: &mut Option<Self::Partial>,
     ) {
-        let partial = self.partial(message, chapters, shard, local);
+        let partial = self.partial(step_input, broadcasts, shard, shard_state);
         match (total.as_mut(), partial) {
             (Some(total), Some(partial)) => total.merge(partial),
             (None, partial) => *total = partial,
@@ -212,7 +212,7 @@ pub trait DistributedAlgorithm: Send + Sync + 'static {
     }
     /// Returns the approximate size of this step's total, for callers that hold several totals at once. Returns 0 if
     /// the size is negligible.
-    fn estimate_total_bytes(&self, _message: &Self::StepInput) -> usize {
+    fn estimate_total_bytes(&self, _step_input: &Self::StepInput) -> usize {
         0
     }
     /// Updates the state from the total of all shards, which is `None` if every shard was empty.

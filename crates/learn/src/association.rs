@@ -9,19 +9,19 @@ use crate::statistics::category_targets::WeightedMoments;
 use crate::statistics::relations::{HypothesisTestResult, JointMoments, TargetRelation};
 
 /// The result of a test that is not defined for its input.
-const UNDEFINED: HypothesisTestResult = HypothesisTestResult { score: f64::NAN, p: f64::NAN };
+const UNDEFINED: HypothesisTestResult = HypothesisTestResult { statistic: f64::NAN, p_value: f64::NAN };
 
 /// Returns the Pearson correlation coefficient, with the p-value of the t-test.
 pub fn pearson(pairs: &[(f64, f64)]) -> HypothesisTestResult {
     let mut joint = JointMoments::default();
     pairs.iter().for_each(|(x, y)| joint += JointMoments { rows: 1.0, means: [*x, *y], ..JointMoments::default() });
-    let r = joint.product / (joint.deviations[0] * joint.deviations[1]).sqrt();
+    let r = joint.cross_product / (joint.squared_deviations[0] * joint.squared_deviations[1]).sqrt();
     if !r.is_finite() {
         return UNDEFINED;
     }
     let (r, df) = (r.clamp(-1.0, 1.0), joint.rows - 2.0);
     let t = if r.abs() == 1.0 { f64::INFINITY } else { r * (df / (1.0 - r * r)).sqrt() };
-    HypothesisTestResult { score: r, p: if df > 0.0 { t_two_sided_p_value(t, df) } else { f64::NAN } }
+    HypothesisTestResult { statistic: r, p_value: if df > 0.0 { t_two_sided_p_value(t, df) } else { f64::NAN } }
 }
 
 /// Returns the Spearman rank correlation, which is the Pearson correlation of the ranks. Ties get their average rank.
@@ -34,13 +34,13 @@ pub fn spearman(pairs: &[(f64, f64)]) -> HypothesisTestResult {
 fn average_ranks(values: &[f64]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..values.len()).collect();
     order.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
-    let (mut out, mut first) = (vec![0.0; values.len()], 0);
+    let (mut ranks, mut ranked_count) = (vec![0.0; values.len()], 0);
     for group in order.chunk_by(|a, b| values[*a] == values[*b]) {
-        let rank = first as f64 + (group.len() as f64 + 1.0) / 2.0;
-        group.iter().for_each(|row| out[*row] = rank);
-        first += group.len();
+        let rank = ranked_count as f64 + (group.len() as f64 + 1.0) / 2.0;
+        group.iter().for_each(|row| ranks[*row] = rank);
+        ranked_count += group.len();
     }
-    out
+    ranks
 }
 
 /// Returns Kendall's τ-b. The p-value uses the normal approximation with tie correction (Kendall 1970), as SciPy does
@@ -49,33 +49,35 @@ pub fn kendall(pairs: &[(f64, f64)]) -> HypothesisTestResult {
     let mut sorted = pairs.to_vec();
     sorted.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)));
     let n = sorted.len() as f64;
-    let groups = |same: fn(&(f64, f64), &(f64, f64)) -> bool, rows: &[(f64, f64)]| -> Vec<f64> {
-        rows.chunk_by(same).map(|group| group.len() as f64).collect()
+    let tie_group_sizes = |is_tied: fn(&(f64, f64), &(f64, f64)) -> bool, rows: &[(f64, f64)]| -> Vec<f64> {
+        rows.chunk_by(is_tied).map(|group| group.len() as f64).collect()
     };
-    let tied_x = groups(|a, b| a.0 == b.0, &sorted);
-    let tied_both = groups(|a, b| a == b, &sorted);
+    let tied_x = tie_group_sizes(|a, b| a.0 == b.0, &sorted);
+    let tied_both = tie_group_sizes(|a, b| a == b, &sorted);
     let mut y: Vec<f64> = sorted.iter().map(|(_, y)| *y).collect();
     // The number of discordant pairs equals the number of inversions that a merge sort finds (Knight 1966).
-    let swaps = sort_counting_inversions(&mut y) as f64;
+    let discordant_pairs = sort_counting_inversions(&mut y) as f64;
     let tied_y: Vec<f64> = y.chunk_by(|a, b| a == b).map(|group| group.len() as f64).collect();
-    let sum = |groups: &[f64], of: fn(f64) -> f64| groups.iter().map(|t| of(*t)).sum::<f64>();
+    let sum = |tie_group_sizes: &[f64], term: fn(f64) -> f64| tie_group_sizes.iter().map(|t| term(*t)).sum::<f64>();
     let pairs_of = |t: f64| t * (t - 1.0) / 2.0;
-    let (total_pairs, by_x, by_y, by_both) =
+    let (total_pairs, x_tied_pairs, y_tied_pairs, jointly_tied_pairs) =
         (pairs_of(n), sum(&tied_x, pairs_of), sum(&tied_y, pairs_of), sum(&tied_both, pairs_of));
     // Concordant pairs minus discordant pairs.
-    let excess = total_pairs - by_x - by_y + by_both - 2.0 * swaps;
-    let tau = excess / ((total_pairs - by_x) * (total_pairs - by_y)).sqrt();
+    let excess = total_pairs - x_tied_pairs - y_tied_pairs + jointly_tied_pairs - 2.0 * discordant_pairs;
+    let tau = excess / ((total_pairs - x_tied_pairs) * (total_pairs - y_tied_pairs)).sqrt();
     if !tau.is_finite() {
         return UNDEFINED;
     }
+    // The variance of `excess` under independence, corrected for ties.
     let cubes = |t: f64| t * (t - 1.0) * (2.0 * t + 5.0);
     let triples = |t: f64| t * (t - 1.0) * (t - 2.0);
     let m = n * (n - 1.0);
-    let mut variance = (m * (2.0 * n + 5.0) - sum(&tied_x, cubes) - sum(&tied_y, cubes)) / 18.0 + 2.0 * by_x * by_y / m;
+    let mut variance =
+        (m * (2.0 * n + 5.0) - sum(&tied_x, cubes) - sum(&tied_y, cubes)) / 18.0 + 2.0 * x_tied_pairs * y_tied_pairs / m;
     if n > 2.0 {
         variance += sum(&tied_x, triples) * sum(&tied_y, triples) / (9.0 * m * (n - 2.0));
     }
-    HypothesisTestResult { score: tau.clamp(-1.0, 1.0), p: 2.0 * normal_cdf(-excess.abs() / variance.sqrt()) }
+    HypothesisTestResult { statistic: tau.clamp(-1.0, 1.0), p_value: 2.0 * normal_cdf(-excess.abs() / variance.sqrt()) }
 }
 
 /// Merge-sorts `values` and returns the number of inversions.
@@ -107,45 +109,48 @@ fn sort_counting_inversions(values: &mut [f64]) -> u64 {
 ///
 /// Both are NaN unless there are exactly two groups.
 pub fn kolmogorov_smirnov(groups: &BTreeMap<String, Vec<f64>>) -> HypothesisTestResult {
-    let mut both = groups.values();
-    let (Some(a), Some(b), None) = (both.next(), both.next(), both.next()) else { return UNDEFINED };
-    let mut all: Vec<(f64, bool)> = a.iter().map(|x| (*x, true)).chain(b.iter().map(|x| (*x, false))).collect();
-    all.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let mut samples = groups.values();
+    let (Some(a), Some(b), None) = (samples.next(), samples.next(), samples.next()) else { return UNDEFINED };
+    // Each value is tagged with whether it belongs to the first sample.
+    let mut pooled: Vec<(f64, bool)> = a.iter().map(|x| (*x, true)).chain(b.iter().map(|x| (*x, false))).collect();
+    pooled.sort_by(|a, b| a.0.total_cmp(&b.0));
     let (n, m) = (a.len() as f64, b.len() as f64);
-    let (mut below, mut distance) = ([0.0, 0.0], 0.0_f64);
-    for group in all.chunk_by(|a, b| a.0 == b.0) {
-        group.iter().for_each(|(_, first)| below[usize::from(!first)] += 1.0);
-        distance = distance.max((below[0] / n - below[1] / m).abs());
+    let (mut cumulative_counts, mut distance) = ([0.0, 0.0], 0.0_f64);
+    for group in pooled.chunk_by(|a, b| a.0 == b.0) {
+        group.iter().for_each(|(_, is_first_sample)| cumulative_counts[usize::from(!is_first_sample)] += 1.0);
+        distance = distance.max((cumulative_counts[0] / n - cumulative_counts[1] / m).abs());
     }
-    HypothesisTestResult { score: distance, p: kolmogorov_survival(distance * (n * m / (n + m)).sqrt()) }
+    HypothesisTestResult { statistic: distance, p_value: kolmogorov_survival(distance * (n * m / (n + m)).sqrt()) }
 }
 
-/// Runs the one-sample Kolmogorov-Smirnov test against a continuous distribution. `below` holds the value of its
+/// Runs the one-sample Kolmogorov-Smirnov test against a continuous distribution. `cdf_values` holds the value of its
 /// cumulative distribution function at each observation.
-pub fn kolmogorov_smirnov_fit(mut below: Vec<f64>) -> HypothesisTestResult {
-    if below.is_empty() {
+pub fn kolmogorov_smirnov_fit(mut cdf_values: Vec<f64>) -> HypothesisTestResult {
+    if cdf_values.is_empty() {
         return UNDEFINED;
     }
-    below.sort_by(f64::total_cmp);
-    let n = below.len() as f64;
-    let deviation = |(rank, share): (usize, &f64)| (share - rank as f64 / n).max((rank + 1) as f64 / n - share);
-    let distance = below.iter().enumerate().map(deviation).fold(0.0, f64::max);
-    HypothesisTestResult { score: distance, p: kolmogorov_survival(distance * n.sqrt()) }
+    cdf_values.sort_by(f64::total_cmp);
+    let n = cdf_values.len() as f64;
+    let deviation = |(rank, probability): (usize, &f64)| (probability - rank as f64 / n).max((rank + 1) as f64 / n - probability);
+    let distance = cdf_values.iter().enumerate().map(deviation).fold(0.0, f64::max);
+    HypothesisTestResult { statistic: distance, p_value: kolmogorov_survival(distance * n.sqrt()) }
 }
 
 /// Runs Pearson's chi-squared goodness-of-fit test on the (observed, expected) counts of each category. The expected
 /// counts are scaled to the observed total.
-pub fn chi_squared_fit(cells: &[(f64, f64)]) -> HypothesisTestResult {
-    let (rows, shares) = cells.iter().fold((0.0_f64, 0.0_f64), |(rows, shares), cell| (rows + cell.0, shares + cell.1));
-    let term = |&(observed, share): &(f64, f64)| {
-        let expected: f64 = share / shares * rows;
+pub fn chi_squared_fit(counts: &[(f64, f64)]) -> HypothesisTestResult {
+    let (observed_total, expected_total) = counts
+        .iter()
+        .fold((0.0_f64, 0.0_f64), |(observed_total, expected_total), cell| (observed_total + cell.0, expected_total + cell.1));
+    let term = |&(observed, unscaled_expected): &(f64, f64)| {
+        let expected: f64 = unscaled_expected / expected_total * observed_total;
         (observed - expected) * (observed - expected) / expected
     };
-    let score: f64 = cells.iter().map(term).sum();
-    if cells.len() < 2 || !score.is_finite() || cells.iter().any(|cell| cell.0 < 0.0 || cell.1 <= 0.0) {
+    let score: f64 = counts.iter().map(term).sum();
+    if counts.len() < 2 || !score.is_finite() || counts.iter().any(|cell| cell.0 < 0.0 || cell.1 <= 0.0) {
         return UNDEFINED;
     }
-    HypothesisTestResult { score, p: chi_squared_survival(score, (cells.len() - 1) as f64) }
+    HypothesisTestResult { statistic: score, p_value: chi_squared_survival(score, (counts.len() - 1) as f64) }
 }
 
 /// Returns the mutual information of two categorical columns in nats. The p-value comes from the G-test, whose
@@ -155,24 +160,25 @@ pub fn mutual_information(pairs: &[(String, String)]) -> HypothesisTestResult {
     let (TargetRelation::Table(rows), Some(score)) = (&relation, relation.mutual_information()) else { return UNDEFINED };
     let df = rows.len().saturating_sub(1) * rows.first().map_or(0, Vec::len).saturating_sub(1);
     HypothesisTestResult {
-        score,
-        p: if df == 0 { 1.0 } else { chi_squared_survival(2.0 * pairs.len() as f64 * score, df as f64) },
+        statistic: score,
+        p_value: if df == 0 { 1.0 } else { chi_squared_survival(2.0 * pairs.len() as f64 * score, df as f64) },
     }
 }
 
 /// Returns the F statistic and p-value of a one-way analysis of variance (ANOVA).
 pub fn anova(groups: &BTreeMap<String, Vec<f64>>) -> HypothesisTestResult {
-    let tally = |values: &Vec<f64>| values.iter().map(|x| WeightedMoments { weight: 1.0, mean: *x, deviation: 0.0 }).sum();
-    TargetRelation::ByClass(groups.values().map(tally).collect()).test()
+    let moments =
+        |values: &Vec<f64>| values.iter().map(|x| WeightedMoments { weight: 1.0, mean: *x, squared_deviations: 0.0 }).sum();
+    TargetRelation::ByClass(groups.values().map(moments).collect()).test()
 }
 
 /// Builds the contingency table of two categorical columns.
 pub fn contingency_table(pairs: &[(String, String)]) -> TargetRelation {
-    let index_categories = |of: fn(&(String, String)) -> &String| -> BTreeMap<&String, usize> {
-        let mut all: Vec<&String> = pairs.iter().map(of).collect();
-        all.sort_unstable();
-        all.dedup();
-        all.into_iter().zip(0..).collect()
+    let index_categories = |select_column: fn(&(String, String)) -> &String| -> BTreeMap<&String, usize> {
+        let mut categories: Vec<&String> = pairs.iter().map(select_column).collect();
+        categories.sort_unstable();
+        categories.dedup();
+        categories.into_iter().zip(0..).collect()
     };
     let (rows, columns) = (index_categories(|pair| &pair.0), index_categories(|pair| &pair.1));
     let mut counts = vec![vec![0; columns.len()]; rows.len()];
@@ -185,7 +191,7 @@ mod tests {
     use super::*;
 
     fn assert_close(found: HypothesisTestResult, score: f64, p: f64) {
-        assert!((found.score - score).abs() < 1e-12 && (found.p - p).abs() < 1e-9, "{found:?} is not {score} {p}");
+        assert!((found.statistic - score).abs() < 1e-12 && (found.p_value - p).abs() < 1e-9, "{found:?} is not {score} {p}");
     }
 
     #[test]
@@ -198,7 +204,7 @@ mod tests {
         assert_close(spearman(&pairs), 0.7733068422186772, 0.008698196002964701);
         assert_close(kendall(&pairs), 0.5542570966186618, 0.03392858144828782);
         let groups = BTreeMap::from([("a".to_owned(), X.to_vec()), ("b".to_owned(), Y[..7].to_vec())]);
-        assert!((kolmogorov_smirnov(&groups).score - 0.2571428571428571).abs() < 1e-15);
-        assert!(pearson(&[(1.0, 2.0)]).score.is_nan() && kolmogorov_smirnov(&BTreeMap::new()).p.is_nan());
+        assert!((kolmogorov_smirnov(&groups).statistic - 0.2571428571428571).abs() < 1e-15);
+        assert!(pearson(&[(1.0, 2.0)]).statistic.is_nan() && kolmogorov_smirnov(&BTreeMap::new()).p_value.is_nan());
     }
 }

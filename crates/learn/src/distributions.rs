@@ -82,11 +82,12 @@ pub fn incomplete_beta(a: f64, b: f64, x: f64) -> f64 {
     if x <= 0.0 || x >= 1.0 {
         return if x <= 0.0 { 0.0 } else { 1.0 };
     }
-    let front = exp(ln_gamma(a + b) - ln_gamma(a) - ln_gamma(b) + a * ln(x) + b * log1p(-x));
+    let prefactor = exp(ln_gamma(a + b) - ln_gamma(a) - ln_gamma(b) + a * ln(x) + b * log1p(-x));
+    // The continued fraction converges quickly only below this point. Above it, use I_x(a, b) = 1 − I_(1−x)(b, a).
     if x < (a + 1.0) / (a + b + 2.0) {
-        clamp_probability(front * beta_fraction(a, b, x) / a)
+        clamp_probability(prefactor * beta_fraction(a, b, x) / a)
     } else {
-        clamp_probability(1.0 - front * beta_fraction(b, a, 1.0 - x) / b)
+        clamp_probability(1.0 - prefactor * beta_fraction(b, a, 1.0 - x) / b)
     }
 }
 
@@ -216,9 +217,9 @@ pub fn normal_quantile(p: f64) -> f64 {
         1.421_511_758_316_446e-7,
         2.044_263_103_389_939_8e-15,
     ];
-    let ratio = |over: &[f64; 8], under: &[f64; 8], r: f64| {
+    let ratio = |numerator: &[f64; 8], denominator: &[f64; 8], r: f64| {
         let value = |c: &[f64; 8]| c.iter().rev().fold(0.0, |sum, c| sum * r + c);
-        value(over) / value(under)
+        value(numerator) / value(denominator)
     };
     if p.is_nan() || !(0.0..=1.0).contains(&p) {
         return f64::NAN;
@@ -242,6 +243,7 @@ pub fn kolmogorov_survival(x: f64) -> f64 {
     if x.is_nan() {
         return x;
     }
+    // The series converges slowly for small x, where the result is 1 to about 12 digits.
     if x < 0.2 {
         return 1.0;
     }

@@ -18,34 +18,34 @@ const LANES: usize = 8;
 /// rounding error gets a zero vector.
 pub fn eigendecompose(matrix: &SymmetricMatrix) -> Vec<(f64, Vec<f64>)> {
     let size = matrix.size();
-    let mut rows: Vec<Vec<f64>> = (0..size).map(|i| (0..size).map(|j| matrix.at(i, j)).collect()).collect();
+    let mut rows: Vec<Vec<f64>> = (0..size).map(|i| (0..size).map(|j| matrix.get(i, j)).collect()).collect();
     for _ in 0..MAX_SWEEPS {
         let mut rotated = false;
         for q in 1..size {
-            let (before, from) = rows.split_at_mut(q);
-            for p in before {
-                rotated |= rotate_rows(p, &mut from[0]);
+            let (earlier_rows, remaining_rows) = rows.split_at_mut(q);
+            for p in earlier_rows {
+                rotated |= rotate_rows(p, &mut remaining_rows[0]);
             }
         }
         if !rotated {
             break;
         }
     }
-    let mut out: Vec<(f64, Vec<f64>)> = rows.into_iter().map(|row| (dot(&row, &row).sqrt(), row)).collect();
+    let mut eigenpairs: Vec<(f64, Vec<f64>)> = rows.into_iter().map(|row| (dot(&row, &row).sqrt(), row)).collect();
     // The sort is stable, so equal eigenvalues keep their order.
-    out.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let noise = out.first().map_or(0.0, |first| first.0) * size as f64 * f64::EPSILON;
-    for (value, vector) in &mut out {
+    eigenpairs.sort_by(|a, b| b.0.total_cmp(&a.0));
+    let zero_tolerance = eigenpairs.first().map_or(0.0, |first| first.0) * size as f64 * f64::EPSILON;
+    for (value, vector) in &mut eigenpairs {
         let mut largest = 0.0_f64;
         for x in vector.iter() {
             if x.abs() > largest.abs() {
                 largest = *x;
             }
         }
-        let factor = if *value > noise { largest.signum() / *value } else { 0.0 };
+        let factor = if *value > zero_tolerance { largest.signum() / *value } else { 0.0 };
         vector.iter_mut().for_each(|x| *x *= factor);
     }
-    out
+    eigenpairs
 }
 
 /// Applies a Jacobi rotation that makes two rows orthogonal. Returns false if they already were.
@@ -107,7 +107,7 @@ mod tests {
                 assert!((transformed - value * x).abs() < 1e-11 * found[0].0, "{transformed} is not {value} · {x}");
             }
         }
-        let trace: f64 = (0..12).map(|i| matrix.at(i, i)).sum();
+        let trace: f64 = (0..12).map(|i| matrix.get(i, i)).sum();
         assert!((found.iter().map(|(value, _)| value).sum::<f64>() - trace).abs() < 1e-10 * trace);
         assert!(found[11].0 < 1e-10 * found[0].0, "{}", found[11].0);
     }

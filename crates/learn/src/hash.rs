@@ -131,9 +131,9 @@ impl ValueHasher {
 
     #[inline]
     fn append_word(&mut self, tag: u8, bytes: [u8; 8]) {
-        let mut all = [tag; 9];
-        all[1..].copy_from_slice(&bytes);
-        self.buffer.extend_from_slice(&all);
+        let mut tagged_bytes = [tag; 9];
+        tagged_bytes[1..].copy_from_slice(&bytes);
+        self.buffer.extend_from_slice(&tagged_bytes);
     }
 }
 
@@ -141,7 +141,8 @@ impl ValueHasher {
 #[derive(Debug, Clone)]
 pub struct FileRowIds {
     hasher: ValueHasher,
-    prefix: usize,
+    /// The length of the bytes that all rows of the file share.
+    prefix_len: usize,
 }
 
 impl FileRowIds {
@@ -151,12 +152,12 @@ impl FileRowIds {
         hasher.bytes(table.as_bytes());
         hasher.bytes(relative_path.as_bytes());
         let prefix = hasher.buffer.len();
-        Self { hasher, prefix }
+        Self { hasher, prefix_len: prefix }
     }
 
     /// Returns the id of the row with the given 0-based position in the file.
     pub fn row_id(&mut self, row_number: u64) -> u128 {
-        self.hasher.buffer.truncate(self.prefix);
+        self.hasher.buffer.truncate(self.prefix_len);
         self.hasher.buffer.extend_from_slice(&row_number.to_le_bytes());
         xxh3_128(&self.hasher.buffer)
     }
@@ -171,6 +172,7 @@ pub fn physical_row_id(table: &str, relative_path: &str, row_number: u64) -> u12
 /// Returns the id of a materialized row when no key is declared. It hashes the content hash and `occurrence`, the
 /// number of identical rows that precede this one.
 pub fn content_row_id(content_hash: u128, occurrence: u64) -> u128 {
+    // The layout is one tag byte, the 16-byte hash and the 8-byte occurrence.
     let mut bytes = [tag::CONTENT_ROW; 25];
     bytes[1..17].copy_from_slice(&content_hash.to_le_bytes());
     bytes[17..].copy_from_slice(&occurrence.to_le_bytes());
@@ -191,28 +193,29 @@ pub fn salted_bits(row_id: u128, purpose: &str, seed: u64) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RandomSplit {
     stream: RandomStream,
-    test: u128,
-    validation: u128,
+    test_end: u128,
+    validation_end: u128,
 }
 
 impl RandomSplit {
     /// Creates a split. The fractions must be in [0, 1] and sum to at most 1, which job validation checks.
     pub fn new(seed: u64, test: f64, validation: f64) -> Self {
-        const RANGE: f64 = 18_446_744_073_709_551_616.0;
+        const TWO_POW_64: f64 = 18_446_744_073_709_551_616.0;
         // The product with a power of two is exact and the cast takes the floor (and a NaN as 0).
-        let (test, validation) = ((test * RANGE) as u128, (validation * RANGE) as u128);
-        Self { stream: RandomStream::new(seed, "split", 0, 0), test, validation: test.saturating_add(validation) }
+        let (test, validation) = ((test * TWO_POW_64) as u128, (validation * TWO_POW_64) as u128);
+        Self { stream: RandomStream::new(seed, "split", 0, 0), test_end: test, validation_end: test.saturating_add(validation) }
     }
 
     /// Returns the data split that a row belongs to.
-    pub fn segment(&self, row_id: u128) -> DataSplit {
-        if self.validation == 0 {
+    pub fn split_of(&self, row_id: u128) -> DataSplit {
+        // No rows are held out, so skip the hashing.
+        if self.validation_end == 0 {
             return DataSplit::Train;
         }
         let bits = u128::from(self.stream.bits(row_id));
-        if bits < self.test {
+        if bits < self.test_end {
             DataSplit::Test
-        } else if bits < self.validation {
+        } else if bits < self.validation_end {
             DataSplit::Validation
         } else {
             DataSplit::Train
@@ -275,6 +278,6 @@ impl FoldAssignment {
 }
 
 /// Returns the data split of a row in a [`RandomSplit`]. For many rows, create the split once instead.
-pub fn segment_of(row_id: u128, seed: u64, test: f64, validation: f64) -> DataSplit {
-    RandomSplit::new(seed, test, validation).segment(row_id)
+pub fn data_split_of(row_id: u128, seed: u64, test: f64, validation: f64) -> DataSplit {
+    RandomSplit::new(seed, test, validation).split_of(row_id)
 }

@@ -39,6 +39,7 @@ impl Bucket {
     /// Returns a well-mixed hash of the key, which determines where probing starts.
     #[inline]
     fn probe_start(self) -> usize {
+        // The constants are those of MurmurHash3's 64-bit finalizer.
         let mixed = (self.key ^ (self.key >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
         ((mixed ^ (mixed >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53) >> 32) as usize
     }
@@ -76,11 +77,12 @@ impl StringInterner {
 
     /// Assigns the next code to a string, even if it already has one.
     pub fn push(&mut self, text: &[u8]) -> u32 {
+        // Keep the load factor at or below one half.
         if self.ends.len() * 2 > self.buckets.len() {
             self.grow();
         }
-        let (at, code) = (self.find_bucket(text), (self.ends.len() - 1) as u32);
-        self.buckets[at] = Bucket::new(text, code);
+        let (bucket_index, code) = (self.find_bucket(text), (self.ends.len() - 1) as u32);
+        self.buckets[bucket_index] = Bucket::new(text, code);
         self.bytes.extend_from_slice(text);
         self.ends.push(self.bytes.len());
         code
@@ -98,28 +100,28 @@ impl StringInterner {
     /// Returns all codes, sorted by the bytes of their strings.
     pub fn sorted_codes(&self) -> Vec<u32> {
         // Sort by the first eight bytes, and compare full strings only to break ties.
-        let prefix = |text: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)));
+        let prefix = |text: &[u8]| u64::from_be_bytes(std::array::from_fn(|i| text.get(i).copied().unwrap_or(0)));
         let codes = 0..(self.ends.len() - 1) as u32;
-        let mut order: Vec<(u64, u32)> = codes.map(|code| (prefix(self.text(code)), code)).collect();
-        order.sort_unstable_by_key(|(prefix, _)| *prefix);
-        for ties in order.chunk_by_mut(|a, b| a.0 == b.0) {
+        let mut keyed_codes: Vec<(u64, u32)> = codes.map(|code| (prefix(self.text(code)), code)).collect();
+        keyed_codes.sort_unstable_by_key(|(prefix, _)| *prefix);
+        for ties in keyed_codes.chunk_by_mut(|a, b| a.0 == b.0) {
             ties.sort_unstable_by_key(|(_, code)| self.text(*code));
         }
-        order.into_iter().map(|(_, code)| code).collect()
+        keyed_codes.into_iter().map(|(_, code)| code).collect()
     }
 
     /// Returns the index of the bucket that holds a string, or of the empty bucket where it would be inserted.
     #[inline]
     fn find_bucket(&self, text: &[u8]) -> usize {
-        let (wanted, mask) = (Bucket::new(text, EMPTY_CODE), self.buckets.len() - 1);
-        let mut at = wanted.probe_start() & mask;
+        let (probe, mask) = (Bucket::new(text, EMPTY_CODE), self.buckets.len() - 1);
+        let mut index = probe.probe_start() & mask;
         loop {
-            let Bucket { key, length, code } = self.buckets[at];
-            let key_matches = key == wanted.key && length == wanted.length;
+            let Bucket { key, length, code } = self.buckets[index];
+            let key_matches = key == probe.key && length == probe.length;
             if code == EMPTY_CODE || (key_matches && (text.len() <= MAX_INLINE_BYTES || self.text(code) == text)) {
-                return at;
+                return index;
             }
-            at = (at + 1) & mask;
+            index = (index + 1) & mask;
         }
     }
 
@@ -127,11 +129,11 @@ impl StringInterner {
         let mut buckets = vec![Bucket::EMPTY; self.buckets.len() * 2];
         let mask = buckets.len() - 1;
         for bucket in self.buckets.iter().filter(|bucket| bucket.code != EMPTY_CODE) {
-            let mut at = bucket.probe_start() & mask;
-            while buckets[at].code != EMPTY_CODE {
-                at = (at + 1) & mask;
+            let mut index = bucket.probe_start() & mask;
+            while buckets[index].code != EMPTY_CODE {
+                index = (index + 1) & mask;
             }
-            buckets[at] = *bucket;
+            buckets[index] = *bucket;
         }
         self.buckets = buckets;
     }

@@ -29,13 +29,15 @@ impl SymmetricMatrix {
         self.size
     }
 
+    /// Returns the position of element (i, j) in `packed`.
     fn index(&self, i: usize, j: usize) -> usize {
         let (i, j) = (i.min(j), i.max(j));
+        // The rows before row i hold size + (size − 1) + … + (size − i + 1) elements.
         i * (2 * self.size - i + 1) / 2 + (j - i)
     }
 
     /// Returns element (i, j).
-    pub fn at(&self, i: usize, j: usize) -> f64 {
+    pub fn get(&self, i: usize, j: usize) -> f64 {
         self.packed[self.index(i, j)]
     }
 
@@ -46,8 +48,8 @@ impl SymmetricMatrix {
 
     /// Adds `value` to diagonal element `i`.
     pub fn add_diagonal(&mut self, i: usize, value: f64) {
-        let at = self.index(i, i);
-        self.packed[at] += value;
+        let position = self.index(i, i);
+        self.packed[position] += value;
     }
 
     /// Adds the rank-one update factor · x xᵀ.
@@ -66,16 +68,16 @@ impl SymmetricMatrix {
         SymmetricMatrix { size: self.size - 1, packed: self.packed[self.size..].to_vec() }
     }
 
-    /// Returns the submatrix of the rows and columns in `keep`, in that order.
-    pub fn select(&self, keep: &[usize]) -> SymmetricMatrix {
-        let rows = keep.iter().enumerate();
-        let packed = rows.flat_map(|(a, &i)| keep[a..].iter().map(move |&j| self.at(i, j))).collect();
-        SymmetricMatrix { size: keep.len(), packed }
+    /// Returns the submatrix of the rows and columns in `indices`, in that order.
+    pub fn select(&self, indices: &[usize]) -> SymmetricMatrix {
+        let rows = indices.iter().enumerate();
+        let packed = rows.flat_map(|(a, &i)| indices[a..].iter().map(move |&j| self.get(i, j))).collect();
+        SymmetricMatrix { size: indices.len(), packed }
     }
 
     /// Returns the matrix-vector product A · x.
     pub fn multiply_vector(&self, x: &[f64]) -> Vec<f64> {
-        (0..self.size).map(|i| (0..self.size).fold(0.0, |sum, j| sum + self.at(i, j) * x[j])).collect()
+        (0..self.size).map(|i| (0..self.size).fold(0.0, |sum, j| sum + self.get(i, j) * x[j])).collect()
     }
 
     /// Returns b − A · x, accumulated in double-double arithmetic and rounded once.
@@ -83,7 +85,7 @@ impl SymmetricMatrix {
         let row = |i: usize| {
             let (mut high, mut low) = (b[i], 0.0);
             for (j, x) in x.iter().enumerate() {
-                let (p, p_low) = two_product(-self.at(i, j), *x);
+                let (p, p_low) = two_product(-self.get(i, j), *x);
                 let (s, s_low) = two_sum(high, p);
                 high = s;
                 low += s_low + p_low;
@@ -119,11 +121,11 @@ impl CholeskyFactorization {
             for j in 0..i {
                 if !dependent[j] {
                     let (row_i, row_j) = (&lower[i * n..i * n + j], &lower[j * n..j * n + j]);
-                    let sum = row_i.iter().zip(row_j).fold(matrix.at(i, j), |sum, (a, b)| sum - a * b);
+                    let sum = row_i.iter().zip(row_j).fold(matrix.get(i, j), |sum, (a, b)| sum - a * b);
                     lower[i * n + j] = sum / lower[j * n + j];
                 }
             }
-            let diagonal = matrix.at(i, i);
+            let diagonal = matrix.get(i, i);
             let pivot = lower[i * n..i * n + i].iter().fold(diagonal, |sum, a| sum - a * a);
             if diagonal > 0.0 && pivot > tolerance(i) * diagonal {
                 lower[i * n + i] = pivot.sqrt();
@@ -206,7 +208,7 @@ mod tests {
     #[test]
     fn selection_keeps_elements() {
         let a = SymmetricMatrix::new(3, vec![1.0, 2.0, 3.0, 4.0, 5.0, 6.0]);
-        assert_eq!(a.at(2, 1), 5.0);
+        assert_eq!(a.get(2, 1), 5.0);
         assert_eq!(a.select(&[0, 2]), SymmetricMatrix::new(2, vec![1.0, 3.0, 6.0]));
         assert_eq!(a.without_first(), SymmetricMatrix::new(2, vec![4.0, 5.0, 6.0]));
     }

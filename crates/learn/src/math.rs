@@ -38,7 +38,9 @@ const LOG2_E: f64 = std::f64::consts::LOG2_E;
 const ROUND: f64 = 6_755_399_441_055_744.0;
 /// Bits of sqrt(1/2): mantissas are brought to [sqrt(1/2), sqrt(2)).
 const SQRT_HALF_BITS: u64 = 0x3fe6_a09e_667f_3bcd;
+/// The bits of 1.0.
 const ONE_BITS: u64 = 0x3ff0_0000_0000_0000;
+/// The mask of the 52 mantissa bits.
 const MANTISSA: u64 = 0x000f_ffff_ffff_ffff;
 /// The bits of 2^52. Combining them with a small integer `n` by bitwise OR gives 2^52 + n.
 const TWO52_BITS: u64 = 0x4330_0000_0000_0000;
@@ -91,6 +93,7 @@ pub fn exp(x: f64) -> f64 {
 /// Returns e^(x + low), where |low| is much smaller than |x|.
 #[inline(always)]
 fn exp_sum(x: f64, low: f64) -> f64 {
+    // Clamp just beyond the overflow and underflow thresholds, so that the exponent stays in range for `exp2_int`.
     let x = select(x > 710.0, 710.0, x);
     let x = select(x < -746.0, -746.0, x);
     let (n, hi, lo) = reduce_ln2(x);
@@ -104,19 +107,23 @@ fn exp_sum(x: f64, low: f64) -> f64 {
 /// e^x − 1, accurate near 0.
 #[inline(always)]
 pub fn expm1(x: f64) -> f64 {
+    // Below −60 the result rounds to −1, and above 50 subtracting 1 has no effect.
     let clamped = select(x < -60.0, -60.0, select(x > 50.0, 50.0, x));
     let (n, hi, lo) = reduce_ln2(clamped);
     let q = hi + (exp_tail(hi - lo) - lo);
     let scale = exp2_int(n);
-    let near = scale * q + (scale - 1.0);
-    let y = select(x > 50.0, exp(x), near);
+    let reduced_result = scale * q + (scale - 1.0);
+    let y = select(x > 50.0, exp(x), reduced_result);
+    // Preserve the sign of zero.
     select(x == 0.0, x, y)
 }
 
 /// Returns (k, m) such that x = 2^k · m with m in [sqrt(1/2), sqrt(2)). `x` must be positive and normal.
 #[inline(always)]
 fn split_exponent(x: f64) -> (f64, f64) {
+    // The offset carries into the exponent exactly when the mantissa is at least sqrt(2).
     let shifted = x.to_bits().wrapping_add(ONE_BITS - SQRT_HALF_BITS);
+    // Convert the exponent field to `f64` without an integer conversion, and remove the bias.
     let k = f64::from_bits(TWO52_BITS | (shifted >> 52)) - (TWO52 + 1023.0);
     (k, f64::from_bits((shifted & MANTISSA) + SQRT_HALF_BITS))
 }
@@ -137,13 +144,13 @@ fn log_tail(s: f64) -> f64 {
 /// Returns the natural logarithm: −inf at 0, and NaN for negative arguments.
 #[inline(always)]
 pub fn ln(x: f64) -> f64 {
-    let tiny = x < f64::MIN_POSITIVE;
-    let (k, m) = split_exponent(select(tiny, x * TWO54, x));
-    let k = k - select(tiny, 54.0, 0.0);
+    let is_subnormal = x < f64::MIN_POSITIVE;
+    let (k, m) = split_exponent(select(is_subnormal, x * TWO54, x));
+    let k = k - select(is_subnormal, 54.0, 0.0);
     let f = m - 1.0;
     let s = f / (2.0 + f);
-    let half = 0.5 * f * f;
-    let y = k * LN2_HI - ((half - (s * (half + log_tail(s)) + k * LN2_LO)) - f);
+    let half_f_squared = 0.5 * f * f;
+    let y = k * LN2_HI - ((half_f_squared - (s * (half_f_squared + log_tail(s)) + k * LN2_LO)) - f);
     let y = select(x == f64::INFINITY, x, y);
     let y = select(x == 0.0, f64::NEG_INFINITY, y);
     select(x >= 0.0, y, f64::NAN)
@@ -155,14 +162,15 @@ pub fn log1p(x: f64) -> f64 {
     let u = 1.0 + x;
     let (k, m) = split_exponent(u);
     // Correct the logarithm for the rounding error of 1 + x.
-    let lost = select(k >= 2.0, 1.0 - (u - x), x - (u - 1.0)) / u;
-    let near = x > -0.292_893_218_813_452_37 && x < 0.414_213_562_373_095_03;
-    let k = select(near, 0.0, k);
-    let f = select(near, x, m - 1.0);
-    let c = select(near, 0.0, lost);
+    let rounding_error = select(k >= 2.0, 1.0 - (u - x), x - (u - 1.0)) / u;
+    // If 1 + x is already between sqrt(1/2) and sqrt(2), use x itself, which has no rounding error.
+    let is_near_zero = x > -0.292_893_218_813_452_37 && x < 0.414_213_562_373_095_03;
+    let k = select(is_near_zero, 0.0, k);
+    let f = select(is_near_zero, x, m - 1.0);
+    let c = select(is_near_zero, 0.0, rounding_error);
     let s = f / (2.0 + f);
-    let half = 0.5 * f * f;
-    let y = k * LN2_HI - ((half - (s * (half + log_tail(s)) + (k * LN2_LO + c))) - f);
+    let half_f_squared = 0.5 * f * f;
+    let y = k * LN2_HI - ((half_f_squared - (s * (half_f_squared + log_tail(s)) + (k * LN2_LO + c))) - f);
     let y = select(x == f64::INFINITY, x, y);
     let y = select(x == -1.0, f64::NEG_INFINITY, y);
     let y = select(x == 0.0, x, y);
@@ -246,16 +254,16 @@ pub(crate) fn logistic(s: f64) -> LogisticTerms {
     let r = (x - n * LN2_HI) - n * LN2_LO;
     let e = (1.0 + (r + (r * r) * polynomial(&EXP_FIT, r))) * f64::from_bits(biased.to_bits() << 52);
     // ln(1 + e) = 2 atanh t with t = e / (2 + e) <= 1/3; 1 / (1 + e) and t share the division.
-    let (one, two) = (1.0 + e, 2.0 + e);
-    let inverse = 1.0 / (one * two);
-    let near = two * inverse;
-    let t = (one * inverse) * e;
+    let (one_plus_e, two_plus_e) = (1.0 + e, 2.0 + e);
+    let inverse = 1.0 / (one_plus_e * two_plus_e);
+    let sigmoid_abs = two_plus_e * inverse;
+    let t = (one_plus_e * inverse) * e;
     let z = t * t;
-    let tail = t * (2.0 + z * polynomial(&LOG_FIT, z));
+    let log1p_e = t * (2.0 + z * polynomial(&LOG_FIT, z));
     LogisticTerms {
-        sigmoid: near * select(s >= 0.0, 1.0, e),
-        derivative: (e * near) * near,
-        softplus: select(s > 0.0, s, 0.0) + tail,
+        sigmoid: sigmoid_abs * select(s >= 0.0, 1.0, e),
+        derivative: (e * sigmoid_abs) * sigmoid_abs,
+        softplus: select(s > 0.0, s, 0.0) + log1p_e,
     }
 }
 
@@ -271,6 +279,7 @@ pub(crate) fn two_sum(a: f64, b: f64) -> (f64, f64) {
 #[inline(always)]
 pub(crate) fn two_product(a: f64, b: f64) -> (f64, f64) {
     let split_halves = |x: f64| {
+        // Multiplying by 2^27 + 1 splits x into two halves whose products are exact (Veltkamp's split).
         let c = 134_217_729.0 * x;
         let high = c - (c - x);
         (high, x - high)
@@ -283,9 +292,9 @@ pub(crate) fn two_product(a: f64, b: f64) -> (f64, f64) {
 /// Writes x as 2^k · m, and returns k and the double-double ln m, with a relative error of about 2^-68. `x` must be
 /// positive and finite.
 fn ln_parts(x: f64) -> (f64, f64, f64) {
-    let tiny = x < f64::MIN_POSITIVE;
-    let (k, m) = split_exponent(select(tiny, x * TWO54, x));
-    let k = k - select(tiny, 54.0, 0.0);
+    let is_subnormal = x < f64::MIN_POSITIVE;
+    let (k, m) = split_exponent(select(is_subnormal, x * TWO54, x));
+    let k = k - select(is_subnormal, 54.0, 0.0);
     // s = (m − 1) / (m + 1) as (s, t).
     let f = m - 1.0;
     let (d, d_low) = two_sum(m, 1.0);
@@ -295,11 +304,12 @@ fn ln_parts(x: f64) -> (f64, f64, f64) {
     // ln m = 2s + s·z·(2/3 + z·(2/5 + …)), z = s²; the first term of the tail in double-double.
     let (z, z_low) = two_product(s, s);
     let z_low = z_low + 2.0 * s * t;
-    let mut rest = 2.0 / 27.0;
-    for odd in [25.0, 23.0, 21.0, 19.0, 17.0, 15.0, 13.0, 11.0, 9.0, 7.0, 5.0] {
-        rest = 2.0 / odd + z * rest;
+    let mut series_tail = 2.0 / 27.0;
+    for denominator in [25.0, 23.0, 21.0, 19.0, 17.0, 15.0, 13.0, 11.0, 9.0, 7.0, 5.0] {
+        series_tail = 2.0 / denominator + z * series_tail;
     }
-    let (a, a_low) = two_sum(2.0 / 3.0, z * rest);
+    let (a, a_low) = two_sum(2.0 / 3.0, z * series_tail);
+    // Add the error of rounding 2/3 to `f64`.
     let a_low = a_low + 3.700_743_415_417_188e-17;
     let (b, b_low) = two_product(z, a);
     let b_low = b_low + (z * a_low + z_low * a);
@@ -323,6 +333,7 @@ fn ln_double(x: f64) -> (f64, f64) {
 /// Returns whether `y` is an integer, and whether it is an odd integer.
 fn parity(y: f64) -> (bool, bool) {
     let is_integer = y.floor() == y && y.is_finite();
+    // Every `f64` of magnitude 2^53 or more is even.
     (is_integer, is_integer && y.abs() < 2.0 * TWO52 && (y.abs() * 0.5).floor() * 2.0 != y.abs())
 }
 
@@ -335,9 +346,9 @@ pub fn pow(x: f64, y: f64) -> f64 {
     if x.is_nan() || y.is_nan() {
         return f64::NAN;
     }
-    let (is_integer, odd) = parity(y);
+    let (is_integer, is_odd) = parity(y);
     let base = x.abs();
-    let sign = if x.is_sign_negative() && odd { -1.0 } else { 1.0 };
+    let sign = if x.is_sign_negative() && is_odd { -1.0 } else { 1.0 };
     if y.is_infinite() {
         return if base == 1.0 {
             1.0
@@ -361,9 +372,10 @@ pub fn pow(x: f64, y: f64) -> f64 {
     let y = y.clamp(-limit, limit);
     let (high, low) = ln_double(base);
     let (p, p_low) = two_product(y, high);
-    let rest = p_low + y * low;
-    let rest = if p.abs() < 800.0 { rest } else { 0.0 };
-    sign * exp_sum(p, rest)
+    let exponent_low = p_low + y * low;
+    // A larger exponent overflows or underflows anyway, and its low part may be too large for `exp_sum`.
+    let exponent_low = if p.abs() < 800.0 { exponent_low } else { 0.0 };
+    sign * exp_sum(p, exponent_low)
 }
 
 #[cfg(test)]
@@ -392,8 +404,8 @@ mod tests {
             .collect()
     }
 
-    fn max_ulp_error(low: f64, high: f64, ours: impl Fn(f64) -> f64, theirs: impl Fn(f64) -> f64) -> f64 {
-        points(low, high).into_iter().map(|x| ulps(ours(x), theirs(x))).fold(0.0, f64::max)
+    fn max_ulp_error(low: f64, high: f64, function: impl Fn(f64) -> f64, reference: impl Fn(f64) -> f64) -> f64 {
+        points(low, high).into_iter().map(|x| ulps(function(x), reference(x))).fold(0.0, f64::max)
     }
 
     #[test]
@@ -433,19 +445,19 @@ mod tests {
     fn special_values_match_std() {
         let values = [0.0, -0.0, 1.0, -1.0, 0.5, -0.5, 2.0, -2.0, 3.0, -3.0, 1e300, -1e300, 1e-320, -1e-320];
         let values = [&values[..], &[f64::INFINITY, f64::NEG_INFINITY, f64::NAN, f64::MAX, 9_007_199_254_740_993.0]].concat();
-        let same = |ours: f64, theirs: f64, what: String| {
+        let assert_close = |actual: f64, expected: f64, label: String| {
             assert!(
-                ulps(ours, theirs) <= 1.0 && (theirs.is_nan() || ours.is_sign_negative() == theirs.is_sign_negative()),
-                "{what}: {ours} {theirs}"
+                ulps(actual, expected) <= 1.0 && (expected.is_nan() || actual.is_sign_negative() == expected.is_sign_negative()),
+                "{label}: {actual} {expected}"
             );
         };
         for &x in &values {
-            same(exp(x), x.exp(), format!("exp {x}"));
-            same(expm1(x), x.exp_m1(), format!("expm1 {x}"));
-            same(ln(x), x.ln(), format!("ln {x}"));
-            same(log1p(x), x.ln_1p(), format!("log1p {x}"));
+            assert_close(exp(x), x.exp(), format!("exp {x}"));
+            assert_close(expm1(x), x.exp_m1(), format!("expm1 {x}"));
+            assert_close(ln(x), x.ln(), format!("ln {x}"));
+            assert_close(log1p(x), x.ln_1p(), format!("log1p {x}"));
             for &y in &values {
-                same(pow(x, y), x.powf(y), format!("pow {x} {y}"));
+                assert_close(pow(x, y), x.powf(y), format!("pow {x} {y}"));
             }
         }
     }
@@ -458,10 +470,10 @@ mod tests {
             let derivative = |s: f64| sigmoid(s) * sigmoid(-s);
             assert!(max_ulp_error(low, high, |s| logistic(s).derivative, derivative) <= 6.0, "{low}..{high}");
         }
-        let far = logistic(f64::INFINITY);
-        assert!(far.sigmoid == 1.0 && far.derivative < 1e-300 && far.softplus == f64::INFINITY);
-        let far = logistic(f64::NEG_INFINITY);
-        assert!(far.sigmoid < 1e-300 && far.derivative < 1e-300 && far.softplus < 1e-300);
+        let terms = logistic(f64::INFINITY);
+        assert!(terms.sigmoid == 1.0 && terms.derivative < 1e-300 && terms.softplus == f64::INFINITY);
+        let terms = logistic(f64::NEG_INFINITY);
+        assert!(terms.sigmoid < 1e-300 && terms.derivative < 1e-300 && terms.softplus < 1e-300);
         let nan = logistic(f64::NAN);
         assert!(nan.sigmoid.is_nan() && nan.derivative.is_nan() && nan.softplus.is_nan());
         assert_eq!(logistic(0.0).sigmoid, 0.5);

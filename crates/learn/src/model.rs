@@ -88,7 +88,7 @@ pub trait ModelKind {
 
     /// Creates a scorer for shards of the schema that the model was checked against. Work that is the same for all rows
     /// is done once, here.
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer>;
+    fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer>;
 
     /// Returns the intercept and the coefficients by feature name, on the original scale of the columns, or `None` if
     /// the model has none. They are for display only; scoring does not use them.
@@ -155,7 +155,8 @@ pub struct FitResult {
     pub warnings: Vec<String>,
     /// For linear models, the mean contribution of each feature to each score. See [`crate::explain::linear`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub expected: Vec<f64>,
+    #[serde(rename = "expected")]
+    pub mean_contributions: Vec<f64>,
 }
 
 impl Model {
@@ -167,7 +168,7 @@ impl Model {
     /// Returns the model as it was trained, without calibration, threshold or target transform.
     pub fn base_model(&self) -> &Model {
         match self {
-            Model::Decided(decided) => &decided.model,
+            Model::Decided(wrapper) => &wrapper.model,
             Model::Transformed(transformed) => &transformed.model,
             model => model,
         }
@@ -175,7 +176,7 @@ impl Model {
 
     /// Returns the probability from which a binary classifier predicts the positive class.
     pub fn decision_threshold(&self) -> f64 {
-        if let Model::Decided(decided) = self { decided.threshold } else { DEFAULT_THRESHOLD }
+        if let Model::Decided(wrapper) = self { wrapper.threshold } else { DEFAULT_THRESHOLD }
     }
 
     /// Returns the number of predicted values per row: one, a probability per class, or a cluster and a distance.
@@ -284,7 +285,7 @@ fn write_canonical(value: &Value, out: &mut String) {
             }
             out.push('}');
         }
-        plain => out.push_str(&plain.to_string()),
+        scalar => out.push_str(&scalar.to_string()),
     }
 }
 

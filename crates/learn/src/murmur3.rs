@@ -13,7 +13,7 @@ pub struct Murmur3Prefix {
     /// The hash of the complete four-byte words.
     hash: u32,
     /// The remaining bytes, fewer than four.
-    rest: u32,
+    pending: u32,
     length: usize,
 }
 
@@ -23,46 +23,49 @@ impl Murmur3Prefix {
         Self::empty(0).append(bytes)
     }
 
-    /// Returns the hash bucket and sign of the name that consists of this prefix followed by `end`.
+    /// Returns the hash bucket and sign of the name that consists of this prefix followed by `suffix`.
     #[inline]
-    pub fn bucket(self, end: &[u8], buckets: u32) -> (u32, f32) {
-        let hash = self.append(end).finish() as i32;
+    pub fn bucket(self, suffix: &[u8], buckets: u32) -> (u32, f32) {
+        let hash = self.append(suffix).finish() as i32;
         // Use a table lookup, because a branch would be mispredicted half of the time.
         (hash.unsigned_abs() % buckets, [1.0, -1.0][usize::from(hash < 0)])
     }
 
     fn empty(seed: u32) -> Self {
-        Self { hash: seed, rest: 0, length: 0 }
+        Self { hash: seed, pending: 0, length: 0 }
     }
 
     #[inline]
     fn append(self, bytes: &[u8]) -> Self {
         let mix = |hash: u32, word: u32| (hash ^ scramble(word)).rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
-        let (mut hash, mut rest, pending_bytes) = (self.hash, u64::from(self.rest), self.length % 4);
+        // `pending` is a 64-bit buffer: new bytes go above the leftover ones, and each complete low word is mixed in.
+        let (mut hash, mut pending, pending_bytes) = (self.hash, u64::from(self.pending), self.length % 4);
         let (words, tail) = bytes.as_chunks::<4>();
         for word in words {
-            rest |= u64::from(u32::from_le_bytes(*word)) << (8 * pending_bytes);
-            (hash, rest) = (mix(hash, rest as u32), rest >> 32);
+            pending |= u64::from(u32::from_le_bytes(*word)) << (8 * pending_bytes);
+            (hash, pending) = (mix(hash, pending as u32), pending >> 32);
         }
-        rest |= tail.iter().rev().fold(0_u64, |word, byte| (word << 8) | u64::from(*byte)) << (8 * pending_bytes);
+        pending |= tail.iter().rev().fold(0_u64, |word, byte| (word << 8) | u64::from(*byte)) << (8 * pending_bytes);
         if pending_bytes + tail.len() >= 4 {
-            (hash, rest) = (mix(hash, rest as u32), rest >> 32);
+            (hash, pending) = (mix(hash, pending as u32), pending >> 32);
         }
-        Self { hash, rest: rest as u32, length: self.length + bytes.len() }
+        Self { hash, pending: pending as u32, length: self.length + bytes.len() }
     }
 
     #[inline]
     fn finish(self) -> u32 {
         // No special case is needed for an empty remainder, because 0 scrambles to 0.
-        finalize(self.hash ^ scramble(self.rest) ^ self.length as u32)
+        finalize(self.hash ^ scramble(self.pending) ^ self.length as u32)
     }
 }
 
+/// Applies MurmurHash3's multiply-rotate-multiply step to one word.
 #[inline]
 fn scramble(word: u32) -> u32 {
     word.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593)
 }
 
+/// Applies MurmurHash3's final avalanche step (`fmix32`).
 #[inline]
 fn finalize(mut hash: u32) -> u32 {
     hash ^= hash >> 16;

@@ -21,6 +21,7 @@ pub fn bytes(n: u64) -> String {
     }
     let mut value = n as f64 / 1_024.0;
     let mut unit = 0;
+    // Switch to the next unit as soon as the value would be rounded to 1024.0.
     while value >= 1_023.95 && unit + 1 < UNITS.len() {
         value /= 1_024.0;
         unit += 1;
@@ -29,12 +30,13 @@ pub fn bytes(n: u64) -> String {
 }
 
 /// Formats a fraction as a percentage with about two significant digits: `0.32 %`, `3.0 %`, `47 %`.
-pub fn percent(share: f64) -> String {
-    let p = share * 100.0;
-    match p.abs() {
-        a if a == 0.0 || a >= 9.95 => format!("{p:.0} %"),
-        a if a >= 0.995 => format!("{p:.1} %"),
-        a if a >= 0.01 => format!("{p:.2} %"),
-        _ => format!("{p:.4} %"),
+pub fn percent(fraction: f64) -> String {
+    let percentage = fraction * 100.0;
+    // The thresholds are the points at which rounding would add a digit.
+    match percentage.abs() {
+        a if a == 0.0 || a >= 9.95 => format!("{percentage:.0} %"),
+        a if a >= 0.995 => format!("{percentage:.1} %"),
+        a if a >= 0.01 => format!("{percentage:.2} %"),
+        _ => format!("{percentage:.4} %"),
     }
 }

@@ -59,12 +59,13 @@ impl ParameterRange {
             ParameterRange::Number(Included(min), Included(max)) => format!("a number from {min} to {max}"),
             ParameterRange::Number(Excluded(min), Included(max)) => format!("a number above {min} and at most {max}"),
             ParameterRange::Number(Excluded(min), Excluded(max)) => format!("a number strictly between {min} and {max}"),
+            ParameterRange::Number(Included(min), Excluded(max)) => format!("a number at or above {min} and below {max}"),
             ParameterRange::Number(..) => "a finite number".into(),
             ParameterRange::Integer(min, EFFECTIVELY_UNBOUNDED..) => format!("an integer of at least {min}"),
             ParameterRange::Integer(min, max) => format!("an integer from {min} to {max}"),
             ParameterRange::Boolean => "true or false".into(),
-            ParameterRange::OneOf(words) => format!("one of {}", words.join(", ")),
-            ParameterRange::AnyOf(words) => format!("any of {}", words.join(", ")),
+            ParameterRange::OneOf(keywords) => format!("one of {}", keywords.join(", ")),
+            ParameterRange::AnyOf(keywords) => format!("any of {}", keywords.join(", ")),
             ParameterRange::Text(what) => (*what).into(),
             ParameterRange::Sql => "SQL".into(),
             ParameterRange::Scalar => "a string, a number, true or false".into(),
@@ -76,15 +77,15 @@ impl ParameterRange {
     /// Returns whether a value is allowed. Columns and [`ParameterRange::Other`] values are validated by their own
     /// parsers instead.
     pub fn accepts(&self, value: &Value) -> bool {
-        let one_of = |words: &[&str], value: &Value| value.as_str().is_some_and(|word| words.contains(&word));
+        let one_of = |keywords: &[&str], value: &Value| value.as_str().is_some_and(|keyword| keywords.contains(&keyword));
         match self {
             ParameterRange::Number(min, max) => value.as_f64().is_some_and(|x| x.is_finite() && (*min, *max).contains(&x)),
             ParameterRange::Integer(min, max) => value.as_u64().is_some_and(|x| (*min..=*max).contains(&x)),
             ParameterRange::Boolean => value.is_boolean(),
-            ParameterRange::OneOf(words) => one_of(words, value),
-            ParameterRange::AnyOf(words) => match value.as_array() {
-                Some(values) => !values.is_empty() && values.iter().all(|value| one_of(words, value)),
-                None => one_of(words, value),
+            ParameterRange::OneOf(keywords) => one_of(keywords, value),
+            ParameterRange::AnyOf(keywords) => match value.as_array() {
+                Some(values) => !values.is_empty() && values.iter().all(|value| one_of(keywords, value)),
+                None => one_of(keywords, value),
             },
             ParameterRange::Text(_) | ParameterRange::Sql => value.as_str().is_some_and(|text| !text.trim().is_empty()),
             ParameterRange::Scalar => !(value.is_null() || value.is_array() || value.is_object()),
@@ -97,17 +98,19 @@ impl ParameterRange {
     /// # Panics
     /// Panics if a parameter table contains a schema that is not valid JSON. A test checks all of them.
     pub fn schema(&self) -> Value {
-        let one_or_many = |one: Value| {
-            let list = json!({"type": "array", "items": one, "minItems": 1, "uniqueItems": true});
-            json!({"oneOf": [one, list]})
+        let one_or_many = |item: Value| {
+            let list = json!({"type": "array", "items": item, "minItems": 1, "uniqueItems": true});
+            json!({"oneOf": [item, list]})
         };
         match self {
             ParameterRange::Number(min, max) => {
                 let mut schema = json!({"type": "number"});
-                for (bound, closed, open) in [(min, "minimum", "exclusiveMinimum"), (max, "maximum", "exclusiveMaximum")] {
+                for (bound, inclusive_key, exclusive_key) in
+                    [(min, "minimum", "exclusiveMinimum"), (max, "maximum", "exclusiveMaximum")]
+                {
                     match bound {
-                        Included(end) => schema[closed] = json!(end),
-                        Excluded(end) => schema[open] = json!(end),
+                        Included(limit) => schema[inclusive_key] = json!(limit),
+                        Excluded(limit) => schema[exclusive_key] = json!(limit),
                         Unbounded => {}
                     }
                 }
@@ -116,8 +119,8 @@ impl ParameterRange {
             ParameterRange::Integer(min, EFFECTIVELY_UNBOUNDED..) => json!({"type": "integer", "minimum": min}),
             ParameterRange::Integer(min, max) => json!({"type": "integer", "minimum": min, "maximum": max}),
             ParameterRange::Boolean => json!({"type": "boolean"}),
-            ParameterRange::OneOf(words) => json!({"enum": words}),
-            ParameterRange::AnyOf(words) => one_or_many(json!({"enum": words})),
+            ParameterRange::OneOf(keywords) => json!({"enum": keywords}),
+            ParameterRange::AnyOf(keywords) => one_or_many(json!({"enum": keywords})),
             ParameterRange::Text(_) | ParameterRange::Sql => json!({"type": "string", "minLength": 1}),
             ParameterRange::Scalar => json!({"type": ["string", "number", "boolean"]}),
             ParameterRange::Columns => one_or_many(json!({"type": "string", "minLength": 1})),
@@ -207,15 +210,15 @@ impl ParameterSpec {
 
 /// Returns the JSON Schema `properties` of a parameter table. Aliases are included and marked as deprecated.
 pub fn schema_properties(rows: &[ParameterSpec]) -> serde_json::Map<String, Value> {
-    let mut all = serde_json::Map::new();
+    let mut properties = serde_json::Map::new();
     for row in rows {
-        all.extend(row.aliases.iter().map(|name| {
+        properties.extend(row.aliases.iter().map(|name| {
             let schema = json!({"deprecated": true, "description": format!("use `{}` instead", row.name)});
             ((*name).to_owned(), schema)
         }));
     }
-    all.extend(rows.iter().map(|row| (row.name.to_owned(), row.schema())));
-    all
+    properties.extend(rows.iter().map(|row| (row.name.to_owned(), row.schema())));
+    properties
 }
 
 #[cfg(test)]

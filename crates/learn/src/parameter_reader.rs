@@ -29,8 +29,8 @@ impl<'a> ParameterReader<'a> {
 
     /// Adds a fallback table. Reading a parameter that is only in that table returns its default.
     #[must_use]
-    pub fn with_fallback_defaults(self, others: &'static [ParameterSpec]) -> Self {
-        Self { fallback_rows: others, ..self }
+    pub fn with_fallback_defaults(self, fallback_rows: &'static [ParameterSpec]) -> Self {
+        Self { fallback_rows, ..self }
     }
 
     /// Returns the raw value, if the parameter is set.
@@ -39,8 +39,8 @@ impl<'a> ParameterReader<'a> {
     }
 
     fn row(&self, name: &str) -> &'static ParameterSpec {
-        let found = self.rows.iter().chain(self.fallback_rows).find(|row| row.name == name);
-        found.unwrap_or_else(|| unreachable!("`{name}` is not in any parameter table"))
+        let spec = self.rows.iter().chain(self.fallback_rows).find(|row| row.name == name);
+        spec.unwrap_or_else(|| unreachable!("`{name}` is not in any parameter table"))
     }
 
     /// Returns the value if the parameter is set, or an error if it is out of range.
@@ -97,8 +97,8 @@ impl<'a> ParameterReader<'a> {
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<T, LearnError> {
         let row = self.row(name);
         let value = self.get(name).cloned().or_else(|| row.default.value()).unwrap_or_default();
-        let found = value.as_str().and_then(|text| choices.iter().find(|(word, _)| *word == text));
-        found.map(|(_, choice)| *choice).ok_or_else(|| invalid_value_error(name, &value, &row.range.describe()))
+        let matched_choice = value.as_str().and_then(|text| choices.iter().find(|(keyword, _)| *keyword == text));
+        matched_choice.map(|(_, choice)| *choice).ok_or_else(|| invalid_value_error(name, &value, &row.range.describe()))
     }
 }
 
@@ -126,7 +126,7 @@ fn unknown_parameter_error(name: &str, rows: &[ParameterSpec]) -> LearnError {
     let hint = match rows.iter().find(|row| row.matches_name(name)) {
         Some(row) => format!("use `{}` instead", row.name),
         None => match closest_name(name, names.clone()) {
-            Some(near) => format!("did you mean `{near}`?"),
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None => format!("valid parameters are {}", names.collect::<Vec<_>>().join(", ")),
         },
     };

@@ -1,7 +1,7 @@
 //! Counter-based random numbers: Philox4x32-10.
 //!
-//! A random value is a pure function of (seed, purpose, step, draw, index). There is no generator state, so the order
-//! in which rows are processed cannot change their values.
+//! A random value is a pure function of (seed, purpose, step, substream, index). There is no generator state, so the
+//! order in which rows are processed cannot change their values.
 //!
 //! Source: Salmon, Moraes, Dror and Shaw, "Parallel random numbers: as easy as 1, 2, 3" (SC 2011), and the known-answer
 //! tests of the Random123 library.
@@ -9,6 +9,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 const MULTIPLIERS: [u32; 2] = [0xD251_1F53, 0xCD9E_8D57];
+/// The Weyl sequence increments that are added to the key between rounds.
 const WEYL: [u32; 2] = [0x9E37_79B9, 0xBB67_AE85];
 const ROUNDS: usize = 10;
 
@@ -27,26 +28,26 @@ pub fn philox4x32_10(mut counter: [u32; 4], mut key: [u32; 2]) -> [u32; 4] {
     counter
 }
 
-/// A random stream for one purpose. The key is the XXH3-64 hash of (seed, purpose, step, draw), and the counter is a
-/// 128-bit row id or index.
+/// A random stream for one purpose. The key is the XXH3-64 hash of (seed, purpose, step, substream), and the counter is
+/// a 128-bit row id or index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RandomStream {
     key: [u32; 2],
 }
 
 impl RandomStream {
-    /// Creates the stream for a `purpose` such as `split`, `sample` or `batch order`. `step` and `draw` select
-    /// independent substreams.
+    /// Creates the stream for a `purpose` such as `split`, `sample` or `batch order`. Each combination of `step` and
+    /// `substream` gives an independent stream.
     ///
-    /// The hashed bytes are the seed, the length of the purpose, the purpose, `step` and `draw`, with numbers as
+    /// The hashed bytes are the seed, the length of the purpose, the purpose, `step` and `substream`, with numbers as
     /// little-endian `u64`.
-    pub fn new(seed: u64, purpose: &str, step: u64, draw: u64) -> Self {
+    pub fn new(seed: u64, purpose: &str, step: u64, substream: u64) -> Self {
         let mut bytes = Vec::with_capacity(32 + purpose.len());
         bytes.extend_from_slice(&seed.to_le_bytes());
         bytes.extend_from_slice(&(purpose.len() as u64).to_le_bytes());
         bytes.extend_from_slice(purpose.as_bytes());
         bytes.extend_from_slice(&step.to_le_bytes());
-        bytes.extend_from_slice(&draw.to_le_bytes());
+        bytes.extend_from_slice(&substream.to_le_bytes());
         let key = xxh3_64(&bytes);
         Self { key: [key as u32, (key >> 32) as u32] }
     }

@@ -39,8 +39,8 @@ impl ProgramSpec {
     }
 
     /// Like [`ProgramSpec::build`], but with a given SIMD instruction set. This affects only speed, not results.
-    pub fn build_with_simd(&self, level: crate::kernels::SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-        crate::registry::build_with_simd(self, level)
+    pub fn build_with_simd(&self, simd: crate::kernels::SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+        crate::registry::build_with_simd(self, simd)
     }
 }
 
@@ -82,10 +82,10 @@ impl BroadcastVariables {
     /// Returns the first `count` variables in the algorithm's own type.
     fn typed_prefix<C: 'static>(&self, count: usize) -> Result<&[C], LearnError> {
         let values = self.values.downcast_ref::<Vec<C>>().ok_or_else(|| program_mismatch_error("list of broadcast variables"))?;
-        let missing = || {
+        let missing_error = || {
             LearnError::Data(format!("the step needs {count} broadcast variables, but only {} have been received", values.len()))
         };
-        values.get(..count).ok_or_else(missing)
+        values.get(..count).ok_or_else(missing_error)
     }
 }
 
@@ -110,8 +110,8 @@ impl ErasedPartial {
     fn new<P: WireValue + MergeablePartial>(value: P) -> Self {
         const TYPE_INVARIANT: &str = "made with this type";
         let encode = |value: &dyn Any| encode(value.downcast_ref::<P>().expect(TYPE_INVARIANT));
-        let settle = |value: &mut dyn Any| value.downcast_mut::<P>().expect(TYPE_INVARIANT).prepare_to_send();
-        Self { value: Box::new(value), encode, prepare_to_send: settle }
+        let prepare_to_send = |value: &mut dyn Any| value.downcast_mut::<P>().expect(TYPE_INVARIANT).prepare_to_send();
+        Self { value: Box::new(value), encode, prepare_to_send }
     }
 
     /// Consumes and encodes the partial. This is cheaper than [`ErasedPartial::encode`].
@@ -161,7 +161,7 @@ pub trait DistributedProgram: Send + Sync {
     /// Returns the encoded input of the next step.
     fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError>;
     /// Returns the shards that take part in a step; see [`DistributedAlgorithm::active_shards`].
-    fn active_shards(&self, _message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+    fn active_shards(&self, _input: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
         Ok(None)
     }
     /// Returns an encoded broadcast variable by index. The first `None` marks the end of the list.
@@ -169,13 +169,13 @@ pub trait DistributedProgram: Send + Sync {
     /// Returns an empty list of broadcast variables.
     fn new_broadcast_variables(&self) -> BroadcastVariables;
     /// Decodes the next broadcast variable and appends it to the list, for use in all later steps.
-    fn append_broadcast_variable(&self, chapters: &mut BroadcastVariables, chapter: &[u8]) -> Result<(), LearnError>;
+    fn append_broadcast_variable(&self, variables: &mut BroadcastVariables, encoded: &[u8]) -> Result<(), LearnError>;
     /// Decodes a step input once, for use on many shards. The step sees the first `count` broadcast variables.
     fn open_step<'a>(
         &'a self,
-        chapters: &'a BroadcastVariables,
+        variables: &'a BroadcastVariables,
         count: usize,
-        message: &[u8],
+        input: &[u8],
     ) -> Result<Box<dyn ProgramStep + 'a>, LearnError>;
     /// Returns an empty shard state.
     fn new_shard_state(&self) -> ErasedShardState;
@@ -194,20 +194,20 @@ pub trait DistributedProgram: Send + Sync {
 /// One step on a worker, with its input decoded. Any thread may call it, with one shard at a time.
 pub trait ProgramStep: Send + Sync {
     /// Brings the shard state up to date, and computes the shard's partial.
-    fn partial(&self, shard: &EncodedShard, local: &mut ErasedShardState) -> Option<ErasedPartial>;
+    fn partial(&self, shard: &EncodedShard, shard_state: &mut ErasedShardState) -> Option<ErasedPartial>;
     /// Brings the shard state up to date, and adds the shard's partial to `total`. Used with [`MergeStrategy::Sum`].
     fn accumulate(
         &self,
         shard: &EncodedShard,
-        local: &mut ErasedShardState,
+        shard_state: &mut ErasedShardState,
         total: &mut Option<ErasedPartial>,
     ) -> Result<(), LearnError>;
     /// Returns whether the step needs the shard's columns, or whether the shard state replaces them.
-    fn reads_columns(&self, local: &ErasedShardState) -> bool;
+    fn reads_columns(&self, shard_state: &ErasedShardState) -> bool;
     /// Returns the approximate heap size of a shard state.
-    fn shard_state_bytes(&self, local: &ErasedShardState) -> usize;
-    /// Returns the sections in which `local` is spilled, or `None` if it is recomputed instead.
-    fn save_shard_state<'l>(&self, _local: &'l ErasedShardState) -> Option<Vec<StateSection<'l>>> {
+    fn shard_state_bytes(&self, shard_state: &ErasedShardState) -> usize;
+    /// Returns the sections in which a shard state is spilled, or `None` if it is recomputed instead.
+    fn save_shard_state<'l>(&self, _shard_state: &'l ErasedShardState) -> Option<Vec<StateSection<'l>>> {
         None
     }
     /// Restores a shard state from the sections of [`ProgramStep::save_shard_state`].
@@ -230,13 +230,13 @@ struct ErasedStep<'a, A: DistributedAlgorithm> {
 impl<A: DistributedAlgorithm> ErasedStep<'_, A> {
     /// Brings the shard state up to date and returns it in its concrete type. A state of a different program is reset
     /// first.
-    fn advance_shard_state<'l>(&self, shard: &EncodedShard, local: &'l mut ErasedShardState) -> &'l A::ShardState {
-        if !local.is::<A::ShardState>() {
-            *local = Box::new(A::ShardState::default());
+    fn advance_shard_state<'l>(&self, shard: &EncodedShard, shard_state: &'l mut ErasedShardState) -> &'l A::ShardState {
+        if !shard_state.is::<A::ShardState>() {
+            *shard_state = Box::new(A::ShardState::default());
         }
-        let local = local.downcast_mut::<A::ShardState>().expect("replaced above");
-        self.algorithm.advance_shard_state(&self.input, self.broadcast_variables, shard, local);
-        local
+        let shard_state = shard_state.downcast_mut::<A::ShardState>().expect("replaced above");
+        self.algorithm.advance_shard_state(&self.input, self.broadcast_variables, shard, shard_state);
+        shard_state
     }
 }
 
@@ -252,34 +252,36 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
 }
 
 impl<A: DistributedAlgorithm> ProgramStep for ErasedStep<'_, A> {
-    fn partial(&self, shard: &EncodedShard, local: &mut ErasedShardState) -> Option<ErasedPartial> {
-        let local = self.advance_shard_state(shard, local);
-        self.algorithm.partial(&self.input, self.broadcast_variables, shard, local).map(ErasedPartial::new)
+    fn partial(&self, shard: &EncodedShard, shard_state: &mut ErasedShardState) -> Option<ErasedPartial> {
+        let shard_state = self.advance_shard_state(shard, shard_state);
+        self.algorithm.partial(&self.input, self.broadcast_variables, shard, shard_state).map(ErasedPartial::new)
     }
 
     fn accumulate(
         &self,
         shard: &EncodedShard,
-        local: &mut ErasedShardState,
+        shard_state: &mut ErasedShardState,
         total: &mut Option<ErasedPartial>,
     ) -> Result<(), LearnError> {
-        let local = self.advance_shard_state(shard, local);
-        let mut typed: Option<A::Partial> = total.take().map(ErasedPartial::into_typed).transpose()?;
-        self.algorithm.accumulate(&self.input, self.broadcast_variables, shard, local, &mut typed);
-        *total = typed.map(ErasedPartial::new);
+        let shard_state = self.advance_shard_state(shard, shard_state);
+        let mut typed_total: Option<A::Partial> = total.take().map(ErasedPartial::into_typed).transpose()?;
+        self.algorithm.accumulate(&self.input, self.broadcast_variables, shard, shard_state, &mut typed_total);
+        *total = typed_total.map(ErasedPartial::new);
         Ok(())
     }
 
-    fn reads_columns(&self, local: &ErasedShardState) -> bool {
-        local.downcast_ref::<A::ShardState>().is_none_or(|local| self.algorithm.reads_columns(&self.input, local))
+    fn reads_columns(&self, shard_state: &ErasedShardState) -> bool {
+        shard_state
+            .downcast_ref::<A::ShardState>()
+            .is_none_or(|shard_state| self.algorithm.reads_columns(&self.input, shard_state))
     }
 
-    fn shard_state_bytes(&self, local: &ErasedShardState) -> usize {
-        local.downcast_ref::<A::ShardState>().map_or(0, |local| self.algorithm.shard_state_bytes(local))
+    fn shard_state_bytes(&self, shard_state: &ErasedShardState) -> usize {
+        shard_state.downcast_ref::<A::ShardState>().map_or(0, |shard_state| self.algorithm.shard_state_bytes(shard_state))
     }
 
-    fn save_shard_state<'l>(&self, local: &'l ErasedShardState) -> Option<Vec<StateSection<'l>>> {
-        self.algorithm.save_shard_state(local.downcast_ref::<A::ShardState>()?)
+    fn save_shard_state<'l>(&self, shard_state: &'l ErasedShardState) -> Option<Vec<StateSection<'l>>> {
+        self.algorithm.save_shard_state(shard_state.downcast_ref::<A::ShardState>()?)
     }
 
     fn load_shard_state(&self, source: &mut dyn SectionSource) -> Result<ErasedShardState, LearnError> {
@@ -316,36 +318,36 @@ impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
         Ok(encode(&self.0.step_input(state.downcast_ref()?)))
     }
 
-    fn active_shards(&self, message: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
-        if self.0.merge_strategy() == MergeStrategy::Tree { self.0.active_shards(message) } else { Ok(None) }
+    fn active_shards(&self, input: &[u8]) -> Result<Option<Vec<u32>>, LearnError> {
+        if self.0.merge_strategy() == MergeStrategy::Tree { self.0.active_shards(input) } else { Ok(None) }
     }
 
     fn broadcast_variable(&self, state: &ProgramState, index: usize) -> Result<Option<Vec<u8>>, LearnError> {
-        Ok(self.0.broadcast_variable(state.downcast_ref()?, index).map(|chapter| encode(&chapter)))
+        Ok(self.0.broadcast_variable(state.downcast_ref()?, index).map(|variable| encode(&variable)))
     }
 
     fn new_broadcast_variables(&self) -> BroadcastVariables {
         BroadcastVariables { values: Box::new(Vec::<A::BroadcastVariable>::new()), len: 0 }
     }
 
-    fn append_broadcast_variable(&self, chapters: &mut BroadcastVariables, chapter: &[u8]) -> Result<(), LearnError> {
-        let values = chapters
+    fn append_broadcast_variable(&self, variables: &mut BroadcastVariables, encoded: &[u8]) -> Result<(), LearnError> {
+        let values = variables
             .values
             .downcast_mut::<Vec<A::BroadcastVariable>>()
             .ok_or_else(|| program_mismatch_error("list of broadcast variables"))?;
-        values.push(decode("chapter", chapter)?);
-        chapters.len = values.len();
+        values.push(decode("broadcast variable", encoded)?);
+        variables.len = values.len();
         Ok(())
     }
 
     fn open_step<'a>(
         &'a self,
-        chapters: &'a BroadcastVariables,
+        variables: &'a BroadcastVariables,
         count: usize,
-        message: &[u8],
+        input: &[u8],
     ) -> Result<Box<dyn ProgramStep + 'a>, LearnError> {
-        let (chapters, message) = (chapters.typed_prefix(count)?, decode("message", message)?);
-        Ok(Box::new(ErasedStep { algorithm: &self.0, broadcast_variables: chapters, input: message }))
+        let (variables, input) = (variables.typed_prefix(count)?, decode("message", input)?);
+        Ok(Box::new(ErasedStep { algorithm: &self.0, broadcast_variables: variables, input }))
     }
 
     fn new_shard_state(&self) -> ErasedShardState {
@@ -379,15 +381,15 @@ impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
     }
 }
 
-/// Returns the encoded broadcast variables of a state, starting at index `from`.
+/// Returns the encoded broadcast variables of a state, starting at `first_index`.
 pub fn broadcast_variables_from(
     program: &dyn DistributedProgram,
     state: &ProgramState,
-    from: usize,
+    first_index: usize,
 ) -> Result<Vec<Vec<u8>>, LearnError> {
     let mut out = Vec::new();
-    while let Some(chapter) = program.broadcast_variable(state, from + out.len())? {
-        out.push(chapter);
+    while let Some(variable) = program.broadcast_variable(state, first_index + out.len())? {
+        out.push(variable);
     }
     Ok(out)
 }
@@ -398,23 +400,23 @@ pub fn sync_broadcast_variables(
     state: &ProgramState,
     variables: &mut BroadcastVariables,
 ) -> Result<usize, LearnError> {
-    for chapter in broadcast_variables_from(program, state, variables.len())? {
-        program.append_broadcast_variable(variables, &chapter)?;
+    for encoded in broadcast_variables_from(program, state, variables.len())? {
+        program.append_broadcast_variable(variables, &encoded)?;
     }
     Ok(variables.len())
 }
 
-/// Calls `with` on the shard, without its columns if the step does not read them.
+/// Calls `action` on the shard, without its columns if the step does not read them.
 fn with_required_columns<T>(
     step: &dyn ProgramStep,
     shard: &EncodedShard,
-    local: &mut ErasedShardState,
-    with: impl FnOnce(&EncodedShard, &mut ErasedShardState) -> T,
+    shard_state: &mut ErasedShardState,
+    action: impl FnOnce(&EncodedShard, &mut ErasedShardState) -> T,
 ) -> T {
-    if step.reads_columns(local) {
-        return with(shard, local);
+    if step.reads_columns(shard_state) {
+        return action(shard, shard_state);
     }
-    with(&EncodedShard { columns: Vec::new(), ..shard.clone() }, local)
+    action(&EncodedShard { columns: Vec::new(), ..shard.clone() }, shard_state)
 }
 
 /// Computes the total of a step over all shards, using the program's merge strategy.
@@ -422,19 +424,20 @@ fn compute_total(
     program: &dyn DistributedProgram,
     step: &dyn ProgramStep,
     shards: &[EncodedShard],
-    locals: &mut [ErasedShardState],
+    shard_states: &mut [ErasedShardState],
 ) -> Result<Option<ErasedPartial>, LearnError> {
-    let pairs = shards.iter().zip(locals);
+    let pairs = shards.iter().zip(shard_states);
     match program.merge_strategy() {
         MergeStrategy::Tree => {
-            let leaves =
-                pairs.map(|(shard, local)| with_required_columns(step, shard, local, |s, l| step.partial(s, l))).collect();
+            let leaves = pairs
+                .map(|(shard, shard_state)| with_required_columns(step, shard, shard_state, |s, l| step.partial(s, l)))
+                .collect();
             crate::reduction_tree::reduce(leaves, |a, b| program.merge(a, b))
         }
         MergeStrategy::Sum => {
             let mut total = None;
-            for (shard, local) in pairs {
-                with_required_columns(step, shard, local, |s, l| step.accumulate(s, l, &mut total))?;
+            for (shard, shard_state) in pairs {
+                with_required_columns(step, shard, shard_state, |s, l| step.accumulate(s, l, &mut total))?;
             }
             Ok(total)
         }
@@ -446,12 +449,12 @@ fn compute_total(
 pub fn run(program: &dyn DistributedProgram, shards: &[EncodedShard]) -> Result<Value, LearnError> {
     let mut state = program.start()?;
     let mut variables = program.new_broadcast_variables();
-    let mut locals: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
+    let mut shard_states: Vec<ErasedShardState> = shards.iter().map(|_| program.new_shard_state()).collect();
     loop {
-        let message = program.step_input(&state)?;
+        let input = program.step_input(&state)?;
         let count = sync_broadcast_variables(program, &state, &mut variables)?;
-        let step = program.open_step(&variables, count, &message)?;
-        let total = compute_total(program, &*step, shards, &mut locals)?;
+        let step = program.open_step(&variables, count, &input)?;
+        let total = compute_total(program, &*step, shards, &mut shard_states)?;
         drop(step);
         if program.update(&mut state, total)? == AlgorithmProgress::Done {
             return program.finish(state);

@@ -41,16 +41,16 @@ pub fn is_relevance_label(target: f64, max_label: u32) -> bool {
 /// Panics if `rows` is out of bounds.
 pub fn query_ranges(query: &[u32], rows: Range<usize>) -> impl Iterator<Item = Range<usize>> + '_ {
     let mut start = rows.start;
-    query[rows].chunk_by(|a, b| a == b).map(move |run| {
-        let range = start..start + run.len();
+    query[rows].chunk_by(|a, b| a == b).map(move |query_rows| {
+        let range = start..start + query_rows.len();
         start = range.end;
         range
     })
 }
 
 /// Returns the weight of a query, which is the mean of its row weights, as in LightGBM.
-pub fn query_weight(rows: Option<&[f64]>) -> f64 {
-    rows.map_or(1.0, |w| w.iter().sum::<f64>() / w.len() as f64)
+pub fn query_weight(row_weights: Option<&[f64]>) -> f64 {
+    row_weights.map_or(1.0, |w| w.iter().sum::<f64>() / w.len() as f64)
 }
 
 /// Fills `order` with the row indices in descending order of score. Ties keep their canonical order, which comes from a
@@ -70,7 +70,7 @@ pub struct RankedQuery {
     labels: Vec<f64>,
     /// The labels in descending order, which is the ideal ranking.
     ideal: Vec<f64>,
-    relevant: usize,
+    relevant_count: usize,
     order: Vec<u32>,
 }
 
@@ -87,18 +87,18 @@ impl RankedQuery {
         self.ideal.clear();
         self.ideal.extend_from_slice(labels);
         self.ideal.sort_by(|a, b| b.total_cmp(a));
-        self.relevant = labels.iter().filter(|label| **label > 0.0).count();
+        self.relevant_count = labels.iter().filter(|label| **label > 0.0).count();
     }
 
     /// Returns the normalized discounted cumulative gain of the top `k` rows.
     pub fn ndcg(&self, k: usize) -> f64 {
-        if self.relevant == 0 { 1.0 } else { dcg(&self.labels, k) / dcg(&self.ideal, k) }
+        if self.relevant_count == 0 { 1.0 } else { dcg(&self.labels, k) / dcg(&self.ideal, k) }
     }
 
     /// Returns the average precision of the top `k` rows: the sum of the precisions at the relevant rows, divided by
     /// the smaller of `k` and the number of relevant rows.
     pub fn average_precision(&self, k: usize) -> f64 {
-        if self.relevant == 0 {
+        if self.relevant_count == 0 {
             return 1.0;
         }
         let (mut hits, mut sum) = (0.0, 0.0);
@@ -108,7 +108,7 @@ impl RankedQuery {
                 sum += hits / (rank + 1) as f64;
             }
         }
-        sum / self.relevant.min(k) as f64
+        sum / self.relevant_count.min(k) as f64
     }
 
     /// Returns the reciprocal of the 1-based rank of the first relevant row.
@@ -118,10 +118,10 @@ impl RankedQuery {
 
     /// Returns the fraction of the relevant rows that are in the top `k`.
     pub fn recall(&self, k: usize) -> f64 {
-        if self.relevant == 0 {
+        if self.relevant_count == 0 {
             return 1.0;
         }
-        self.labels.iter().take(k).filter(|label| **label > 0.0).count() as f64 / self.relevant as f64
+        self.labels.iter().take(k).filter(|label| **label > 0.0).count() as f64 / self.relevant_count as f64
     }
 }
 

@@ -21,12 +21,12 @@ impl ReductionBlock {
     /// Returns the block's shards in a dataset of `shards` shards. The range is empty if the block lies outside. Any
     /// level is accepted, because the block may have been received from another process.
     pub fn range(self, shards: u32) -> std::ops::Range<u32> {
-        let edge = |index: u64| {
-            let edge = u128::from(index) << self.level.min(64);
+        let boundary = |index: u64| {
+            let boundary = u128::from(index) << self.level.min(64);
             // At most `shards`, so it fits.
-            edge.min(u128::from(shards)) as u32
+            boundary.min(u128::from(shards)) as u32
         };
-        edge(u64::from(self.index))..edge(u64::from(self.index) + 1)
+        boundary(u64::from(self.index))..boundary(u64::from(self.index) + 1)
     }
 
     /// Returns the parent block.
@@ -49,16 +49,17 @@ pub fn root(shards: u32) -> ReductionBlock {
 /// may extend past `shards`; its missing leaves are `None`.
 pub fn covering_blocks(range: std::ops::Range<u32>, shards: u32) -> Vec<ReductionBlock> {
     let mut out = Vec::new();
-    let mut at = u64::from(range.start);
-    let top = root(shards).level;
+    let mut next_shard = u64::from(range.start);
+    let root_level = root(shards).level;
     let end = range.end.min(shards);
-    while at < u64::from(end) {
-        let mut level = if at == 0 { top } else { at.trailing_zeros().min(top) };
+    while next_shard < u64::from(end) {
+        // Start with the largest block that is aligned at this shard, and halve it until it ends within the range.
+        let mut level = if next_shard == 0 { root_level } else { next_shard.trailing_zeros().min(root_level) };
         loop {
-            let block = ReductionBlock { level, index: (at >> level) as u32 };
+            let block = ReductionBlock { level, index: (next_shard >> level) as u32 };
             if block.range(shards).end <= end {
                 out.push(block);
-                at = u64::from(block.range(shards).end);
+                next_shard = u64::from(block.range(shards).end);
                 break;
             }
             level -= 1;
@@ -79,13 +80,13 @@ pub fn merge_optional<T, E>(left: Option<T>, right: Option<T>, merge: impl FnOnc
 #[derive(Debug)]
 pub struct ReductionTreeMerger<T> {
     shards: u32,
-    waiting: BTreeMap<ReductionBlock, Option<T>>,
+    pending: BTreeMap<ReductionBlock, Option<T>>,
 }
 
 impl<T> ReductionTreeMerger<T> {
     /// Creates a merger for a tree over `shards` leaves.
     pub fn new(shards: u32) -> Self {
-        Self { shards, waiting: BTreeMap::new() }
+        Self { shards, pending: BTreeMap::new() }
     }
 
     /// Inserts a block, and merges upward for as long as its siblings are present. The caller must ensure that the
@@ -114,12 +115,13 @@ impl<T> ReductionTreeMerger<T> {
     ) -> Option<(ReductionBlock, Option<T>, Option<T>)> {
         let sibling = block.sibling();
         let sibling_value = match block.level < root(self.shards).level {
+            // A sibling that lies beyond the last shard never arrives, and counts as empty.
             true if sibling.range(self.shards).is_empty() => Some(None),
-            true => self.waiting.remove(&sibling),
+            true => self.pending.remove(&sibling),
             false => None,
         };
         let Some(sibling_value) = sibling_value else {
-            self.waiting.insert(block, value);
+            self.pending.insert(block, value);
             return None;
         };
         let (left, right) = if block.index.is_multiple_of(2) { (value, sibling_value) } else { (sibling_value, value) };
@@ -128,12 +130,12 @@ impl<T> ReductionTreeMerger<T> {
 
     /// Returns the blocks merged so far. A worker sends these to the coordinator.
     pub fn into_blocks(self) -> Vec<(ReductionBlock, Option<T>)> {
-        self.waiting.into_iter().collect()
+        self.pending.into_iter().collect()
     }
 
     /// Returns the total, or `None` if some shards are still missing.
     pub fn total(mut self) -> Option<Option<T>> {
-        self.waiting.remove(&root(self.shards))
+        self.pending.remove(&root(self.shards))
     }
 }
 

@@ -215,7 +215,7 @@ const RESERVED_LEARNERS: &[&str] = &[
 ];
 
 fn find_hint(hints: &'static [(&'static str, &'static str)], name: &str) -> Option<&'static str> {
-    hints.iter().find(|(candidate, _)| normalize_name(candidate) == normalize_name(name)).map(|(_, answer)| *answer)
+    hints.iter().find(|(candidate, _)| normalize_name(candidate) == normalize_name(name)).map(|(_, hint)| *hint)
 }
 
 impl RegistryEntry {
@@ -276,10 +276,11 @@ pub fn lookup_learner(name: &str) -> LearnerLookup {
     if let Some(learner) = learners().find(matches_alias) {
         return LearnerLookup::Alias(learner);
     }
-    let more =
-        learners().find_map(|entry| find_hint(entry.external_estimators, name).map(|more| LearnerLookup::WithHint(entry, more)));
-    let is_reserved = RESERVED_LEARNERS.iter().any(|later| normalize_name(later) == normalize_name(name));
-    more.unwrap_or(if is_reserved { LearnerLookup::Reserved } else { LearnerLookup::Unknown })
+    let estimator_hint = learners().find_map(|entry| {
+        find_hint(entry.external_estimators, name).map(|estimator_hint| LearnerLookup::WithHint(entry, estimator_hint))
+    });
+    let is_reserved = RESERVED_LEARNERS.iter().any(|reserved_name| normalize_name(reserved_name) == normalize_name(name));
+    estimator_hint.unwrap_or(if is_reserved { LearnerLookup::Reserved } else { LearnerLookup::Unknown })
 }
 
 /// Returns the task of a learner with these parameters, or `None` if the learner is unknown or the parameters are
@@ -299,14 +300,14 @@ pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnErr
 }
 
 /// Like [`build`], but with a given SIMD instruction set.
-pub fn build_with_simd(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    (find(&spec.name)?.build)(spec, level)
+pub fn build_with_simd(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    (find(&spec.name)?.build)(spec, simd)
 }
 
 fn unknown_algorithm_error<'e>(name: &str, entries: impl Iterator<Item = &'e RegistryEntry>) -> LearnError {
     let names: Vec<&str> = entries.map(|e| e.name).collect();
     let hint = match closest_name(name, names.iter().copied()) {
-        Some(near) => format!("did you mean `{near}`?"),
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => format!("valid algorithms are {}", names.join(", ")),
     };
     LearnError::param("algorithm", format!("`{name}` is not a known algorithm")).hint(hint)

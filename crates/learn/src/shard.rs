@@ -92,7 +92,7 @@ impl DataSplit {
 
     /// Parses the name of a split.
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|segment| segment.name() == name)
+        Self::ALL.into_iter().find(|split| split.name() == name)
     }
 
     /// Returns the name that job files and results use.
@@ -159,7 +159,7 @@ impl EncodedColumn {
     pub fn sparse(offsets: Vec<u32>, entries: Vec<(u32, f32)>) -> Self {
         // Allocate the exact capacity: a vector that grows could hold up to twice the memory that is accounted for.
         let mut packed_entries: Vec<u32> = Vec::with_capacity(entries.len());
-        packed_entries.extend(entries.iter().map_while(|(slot, value)| pack_entry(*slot, *value)));
+        packed_entries.extend(entries.iter().map_while(|(feature, value)| pack_entry(*feature, *value)));
         match packed_entries.len() == entries.len() {
             true => EncodedColumn::Packed { offsets: offsets.into(), entries: packed_entries.into() },
             false => EncodedColumn::Sparse { offsets: offsets.into(), entries: entries.into() },
@@ -248,13 +248,13 @@ impl ShardRowLayout {
     pub fn fold_window(&self, held_out: Option<u32>) -> Option<(Range<usize>, [usize; 4])> {
         let [train, validation, test] = self.split_rows;
         let Some(fold) = held_out else {
-            let first = self.repeated_rows();
-            return Some((first..self.stored_rows(), [0, train, train + validation, train + validation + test]));
+            let first_row = self.repeated_rows();
+            return Some((first_row..self.stored_rows(), [0, train, train + validation, train + validation + test]));
         };
         let fold_rows = *self.folds.get(fold as usize)?;
         // The window starts at the next fold, wrapping around after the last.
-        let first = self.folds[..(fold as usize + 1) % self.folds.len()].iter().sum::<usize>();
-        Some((first..first + train, [0, train - fold_rows, train, train]))
+        let first_row = self.folds[..(fold as usize + 1) % self.folds.len()].iter().sum::<usize>();
+        Some((first_row..first_row + train, [0, train - fold_rows, train, train]))
     }
 }
 
@@ -289,28 +289,28 @@ impl EncodedShard {
         let (rows, bounds) = layout.fold_window(held_out)?;
         (self.rows, self.bounds) = (rows.len(), bounds);
         if rows.len() < layout.stored_rows() {
-            let part = |column: &EncodedColumn| column.slice(rows.clone());
-            self.columns = self.columns.iter().map(part).collect();
+            let slice_column = |column: &EncodedColumn| column.slice(rows.clone());
+            self.columns = self.columns.iter().map(slice_column).collect();
             for values in [&mut self.target, &mut self.weight, &mut self.offset].into_iter().flatten() {
                 *values = values.slice(rows.clone());
             }
-            self.query = self.query.map(|numbers| numbers.slice(rows.clone()));
+            self.query = self.query.map(|query_ids| query_ids.slice(rows.clone()));
             self.row_ids = self.row_ids.map(|ids| ids.slice(rows));
         }
         Some(self)
     }
 
     /// Returns the row range of a data split.
-    pub fn range(&self, segment: DataSplit) -> std::ops::Range<usize> {
-        self.bounds[segment as usize]..self.bounds[segment as usize + 1]
+    pub fn range(&self, split: DataSplit) -> std::ops::Range<usize> {
+        self.bounds[split as usize]..self.bounds[split as usize + 1]
     }
 
     /// Returns the shard's size in memory.
     pub fn bytes(&self) -> usize {
-        let numbers = [&self.target, &self.weight, &self.offset].into_iter().flatten().map(|v| v.len() * 8);
+        let role_bytes = [&self.target, &self.weight, &self.offset].into_iter().flatten().map(|v| v.len() * 8);
         let columns = self.columns.iter().map(EncodedColumn::bytes);
-        let queries = self.query.as_ref().map_or(0, |v| v.len() * 4);
-        columns.chain(numbers).sum::<usize>() + queries + self.row_ids.as_ref().map_or(0, |v| v.len() * 16)
+        let query_bytes = self.query.as_ref().map_or(0, |v| v.len() * 4);
+        columns.chain(role_bytes).sum::<usize>() + query_bytes + self.row_ids.as_ref().map_or(0, |v| v.len() * 16)
     }
 }
 
@@ -415,9 +415,9 @@ impl EncodedSchema {
     ///
     /// # Errors
     /// There are features of both kinds.
-    pub fn check_unmixed(&self, learners: &str) -> Result<(), LearnError> {
-        let first = |is_sparse: bool| self.features.iter().find(|feature| feature.kind.is_sparse() == is_sparse);
-        let (Some(sparse), Some(dense)) = (first(true), first(false)) else { return Ok(()) };
+    pub fn check_all_sparse_or_all_dense(&self, learners: &str) -> Result<(), LearnError> {
+        let find_feature = |is_sparse: bool| self.features.iter().find(|feature| feature.kind.is_sparse() == is_sparse);
+        let (Some(sparse), Some(dense)) = (find_feature(true), find_feature(false)) else { return Ok(()) };
         Err(LearnError::Data(format!(
             "feature `{}` is sparse and feature `{}` is not, but {learners} cannot combine the two kinds; \
              drop one kind, pass categories without hashing them, or use a linear model",
@@ -428,20 +428,20 @@ impl EncodedSchema {
     /// Returns the display name of every feature index, in order.
     pub fn expanded_names(&self) -> Vec<String> {
         let names =
-            |feature: &EncodedFeature| (0..feature.kind.width()).map(|slot| feature.expanded_name(slot)).collect::<Vec<_>>();
+            |feature: &EncodedFeature| (0..feature.kind.width()).map(|index| feature.expanded_name(index)).collect::<Vec<_>>();
         self.features.iter().flat_map(names).collect()
     }
 
     /// Returns the index and name of every dense feature, for warnings. Sparse features are left out, because an empty
     /// hash bucket is not worth reporting.
     pub fn dense_feature_names(&self) -> Vec<(usize, String)> {
-        let (mut out, mut first) = (Vec::new(), 0);
+        let (mut out, mut first_index) = (Vec::new(), 0);
         for feature in &self.features {
             let width = feature.kind.width();
             if !feature.kind.is_sparse() {
-                out.extend((0..width).map(|slot| (first + slot, feature.expanded_name(slot))));
+                out.extend((0..width).map(|index| (first_index + index, feature.expanded_name(index))));
             }
-            first += width;
+            first_index += width;
         }
         out
     }
@@ -455,32 +455,34 @@ mod tests {
     /// Builds a shard of row numbers in the encoder's layout: fold by fold, then all but the last fold again, then the
     /// other rows.
     fn shard_with_folds(folds: &[&[u32]], rest: &[u32]) -> (ShardRowLayout, EncodedShard) {
-        let once = folds.concat();
-        let again = folds[..folds.len() - 1].concat();
-        let codes: Vec<u32> = [once.as_slice(), &again, rest].concat();
-        let ends: Vec<u32> = (0..=codes.len() as u32).collect();
+        let training_rows = folds.concat();
+        let repeated_rows = folds[..folds.len() - 1].concat();
+        let codes: Vec<u32> = [training_rows.as_slice(), &repeated_rows, rest].concat();
+        let offsets: Vec<u32> = (0..=codes.len() as u32).collect();
         let entries: Vec<(u32, f32)> = codes.iter().map(|code| (*code, 1.0)).collect();
         let columns = vec![
             EncodedColumn::Code(codes.clone().into()),
-            EncodedColumn::Sparse { offsets: ends.into(), entries: entries.into() },
+            EncodedColumn::Sparse { offsets: offsets.into(), entries: entries.into() },
         ];
-        let frame =
-            ShardRowLayout { split_rows: [once.len(), 0, rest.len()], folds: folds.iter().map(|fold| fold.len()).collect() };
+        let layout = ShardRowLayout {
+            split_rows: [training_rows.len(), 0, rest.len()],
+            folds: folds.iter().map(|fold| fold.len()).collect(),
+        };
         let shard = EncodedShard {
             rows: codes.len(),
             columns,
             row_ids: Some(codes.into_iter().map(u128::from).collect()),
             ..Default::default()
         };
-        (frame, shard)
+        (layout, shard)
     }
 
     fn window_rows(fixture: &(ShardRowLayout, EncodedShard), held_out: Option<u32>) -> (Vec<u32>, [usize; 4]) {
         let shard = fixture.1.clone().into_fold_window(&fixture.0, held_out).unwrap();
         let EncodedColumn::Code(codes) = &shard.columns[0] else { panic!("codes") };
         let EncodedColumn::Sparse { offsets, entries } = &shard.columns[1] else { panic!("entries") };
-        let slots: Vec<u32> = offsets.windows(2).map(|ends| entries[ends[0] as usize].0).collect();
-        assert_eq!((slots.as_slice(), shard.rows), (&codes[..], codes.len()));
+        let feature_indices: Vec<u32> = offsets.windows(2).map(|row_bounds| entries[row_bounds[0] as usize].0).collect();
+        assert_eq!((feature_indices.as_slice(), shard.rows), (&codes[..], codes.len()));
         assert!(shard.row_ids.unwrap().iter().map(|id| *id as u32).eq(codes.iter().copied()));
         (codes.to_vec(), shard.bounds)
     }
@@ -495,20 +497,20 @@ mod tests {
         assert_eq!(window_rows(&shard, Some(2)), (vec![4, 5, 6, 1, 2, 3], [0, 6, 6, 6]));
         assert_eq!(window_rows(&shard, Some(3)), (vec![1, 2, 3, 4, 5, 6], [0, 3, 6, 6]));
         assert!(shard.1.clone().into_fold_window(&shard.0, Some(4)).is_none());
-        let whole = ShardRowLayout { split_rows: [1, 2, 3], folds: Vec::new() };
+        let layout = ShardRowLayout { split_rows: [1, 2, 3], folds: Vec::new() };
         assert_eq!(
-            (whole.stored_rows(), whole.fold_window(None), whole.fold_window(Some(0))),
+            (layout.stored_rows(), layout.fold_window(None), layout.fold_window(Some(0))),
             (6, Some((0..6, [0, 1, 3, 6])), None)
         );
     }
 
     #[test]
     fn shared_slice_is_copy_on_write() {
-        let whole: SharedSlice<u32> = (0..5).collect();
-        let mut part = whole.slice(1..4);
+        let original: SharedSlice<u32> = (0..5).collect();
+        let mut part = original.slice(1..4);
         assert_eq!((&part[..], &part.slice(1..2)[..]), (&[1, 2, 3][..], &[2][..]));
         part[0] = 9;
-        assert_eq!((&part[..], &whole[..]), (&[9, 2, 3][..], &[0, 1, 2, 3, 4][..]));
+        assert_eq!((&part[..], &original[..]), (&[9, 2, 3][..], &[0, 1, 2, 3, 4][..]));
         assert_eq!(part, SharedSlice::from(vec![9, 2, 3]));
     }
 }

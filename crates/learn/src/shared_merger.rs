@@ -10,7 +10,7 @@ use crate::reduction_tree::{ReductionTreeMerger, covering_blocks, merge_optional
 #[derive(Debug)]
 pub struct SharedMerger<T> {
     shards: u32,
-    order: MergeStrategy,
+    strategy: MergeStrategy,
     state: Mutex<MergeState<T>>,
 }
 
@@ -19,13 +19,17 @@ struct MergeState<T> {
     tree: ReductionTreeMerger<T>,
     sum: Option<T>,
     /// The number of shards whose partials are merged completely.
-    covered: u32,
+    merged_shards: u32,
 }
 
 impl<T> SharedMerger<T> {
     /// Creates a merger for a step over this many shards.
-    pub fn new(shards: u32, order: MergeStrategy) -> Self {
-        Self { shards, order, state: Mutex::new(MergeState { tree: ReductionTreeMerger::new(shards), sum: None, covered: 0 }) }
+    pub fn new(shards: u32, strategy: MergeStrategy) -> Self {
+        Self {
+            shards,
+            strategy,
+            state: Mutex::new(MergeState { tree: ReductionTreeMerger::new(shards), sum: None, merged_shards: 0 }),
+        }
     }
 
     /// Adds the partial of a range that no earlier call covered. Integer sums may cover any range; other partials must cover
@@ -36,8 +40,10 @@ impl<T> SharedMerger<T> {
         mut value: Option<T>,
         merge: impl Fn(T, T) -> Result<T, E>,
     ) -> Result<(), E> {
-        match self.order {
+        match self.strategy {
             MergeStrategy::Sum => {
+                // Take any stored sum out and merge without the lock. Repeat, since another thread may store a sum
+                // meanwhile.
                 while let Some(partial) = value.take() {
                     let mut state = self.lock();
                     match state.sum.take() {
@@ -54,22 +60,22 @@ impl<T> SharedMerger<T> {
                     return Err(LearnError::Data(format!("shards {range:?} are not a block of the reduction tree")).into());
                 };
                 loop {
-                    let halves = self.lock().tree.pair_with_sibling(block, value);
-                    let Some((parent, left, right)) = halves else { break };
+                    let pair = self.lock().tree.pair_with_sibling(block, value);
+                    let Some((parent, left, right)) = pair else { break };
                     (block, value) = (parent, merge_optional(left, right, &merge)?);
                 }
             }
         }
-        self.lock().covered += range.len() as u32;
+        self.lock().merged_shards += range.len() as u32;
         Ok(())
     }
 
     /// Takes the total and resets the merger. Fails unless every shard was inserted.
     pub fn take_total(&self) -> Result<Option<T>, LearnError> {
-        let empty = MergeState { tree: ReductionTreeMerger::new(self.shards), sum: None, covered: 0 };
-        let MergeState { tree, sum, covered } = std::mem::replace(&mut *self.lock(), empty);
-        if covered != self.shards {
-            return Err(LearnError::Data(format!("the partials cover {covered} of {} shards", self.shards)));
+        let empty = MergeState { tree: ReductionTreeMerger::new(self.shards), sum: None, merged_shards: 0 };
+        let MergeState { tree, sum, merged_shards } = std::mem::replace(&mut *self.lock(), empty);
+        if merged_shards != self.shards {
+            return Err(LearnError::Data(format!("the partials cover {merged_shards} of {} shards", self.shards)));
         }
         Ok(sum.or(tree.total().flatten()))
     }

@@ -11,14 +11,14 @@ const VALUE_SHIFT: u32 = 24;
 /// An entry of a sparse row.
 pub trait SparseEntry: Copy {
     /// Returns the feature index.
-    fn slot(self) -> usize;
+    fn feature_index(self) -> usize;
     /// Returns the value.
     fn value(self) -> f64;
 }
 
 impl SparseEntry for (u32, f32) {
     #[inline(always)]
-    fn slot(self) -> usize {
+    fn feature_index(self) -> usize {
         self.0 as usize
     }
 
@@ -31,7 +31,7 @@ impl SparseEntry for (u32, f32) {
 /// A packed entry: the feature index in the low 24 bits, and an integer from −128 to 127 in the high 8 bits.
 impl SparseEntry for u32 {
     #[inline(always)]
-    fn slot(self) -> usize {
+    fn feature_index(self) -> usize {
         (self & (PACKED_INDEX_LIMIT - 1)) as usize
     }
 
@@ -42,16 +42,16 @@ impl SparseEntry for u32 {
 }
 
 /// Packs an entry into 32 bits, or returns `None` if that would lose information.
-pub fn pack_entry(slot: u32, value: f32) -> Option<u32> {
+pub fn pack_entry(feature_index: u32, value: f32) -> Option<u32> {
     let integer = value as i8;
     let is_lossless = f32::from(integer).to_bits() == value.to_bits();
-    (slot < PACKED_INDEX_LIMIT && is_lossless).then_some(slot | (i32::from(integer) << VALUE_SHIFT) as u32)
+    (feature_index < PACKED_INDEX_LIMIT && is_lossless).then_some(feature_index | (i32::from(integer) << VALUE_SHIFT) as u32)
 }
 
 /// Returns the feature index and value of a packed or unpacked entry.
 pub fn unpack_entry(entry: impl SparseEntry) -> (u32, f32) {
     // The cast is lossless, because every value was originally an `f32`.
-    (entry.slot() as u32, entry.value() as f32)
+    (entry.feature_index() as u32, entry.value() as f32)
 }
 
 #[cfg(test)]

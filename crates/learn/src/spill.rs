@@ -73,13 +73,13 @@ pub trait SectionSource {
 pub struct SectionReader<'a> {
     source: &'a mut dyn SectionSource,
     lengths: Vec<usize>,
-    next: usize,
+    next_section: usize,
 }
 
 impl<'a> SectionReader<'a> {
     /// Starts at the first section.
     pub(crate) fn new(source: &'a mut dyn SectionSource) -> Self {
-        Self { lengths: source.lengths(), source, next: 0 }
+        Self { lengths: source.lengths(), source, next_section: 0 }
     }
 
     /// Reads and decodes the header.
@@ -89,8 +89,8 @@ impl<'a> SectionReader<'a> {
 
     /// Reads the next array.
     pub(crate) fn array<T: PlainData>(&mut self) -> Result<Vec<T>, LearnError> {
-        self.next += 1;
-        self.read(self.next - 1)
+        self.next_section += 1;
+        self.read(self.next_section - 1)
     }
 
     fn read<T: PlainData>(&mut self, section: usize) -> Result<Vec<T>, LearnError> {

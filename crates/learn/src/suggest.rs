@@ -2,12 +2,14 @@
 
 /// Returns the known name closest to `name`, if their edit distance is at most a third of the length of `name`. One
 /// edit is always allowed.
-pub fn closest_name<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let wanted = lowercase_chars(name);
-    let limit = (wanted.len() / 3).max(1);
-    let similar_length =
-        known.into_iter().map(|k| (k, lowercase_chars(k))).filter(|(_, other)| other.len().abs_diff(wanted.len()) <= limit);
-    let scored = similar_length.map(|(k, other)| (edit_distance(&wanted, &other), k));
+pub fn closest_name<'k>(name: &str, candidates: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+    let name_chars = lowercase_chars(name);
+    let limit = (name_chars.len() / 3).max(1);
+    let similar_length = candidates
+        .into_iter()
+        .map(|k| (k, lowercase_chars(k)))
+        .filter(|(_, other)| other.len().abs_diff(name_chars.len()) <= limit);
+    let scored = similar_length.map(|(k, other)| (edit_distance(&name_chars, &other), k));
     scored.filter(|(edits, _)| *edits <= limit).min_by_key(|(edits, _)| *edits).map(|(_, k)| k)
 }
 
@@ -29,8 +31,9 @@ fn edit_distance(a: &[char], b: &[char]) -> usize {
     for i in 1..=a.len() {
         let mut row = vec![i];
         for j in 1..=b.len() {
-            let replaced = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut best = replaced.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
+            let substitution_cost = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
+            let mut best = substitution_cost.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
+            // The last two characters are transposed.
             if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
                 best = best.min(rows[i - 2][j - 2] + 1);
             }

@@ -97,6 +97,7 @@ impl Model {
     }
 }
 
+/// Wraps a scorer, and applies the inverse transform after its link function.
 struct InvertedScore(Box<dyn ModelScorer>, TargetTransform);
 
 impl ModelScorer for InvertedScore {
@@ -122,8 +123,8 @@ impl ModelKind for TransformedModel {
         self.model.check(schema)
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        Box::new(InvertedScore(self.model.kind().create_scorer(level, schema), self.transform))
+    fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        Box::new(InvertedScore(self.model.kind().create_scorer(simd_level, schema), self.transform))
     }
 
     fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {

@@ -49,8 +49,8 @@ pub const TASKS: &[TaskInfo] = &[
 impl PredictionTask {
     /// Returns the description of the task.
     pub fn info(self) -> &'static TaskInfo {
-        let found = TASKS.iter().find(|facts| facts.task == self);
-        found.unwrap_or_else(|| unreachable!("every task has a row in TASKS"))
+        let entry = TASKS.iter().find(|info| info.task == self);
+        entry.unwrap_or_else(|| unreachable!("every task has a row in TASKS"))
     }
 
     /// Returns the name that job files and results use.

@@ -82,9 +82,10 @@ impl TextAnalyzer {
         })
     }
 
-    /// Calls `each` for every term of a document, shorter n-grams first.
-    pub fn for_each_term(&self, text: &str, mut each: impl FnMut(&str)) {
+    /// Calls `visit` for every term of a document, shorter n-grams first.
+    pub fn for_each_term(&self, text: &str, mut visit: impl FnMut(&str)) {
         let lowered;
+        // ASCII text without capital letters needs no lowercase copy.
         let text = if self.lowercase && text.bytes().any(|byte| byte.is_ascii_uppercase() || !byte.is_ascii()) {
             lowered = text.to_lowercase();
             &lowered
@@ -97,27 +98,28 @@ impl TextAnalyzer {
         let mut words: Vec<&str> = match &self.pattern {
             None if text.is_ascii() => ascii_words(text),
             None => text.unicode_words().collect(),
+            // `captures_len` counts the whole match too, so this pattern has a capture group.
             Some(pattern) if pattern.captures_len() > 1 => {
-                pattern.captures_iter(text).filter_map(|found| Some(found.get(1)?.as_str())).collect()
+                pattern.captures_iter(text).filter_map(|regex_match| Some(regex_match.get(1)?.as_str())).collect()
             }
-            Some(pattern) => pattern.find_iter(text).map(|found| found.as_str()).collect(),
+            Some(pattern) => pattern.find_iter(text).map(|regex_match| regex_match.as_str()).collect(),
         };
         words.retain(|word| !word.is_empty() && !self.stop_words.contains(*word));
         let mut term = String::new();
         for length in self.ngrams.0..=self.ngrams.1 {
             if length == 1 {
-                words.iter().for_each(|word| each(word));
+                words.iter().for_each(|word| visit(word));
                 continue;
             }
-            for run in words.windows(length) {
+            for ngram in words.windows(length) {
                 term.clear();
-                for word in run {
+                for word in ngram {
                     if !term.is_empty() {
                         term.push(' ');
                     }
                     term.push_str(word);
                 }
-                each(&term);
+                visit(&term);
             }
         }
     }
@@ -129,17 +131,19 @@ impl TextAnalyzer {
 /// between two letters or two digits.
 fn ascii_words(text: &str) -> Vec<&str> {
     let bytes = text.as_bytes();
-    let between = |at: usize, is: fn(&u8) -> bool| at > 0 && is(&bytes[at - 1]) && bytes.get(at + 1).is_some_and(is);
-    let within = |at: usize| match bytes[at] {
+    let is_between = |index: usize, predicate: fn(&u8) -> bool| {
+        index > 0 && predicate(&bytes[index - 1]) && bytes.get(index + 1).is_some_and(predicate)
+    };
+    let is_word_byte = |index: usize| match bytes[index] {
         byte if byte.is_ascii_alphanumeric() => true,
-        b'.' | b'\'' => between(at, u8::is_ascii_alphabetic) || between(at, u8::is_ascii_digit),
-        b':' => between(at, u8::is_ascii_alphabetic),
-        b',' | b';' => between(at, u8::is_ascii_digit),
+        b'.' | b'\'' => is_between(index, u8::is_ascii_alphabetic) || is_between(index, u8::is_ascii_digit),
+        b':' => is_between(index, u8::is_ascii_alphabetic),
+        b',' | b';' => is_between(index, u8::is_ascii_digit),
         byte => byte == b'_',
     };
     let (mut words, mut start) = (Vec::with_capacity(32), 0);
     while start < bytes.len() {
-        let end = (start..bytes.len()).find(|at| !within(*at)).unwrap_or(bytes.len());
+        let end = (start..bytes.len()).find(|index| !is_word_byte(*index)).unwrap_or(bytes.len());
         if bytes[start..end].iter().any(|byte| *byte != b'_') {
             words.push(&text[start..end]);
         }

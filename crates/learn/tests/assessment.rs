@@ -64,7 +64,8 @@ fn models_evaluated_together_match_individual_evaluation() {
             DataSplit::Test,
             metrics.iter().map(|&name| name.into()).collect(),
         );
-        let assess = program("assess", json!(AssessmentSpec { lots: Some(2), replicates: 2, ..assessment }), &NAMES);
+        let assess =
+            program("assess", json!(AssessmentSpec { sampling_key_column: Some(2), replicates: 2, ..assessment }), &NAMES);
         serde_json::from_value::<AssessmentResult>(assert_independent_of_workers(&*assess, &shards)).unwrap().models
     };
     let all = ["log_loss", "recall", "brier", "calibration_error", "auc"];
@@ -122,7 +123,7 @@ fn bootstrap_sampling_is_independent_of_sharding() {
     let assessment =
         AssessmentSpec::new(PredictionTask::Binary, vec![model()], 2, DataSplit::Test, vec!["auc".into(), "recall".into()]);
     // 300 replicates need more than one wave.
-    let assess = program("assess", json!(AssessmentSpec { lots: Some(2), replicates: 300, ..assessment }), &NAMES);
+    let assess = program("assess", json!(AssessmentSpec { sampling_key_column: Some(2), replicates: 300, ..assessment }), &NAMES);
     let found = assert_independent_of_workers(&*assess, &rows.shards(700));
     assert_eq!(found, run(&*assess, &rows.shards(5_000)));
     let found: AssessmentResult = serde_json::from_value(found).unwrap();

@@ -53,7 +53,7 @@ fn kmeans_matches_scikit_learn_from_the_same_initial_centers() {
         tolerance: 0.0,
         initial_centers: Some(first),
         seed: 1,
-        level: SimdLevel::detect(),
+        simd_level: SimdLevel::detect(),
         schema: schema(),
     };
     let fitted: FitResult = serde_json::from_value(run(&ErasedAlgorithm(kmeans), &shards(70)).unwrap()).unwrap();
@@ -63,13 +63,13 @@ fn kmeans_matches_scikit_learn_from_the_same_initial_centers() {
         centres.concat()
     };
     let centres = want["centres"].as_array().unwrap().iter().map(numbers).collect();
-    assert_close(&sorted(model.centres.clone()), &sorted(centres), 1e-12);
+    assert_close(&sorted(model.centers.clone()), &sorted(centres), 1e-12);
     assert_close(&[fitted.loss.unwrap() * 400.0], &[want["sse"].as_f64().unwrap()], 1e-12);
 
     let params = json!({"task": "cluster", "model": fitted.model, "metrics": ["sse", "silhouette"]});
     let spec = ProgramSpec { name: "metrics".into(), params, schema: schema() };
     let found: MetricsOutput = serde_json::from_value(run(spec.build().unwrap().as_ref(), &shards(90)).unwrap()).unwrap();
-    let value = |name: &str| found.segments["train"][name].unwrap();
+    let value = |name: &str| found.splits["train"][name].unwrap();
     assert_close(&[value("sse"), value("silhouette")], &[&want["sse"], &want["silhouette"]].map(|x| x.as_f64().unwrap()), 1e-12);
 }
 

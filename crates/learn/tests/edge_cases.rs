@@ -206,7 +206,7 @@ fn variants(name: &str, schema: &EncodedSchema) -> Vec<Value> {
                 let model: Model = serde_json::from_value(linear(task)["model"].take()).unwrap();
                 let (features, names) = (schema.features.len(), metric_names_for(task).into_iter().map(str::to_owned).collect());
                 let assessment = AssessmentSpec::new(model.task(), vec![model; 2], features, DataSplit::Train, names);
-                json!(AssessmentSpec { lots: features.checked_sub(1), replicates: 3 * features as u32, ..assessment })
+                json!(AssessmentSpec { sampling_key_column: features.checked_sub(1), replicates: 3 * features as u32, ..assessment })
             };
             vec![assessment_for("binary"), assessment_for("regression")]
         }

@@ -5,7 +5,7 @@
 //! length prefix fails here.
 
 use sheaf_learn::hash::{
-    FileRowIds, RandomSplit, ValueHasher, content_row_id, physical_row_id, salted_bits, segment_of, uniform,
+    FileRowIds, RandomSplit, ValueHasher, content_row_id, data_split_of, physical_row_id, salted_bits, uniform,
 };
 use sheaf_learn::murmur3::{feature_bucket, murmur3_32};
 use sheaf_learn::philox::{RandomStream, philox4x32_10};
@@ -136,7 +136,7 @@ fn random_split_keeps_its_fractions() {
     let split = RandomSplit::new(7, 0.2, 0.1);
     let mut counts = [0u32; 3];
     for row in 0..100_000u64 {
-        counts[split.segment(physical_row_id("t", "f", row)) as usize] += 1;
+        counts[split.split_of(physical_row_id("t", "f", row)) as usize] += 1;
     }
     // Five standard deviations of a binomial count.
     assert!(counts[DataSplit::Test as usize].abs_diff(20_000) < 633, "{counts:?}");
@@ -146,9 +146,9 @@ fn random_split_keeps_its_fractions() {
 #[test]
 fn random_split_keeps_test_rows_when_validation_changes() {
     for row in 0..1000u128 {
-        let (narrow, wide) = (segment_of(row, 3, 0.2, 0.0), segment_of(row, 3, 0.2, 0.5));
+        let (narrow, wide) = (data_split_of(row, 3, 0.2, 0.0), data_split_of(row, 3, 0.2, 0.5));
         assert_eq!(narrow == DataSplit::Test, wide == DataSplit::Test);
-        assert_eq!(segment_of(row, 3, 0.0, 0.0), DataSplit::Train);
-        assert_eq!(segment_of(row, 3, 1.0, 0.0), DataSplit::Test);
+        assert_eq!(data_split_of(row, 3, 0.0, 0.0), DataSplit::Train);
+        assert_eq!(data_split_of(row, 3, 1.0, 0.0), DataSplit::Test);
     }
 }

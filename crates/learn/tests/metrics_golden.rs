@@ -174,9 +174,9 @@ fn metrics_match_scikit_learn() {
             // Some regression predictions are negative, so metrics that take their logarithm are undefined.
             let mut undefined = found.undefined.values().flat_map(BTreeMap::keys);
             assert!(undefined.all(|name| name == "rmsle" || name.ends_with("_deviance")), "{:?}", found.undefined);
-            assert_eq!(found.segments["test"].len(), metric_names(case.task).len());
+            assert_eq!(found.splits["test"].len(), metric_names(case.task).len());
             for (metric, expected) in &case.metrics {
-                let value = found.segments["test"][metric].unwrap();
+                let value = found.splits["test"][metric].unwrap();
                 assert_close(value, *expected, &format!("{metric} of {} in shards of {size}", case.name));
             }
             for (column, expected) in case.confusion.iter().enumerate() {
@@ -197,7 +197,7 @@ fn binary_example() {
     };
     for size in 1..8 {
         let found = output(run(&*metrics(PredictionTask::Binary, 2), &rows.shards(size)));
-        let value = |name: &str| found.segments["test"][name].unwrap();
+        let value = |name: &str| found.splits["test"][name].unwrap();
         assert_close(value("auc"), 17.0 / 24.0, "auc");
         assert_close(value("pr_auc"), 0.25 + 0.5 * 0.75 + 0.25 * 4.0 / 7.0, "pr_auc");
         assert_eq!((value("accuracy"), value("precision"), value("recall"), value("f1")), (5.0 / 7.0, 0.75, 0.75, 0.75));
@@ -227,7 +227,7 @@ fn results_are_identical_for_any_workers_and_empty_shards() {
         for per_pass in [100, 1 << 20] {
             let found = output(assert_independent_of_workers(&*case.program(per_pass), &shards));
             assert_eq!(found.rows.values().sum::<u64>(), case.rows as u64);
-            assert_eq!(found.segments.keys().collect::<Vec<_>>(), ["test", "train", "validation"]);
+            assert_eq!(found.splits.keys().collect::<Vec<_>>(), ["test", "train", "validation"]);
         }
     }
 }
@@ -249,8 +249,8 @@ fn splits_are_evaluated_separately() {
             row_ids: None,
         };
         let alone = evaluate(case.task, &alone);
-        for (metric, value) in &found.segments[segment.name()] {
-            assert_close(value.unwrap(), alone.segments["train"][metric].unwrap(), metric);
+        for (metric, value) in &found.splits[segment.name()] {
+            assert_close(value.unwrap(), alone.splits["train"][metric].unwrap(), metric);
         }
     }
 }
@@ -265,8 +265,8 @@ fn splits_can_be_excluded() {
         assert_eq!(all, evaluate_splits(&["test", "train", "validation"]));
         for some in [&["test"][..], &["train", "test"], &["validation"]] {
             let found = evaluate_splits(some);
-            assert!(found.segments.keys().map(String::as_str).all(|s| some.contains(&s)) && found.segments.len() == some.len());
-            assert!(found.segments.iter().all(|(segment, values)| *values == all.segments[segment]));
+            assert!(found.splits.keys().map(String::as_str).all(|s| some.contains(&s)) && found.splits.len() == some.len());
+            assert!(found.splits.iter().all(|(segment, values)| *values == all.splits[segment]));
             assert!(found.rows.iter().all(|(segment, rows)| *rows == all.rows[segment]));
         }
     }
@@ -295,8 +295,8 @@ fn the_size_of_spans_changes_only_the_rounding_of_weights() {
             if case.weights == "none" {
                 assert_eq!(found, single_span, "{} {per_pass}", case.name);
             }
-            for (metric, value) in &single_span.segments["test"] {
-                assert_close(found.segments["test"][metric].unwrap_or(-1.0), value.unwrap_or(-1.0), metric);
+            for (metric, value) in &single_span.splits["test"] {
+                assert_close(found.splits["test"][metric].unwrap_or(-1.0), value.unwrap_or(-1.0), metric);
             }
         }
     }
@@ -317,7 +317,7 @@ fn undefined_metrics_have_a_reason() {
     let reasons = |task, rows: &TestDataset| {
         let found = evaluate(task, rows);
         let reasons = found.undefined.get("train").cloned().unwrap_or_default();
-        for (name, value) in &found.segments["train"] {
+        for (name, value) in &found.splits["train"] {
             assert_eq!(value.is_none(), reasons.contains_key(name), "{name}");
         }
         let first = &metric_names(task)[..if task == PredictionTask::Binary { 8 } else { 4 }];
@@ -349,7 +349,7 @@ fn undefined_metrics_have_a_reason() {
     );
     let large = small_dataset(&[1e200, 0.0], &[0.0, 1.0], None);
     assert_eq!(reasons(PredictionTask::Regression, &large).len(), 3);
-    assert!(evaluate(PredictionTask::Binary, &TestDataset::default()).segments.is_empty());
+    assert!(evaluate(PredictionTask::Binary, &TestDataset::default()).splits.is_empty());
 }
 
 #[test]
@@ -382,9 +382,9 @@ fn an_absent_class_makes_unweighted_auc_undefined() {
         let reasons: Vec<_> = found.undefined["train"].iter().collect();
         assert_eq!(reasons, [(&"auc_ovr".to_owned(), &"a class has no rows in this split".to_owned())]);
         // The tie in the last row goes to class 0. Class 1 has two rows.
-        assert_eq!(found.segments["train"]["accuracy"], Some(0.75));
-        assert_close(found.segments["train"]["auc_ovr_weighted"].unwrap(), 1.0, "auc_ovr_weighted");
-        assert_close(found.segments["train"]["f1_macro"].unwrap(), (2.0 / 3.0 + 2.0 / 3.0 + 1.0) / 3.0, "f1_macro");
+        assert_eq!(found.splits["train"]["accuracy"], Some(0.75));
+        assert_close(found.splits["train"]["auc_ovr_weighted"].unwrap(), 1.0, "auc_ovr_weighted");
+        assert_close(found.splits["train"]["f1_macro"].unwrap(), (2.0 / 3.0 + 2.0 / 3.0 + 1.0) / 3.0, "f1_macro");
         let last = &found.classes["train"][3];
         assert_eq!((last.class.as_str(), last.precision, last.recall, last.support), ("3", None, None, 0.0));
         assert_eq!(found.confusion["train"].counts[1], [1.0, 1.0, 0.0, 0.0]);
@@ -403,7 +403,7 @@ fn a_multiclass_model_is_scored_during_evaluation() {
     let found = output(assert_independent_of_workers(&*spec.build().unwrap(), &rows.shards(2)));
     let sum: f64 = base.iter().map(|b| math::exp(*b)).sum();
     let loss = (2.0 * base[0] + base[1] + 3.0 * base[2]) / 6.0;
-    let value = |name: &str| found.segments["train"][name].unwrap();
+    let value = |name: &str| found.splits["train"][name].unwrap();
     assert_close(value("log_loss"), math::ln(sum) - loss, "log_loss");
     assert_eq!((value("accuracy"), value("auc_ovr")), (1.0 / 3.0, 0.5));
     assert_eq!(found.classes["train"].iter().map(|c| c.class.as_str()).collect::<Vec<_>>(), ["red", "green", "blue"]);
@@ -426,7 +426,7 @@ fn a_model_is_scored_during_evaluation() {
         .collect();
     assert_eq!(found.to_string(), run(&*metrics(PredictionTask::Binary, 1 << 20), &scored).to_string());
     // The logistic function keeps the order of the scores.
-    assert_close(output(found).segments["test"]["auc"].unwrap(), case.metrics["auc"], "auc");
+    assert_close(output(found).splits["test"]["auc"].unwrap(), case.metrics["auc"], "auc");
 }
 
 #[test]

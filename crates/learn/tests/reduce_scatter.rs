@@ -222,7 +222,7 @@ fn owners_handle_wide_sums_several_ranges_and_small_limits() {
     // Sums over more than 65,536 rows use a wider representation.
     assert_same_trees(&ErasedAlgorithm(boosting.clone()), &generate_shards(150_000, 2), "many rows");
     for limits in [
-        TreeBatchLimits { range: 8, ..TreeBatchLimits::default() },
+        TreeBatchLimits { features_per_range: 8, ..TreeBatchLimits::default() },
         TreeBatchLimits { cells: 9_000, cached_cells: 5_000, ..TreeBatchLimits::default() },
     ] {
         boosting.settings.limits = limits;

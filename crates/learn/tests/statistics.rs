@@ -82,7 +82,7 @@ fn moments_are_correct_for_every_split() {
     let result = assert_independent_of_workers(&*program("moments", json!({}), &COLUMNS), &shards(&rows));
     let output: MomentsOutput = serde_json::from_value(result).unwrap();
     for segment in DataSplit::ALL {
-        let columns = &output.segments[segment.name()];
+        let columns = &output.splits[segment.name()];
         assert_eq!(columns.iter().map(|c| c.name.as_str()).collect::<Vec<_>>(), ["amount", "small", "constant"]);
         let all = column_values(&rows, 0, segment);
         let finite: Vec<f64> = all.iter().copied().filter(|v| v.is_finite()).collect();
@@ -110,12 +110,12 @@ fn moments_that_do_not_exist_are_absent() {
     };
     let output = run(&*program("moments", json!({}), &["missing", "large"]), &rows.shards(64));
     let output: MomentsOutput = serde_json::from_value(output).unwrap();
-    assert_eq!(output.segments.keys().collect::<Vec<_>>(), ["test"]);
-    let (missing, large) = (&output.segments["test"][0], &output.segments["test"][1]);
+    assert_eq!(output.splits.keys().collect::<Vec<_>>(), ["test"]);
+    let (missing, large) = (&output.splits["test"][0], &output.splits["test"][1]);
     assert_eq!((missing.missing, missing.mean, missing.variance, missing.min), (3, None, None, None));
     assert_eq!((large.variance, large.max), (None, Some(1e308)));
     let nothing: MomentsOutput = serde_json::from_value(run(&*program("moments", json!(null), &["a"]), &[])).unwrap();
-    assert!(nothing.segments.is_empty());
+    assert!(nothing.splits.is_empty());
 }
 
 #[test]
@@ -230,14 +230,14 @@ fn counts_of_rows_that_are_not_zero() {
         column_values(&rows, column, segment).iter().filter(|v| **v != 0.0 && !v.is_nan()).count() as u64
     };
     for segment in DataSplit::ALL {
-        let found = &output.segments[segment.name()];
+        let found = &output.splits[segment.name()];
         assert_eq!(found.rows, column_values(&rows, 0, segment).len() as u64);
         for (column, i) in found.columns.iter().zip([0, 1, 3]) {
             assert_eq!(column.count, expected(i, segment), "{}", column.name);
         }
     }
-    assert_eq!(output.all.rows, 900);
-    assert_eq!(output.all.columns[1].count, DataSplit::ALL.map(|s| expected(1, s)).iter().sum::<u64>());
+    assert_eq!(output.overall.rows, 900);
+    assert_eq!(output.overall.columns[1].count, DataSplit::ALL.map(|s| expected(1, s)).iter().sum::<u64>());
     assert_eq!(
         serde_json::from_value::<CountsOutput>(run(&*program("counts", json!({}), &["a"]), &[])).unwrap(),
         CountsOutput::default()
@@ -262,7 +262,7 @@ fn duplicates_in_one_pass_and_in_many() {
         let repeated = |id: &String| {
             rows.row_ids.iter().flatten().filter(|row_id| **row_id == u128::from_str_radix(id, 16).unwrap()).count() > 1
         };
-        assert!(output.repeated.len() == 10 && output.repeated.iter().all(repeated), "{output:?}");
+        assert!(output.duplicated_ids.len() == 10 && output.duplicated_ids.iter().all(repeated), "{output:?}");
     }
     let without_ids = TestDataset { row_ids: None, ..rows };
     let program = program("duplicates", json!({}), &COLUMNS);
@@ -277,7 +277,7 @@ fn target_summary_counts_what_would_break_a_fit() {
     (target[0], target[1], weight[2], weight[3], weight[4]) = (f64::NAN, f64::INFINITY, -1.0, f64::NAN, -0.5);
     let result = assert_independent_of_workers(&*program("target_summary", json!({}), &COLUMNS), &shards(&rows));
     let output: TargetSummaryOutput = serde_json::from_value(result).unwrap();
-    let train = &output.segments["train"];
+    let train = &output.splits["train"];
     let picked: Vec<usize> = (0..500).filter(|i| rows.segments[*i] == DataSplit::Train).collect();
     let (target, weight) = (rows.target.unwrap(), rows.weight.unwrap());
     let count = |value: f64| picked.iter().filter(|i| target[**i] == value).count() as u64;
@@ -294,7 +294,7 @@ fn weight_sum_is_the_row_count_without_weights() {
     let rows = TestDataset { weight: None, ..dataset(300) };
     let output: TargetSummaryOutput =
         serde_json::from_value(run(&*program("target_summary", json!({}), &COLUMNS), &rows.shards(64))).unwrap();
-    assert!(output.segments.values().all(|s| s.weight_sum == s.rows as f64));
+    assert!(output.splits.values().all(|s| s.weight_sum == s.rows as f64));
     let none = TestDataset { target: None, ..rows };
     let error = sheaf_learn::program::run(&*program("target_summary", json!({}), &COLUMNS), &none.shards(64)).unwrap_err();
     assert_eq!(error.to_string(), "the rows have no target: set `columns.target`");

@@ -151,10 +151,10 @@ fn limits_change_no_tree() {
         check("few histograms cached", TreeBatchLimits { cached_cells: 60_000, ..defaults }, true);
         for (range, count) in [(8, 7), (24, 3), (32, 2)] {
             assert_eq!(sheaf_learn::trees::feature_partitions::feature_ranges(FEATURES, range).len(), count);
-            check("ranges", TreeBatchLimits { range, ..defaults }, false);
+            check("ranges", TreeBatchLimits { features_per_range: range, ..defaults }, false);
             check(
                 "ranges, restarts and few histograms",
-                TreeBatchLimits { range, cells: 30_000, cached_cells: 100_000, trees: 2, ..defaults },
+                TreeBatchLimits { features_per_range: range, cells: 30_000, cached_cells: 100_000, trees: 2, ..defaults },
                 true,
             );
         }

@@ -181,7 +181,7 @@ fn expected(tree: &DecisionTree, child: i32, shard: &EncodedShard, row: usize, k
     }
     let goes_left = match &shard.columns[tree.feature[split] as usize] {
         EncodedColumn::Code(x) if x[row] == u32::MAX => tree.missing_left[split],
-        EncodedColumn::Code(x) => tree.slots[split].contains(&x[row]),
+        EncodedColumn::Code(x) => tree.left_categories[split].contains(&x[row]),
         column => {
             let x = column.number(row).unwrap();
             if x.is_nan() { tree.missing_left[split] } else { x <= tree.threshold[split] }

@@ -53,8 +53,8 @@ impl RunQueries for DistributedQueryRunner {
     }
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
-        let (context, planned, _) = self.plan_adhoc(&request, MemoryMode::HashJoins, &mut |_| {}).await?;
-        planned.explain(&context.state()).await
+        let (context, query_plan, _) = self.plan_adhoc(&request, MemoryMode::HashJoins, &mut |_| {}).await?;
+        query_plan.explain(&context.state()).await
     }
 }
 
@@ -66,19 +66,19 @@ impl DistributedQueryRunner {
         mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<(SessionContext, AdhocQueryPlan, Arc<dyn ExecutionPlan>), DataError> {
-        let members = self.wait_for_workers(report).await;
-        let mut tuning = QueryTuning::new(&members, mode, request.partitions, None);
+        let workers = self.wait_for_workers(report).await;
+        let mut tuning = QueryTuning::new(&workers, mode, request.partitions, None);
         loop {
             let state = config::session_state(&self.stores, config::query_config(&tuning), request.now_ns);
             let context = SessionContext::new_with_state(state);
-            let planned = AdhocQueryPlan::plan(&context, &self.stores, request, JOB_PATH).await?;
-            let physical = planned.physical(&context.state()).await?;
-            let wanted =
-                partition_count::partitions(&physical, &tuning, &members).map_err(|e| sheaf_dataflow::query::failure(&e))?;
-            if request.partitions.is_some() || wanted <= tuning.partitions {
-                return Ok((context, planned, physical));
+            let query_plan = AdhocQueryPlan::plan(&context, &self.stores, request, JOB_PATH).await?;
+            let physical = query_plan.physical(&context.state()).await?;
+            let required_partitions = partition_count::partitions(&physical, &tuning, &workers)
+                .map_err(|e| sheaf_dataflow::query::to_data_error(&e))?;
+            if request.partitions.is_some() || required_partitions <= tuning.partitions {
+                return Ok((context, query_plan, physical));
             }
-            tuning.partitions = wanted;
+            tuning.partitions = required_partitions;
         }
     }
 
@@ -89,10 +89,10 @@ impl DistributedQueryRunner {
         mode: MemoryMode,
         progress: &watch::Sender<QueryProgress>,
     ) -> Result<Option<QueryRows>, DataError> {
-        let mut report = |now: QueryProgress| _ = progress.send_replace(now);
+        let mut report = |current: QueryProgress| _ = progress.send_replace(current);
         let mut losses = self.scheduler.subscribe_losses();
-        let (context, planned, physical) = self.plan_adhoc(request, mode, &mut report).await?;
-        let (schema, warnings) = (Arc::new(planned.logical.schema().as_arrow().clone()), planned.warnings(request));
+        let (context, query_plan, physical) = self.plan_adhoc(request, mode, &mut report).await?;
+        let (schema, warnings) = (Arc::new(query_plan.logical.schema().as_arrow().clone()), query_plan.warnings(request));
         let mut query = self.scheduler.submit_adhoc(context, &SubmitPlan::Physical(physical), &self.tracker).await?;
         let Some(locations) = wait_unless_data_is_lost(&mut query, &mut losses, &mut report).await? else { return Ok(None) };
         let batches = self.read_result(locations).await?;
@@ -112,14 +112,14 @@ impl DistributedQueryRunner {
     /// because unread data fills a connection's flow-control window when the client pauses.
     async fn read_result(&self, locations: Vec<PartitionLocation>) -> Result<RowStream, DataError> {
         let bytes = locations.iter().map(|l| l.partition_stats.num_bytes().unwrap_or(u64::MAX)).fold(0, u64::saturating_add);
-        let small = bytes <= SMALL_RESULT_BYTES;
-        let proxies = if small { self.fetch_proxies.clone() } else { self.fetch_proxies.with_separate_connections() };
-        let parts = futures::stream::iter(sort_locations(locations)).map(move |location| {
+        let is_small = bytes <= SMALL_RESULT_BYTES;
+        let proxies = if is_small { self.fetch_proxies.clone() } else { self.fetch_proxies.with_separate_connections() };
+        let partitions = futures::stream::iter(sort_locations(locations)).map(move |location| {
             let proxies = proxies.clone();
             async move { fetch_result_partition(proxies, location).await }
         });
-        let rows: RowStream = Box::pin(parts.buffered(if small { CONCURRENT_FETCHES } else { 1 }).try_flatten());
-        match small {
+        let rows: RowStream = Box::pin(partitions.buffered(if is_small { CONCURRENT_FETCHES } else { 1 }).try_flatten());
+        match is_small {
             true => Ok(Box::pin(futures::stream::iter(rows.try_collect::<Vec<_>>().await?).map(Ok))),
             false => Ok(rows),
         }
@@ -135,11 +135,11 @@ async fn wait_unless_data_is_lost(
     report: &mut (impl FnMut(QueryProgress) + Send),
 ) -> Result<Option<Vec<PartitionLocation>>, DataError> {
     loop {
-        let lost = tokio::select! {
+        let lost_worker = tokio::select! {
             done = query.wait(&mut *report) => return done.map(Some),
-            lost = losses.recv() => lost,
+            lost_worker = losses.recv() => lost_worker,
         };
-        match lost {
+        match lost_worker {
             Ok(worker) if !query.has_data_on(&worker).await => {}
             // An error means that notifications were missed, so assume that data was lost.
             Ok(_) | Err(_) => return Ok(None),
@@ -154,16 +154,17 @@ fn sort_locations(mut locations: Vec<PartitionLocation>) -> Vec<PartitionLocatio
 }
 
 async fn fetch_result_partition(proxies: FetchProxyPool, location: PartitionLocation) -> Result<RowStream, DataError> {
-    let lost = |e: String| {
+    let lost_error = |e: String| {
         DataError::input("query", format!("part of the query result was lost with its worker; run the query again ({e})"))
     };
     let executor = &location.executor_meta;
     let client = proxies.acquire(&executor.host, executor.port, &GrpcClientConfig::default(), None).await;
-    let mut client = client.map_err(|e| lost(e.to_string()))?;
+    let mut client = client.map_err(|e| lost_error(e.to_string()))?;
     let layout = if location.is_sort_shuffle { ShuffleLayout::Sort } else { ShuffleLayout::Passthrough };
+    // Passing `false` for `flight_transport` fetches raw blocks instead of Flight record batches.
     let rows: Result<SendableRecordBatchStream, _> =
         client.fetch_partition(&executor.id, &location.partition_id, location.file_id, layout, false).await;
-    Ok(Box::pin(rows.map_err(|e| lost(e.to_string()))?.map(move |batch| {
+    Ok(Box::pin(rows.map_err(|e| lost_error(e.to_string()))?.map(move |batch| {
         // Keep the connection open until all rows have been read.
         let _held = &proxies;
         batch.map_err(|e| parse_task_error(&e.to_string()))

@@ -32,11 +32,13 @@ pub(super) const BUCKET_COLUMN: &str = "__bucket";
 #[serde(deny_unknown_fields)]
 pub(super) struct BucketSpec {
     /// The columns that determine the canonical order of rows.
-    pub(super) by: RowOrdering,
+    #[serde(rename = "by")]
+    pub(super) ordering: RowOrdering,
     /// Number of hash bits that form the bucket number, from 0 to 16.
     pub(super) bits: u32,
     /// The buckets that are already committed and must be skipped, in ascending order.
-    pub(super) done: Vec<u32>,
+    #[serde(rename = "done")]
+    pub(super) committed: Vec<u32>,
 }
 
 impl BucketSpec {
@@ -45,17 +47,18 @@ impl BucketSpec {
         let rows = sink::canonicalize_batch(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
         let rows = rows.map_err(external_error)?;
         let hashes =
-            if self.bits == 0 { vec![0; rows.num_rows()] } else { self.by.bucket_hashes(&rows).map_err(external_error)? };
+            if self.bits == 0 { vec![0; rows.num_rows()] } else { self.ordering.bucket_hashes(&rows).map_err(external_error)? };
+        // With 0 bits the shift overflows, and all rows go to bucket 0.
         let bucket = |hash: u128| hash.checked_shr(128 - self.bits).unwrap_or(0) as u32;
         let buckets: UInt32Array = hashes.into_iter().map(bucket).collect::<Vec<u32>>().into();
         let mut columns: Vec<ArrayRef> = rows.columns().to_vec();
-        let keep: Option<BooleanArray> =
-            (!self.done.is_empty()).then(|| buckets.values().iter().map(|b| Some(self.done.binary_search(b).is_err())).collect());
+        let mask: Option<BooleanArray> = (!self.committed.is_empty())
+            .then(|| buckets.values().iter().map(|b| Some(self.committed.binary_search(b).is_err())).collect());
         columns.push(Arc::new(buckets));
-        let all = RecordBatch::try_new(Arc::clone(schema), columns)?;
-        Ok(match keep {
-            Some(keep) => filter_record_batch(&all, &keep)?,
-            None => all,
+        let bucketed = RecordBatch::try_new(Arc::clone(schema), columns)?;
+        Ok(match mask {
+            Some(mask) => filter_record_batch(&bucketed, &mask)?,
+            None => bucketed,
         })
     }
 }
@@ -106,8 +109,8 @@ impl DisplayAs for BucketExec {
             f,
             "BucketExec: bits={}, key=[{}], done={}",
             self.buckets.bits,
-            self.buckets.by.key.join(", "),
-            self.buckets.done.len()
+            self.buckets.ordering.key.join(", "),
+            self.buckets.committed.len()
         )
     }
 }

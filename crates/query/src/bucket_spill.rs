@@ -51,8 +51,8 @@ impl BucketBuffer {
     /// Creates an empty buffer for batches whose last column is the bucket.
     pub(super) fn new(schema: &Schema, memory: MemoryReservation, budget: usize, disk: Arc<DiskManager>) -> Self {
         let schema = Arc::new(Schema::new(schema.fields()[..schema.fields().len() - 1].to_vec()));
-        let (places, spilled) = (BTreeMap::new(), BTreeMap::new());
-        Self { schema, memory, budget, disk, batches: Vec::new(), bytes: 0, rows: 0, positions: places, file: None, spilled }
+        let (positions, spilled) = (BTreeMap::new(), BTreeMap::new());
+        Self { schema, memory, budget, disk, batches: Vec::new(), bytes: 0, rows: 0, positions, file: None, spilled }
     }
 
     /// Returns the columns of the rows, without the bucket.
@@ -90,8 +90,9 @@ impl BucketBuffer {
             }
         }
         let columns: Vec<usize> = (0..self.schema.fields().len()).collect();
-        let mut parts = match self.positions.get(&bucket) {
+        let mut batches = match self.positions.get(&bucket) {
             None => Vec::new(),
+            // If all buffered rows belong to this bucket, they need no gathering.
             Some(_) if self.positions.len() == 1 => {
                 self.batches.iter().map(|rows| rows.project(&columns)).collect::<Result<_, _>>()?
             }
@@ -101,22 +102,23 @@ impl BucketBuffer {
         };
         for segment in self.spilled.get(&bucket).into_iter().flatten() {
             for batch in segment.read()? {
-                parts.push(batch?);
+                batches.push(batch?);
             }
         }
-        Ok(BucketRows::InMemory(concat_batches(&self.schema, &parts)?))
+        Ok(BucketRows::InMemory(concat_batches(&self.schema, &batches)?))
     }
 
     /// Reserves the memory for sorting a bucket in addition to the buffered rows. Returns whether it is available.
     fn reserve_sort(&mut self, bucket: u32) -> bool {
         let mut rows = self.positions.get(&bucket).map_or(0, Vec::len);
+        // Estimate the bucket's size from its fraction of the buffered rows.
         let mut bytes = (self.bytes as u128 * rows as u128 / self.rows.max(1) as u128) as usize;
         for segment in self.spilled.get(&bucket).into_iter().flatten() {
             bytes += segment.bytes;
             rows += segment.rows;
         }
-        let needed = sort_bytes(bytes, rows);
-        needed <= MAX_SORT_BYTES && self.memory.try_resize(self.buffered_bytes() + needed).is_ok()
+        let required_bytes = sort_bytes(bytes, rows);
+        required_bytes <= MAX_SORT_BYTES && self.memory.try_resize(self.buffered_bytes() + required_bytes).is_ok()
     }
 
     fn buffered_bytes(&self) -> usize {
@@ -126,12 +128,15 @@ impl BucketBuffer {
     /// Returns the positions of the rows in memory, grouped by bucket.
     fn positions_by_bucket(&self) -> BTreeMap<u32, Vec<RowPosition>> {
         let mut positions: BTreeMap<u32, Vec<RowPosition>> = BTreeMap::new();
-        for (b, batch) in self.batches.iter().enumerate() {
+        for (batch_index, batch) in self.batches.iter().enumerate() {
             let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt32Type>();
-            let mut first = 0;
-            for same_bucket in buckets.values().chunk_by(|a, b| a == b) {
-                positions.entry(same_bucket[0]).or_default().extend((first..first + same_bucket.len()).map(|row| (b, row)));
-                first += same_bucket.len();
+            let mut first_row = 0;
+            for same_bucket in buckets.values().chunk_by(|a, batch_index| a == batch_index) {
+                positions
+                    .entry(same_bucket[0])
+                    .or_default()
+                    .extend((first_row..first_row + same_bucket.len()).map(|row| (batch_index, row)));
+                first_row += same_bucket.len();
             }
         }
         positions
@@ -177,7 +182,7 @@ mod tests {
     /// out-of-memory error.
     #[test]
     fn columns_that_share_a_buffer_are_counted_once() {
-        let column = |at: u32| (format!("c{at}"), Arc::new(UInt32Array::from(vec![at; 1000])) as ArrayRef);
+        let column = |index: u32| (format!("c{index}"), Arc::new(UInt32Array::from(vec![index; 1000])) as ArrayRef);
         let rows = RecordBatch::try_from_iter((0..100).map(column)).unwrap();
         let mut writer = StreamWriter::try_new(Vec::new(), &rows.schema()).unwrap();
         writer.write(&rows).unwrap();
@@ -188,7 +193,7 @@ mod tests {
         let mut buffer = BucketBuffer::new(&rows.schema(), MemoryConsumer::new("rows").register(&pool), 5 * bytes.len(), disk);
         buffer.add(decoded).unwrap();
         assert_eq!(buffer.buckets(), BTreeSet::from([99]));
-        let BucketRows::InMemory(taken) = buffer.take(99).unwrap() else { panic!("the rows were spilled") };
-        assert_eq!(taken.columns(), &rows.columns()[..99]);
+        let BucketRows::InMemory(bucket_rows) = buffer.take(99).unwrap() else { panic!("the rows were spilled") };
+        assert_eq!(bucket_rows.columns(), &rows.columns()[..99]);
     }
 }

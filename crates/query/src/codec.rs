@@ -77,19 +77,19 @@ impl SheafPhysicalCodec {
         converter: &dyn PhysicalProtoConverterExtension,
         context: &TaskContext,
     ) -> Result<()> {
-        let pieces = PieceConverter::default();
+        let piece_converter = PieceConverter::default();
         let mut inputs = Vec::new();
         for input in root.children() {
-            let sent = pieces.execution_plan_to_proto(input, self)?;
+            let encoded_input = piece_converter.execution_plan_to_proto(input, self)?;
             plan_roundtrip_check::check_roundtrip(
                 input,
-                &pieces.proto_to_execution_plan(&sent, &PhysicalPlanDecodeContext::new(context, self))?,
+                &piece_converter.proto_to_execution_plan(&encoded_input, &PhysicalPlanDecodeContext::new(context, self))?,
             )?;
-            inputs.push(sent);
+            inputs.push(encoded_input);
         }
         let mut payload = Vec::new();
         self.inner.try_encode(root, &mut payload, converter)?;
-        buf.extend(pieces.stage_payload(payload, inputs));
+        buf.extend(piece_converter.stage_payload(payload, inputs));
         Ok(())
     }
 }
@@ -106,8 +106,8 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         let (line, payload) = node.split_at(node.iter().position(|byte| *byte == PAYLOAD_SEPARATOR).unwrap_or(node.len()));
         let node: EncodedOperator = serde_json::from_slice(line).map_err(|e| DataFusionError::External(Box::new(e)))?;
         if let EncodedOperator::Rows(format) = node {
-            let carrier = PhysicalPlanNode::try_decode(&payload[1.min(payload.len())..])?;
-            let scan = converter.proto_to_execution_plan(&carrier, &PhysicalPlanDecodeContext::new(ctx, self))?;
+            let scan_node = PhysicalPlanNode::try_decode(&payload[1.min(payload.len())..])?;
+            let scan = converter.proto_to_execution_plan(&scan_node, &PhysicalPlanDecodeContext::new(ctx, self))?;
             return from_serializable_scan(scan.as_ref(), format);
         }
         if let EncodedOperator::InTurn = node {
@@ -122,7 +122,7 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         let input = Arc::clone(input);
         Ok(match node {
             EncodedOperator::Bucket(buckets) => Arc::new(BucketExec::try_new(input, buckets)?),
-            EncodedOperator::Shards(writing) => Arc::new(ShardsExec::new(input, writing)),
+            EncodedOperator::Shards(options) => Arc::new(ShardsExec::new(input, options)),
             EncodedOperator::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
             EncodedOperator::Whole => input,
             EncodedOperator::Beyond => Arc::new(ResetEquivalencesExec::new(input)?),
@@ -150,15 +150,15 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Beyond
         } else if node.is::<SequentialUnionExec>() {
             EncodedOperator::InTurn
-        } else if let Some((format, carrier)) = to_serializable_scan(node.as_ref()) {
+        } else if let Some((format, scan)) = to_serializable_scan(node.as_ref()) {
             buf.extend_from_slice(MAGIC_PREFIX);
             serde_json::to_writer(&mut *buf, &EncodedOperator::Rows(format))
                 .map_err(|e| DataFusionError::External(Box::new(e)))?;
             buf.push(PAYLOAD_SEPARATOR);
-            return converter.execution_plan_to_proto(&carrier, self)?.try_encode(buf);
+            return converter.execution_plan_to_proto(&scan, self)?.try_encode(buf);
         } else {
-            let stage = node.is::<ShuffleWriterExec>() || node.is::<SortShuffleWriterExec>();
-            return match self.roundtrip_context.as_ref().filter(|_| stage) {
+            let is_stage_root = node.is::<ShuffleWriterExec>() || node.is::<SortShuffleWriterExec>();
+            return match self.roundtrip_context.as_ref().filter(|_| is_stage_root) {
                 Some(context) => run_blocking(|| self.encode_stage(node, buf, converter, context)),
                 None => self.inner.try_encode(node, buf, converter),
             };
@@ -191,8 +191,10 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
     }
 
     fn try_encode_udwf(&self, node: &WindowUDF, buf: &mut Vec<u8>) -> Result<()> {
-        let Some(kept) = node.inner().downcast_ref::<FlaggedWindowFunc>() else { return self.inner.try_encode_udwf(node, buf) };
+        let Some(flagged_function) = node.inner().downcast_ref::<FlaggedWindowFunc>() else {
+            return self.inner.try_encode_udwf(node, buf);
+        };
         buf.extend_from_slice(MAGIC_PREFIX);
-        serde_json::to_writer(buf, &kept.flags()).map_err(|e| DataFusionError::External(Box::new(e)))
+        serde_json::to_writer(buf, &flagged_function.flags()).map_err(|e| DataFusionError::External(Box::new(e)))
     }
 }

@@ -34,21 +34,22 @@ pub(super) struct BucketFile {
     /// The size in bytes.
     pub(super) bytes: u64,
     /// The number of rows in each row group.
-    pub(super) groups: Vec<u64>,
+    #[serde(rename = "groups")]
+    pub(super) row_groups: Vec<u64>,
 }
 
 impl CommitMarker {
     /// Returns the number of rows in the bucket.
     pub(super) fn rows(&self) -> u64 {
-        self.groups().sum()
+        self.row_groups().sum()
     }
 
-    fn groups(&self) -> impl Iterator<Item = u64> {
-        self.files.iter().flat_map(|file| file.groups.iter().copied())
+    fn row_groups(&self) -> impl Iterator<Item = u64> {
+        self.files.iter().flat_map(|file| file.row_groups.iter().copied())
     }
 }
 
-/// Reads and writes the commit markers in a job's output area.
+/// Reads and writes the commit markers in a job's output directory.
 #[derive(Debug, Clone)]
 pub(super) struct CommitMarkerStore {
     stores: StoreRegistry,
@@ -56,11 +57,11 @@ pub(super) struct CommitMarkerStore {
 }
 
 impl CommitMarkerStore {
-    /// Creates a marker store for the output area at the location `area`.
-    pub(super) fn new(stores: &StoreRegistry, area: &str) -> Self {
+    /// Creates a marker store for the output directory `output_dir`.
+    pub(super) fn new(stores: &StoreRegistry, output_dir: &str) -> Self {
         // Earlier releases wrote markers of a different format to `buckets`. A job that resumes after an upgrade
         // ignores them.
-        Self { stores: stores.clone(), directory: format!("{}/commits", area.trim_end_matches('/')) }
+        Self { stores: stores.clone(), directory: format!("{}/commits", output_dir.trim_end_matches('/')) }
     }
 
     /// Commits a bucket. If it is already committed, the contents must match, because the rows depend only on the job.
@@ -70,12 +71,13 @@ impl CommitMarkerStore {
         if self.stores.put_if_absent(&location, bytes.into()).await? {
             return Ok(());
         }
-        let found = self.read(&location).await?;
+        let existing = self.read(&location).await?;
         // Attempts with different memory may divide the same row groups into different files.
-        match found.digest == marker.digest && found.groups().eq(marker.groups()) {
+        match existing.digest == marker.digest && existing.row_groups().eq(marker.row_groups()) {
             true => Ok(()),
             false => {
-                let message = format!("two attempts wrote different rows, with digests {} and {}", found.digest, marker.digest);
+                let message =
+                    format!("two attempts wrote different rows, with digests {} and {}", existing.digest, marker.digest);
                 Err(DataError::internal(location, message))
             }
         }
@@ -89,16 +91,16 @@ impl CommitMarkerStore {
 
     /// Returns all markers, sorted by bucket.
     pub(super) async fn read_all(&self) -> Result<Vec<CommitMarker>, DataError> {
-        let found = self.stores.list(&self.directory).await?;
-        let read = found.into_iter().map(|location| async move { self.read(&location).await });
-        let mut markers: Vec<CommitMarker> = futures::stream::iter(read).buffered(CONCURRENT_READS).try_collect().await?;
+        let locations = self.stores.list(&self.directory).await?;
+        let reads = locations.into_iter().map(|location| async move { self.read(&location).await });
+        let mut markers: Vec<CommitMarker> = futures::stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
         markers.sort_by_key(|marker| marker.bucket);
         Ok(markers)
     }
 
     /// Deletes all markers, so that no bucket is committed.
     pub(super) async fn clear(&self) -> Result<(), DataError> {
-        self.stores.delete_folder(&self.directory).await.map(drop)
+        self.stores.delete_directory(&self.directory).await.map(drop)
     }
 
     async fn read(&self, location: &str) -> Result<CommitMarker, DataError> {

@@ -40,9 +40,9 @@ const MIN_COMPRESSED_INPUT_BYTES: u64 = 16 << 20;
 
 impl QueryTuning {
     /// Returns the settings with which a query is planned first. `partitions` overrides the automatic number.
-    pub(super) fn new(members: &[QueryWorker], mode: MemoryMode, partitions: Option<usize>, copies: Option<String>) -> Self {
-        let partitions = partitions.unwrap_or_else(|| partition_count::initial_partitions(members, mode));
-        Self { partitions, task_bytes: task_bytes(members), mode, replica_dir: copies }
+    pub(super) fn new(workers: &[QueryWorker], mode: MemoryMode, partitions: Option<usize>, replica_dir: Option<String>) -> Self {
+        let partitions = partitions.unwrap_or_else(|| partition_count::initial_partitions(workers, mode));
+        Self { partitions, task_bytes: task_bytes(workers), mode, replica_dir }
     }
 }
 
@@ -72,8 +72,8 @@ pub(super) fn base_config() -> SessionConfig {
 
 /// Returns the session configuration for one query.
 pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
-    let hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= LARGE_TASK_BYTES;
-    let broadcast = BROADCAST_BYTES.min(tuning.task_bytes / 16);
+    let use_hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= LARGE_TASK_BYTES;
+    let broadcast_bytes = BROADCAST_BYTES.min(tuning.task_bytes / 16);
     let run_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base_config()
         .with_target_partitions(tuning.partitions)
@@ -83,19 +83,21 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
         .set_usize("ballista.shuffle.sort_based.batch_size", shuffle_batch_rows(tuning.task_bytes))
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
-        .set_bool("datafusion.optimizer.prefer_hash_join", hash_joins)
+        .set_bool("datafusion.optimizer.prefer_hash_join", use_hash_joins)
         // Compression costs more than it saves on a local disk and a fast network.
         .set_str(SHUFFLE_CODEC_KEY, "none")
-        .with_ballista_broadcast_join_threshold_bytes(broadcast)
-        .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast);
+        .with_ballista_broadcast_join_threshold_bytes(broadcast_bytes)
+        .set_usize("datafusion.optimizer.hash_join_single_partition_threshold", broadcast_bytes);
+    // Reserve 1/32 of the task's memory for merging spilled sorts, between 256 KiB and 10 MiB.
     config.options_mut().execution.sort_spill_reservation_bytes = (tuning.task_bytes / 32).clamp(256 << 10, 10 << 20);
     // A perfect hash join indexes integer keys directly, at 4 bytes per slot. Allow a low density, because keys that
     // were dense in their table become sparser after filtering and shuffling.
     config.options_mut().execution.perfect_hash_join_min_key_density = 0.04;
     config.options_mut().execution.perfect_hash_join_small_build_threshold = (tuning.task_bytes / 1024).min(1 << 20);
     if let Some(settings) = config.options_mut().extensions.get_mut::<QuerySettings>() {
-        settings.copies = tuning.replica_dir.clone().unwrap_or_default();
-        settings.build_bytes = if hash_joins { tuning.task_bytes / 4 } else { 0 };
+        settings.replica_dir = tuning.replica_dir.clone().unwrap_or_default();
+        // The build side of a hash join may take a quarter of the task's memory.
+        settings.build_bytes = if use_hash_joins { tuning.task_bytes / 4 } else { 0 };
         // Blocks vary around their planned size.
         settings.block_bytes = 2 * partition_count::block_bytes(tuning.task_bytes);
         settings.exclusive = tuning.mode == MemoryMode::Exclusive;
@@ -118,6 +120,7 @@ fn shuffle_batch_rows(task_bytes: usize) -> usize {
 /// Returns the batch size in rows. It shrinks with the task's memory, because each operator may hold several batches of
 /// wide rows.
 fn batch_rows(task_bytes: usize) -> usize {
+    // Match on the task's memory in MiB.
     match task_bytes >> 20 {
         0..64 => 1024,
         64..256 => 4096,
@@ -149,7 +152,7 @@ mod tests {
             replica_dir: Some("/store/copies".to_owned()),
         };
         let task = base_config().update_from_key_value_pair(&query_config(&tuning).to_key_value_pairs());
-        assert_eq!(task.options().extensions.get::<QuerySettings>().unwrap().copies, "/store/copies");
+        assert_eq!(task.options().extensions.get::<QuerySettings>().unwrap().replica_dir, "/store/copies");
         assert!(task.options().extensions.get::<QuerySettings>().unwrap().exclusive);
         assert_eq!(task.target_partitions(), 3);
         assert_eq!(task.batch_size(), 1024);

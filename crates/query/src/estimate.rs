@@ -41,19 +41,19 @@ pub(super) fn peak_bytes(plan: &Arc<dyn ExecutionPlan>) -> Result<usize> {
     })?;
     // In reverse pre-order, the estimates for a node's children are on top of the stack when the node is reached.
     let (statistics, mut stack) = (StatisticsContext::new(), Vec::<usize>::new());
-    let (mut scanned, mut largest) = (0usize, 0usize);
+    let (mut total_scanned_bytes, mut max_bytes) = (0usize, 0usize);
     for node in nodes.iter().rev() {
         let inputs = stack.split_off(stack.len() - node.children().len());
-        let reported = statistics.compute(node.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
-        let rows = reported.unwrap_or_else(|| guess_rows(node.as_ref(), &inputs));
+        let reported_rows = statistics.compute(node.as_ref(), &StatisticsArgs::new())?.num_rows.get_value().copied();
+        let rows = reported_rows.unwrap_or_else(|| guess_rows(node.as_ref(), &inputs));
         let bytes = rows.saturating_mul(estimate_row_bytes(node.as_ref()).max(1));
         if inputs.is_empty() {
-            scanned = scanned.saturating_add(bytes.max(variable_width_file_bytes(node.as_ref())));
+            total_scanned_bytes = total_scanned_bytes.saturating_add(bytes.max(variable_width_file_bytes(node.as_ref())));
         }
-        largest = largest.max(bytes);
+        max_bytes = max_bytes.max(bytes);
         stack.push(rows);
     }
-    Ok(scanned.max(largest))
+    Ok(total_scanned_bytes.max(max_bytes))
 }
 
 /// Returns the number of rows of a node that has no statistics, given those of its inputs.

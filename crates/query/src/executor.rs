@@ -76,8 +76,8 @@ struct ExecutorState {
     fetch_proxies: FetchProxyPool,
     replicas: ShuffleReplicas,
     local_shuffle: LocalShuffleLinker,
-    running: QueryCancellationTokens,
-    wake: Arc<Notify>,
+    cancellation_tokens: QueryCancellationTokens,
+    wake_signal: Arc<Notify>,
     readers: ShuffleReaderCounter,
 }
 
@@ -88,41 +88,41 @@ impl QueryExecutor {
         peers: Arc<dyn ShufflePeerConnector>,
         memory: Arc<dyn QueryMemory>,
     ) -> Result<Self, DataError> {
-        let spill = |action| move |source| DataError::Spill { action, source };
-        let (work, copies, spilled) =
+        let spill_error = |action| move |source| DataError::Spill { action, source };
+        let (work_dir, replica_dir, spill_dir) =
             (options.directory.join("exchange"), options.directory.join("copies"), options.directory.join("spill"));
-        for folder in [&work, &copies, &spilled] {
-            std::fs::create_dir_all(folder).map_err(spill("create a directory"))?;
+        for directory in [&work_dir, &replica_dir, &spill_dir] {
+            std::fs::create_dir_all(directory).map_err(spill_error("create a directory"))?;
         }
         let session = create_session(&options.stores, 0).state();
         // DataFusion would stop spilling at 100 GB, however large the disk is.
         let disk = DiskManagerBuilder::default().with_max_temp_directory_size(u64::MAX);
-        let base = RuntimeEnvBuilder::new()
+        let base_runtime = RuntimeEnvBuilder::new()
             .with_object_store_registry(Arc::clone(&session.runtime_env().object_store_registry))
-            .with_disk_manager_builder(disk.with_mode(DiskManagerMode::Directories(vec![spilled])))
+            .with_disk_manager_builder(disk.with_mode(DiskManagerMode::Directories(vec![spill_dir])))
             .build_arc()
             .map_err(|e| DataError::internal("query engine", e))?;
-        let replicas = ShuffleReplicas::new(options.stores.clone(), copies);
-        let relays = FetchProxyPool::new(peers, replicas.clone(), options.runtime.clone())
-            .map_err(spill("create a directory for sockets"))?;
+        let replicas = ShuffleReplicas::new(options.stores.clone(), replica_dir);
+        let fetch_proxies = FetchProxyPool::new(peers, replicas.clone(), options.runtime.clone())
+            .map_err(spill_error("create a directory for sockets"))?;
         let memory = Arc::new(TaskMemory::new(memory, options.task_slots));
         let registry = Arc::new(BallistaFunctionRegistry::from(&session));
-        let work = work.canonicalize().map_err(spill("resolve a directory"))?;
-        let neighbours = LocalShuffleLinker::new(&work, &std::env::temp_dir());
-        let work = work.display().to_string();
-        let (running, wake, readers) =
+        let work_dir = work_dir.canonicalize().map_err(spill_error("resolve a directory"))?;
+        let local_shuffle = LocalShuffleLinker::new(&work_dir, &std::env::temp_dir());
+        let work_dir = work_dir.display().to_string();
+        let (cancellation_tokens, wake_signal, readers) =
             (QueryCancellationTokens::default(), Arc::new(Notify::new()), ShuffleReaderCounter::default());
         let inner = ExecutorState {
             options,
-            work_dir: work,
+            work_dir,
             registry,
-            base_runtime: base,
+            base_runtime,
             memory,
-            fetch_proxies: relays,
+            fetch_proxies,
             replicas,
-            local_shuffle: neighbours,
-            running,
-            wake,
+            local_shuffle,
+            cancellation_tokens,
+            wake_signal,
             readers,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -131,8 +131,8 @@ impl QueryExecutor {
     /// Returns the Arrow Flight routes on which the worker serves shuffle data.
     pub fn routes(&self) -> Routes {
         let inner = &self.inner;
-        let serving = ShuffleServer::new(inner.work_dir.clone(), inner.replicas.clone(), inner.readers.clone());
-        let service = FlightServiceServer::new(ShuffleFlightService(serving))
+        let server = ShuffleServer::new(inner.work_dir.clone(), inner.replicas.clone(), inner.readers.clone());
+        let service = FlightServiceServer::new(ShuffleFlightService(server))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         Routes::new(service)
@@ -152,7 +152,7 @@ impl QueryExecutor {
         self.inner.readers.resume();
         // Discard the tasks and shuffle data of earlier sessions, since a coordinator that was killed could not clean
         // them up.
-        self.inner.running.cancel_all();
+        self.inner.cancellation_tokens.cancel_all();
         clear_directory(Path::new(&self.inner.work_dir)).await;
         let _registration = self.inner.local_shuffle.register(id);
         let scheduler = SchedulerGrpcClient::new(channel)
@@ -160,15 +160,15 @@ impl QueryExecutor {
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let codec: BallistaCodec<LogicalPlanNode, StageMessage> =
             BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(SheafPhysicalCodec::default()));
-        let wake = Some(Arc::clone(&self.inner.wake));
-        let ended =
+        let wake = Some(Arc::clone(&self.inner.wake_signal));
+        let result =
             execution_loop::poll_loop(scheduler, Arc::new(self.executor(id)), codec, wake, None, ExecutorHealth::new()).await;
-        ended.err().map_or_else(|| "the poll loop ended".to_owned(), |error| error.to_string())
+        result.err().map_or_else(|| "the poll loop ended".to_owned(), |error| error.to_string())
     }
 
     /// Wakes the poll loop because tasks may be available.
     pub fn wake(&self) {
-        self.inner.wake.notify_one();
+        self.inner.wake_signal.notify_one();
     }
 
     /// Redirects readers of replicated shuffle data to the object store, and waits until no reader is left. Call it
@@ -179,18 +179,18 @@ impl QueryExecutor {
 
     /// Cancels the tasks of a query.
     pub fn cancel(&self, query: &str) {
-        self.inner.running.cancel(query);
+        self.inner.cancellation_tokens.cancel(query);
     }
 
     /// Removes the local shuffle data and state of a finished query.
     pub async fn remove_query(&self, query: &str) {
-        self.inner.running.cancel(query);
+        self.inner.cancellation_tokens.cancel(query);
         self.inner.replicas.remove_query(query).await;
-        let folder = PathBuf::from(&self.inner.work_dir).join(query);
-        if let Err(error) = cleanup::remove_directory(&folder).await {
-            tracing::warn!(%error, folder = %folder.display(), "failed to remove the shuffle data of a finished query");
+        let directory = PathBuf::from(&self.inner.work_dir).join(query);
+        if let Err(error) = cleanup::remove_directory(&directory).await {
+            tracing::warn!(%error, folder = %directory.display(), "failed to remove the shuffle data of a finished query");
         }
-        self.inner.running.remove(query);
+        self.inner.cancellation_tokens.remove(query);
     }
 
     fn executor(&self, id: &str) -> Executor {
@@ -209,14 +209,14 @@ impl QueryExecutor {
         let config = move || -> SessionConfig { config::base_config().with_extension(Arc::clone(&stores)) };
         let base = Arc::clone(&inner.base_runtime);
         let runtime = move |_: &SessionConfig| Ok(Arc::clone(&base));
-        let neighbours = inner.local_shuffle.clone();
-        let (wake, memory) = (Arc::clone(&inner.wake), Arc::clone(&inner.memory));
+        let local_shuffle = inner.local_shuffle.clone();
+        let (wake, memory) = (Arc::clone(&inner.wake_signal), Arc::clone(&inner.memory));
         let engine = SheafExecutionEngine::new(
             inner.fetch_proxies.clone(),
-            inner.running.clone(),
+            inner.cancellation_tokens.clone(),
             wake,
             inner.replicas.clone(),
-            neighbours,
+            local_shuffle,
             memory,
         );
         let cache =
@@ -236,9 +236,9 @@ impl QueryExecutor {
 }
 
 /// Removes the contents of a directory, logging any failure.
-async fn clear_directory(folder: &Path) {
-    let removed = async {
-        let mut entries = tokio::fs::read_dir(folder).await?;
+async fn clear_directory(directory: &Path) {
+    let removal = async {
+        let mut entries = tokio::fs::read_dir(directory).await?;
         while let Some(entry) = entries.next_entry().await? {
             match entry.file_type().await?.is_dir() {
                 true => cleanup::remove_directory(&entry.path()).await?,
@@ -247,7 +247,7 @@ async fn clear_directory(folder: &Path) {
         }
         Ok::<_, std::io::Error>(())
     };
-    if let Err(error) = removed.await {
-        tracing::warn!(%error, folder = %folder.display(), "failed to remove the shuffle data of earlier queries");
+    if let Err(error) = removal.await {
+        tracing::warn!(%error, folder = %directory.display(), "failed to remove the shuffle data of earlier queries");
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct ExternalSort {
     /// The columns of the rows.
     pub(super) schema: SchemaRef,
     /// The columns that order the rows.
-    pub(super) by: RowOrdering,
+    pub(super) ordering: RowOrdering,
     /// The memory that the sort may use, in bytes.
     pub(super) budget: usize,
     /// The source of spill files.
@@ -59,35 +59,35 @@ impl ExternalSort {
         let batch_rows = spill_batch_rows(self.budget, bytes, rows);
         let mut runs = self.sorted_runs(segments, batch_rows).await?;
         while runs.len() > FAN_IN {
-            let (file, mut merged) = (self.create_file()?, Vec::new());
+            let (file, mut merged_runs) = (self.create_file()?, Vec::new());
             for group in runs.chunks(FAN_IN) {
-                let (mut merger, mut writer) = (RunMerger::new(group, &self.by)?, SegmentWriter::new(&file, &self.schema)?);
+                let (mut merger, mut writer) = (RunMerger::new(group, &self.ordering)?, SegmentWriter::new(&file, &self.schema)?);
                 while let Some(rows) = merger.next_rows()? {
                     writer.write(&rows.batch, batch_rows)?;
                     tokio::task::yield_now().await;
                 }
-                merged.push(writer.finish()?);
+                merged_runs.push(writer.finish()?);
             }
-            runs = merged;
+            runs = merged_runs;
         }
-        RunMerger::new(&runs, &self.by)
+        RunMerger::new(&runs, &self.ordering)
     }
 
     /// Reads as many rows as can be sorted in memory at a time, and writes each such part as a sorted run.
     async fn sorted_runs(&self, segments: &[SpillSegment], batch_rows: usize) -> Result<Vec<SpillSegment>> {
         let file = self.create_file()?;
-        let (mut runs, mut batches, mut needed) = (Vec::new(), Vec::new(), 0);
+        let (mut runs, mut batches, mut required_bytes) = (Vec::new(), Vec::new(), 0);
         for segment in segments {
             for batch in segment.read()? {
                 let batch = batch?;
-                let more = sort_bytes(get_record_batch_memory_size(&batch), batch.num_rows());
-                if !batches.is_empty() && needed + more > self.budget.min(MAX_SORT_BYTES) {
+                let batch_bytes = sort_bytes(get_record_batch_memory_size(&batch), batch.num_rows());
+                if !batches.is_empty() && required_bytes + batch_bytes > self.budget.min(MAX_SORT_BYTES) {
                     runs.push(self.write_run(&file, std::mem::take(&mut batches), batch_rows)?);
-                    needed = 0;
+                    required_bytes = 0;
                     tokio::task::yield_now().await;
                 }
                 batches.push(batch);
-                needed += more;
+                required_bytes += batch_bytes;
             }
         }
         runs.push(self.write_run(&file, batches, batch_rows)?);
@@ -98,7 +98,7 @@ impl ExternalSort {
         let rows = concat_batches(&self.schema, &batches)?;
         drop(batches);
         let mut writer = SegmentWriter::new(file, &self.schema)?;
-        writer.write(&SortedRows::sort(rows, &self.by).map_err(external_error)?.batch, batch_rows)?;
+        writer.write(&SortedRows::sort(rows, &self.ordering).map_err(external_error)?.batch, batch_rows)?;
         writer.finish()
     }
 
@@ -109,18 +109,18 @@ impl ExternalSort {
 
 /// A k-way merge of sorted runs. Its open readers keep the rows readable after their file has been removed.
 pub(super) struct RunMerger {
-    by: RowOrdering,
+    ordering: RowOrdering,
     readers: Vec<SegmentReader>,
     /// The next rows of each reader.
     heads: Vec<SortedRows>,
 }
 
 impl RunMerger {
-    fn new(runs: &[SpillSegment], by: &RowOrdering) -> Result<Self> {
-        let mut merger = Self { by: by.clone(), readers: Vec::new(), heads: Vec::new() };
+    fn new(runs: &[SpillSegment], ordering: &RowOrdering) -> Result<Self> {
+        let mut merger = Self { ordering: ordering.clone(), readers: Vec::new(), heads: Vec::new() };
         for run in runs {
             let mut reader = run.read()?;
-            if let Some(head) = read_head(&mut reader, by)? {
+            if let Some(head) = read_head(&mut reader, ordering)? {
                 merger.readers.push(reader);
                 merger.heads.push(head);
             }
@@ -130,11 +130,12 @@ impl RunMerger {
 
     /// Returns the next rows in canonical order, or `None` at the end.
     pub(super) fn next_rows(&mut self) -> Result<Option<SortedRows>> {
+        // Refill the exhausted heads. Going backward keeps the remaining indices valid when a run is removed.
         for run in (0..self.heads.len()).rev() {
             if self.heads[run].num_rows() > 0 {
                 continue;
             }
-            match read_head(&mut self.readers[run], &self.by)? {
+            match read_head(&mut self.readers[run], &self.ordering)? {
                 Some(head) => self.heads[run] = head,
                 None => {
                     self.readers.swap_remove(run);
@@ -146,8 +147,8 @@ impl RunMerger {
     }
 }
 
-fn read_head(reader: &mut SegmentReader, by: &RowOrdering) -> Result<Option<SortedRows>> {
-    reader.next().map(|batch| SortedRows::from_sorted(batch?, by).map_err(external_error)).transpose()
+fn read_head(reader: &mut SegmentReader, ordering: &RowOrdering) -> Result<Option<SortedRows>> {
+    reader.next().map(|batch| SortedRows::from_sorted(batch?, ordering).map_err(external_error)).transpose()
 }
 
 #[cfg(test)]
@@ -173,16 +174,16 @@ mod tests {
             writer.finish().unwrap()
         });
         for (key, query) in [(None, None), (Some("id"), None), (Some("id"), Some("q"))] {
-            let by = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
-            let expected = SortedRows::sort(table.clone(), &by).unwrap().batch;
+            let ordering = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+            let expected = SortedRows::sort(table.clone(), &ordering).unwrap().batch;
             for (budget, has_several_passes) in [(16 << 10, true), (300 << 10, false)] {
-                let sort = ExternalSort { schema: table.schema(), by: by.clone(), budget, disk: Arc::clone(&disk) };
+                let sort = ExternalSort { schema: table.schema(), ordering: ordering.clone(), budget, disk: Arc::clone(&disk) };
                 let runs = sort.sorted_runs(&segments, 100).await.unwrap().len();
                 assert!(runs > 1 && (runs > FAN_IN) == has_several_passes, "{runs} runs");
                 let mut merger = sort.sort(&segments).await.unwrap();
                 let batches: Vec<RecordBatch> =
                     std::iter::from_fn(|| merger.next_rows().unwrap()).map(|rows| rows.batch).collect();
-                assert_eq!(concat_batches(&table.schema(), &batches).unwrap(), expected, "{by:?}");
+                assert_eq!(concat_batches(&table.schema(), &batches).unwrap(), expected, "{ordering:?}");
             }
         }
     }

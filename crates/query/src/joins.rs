@@ -50,25 +50,25 @@ impl PhysicalOptimizerRule for ChooseJoins {
         let limit = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
         let partitions = config.execution.target_partitions.max(1);
         let broadcast_threshold = config.optimizer.hash_join_single_partition_threshold;
-        let chosen = plan.transform_up(|node| {
+        let transformed = plan.transform_up(|node| {
             let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
             // A null-aware join is only implemented as a hash join in a single task.
             if join.null_aware || join.contains_projection() {
                 return Ok(Transformed::no(node));
             }
-            let partitioned = (partitions > 1
+            let partitioned_join = (partitions > 1
                 && *join.partition_mode() == PartitionMode::CollectLeft
                 && !can_broadcast(join, broadcast_threshold)?)
             .then(|| join.builder().with_partition_mode(PartitionMode::Partitioned).build())
             .transpose()?;
-            let join = partitioned.as_ref().unwrap_or(join);
-            Ok(match (build_side_fits(join, partitions, limit)?, partitioned.is_some()) {
+            let join = partitioned_join.as_ref().unwrap_or(join);
+            Ok(match (build_side_fits(join, partitions, limit)?, partitioned_join.is_some()) {
                 (false, _) => Transformed::yes(Arc::new(to_sort_merge_join(join)?)),
                 (true, true) => Transformed::yes(Arc::new(join.builder().build()?)),
                 (true, false) => Transformed::no(node),
             })
         });
-        Ok(chosen?.data.transform_up(fix_sort_merge_join_filter)?.data)
+        Ok(transformed?.data.transform_up(fix_sort_merge_join_filter)?.data)
     }
 
     fn name(&self) -> &str {
@@ -86,6 +86,7 @@ impl PhysicalOptimizerRule for ChooseJoins {
 /// Ballista's scheduler would partition any other join itself, but would also shuffle inputs that are already
 /// partitioned correctly.
 fn can_broadcast(join: &HashJoinExec, broadcast_threshold: usize) -> Result<bool> {
+    // An estimate of 0 means that the size is unknown.
     Ok(is_probe_driven(join) && (1..broadcast_threshold).contains(&broadcast_bytes(join.left().as_ref())?))
 }
 
@@ -105,13 +106,13 @@ pub(super) fn is_probe_driven(join: &HashJoinExec) -> bool {
 /// have been merged into the filter below it, and it then uses the filter's estimate.
 fn broadcast_bytes(side: &dyn ExecutionPlan) -> Result<usize> {
     let statistics = StatisticsContext::new().compute(side, &StatisticsArgs::new())?;
-    let by_rows = statistics.num_rows.get_value().map_or(0, |rows| rows.saturating_mul(estimate_row_bytes(side)));
-    let by_bytes = statistics.total_byte_size.get_value().copied().unwrap_or(0);
-    let below = match side.downcast_ref::<ProjectionExec>() {
+    let estimate_from_rows = statistics.num_rows.get_value().map_or(0, |rows| rows.saturating_mul(estimate_row_bytes(side)));
+    let reported_bytes = statistics.total_byte_size.get_value().copied().unwrap_or(0);
+    let input_bytes = match side.downcast_ref::<ProjectionExec>() {
         Some(projection) => broadcast_bytes(projection.input().as_ref())?,
         None => 0,
     };
-    Ok(by_rows.max(by_bytes).max(below))
+    Ok(estimate_from_rows.max(reported_bytes).max(input_bytes))
 }
 
 /// Returns whether one task's share of the build side is estimated to fit in `limit` bytes.
@@ -166,16 +167,17 @@ fn fix_sort_merge_join_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transforme
 fn reorder_filter_columns(filter: &JoinFilter) -> Result<JoinFilter> {
     let indices = filter.column_indices();
     let mut order: Vec<usize> = (0..indices.len()).collect();
-    order.sort_by_key(|&at| indices[at].side != JoinSide::Left);
-    let new_index = |old: usize| order.iter().position(|&at| at == old);
+    order.sort_by_key(|&index| indices[index].side != JoinSide::Left);
+    let new_index = |old_index: usize| order.iter().position(|&index| index == old_index);
     let expression = Arc::clone(filter.expression()).transform_up(|expr| {
         let Some(column) = expr.downcast_ref::<Column>() else { return Ok(Transformed::no(expr)) };
-        let at = new_index(column.index());
-        let at = at.ok_or_else(|| DataFusionError::Internal(format!("the join filter has no column {}", column.index())))?;
-        Ok(Transformed::yes(Arc::new(Column::new(column.name(), at)) as Arc<dyn PhysicalExpr>))
+        let index = new_index(column.index());
+        let index =
+            index.ok_or_else(|| DataFusionError::Internal(format!("the join filter has no column {}", column.index())))?;
+        Ok(Transformed::yes(Arc::new(Column::new(column.name(), index)) as Arc<dyn PhysicalExpr>))
     })?;
-    let fields: Vec<Field> = order.iter().map(|&at| filter.schema().field(at).clone()).collect();
-    let indices = order.iter().map(|&at| indices[at].clone()).collect();
+    let fields: Vec<Field> = order.iter().map(|&index| filter.schema().field(index).clone()).collect();
+    let indices = order.iter().map(|&index| indices[index].clone()).collect();
     Ok(JoinFilter::new(expression.data, indices, Arc::new(Schema::new(fields))))
 }
 
@@ -198,8 +200,8 @@ mod tests {
     #[test]
     fn joins_are_chosen_right_after_partition_modes_are_set() {
         let rules = distributed_rules();
-        let at = rules.iter().position(|rule| rule.name() == JOIN_SELECTION_RULE).unwrap();
-        assert_eq!([rules[at + 1].name(), rules[at + 2].name()], [ChooseJoins.name(), "state_needs"]);
+        let position = rules.iter().position(|rule| rule.name() == JOIN_SELECTION_RULE).unwrap();
+        assert_eq!([rules[position + 1].name(), rules[position + 2].name()], [ChooseJoins.name(), "distribution_requirements"]);
     }
 
     #[test]

@@ -88,14 +88,14 @@ pub struct DistributedQueryRunner {
 impl DistributedQueryRunner {
     /// Starts the query scheduler, initially without workers.
     pub async fn start(stores: StoreRegistry, peers: Arc<dyn ShufflePeerConnector>) -> Result<Self, DataError> {
-        let spill = |source| DataError::Spill { action: "create a directory", source };
-        let replica_dir = ScratchDir::new(None, "sheaf-copies-").map_err(spill)?;
+        let spill_error = |source| DataError::Spill { action: "create a directory", source };
+        let replica_dir = ScratchDir::new(None, "sheaf-copies-").map_err(spill_error)?;
         let replicas = crate::shuffle::replication::ShuffleReplicas::new(stores.clone(), replica_dir.path().to_owned());
-        let relays = FetchProxyPool::new(peers, replicas, Handle::current()).map_err(spill)?;
+        let fetch_proxies = FetchProxyPool::new(peers, replicas, Handle::current()).map_err(spill_error)?;
         Ok(Self {
             scheduler: QueryScheduler::start(&stores).await?,
             stores,
-            fetch_proxies: relays,
+            fetch_proxies,
             tracker: QueryProgressTracker::default(),
             _replica_dir: Arc::new(replica_dir),
         })
@@ -148,21 +148,21 @@ fn extract_debug_message(text: &str) -> String {
         debug.get(from..to)
     };
     let Some(inner) = quoted() else { return text.to_owned() };
-    let mut out = String::with_capacity(inner.len());
-    let mut escaped = false;
+    let mut message = String::with_capacity(inner.len());
+    let mut is_escaped = false;
     for c in inner.chars() {
-        match (escaped, c) {
+        match (is_escaped, c) {
             (false, '\\') => {
-                escaped = true;
+                is_escaped = true;
                 continue;
             }
-            (true, 'n') => out.push('\n'),
-            (true, 't') => out.push('\t'),
-            _ => out.push(c),
+            (true, 'n') => message.push('\n'),
+            (true, 't') => message.push('\t'),
+            _ => message.push(c),
         }
-        escaped = false;
+        is_escaped = false;
     }
-    out.trim_start_matches(WORKER_LOCAL_ERROR_PREFIX).to_owned()
+    message.trim_start_matches(WORKER_LOCAL_ERROR_PREFIX).to_owned()
 }
 
 /// Extracts the cause from a plan serialization error, dropping the printed plan. Other strings are returned unchanged.
@@ -173,13 +173,13 @@ fn strip_serialized_plan(text: &str) -> &str {
 
 /// Removes the prefixes that Ballista, DataFusion and Arrow add to an error message.
 fn strip_error_prefixes(text: &str) -> String {
-    let layers = ["Job failed due to stage ", "DataFusion error: ", "Execution error: ", "Arrow error: ", "External error: "];
+    let prefixes = ["Job failed due to stage ", "DataFusion error: ", "Execution error: ", "Arrow error: ", "External error: "];
     let mut rest = text;
     loop {
-        let cut = layers.iter().find_map(|layer| rest.strip_prefix(layer).map(|rest| (*layer, rest)));
-        rest = match cut {
-            Some(("Job failed due to stage ", after)) => after.split_once("failed: ").map_or(after, |(_, reason)| reason),
-            Some((_, after)) => after,
+        let stripped = prefixes.iter().find_map(|prefix| rest.strip_prefix(prefix).map(|rest| (*prefix, rest)));
+        rest = match stripped {
+            Some(("Job failed due to stage ", suffix)) => suffix.split_once("failed: ").map_or(suffix, |(_, reason)| reason),
+            Some((_, suffix)) => suffix,
             None => return rest.trim().trim_end_matches('.').to_owned(),
         };
     }

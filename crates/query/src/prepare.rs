@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use sheaf_dataflow::dataset::{Dataset, DatasetSource};
 use sheaf_dataflow::plan::{DatasetPlan, DistributedQuery};
-use sheaf_dataflow::query::{QueryProgress, failure};
+use sheaf_dataflow::query::{QueryProgress, to_data_error};
 use sheaf_dataflow::sink::{MaterializedDatasetBuilder, RowOrdering};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
@@ -44,7 +44,7 @@ const CONCURRENT_PINS: usize = 16;
 #[derive(Debug, Clone)]
 pub struct PrepareQueryOptions {
     /// The store directory for the prepared rows.
-    pub area: String,
+    pub output_dir: String,
     /// The store directory for replicas of shuffle data. It is removed when the query succeeds.
     pub replica_dir: String,
     /// The number of shuffle partitions. By default it follows the size of the data.
@@ -60,49 +60,58 @@ impl DistributedQueryRunner {
     /// If there is no worker, it waits for one and meanwhile calls `report` with zero tasks.
     pub async fn prepare(
         &self,
-        planned: &DatasetPlan,
+        dataset_plan: &DatasetPlan,
         options: &PrepareQueryOptions,
         mut report: impl FnMut(QueryProgress) + Send,
     ) -> Result<Dataset, DataError> {
-        self.prepare_boxed(planned, options, &mut report).await
+        self.prepare_boxed(dataset_plan, options, &mut report).await
     }
 
     /// Runs [`Self::prepare`]. It is not generic and its future is boxed, so that callers do not compile it again.
     #[inline(never)]
     fn prepare_boxed<'a>(
         &'a self,
-        planned: &'a DatasetPlan,
+        dataset_plan: &'a DatasetPlan,
         options: &'a PrepareQueryOptions,
         report: &'a mut (dyn FnMut(QueryProgress) + Send),
     ) -> BoxFuture<'a, Result<Dataset, DataError>> {
         let mut report = move |progress: QueryProgress| report(progress);
         Box::pin(async move {
-            let general = planned.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-            if let (Some(single_task), None) = (general.single_task(), options.partitions)
-                && let Some(dataset) = self.run_single_task((planned, single_task), &options.area, &mut report).await?
+            let query =
+                dataset_plan.distributed_query.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+            if let (Some(single_task), None) = (query.single_task(), options.partitions)
+                && let Some(dataset) = self.run_single_task((dataset_plan, single_task), &options.output_dir, &mut report).await?
             {
                 return Ok(dataset);
             }
-            let markers = CommitMarkerStore::new(&self.stores, &options.area);
+            let markers = CommitMarkerStore::new(&self.stores, &options.output_dir);
+            // The query restarts from scratch at most once, if its row counts do not add up.
             let (mut may_restart, mut mode) = (true, MemoryMode::HashJoins);
             loop {
-                let done = markers.read_all().await?;
-                let written = match self.write_missing_buckets((planned, general), options, &done, mode, &mut report).await {
-                    Ok(written) => written,
+                let previous_markers = markers.read_all().await?;
+                let written_rows = match self
+                    .write_missing_buckets((dataset_plan, query), options, &previous_markers, mode, &mut report)
+                    .await
+                {
+                    Ok(written_rows) => written_rows,
                     Err(error) => {
                         mode = self.retry_mode(mode, error).await?;
                         continue;
                     }
                 };
-                let all = markers.read_all().await?;
+                let all_markers = markers.read_all().await?;
                 let rows = |markers: &[CommitMarker]| markers.iter().map(CommitMarker::rows).sum::<u64>();
                 // The committed rows must equal those committed earlier plus those shuffled to the writers in this run.
-                if rows(&all) == rows(&done) + written {
-                    let dataset = self.dataset_from_markers(&planned.dataset, &options.area, &all).await?;
-                    self.stores.delete_folder(&options.replica_dir).await?;
+                if rows(&all_markers) == rows(&previous_markers) + written_rows {
+                    let dataset = self.dataset_from_markers(&dataset_plan.dataset, &options.output_dir, &all_markers).await?;
+                    self.stores.delete_directory(&options.replica_dir).await?;
                     return Ok(dataset);
                 }
-                let message = format!("{} rows were committed, but {} were expected", rows(&all), rows(&done) + written);
+                let message = format!(
+                    "{} rows were committed, but {} were expected",
+                    rows(&all_markers),
+                    rows(&previous_markers) + written_rows
+                );
                 if !std::mem::take(&mut may_restart) {
                     return Err(DataError::internal("prepared rows", message));
                 }
@@ -112,35 +121,36 @@ impl DistributedQueryRunner {
         })
     }
 
-    pub(super) fn session(&self, planned: &DatasetPlan, tuning: &QueryTuning) -> SessionContext {
-        let config = config::replicated_query_config(tuning, snapshot_bytes(&planned.dataset));
-        SessionContext::new_with_state(config::session_state(&self.stores, config, planned.now_ns))
+    pub(super) fn session(&self, dataset_plan: &DatasetPlan, tuning: &QueryTuning) -> SessionContext {
+        let config = config::replicated_query_config(tuning, snapshot_bytes(&dataset_plan.dataset));
+        SessionContext::new_with_state(config::session_state(&self.stores, config, dataset_plan.now_ns))
     }
 
     /// Runs the query for the buckets that are not committed yet. Returns the number of rows that were shuffled to the
     /// writers.
     async fn write_missing_buckets(
         &self,
-        (planned, general): (&DatasetPlan, &DistributedQuery),
+        (dataset_plan, distributed_query): (&DatasetPlan, &DistributedQuery),
         options: &PrepareQueryOptions,
-        done: &[CommitMarker],
+        committed: &[CommitMarker],
         mode: MemoryMode,
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<u64, DataError> {
-        let members = self.wait_for_workers(report).await;
-        let mut tuning = QueryTuning::new(&members, mode, options.partitions, Some(options.replica_dir.clone()));
+        let workers = self.wait_for_workers(report).await;
+        let mut tuning = QueryTuning::new(&workers, mode, options.partitions, Some(options.replica_dir.clone()));
         // Replan with more shuffle partitions until the estimated data size needs no more.
-        let (context, rows) = loop {
-            let context = self.session(planned, &tuning);
-            let logical = general.plan(&context, &self.stores, &planned.dataset).await?;
-            let rows = context.state().create_physical_plan(&logical).await.map_err(|e| failure(&e))?;
-            let wanted = partition_count::partitions(&rows, &tuning, &members).map_err(|e| failure(&e))?;
-            if options.partitions.is_some() || wanted <= tuning.partitions {
-                break (context, rows);
+        let (context, physical) = loop {
+            let context = self.session(dataset_plan, &tuning);
+            let logical = distributed_query.plan(&context, &self.stores, &dataset_plan.dataset).await?;
+            let physical = context.state().create_physical_plan(&logical).await.map_err(|e| to_data_error(&e))?;
+            let required_partitions = partition_count::partitions(&physical, &tuning, &workers).map_err(|e| to_data_error(&e))?;
+            if options.partitions.is_some() || required_partitions <= tuning.partitions {
+                break (context, physical);
             }
-            tuning.partitions = wanted;
+            tuning.partitions = required_partitions;
         };
-        let plan = plan_shard_writer(rows, &planned.dataset, options, done, tuning.partitions).map_err(|e| failure(&e))?;
+        let plan = plan_shard_writer(physical, &dataset_plan.dataset, options, committed, tuning.partitions)
+            .map_err(|e| to_data_error(&e))?;
         let mut query = self.scheduler.submit("prepare", context, &SubmitPlan::Physical(plan), &self.tracker).await?;
         query.wait(report).await?;
         query.final_stage_input_rows().await
@@ -150,10 +160,10 @@ impl DistributedQueryRunner {
     pub(super) async fn wait_for_workers(&self, report: &mut (impl FnMut(QueryProgress) + Send)) -> Vec<QueryWorker> {
         let mut changes = self.scheduler.subscribe_membership();
         loop {
-            let members = self.scheduler.active_workers().await;
-            self.tracker.lock().waits_for_worker = members.is_empty();
-            if !members.is_empty() {
-                return members;
+            let workers = self.scheduler.active_workers().await;
+            self.tracker.lock().waits_for_worker = workers.is_empty();
+            if !workers.is_empty() {
+                return workers;
             }
             report(QueryProgress::default());
             // The channel cannot close while `self` holds the scheduler. The timeout makes the loop report progress
@@ -165,21 +175,21 @@ impl DistributedQueryRunner {
     /// Pins the files of the committed buckets and returns them as a dataset.
     pub(super) async fn dataset_from_markers(
         &self,
-        from: &Dataset,
-        area: &str,
+        source: &Dataset,
+        output_dir: &str,
         markers: &[CommitMarker],
     ) -> Result<Dataset, DataError> {
-        let mut written = MaterializedDatasetBuilder::new(from, area);
+        let mut builder = MaterializedDatasetBuilder::new(source, output_dir);
         let mut pins = Vec::new();
         for file in markers.iter().flat_map(|marker| &marker.files) {
-            pins.push(self.pin(written.location(&self.stores, &file.name)?, file));
+            pins.push(self.pin(builder.location(&self.stores, &file.name)?, file));
         }
         let pinned: Vec<PinnedFile> = futures::stream::iter(pins).buffered(CONCURRENT_PINS).try_collect().await?;
         for (pinned, file) in pinned.into_iter().zip(markers.iter().flat_map(|marker| &marker.files)) {
-            written.push_file(pinned, &file.groups);
+            builder.push_file(pinned, &file.row_groups);
         }
-        written.dataset.check_shards()?;
-        Ok(written.dataset)
+        builder.dataset.check_shards()?;
+        Ok(builder.dataset)
     }
 
     async fn pin(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
@@ -194,8 +204,8 @@ impl DistributedQueryRunner {
     /// Returns the mode in which a query that ran out of memory is run again. Returns `error` if another run cannot help.
     pub(super) async fn retry_mode(&self, mode: MemoryMode, error: DataError) -> Result<MemoryMode, DataError> {
         let DataError::Memory { message, .. } = &error else { return Err(error) };
-        let next = mode.fall_back(&self.scheduler.active_workers().await, message);
-        next.ok_or(error)
+        let next_mode = mode.fall_back(&self.scheduler.active_workers().await, message);
+        next_mode.ok_or(error)
     }
 }
 
@@ -214,25 +224,29 @@ fn bucket_bits(bytes: u64, min_buckets: u64) -> u32 {
     bytes.div_ceil(BUCKET_BYTES).clamp(min_buckets, MAX_BUCKETS).next_power_of_two().trailing_zeros()
 }
 
-/// Extends the plan `rows` with bucketing, a shuffle by bucket, and the shard writer.
+/// Extends the plan `input` with bucketing, a shuffle by bucket, and the shard writer.
 fn plan_shard_writer(
-    rows: Arc<dyn ExecutionPlan>,
+    input: Arc<dyn ExecutionPlan>,
     dataset: &Dataset,
     options: &PrepareQueryOptions,
-    done: &[CommitMarker],
+    committed: &[CommitMarker],
     partitions: usize,
 ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
     let bits = options.result_bytes.map_or_else(|| dataset_bucket_bits(dataset), |bytes| bucket_bits(bytes, 1));
-    let buckets = BucketSpec { by: RowOrdering::for_dataset(dataset), bits, done: done.iter().map(|note| note.bucket).collect() };
-    let bucketed: Arc<dyn ExecutionPlan> = Arc::new(BucketExec::try_new(rows, buckets)?);
+    let buckets = BucketSpec {
+        ordering: RowOrdering::for_dataset(dataset),
+        bits,
+        committed: committed.iter().map(|marker| marker.bucket).collect(),
+    };
+    let bucketed: Arc<dyn ExecutionPlan> = Arc::new(BucketExec::try_new(input, buckets)?);
     let bucket = Column::new_with_schema(BUCKET_COLUMN, &bucketed.schema())?;
     let partitioning = Partitioning::Hash(vec![Arc::new(bucket)], partitions.min(1 << bits));
     let shuffled = Arc::new(RepartitionExec::try_new(bucketed, partitioning)?);
-    let writing = ShardWriterOptions {
-        area: options.area.clone(),
-        by: RowOrdering::for_dataset(dataset),
+    let writer_options = ShardWriterOptions {
+        output_dir: options.output_dir.clone(),
+        ordering: RowOrdering::for_dataset(dataset),
         shard_rows: dataset.shard_rows,
-        whole: None,
+        single_task_bucket_bits: None,
     };
-    Ok(Arc::new(ShardsExec::new(shuffled, writing)))
+    Ok(Arc::new(ShardsExec::new(shuffled, writer_options)))
 }

@@ -37,7 +37,7 @@ pub struct QueryStageProgress {
     /// Number of finished tasks.
     pub tasks_done: u32,
     /// The executor ID of each running task.
-    pub running: Vec<String>,
+    pub running_executors: Vec<String>,
     /// Total number of rows that the finished tasks produced.
     pub rows: u64,
     /// Total run time of the finished tasks, in milliseconds.
@@ -102,7 +102,7 @@ impl QueryProgressSnapshot {
     pub(crate) fn stop(&mut self) {
         for stage in self.stages.iter_mut().filter(|stage| stage.state != StageState::Done) {
             stage.state = StageState::Stopped;
-            stage.running.clear();
+            stage.running_executors.clear();
         }
     }
 }
@@ -135,8 +135,8 @@ impl fmt::Display for TaskMetricSummary {
 /// Formats the stage as one log line.
 impl fmt::Display for QueryStageProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { stage, description: does, tasks, tasks_done, rows, .. } = self;
-        write!(f, "query stage {stage} {} ({does}): {tasks_done} of {tasks} tasks, {rows} rows", self.state.name())?;
+        let Self { stage, description, tasks, tasks_done, rows, .. } = self;
+        write!(f, "query stage {stage} {} ({description}): {tasks_done} of {tasks} tasks, {rows} rows", self.state.name())?;
         match (self.task_rows, self.task_ms) {
             (Some(rows), Some(ms)) => write!(f, "; per task (min/median/max): {rows} rows, {ms} ms"),
             _ => Ok(()),

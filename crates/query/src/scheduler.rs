@@ -67,11 +67,11 @@ pub enum QuerySignal {
 #[derive(Clone)]
 pub struct QueryScheduler {
     pub(super) server: BallistaSchedulerServer,
-    members: QueryWorkerRegistry,
+    workers: QueryWorkerRegistry,
     excluded: Arc<ExcludedExecutors>,
     signals: broadcast::Sender<QuerySignal>,
     /// A counter that is incremented on every membership change.
-    changes: watch::Sender<u64>,
+    membership_changes: watch::Sender<u64>,
     /// Broadcasts the executor ID of each lost worker.
     losses: broadcast::Sender<String>,
     /// The execution graphs of ad-hoc queries, whose shuffle data is not replicated, by query ID.
@@ -87,7 +87,7 @@ impl QueryScheduler {
         let (signals, _) = broadcast::channel(CHANNEL_CAPACITY);
         let sender = signals.clone();
         let session_stores = stores.clone();
-        let sessions: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_stores, config, 0)));
+        let session_builder: SessionBuilder = Arc::new(move |config| Ok(config::session_state(&session_stores, config, 0)));
         let settings = SchedulerConfig {
             scheduling_policy: TaskSchedulingPolicy::PullStaged,
             executor_timeout_seconds: NEVER_SECONDS,
@@ -101,22 +101,22 @@ impl QueryScheduler {
             task_max_failures: MAX_TASK_ATTEMPTS,
             override_physical_codec: Some(Arc::new(SheafPhysicalCodec::with_roundtrip_check(&create_session(stores, 0)))),
             override_config_producer: Some(Arc::new(config::base_config)),
-            override_session_builder: Some(Arc::clone(&sessions)),
+            override_session_builder: Some(Arc::clone(&session_builder)),
             job_id_generator: Some(Arc::new(QueryIdGenerator::new())),
             // Sending fails while there is no worker to receive the signal, which is harmless.
             on_work_available: Some(Arc::new(move |_| drop(sender.send(QuerySignal::TasksAvailable)))),
             ..SchedulerConfig::default()
         };
         let settings = Arc::new(settings);
-        let cluster = BallistaCluster::new_memory(settings.scheduler_id.clone(), sessions, Arc::new(config::base_config));
+        let cluster = BallistaCluster::new_memory(settings.scheduler_id.clone(), session_builder, Arc::new(config::base_config));
         let server: BallistaSchedulerServer =
             create_scheduler(cluster, settings).await.map_err(|e| DataError::internal("query engine", e))?;
         Ok(Self {
             server,
-            members: Arc::new(RwLock::new(BTreeMap::new())),
+            workers: Arc::new(RwLock::new(BTreeMap::new())),
             excluded: Arc::default(),
             signals,
-            changes: watch::Sender::new(0),
+            membership_changes: watch::Sender::new(0),
             losses: broadcast::channel(CHANNEL_CAPACITY).0,
             adhoc_queries: Arc::default(),
         })
@@ -126,7 +126,7 @@ impl QueryScheduler {
     pub fn routes(&self) -> Routes {
         let guarded = GuardedScheduler {
             server: self.server.clone(),
-            members: Arc::clone(&self.members),
+            workers: Arc::clone(&self.workers),
             excluded: Arc::clone(&self.excluded),
         };
         let service = SchedulerGrpcServer::new(guarded)
@@ -147,22 +147,22 @@ impl QueryScheduler {
     }
 
     /// Registers a worker under an executor ID that no earlier session has used.
-    pub async fn add_worker(&self, name: &str, member: QueryWorker) {
-        self.members.write().await.insert(name.to_owned(), RegisteredWorker { member, draining: false });
-        self.changes.send_modify(|n| *n += 1);
+    pub async fn add_worker(&self, executor_id: &str, worker: QueryWorker) {
+        self.workers.write().await.insert(executor_id.to_owned(), RegisteredWorker { worker, draining: false });
+        self.membership_changes.send_modify(|n| *n += 1);
     }
 
     /// Stops assigning tasks to a worker, and waits until it runs none and no ad-hoc query needs its shuffle data.
     ///
     /// The worker can then be removed without any recomputation.
-    pub async fn drain_worker(&self, name: &str) {
+    pub async fn drain_worker(&self, executor_id: &str) {
         // Polls hold this lock while they assign tasks, so the worker gets no task after this point.
-        match self.members.write().await.get_mut(name) {
+        match self.workers.write().await.get_mut(executor_id) {
             Some(registered) => registered.draining = true,
             None => return,
         }
-        self.changes.send_modify(|n| *n += 1);
-        while self.is_worker_needed(name).await {
+        self.membership_changes.send_modify(|n| *n += 1);
+        while self.is_worker_needed(executor_id).await {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
@@ -171,18 +171,18 @@ impl QueryScheduler {
     ///
     /// If all workers are draining, an unfinished query cannot continue anyway, so only the data of finished queries
     /// counts.
-    async fn is_worker_needed(&self, name: &str) -> bool {
-        for running in self.server.state.task_manager.get_running_job_cache().values() {
-            let graph = running.execution_graph.read().await;
-            if graph.running_tasks().iter().any(|task| task.executor_id == name) {
+    async fn is_worker_needed(&self, executor_id: &str) -> bool {
+        for job in self.server.state.task_manager.get_running_job_cache().values() {
+            let graph = job.execution_graph.read().await;
+            if graph.running_tasks().iter().any(|task| task.executor_id == executor_id) {
                 return true;
             }
         }
-        let has_active_worker = self.members.read().await.values().any(|registered| !registered.draining);
+        let has_active_worker = self.workers.read().await.values().any(|registered| !registered.draining);
         let graphs: Vec<SharedExecutionGraph> = self.lock_adhoc_queries().values().cloned().collect();
         for graph in graphs {
             let graph = graph.read().await;
-            if holds_shuffle_data(&graph, name) && (has_active_worker || all_stages_succeeded(&graph)) {
+            if holds_shuffle_data(&graph, executor_id) && (has_active_worker || all_stages_succeeded(&graph)) {
                 return true;
             }
         }
@@ -194,20 +194,21 @@ impl QueryScheduler {
     }
 
     /// Removes a worker. Its later polls are rejected, and its running tasks are reassigned.
-    pub async fn remove_worker(&self, name: &str) {
-        let mut members = self.members.write().await;
-        if members.remove(name).is_none() {
+    pub async fn remove_worker(&self, executor_id: &str) {
+        let mut workers = self.workers.write().await;
+        if workers.remove(executor_id).is_none() {
             return;
         }
-        self.requeue_running_tasks(name).await;
-        drop(members);
-        let removed = self.server.state.executor_manager.remove_executor(name, Some("it left the cluster".to_owned())).await;
-        if let Err(error) = removed {
-            tracing::debug!(%error, worker = name, "a worker left before it had polled for query tasks");
+        self.requeue_running_tasks(executor_id).await;
+        drop(workers);
+        let result =
+            self.server.state.executor_manager.remove_executor(executor_id, Some("it left the cluster".to_owned())).await;
+        if let Err(error) = result {
+            tracing::debug!(%error, worker = executor_id, "a worker left before it had polled for query tasks");
         }
-        self.changes.send_modify(|n| *n += 1);
+        self.membership_changes.send_modify(|n| *n += 1);
         // Sending fails if there is no subscriber, which is harmless.
-        drop(self.losses.send(name.to_owned()));
+        drop(self.losses.send(executor_id.to_owned()));
         drop(self.signals.send(QuerySignal::TasksAvailable));
     }
 
@@ -218,28 +219,29 @@ impl QueryScheduler {
 
     /// Returns the current workers, excluding those that are draining.
     pub async fn active_workers(&self) -> Vec<QueryWorker> {
-        self.members.read().await.values().filter(|registered| !registered.draining).map(|registered| registered.member).collect()
+        self.workers.read().await.values().filter(|registered| !registered.draining).map(|registered| registered.worker).collect()
     }
 
     /// Subscribes to membership changes.
     pub(super) fn subscribe_membership(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
+        self.membership_changes.subscribe()
     }
 
     /// Marks the tasks that a worker was running for retry.
     ///
     /// Its finished tasks are not repeated: their output is read from the replica, or the whole query restarts.
-    async fn requeue_running_tasks(&self, name: &str) {
-        for (job, running) in self.server.state.task_manager.get_running_job_cache().iter() {
-            let mut graph = running.execution_graph.write().await;
+    async fn requeue_running_tasks(&self, executor_id: &str) {
+        for (job, job_info) in self.server.state.task_manager.get_running_job_cache().iter() {
+            let mut graph = job_info.execution_graph.write().await;
             let tasks = graph.running_tasks();
-            let lost: Vec<TaskStatus> =
-                tasks.iter().filter(|t| t.executor_id == name).map(|t| lost_task_status(job, t, &graph)).collect();
-            if lost.is_empty() {
+            let lost_tasks: Vec<TaskStatus> =
+                tasks.iter().filter(|t| t.executor_id == executor_id).map(|t| lost_task_status(job, t, &graph)).collect();
+            if lost_tasks.is_empty() {
                 continue;
             }
             // These failures do not count toward the retry limits, so the limits passed here have no effect.
-            if let Err(error) = graph.update_task_status(&placeholder_metadata(name), lost, MAX_TASK_ATTEMPTS, MAX_TASK_ATTEMPTS)
+            if let Err(error) =
+                graph.update_task_status(&placeholder_metadata(executor_id), lost_tasks, MAX_TASK_ATTEMPTS, MAX_TASK_ATTEMPTS)
             {
                 tracing::error!(%error, query = %job, "failed to reassign the tasks of a lost worker");
             }
@@ -268,9 +270,9 @@ impl QueryScheduler {
         plan: &SubmitPlan,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
-        let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
+        let to_data_error = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
         let (sender, statuses) = mpsc::channel(16);
-        let id = self.server.submit_plan(name, Arc::new(context), plan, Some(sender)).await.map_err(failed)?;
+        let id = self.server.submit_plan(name, Arc::new(context), plan, Some(sender)).await.map_err(to_data_error)?;
         let mut query = RunningQuery {
             id,
             statuses,
@@ -278,7 +280,7 @@ impl QueryScheduler {
             graph: None,
             tracker: tracker.clone(),
             outcome: None,
-            ended: false,
+            has_ended: false,
         };
         query.capture_graph().await;
         Ok(query)
@@ -289,29 +291,29 @@ impl QueryScheduler {
 ///
 /// Ballista's default generator is not used because it keeps a thread that wakes up every millisecond.
 struct QueryIdGenerator {
-    process: [u64; 2],
-    next: AtomicU64,
+    prefix: [u64; 2],
+    counter: AtomicU64,
 }
 
 impl QueryIdGenerator {
     fn new() -> Self {
         // Each `RandomState` has its own keys, which are seeded by the operating system.
         let random = || RandomState::new().hash_one(std::process::id());
-        Self { process: [random(), random()], next: AtomicU64::new(0) }
+        Self { prefix: [random(), random()], counter: AtomicU64::new(0) }
     }
 }
 
 #[async_trait]
 impl JobIdGenerator for QueryIdGenerator {
     async fn next_id(&self) -> String {
-        let [high, low] = self.process;
-        format!("{high:016x}{low:016x}-{}", self.next.fetch_add(1, Ordering::Relaxed))
+        let [high, low] = self.prefix;
+        format!("{high:016x}{low:016x}-{}", self.counter.fetch_add(1, Ordering::Relaxed))
     }
 }
 
 /// Returns whether the worker has completed a task in any stage of the query, and thus holds shuffle data for it.
-fn holds_shuffle_data(graph: &ExecutionGraphBox, name: &str) -> bool {
-    let wrote = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(done) if done.executor_id == name);
+fn holds_shuffle_data(graph: &ExecutionGraphBox, executor_id: &str) -> bool {
+    let wrote = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(success) if success.executor_id == executor_id);
     graph.stages().values().any(|stage| match stage {
         ExecutionStage::Running(stage) => stage.task_infos.iter().any(wrote),
         ExecutionStage::Successful(stage) => stage.task_infos.iter().any(wrote),
@@ -352,9 +354,9 @@ fn lost_task_status(
     }
 }
 
-fn placeholder_metadata(name: &str) -> ExecutorMetadata {
+fn placeholder_metadata(executor_id: &str) -> ExecutorMetadata {
     ExecutorMetadata {
-        id: name.to_owned(),
+        id: executor_id.to_owned(),
         host: String::new(),
         port: 0,
         grpc_port: 0,
@@ -373,7 +375,7 @@ pub(super) struct RunningQuery {
     tracker: QueryProgressTracker,
     /// The locations of the final stage's output, or the error, once the query has ended.
     outcome: Option<Result<Vec<PartitionLocation>, DataError>>,
-    ended: bool,
+    has_ended: bool,
 }
 
 impl RunningQuery {
@@ -387,20 +389,20 @@ impl RunningQuery {
     ) -> Result<Vec<PartitionLocation>, DataError> {
         let mut ticks = tokio::time::interval(Duration::from_millis(200));
         loop {
-            if let Some(found) = self.outcome.take() {
-                return found;
+            if let Some(outcome) = self.outcome.take() {
+                return outcome;
             }
             tokio::select! {
                             status = self.statuses.recv() => match status.and_then(|s| s.status) {
                                 Some(job_status::Status::Successful(done)) => {
-                                    self.ended = true;
+                                    self.has_ended = true;
                                     let locations = done.partition_location.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
                                     let failed = |e: ballista_core::error::BallistaError| DataError::internal("query engine", e);
                                     self.outcome = Some(locations.map_err(failed));
                                     progress(self.update_progress().await);
                                 }
                                 Some(job_status::Status::Failed(failed)) => {
-                                    self.ended = true;
+                                    self.has_ended = true;
                                     self.outcome = Some(Err(super::parse_task_error(&failed.error)));
             self.update_progress().await;
                                 }
@@ -424,11 +426,11 @@ impl RunningQuery {
     }
 
     /// Returns whether the worker holds shuffle data of this query. Assumes that it does if the graph is unknown.
-    pub(super) async fn has_data_on(&self, name: &str) -> bool {
+    pub(super) async fn has_data_on(&self, executor_id: &str) -> bool {
         match &self.graph {
             Some(graph) => {
                 let graph = graph.read().await;
-                holds_shuffle_data(&graph, name)
+                holds_shuffle_data(&graph, executor_id)
             }
             None => true,
         }
@@ -453,10 +455,10 @@ impl RunningQuery {
         let missing = || DataError::internal("query engine", "the stages of a finished query are not known");
         let graph = self.graph.as_ref().ok_or_else(missing)?;
         let graph = graph.read().await;
-        let last = graph.stages().values().find(|stage| stage.output_links().is_empty()).ok_or_else(missing)?;
-        let ExecutionStage::Successful(last) = last else { return Err(missing()) };
+        let final_stage = graph.stages().values().find(|stage| stage.output_links().is_empty()).ok_or_else(missing)?;
+        let ExecutionStage::Successful(final_stage) = final_stage else { return Err(missing()) };
         let mut rows = 0;
-        for input in last.inputs.keys() {
+        for input in final_stage.inputs.keys() {
             let Some(ExecutionStage::Successful(stage)) = graph.stages().get(input) else { return Err(missing()) };
             rows += stage.task_infos.iter().map(|task| task_rows(&task.task_status)).sum::<u64>();
         }
@@ -466,14 +468,14 @@ impl RunningQuery {
 
 impl Drop for RunningQuery {
     fn drop(&mut self) {
-        let (id, scheduler, ended) = (self.id.clone(), self.scheduler.clone(), self.ended);
+        let (id, scheduler, has_ended) = (self.id.clone(), self.scheduler.clone(), self.has_ended);
         self.tracker.lock().stop();
         scheduler.lock_adhoc_queries().remove(id.as_str());
         // Sending fails if there is no worker, in which case there is nothing to cancel.
         drop(scheduler.signals.send(QuerySignal::Cancel(id.to_string())));
         tokio::spawn(async move {
             // A query that is still being planned cannot be canceled yet, so retry until it has ended.
-            for _ in 0..if ended { 0 } else { MAX_CANCEL_ATTEMPTS } {
+            for _ in 0..if has_ended { 0 } else { MAX_CANCEL_ATTEMPTS } {
                 if let Err(error) = scheduler.server.cancel_job(id.clone()).await {
                     tracing::warn!(%error, query = %id, "failed to cancel a query");
                     break;

@@ -48,15 +48,15 @@ impl QueryWorker {
     }
 
     /// Parses the worker ID from an executor ID.
-    pub fn parse_worker_id(name: &str) -> Option<u64> {
-        name.split('-').nth(1)?.parse().ok()
+    pub fn parse_worker_id(executor_id: &str) -> Option<u64> {
+        executor_id.split('-').nth(1)?.parse().ok()
     }
 }
 
 /// A registered worker. It gets no new tasks while it is draining.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RegisteredWorker {
-    pub(super) member: QueryWorker,
+    pub(super) worker: QueryWorker,
     pub(super) draining: bool,
 }
 
@@ -66,7 +66,7 @@ pub(super) type QueryWorkerRegistry = Arc<RwLock<BTreeMap<String, RegisteredWork
 /// Wraps Ballista's scheduler service with membership checks.
 pub(super) struct GuardedScheduler {
     pub(super) server: BallistaSchedulerServer,
-    pub(super) members: QueryWorkerRegistry,
+    pub(super) workers: QueryWorkerRegistry,
     pub(super) excluded: Arc<ExcludedExecutors>,
 }
 
@@ -78,8 +78,10 @@ impl ExcludedExecutors {
     /// Returns the error that caused each current exclusion, by worker ID.
     pub(super) fn reasons(&self) -> BTreeMap<u64, String> {
         let excluded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let current = excluded.iter().filter(|(_, (since, _))| since.elapsed() < EXCLUSION_PERIOD);
-        current.filter_map(|(name, (_, reason))| Some((QueryWorker::parse_worker_id(name)?, reason.clone()))).collect()
+        let active_exclusions = excluded.iter().filter(|(_, (since, _))| since.elapsed() < EXCLUSION_PERIOD);
+        active_exclusions
+            .filter_map(|(executor_id, (_, reason))| Some((QueryWorker::parse_worker_id(executor_id)?, reason.clone())))
+            .collect()
     }
 
     /// Checks a worker's finished tasks for worker-local failures, and returns whether it may get new tasks.
@@ -88,33 +90,34 @@ impl ExcludedExecutors {
     /// the failure is made non-retryable, which fails the query.
     fn process_task_statuses(
         &self,
-        name: &str,
-        members: &BTreeMap<String, RegisteredWorker>,
+        executor_id: &str,
+        workers: &BTreeMap<String, RegisteredWorker>,
         statuses: &mut [TaskStatus],
     ) -> bool {
         let mut excluded = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         excluded.retain(|_, (since, _)| since.elapsed() < EXCLUSION_PERIOD);
-        let has_other_worker =
-            members.iter().any(|(other, registered)| other != name && !registered.draining && !excluded.contains_key(other));
+        let has_other_worker = workers
+            .iter()
+            .any(|(other, registered)| other != executor_id && !registered.draining && !excluded.contains_key(other));
         for status in statuses {
-            let Some(Status::Failed(failed)) = &mut status.status else { continue };
-            if !failed.error.contains(WORKER_LOCAL_ERROR_PREFIX) {
+            let Some(Status::Failed(failure)) = &mut status.status else { continue };
+            if !failure.error.contains(WORKER_LOCAL_ERROR_PREFIX) {
                 continue;
             }
-            failed.count_to_failures = false;
+            failure.count_to_failures = false;
             if has_other_worker {
                 tracing::warn!(
-                    worker = name,
-                    error = failed.error,
+                    worker = executor_id,
+                    error = failure.error,
                     "worker excluded from queries; its tasks are reassigned to other workers"
                 );
-                excluded.insert(name.to_owned(), (Instant::now(), parse_task_error(&failed.error).to_string()));
+                excluded.insert(executor_id.to_owned(), (Instant::now(), parse_task_error(&failure.error).to_string()));
             } else {
-                failed.retryable = false;
-                failed.failed_reason = Some(FailedReason::ExecutionError(ExecutionError {}));
+                failure.retryable = false;
+                failure.failed_reason = Some(FailedReason::ExecutionError(ExecutionError {}));
             }
         }
-        !(has_other_worker && excluded.contains_key(name))
+        !(has_other_worker && excluded.contains_key(executor_id))
     }
 }
 
@@ -131,14 +134,15 @@ impl SchedulerGrpc for GuardedScheduler {
     async fn poll_work(&self, mut request: Request<PollWorkParams>) -> GrpcResult<PollWorkResult> {
         // Hold the lock for the whole call, so that a removed worker can neither report results nor receive tasks
         // afterward.
-        let members = self.members.read().await;
-        let name = request.get_ref().metadata.as_ref().map(|m| m.id.clone()).unwrap_or_default();
-        let Some(registered) = members.get(&name) else {
+        let workers = self.workers.read().await;
+        let executor_id = request.get_ref().metadata.as_ref().map(|m| m.id.clone()).unwrap_or_default();
+        let Some(registered) = workers.get(&executor_id) else {
             return Err(tonic::Status::failed_precondition(format!(
-                "worker `{name}` is not a member of this cluster; it must join again"
+                "worker `{executor_id}` is not a member of this cluster; it must join again"
             )));
         };
-        let is_eligible = self.excluded.process_task_statuses(&name, &members, &mut request.get_mut().task_status);
+        let is_eligible = self.excluded.process_task_statuses(&executor_id, &workers, &mut request.get_mut().task_status);
+        // Reporting no free cores keeps the scheduler from assigning tasks, while it still accepts the results.
         if registered.draining || !is_eligible {
             request.get_mut().num_free_vcores = 0;
         }
@@ -200,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_worker_local_failure_excludes_the_worker_while_others_are_available() {
-        let registered = RegisteredWorker { member: QueryWorker { threads: 1, memory: 0 }, draining: false };
+        let registered = RegisteredWorker { worker: QueryWorker { threads: 1, memory: 0 }, draining: false };
         let members = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), registered)));
         let excluded = ExcludedExecutors::default();
         let mut statuses = failed("disk full");

@@ -4,6 +4,8 @@
 //! aggregated before a small filtered table eliminates them. This rule reads the small table a second time and applies
 //! it as a semi-join at the large table's scan. The original join stays in place, so no column changes position and no
 //! operator sees more rows than before.
+//!
+//! This is similar to Spark's runtime filters.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -38,20 +40,21 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
     fn optimize(&self, plan: PlanRef, config: &ConfigOptions) -> Result<PlanRef> {
         let broadcast_threshold = config.optimizer.hash_join_single_partition_threshold;
         // Traverse top-down, so that a table that has been reduced can in turn reduce others.
-        let reduced = plan.transform_down(|node| {
+        let transformed = plan.transform_down(|node| {
             let Some(join) = node.downcast_ref::<HashJoinExec>() else { return Ok(Transformed::no(node)) };
-            if let Some(earlier) = push_down_semi_join(join)? {
-                return Ok(Transformed::yes(earlier));
+            if let Some(pushed_down) = push_down_semi_join(join)? {
+                return Ok(Transformed::yes(pushed_down));
             }
             let (mut sides, mut changed) = ([Arc::clone(join.left()), Arc::clone(join.right())], false);
+            // For each pair of key columns, try to reduce each large side by the keys of the other side.
             for keys in join.on().iter().filter_map(|(left, right)| Some([column_index(left)?, column_index(right)?])) {
-                let before = sides.clone();
-                for &side in reducible_sides(join).iter().filter(|side| scanned_rows(&before[**side]) >= MIN_ROWS) {
-                    let Some(key_plan) = small_key_source(&before[1 - side], keys[1 - side], broadcast_threshold)? else {
+                let original_sides = sides.clone();
+                for &side in reducible_sides(join).iter().filter(|side| scanned_rows(&original_sides[**side]) >= MIN_ROWS) {
+                    let Some(key_plan) = small_key_source(&original_sides[1 - side], keys[1 - side], broadcast_threshold)? else {
                         continue;
                     };
                     if let Some(reduced_side) = insert_semi_join(
-                        &before[side],
+                        &original_sides[side],
                         keys[side],
                         &key_plan,
                         scanned_rows(&key_plan).saturating_mul(MIN_SIZE_RATIO)..=usize::MAX,
@@ -63,7 +66,7 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
             }
             Ok(if changed { Transformed::yes(with_children(node, sides.into())?) } else { Transformed::no(node) })
         });
-        Ok(reduced?.data)
+        Ok(transformed?.data)
     }
 
     fn name(&self) -> &str {
@@ -93,6 +96,7 @@ fn push_down_semi_join(join: &HashJoinExec) -> Result<Option<PlanRef>> {
 /// out early.
 fn reducible_sides(join: &HashJoinExec) -> &'static [usize] {
     match join.join_type() {
+        // If null keys can match or affect the result, a plain semi-join would drop rows that matter.
         _ if join.null_aware || join.null_equality() == NullEquality::NullEqualsNull => &[],
         JoinType::Inner | JoinType::LeftSemi => &[0, 1],
         JoinType::Left | JoinType::LeftAnti => &[1],
@@ -122,6 +126,7 @@ fn trace_column(node: &PlanRef, column: usize) -> Option<(usize, usize)> {
         return Some((0, column_index(&groups.expr().get(column)?.0)?));
     }
     let join = node.downcast_ref::<HashJoinExec>().filter(|join| !join.contains_projection())?;
+    // The second value is the column's index in the right input, or `None` if it belongs to the left input.
     match (join.join_type(), column.checked_sub(join.left().schema().fields().len())) {
         (JoinType::RightSemi, _) => Some((1, column)),
         (JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::LeftAnti, None) => Some((0, column)),
@@ -162,6 +167,7 @@ fn column_expr(node: &PlanRef, column: usize) -> Arc<dyn PhysicalExpr> {
 fn small_key_source(node: &PlanRef, column: usize, broadcast_threshold: usize) -> Result<Option<PlanRef>> {
     let field = Arc::clone(&node.schema().fields()[column]);
     match (is_filtered_scan(node), trace_column(node, column)) {
+        // The keys must be small enough to broadcast, at eight bytes each.
         (Some(true), _) if scanned_rows(node) < broadcast_threshold / size_of::<u64>() => {
             let keys = ProjectionExec::try_new([(column_expr(node, column), field.name().clone())], Arc::clone(node))?;
             Ok((estimate_output_bytes(node.as_ref())? < broadcast_threshold).then(|| Arc::new(keys) as PlanRef))
@@ -188,6 +194,7 @@ fn insert_semi_join(
             return Ok(None);
         }
         let (on, nulls) = (vec![(column_expr(keys, 0), column_expr(node, column))], NullEquality::NullEqualsNothing);
+        // Broadcast the keys only if they come from a simple scan that is smaller than this one.
         let mode = if is_filtered_scan(keys).is_some() && scanned_rows(keys) < scanned_rows(node) {
             PartitionMode::CollectLeft
         } else {

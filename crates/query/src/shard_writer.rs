@@ -36,15 +36,18 @@ const MAX_FILE_BYTES: usize = 256 << 20;
 #[serde(deny_unknown_fields)]
 pub(super) struct ShardWriterOptions {
     /// The store directory for the job's prepared rows.
-    pub(super) area: String,
+    #[serde(rename = "area")]
+    pub(super) output_dir: String,
     /// The columns that determine the canonical order of rows.
-    pub(super) by: RowOrdering,
+    #[serde(rename = "by")]
+    pub(super) ordering: RowOrdering,
     /// Number of rows per shard.
     pub(super) shard_rows: u32,
     /// Set for single-task execution, where one bucket holds all rows. The value is the number of bucket bits that a
     /// distributed run would use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) whole: Option<u32>,
+    #[serde(rename = "whole")]
+    pub(super) single_task_bucket_bits: Option<u32>,
 }
 
 /// An operator that writes buckets, and outputs one row for each bucket that it wrote.
@@ -82,7 +85,7 @@ fn written_schema() -> SchemaRef {
 
 impl DisplayAs for ShardsExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ShardsExec: area={}", self.options.area)
+        write!(f, "ShardsExec: area={}", self.options.output_dir)
     }
 }
 
@@ -100,25 +103,25 @@ impl ExecutionPlan for ShardsExec {
             DataFusionError::Internal("no object stores are configured in this process to write shards to".to_owned())
         })?;
         let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
-        let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), writing: self.options.clone(), memory, context };
-        let written = futures::stream::once(writer.write(input));
-        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), written)))
+        let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), options: self.options.clone(), memory, context };
+        let output = futures::stream::once(writer.write(input));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), output)))
     }
 }
 
 /// Writes the buckets of one partition.
 struct PartitionWriter {
     stores: StoreRegistry,
-    writing: ShardWriterOptions,
+    options: ShardWriterOptions,
     memory: MemoryReservation,
     context: Arc<TaskContext>,
 }
 
 impl PartitionWriter {
     async fn write(self, mut input: SendableRecordBatchStream) -> Result<RecordBatch> {
-        let Self { stores, writing, memory, context } = self;
-        let markers = CommitMarkerStore::new(&stores, &writing.area);
-        let done = markers.committed_buckets().await.map_err(external_error)?;
+        let Self { stores, options, memory, context } = self;
+        let markers = CommitMarkerStore::new(&stores, &options.output_dir);
+        let committed = markers.committed_buckets().await.map_err(external_error)?;
         let budget = match context.memory_pool().memory_limit() {
             MemoryLimit::Finite(bytes) => bytes,
             MemoryLimit::Infinite | MemoryLimit::Unknown => MAX_SORT_BYTES,
@@ -130,13 +133,13 @@ impl PartitionWriter {
         }
         // An exhausted input may still hold memory.
         drop(input);
-        let sort = ExternalSort { schema: buffer.schema(), by: writing.by.clone(), budget, disk };
+        let sort = ExternalSort { schema: buffer.schema(), ordering: options.ordering.clone(), budget, disk };
         let (mut buckets, mut rows) = (Vec::new(), Vec::new());
         for bucket in buffer.buckets() {
-            if done.contains(&bucket) {
+            if committed.contains(&bucket) {
                 continue;
             }
-            let marker = write_bucket(&stores, &writing, &sort, bucket, buffer.take(bucket)?).await?;
+            let marker = write_bucket(&stores, &options, &sort, bucket, buffer.take(bucket)?).await?;
             markers.commit(&marker).await.map_err(external_error)?;
             buckets.push(bucket);
             rows.push(marker.rows());
@@ -153,40 +156,40 @@ async fn write_bucket(
     bucket: u32,
     rows: BucketRows,
 ) -> Result<CommitMarker> {
-    let (count, mut sorted, mut merger) = match rows {
+    let (row_count, mut next_rows, mut merger) = match rows {
         BucketRows::InMemory(batch) => {
-            (batch.num_rows(), Some(SortedRows::sort(batch, &options.by).map_err(external_error)?), None)
+            (batch.num_rows(), Some(SortedRows::sort(batch, &options.ordering).map_err(external_error)?), None)
         }
         // If a query was wrongly estimated to be small, the distributed plan is faster than an external sort in one
         // task.
-        BucketRows::Spilled(_) if options.whole.is_some() => {
+        BucketRows::Spilled(_) if options.single_task_bucket_bits.is_some() => {
             return Err(DataFusionError::ResourcesExhausted("the result does not fit in the memory of one task".to_owned()));
         }
         BucketRows::Spilled(segments) => {
-            let count: usize = segments.iter().map(|segment| segment.rows).sum();
-            tracing::info!(bucket, rows = count, "a bucket does not fit in its task's memory; sorting it on disk");
+            let row_count: usize = segments.iter().map(|segment| segment.rows).sum();
+            tracing::info!(bucket, rows = row_count, "a bucket does not fit in its task's memory; sorting it on disk");
             let mut merger = sort.sort(&segments).await?;
-            (count, merger.next_rows()?, Some(merger))
+            (row_count, merger.next_rows()?, Some(merger))
         }
     };
     // A file is encoded in memory before it is stored.
     let file_bytes = (sort.budget / 8).min(MAX_FILE_BYTES);
     let layout = BucketLayout {
-        ordering: options.by.clone(),
+        ordering: options.ordering.clone(),
         shard_rows: options.shard_rows as usize,
-        single_file_bucket_bits: options.whole,
-        file_bytes,
+        single_file_bucket_bits: options.single_task_bucket_bits,
+        target_file_bytes: file_bytes,
     };
-    let (mut encoder, mut files) = (BucketEncoder::new(layout, count), Vec::new());
-    while let Some(rows) = sorted {
+    let (mut encoder, mut files) = (BucketEncoder::new(layout, row_count), Vec::new());
+    while let Some(rows) = next_rows {
         for file in encoder.push(rows).map_err(external_error)? {
             let name = file.name(bucket as usize);
-            let location = stores.canonical(&format!("{}/{name}", options.area)).map_err(external_error)?;
-            files.push(BucketFile { name, bytes: file.bytes.len() as u64, groups: file.groups });
+            let location = stores.canonical(&format!("{}/{name}", options.output_dir)).map_err(external_error)?;
+            files.push(BucketFile { name, bytes: file.bytes.len() as u64, row_groups: file.groups });
             stores.put_content_addressed(&location, file.bytes.into()).await.map_err(external_error)?;
         }
         tokio::task::yield_now().await;
-        sorted = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
+        next_rows = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;
     }
     Ok(CommitMarker { bucket, digest: format!("{:032x}", encoder.finish().map_err(external_error)?), files })
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ballista_scheduler::scheduler_server::event::SubmitPlan;
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::{DatasetPlan, SingleTaskPlan};
-use sheaf_dataflow::query::{QueryProgress, failure};
+use sheaf_dataflow::query::{QueryProgress, to_data_error};
 use sheaf_dataflow::sink::RowOrdering;
 use sheaf_storage::error::DataError;
 
@@ -23,27 +23,34 @@ use crate::tuning::QueryTuning;
 const MIN_MEMORY_RATIO: usize = 8;
 
 impl DistributedQueryRunner {
-    /// Runs the query as a single task and returns the dataset written under `area`.
+    /// Runs the query as a single task and returns the dataset written under `output_dir`.
     ///
     /// Returns `None` if the task has too little memory; the caller then runs the distributed plan. Output goes to a
-    /// separate subdirectory because an earlier distributed attempt may have left buckets in `area`.
+    /// separate subdirectory because an earlier distributed attempt may have left buckets in `output_dir`.
     pub(super) async fn run_single_task(
         &self,
-        (planned, single_task): (&DatasetPlan, &SingleTaskPlan),
-        area: &str,
+        (dataset_plan, single_task): (&DatasetPlan, &SingleTaskPlan),
+        output_dir: &str,
         report: &mut (impl FnMut(QueryProgress) + Send),
     ) -> Result<Option<Dataset>, DataError> {
-        let (input, task_bytes) = (&planned.dataset, task_bytes(&self.wait_for_workers(report).await));
+        let (input, task_bytes) = (&dataset_plan.dataset, task_bytes(&self.wait_for_workers(report).await));
         if single_task.bytes > task_bytes / MIN_MEMORY_RATIO {
             return Ok(None);
         }
-        let (area, by) = (format!("{}/whole", area.trim_end_matches('/')), RowOrdering::for_dataset(input));
-        let rows = BucketExec::try_new(Arc::clone(&single_task.plan), BucketSpec { by: by.clone(), bits: 0, done: Vec::new() });
-        let options =
-            ShardWriterOptions { area: area.clone(), by, shard_rows: input.shard_rows, whole: Some(dataset_bucket_bits(input)) };
-        let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(rows.map_err(|e| failure(&e))?), options)));
-        let session =
-            self.session(planned, &QueryTuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, replica_dir: None });
+        let (output_dir, ordering) = (format!("{}/whole", output_dir.trim_end_matches('/')), RowOrdering::for_dataset(input));
+        let bucketed = BucketExec::try_new(
+            Arc::clone(&single_task.plan),
+            BucketSpec { ordering: ordering.clone(), bits: 0, committed: Vec::new() },
+        );
+        let options = ShardWriterOptions {
+            output_dir: output_dir.clone(),
+            ordering,
+            shard_rows: input.shard_rows,
+            single_task_bucket_bits: Some(dataset_bucket_bits(input)),
+        };
+        let plan = SubmitPlan::Physical(Arc::new(ShardsExec::new(Arc::new(bucketed.map_err(|e| to_data_error(&e))?), options)));
+        let session = self
+            .session(dataset_plan, &QueryTuning { partitions: 1, task_bytes, mode: MemoryMode::HashJoins, replica_dir: None });
         // Hold back the final progress report until the row count has been read from the commit marker.
         let report_unfinished = |progress: QueryProgress| {
             if progress.stages_done == 0 {
@@ -60,8 +67,9 @@ impl DistributedQueryRunner {
             }
             result => result?,
         };
-        let dataset =
-            self.dataset_from_markers(input, &area, &CommitMarkerStore::new(&self.stores, &area).read_all().await?).await?;
+        let dataset = self
+            .dataset_from_markers(input, &output_dir, &CommitMarkerStore::new(&self.stores, &output_dir).read_all().await?)
+            .await?;
         self.tracker.lock().record_single_task_rows(dataset.rows());
         report(QueryProgress { stages: 1, stages_done: 1, tasks: 1, tasks_done: 1 });
         Ok(Some(dataset))

@@ -22,8 +22,8 @@ pub trait QueryMemory: Send + Sync {
 
 /// Queries may use a worker's memory budget divided by this number.
 const QUERY_SHARE: u64 = 2;
-/// The least memory with which a task runs next to others. Each task also holds decoded row groups and shuffle blocks that its
-/// memory pool does not count.
+/// The minimum memory of a task that runs concurrently with others. Each task also holds decoded row groups and shuffle
+/// blocks that its memory pool does not count.
 const MIN_TASK_BYTES: u64 = 48 << 20;
 /// A sort merges one spill file at a time for each this many bytes of its task's memory. Without a limit DataFusion's merge takes
 /// all free memory, and the other sort of a sort-merge join fails (unreported upstream).
@@ -44,9 +44,9 @@ impl QueryWorker {
 }
 
 /// Returns the memory of one task on the smallest worker, in bytes.
-pub(super) fn task_bytes(members: &[QueryWorker]) -> usize {
-    let share = |member: &QueryWorker| member.memory / QUERY_SHARE / member.task_slots() as u64;
-    members.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
+pub(super) fn task_bytes(workers: &[QueryWorker]) -> usize {
+    let share = |worker: &QueryWorker| worker.memory / QUERY_SHARE / worker.task_slots() as u64;
+    workers.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
 }
 
 /// The ways to run a query, from the fastest to the one that needs the least memory.
@@ -62,16 +62,16 @@ pub(super) enum MemoryMode {
 
 impl MemoryMode {
     /// Returns the mode to try after a query ran out of memory in this one, and logs it. Returns `None` if no mode is left.
-    pub(super) fn fall_back(self, members: &[QueryWorker], why: &str) -> Option<Self> {
-        let (next, change) = match self {
+    pub(super) fn fall_back(self, workers: &[QueryWorker], why: &str) -> Option<Self> {
+        let (next_mode, change) = match self {
             Self::HashJoins => (Self::SortMergeJoins, "sort-merge joins"),
-            Self::SortMergeJoins if members.iter().any(|member| member.task_slots() > 1) => {
+            Self::SortMergeJoins if workers.iter().any(|worker| worker.task_slots() > 1) => {
                 (Self::Exclusive, "one task per worker at a time")
             }
             Self::SortMergeJoins | Self::Exclusive => return None,
         };
         tracing::info!(why, "a query needs more memory than was estimated; it is run again with {change}");
-        Some(next)
+        Some(next_mode)
     }
 }
 

@@ -68,8 +68,8 @@ impl QueryCancellationTokens {
 /// Wraps Ballista's default execution engine.
 pub(super) struct SheafExecutionEngine {
     inner: DefaultExecutionEngine,
-    running: QueryCancellationTokens,
-    wake: Arc<Notify>,
+    cancellation_tokens: QueryCancellationTokens,
+    wake_signal: Arc<Notify>,
     replicas: ShuffleReplicas,
     local_shuffle: LocalShuffleLinker,
     fetch_proxies: FetchProxyPool,
@@ -77,17 +77,17 @@ pub(super) struct SheafExecutionEngine {
 }
 
 impl SheafExecutionEngine {
-    /// Creates the engine. `wake` is notified when a task ends, so that the worker reports it immediately.
+    /// Creates the engine. `wake_signal` is notified when a task ends, so that the worker reports it immediately.
     pub(super) fn new(
         fetch_proxies: FetchProxyPool,
-        running: QueryCancellationTokens,
-        wake: Arc<Notify>,
+        cancellation_tokens: QueryCancellationTokens,
+        wake_signal: Arc<Notify>,
         replicas: ShuffleReplicas,
         local_shuffle: LocalShuffleLinker,
         memory: Arc<TaskMemory>,
     ) -> Self {
         let inner = DefaultExecutionEngine::with_client_pool(Arc::new(fetch_proxies.clone()));
-        Self { inner, running, wake, replicas, local_shuffle, fetch_proxies, memory }
+        Self { inner, cancellation_tokens, wake_signal, replicas, local_shuffle, fetch_proxies, memory }
     }
 }
 
@@ -103,11 +103,11 @@ impl ExecutionEngine for SheafExecutionEngine {
         config: &SessionConfig,
     ) -> Result<Arc<dyn QueryStageExecutor>> {
         let settings = config.options().extensions.get::<QuerySettings>();
-        let replica_dir = settings.map(|s| s.copies.clone()).filter(|c| !c.is_empty());
+        let replica_dir = settings.map(|s| s.replica_dir.clone()).filter(|c| !c.is_empty());
         if let Some(replica_dir) = &replica_dir {
             self.replicas.register_query(job_id.as_str(), replica_dir);
         }
-        let (token, job) = (self.running.token(job_id.as_str()), job_id.as_str().to_owned());
+        let (token, job) = (self.cancellation_tokens.token(job_id.as_str()), job_id.as_str().to_owned());
         self.local_shuffle.link_plan_inputs(&plan)?;
         let block_bytes = settings.map(|s| s.block_bytes).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         let plan = make_cancellable(
@@ -118,8 +118,8 @@ impl ExecutionEngine for SheafExecutionEngine {
         let inner =
             self.inner.create_query_stage_exec(job_id, stage_id, task_id, global_output_partition_ids, plan, work_dir, config)?;
         let replicas = replica_dir.is_some().then(|| self.replicas.clone());
-        let (wake, memory) = (Arc::clone(&self.wake), Arc::clone(&self.memory));
-        Ok(Arc::new(TaskRunner { inner, token, wake, memory, replicas, job, stage_id, stage_dir }))
+        let (wake_signal, memory) = (Arc::clone(&self.wake_signal), Arc::clone(&self.memory));
+        Ok(Arc::new(TaskRunner { inner, token, wake_signal, memory, replicas, job, stage_id, stage_dir }))
     }
 }
 
@@ -127,7 +127,7 @@ impl ExecutionEngine for SheafExecutionEngine {
 struct TaskRunner {
     inner: Arc<dyn QueryStageExecutor>,
     token: CancellationToken,
-    wake: Arc<Notify>,
+    wake_signal: Arc<Notify>,
     memory: Arc<TaskMemory>,
     replicas: Option<ShuffleReplicas>,
     job: String,
@@ -140,7 +140,7 @@ struct TaskRunner {
 /// once its status is ready to be reported.
 impl Drop for TaskRunner {
     fn drop(&mut self) {
-        self.wake.notify_one();
+        self.wake_signal.notify_one();
     }
 }
 
@@ -160,25 +160,25 @@ impl fmt::Display for TaskRunner {
 impl QueryStageExecutor for TaskRunner {
     async fn execute_query_stage(&self, task_id: usize, context: Arc<TaskContext>) -> Result<Vec<ShuffleWritePartition>> {
         tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task started");
-        let admitted = async {
+        let execution = async {
             let _permit = self.memory.admit(context.session_config()).await?;
             self.inner.execute_query_stage(task_id, Arc::clone(&context)).await
         };
-        let written = tokio::select! {
-            written = admitted => written,
+        let partitions = tokio::select! {
+            partitions = execution => partitions,
             () = self.token.cancelled() => return Err(wrap_ballista_error(BallistaError::Cancelled)),
         };
-        let written = match written {
-            Ok(written) => written,
+        let partitions = match partitions {
+            Ok(partitions) => partitions,
             Err(error) => return Err(self.classify_error(error).await),
         };
         if let Some(replicas) = &self.replicas {
-            for file in output_files(&self.stage_dir, &written) {
+            for file in output_files(&self.stage_dir, &partitions) {
                 replicas.upload(&self.job, self.stage_id, &self.stage_dir, &file).await.map_err(to_task_error)?;
             }
         }
         tracing::debug!(query = self.job, stage = self.stage_id, task = task_id, "query task done");
-        Ok(written)
+        Ok(partitions)
     }
 
     /// Returns no metrics. Sheaf does not use them, and Ballista's scheduler discards the status of a task whose plan
@@ -236,7 +236,7 @@ fn is_worker_local(error: &DataFusionError) -> bool {
 /// Returns whether the error is transient, so that a retry may succeed.
 fn is_transient(error: &DataFusionError) -> bool {
     std::iter::successors(Some(error as &(dyn std::error::Error + 'static)), |e| e.source()).any(|e| {
-        let fetch = |e: &BallistaError| {
+        let is_fetch_error = |e: &BallistaError| {
             matches!(
                 e,
                 BallistaError::FetchFailed(..)
@@ -246,7 +246,7 @@ fn is_transient(error: &DataFusionError) -> bool {
                     | BallistaError::TonicError(_)
             )
         };
-        e.downcast_ref::<BallistaError>().is_some_and(fetch)
+        e.downcast_ref::<BallistaError>().is_some_and(is_fetch_error)
             || e.downcast_ref::<DataError>().is_some_and(DataError::is_retryable)
             || matches!(e.downcast_ref(), Some(object_store::Error::Generic { .. }))
     }) || [FETCH_FAILED_PATTERN, BROKEN_TRANSFER_PATTERN].iter().any(|pattern| error.to_string().contains(pattern))
@@ -271,21 +271,21 @@ fn to_task_error(error: DataError) -> DataFusionError {
 }
 
 /// Returns the data and index files that a task wrote under its stage's directory.
-fn output_files(stage_dir: &Path, written: &[ShuffleWritePartition]) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for partition in written {
-        let data = match (partition.is_sort_shuffle, partition.file_id) {
+fn output_files(stage_dir: &Path, partitions: &[ShuffleWritePartition]) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for partition in partitions {
+        let data_file = match (partition.is_sort_shuffle, partition.file_id) {
             (true, Some(file)) => stage_dir.join(file.to_string()).join("data.arrow"),
             (false, Some(file)) => stage_dir.join(partition.partition_id.to_string()).join(format!("data-{file}.arrow")),
             (_, None) => stage_dir.join(partition.partition_id.to_string()).join("data.arrow"),
         };
-        for file in [data.with_extension("arrow.index"), data] {
-            if !found.contains(&file) && file.exists() {
-                found.push(file);
+        for file in [data_file.with_extension("arrow.index"), data_file] {
+            if !files.contains(&file) && file.exists() {
+                files.push(file);
             }
         }
     }
-    found
+    files
 }
 
 #[cfg(test)]

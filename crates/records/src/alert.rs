@@ -20,7 +20,8 @@ pub struct WebhookAlert {
     /// The time at which the condition began, as RFC 3339 in UTC.
     pub since: String,
     /// The violated thresholds.
-    pub limits: Vec<ThresholdCheck>,
+    #[serde(rename = "limits")]
+    pub violations: Vec<ThresholdCheck>,
     /// The recommended action.
     pub advice: String,
     /// The whole alert in readable form. Chat tools display the `text` key.
@@ -31,7 +32,7 @@ impl WebhookAlert {
     /// Creates an alert that lists no thresholds.
     pub fn new(id: String, event: &str, subject: &str, since: String, summary: &str, advice: String) -> Self {
         let text = format!("{summary}\nRecommended action: {advice}");
-        Self { id, event: event.to_owned(), subject: subject.to_owned(), since, limits: Vec::new(), advice, text }
+        Self { id, event: event.to_owned(), subject: subject.to_owned(), since, violations: Vec::new(), advice, text }
     }
 
     /// Returns an alert if the observation violates a new threshold or resolves the last active violation.
@@ -54,6 +55,6 @@ impl WebhookAlert {
              models rollback {name}`"
         );
         let alert = Self::new(id, "limit_broken", model, observation.standing.values().min()?.clone(), &summary, advice);
-        Some(Self { limits: observation.violations().take(MAX_LISTED_VIOLATIONS).cloned().collect(), ..alert })
+        Some(Self { violations: observation.violations().take(MAX_LISTED_VIOLATIONS).cloned().collect(), ..alert })
     }
 }

@@ -31,10 +31,11 @@ pub struct ModelArtifact {
     ///
     /// It is used only for explanations, so it is not hashed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub expected: Vec<f64>,
+    #[serde(rename = "expected")]
+    pub mean_contributions: Vec<f64>,
     /// The hash of a format 1 model, which covers the whole document as it was stored.
     #[serde(skip)]
-    stored: Option<String>,
+    legacy_hash: Option<String>,
 }
 
 /// The parts of an artifact that affect predictions. Format versions and the names and positions of steps are excluded.
@@ -58,15 +59,15 @@ impl ModelArtifact {
             numeric_version: NUMERIC_VERSION,
             pipeline,
             model,
-            expected: Vec::new(),
-            stored: None,
+            mean_contributions: Vec::new(),
+            legacy_hash: None,
         }
     }
 
     /// Returns the model hash: the SHA-256 of the canonical JSON of the parts that affect predictions.
     pub fn sha256(&self) -> Result<String, ExecutionError> {
-        if let Some(stored) = &self.stored {
-            return Ok(stored.clone());
+        if let Some(legacy_hash) = &self.legacy_hash {
+            return Ok(legacy_hash.clone());
         }
         let ops = self.pipeline.steps.iter().flat_map(|step| &step.ops).collect();
         let features = FeaturePipeline { steps: Vec::new(), ..self.pipeline.clone() };
@@ -77,24 +78,24 @@ impl ModelArtifact {
     /// Loads the artifact stored as `document` and verifies that its model hash is `sha256`.
     pub async fn load(documents: &DocumentStore, document: &str, sha256: &str) -> Result<Self, ExecutionError> {
         let bytes = documents.get_bytes(document).await?;
-        let unreadable =
+        let parse_error =
             |e: serde_json::Error| ExecutionError::internal(format!("failed to parse the model in document {document}: {e}"));
-        let FormatHeader { format_version } = serde_json::from_slice(&bytes).map_err(unreadable)?;
-        let mut stored = None;
+        let FormatHeader { format_version } = serde_json::from_slice(&bytes).map_err(parse_error)?;
+        let mut legacy_hash = None;
         if format_version == 1 {
-            let json: serde_json::Value = serde_json::from_slice(&bytes).map_err(unreadable)?;
-            stored = Some(canonical::hash(&json).map_err(unreadable)?);
+            let json: serde_json::Value = serde_json::from_slice(&bytes).map_err(parse_error)?;
+            legacy_hash = Some(canonical::hash(&json).map_err(parse_error)?);
         } else if format_version != FORMAT_VERSION {
             return Err(ExecutionError::internal(format!(
                 "the model has format version {format_version}, but this release supports only versions up to \
                  {FORMAT_VERSION}; upgrade Sheaf"
             )));
         }
-        let artifact = ModelArtifact { stored, ..serde_json::from_slice(&bytes).map_err(unreadable)? };
-        let found = artifact.sha256()?;
-        if found != sha256 {
+        let artifact = ModelArtifact { legacy_hash, ..serde_json::from_slice(&bytes).map_err(parse_error)? };
+        let actual_hash = artifact.sha256()?;
+        if actual_hash != sha256 {
             return Err(ExecutionError::internal(format!(
-                "the model is corrupt: its hash is {found}, but its record expects {sha256}"
+                "the model is corrupt: its hash is {actual_hash}, but its record expects {sha256}"
             )));
         }
         Ok(artifact)

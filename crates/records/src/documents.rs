@@ -32,7 +32,7 @@ pub struct DocumentStore {
 
 /// Returns the bytes in `range`, clamped to the length of `bytes`.
 pub fn slice_clamped(bytes: &Bytes, range: Range<u64>) -> Bytes {
-    let clamp = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
+    let clamp = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
     bytes.slice(clamp(range.start)..clamp(range.end))
 }
 
@@ -90,8 +90,8 @@ impl DocumentStore {
             return Ok((slice_clamped(bytes, range), bytes.len() as u64));
         }
         let location = self.location(hash)?;
-        let piece = retry::with_store_retries(|| self.stores.get_range(&location, range.clone())).await;
-        piece.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
+        let result = retry::with_store_retries(|| self.stores.get_range(&location, range.clone())).await;
+        result.map_err(|e| ExecutionError::from(e).context(format!("read document {hash}")))
     }
 
     /// Reads a document and deserializes it from JSON.
@@ -126,21 +126,21 @@ mod tests {
 
     use super::*;
 
-    fn documents(folder: &std::path::Path) -> DocumentStore {
+    fn documents(directory: &std::path::Path) -> DocumentStore {
         let stores =
-            StoreRegistry::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap();
-        DocumentStore::new(stores, folder.to_str().unwrap())
+            StoreRegistry::new(StoreOptions { local_roots: vec![directory.to_owned()], ..StoreOptions::default() }).unwrap();
+        DocumentStore::new(stores, directory.to_str().unwrap())
     }
 
     #[tokio::test]
     async fn corrupt_document_is_rejected_and_repaired_by_rewriting() {
-        let folder = tempfile::tempdir().unwrap();
-        let hash = documents(folder.path()).put(&"text").await.unwrap();
-        let file = folder.path().join(format!("objects/{hash}.json"));
+        let directory = tempfile::tempdir().unwrap();
+        let hash = documents(directory.path()).put(&"text").await.unwrap();
+        let file = directory.path().join(format!("objects/{hash}.json"));
         std::fs::write(&file, "\"texu\"").unwrap();
-        let error = documents(folder.path()).get::<String>(&hash).await.unwrap_err();
+        let error = documents(directory.path()).get::<String>(&hash).await.unwrap_err();
         assert!(error.message.contains("is corrupt"), "{error}");
-        assert_eq!(documents(folder.path()).put(&"text").await.unwrap(), hash);
-        assert_eq!(documents(folder.path()).get::<String>(&hash).await.unwrap(), "text");
+        assert_eq!(documents(directory.path()).put(&"text").await.unwrap(), hash);
+        assert_eq!(documents(directory.path()).get::<String>(&hash).await.unwrap(), "text");
     }
 }

@@ -84,12 +84,16 @@ impl From<LearnError> for ExecutionError {
 
 impl From<DataError> for ExecutionError {
     fn from(error: DataError) -> Self {
-        let (retry, own) = (error.is_retryable(), error.is_host_specific());
+        let (is_retryable, is_host_specific) = (error.is_retryable(), error.is_host_specific());
         match error {
             DataError::Job(error) => error.into(),
             other => {
-                let kind = if retry { ExecutionErrorKind::Internal } else { ExecutionErrorKind::Data };
-                ExecutionError { retry, own, ..ExecutionError::new(kind, format_error_chain(&other)) }
+                let kind = if is_retryable { ExecutionErrorKind::Internal } else { ExecutionErrorKind::Data };
+                ExecutionError {
+                    retry: is_retryable,
+                    own: is_host_specific,
+                    ..ExecutionError::new(kind, format_error_chain(&other))
+                }
             }
         }
     }
@@ -119,6 +123,7 @@ pub fn truncate_message(text: String) -> String {
     if text.len() <= MAX_MESSAGE_BYTES {
         return text;
     }
+    // Keep 3/4 of the limit from the start and 1/8 from the end, which leaves space for the omission notice.
     let (head, tail) =
         (text.floor_char_boundary(MAX_MESSAGE_BYTES / 4 * 3), text.ceil_char_boundary(text.len() - MAX_MESSAGE_BYTES / 8));
     format!("{} … ({} bytes omitted) … {}", &text[..head], tail - head, &text[tail..])

@@ -62,27 +62,20 @@ pub struct GcSummary {
     /// The removed model versions, as `NAME@VERSION`.
     pub versions: Vec<String>,
     /// The oldest job that may still be running. No document that was written after it started was removed.
-    pub held_by: Option<String>,
+    #[serde(rename = "held_by")]
+    pub oldest_running_job: Option<String>,
 }
 
 /// Collects the garbage in a registry's store.
 pub async fn collect_garbage(registry: &ModelRegistry, policy: &RetentionPolicy) -> Result<GcSummary, ExecutionError> {
     let now_ms = crate::now_ns() / 1_000_000;
-    let (needed, in_use, cleaned) = Default::default();
+    let (reachable, in_use, summary) = Default::default();
     let horizon_ms = now_ms - policy.min_age.as_millis() as i64;
-    let mut cleaner = GarbageCollector {
-        registry,
-        shelf: registry.json_store(),
-        policy,
-        now_ms,
-        horizon_ms,
-        reachable: needed,
-        in_use,
-        summary: cleaned,
-    };
-    cleaner.mark_trigger_references().await?;
+    let mut collector =
+        GarbageCollector { registry, store: registry.json_store(), policy, now_ms, horizon_ms, reachable, in_use, summary };
+    collector.mark_trigger_references().await?;
     // Scan jobs before models. A job that finishes in between has published its model by the time models are scanned.
-    let mut jobs = group_by_directory(cleaner.shelf.list("jobs").await?);
+    let mut jobs = group_by_directory(collector.store.list("jobs").await?);
     // Ignore directories that Sheaf did not create.
     jobs.retain(|job, _| ulid::Ulid::from_string(job).is_ok() || job.starts_with("import-"));
     if let Some(job) = policy.abandoned.iter().find(|job| !jobs.contains_key(*job)) {
@@ -92,20 +85,20 @@ pub async fn collect_garbage(registry: &ModelRegistry, policy: &RetentionPolicy)
         ));
     }
     for (job, files) in jobs {
-        cleaner.collect_job(&job, &files).await?;
+        collector.collect_job(&job, &files).await?;
     }
-    for (name, files) in group_by_directory(cleaner.shelf.list("models").await?) {
-        cleaner.collect_model(&name, &files).await?;
+    for (name, files) in group_by_directory(collector.store.list("models").await?) {
+        collector.collect_model(&name, &files).await?;
     }
-    cleaner.collect_observations().await?;
-    cleaner.sweep_documents().await?;
-    Ok(cleaner.summary)
+    collector.collect_observations().await?;
+    collector.sweep_documents().await?;
+    Ok(collector.summary)
 }
 
 /// The state of one mark-and-sweep pass.
 struct GarbageCollector<'a> {
     registry: &'a ModelRegistry,
-    shelf: &'a JsonStore,
+    store: &'a JsonStore,
     policy: &'a RetentionPolicy,
     now_ms: i64,
     /// Documents that were written at or after this time are retained.
@@ -119,21 +112,21 @@ struct GarbageCollector<'a> {
 
 impl GarbageCollector<'_> {
     fn all_older_than(&self, files: &[ObjectEntry], age: Duration) -> bool {
-        files.iter().all(|file| self.now_ms - file.written_ms > age.as_millis() as i64)
+        files.iter().all(|file| self.now_ms - file.modified_ms > age.as_millis() as i64)
     }
 
     async fn remove(&mut self, directory: &str, file: &ObjectEntry) -> Result<(), ExecutionError> {
         self.summary.files += 1;
         self.summary.bytes += file.bytes;
-        if self.policy.dry_run { Ok(()) } else { self.shelf.remove(&format!("{directory}/{}", file.name)).await }
+        if self.policy.dry_run { Ok(()) } else { self.store.remove(&format!("{directory}/{}", file.name)).await }
     }
 
     async fn mark_trigger_references(&mut self) -> Result<(), ExecutionError> {
-        for file in self.shelf.list("triggers").await?.iter().filter(|file| file.name.contains("/job-")) {
-            let Some(template) = self.shelf.read::<JobTemplate>(&format!("triggers/{}", file.name)).await? else { continue };
+        for file in self.store.list("triggers").await?.iter().filter(|file| file.name.contains("/job-")) {
+            let Some(template) = self.store.read::<JobTemplate>(&format!("triggers/{}", file.name)).await? else { continue };
             let job = template.instantiate(crate::now_ns()).map_err(ExecutionError::internal)?;
-            let named = job.model.iter().chain(job.evaluate.baselines()).map(String::as_str).chain(job.warm_start());
-            self.in_use.extend(named.map(str::to_owned));
+            let model_references = job.model.iter().chain(job.evaluate.baselines()).map(String::as_str).chain(job.warm_start());
+            self.in_use.extend(model_references.map(str::to_owned));
         }
         Ok(())
     }
@@ -142,16 +135,19 @@ impl GarbageCollector<'_> {
     async fn collect_job(&mut self, job: &String, files: &[ObjectEntry]) -> Result<(), ExecutionError> {
         let directory = format!("jobs/{job}");
         // Read in this order, because a job records its result as a root before it removes its running marker.
-        let running: Option<RunningMarker> = self.shelf.read(&format!("{directory}/{RUNNING_FILE}")).await?;
-        let needs: Option<JobGcRoots> = self.shelf.read(&format!("{directory}/{ROOTS_FILE}")).await?;
-        let is_killed = running.as_ref().is_some_and(|running| !running.durable)
+        let running_marker: Option<RunningMarker> = self.store.read(&format!("{directory}/{RUNNING_FILE}")).await?;
+        let roots: Option<JobGcRoots> = self.store.read(&format!("{directory}/{ROOTS_FILE}")).await?;
+        // A job that is not durable cannot resume, so a long time without writes means that its process was killed.
+        let is_killed = running_marker.as_ref().is_some_and(|running_marker| !running_marker.durable)
             && self.all_older_than(files, DAY * ASSUME_KILLED_AFTER_DAYS);
         let is_abandoned = is_killed || self.policy.abandoned.contains(job);
-        let is_unknown = needs.is_none()
+        // A job of an older release has no roots file, so it may still be running if its files are recent.
+        let is_recent_legacy_job = roots.is_none()
             && files.iter().any(|file| file.name != "published.json")
             && !self.all_older_than(files, DAY * JOB_HISTORY_DAYS);
-        let is_unfinished =
-            !is_abandoned && (running.is_some() || is_unknown || needs.as_ref().is_some_and(|needs| !needs.ended));
+        let is_unfinished = !is_abandoned
+            && (running_marker.is_some() || is_recent_legacy_job || roots.as_ref().is_some_and(|roots| !roots.finished));
+        // Remove a job that has ended, is not referenced, and was abandoned or has expired.
         if !is_unfinished
             && !self.in_use.contains(job)
             && (is_abandoned || self.policy.jobs.is_some_and(|age| self.all_older_than(files, age)))
@@ -165,18 +161,21 @@ impl GarbageCollector<'_> {
             self.summary.jobs.push(job.clone());
             return self.prune(&directory);
         }
-        if running.is_some() || is_unknown {
+        // A job that may be running can have written documents that nothing references yet, so move the horizon back to
+        // its start.
+        if running_marker.is_some() || is_recent_legacy_job {
             // The ULID encodes when the job was accepted. Subtract a margin because stores report times only to the
             // second.
-            let accepted = ulid::Ulid::from_string(job).ok().map(|id| id.timestamp_ms() as i64);
-            let began = files.iter().map(|file| file.written_ms).chain(accepted).min().unwrap_or(0) - 2000;
-            if began < self.horizon_ms {
-                (self.horizon_ms, self.summary.held_by) = (began, Some(job.clone()));
+            let accepted_ms = ulid::Ulid::from_string(job).ok().map(|id| id.timestamp_ms() as i64);
+            let start_ms = files.iter().map(|file| file.modified_ms).chain(accepted_ms).min().unwrap_or(0) - 2000;
+            if start_ms < self.horizon_ms {
+                (self.horizon_ms, self.summary.oldest_running_job) = (start_ms, Some(job.clone()));
             }
         }
-        let documents = needs.map(|needs| needs.documents).unwrap_or_default();
+        // Mark the job's documents, and the hashes that they and its model record contain.
+        let documents = roots.map(|roots| roots.documents).unwrap_or_default();
         for file in documents.iter().map(|hash| format!("objects/{hash}.json")).chain([format!("{directory}/model.json")]) {
-            let referenced = extract_hashes(&self.shelf.read_bytes(&file).await?.unwrap_or_default());
+            let referenced = extract_hashes(&self.store.read_bytes(&file).await?.unwrap_or_default());
             self.in_use.extend(referenced.iter().filter(|_| is_unfinished).cloned());
             self.reachable.extend(referenced);
         }
@@ -188,19 +187,21 @@ impl GarbageCollector<'_> {
     /// latest.
     async fn protected_versions(&self, name: &str) -> Result<BTreeSet<u32>, ExecutionError> {
         let (aliases, history) = (self.registry.aliases(name).await?, self.registry.history(name).await?);
-        let earlier = aliases.keys().filter_map(|alias| rollback_stack(&history, alias).pop());
-        let named: Vec<u32> = earlier.chain(aliases.values().copied()).collect();
-        Ok(named.into_iter().chain(self.registry.resolve_version(name).await?).collect())
+        let rollback_versions = aliases.keys().filter_map(|alias| rollback_stack(&history, alias).pop());
+        let aliased_versions: Vec<u32> = rollback_versions.chain(aliases.values().copied()).collect();
+        Ok(aliased_versions.into_iter().chain(self.registry.resolve_version(name).await?).collect())
     }
 
     /// Removes the expired versions of a model with their exports, and marks the documents of the other versions.
     async fn collect_model(&mut self, name: &str, files: &[ObjectEntry]) -> Result<(), ExecutionError> {
-        let (folder, mut protected) = (format!("models/{name}"), self.protected_versions(name).await?);
+        let (directory, mut protected) = (format!("models/{name}"), self.protected_versions(name).await?);
         let (mut removed_exports, mut exports) = (Vec::new(), BTreeSet::new());
         for (rank, version) in self.registry.versions(name).await?.into_iter().rev().enumerate() {
-            let Some(record) = self.shelf.read_versioned::<ModelRecord>(&version_file(name, version)).await? else { continue };
-            let is_old = self.policy.versions.is_some_and(|most| rank >= most.max(1));
-            let file = files.iter().find(|file| format!("{folder}/{}", file.name) == version_file(name, version));
+            let Some(record) = self.store.read_versioned::<ModelRecord>(&version_file(name, version)).await? else { continue };
+            let is_old = self.policy.versions.is_some_and(|max_versions| rank >= max_versions.max(1));
+            let file = files.iter().find(|file| format!("{directory}/{}", file.name) == version_file(name, version));
+            // Remove an old version unless it is protected or in use. The aliases are read before and after the
+            // removal, to detect a concurrent promotion.
             if let Some(file) = file.filter(|_| {
                 is_old
                     && !protected.contains(&version)
@@ -208,17 +209,19 @@ impl GarbageCollector<'_> {
                     && !self.in_use.contains(&record.pinned_reference())
             }) {
                 let aliases = self.registry.aliases(name).await?;
-                if !aliases.values().any(|named| *named == version) {
-                    self.remove(&folder, file).await?;
+                if !aliases.values().any(|aliased_version| *aliased_version == version) {
+                    self.remove(&directory, file).await?;
                     if self.registry.aliases(name).await? == aliases || self.policy.dry_run {
                         self.summary.versions.push(record.pinned_reference());
                         removed_exports.extend(record.exports.into_values().map(|export| export.file));
                         continue;
                     }
                     // The aliases changed, so this version may just have been promoted. Restore it.
-                    self.shelf.create(&version_file(name, version), &VersionedRecord::new(&record)).await?;
+                    self.store.create(&version_file(name, version), &VersionedRecord::new(&record)).await?;
                 }
             }
+            // The version is retained, so protect the version that it was warm-started from, which comes later in this
+            // loop.
             protected
                 .extend(record.warm_start.iter().filter(|parent| parent.name == record.name).filter_map(|parent| parent.version));
             exports.extend(record.exports.into_values().map(|export| export.file));
@@ -228,9 +231,10 @@ impl GarbageCollector<'_> {
                     .flatten(),
             );
         }
+        // An export file may be shared with a retained version.
         removed_exports.retain(|export| !exports.contains(export));
-        for file in files.iter().filter(|file| removed_exports.contains(&format!("{folder}/{}", file.name))) {
-            self.remove(&folder, file).await?;
+        for file in files.iter().filter(|file| removed_exports.contains(&format!("{directory}/{}", file.name))) {
+            self.remove(&directory, file).await?;
         }
         Ok(())
     }
@@ -241,9 +245,9 @@ impl GarbageCollector<'_> {
     /// sequence number.
     async fn collect_observations(&mut self) -> Result<(), ExecutionError> {
         let Some(age) = self.policy.observations else { return Ok(()) };
-        for (name, mut files) in group_by_directory(self.shelf.list(observation::OBSERVATIONS_DIR).await?) {
-            let last = observation::ObservationLog::for_model(self.shelf, &name).read_hint().await?;
-            files.retain(|file| file.name.trim_end_matches(".json").parse().is_ok_and(|number: u64| number < last));
+        for (name, mut files) in group_by_directory(self.store.list(observation::OBSERVATIONS_DIR).await?) {
+            let last_sequence = observation::ObservationLog::for_model(self.store, &name).read_hint().await?;
+            files.retain(|file| file.name.trim_end_matches(".json").parse().is_ok_and(|number: u64| number < last_sequence));
             files.retain(|file| self.all_older_than(std::slice::from_ref(file), age));
             for file in &files {
                 self.remove(&format!("{}/{name}", observation::OBSERVATIONS_DIR), file).await?;
@@ -254,48 +258,51 @@ impl GarbageCollector<'_> {
 
     /// Removes the unreachable documents that are older than the horizon.
     async fn sweep_documents(&mut self) -> Result<(), ExecutionError> {
-        let mut unneeded = self.shelf.list("objects").await?;
-        let is_unneeded = |hash: &str| extract_hashes(hash.as_bytes()) == [hash] && !self.reachable.contains(hash);
-        unneeded.retain(|file| file.written_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unneeded));
-        let mut unneeded = self.exclude_legacy_requests(unneeded).await?;
-        while let Some(file) = unneeded.pop_if(|_| self.policy.dry_run) {
+        let mut garbage = self.store.list("objects").await?;
+        let is_unreachable = |hash: &str| extract_hashes(hash.as_bytes()) == [hash] && !self.reachable.contains(hash);
+        garbage.retain(|file| file.modified_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unreachable));
+        let mut garbage = self.exclude_legacy_requests(garbage).await?;
+        // A dry run only counts the files, so it needs no GC marker.
+        while let Some(file) = garbage.pop_if(|_| self.policy.dry_run) {
             self.remove("objects", &file).await?;
         }
-        while !unneeded.is_empty() {
+        while !garbage.is_empty() {
             let marker = format!("{GC_MARKER_DIR}/{}.json", ulid::Ulid::new());
             // The marker is empty, so that it can be created on a full disk.
-            self.shelf.write_bytes(&marker, bytes::Bytes::new()).await?;
-            let removed = self.remove_batch(&mut unneeded).await;
-            self.shelf.remove(&marker).await.and(removed)?;
+            self.store.write_bytes(&marker, bytes::Bytes::new()).await?;
+            let result = self.remove_batch(&mut garbage).await;
+            self.store.remove(&marker).await.and(result)?;
         }
         Ok(())
     }
 
-    /// Removes the job requests of older releases, and the documents that they reference, from `unneeded`.
+    /// Removes the job requests of older releases, and the documents that they reference, from `garbage`.
     ///
     /// A job that an older release accepted may still be queued in the coordinator's log, with nothing in the store but
     /// its request. Such a request has no `cause` key.
-    async fn exclude_legacy_requests(&mut self, mut unneeded: Vec<ObjectEntry>) -> Result<Vec<ObjectEntry>, ExecutionError> {
-        for file in &unneeded {
-            let bytes = self.shelf.read_bytes(&format!("objects/{}", file.name)).await?.unwrap_or_default();
+    async fn exclude_legacy_requests(&mut self, mut garbage: Vec<ObjectEntry>) -> Result<Vec<ObjectEntry>, ExecutionError> {
+        for file in &garbage {
+            let bytes = self.store.read_bytes(&format!("objects/{}", file.name)).await?.unwrap_or_default();
             if bytes.starts_with(b"{\"order\":")
-                && serde_json::from_slice(&bytes).is_ok_and(|order: serde_json::Value| order.get("cause").is_none())
+                && serde_json::from_slice(&bytes).is_ok_and(|request: serde_json::Value| request.get("cause").is_none())
             {
                 self.reachable.extend(extract_hashes(&bytes).into_iter().chain([file.name.replace(".json", "")]));
             }
         }
-        unneeded.retain(|file| !self.reachable.contains(file.name.trim_end_matches(".json")));
-        Ok(unneeded)
+        garbage.retain(|file| !self.reachable.contains(file.name.trim_end_matches(".json")));
+        Ok(garbage)
     }
 
     /// Removes documents for as long as the current GC marker is valid. Skips any that were rewritten since they were
     /// listed.
-    async fn remove_batch(&mut self, unneeded: &mut Vec<ObjectEntry>) -> Result<(), ExecutionError> {
-        let began = Instant::now();
-        while let Some(file) = unneeded.pop_if(|_| began.elapsed() < GC_MARKER_VALIDITY) {
-            let location = self.shelf.location(&format!("objects/{}", file.name));
-            let written = retry::with_store_retries(|| self.shelf.stores.written_ms(&location)).await?;
-            if written.is_some_and(|written| written <= file.written_ms) && began.elapsed() < GC_MARKER_VALIDITY * 10 {
+    async fn remove_batch(&mut self, garbage: &mut Vec<ObjectEntry>) -> Result<(), ExecutionError> {
+        let start = Instant::now();
+        while let Some(file) = garbage.pop_if(|_| start.elapsed() < GC_MARKER_VALIDITY) {
+            let location = self.store.location(&format!("objects/{}", file.name));
+            let written_ms = retry::with_store_retries(|| self.store.stores.modified_ms(&location)).await?;
+            // Check the time again, because the lookup may have stalled for so long that writers no longer wait for the
+            // marker.
+            if written_ms.is_some_and(|written_ms| written_ms <= file.modified_ms) && start.elapsed() < GC_MARKER_VALIDITY * 10 {
                 self.remove("objects", &file).await?;
             }
         }
@@ -303,15 +310,15 @@ impl GarbageCollector<'_> {
     }
 
     /// Removes the empty directories of a finished job. Object stores have no directories.
-    fn prune(&self, folder: &str) -> Result<(), ExecutionError> {
-        fn prune(folder: &Path) {
-            let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    fn prune(&self, directory: &str) -> Result<(), ExecutionError> {
+        fn prune(directory: &Path) {
+            let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
             entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).for_each(|entry| prune(&entry.path()));
             // This fails, as intended, if the directory is not empty.
-            let _ = std::fs::remove_dir(folder);
+            let _ = std::fs::remove_dir(directory);
         }
-        if !self.policy.dry_run && !is_remote(&self.shelf.base) {
-            prune(&self.shelf.stores.resolve_local_path(&self.shelf.location(folder))?);
+        if !self.policy.dry_run && !is_remote(&self.store.base) {
+            prune(&self.store.stores.resolve_local_path(&self.store.location(directory))?);
         }
         Ok(())
     }
@@ -319,17 +326,17 @@ impl GarbageCollector<'_> {
 
 /// Groups files by their first path component, and makes their names relative to it.
 fn group_by_directory(files: Vec<ObjectEntry>) -> BTreeMap<String, Vec<ObjectEntry>> {
-    let mut folders = BTreeMap::<_, Vec<_>>::new();
+    let mut directories = BTreeMap::<_, Vec<_>>::new();
     for file in &files {
-        if let Some((folder, name)) = file.name.split_once('/') {
-            folders.entry(folder.to_owned()).or_default().push(ObjectEntry { name: name.to_owned(), ..*file });
+        if let Some((directory, name)) = file.name.split_once('/') {
+            directories.entry(directory.to_owned()).or_default().push(ObjectEntry { name: name.to_owned(), ..*file });
         }
     }
-    folders
+    directories
 }
 
 /// Returns every string in a JSON document that looks like a SHA-256 hash, regardless of its key.
 fn extract_hashes(text: &[u8]) -> Vec<String> {
-    let found = text.split(|byte| *byte == b'"').filter(|word| word.len() == 64 && word.iter().all(u8::is_ascii_hexdigit));
-    found.map(|hash| String::from_utf8_lossy(hash).into_owned()).collect()
+    let hashes = text.split(|byte| *byte == b'"').filter(|token| token.len() == 64 && token.iter().all(u8::is_ascii_hexdigit));
+    hashes.map(|hash| String::from_utf8_lossy(hash).into_owned()).collect()
 }

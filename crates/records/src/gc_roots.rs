@@ -33,7 +33,8 @@ pub struct JobGcRoots {
     /// The hashes of the job's request and result.
     pub documents: Vec<String>,
     /// Whether the job has finished.
-    pub ended: bool,
+    #[serde(rename = "ended")]
+    pub finished: bool,
 }
 
 /// Marks a job as running.
@@ -45,9 +46,9 @@ pub struct RunningMarker {
 
 /// Waits until the GC markers that currently exist are gone, and removes those that time out.
 pub(crate) async fn wait_for_collectors(store: &JsonStore) -> Result<(), ExecutionError> {
-    let (markers, began) = (store.list(GC_MARKER_DIR).await?, Instant::now());
+    let (markers, wait_start) = (store.list(GC_MARKER_DIR).await?, Instant::now());
     for marker in markers.iter().map(|marker| format!("{GC_MARKER_DIR}/{}", marker.name)) {
-        while store.read_bytes(&marker).await?.is_some() && began.elapsed() < GC_MARKER_TIMEOUT {
+        while store.read_bytes(&marker).await?.is_some() && wait_start.elapsed() < GC_MARKER_TIMEOUT {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         store.remove(&marker).await?;

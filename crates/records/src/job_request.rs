@@ -42,11 +42,13 @@ impl ExistingModelJob {
     /// Completes `job` with the model's tables, `prepare` query and column roles wherever it has none of its own.
     pub fn new(job: &Job, reference: &str, record: &ModelRecord, pipeline: &FeaturePipeline) -> Self {
         let model = ModelId::from_record(reference, record);
+        // A job with both `monitor` and `predict` is a prediction job whose output is monitored, not a monitoring job.
         let (monitors, mut job) =
             (job.monitor.is_some() && job.predict.is_none(), merge_with_model(job, &record.job_with_inferred_tables()));
+        // A monitoring job without an `evaluate` section reports the metrics that the training job requested.
         if monitors && job.evaluate == EvaluateSpec::default() {
-            let EvaluateSpec { metrics, own, .. } = record.job.evaluate.clone();
-            job.evaluate = EvaluateSpec { metrics, own, ..EvaluateSpec::default() };
+            let EvaluateSpec { metrics, custom_metrics: own, .. } = record.job.evaluate.clone();
+            job.evaluate = EvaluateSpec { metrics, custom_metrics: own, ..EvaluateSpec::default() };
         }
         let mut existing = Self { job, model, monitors };
         let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates());
@@ -54,11 +56,12 @@ impl ExistingModelJob {
         // A job with its own SQL determines how its tables are read and which rows it scores.
         let has_own_sql = !same_sql(&existing.job, &record.job);
         if monitors || !has_own_sql {
-            let table_readings = if has_own_sql { &[][..] } else { &record.tables[..] };
-            set_input(&mut existing.job, table_readings, &pipeline_features(pipeline), labels);
+            let recorded_tables = if has_own_sql { &[][..] } else { &record.tables[..] };
+            set_input(&mut existing.job, recorded_tables, &pipeline_features(pipeline), labels);
         }
-        let shows_target = existing.job.write != WriteSpec::default() || !existing.job.checks.is_empty();
-        if let Some(input) = existing.job.scoring.as_mut().filter(|_| shows_target) {
+        // Written rows and checks may refer to the target, so it is passed through with the model's inputs.
+        let needs_target_column = existing.job.write != WriteSpec::default() || !existing.job.checks.is_empty();
+        if let Some(input) = existing.job.scoring.as_mut().filter(|_| needs_target_column) {
             input.keep.extend(existing.job.columns.target.clone());
         }
         existing
@@ -75,34 +78,42 @@ impl ExistingModelJob {
     ///
     /// A label comes from the row itself, or from a table of delayed labels that is joined by key. Keys with
     /// conflicting labels are dropped. `prepared` lists the columns of the monitored rows.
-    pub fn labeled_rows_job(&self, prepared: &[&str]) -> Result<Option<Job>, JobError> {
+    pub fn labeled_rows_job(&self, prepared_columns: &[&str]) -> Result<Option<Job>, JobError> {
         let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
-        let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
+        let quote_identifier = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
         let mut job = Job { checks: Vec::new(), evaluate: monitor.with_labels(self.job.evaluate.clone()), ..self.job.clone() };
         if let (Some(input), None) = (&mut job.scoring, &monitor.labels) {
             // The rows' own labels count only where they would have counted in training.
             input.labels = LabelUse::Required;
         }
-        let select_all = job.tables.last().map(|table| format!("SELECT * FROM {}", quoted(&table.name)));
+        // Move the job's query into a view, so that the new `prepare` query can select the labeled rows from it.
+        let select_all = job.tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
         job.tables.push(TableSpec::view(PREPARED_VIEW, job.prepare.take().or(select_all).unwrap_or_default()));
-        let (label, key) = (quoted(target), job.columns.key.iter().map(|name| quoted(name)).collect::<Vec<_>>());
+        let (label, key) =
+            (quote_identifier(target), job.columns.key.iter().map(|name| quote_identifier(name)).collect::<Vec<_>>());
         job.prepare = Some(match &monitor.labels {
-            None if prepared.contains(&target.as_str()) => format!("SELECT * FROM {PREPARED_VIEW} WHERE {label} IS NOT NULL"),
+            None if prepared_columns.contains(&target.as_str()) => {
+                format!("SELECT * FROM {PREPARED_VIEW} WHERE {label} IS NOT NULL")
+            }
             None => return Ok(None),
             Some(_) if key.is_empty() => {
                 return Err(JobError::at("monitor.labels", "labels are joined by key, but the model has no key column")
                     .hint("specify one with `columns: {key: …}`"));
             }
             Some(labels) => {
-                let selected: Vec<String> =
-                    prepared.iter().filter(|name| *name != target).map(|name| format!("p.{}", quoted(name))).collect();
+                let select_list: Vec<String> = prepared_columns
+                    .iter()
+                    .filter(|name| *name != target)
+                    .map(|name| format!("p.{}", quote_identifier(name)))
+                    .collect();
                 let join_condition: Vec<String> = key.iter().map(|name| format!("p.{name} = l.{name}")).collect();
-                let (selected, join_condition, key, labels) =
-                    (selected.join(", "), join_condition.join(" AND "), key.join(", "), quoted(labels));
+                let (select_list, join_condition, key, labels) =
+                    (select_list.join(", "), join_condition.join(" AND "), key.join(", "), quote_identifier(labels));
+                // A key's labels agree exactly if their minimum equals their maximum.
                 let label_ranges =
                     format!("SELECT {key}, min({label}) AS _least, max({label}) AS _most FROM {labels} GROUP BY {key}");
                 format!(
-                    "SELECT {selected}, l._most AS {label} FROM {PREPARED_VIEW} p JOIN ({label_ranges}) l ON \
+                    "SELECT {select_list}, l._most AS {label} FROM {PREPARED_VIEW} p JOIN ({label_ranges}) l ON \
                      {join_condition} WHERE l._least = l._most"
                 )
             }
@@ -127,20 +138,21 @@ impl JobRequest {
     /// Differences that are due only to a newer release, such as newer rules for reading tables, are ignored.
     pub fn is_resubmission_of(&self, earlier: &JobRequest) -> bool {
         let mut normalized = self.clone();
-        for (table, old) in normalized.tables().zip(earlier.clone().tables()) {
-            if old.rules.is_first() && !table.rules.is_first() {
-                table.rules = old.rules;
+        for (table, previous) in normalized.tables().zip(earlier.clone().tables()) {
+            // Requests that use the first version of the reading rules have an explicit delimiter, a comma by default.
+            if previous.rules.is_first() && !table.rules.is_first() {
+                table.rules = previous.rules;
                 table.csv.delimiter.get_or_insert(',');
             }
             // Older versions stored the view of a history without its specification.
-            if table.sql.as_deref().map(sheaf_job::history::without_spec) == old.sql.as_deref() {
-                table.sql.clone_from(&old.sql);
+            if table.sql.as_deref().map(sheaf_job::history::without_spec) == previous.sql.as_deref() {
+                table.sql.clone_from(&previous.sql);
             }
         }
         // Earlier releases stored an explicit `overwrite` as the default mode.
-        for (mode, old) in normalized.modes().into_iter().zip(earlier.clone().modes()) {
-            if old.is_default() && *mode == WriteMode::Overwrite {
-                *mode = *old;
+        for (mode, previous) in normalized.modes().into_iter().zip(earlier.clone().modes()) {
+            if previous.is_default() && *mode == WriteMode::Overwrite {
+                *mode = *previous;
             }
         }
         normalized == *earlier
@@ -162,8 +174,8 @@ impl JobRequest {
             JobRequest::Run { job } => job,
             JobRequest::Predict(predict) => &mut predict.job,
         };
-        let scored = job.predict.iter_mut().flat_map(|predict| &mut predict.tables);
-        job.tables.iter_mut().chain(scored)
+        let predict_tables = job.predict.iter_mut().flat_map(|predict| &mut predict.tables);
+        job.tables.iter_mut().chain(predict_tables)
     }
 
     /// Returns the job that defines the input.
@@ -177,38 +189,38 @@ impl JobRequest {
 
 /// Sets the parameter `now`, unless the job declares one of its own.
 pub fn pin_now(job: &mut Job, now_ns: i64) {
-    let text = chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(chrono::SecondsFormat::Nanos, true);
-    job.params.entry("now".to_owned()).or_insert(JobParam::Timestamp(text));
+    let timestamp = chrono::DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(chrono::SecondsFormat::Nanos, true);
+    job.params.entry("now".to_owned()).or_insert(JobParam::Timestamp(timestamp));
 }
 
 /// Merges `job` with the job that trained its model. Entries of `job` override the model's by name.
 ///
 /// New tables are placed before the model's tables and new views after them, because a view can refer only to earlier
 /// entries.
-fn merge_with_model(job: &Job, model: &Job) -> Job {
+fn merge_with_model(job: &Job, training_job: &Job) -> Job {
     let (mut new_tables, mut views) = (Vec::new(), Vec::new());
-    let mut tables = model.tables.clone();
+    let mut tables = training_job.tables.clone();
     for table in &job.tables {
         match tables.iter_mut().find(|t| t.name == table.name) {
-            Some(old) => *old = old.replaced_by(table),
+            Some(existing) => *existing = existing.replaced_by(table),
             None if table.sql.is_some() => views.push(table.clone()),
             None => new_tables.push(table.clone()),
         }
     }
-    let mut params = model.params.clone();
+    let mut params = training_job.params.clone();
     // Do not inherit `$now` from training.
     params.remove("now");
     params.extend(job.params.clone());
     Job {
         params,
         tables: [new_tables, tables, views].concat(),
-        prepare: job.prepare.clone().or_else(|| model.prepare.clone()),
-        columns: merge_roles(&job.columns, &model.columns),
-        monitor: match (job.monitor.clone(), model.monitor.clone()) {
-            (Some(own), Some(model)) => Some(Box::new(own.with_fallback(*model))),
-            (own, model) => own.or(model),
+        prepare: job.prepare.clone().or_else(|| training_job.prepare.clone()),
+        columns: merge_roles(&job.columns, &training_job.columns),
+        monitor: match (job.monitor.clone(), training_job.monitor.clone()) {
+            (Some(job_monitor), Some(training_job)) => Some(Box::new(job_monitor.with_fallback(*training_job))),
+            (job_monitor, training_job) => job_monitor.or(training_job),
         },
-        shard_rows: job.shard_rows.or(model.shard_rows),
+        shard_rows: job.shard_rows.or(training_job.shard_rows),
         split: None,
         features: Vec::new(),
         train: None,
@@ -219,25 +231,28 @@ fn merge_with_model(job: &Job, model: &Job) -> Job {
 
 /// Returns whether a job has the model's `prepare` and no views other than the model's.
 fn same_sql(job: &Job, model: &Job) -> bool {
-    let is_the_models = |view: &TableSpec| model.tables.iter().any(|known| known.name == view.name && known.sql == view.sql);
-    job.prepare == model.prepare && job.tables.iter().filter(|table| table.sql.is_some()).all(is_the_models)
+    let is_model_view =
+        |view: &TableSpec| model.tables.iter().any(|model_table| model_table.name == view.name && model_table.sql == view.sql);
+    job.prepare == model.prepare && job.tables.iter().filter(|table| table.sql.is_some()).all(is_model_view)
 }
 
-fn merge_roles(own: &ColumnRoles, model: &ColumnRoles) -> ColumnRoles {
-    let one = |own: &Option<String>, model: &Option<String>| own.clone().or_else(|| model.clone());
-    let several = |own: &Vec<String>, model: &Vec<String>| if own.is_empty() { model.clone() } else { own.clone() };
+/// Returns the job's column roles, with the model's as a fallback. The target transform is always the model's.
+fn merge_roles(overrides: &ColumnRoles, model: &ColumnRoles) -> ColumnRoles {
+    let merge_option = |overrides: &Option<String>, model: &Option<String>| overrides.clone().or_else(|| model.clone());
+    let merge_list =
+        |overrides: &Vec<String>, model: &Vec<String>| if overrides.is_empty() { model.clone() } else { overrides.clone() };
     ColumnRoles {
-        target: one(&own.target, &model.target),
+        target: merge_option(&overrides.target, &model.target),
         target_transform: model.target_transform,
-        positive: own.positive.clone().or_else(|| model.positive.clone()),
-        key: several(&own.key, &model.key),
-        time: one(&own.time, &model.time),
-        group: one(&own.group, &model.group),
-        query: one(&own.query, &model.query),
-        weight: one(&own.weight, &model.weight),
-        offset: one(&own.offset, &model.offset),
-        categorical: several(&own.categorical, &model.categorical),
-        ignore: several(&own.ignore, &model.ignore),
+        positive: overrides.positive.clone().or_else(|| model.positive.clone()),
+        key: merge_list(&overrides.key, &model.key),
+        time: merge_option(&overrides.time, &model.time),
+        group: merge_option(&overrides.group, &model.group),
+        query: merge_option(&overrides.query, &model.query),
+        weight: merge_option(&overrides.weight, &model.weight),
+        offset: merge_option(&overrides.offset, &model.offset),
+        categorical: merge_list(&overrides.categorical, &model.categorical),
+        ignore: merge_list(&overrides.ignore, &model.ignore),
     }
 }
 
@@ -250,7 +265,7 @@ const PREPARED_VIEW: &str = "prepared";
 pub fn predict_request_for_section(job: &Job, section: &PredictSection, model: ModelId) -> Result<PredictRequest, JobError> {
     Ok(PredictRequest {
         job: prediction_input_job(job, section)?,
-        watched: job.monitor.as_ref().map(|_| model.pinned_reference()),
+        monitored_model: job.monitor.as_ref().map(|_| model.pinned_reference()),
         model: model.sha256,
         artifact: model.artifact,
         reference: model.reference,
@@ -274,50 +289,53 @@ pub fn output_owner(job: &Job, section: &str) -> String {
 /// It applies the job's views and `prepare` query to the section's tables, and then the section's filter. It has no
 /// checks, split or training.
 fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobError> {
-    let mut scored = prepare_only(job);
+    let mut input_job = prepare_only(job);
     for table in &section.tables {
-        let old = scored.tables.iter_mut().find(|t| t.name == table.name);
-        let old = old.ok_or_else(|| unknown_table_error(&format!("predict.tables.{}", table.name), &table.name, job))?;
-        *old = old.replaced_by(table);
+        let existing = input_job.tables.iter_mut().find(|t| t.name == table.name);
+        let existing =
+            existing.ok_or_else(|| unknown_table_error(&format!("predict.tables.{}", table.name), &table.name, job))?;
+        *existing = existing.replaced_by(table);
     }
     if let Some(from) = &section.from
-        && scored.tables.iter().all(|t| t.name != *from)
+        && input_job.tables.iter().all(|t| t.name != *from)
     {
         return Err(unknown_table_error("predict.from", from, job));
     }
-    if let (Some(input), None) = (&mut scored.scoring, &section.from) {
+    if let (Some(input), None) = (&mut input_job.scoring, &section.from) {
         // A training job that names no other tables scores the rows that it has prepared.
         let has_new_rows = job.model.is_some() || !section.tables.is_empty();
         input.labels = if has_new_rows { LabelUse::Optional } else { LabelUse::Required };
         input.keep.clone_from(&section.keep);
         if section.filter.is_some() && has_new_rows {
             // The predicate is applied on top of the model's query, so it is never mistaken for a filter on the label.
-            scored.prepare = Some(input.query.clone());
+            input_job.prepare = Some(input.query.clone());
             input.keep.extend(job.columns.target.clone());
         }
     }
-    let base = match (&section.from, &section.filter, scored.prepare.take()) {
+    // Select from `predict.from` if it is given, otherwise from the job's query, otherwise from its last table.
+    let source_table = match (&section.from, &section.filter, input_job.prepare.take()) {
         (Some(from), _, _) => from.clone(),
         (None, Some(_), Some(prepare)) => {
-            scored.tables.push(TableSpec::view(PREPARED_VIEW, prepare));
+            input_job.tables.push(TableSpec::view(PREPARED_VIEW, prepare));
             PREPARED_VIEW.to_owned()
         }
         (None, None, prepare) => {
-            scored.prepare = prepare;
-            return Ok(scored);
+            input_job.prepare = prepare;
+            return Ok(input_job);
         }
-        (None, Some(_), None) => scored.tables.last().map(|t| t.name.clone()).unwrap_or_default(),
+        (None, Some(_), None) => input_job.tables.last().map(|t| t.name.clone()).unwrap_or_default(),
     };
-    let rows = format!("SELECT * FROM \"{base}\"");
-    scored.prepare = Some(match &section.filter {
-        Some(condition) => format!("{rows} WHERE (\n{condition}\n)"),
-        None => rows,
+    let select_all = format!("SELECT * FROM \"{source_table}\"");
+    // The predicate gets its own lines, so that a trailing SQL comment cannot hide the closing parenthesis.
+    input_job.prepare = Some(match &section.filter {
+        Some(condition) => format!("{select_all} WHERE (\n{condition}\n)"),
+        None => select_all,
     });
-    if let (Some(input), Some(_), Some(query)) = (&mut scored.scoring, &section.from, &scored.prepare) {
+    if let (Some(input), Some(_), Some(query)) = (&mut input_job.scoring, &section.from, &input_job.prepare) {
         // The job chose these rows for scoring, so all of their filters stay.
         (input.query, input.labels) = (query.clone(), LabelUse::Required);
     }
-    Ok(scored)
+    Ok(input_job)
 }
 
 /// Returns a copy of the job that only prepares rows.
@@ -340,8 +358,8 @@ pub fn prepare_only(job: &Job) -> Job {
 }
 
 fn unknown_table_error(path: &str, name: &str, job: &Job) -> JobError {
-    let known: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
-    JobError::at(path, format!("unknown table `{name}`")).hint(format!("known tables: {}", known.join(", ")))
+    let table_names: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
+    JobError::at(path, format!("unknown table `{name}`")).hint(format!("known tables: {}", table_names.join(", ")))
 }
 
 /// Maps an error from planning the input of a `predict` section to its position in the job file.
@@ -349,22 +367,25 @@ pub fn locate_predict_error(section: &PredictSection, error: JobError) -> JobErr
     // A path such as `prepare[3:14]` includes a line and column within the value at that path.
     let (base_path, position) = match error.path.rsplit_once('[') {
         Some((base_path, position)) if position.contains(':') => {
-            (base_path, position.strip_suffix(']').and_then(|at| at.split_once(':')))
+            (base_path, position.strip_suffix(']').and_then(|path_with_position| path_with_position.split_once(':')))
         }
         _ => (error.path.as_str(), None),
     };
     let is_in_table = |name: &str| base_path == format!("tables.{name}") || base_path.starts_with(&format!("tables.{name}."));
-    let at = |path: &str, lines_before: usize| {
+    // Appends the error's line and column to `path`, less the generated lines that precede the user's SQL.
+    let path_with_position = |path: &str, lines_before: usize| {
         let line = |line: &str| line.parse::<usize>().ok()?.checked_sub(lines_before).filter(|line| *line > 0);
-        position.and_then(|(l, column)| Some(format!("{path}[{}:{column}]", line(l)?))).unwrap_or_else(|| path.to_owned())
+        position
+            .and_then(|(line_text, column)| Some(format!("{path}[{}:{column}]", line(line_text)?)))
+            .unwrap_or_else(|| path.to_owned())
     };
     // The job itself planned successfully, so the error is specific to the tables of `predict`.
     let message = format!("with the tables of `predict`: {}", error.message);
     let (path, message) = match base_path {
         _ if section.tables.iter().any(|t| is_in_table(&t.name)) => (format!("predict.{}", error.path), error.message),
-        _ if is_in_table(PREPARED_VIEW) => (at("prepare", 0), message),
+        _ if is_in_table(PREPARED_VIEW) => (path_with_position("prepare", 0), message),
         // `prediction_input_job` puts the predicate on the second line of the query.
-        "prepare" if section.filter.is_some() => (at("predict.where", 1), error.message),
+        "prepare" if section.filter.is_some() => (path_with_position("predict.where", 1), error.message),
         "prepare" if section.from.is_some() => ("predict.from".to_owned(), error.message),
         _ => (error.path, message),
     };

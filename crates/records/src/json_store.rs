@@ -37,7 +37,7 @@ impl JsonStore {
         let location = self.location(name);
         match retry::with_store_retries(|| self.stores.get(&location)).await {
             Err(DataError::NotFound { .. }) => Ok(None),
-            read => Ok(Some(read?)),
+            result => Ok(Some(result?)),
         }
     }
 
@@ -72,8 +72,8 @@ impl JsonStore {
 
     /// Returns the numbers of the files named like `PREFIX000001.json` in a directory, in ascending order.
     pub async fn list_numbers(&self, directory: &str, prefix: &str) -> Result<Vec<u32>, ExecutionError> {
-        let number = |file: &ObjectEntry| file.name.strip_prefix(prefix)?.strip_suffix(".json")?.parse().ok();
-        let mut numbers: Vec<u32> = self.list(directory).await?.iter().filter_map(number).collect();
+        let parse_number = |file: &ObjectEntry| file.name.strip_prefix(prefix)?.strip_suffix(".json")?.parse().ok();
+        let mut numbers: Vec<u32> = self.list(directory).await?.iter().filter_map(parse_number).collect();
         numbers.sort_unstable();
         Ok(numbers)
     }

@@ -70,13 +70,13 @@ pub struct ThresholdCheck {
 impl std::fmt::Display for ThresholdCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Some(value) = self.value else { return write!(f, "{} has no value: the column is empty", self.name) };
-        let wanted: Vec<String> = self
+        let bounds: Vec<String> = self
             .min
             .map(|min| format!("at least {min}"))
             .into_iter()
             .chain(self.max.map(|max| format!("at most {max}")))
             .collect();
-        write!(f, "{} is {value:.4}, but must be {}", self.name, wanted.join(" and "))
+        write!(f, "{} is {value:.4}, but must be {}", self.name, bounds.join(" and "))
     }
 }
 
@@ -94,8 +94,8 @@ impl MonitoringObservation {
             .map(|limit| format!("monitoring threshold of {} violated: {limit} (since {})", self.model, since(limit)))
             .collect();
         if lines.len() > MAX_LISTED_VIOLATIONS {
-            let more = lines.split_off(MAX_LISTED_VIOLATIONS).len();
-            lines.push(format!("and {more} more"));
+            let omitted_count = lines.split_off(MAX_LISTED_VIOLATIONS).len();
+            lines.push(format!("and {omitted_count} more"));
         }
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
@@ -119,15 +119,16 @@ pub struct ObservationLog<'a> {
 
 impl<'a> ObservationLog<'a> {
     /// Opens the log of the model called `name`.
-    pub fn for_model(shelf: &'a JsonStore, name: &str) -> Self {
-        Self { store: shelf, directory: format!("{OBSERVATIONS_DIR}/{name}") }
+    pub fn for_model(store: &'a JsonStore, name: &str) -> Self {
+        Self { store, directory: format!("{OBSERVATIONS_DIR}/{name}") }
     }
 
     /// Appends an observation, unless a recent one has the same ID, and returns it as stored.
     pub async fn add(&self, mut observation: MonitoringObservation) -> Result<MonitoringObservation, ExecutionError> {
+        // Retry if a concurrent writer takes the next number first.
         loop {
             let last = self.last().await?;
-            let recent = self.up_to(last, LOOKBACK).await?;
+            let recent = self.read_up_to(last, LOOKBACK).await?;
             if let Some(existing) = recent.iter().find(|existing| existing.id == observation.id) {
                 return Ok(existing.clone());
             }
@@ -161,15 +162,16 @@ impl<'a> ObservationLog<'a> {
 
     /// Returns the latest `limit` observations, oldest first.
     pub async fn newest(&self, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
-        self.up_to(self.last().await?, limit).await
+        self.read_up_to(self.last().await?, limit).await
     }
 
-    async fn up_to(&self, last: u64, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
-        let mut found = Vec::new();
+    /// Returns at most `limit` observations that end with number `last`, oldest first.
+    async fn read_up_to(&self, last: u64, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
+        let mut observations = Vec::new();
         for number in last.saturating_sub(limit) + 1..=last {
-            found.extend(self.get(number).await?);
+            observations.extend(self.get(number).await?);
         }
-        Ok(found)
+        Ok(observations)
     }
 
     /// Returns the number of an observation at or shortly before the end of the log. This hint avoids listing the

@@ -55,7 +55,7 @@ pub struct StagedFile {
 #[derive(Debug, Clone)]
 pub struct OutputTarget {
     /// The output directory, which is local or in an object store.
-    pub to: String,
+    pub location: String,
     /// The write mode, which determines what happens to existing rows.
     pub mode: WriteMode,
     /// The format of an output that does not exist yet. The default is a directory of Parquet files.
@@ -87,10 +87,12 @@ enum CommitProtocol {
 impl OutputTarget {
     /// Chooses the commit protocol. A directory rename is possible neither in an object store nor when appending.
     async fn commit_protocol(&self, stores: &StoreRegistry) -> Result<CommitProtocol, ExecutionError> {
-        stores.check_writable(&self.to).map_err(denied_to_job_error)?;
-        Ok(match (self.mode, is_remote(&self.to)) {
+        stores.check_writable(&self.location).map_err(denied_to_job_error)?;
+        Ok(match (self.mode, is_remote(&self.location)) {
             _ if self.format == Some(TableFormat::Delta) => CommitProtocol::Delta,
-            _ if is_table(stores, &stores.canonical(&self.to).map_err(denied_to_job_error)?).await? => CommitProtocol::Delta,
+            _ if is_table(stores, &stores.canonical(&self.location).map_err(denied_to_job_error)?).await? => {
+                CommitProtocol::Delta
+            }
             (WriteMode::Append, _) | (_, true) => CommitProtocol::Objects,
             (_, false) => CommitProtocol::Directory,
         })
@@ -148,9 +150,9 @@ impl OutputTarget {
 impl OutputCommitter {
     /// Returns the layout that the files must have if the output is a Delta table. Fails if the schema does not fit the
     /// table.
-    pub async fn plan_layout(&mut self, rows: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
+    pub async fn plan_layout(&mut self, schema: SchemaRef) -> Result<Option<DeltaLayout>, ExecutionError> {
         match self {
-            Self::Delta(version) => version.plan_layout(rows).await.map(Some),
+            Self::Delta(committer) => committer.plan_layout(schema).await.map(Some),
             Self::Directory(_) | Self::Objects(_) => Ok(None),
         }
     }
@@ -158,9 +160,9 @@ impl OutputCommitter {
     /// Returns the staging directory, to which workers write the files.
     pub fn staging(&self) -> String {
         match self {
-            Self::Directory(folder) => folder.staging().to_string_lossy().into_owned(),
+            Self::Directory(directory) => directory.staging().to_string_lossy().into_owned(),
             Self::Objects(objects) => objects.staging(),
-            Self::Delta(version) => version.staging(),
+            Self::Delta(committer) => committer.staging(),
         }
     }
 
@@ -169,9 +171,9 @@ impl OutputCommitter {
         let rows = files.iter().map(|file| file.rows).sum();
         let names = || files.iter().map(|file| file.name.clone()).collect();
         match self {
-            Self::Directory(folder) => folder.commit(rows, names()).map(|path| path.to_string_lossy().into_owned()),
+            Self::Directory(directory) => directory.commit(rows, names()).map(|path| path.to_string_lossy().into_owned()),
             Self::Objects(objects) => objects.commit(rows, names()).await,
-            Self::Delta(version) => version.commit(files).await,
+            Self::Delta(committer) => committer.commit(files).await,
         }
     }
 
@@ -181,7 +183,7 @@ impl OutputCommitter {
             // Dropping the committer removes its staging directory.
             Self::Directory(_) => {}
             Self::Objects(objects) => objects.discard().await,
-            Self::Delta(version) => version.discard().await,
+            Self::Delta(committer) => committer.discard().await,
         }
     }
 }

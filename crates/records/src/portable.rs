@@ -19,6 +19,7 @@ const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
 struct PortableModel {
+    /// The format version. It must be the first field, because `MAGIC_PREFIX` matches it.
     sheaf_model: u32,
     record: ModelRecord,
     /// The content of each document, by hash.
@@ -30,16 +31,16 @@ struct PortableModel {
 /// # Errors
 /// Returns an error if a document cannot be read.
 pub async fn pack(record: &ModelRecord, documents: &DocumentStore) -> Result<Vec<u8>, ExecutionError> {
-    let mut texts = BTreeMap::new();
+    let mut contents = BTreeMap::new();
     for hash in std::iter::once(&record.artifact).chain(&record.training_profile) {
         let bytes = documents.get_bytes(hash).await?;
         let text = String::from_utf8(bytes.to_vec())
             .map_err(|_| ExecutionError::internal(format!("document {hash} is not valid UTF-8")))?;
-        texts.insert(hash.clone(), text);
+        contents.insert(hash.clone(), text);
     }
     // The name, version and exported files belong to this registry, so they are not copied.
     let record = ModelRecord { name: None, version: None, exports: BTreeMap::new(), ..record.clone() };
-    let packed = PortableModel { sheaf_model: FORMAT, record, documents: texts };
+    let packed = PortableModel { sheaf_model: FORMAT, record, documents: contents };
     serde_json::to_vec(&packed).map_err(|e| ExecutionError::internal(format!("failed to serialize the model: {e}")))
 }
 
@@ -49,7 +50,7 @@ pub async fn pack(record: &ModelRecord, documents: &DocumentStore) -> Result<Vec
 /// Returns an error if the file is corrupt or has an unsupported version, or if the store fails.
 pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelRecord, ExecutionError> {
     let corrupt =
-        |what: String| ExecutionError::new(ExecutionErrorKind::Data, format!("the file is corrupt or truncated: {what}"));
+        |detail: String| ExecutionError::new(ExecutionErrorKind::Data, format!("the file is corrupt or truncated: {detail}"));
     let packed: PortableModel = serde_json::from_slice(bytes).map_err(|e| corrupt(e.to_string()))?;
     if packed.sheaf_model != FORMAT {
         let message = format!(
@@ -61,8 +62,8 @@ pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelReco
     for hash in std::iter::once(&packed.record.artifact).chain(&packed.record.training_profile) {
         let text = packed.documents.get(hash).ok_or_else(|| corrupt(format!("document {hash} is missing")))?;
         let bytes = Bytes::from(text.clone().into_bytes());
-        let found = crate::canonical::hash_bytes(&bytes);
-        if found != *hash {
+        let actual_hash = crate::canonical::hash_bytes(&bytes);
+        if actual_hash != *hash {
             return Err(corrupt(format!("document {hash} does not match its hash")));
         }
         documents.put_bytes(hash, bytes).await?;

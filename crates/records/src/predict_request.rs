@@ -34,7 +34,8 @@ pub struct PredictRequest {
     pub details: PredictionDetails,
     /// An immutable reference to the model, if the job's `monitor` section monitors the scored rows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub watched: Option<String>,
+    #[serde(rename = "watched")]
+    pub monitored_model: Option<String>,
 }
 
 impl PredictRequest {
@@ -46,6 +47,6 @@ impl PredictRequest {
 
     /// Returns the output target of the run that `token` identifies.
     pub fn target(&self, token: String) -> OutputTarget {
-        OutputTarget { to: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
+        OutputTarget { location: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
     }
 }

@@ -102,8 +102,9 @@ impl ModelRecord {
             if tables.iter().filter(|table| table.sql.is_none()).count() == 1 {
                 tables.iter_mut().for_each(|table| table.path.clear());
             }
-            let texts: Vec<&String> = prepare.iter().chain(tables.iter().flat_map(|table| &table.sql)).collect();
-            params.retain(|name, _| name != "now" && texts.iter().any(|sql| sql.contains(&format!("${name}"))));
+            let queries: Vec<&String> = prepare.iter().chain(tables.iter().flat_map(|table| &table.sql)).collect();
+            // Only parameters that the SQL refers to matter. `$now` differs in every run.
+            params.retain(|name, _| name != "now" && queries.iter().any(|sql| sql.contains(&format!("${name}"))));
             let matrix_columns = record.imported.as_ref().map(|origin| origin.columns.clone()).unwrap_or_default();
             (params, tables, prepare, columns, monitor, matrix_columns)
         };
@@ -120,7 +121,7 @@ impl ModelRecord {
 
     /// Returns the version of the rules for reading the model's input files.
     pub fn reading_rules(&self) -> ReadRules {
-        self.tables.first().map_or(ReadRules::FIRST, |table| table.reading)
+        self.tables.first().map_or(ReadRules::FIRST, |table| table.rules)
     }
 }
 
@@ -163,7 +164,7 @@ impl RegistryError {
 impl From<RegistryError> for ExecutionError {
     fn from(error: RegistryError) -> Self {
         match error {
-            RegistryError::Store(fault) => fault,
+            RegistryError::Store(store_error) => store_error,
             other => ExecutionError::new(crate::error::ExecutionErrorKind::Job, other.to_string()),
         }
     }
@@ -211,15 +212,15 @@ impl ModelRegistry {
     /// exists, it keeps its version and becomes the latest again.
     pub async fn publish(&self, name: &str, record: ModelRecord) -> Result<ModelRecord, RegistryError> {
         let claim_file = format!("jobs/{}/published.json", record.job_id);
-        let earlier: Option<VersionClaim> = self.store.read(&claim_file).await?;
-        let mut version = match earlier.filter(|claim| claim.name == name) {
+        let earlier_claim: Option<VersionClaim> = self.store.read(&claim_file).await?;
+        let mut version = match earlier_claim.filter(|claim| claim.name == name) {
             Some(claim) => claim.version,
             None => {
                 let versions = self.versions(name).await?;
                 let last = versions.last().copied().unwrap_or(0);
-                if let Some(same) = self.find_equivalent(name, &versions, &record).await {
-                    self.store.write(&latest_file(name, last), &same.version).await?;
-                    return Ok(same);
+                if let Some(equivalent) = self.find_equivalent(name, &versions, &record).await {
+                    self.store.write(&latest_file(name, last), &equivalent.version).await?;
+                    return Ok(equivalent);
                 }
                 last + 1
             }
@@ -286,13 +287,13 @@ impl ModelRegistry {
 
     /// Returns every version of every model, sorted by name and then by version.
     pub async fn list(&self) -> Result<Vec<ModelRecord>, RegistryError> {
-        let mut all = Vec::new();
+        let mut records = Vec::new();
         for name in self.names().await? {
             for version in self.versions(&name).await? {
-                all.extend(self.store.read_versioned(&version_file(&name, version)).await?);
+                records.extend(self.store.read_versioned(&version_file(&name, version)).await?);
             }
         }
-        Ok(all)
+        Ok(records)
     }
 
     /// Returns the record for `name@version`, `name@alias`, `name@latest`, `name` (the latest version) or a job ID.
@@ -310,20 +311,20 @@ impl ModelRegistry {
 
     /// Returns the version that a reference currently points to, or `None` if no model has that name.
     pub async fn resolve_version(&self, reference: &str) -> Result<Option<u32>, RegistryError> {
-        let (name, wanted) = reference.split_once('@').unwrap_or((reference, "latest"));
-        if name.is_empty() || wanted.is_empty() || !reference.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
+        let (name, selector) = reference.split_once('@').unwrap_or((reference, "latest"));
+        if name.is_empty() || selector.is_empty() || !reference.chars().all(|c| c.is_ascii_alphanumeric() || "@._-".contains(c)) {
             return Err(RegistryError::Usage(format!(
                 "`{reference}` is not a model reference; use NAME@VERSION, NAME@ALIAS or NAME@latest"
             )));
         }
         let versions = self.versions(name).await?;
         let Some(last) = versions.last().copied() else { return Ok(None) };
-        let version = match wanted.parse::<u32>() {
+        let version = match selector.parse::<u32>() {
             Ok(version) => version,
-            Err(_) if wanted == "latest" => self.store.read(&latest_file(name, last)).await?.unwrap_or(last),
-            Err(_) => *self.aliases(name).await?.get(wanted).ok_or_else(|| {
+            Err(_) if selector == "latest" => self.store.read(&latest_file(name, last)).await?.unwrap_or(last),
+            Err(_) => *self.aliases(name).await?.get(selector).ok_or_else(|| {
                 RegistryError::NotFound(format!(
-                    "model `{name}` has no alias `{wanted}`; it has {}",
+                    "model `{name}` has no alias `{selector}`; it has {}",
                     describe_versions(&versions)
                 ))
             })?,
@@ -336,9 +337,9 @@ impl ModelRegistry {
             return Ok(record);
         }
         let names = self.names().await?;
-        let known =
+        let hint =
             if names.is_empty() { "the registry is empty".to_owned() } else { format!("known models: {}", names.join(", ")) };
-        Err(RegistryError::NotFound(format!("model `{reference}` not found in {}; {known}", self.store.base)))
+        Err(RegistryError::NotFound(format!("model `{reference}` not found in {}; {hint}", self.store.base)))
     }
 }
 
@@ -409,25 +410,25 @@ mod tests {
 
     use super::*;
 
-    fn registry(folder: &std::path::Path) -> ModelRegistry {
+    fn registry(directory: &std::path::Path) -> ModelRegistry {
         let stores =
-            StoreRegistry::new(StoreOptions { local_roots: vec![folder.to_owned()], ..StoreOptions::default() }).unwrap();
-        ModelRegistry::new(stores, folder.to_str().unwrap())
+            StoreRegistry::new(StoreOptions { local_roots: vec![directory.to_owned()], ..StoreOptions::default() }).unwrap();
+        ModelRegistry::new(stores, directory.to_str().unwrap())
     }
 
     fn record(job: &str) -> ModelRecord {
-        let text = json!({
+        let fields = json!({
             "name": null, "version": null, "sha256": job, "artifact": "a", "job_id": job, "created": "now",
             "job": {"version": 1, "name": "m", "tables": []}, "data_fingerprint": "d", "numeric_version": 1,
             "code_version": "0", "result": {}, "intercept": null, "coefficients": null,
         });
-        serde_json::from_value(text).unwrap()
+        serde_json::from_value(fields).unwrap()
     }
 
     #[tokio::test]
     async fn publishing_is_idempotent_per_job() {
-        let folder = tempfile::tempdir().unwrap();
-        let registry = registry(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(1));
         assert_eq!(registry.publish("m", record("b")).await.unwrap().version, Some(2));
         assert_eq!(registry.publish("m", record("a")).await.unwrap().version, Some(1));
@@ -437,25 +438,25 @@ mod tests {
 
     #[tokio::test]
     async fn republished_model_keeps_its_version_and_becomes_latest() {
-        let folder = tempfile::tempdir().unwrap();
-        let registry = registry(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
         for (job, hash, version) in [("1", "a", 1), ("2", "b", 2), ("3", "a", 1), ("4", "b", 2), ("5", "a", 1), ("6", "c", 3)] {
             let published = registry.publish("m", ModelRecord { sha256: hash.into(), ..record(job) }).await.unwrap();
             assert_eq!(published.version, Some(version));
             assert_eq!(registry.resolve("m@latest").await.unwrap().sha256, hash);
         }
-        let mut otherwise = record("a");
-        otherwise.job.prepare = Some("SELECT * FROM t WHERE x > 0".into());
-        assert_eq!(registry.publish("m", otherwise).await.unwrap().version, Some(4));
+        let mut with_other_query = record("a");
+        with_other_query.job.prepare = Some("SELECT * FROM t WHERE x > 0".into());
+        assert_eq!(registry.publish("m", with_other_query).await.unwrap().version, Some(4));
     }
 
     #[tokio::test]
     async fn alias_update_is_idempotent_and_checks_the_expected_version() {
-        let folder = tempfile::tempdir().unwrap();
-        let registry = registry(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
         let job = |id: &str, instead_of| AliasChangeReason {
             job: Some(id.into()),
-            instead_of: Some(instead_of),
+            expected_version: Some(instead_of),
             ..AliasChangeReason::default()
         };
         assert!(registry.set_alias("m", "p", 1, &job("a", None)).await.unwrap());
@@ -471,11 +472,11 @@ mod tests {
 
     #[tokio::test]
     async fn exported_file_is_not_listed_as_a_version() {
-        let folder = tempfile::tempdir().unwrap();
-        let registry = registry(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
         let export = registry.export("m", "onnx", Bytes::from_static(b"model")).await.unwrap();
         assert_eq!(registry.export("m", "onnx", Bytes::from_static(b"model")).await.unwrap(), export);
-        assert_eq!(std::fs::read(folder.path().join(&export.file)).unwrap(), b"model");
+        assert_eq!(std::fs::read(directory.path().join(&export.file)).unwrap(), b"model");
         let exports = BTreeMap::from([("onnx".to_owned(), export)]);
         let published = registry.publish("m", ModelRecord { exports, ..record("a") }).await.unwrap();
         assert_eq!((registry.versions("m").await.unwrap(), registry.names().await.unwrap()), (vec![1], vec!["m".to_owned()]));
@@ -484,26 +485,27 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_alias_updates_are_not_lost() {
-        let folder = tempfile::tempdir().unwrap();
-        let (one, two) = (registry(folder.path()), registry(folder.path()));
+        let directory = tempfile::tempdir().unwrap();
+        let (first, second) = (registry(directory.path()), registry(directory.path()));
         // The alias file as the first release wrote it.
-        std::fs::create_dir_all(folder.path().join("models/m")).unwrap();
-        std::fs::write(folder.path().join("models/m/aliases.json"), r#"{"old": 1}"#).unwrap();
+        std::fs::create_dir_all(directory.path().join("models/m")).unwrap();
+        std::fs::write(directory.path().join("models/m/aliases.json"), r#"{"old": 1}"#).unwrap();
         let names: Vec<String> = (0..20).map(|i| format!("a{i}")).collect();
         let reason = AliasChangeReason::default();
-        let set = names.iter().enumerate().map(|(i, name)| if i % 2 == 0 { &one } else { &two }.set_alias("m", name, 7, &reason));
-        futures::future::try_join_all(set).await.unwrap();
-        one.set_alias("m", "old", 2, &reason).await.unwrap();
-        let aliases = two.aliases("m").await.unwrap();
+        let updates =
+            names.iter().enumerate().map(|(i, name)| if i % 2 == 0 { &first } else { &second }.set_alias("m", name, 7, &reason));
+        futures::future::try_join_all(updates).await.unwrap();
+        first.set_alias("m", "old", 2, &reason).await.unwrap();
+        let aliases = second.aliases("m").await.unwrap();
         assert_eq!(aliases.len(), 21);
         assert_eq!((aliases["a3"], aliases["old"]), (7, 2));
-        assert!(one.versions("m").await.unwrap().is_empty(), "alias files must not be listed as versions");
+        assert!(first.versions("m").await.unwrap().is_empty(), "alias files must not be listed as versions");
     }
 
     #[tokio::test]
     async fn crash_after_claim_neither_skips_nor_overwrites_a_version() {
-        let folder = tempfile::tempdir().unwrap();
-        let registry = registry(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let registry = registry(directory.path());
         let claim = VersionClaim { name: "m".into(), version: 1 };
         registry.store.write("jobs/a/published.json", &claim).await.unwrap();
         // Another job publishes the claimed version first.

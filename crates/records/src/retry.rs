@@ -17,34 +17,36 @@ const MAX_STORE_ATTEMPTS: u32 = 6;
 pub struct ExponentialBackoff {
     initial_delay: Duration,
     max_delay: Duration,
-    tries: u32,
+    attempts: u32,
     jitter: std::hash::RandomState,
 }
 
 impl ExponentialBackoff {
-    /// Creates a backoff whose delays grow from about `first` to `longest`.
-    pub fn new(first: Duration, longest: Duration) -> Self {
-        Self { initial_delay: first, max_delay: longest, tries: 0, jitter: std::hash::RandomState::new() }
+    /// Creates a backoff whose delays grow from about `initial_delay` to `max_delay`.
+    pub fn new(initial_delay: Duration, max_delay: Duration) -> Self {
+        Self { initial_delay, max_delay, attempts: 0, jitter: std::hash::RandomState::new() }
     }
 
     /// Returns the next delay, which is chosen at random between half of the nominal delay and all of it.
     pub fn next_delay(&mut self) -> Duration {
-        let nominal = self.initial_delay.saturating_mul(1 << self.tries.min(20)).min(self.max_delay);
+        // Cap the exponent so that the shift cannot overflow.
+        let nominal = self.initial_delay.saturating_mul(1 << self.attempts.min(20)).min(self.max_delay);
+        // A randomly keyed hasher serves as the source of jitter.
         let mut hasher = self.jitter.build_hasher();
-        hasher.write_u32(self.tries);
-        self.tries += 1;
-        let share = hasher.finish() as f64 / u64::MAX as f64;
-        nominal.mul_f64(0.5 + share / 2.0)
+        hasher.write_u32(self.attempts);
+        self.attempts += 1;
+        let fraction = hasher.finish() as f64 / u64::MAX as f64;
+        nominal.mul_f64(0.5 + fraction / 2.0)
     }
 
     /// Returns the number of delays since the last reset.
     pub fn tries(&self) -> u32 {
-        self.tries
+        self.attempts
     }
 
     /// Restarts from the initial delay, for example after a success.
     pub fn reset(&mut self) {
-        self.tries = 0;
+        self.attempts = 0;
     }
 }
 
@@ -63,15 +65,15 @@ where
     loop {
         match call().await {
             Err(error) if error.is_retryable() && backoff.tries() + 1 < MAX_STORE_ATTEMPTS => {
-                let pause = backoff.next_delay();
+                let delay = backoff.next_delay();
                 let is_shutdown = is_cancelled(&error);
                 let error = crate::error::format_error_chain(&error);
                 if is_shutdown {
                     debug!(%error, "store request cancelled by shutdown");
                 } else {
-                    warn!(%error, tries = backoff.tries(), pause_ms = pause.as_millis() as u64, "store request failed; retrying");
+                    warn!(%error, tries = backoff.tries(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
                 }
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
             }
             result => return result,
         }
@@ -93,22 +95,22 @@ mod tests {
 
     #[test]
     fn delays_grow_to_the_maximum_and_reset() {
-        let (first, longest) = (Duration::from_millis(100), Duration::from_secs(2));
-        let mut backoff = ExponentialBackoff::new(first, longest);
-        let pauses: Vec<Duration> = (0..40).map(|_| backoff.next_delay()).collect();
-        for (i, pause) in pauses.iter().enumerate() {
-            let nominal = first.saturating_mul(1 << i.min(20)).min(longest);
+        let (initial_delay, max_delay) = (Duration::from_millis(100), Duration::from_secs(2));
+        let mut backoff = ExponentialBackoff::new(initial_delay, max_delay);
+        let delays: Vec<Duration> = (0..40).map(|_| backoff.next_delay()).collect();
+        for (i, pause) in delays.iter().enumerate() {
+            let nominal = initial_delay.saturating_mul(1 << i.min(20)).min(max_delay);
             assert!(*pause >= nominal / 2 && *pause <= nominal, "pause {i} is {pause:?}");
         }
         backoff.reset();
-        assert!(backoff.next_delay() <= first);
+        assert!(backoff.next_delay() <= initial_delay);
     }
 
-    fn fails() -> DataError {
+    fn retryable_error() -> DataError {
         DataError::Spill { action: "write", source: std::io::Error::from(std::io::ErrorKind::StorageFull) }
     }
 
-    fn quick() -> ExponentialBackoff {
+    fn fast_backoff() -> ExponentialBackoff {
         ExponentialBackoff::new(Duration::from_micros(10), Duration::from_micros(100))
     }
 
@@ -117,22 +119,22 @@ mod tests {
         let calls = Cell::new(0);
         let recovers = || async {
             calls.set(calls.get() + 1);
-            if calls.get() < 4 { Err(fails()) } else { Ok(calls.get()) }
+            if calls.get() < 4 { Err(retryable_error()) } else { Ok(calls.get()) }
         };
-        assert_eq!(retry_with_backoff(quick(), recovers).await.unwrap(), 4);
+        assert_eq!(retry_with_backoff(fast_backoff(), recovers).await.unwrap(), 4);
         calls.set(0);
-        let never = || async {
+        let always_fails = || async {
             calls.set(calls.get() + 1);
-            Err::<(), _>(fails())
+            Err::<(), _>(retryable_error())
         };
-        assert!(retry_with_backoff(quick(), never).await.is_err());
+        assert!(retry_with_backoff(fast_backoff(), always_fails).await.is_err());
         assert_eq!(calls.get(), MAX_STORE_ATTEMPTS);
         calls.set(0);
-        let denied = || async {
+        let not_found = || async {
             calls.set(calls.get() + 1);
             Err::<(), _>(DataError::NotFound { location: "/x".into() })
         };
-        assert!(retry_with_backoff(quick(), denied).await.is_err());
+        assert!(retry_with_backoff(fast_backoff(), not_found).await.is_err());
         assert_eq!(calls.get(), 1);
     }
 }

@@ -29,7 +29,8 @@ pub enum StageSpecification {
         /// The input rows.
         dataset: Dataset,
         /// The output directory.
-        area: String,
+        #[serde(rename = "area")]
+        output_dir: String,
     },
     /// Runs the steps of a distributed algorithm over encoded shards.
     Steps {
@@ -61,13 +62,15 @@ pub enum StageSpecification {
         /// The first shard of each chunk, followed by the total number of shards.
         chunks: Vec<u32>,
         /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
-        to: Option<String>,
+        #[serde(rename = "to")]
+        output_dir: Option<String>,
     },
     /// Wraps another variant whose table has so many files that the file list is stored in separate pages.
     Paged {
         /// The wrapped specification. Its dataset has neither files nor units, and its `origin` is the fingerprint of
         /// the complete dataset.
-        work: Box<StageSpecification>,
+        #[serde(rename = "work")]
+        spec: Box<StageSpecification>,
         /// The hash of the [`sheaf_dataflow::pages::PageIndex`].
         index: String,
     },
@@ -100,7 +103,8 @@ pub struct TaskOutput {
     /// The output as JSON.
     pub output: String,
     /// The monitoring statistics of the rows. After a merge, the first task holds the statistics of all tasks.
-    pub tally: Option<DriftCounts>,
+    #[serde(rename = "tally")]
+    pub drift_counts: Option<DriftCounts>,
 }
 
 /// Encodes task outputs as a partial result.
@@ -115,11 +119,11 @@ pub fn decode_outputs(bytes: &[u8]) -> Result<Vec<TaskOutput>, ExecutionError> {
 
 /// Merges the outputs of two adjacent ranges of tasks.
 pub fn merge_outputs(left: &[u8], right: &[u8]) -> Result<Vec<u8>, ExecutionError> {
-    let mut all = decode_outputs(left)?;
-    let mut more = decode_outputs(right)?;
-    if let (Some(left), Some(right)) = (all.first_mut(), more.first_mut()) {
-        left.tally.merge(right.tally.take());
+    let mut outputs = decode_outputs(left)?;
+    let mut right_outputs = decode_outputs(right)?;
+    if let (Some(left), Some(right)) = (outputs.first_mut(), right_outputs.first_mut()) {
+        left.drift_counts.merge(right.drift_counts.take());
     }
-    all.extend(more);
-    Ok(encode_outputs(&all))
+    outputs.extend(right_outputs);
+    Ok(encode_outputs(&outputs))
 }

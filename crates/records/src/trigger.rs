@@ -13,7 +13,8 @@ pub struct JobTrigger {
     /// The name, which is unique within a cluster.
     pub name: String,
     /// The condition that fires the trigger.
-    pub cause: TriggerCondition,
+    #[serde(rename = "cause")]
+    pub condition: TriggerCondition,
     /// The namespace of the submitted jobs.
     pub namespace: String,
     /// The priority of the submitted jobs.
@@ -41,7 +42,8 @@ pub enum TriggerCondition {
     /// A file was created or modified.
     Files {
         /// The directory to watch.
-        folder: String,
+        #[serde(rename = "folder")]
+        directory: String,
         /// The time for which the directory must be unchanged before the trigger fires.
         settle_ms: i64,
     },
@@ -55,7 +57,8 @@ pub enum TriggerCondition {
         /// A reference to the model.
         model: String,
         /// The interval at which an ongoing violation fires the trigger again.
-        again_ms: i64,
+        #[serde(rename = "again_ms")]
+        repeat_interval_ms: i64,
     },
 }
 
@@ -63,7 +66,7 @@ impl std::fmt::Display for TriggerCondition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             TriggerCondition::Time { cron, zone, .. } => write!(f, "{cron} ({zone})"),
-            TriggerCondition::Files { folder, .. } => write!(f, "new files in {folder}"),
+            TriggerCondition::Files { directory: folder, .. } => write!(f, "new files in {folder}"),
             TriggerCondition::Job { name } => write!(f, "after {name}"),
             TriggerCondition::Limit { model, .. } => write!(f, "threshold violation of {model}"),
         }
@@ -93,8 +96,8 @@ impl JobTemplate {
     pub fn instantiate(&self, now_ns: i64) -> Result<Job, String> {
         let JobTemplate { file: name, text, base, set, tables, env } = self.clone();
         let (source, env) = (JobSource { name, text }, Box::new(move |name: &str| env.get(name).cloned()));
-        let read = file::read(&source, &JobOverrides { set, tables, now_ns, env, base });
-        read.map(|file| file.job).map_err(|errors| file::render(&source, &errors, false))
+        let parsed = file::read(&source, &JobOverrides { set, tables, now_ns, env, base_dir: base });
+        parsed.map(|file| file.job).map_err(|errors| file::render(&source, &errors, false))
     }
 }
 
@@ -142,11 +145,13 @@ pub struct TriggerStatus {
     #[serde(flatten)]
     pub trigger: JobTrigger,
     /// The user who added the trigger.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub created_by: String,
     /// The next scheduled time of a cron trigger, in milliseconds since the Unix epoch.
     pub next_ms: Option<i64>,
     /// The error that currently blocks the trigger.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub error: Option<String>,
     /// The most recent firings, oldest first.
     pub firings: Vec<TriggerFiring>,
 }

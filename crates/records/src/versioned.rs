@@ -84,9 +84,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_missing_version_means_one_and_a_newer_version_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() });
-        let registry = ModelRegistry::new(stores.unwrap(), folder.path().to_str().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let stores =
+            StoreRegistry::new(StoreOptions { local_roots: vec![directory.path().to_owned()], ..StoreOptions::default() });
+        let registry = ModelRegistry::new(stores.unwrap(), directory.path().to_str().unwrap());
         let record: ModelRecord = serde_json::from_value(json!({
             "sha256": "s", "artifact": "a", "job_id": "j", "created": "now", "job": {"version": 1, "name": "m", "tables": []},
             "data_fingerprint": "d", "numeric_version": 1, "code_version": "0", "result": {},
@@ -100,7 +101,7 @@ mod tests {
         for (file, pointer) in
             [("models/m/000001.json", ""), ("models/m/aliases-000001.json", "/@change"), ("monitor/m/000000001.json", "")]
         {
-            let path = folder.path().join(file);
+            let path = directory.path().join(file);
             let mut stored: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
             let version = stored.pointer_mut(pointer).unwrap().as_object_mut().unwrap().remove("format_version");
             assert_eq!(version, Some(json!(1)), "{file}");

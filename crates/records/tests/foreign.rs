@@ -36,8 +36,8 @@ fn numbers(batch: &RecordBatch, column: usize) -> Vec<f64> {
 
 fn score_rows(imported: &ImportedModel, rows: &RecordBatch) -> RecordBatch {
     let scorer = ScorerSpec {
-        watch: None,
-        expected: Vec::new(),
+        drift: None,
+        mean_contributions: Vec::new(),
         pipeline: imported.artifact.pipeline.clone(),
         model: imported.artifact.model.clone(),
         key: Vec::new(),

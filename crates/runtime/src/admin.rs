@@ -68,13 +68,13 @@ impl AdminServer {
         check_address(listen)?;
         let listener = TcpListener::bind(listen).await.with_context(|| format!("open the admin port on {listen}"))?;
         let address = listener.local_addr().context("open the admin port")?;
-        let site = AdminState { pages, permits: Arc::new(tokio::sync::Semaphore::new(MAX_REQUESTS)) };
+        let state = AdminState { pages, permits: Arc::new(tokio::sync::Semaphore::new(MAX_REQUESTS)) };
         let router = Router::new()
             .route("/metrics", get(metrics))
             .route("/livez", get(live))
             .route("/readyz", get(ready))
             .fallback(async || text_response(StatusCode::NOT_FOUND, "not found; the endpoints are /metrics, /livez and /readyz"))
-            .with_state(site)
+            .with_state(state)
             .layer(middleware::from_fn(require_local_host));
         let server = async move {
             if let Err(error) = axum::serve(listener, router).await {
@@ -96,7 +96,7 @@ impl AdminState {
     /// Awaits `page`, subject to the concurrency limit and the timeout.
     async fn run_with_limits<T>(&self, page: impl Future<Output = Result<T, String>>) -> Result<T, String> {
         let response = async {
-            let _slot = self.permits.acquire().await.map_err(|_| "the admin port is closing".to_owned())?;
+            let _permit = self.permits.acquire().await.map_err(|_| "the admin port is closing".to_owned())?;
             page.await
         };
         let timed_out = || Err(format!("timed out after {} s", PAGE_TIMEOUT.as_secs()));
@@ -104,8 +104,8 @@ impl AdminState {
     }
 }
 
-async fn metrics(State(site): State<AdminState>, headers: HeaderMap) -> Response {
-    metrics_page(site.run_with_limits(site.pages.metrics()).await, &headers)
+async fn metrics(State(state): State<AdminState>, headers: HeaderMap) -> Response {
+    metrics_page(state.run_with_limits(state.pages.metrics()).await, &headers)
 }
 
 /// Builds the `/metrics` response in the format that the request's `Accept` header asks for.
@@ -115,7 +115,7 @@ pub fn metrics_page(text: Result<String, String>, headers: &HeaderMap) -> Respon
             ([(header::CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], to_prometheus_text(&text)).into_response()
         }
         Ok(text) => ([(header::CONTENT_TYPE, OPENMETRICS_CONTENT_TYPE)], text).into_response(),
-        Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, &why),
+        Err(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
 }
 
@@ -130,12 +130,13 @@ fn wants_prometheus_text(headers: &HeaderMap) -> bool {
 /// In that format, a counter is declared under the name of its samples (with `_total`), and there are no info metrics,
 /// `# UNIT` lines or `# EOF` marker.
 fn to_prometheus_text(text: &str) -> String {
-    let kind = |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
-    let mut out = String::with_capacity(text.len());
+    let metric_type = |name: &str| text.lines().find_map(|line| line.strip_prefix(&format!("# TYPE {name} ")));
+    let mut output = String::with_capacity(text.len());
     for line in text.lines() {
         let metadata =
             line.strip_prefix("# HELP ").or_else(|| line.strip_prefix("# TYPE ")).and_then(|rest| rest.split_once(' '));
-        let line = match (metadata, metadata.and_then(|(name, _)| kind(name))) {
+        // The first six bytes of a metadata line are `# HELP` or `# TYPE`.
+        let line = match (metadata, metadata.and_then(|(name, _)| metric_type(name))) {
             _ if line.starts_with("# UNIT ") || line == "# EOF" => continue,
             (Some((name, rest)), Some("counter")) => format!("{} {name}_total {rest}", &line[..6]),
             (Some((name, rest)), Some("info")) => {
@@ -143,24 +144,24 @@ fn to_prometheus_text(text: &str) -> String {
             }
             _ => line.to_owned(),
         };
-        out.push_str(&line);
-        out.push('\n');
+        output.push_str(&line);
+        output.push('\n');
     }
-    out
+    output
 }
 
-async fn live(State(site): State<AdminState>) -> Response {
-    probe_response(site.run_with_limits(site.pages.live()).await)
+async fn live(State(state): State<AdminState>) -> Response {
+    probe_response(state.run_with_limits(state.pages.live()).await)
 }
 
-async fn ready(State(site): State<AdminState>) -> Response {
-    probe_response(site.run_with_limits(site.pages.ready()).await)
+async fn ready(State(state): State<AdminState>) -> Response {
+    probe_response(state.run_with_limits(state.pages.ready()).await)
 }
 
 fn probe_response(result: Result<(), String>) -> Response {
     match result {
         Ok(()) => text_response(StatusCode::OK, "ok"),
-        Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, &why),
+        Err(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, &reason),
     }
 }
 
@@ -184,8 +185,8 @@ pub fn has_local_host_header(headers: &HeaderMap) -> bool {
         Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
         _ => host,
     };
-    let bare = name.trim_start_matches('[').trim_end_matches(']');
-    bare.eq_ignore_ascii_case("localhost") || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    let hostname = name.trim_start_matches('[').trim_end_matches(']');
+    hostname.eq_ignore_ascii_case("localhost") || hostname.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// The readiness of this process, with the reason if it is not ready. Clones share the state.
@@ -196,8 +197,8 @@ pub struct ReadinessState {
 
 impl ReadinessState {
     /// Creates a state that is not ready, for the given reason.
-    pub fn new_not_ready(why: &str) -> Self {
-        Self { not_ready_reason: Arc::new(Mutex::new(Some(why.to_owned()))) }
+    pub fn new_not_ready(reason: &str) -> Self {
+        Self { not_ready_reason: Arc::new(Mutex::new(Some(reason.to_owned()))) }
     }
 
     /// Marks the process as ready.
@@ -206,8 +207,8 @@ impl ReadinessState {
     }
 
     /// Marks the process as not ready.
-    pub fn set_not_ready(&self, why: impl Into<String>) {
-        *self.lock() = Some(why.into());
+    pub fn set_not_ready(&self, reason: impl Into<String>) {
+        *self.lock() = Some(reason.into());
     }
 
     /// Returns `Ok` if the process is ready, or the reason why it is not.
@@ -249,9 +250,9 @@ mod tests {
         let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
@@ -262,8 +263,8 @@ mod tests {
         let readiness = ReadinessState::new_not_ready("it has not joined a cluster yet");
         let admin = AdminServer::start(([127, 0, 0, 1], 0).into(), Arc::new(StubPages(readiness.clone()))).await.unwrap();
         let host = admin.address.to_string();
-        let answer = get(admin.address, "/readyz", &host).await;
-        assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("not joined"), "{answer}");
+        let response = get(admin.address, "/readyz", &host).await;
+        assert!(response.starts_with("HTTP/1.1 503") && response.contains("not joined"), "{response}");
         readiness.set_ready();
         assert!(get(admin.address, "/readyz", "localhost").await.starts_with("HTTP/1.1 200"));
         assert!(get(admin.address, "/livez", "[::1]:80").await.starts_with("HTTP/1.1 200"));
@@ -277,9 +278,9 @@ mod tests {
     fn prometheus_text_format_declares_counters_with_total_suffix() {
         let text = "# HELP jobs Jobs.\n# TYPE jobs counter\n# UNIT jobs jobs\njobs_total{a=\"b\"} 3\n# HELP build Build.\n\
                     # TYPE build info\nbuild_info{v=\"1\"} 1\n# TYPE size gauge\nsize 7\n# EOF\n";
-        let older = "# HELP jobs_total Jobs.\n# TYPE jobs_total counter\njobs_total{a=\"b\"} 3\n# HELP build_info Build.\n\
+        let expected = "# HELP jobs_total Jobs.\n# TYPE jobs_total counter\njobs_total{a=\"b\"} 3\n# HELP build_info Build.\n\
                      # TYPE build_info gauge\nbuild_info{v=\"1\"} 1\n# TYPE size gauge\nsize 7\n";
-        assert_eq!(to_prometheus_text(text), older);
+        assert_eq!(to_prometheus_text(text), expected);
         let accepts = |value: &'static str| HeaderMap::from_iter([(header::ACCEPT, value.parse().unwrap())]);
         assert!(wants_prometheus_text(&accepts("text/plain;version=0.0.4,*/*;q=0.1")));
         assert!(!wants_prometheus_text(&accepts("application/openmetrics-text;version=1.0.0,text/plain;q=0.5")));

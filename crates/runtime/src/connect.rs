@@ -63,7 +63,7 @@ pub struct ConnectionTarget {
     /// `HOST:PORT`, with an IPv6 address in brackets.
     pub address: String,
     /// The credentials.
-    pub trust: ClusterCredentials,
+    pub credentials: ClusterCredentials,
 }
 
 /// The credentials with which the processes of a cluster authenticate each other.
@@ -155,7 +155,7 @@ pub async fn connect_worker(target: &ConnectionTarget) -> Result<ClusterChannel,
 /// Opens a worker's second connection to its coordinator, which carries all large data, so that heartbeats never wait behind it.
 /// The first connection renews the certificate.
 pub async fn connect_worker_data(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    match &target.trust {
+    match &target.credentials {
         ClusterCredentials::Secret(_) => connect(target).await,
         ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
             open(dial::TransportDialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
@@ -168,7 +168,7 @@ async fn connect_with_keep_alive(
     target: &ConnectionTarget,
     keep_alive_timeout: Duration,
 ) -> Result<ClusterChannel, ConnectError> {
-    match &target.trust {
+    match &target.credentials {
         ClusterCredentials::Secret(secret) => {
             let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
             Ok(InterceptedService::new(
@@ -186,7 +186,7 @@ async fn connect_with_keep_alive(
 
 /// Connects to a worker. If the target holds a secret, it must be the one that workers are given.
 async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    match &target.trust {
+    match &target.credentials {
         ClusterCredentials::Secret(secret) => {
             let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
             Ok(InterceptedService::new(open(dial::TransportDialer::plain(&target.address)?, WORKER_TIMEOUT).await?, interceptor))
@@ -202,7 +202,7 @@ async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, Conne
 /// can only be used to enroll.
 pub async fn connect_to_join(address: &str, fingerprint: &str) -> Result<ClusterChannel, ConnectError> {
     Ok(InterceptedService::new(
-        open(dial::TransportDialer::joining(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?,
+        open(dial::TransportDialer::for_enrollment(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?,
         AuthInterceptor::default(),
     ))
 }
@@ -247,8 +247,8 @@ pub fn server() -> Server {
 }
 
 /// Returns an error for a non-loopback listen address without TLS. No option overrides this check.
-pub fn check_listen(listen: SocketAddr, trust: &ClusterCredentials) -> Result<(), ListenError> {
-    match trust {
+pub fn check_listen(listen: SocketAddr, credentials: &ClusterCredentials) -> Result<(), ListenError> {
+    match credentials {
         ClusterCredentials::Secret(_) if !listen.ip().is_loopback() => Err(ListenError(listen)),
         ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) => Ok(()),
     }

@@ -38,25 +38,26 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the stream of accepted connections for a tonic server. They are unencrypted if `tls` is `None`.
 pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<Result<AcceptedConnection, Infallible>> {
-    let (connections, accepted) = mpsc::channel(16);
+    let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(async move {
         tokio::select! {
-            () = connections.closed() => {}
-            never = accept_all(&listener, tls.map(Arc::new), &connections) => match never {},
+            () = sender.closed() => {}
+            never = accept_all(&listener, tls.map(Arc::new), &sender) => match never {},
         }
     });
-    ReceiverStream::new(accepted)
+    ReceiverStream::new(receiver)
 }
 
 type ConnectionSender = mpsc::Sender<Result<AcceptedConnection, Infallible>>;
 
 async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connections: &ConnectionSender) -> Infallible {
-    let (slots, handshakes) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(Semaphore::new(MAX_HANDSHAKES)));
-    let (anonymous_slots, log_limiter) =
+    let (connection_permits, handshake_permits) =
+        (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(Semaphore::new(MAX_HANDSHAKES)));
+    let (anonymous_permits, log_limiter) =
         (Arc::new(Semaphore::new(MAX_ANONYMOUS_CONNECTIONS)), Arc::new(LogRateLimiter::default()));
     loop {
-        let slot = acquire_permit(&slots).await;
-        let handshake = acquire_permit(&handshakes).await;
+        let connection_permit = acquire_permit(&connection_permits).await;
+        let handshake_permit = acquire_permit(&handshake_permits).await;
         let (stream, address) = match listener.accept().await {
             Ok((stream, address)) => (stream, address.to_string()),
             Err(error) => {
@@ -66,14 +67,14 @@ async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connect
             }
         };
         let (tls, connections) = (tls.clone(), connections.clone());
-        let (anonymous_slots, log_limiter) = (Arc::clone(&anonymous_slots), Arc::clone(&log_limiter));
+        let (anonymous_permits, log_limiter) = (Arc::clone(&anonymous_permits), Arc::clone(&log_limiter));
         tokio::spawn(async move {
             let outcome = tokio::time::timeout(
                 HANDSHAKE_TIMEOUT,
-                perform_handshake(stream, &address, tls.as_deref(), slot, &anonymous_slots),
+                perform_handshake(stream, &address, tls.as_deref(), connection_permit, &anonymous_permits),
             )
             .await;
-            drop(handshake);
+            drop(handshake_permit);
             match outcome {
                 // The send only fails if the server has stopped, and then the connection can be dropped.
                 Ok(Ok(connection)) => drop(connections.send(Ok(connection)).await),
@@ -99,22 +100,26 @@ async fn perform_handshake(
     stream: TcpStream,
     address: &str,
     tls: Option<&ServerTls>,
-    slot: OwnedSemaphorePermit,
-    anonymous_slots: &Arc<Semaphore>,
+    connection_permit: OwnedSemaphorePermit,
+    anonymous_permits: &Arc<Semaphore>,
 ) -> io::Result<AcceptedConnection> {
     stream.set_nodelay(true)?;
     let address = address.to_owned();
     let Some(tls) = tls else {
-        let origin = ConnectionOrigin { peer: None, address, validity: ConnectionExpiry::never() };
-        return Ok(AcceptedConnection { stream: TransportStream::plain(stream), origin, _slots: [Some(slot), None] });
+        let origin = ConnectionOrigin { peer: None, address, expiry: ConnectionExpiry::never() };
+        return Ok(AcceptedConnection {
+            stream: TransportStream::plain(stream),
+            origin,
+            _permits: [Some(connection_permit), None],
+        });
     };
     let stream = TlsAcceptor::from(tls.config()).accept(stream).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let leaf = certificate.map(CertificateInfo::read).transpose().map_err(io::Error::other)?;
-    let (peer, until, anonymous_slot) = match leaf {
+    let (peer, expires_at, anonymous_permit) = match leaf {
         Some(leaf) => (Some(leaf.peer()), leaf.not_after, None),
         None => {
-            let permit = Arc::clone(anonymous_slots).try_acquire_owned();
+            let permit = Arc::clone(anonymous_permits).try_acquire_owned();
             let permit = permit.map_err(|_| {
                 io::Error::other(format!(
                     "too many connections without a client certificate (the limit is {MAX_ANONYMOUS_CONNECTIONS})"
@@ -123,8 +128,8 @@ async fn perform_handshake(
             (None, now_seconds() + ANONYMOUS_LIFETIME_SECONDS, Some(permit))
         }
     };
-    let origin = ConnectionOrigin { peer, address, validity: ConnectionExpiry::until(until) };
-    Ok(AcceptedConnection { stream: TransportStream::tls(stream), origin, _slots: [Some(slot), anonymous_slot] })
+    let origin = ConnectionOrigin { peer, address, expiry: ConnectionExpiry::until(expires_at) };
+    Ok(AcceptedConnection { stream: TransportStream::tls(stream), origin, _permits: [Some(connection_permit), anonymous_permit] })
 }
 
 /// Returns the current Unix time in seconds.
@@ -137,7 +142,7 @@ pub struct AcceptedConnection {
     stream: TransportStream,
     origin: ConnectionOrigin,
     /// The permits for the total connection limit and for the limit on anonymous connections.
-    _slots: [Option<OwnedSemaphorePermit>; 2],
+    _permits: [Option<OwnedSemaphorePermit>; 2],
 }
 
 impl Connected for AcceptedConnection {
@@ -152,7 +157,7 @@ impl AsyncRead for AcceptedConnection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         // Keep-alive pings arrive every few seconds, so this check also runs on an idle connection.
-        if this.origin.validity.is_expired() {
+        if this.origin.expiry.is_expired() {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "the connection's certificate has expired, or the time limit for connections without one was reached",

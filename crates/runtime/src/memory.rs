@@ -49,8 +49,8 @@ impl ReservedBytes {
         self.cached.saturating_add(self.spare).saturating_add(self.working)
     }
 
-    fn counter_mut(&mut self, purpose: GrantKind) -> &mut u64 {
-        match purpose {
+    fn counter_mut(&mut self, kind: GrantKind) -> &mut u64 {
+        match kind {
             GrantKind::Cached => &mut self.cached,
             GrantKind::Spare => &mut self.spare,
             GrantKind::Working => &mut self.working,
@@ -73,7 +73,7 @@ enum GrantKind {
 #[derive(Debug)]
 pub struct MemoryGrant {
     bytes: u64,
-    purpose: GrantKind,
+    kind: GrantKind,
     inner: Arc<Inner>,
 }
 
@@ -93,8 +93,8 @@ impl MemoryBudget {
     /// spare memory in use if that is larger.
     pub fn try_reserve_cached(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut used = self.inner.used();
-        let work = used.working.saturating_add(used.spare).max(self.work_share());
-        let total = used.cached.checked_add(bytes)?.checked_add(work)?;
+        let working_bytes = used.working.saturating_add(used.spare).max(self.working_share());
+        let total = used.cached.checked_add(bytes)?.checked_add(working_bytes)?;
         (total <= self.inner.limit).then(|| self.inner.grant(&mut used, bytes, GrantKind::Cached))
     }
 
@@ -103,7 +103,7 @@ impl MemoryBudget {
     pub fn try_reserve_spare(&self, bytes: u64) -> Option<MemoryGrant> {
         let mut used = self.inner.used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
-        let within_share = used.spare.saturating_add(bytes) <= self.work_share() / 4 * 3;
+        let within_share = used.spare.saturating_add(bytes) <= self.working_share() / 4 * 3;
         (bytes == 0 || fits && within_share).then(|| self.inner.grant(&mut used, bytes, GrantKind::Spare))
     }
 
@@ -141,7 +141,7 @@ impl MemoryBudget {
     }
 
     /// Returns the number of bytes that cached data may not use.
-    fn work_share(&self) -> u64 {
+    fn working_share(&self) -> u64 {
         (self.inner.limit / WORKING_SHARE_DIVISOR).min(MAX_WORKING_SHARE_BYTES)
     }
 
@@ -162,10 +162,10 @@ impl Inner {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn grant(self: &Arc<Self>, used: &mut ReservedBytes, bytes: u64, purpose: GrantKind) -> MemoryGrant {
-        let part = used.counter_mut(purpose);
-        *part = part.saturating_add(bytes);
-        MemoryGrant { bytes, purpose, inner: Arc::clone(self) }
+    fn grant(self: &Arc<Self>, used: &mut ReservedBytes, bytes: u64, kind: GrantKind) -> MemoryGrant {
+        let counter = used.counter_mut(kind);
+        *counter = counter.saturating_add(bytes);
+        MemoryGrant { bytes, kind, inner: Arc::clone(self) }
     }
 }
 
@@ -180,8 +180,8 @@ impl Drop for MemoryGrant {
     fn drop(&mut self) {
         {
             let mut used = self.inner.used();
-            let part = used.counter_mut(self.purpose);
-            *part = part.saturating_sub(self.bytes);
+            let counter = used.counter_mut(self.kind);
+            *counter = counter.saturating_sub(self.bytes);
         }
         self.inner.freed.notify_waiters();
     }
@@ -190,9 +190,9 @@ impl Drop for MemoryGrant {
 /// Parses a size such as `512MiB`, `2GB` or `1.5 GiB`. A number without a unit is in bytes.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let number: f64 = text[..split].parse().map_err(|_| format!("`{text}` is not a size such as 512MiB or 2GiB"))?;
-    let unit: f64 = match text[split..].trim().to_ascii_lowercase().as_str() {
+    let unit_start = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let number: f64 = text[..unit_start].parse().map_err(|_| format!("`{text}` is not a size such as 512MiB or 2GiB"))?;
+    let unit: f64 = match text[unit_start..].trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1.0,
         "k" | "kib" => 1024.0,
         "kb" => 1e3,
@@ -220,9 +220,9 @@ mod tests {
         drop(first);
         assert_eq!(budget.used(), 15);
         // Working memory beyond its share reduces what can be cached.
-        let work = budget.force_reserve(80);
+        let working = budget.force_reserve(80);
         assert!(budget.try_reserve_cached(6).is_none() && budget.try_reserve_cached(5).is_some());
-        drop((work, second));
+        drop((working, second));
         assert_eq!(budget.used(), 0);
         assert!(budget.try_reserve_cached(u64::MAX).is_none());
     }
@@ -230,7 +230,7 @@ mod tests {
     #[tokio::test]
     async fn working_reservations_wait_but_one_always_proceeds() {
         let budget = MemoryBudget::new(100);
-        let _kept = budget.try_reserve_cached(75).unwrap();
+        let _cached = budget.try_reserve_cached(75).unwrap();
         // This exceeds the limit, but there is no other working reservation to wait for.
         let large = budget.reserve_working(1000).await;
         let waiting = tokio::spawn({
@@ -251,14 +251,14 @@ mod tests {
     #[tokio::test]
     async fn spare_memory_borrows_from_the_working_share_without_blocking() {
         let budget = MemoryBudget::new(100);
-        let _kept = budget.try_reserve_cached(75).unwrap();
+        let _cached = budget.try_reserve_cached(75).unwrap();
         let spare = budget.try_reserve_spare(18).unwrap();
         assert!(budget.try_reserve_spare(1).is_none() && budget.try_reserve_spare(0).is_some());
         assert_eq!((budget.used(), budget.cached_bytes()), (93, 75));
         // This exceeds the limit, but must not wait for spare memory, which may never be released.
-        let work = budget.reserve_working(30).await;
+        let working = budget.reserve_working(30).await;
         assert!(budget.try_reserve_working(1).is_none());
-        drop((work, spare));
+        drop((working, spare));
         assert_eq!(budget.used(), 75);
     }
 

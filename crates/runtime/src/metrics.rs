@@ -85,8 +85,9 @@ impl<M> Clone for FixedLabelFamily<M> {
 impl<M: Default + Clone> FixedLabelFamily<M> {
     /// Returns the metric for a label value. A value that is not in the list maps to the last entry.
     pub fn with_label(&self, value: &str) -> M {
-        let known = self.values.iter().find(|known| **known == value).or(self.values.last()).copied().unwrap_or_default();
-        self.family.get_or_create(&[(self.label, known)]).clone()
+        let label_value =
+            self.values.iter().find(|label_value| **label_value == value).or(self.values.last()).copied().unwrap_or_default();
+        self.family.get_or_create(&[(self.label, label_value)]).clone()
     }
 }
 
@@ -106,7 +107,7 @@ impl MetricsRegistry {
             ("numeric_version", sheaf_records::NUMERIC_VERSION.to_string()),
         ];
         registry.register("build", "The program and its version", Info::new(labels));
-        registry.register_collector(Box::new(ProcessCollector { began: Instant::now() }));
+        registry.register_collector(Box::new(ProcessCollector { started_at: Instant::now() }));
         Self { registry }
     }
 
@@ -194,12 +195,12 @@ impl MetricsRegistry {
 /// Collects the uptime and, where `/proc` exists, the resource usage of this process.
 #[derive(Debug)]
 struct ProcessCollector {
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
-        let uptime = ConstGauge::new(self.began.elapsed().as_secs_f64());
+        let uptime = ConstGauge::new(self.started_at.elapsed().as_secs_f64());
         let help = "Time since the process initialized its metrics.";
         uptime.encode(encoder.encode_descriptor("uptime_seconds", help, None, uptime.metric_type())?)?;
         let Some(usage) = ProcessUsage::of_this_process() else { return Ok(()) };
@@ -252,8 +253,9 @@ pub fn current_resident_bytes() -> Option<u64> {
 /// fields are counted from its closing parenthesis.
 fn read_stat(stat: &str) -> Option<(f64, u64)> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();
-    Some(((ticks(11)? + ticks(12)?) as f64 / TICKS_PER_SECOND, ticks(17)?))
+    let field = |index: usize| fields.get(index)?.parse::<u64>().ok();
+    // After the command name, fields 11 and 12 are `utime` and `stime`, and field 17 is `num_threads`.
+    Some(((field(11)? + field(12)?) as f64 / TICKS_PER_SECOND, field(17)?))
 }
 
 fn read_resident(status: &str) -> Option<u64> {
@@ -285,7 +287,7 @@ mod tests {
             "# TYPE sheaf_process_resident_memory_bytes gauge",
             "# HELP sheaf_blocks_refused Refused blocks.",
         ] {
-            assert!(text.lines().any(|found| found == line), "`{line}` is not in\n{text}");
+            assert!(text.lines().any(|exported| exported == line), "`{line}` is not in\n{text}");
         }
         assert!(text.ends_with("# EOF\n"));
     }

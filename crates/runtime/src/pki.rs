@@ -78,7 +78,7 @@ pub struct EnrollmentOptions {
 impl EnrollmentOptions {
     /// Uses the CA in `dir` with a certificate lifetime of two weeks. A coordinator can be down for about that long
     /// before the certificates of its workers expire.
-    pub fn at(dir: impl Into<PathBuf>) -> Self {
+    pub fn in_directory(dir: impl Into<PathBuf>) -> Self {
         Self { dir: dir.into(), lifetime: Duration::from_secs(14 * 86_400) }
     }
 }

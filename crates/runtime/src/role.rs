@@ -47,7 +47,7 @@ impl FromStr for PeerRole {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = PeerRole::ALL.iter().find(|role| role.name() == text);
-        found.copied().ok_or_else(|| format!("unknown role `{text}`; expected coordinator, worker or client"))
+        let matching_role = PeerRole::ALL.iter().find(|role| role.name() == text);
+        matching_role.copied().ok_or_else(|| format!("unknown role `{text}`; expected coordinator, worker or client"))
     }
 }

@@ -62,7 +62,7 @@ impl ClusterSecret {
 
     /// Returns whether an `authorization` header holds this secret. The comparison takes constant time.
     pub fn matches(&self, header: &[u8]) -> bool {
-        header.strip_prefix(b"Bearer ").is_some_and(|given| constant_time_eq(given, self.0.as_bytes()))
+        header.strip_prefix(b"Bearer ").is_some_and(|credential| constant_time_eq(credential, self.0.as_bytes()))
     }
 }
 

@@ -24,7 +24,7 @@ impl ShutdownSignal {
     /// Installs handlers for SIGTERM and SIGINT on the current tokio runtime.
     pub fn listen() -> std::io::Result<Self> {
         let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        let (sender, asked) = watch::channel(ShutdownRequest::NotRequested);
+        let (sender, receiver) = watch::channel(ShutdownRequest::NotRequested);
         tokio::spawn(async move {
             for urgency in [ShutdownRequest::Graceful, ShutdownRequest::Immediate] {
                 tokio::select! {
@@ -36,14 +36,14 @@ impl ShutdownSignal {
             // There is no higher level. Keep the sender alive until all receivers are gone.
             sender.closed().await;
         });
-        Ok(Self { receiver: asked })
+        Ok(Self { receiver })
     }
 
     /// Creates a signal that is triggered through the returned sender, for tests and for callers that manage shutdown
     /// themselves.
     pub fn manual() -> (watch::Sender<ShutdownRequest>, Self) {
-        let (sender, asked) = watch::channel(ShutdownRequest::NotRequested);
-        (sender, Self { receiver: asked })
+        let (sender, receiver) = watch::channel(ShutdownRequest::NotRequested);
+        (sender, Self { receiver })
     }
 
     /// Returns the most urgent request so far.
@@ -54,9 +54,9 @@ impl ShutdownSignal {
     /// Waits for a request that is at least as urgent as `at_least`, and returns it.
     pub async fn wait_for(&mut self, at_least: ShutdownRequest) -> ShutdownRequest {
         // Copy the value, because the borrow guard must not be held across the `await` below.
-        let asked = self.receiver.wait_for(|asked| *asked >= at_least).await.map(|asked| *asked);
-        match asked {
-            Ok(asked) => asked,
+        let request = self.receiver.wait_for(|request| *request >= at_least).await.map(|request| *request);
+        match request {
+            Ok(request) => request,
             // The sender is gone, so no request can arrive.
             Err(_) => std::future::pending().await,
         }

@@ -71,8 +71,8 @@ pub fn init(default: &str, format: LogFormat) {
 /// failures that Sheaf recovers from.
 fn silence_ballista(filter: &str) -> String {
     let crates = ["ballista_core", "ballista_executor", "ballista_scheduler"];
-    let quiet = crates.iter().filter(|name| !filter.contains(**name)).map(|name| format!(",{name}=off"));
-    quiet.fold(filter.to_owned(), |all, one| all + &one)
+    let off_directives = crates.iter().filter(|name| !filter.contains(**name)).map(|name| format!(",{name}=off"));
+    off_directives.fold(filter.to_owned(), |directives, directive| directives + &directive)
 }
 
 /// Returns the log format of this process, to pass on to child processes.

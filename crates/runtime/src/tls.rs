@@ -63,7 +63,7 @@ pub enum TlsError {
     /// Other users can access the key file.
     #[error("the key {} can be read by others (mode {mode:03o}); run `chmod 600 {}`, and issue a new certificate if someone \
          may have read it", path.display(), path.display())]
-    Exposed {
+    InsecurePermissions {
         /// The file.
         path: PathBuf,
         /// Its permission bits.
@@ -82,7 +82,7 @@ pub enum TlsError {
     },
     /// The certificate is not valid yet.
     #[error("the certificate {} of `{name}` is not valid for another {until}; correct this machine's clock", path.display())]
-    NotYet {
+    NotYetValid {
         /// The file.
         path: PathBuf,
         /// The name in the certificate.
@@ -149,7 +149,7 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> 
 
 /// Returns the client configuration for enrollment, which pins the CA by its fingerprint and presents no client
 /// certificate.
-pub(crate) fn joining_config(fingerprint: &str) -> Result<ClientConfig, TlsError> {
+pub(crate) fn enrollment_config(fingerprint: &str) -> Result<ClientConfig, TlsError> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()

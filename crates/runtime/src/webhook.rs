@@ -105,12 +105,12 @@ impl AlertWebhook {
 
     /// Delivers the alert, retrying a few times after transient failures.
     pub async fn send_with_retries(&self, alert: &WebhookAlert) -> Result<(), String> {
-        for pause in RETRY_DELAYS_MS {
+        for delay_ms in RETRY_DELAYS_MS {
             match self.send(alert).await {
-                Err(DeliveryError::Transient(why)) => tracing::debug!(why, "retrying alert delivery"),
+                Err(DeliveryError::Transient(reason)) => tracing::debug!(why = reason, "retrying alert delivery"),
                 outcome => return outcome.map_err(|error| error.to_string()),
             }
-            tokio::time::sleep(Duration::from_millis(pause)).await;
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
         self.send(alert).await.map_err(|error| error.to_string())
     }

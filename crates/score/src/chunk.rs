@@ -55,12 +55,13 @@ impl ChunkDestination {
     /// Opens `to` as a destination, checking that this process may write there.
     pub fn open(stores: &StoreRegistry, to: &str) -> Result<Self, ExecutionError> {
         if !is_remote(to) {
-            let folder = stores.resolve_local_path(to)?;
-            std::fs::create_dir_all(&folder).map_err(|e| disk_fault(&folder, e))?;
-            return Ok(Self::Directory(folder));
+            let directory = stores.resolve_local_path(to)?;
+            std::fs::create_dir_all(&directory).map_err(|e| disk_error(&directory, e))?;
+            return Ok(Self::Directory(directory));
         }
+        // Fail now if the location is not allowed.
         stores.canonical(to)?;
-        let scratch = ScratchDir::new(None, "sheaf-write-").map_err(|e| disk_fault(Path::new("the temporary directory"), e))?;
+        let scratch = ScratchDir::new(None, "sheaf-write-").map_err(|e| disk_error(Path::new("the temporary directory"), e))?;
         Ok(Self::Store { stores: stores.clone(), location: to.to_owned(), scratch })
     }
 }
@@ -94,11 +95,12 @@ pub async fn write_chunk(
     let name = format!("part-{chunk:05}.parquet");
     let temporary = TemporaryFile::new(destination, &name);
     let (delta, summary) = write(reader, rows, shards, &temporary.0, layout).await?;
+    // A Delta table gets no empty files.
     if delta.is_some() && summary.0 == 0 {
         return Ok((Vec::new(), summary));
     }
     match destination {
-        ChunkDestination::Directory(folder) => temporary.rename(&folder.join(&name))?,
+        ChunkDestination::Directory(directory) => temporary.rename(&directory.join(&name))?,
         ChunkDestination::Store { stores, location, .. } => {
             let object = join(location, &name);
             retry::with_store_retries(|| stores.put_file(&object, &temporary.0)).await?;
@@ -112,17 +114,17 @@ struct TemporaryFile(PathBuf);
 
 impl TemporaryFile {
     fn new(destination: &ChunkDestination, name: &str) -> Self {
-        let folder = match destination {
-            ChunkDestination::Directory(folder) => folder,
+        let directory = match destination {
+            ChunkDestination::Directory(directory) => directory,
             ChunkDestination::Store { scratch, .. } => scratch.path(),
         };
         // No two attempts share a file, not even in one process.
         let attempt = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
-        Self(folder.join(name).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
+        Self(directory.join(name).with_extension(format!("{}-{attempt}.tmp", std::process::id())))
     }
 
     fn rename(&self, target: &Path) -> Result<(), ExecutionError> {
-        std::fs::rename(&self.0, target).map_err(|e| disk_fault(target, e))
+        std::fs::rename(&self.0, target).map_err(|e| disk_error(target, e))
     }
 }
 
@@ -142,67 +144,70 @@ async fn write(
     layout: Option<&DeltaLayout>,
 ) -> Result<(Option<FileDescription>, ChunkSummary), ExecutionError> {
     // The first batch determines the column encodings.
-    let open = |first: &RecordBatch| {
-        let properties = encoding::writer_properties(first, first.num_rows()).set_max_row_group_row_count(Some(ROW_GROUP_ROWS));
-        let file = File::create(path).map_err(|e| disk_fault(path, e))?;
-        ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).map_err(|e| disk_fault(path, e))
+    let open = |first_batch: &RecordBatch| {
+        let properties =
+            encoding::writer_properties(first_batch, first_batch.num_rows()).set_max_row_group_row_count(Some(ROW_GROUP_ROWS));
+        let file = File::create(path).map_err(|e| disk_error(path, e))?;
+        ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).map_err(|e| disk_error(path, e))
     };
     let (mut writer, mut nan_columns) = (None, NanColumns::default());
-    let written = for_each_output_batch(reader, rows, shards, |batch| {
+    let summary = for_each_output_batch(reader, rows, shards, |batch| {
         let writer = match &mut writer {
             Some(writer) => writer,
             none => none.insert(open(batch)?),
         };
-        writer.write(batch).map_err(|e| disk_fault(path, e))?;
+        writer.write(batch).map_err(|e| disk_error(path, e))?;
         if layout.is_some() {
             nan_columns.observe(batch);
         }
         if writer.in_progress_size() >= ROW_GROUP_BYTES {
-            writer.flush().map_err(|e| disk_fault(path, e))?;
+            writer.flush().map_err(|e| disk_error(path, e))?;
         }
         Ok(())
     });
-    let written = written.await?;
+    let summary = summary.await?;
+    // A chunk without rows still produces a valid, empty file.
     let mut writer = writer.map_or_else(|| open(&RecordBatch::new_empty(rows.schema())), Ok)?;
-    let footer = writer.finish().map_err(|e| disk_fault(path, e))?;
+    let footer = writer.finish().map_err(|e| disk_error(path, e))?;
     let description =
         layout.map(|layout| layout.describe_file(&rows.schema(), &footer, &nan_columns, writer.bytes_written() as u64));
     Ok((
         description.transpose().map_err(|e| ExecutionError::internal(format!("compute the statistics of a file: {e}")))?,
-        written,
+        summary,
     ))
 }
 
-/// Transforms `shards` and passes each output batch to `each`.
+/// Transforms `shards` and passes each output batch to `consume`.
 async fn for_each_output_batch(
     reader: &ShardReader,
     rows: &CompiledRows,
     shards: Range<u32>,
-    mut each: impl FnMut(&RecordBatch) -> Result<(), ExecutionError>,
+    mut consume: impl FnMut(&RecordBatch) -> Result<(), ExecutionError>,
 ) -> Result<ChunkSummary, ExecutionError> {
-    let (mut count, mut tally) = (0, rows.empty_tally());
+    let (mut row_count, mut drift_counts) = (0, rows.empty_drift_counts());
     let mut stream = std::pin::pin!(reader.shards(shards));
     while let Some(shard) = stream.next().await {
-        for piece in split_shard(&shard?, rows.batch_rows()) {
-            let batch = rows.transform_and_count(&piece, &mut tally)?;
-            count += batch.num_rows() as u64;
-            each(&batch)?;
+        for slice in split_shard(&shard?, rows.batch_rows()) {
+            let batch = rows.transform_and_count(&slice, &mut drift_counts)?;
+            row_count += batch.num_rows() as u64;
+            consume(&batch)?;
         }
     }
-    Ok((count, tally))
+    Ok((row_count, drift_counts))
 }
 
 /// Splits a shard into slices of at most `max_rows` rows.
 fn split_shard(shard: &PreparedShard, max_rows: usize) -> impl Iterator<Item = PreparedShard> {
     let rows = shard.batch.num_rows();
-    (0..rows).step_by(max_rows).map(move |first| {
-        let count = max_rows.min(rows - first);
-        let (batch, row_ids) = (shard.batch.slice(first, count), shard.row_ids[first..first + count].to_vec());
+    (0..rows).step_by(max_rows).map(move |offset| {
+        let count = max_rows.min(rows - offset);
+        let (batch, row_ids) = (shard.batch.slice(offset, count), shard.row_ids[offset..offset + count].to_vec());
         PreparedShard { index: shard.index, batch, row_ids }
     })
 }
 
-fn disk_fault(path: &Path, error: impl std::fmt::Display) -> ExecutionError {
+/// Returns a retryable error that is attributed to this worker rather than to the data.
+fn disk_error(path: &Path, error: impl std::fmt::Display) -> ExecutionError {
     ExecutionError { retry: true, own: true, ..ExecutionError::internal(format!("write {}: {error}", path.display())) }
 }
 

@@ -42,7 +42,7 @@ impl RequestRows {
         }
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has_column(&self, name: &str) -> bool {
         match self {
             RequestRows::Values(columns) | RequestRows::Fields(columns) => {
                 columns.contains_key(name) || !column_sources(columns, name).is_empty()
@@ -61,7 +61,7 @@ impl RequestRows {
 
     /// Returns the column for a field in the field's type, or `None` if the request lacks it.
     pub(crate) fn column(&self, field: &Field, format: &TrainingFormat) -> Result<Option<ArrayRef>, ExecutionError> {
-        let (name, to) = (field.name(), field.data_type());
+        let (name, target_type) = (field.name(), field.data_type());
         let converted = match self {
             RequestRows::Values(columns) => {
                 let Some(values) = merge_sources(name, column_sources(columns, name))? else { return Ok(None) };
@@ -70,40 +70,40 @@ impl RequestRows {
             RequestRows::Fields(columns) => {
                 let Some(fields) = columns.get(name) else { return Ok(None) };
                 let is_value = |text: &&str| !format.parse_options.null.iter().any(|null| null == text);
-                let texts: StringArray = fields.iter().map(|field| field.as_str().filter(is_value)).collect();
-                convert(name, &(Arc::new(texts) as ArrayRef), to, &format.parse_options)
+                let strings: StringArray = fields.iter().map(|field| field.as_str().filter(is_value)).collect();
+                convert(name, &(Arc::new(strings) as ArrayRef), target_type, &format.parse_options)
             }
             RequestRows::Batch(batch) => {
                 let Some(array) = batch.column_by_name(name) else { return Ok(None) };
-                convert(name, array, to, &format.parse_options)
+                convert(name, array, target_type, &format.parse_options)
             }
         };
-        converted.map(Some).map_err(|error| conversion_fault(&error))
+        converted.map(Some).map_err(|error| conversion_error(&error))
     }
 }
 
-fn conversion_fault(error: &ConversionError) -> ExecutionError {
+fn conversion_error(error: &ConversionError) -> ExecutionError {
     ExecutionError::new(ExecutionErrorKind::Data, format!("row {}: {error}", error.row + 1))
 }
 
 /// Splits a column name at each underscore, into the name of an object and that of a field in it.
-fn splits(name: &str) -> impl Iterator<Item = (&str, &str)> {
-    name.match_indices('_').map(|(at, _)| (&name[..at], &name[at + 1..]))
+fn underscore_splits(name: &str) -> impl Iterator<Item = (&str, &str)> {
+    name.match_indices('_').map(|(position, _)| (&name[..position], &name[position + 1..]))
 }
 
 /// Returns the value in an object that the JSON reader would put into the column `name`.
 fn nested_value<'a>(record: &'a Value, name: &str) -> Option<&'a Value> {
     let record = record.as_object()?;
-    record.get(name).or_else(|| splits(name).find_map(|(outer, inner)| nested_value(record.get(outer)?, inner)))
+    record.get(name).or_else(|| underscore_splits(name).find_map(|(outer, inner)| nested_value(record.get(outer)?, inner)))
 }
 
 /// Returns the values of each request column that provides the column `name`, either directly or as a nested field.
 fn column_sources<'a>(columns: &'a BTreeMap<String, Vec<Value>>, name: &str) -> Vec<Vec<&'a Value>> {
-    let nested = splits(name).filter_map(|(outer, inner)| {
+    let nested = underscore_splits(name).filter_map(|(outer, inner)| {
         let values: Vec<Option<&Value>> = columns.get(outer)?.iter().map(|record| nested_value(record, inner)).collect();
         values.iter().any(Option::is_some).then(|| values.into_iter().map(|value| value.unwrap_or(&Value::Null)).collect())
     });
-    columns.get(name).map(|flat| flat.iter().collect()).into_iter().chain(nested).collect()
+    columns.get(name).map(|top_level| top_level.iter().collect()).into_iter().chain(nested).collect()
 }
 
 /// Merges the sources of a column. Each row may use any one of them.
@@ -136,13 +136,15 @@ enum JsonType {
 
 impl JsonType {
     /// Returns `None` for objects and for lists that hold anything but numbers.
-    fn of(value: &Value, to: &DataType) -> Option<Self> {
+    fn of(value: &Value, target_type: &DataType) -> Option<Self> {
         Some(match value {
             Value::Bool(_) => Self::Boolean,
             Value::Number(number) if number.is_i64() => Self::Integer,
             Value::Number(number) if number.is_u64() => Self::LargeInteger,
             Value::Number(_) | Value::Null => Self::Float,
-            Value::String(_) if (to.is_numeric() || *to == DataType::Boolean) && list_item(value).is_some() => Self::QuotedNumber,
+            Value::String(_) if (target_type.is_numeric() || *target_type == DataType::Boolean) && list_item(value).is_some() => {
+                Self::QuotedNumber
+            }
             Value::String(_) => Self::Text,
             Value::Array(items) if items.iter().all(|item| item.is_null() || list_item(item).is_some()) => Self::Numbers,
             Value::Array(_) | Value::Object(_) => return None,
@@ -151,15 +153,15 @@ impl JsonType {
 
     /// Returns the values of this type as an array, with nulls in the other rows.
     fn collect(self, values: &[&Value], types: &[Self]) -> ArrayRef {
-        let own = values.iter().zip(types).map(|(value, own)| if *own == self { *value } else { &Value::Null });
+        let selected = values.iter().zip(types).map(|(value, selected)| if *selected == self { *value } else { &Value::Null });
         match self {
-            Self::Boolean => Arc::new(own.map(Value::as_bool).collect::<BooleanArray>()),
-            Self::Integer => Arc::new(own.map(Value::as_i64).collect::<Int64Array>()),
-            Self::LargeInteger => Arc::new(own.map(Value::as_u64).collect::<UInt64Array>()),
-            Self::Float => Arc::new(own.map(Value::as_f64).collect::<Float64Array>()),
-            Self::Text | Self::QuotedNumber => Arc::new(own.map(Value::as_str).collect::<StringArray>()),
+            Self::Boolean => Arc::new(selected.map(Value::as_bool).collect::<BooleanArray>()),
+            Self::Integer => Arc::new(selected.map(Value::as_i64).collect::<Int64Array>()),
+            Self::LargeInteger => Arc::new(selected.map(Value::as_u64).collect::<UInt64Array>()),
+            Self::Float => Arc::new(selected.map(Value::as_f64).collect::<Float64Array>()),
+            Self::Text | Self::QuotedNumber => Arc::new(selected.map(Value::as_str).collect::<StringArray>()),
             Self::Numbers => {
-                let lists = own.map(|value| value.as_array().map(|items| items.iter().map(list_item)));
+                let lists = selected.map(|value| value.as_array().map(|items| items.iter().map(list_item)));
                 Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(lists))
             }
         }
@@ -173,36 +175,39 @@ fn list_item(item: &Value) -> Option<f64> {
 
 /// Converts JSON values, whose types may differ from row to row.
 fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Result<ArrayRef, ExecutionError> {
-    let (name, to) = (field.name(), field.data_type());
-    if format.is_json && *to == DataType::Utf8 && values.iter().all(|value| !value.is_object() && !value.is_array()) {
+    let (name, target_type) = (field.name(), field.data_type());
+    // The JSON reader gives a string column the JSON text of numbers and booleans, so do the same here.
+    if format.is_json && *target_type == DataType::Utf8 && values.iter().all(|value| !value.is_object() && !value.is_array()) {
         let text = |value: &&Value| (!value.is_null()).then(|| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
         return Ok(Arc::new(values.iter().map(text).collect::<StringArray>()));
     }
     let type_of = |(row, value): (usize, &&Value)| {
-        let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: to.clone() };
-        JsonType::of(value, to).ok_or_else(|| conversion_fault(&error()))
+        let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: target_type.clone() };
+        JsonType::of(value, target_type).ok_or_else(|| conversion_error(&error()))
     };
     let types = values.iter().enumerate().map(type_of).collect::<Result<Vec<_>, _>>()?;
 
     // Convert the values of each type separately, and then pick each row from the array of its type.
-    let (mut distinct, mut picks): (Vec<JsonType>, _) = (Vec::new(), Vec::with_capacity(types.len()));
-    for (row, own) in types.iter().enumerate() {
-        let part = distinct.iter().position(|known| known == own).unwrap_or_else(|| {
-            distinct.push(*own);
-            distinct.len() - 1
+    let (mut distinct_types, mut indices): (Vec<JsonType>, _) = (Vec::new(), Vec::with_capacity(types.len()));
+    for (row, json_type) in types.iter().enumerate() {
+        let type_index = distinct_types.iter().position(|known| known == json_type).unwrap_or_else(|| {
+            distinct_types.push(*json_type);
+            distinct_types.len() - 1
         });
-        picks.push((part, row));
+        indices.push((type_index, row));
     }
     // Clients send decimals as strings. "1.500" must not become 1500 because the training file had decimal commas.
-    let with_points = CsvOptions { decimal: None, thousands: None, ..format.parse_options.clone() };
-    let parts = distinct.iter().map(|own| {
-        let spelling = if *own == JsonType::QuotedNumber { &with_points } else { &format.parse_options };
-        convert(name, &own.collect(values, &types), to, spelling)
+    let json_number_options = CsvOptions { decimal: None, thousands: None, ..format.parse_options.clone() };
+    let parts = distinct_types.iter().map(|json_type| {
+        let parse_options = if *json_type == JsonType::QuotedNumber { &json_number_options } else { &format.parse_options };
+        convert(name, &json_type.collect(values, &types), target_type, parse_options)
     });
-    let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| conversion_fault(&error))?;
+    let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| conversion_error(&error))?;
     match &parts[..] {
         [only] => Ok(Arc::clone(only)),
-        _ => interleave(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &picks).map_err(ExecutionError::internal),
+        _ => {
+            interleave(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &indices).map_err(ExecutionError::internal)
+        }
     }
 }
 
@@ -212,8 +217,12 @@ pub fn to_json_values(array: &ArrayRef) -> Result<Vec<Value>, ExecutionError> {
     let as_type = |to| cast_with_options(array, &to, &strict).map_err(ExecutionError::internal);
     Ok(match array.data_type() {
         DataType::Boolean => array.as_boolean().iter().map(Value::from).collect(),
-        kind if kind.is_integer() => as_type(DataType::Int64)?.as_primitive::<Int64Type>().iter().map(Value::from).collect(),
-        kind if kind.is_floating() => as_type(DataType::Float64)?.as_primitive::<Float64Type>().iter().map(Value::from).collect(),
+        data_type if data_type.is_integer() => {
+            as_type(DataType::Int64)?.as_primitive::<Int64Type>().iter().map(Value::from).collect()
+        }
+        data_type if data_type.is_floating() => {
+            as_type(DataType::Float64)?.as_primitive::<Float64Type>().iter().map(Value::from).collect()
+        }
         _ => as_type(DataType::Utf8)?.as_string::<i32>().iter().map(Value::from).collect(),
     })
 }

@@ -17,18 +17,23 @@ use sheaf_records::job_request::PredictRequest;
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
 pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> ScorerSpec {
     let (key, keep, details) = (request.job.columns.key.clone(), request.keep.clone(), request.details.clone());
-    ScorerSpec { key, keep, details, expected: artifact.expected, ..ScorerSpec::new(artifact.pipeline, artifact.model) }
+    ScorerSpec {
+        key,
+        keep,
+        details,
+        mean_contributions: artifact.mean_contributions,
+        ..ScorerSpec::new(artifact.pipeline, artifact.model)
+    }
 }
 
-/// Returns the output transform that scores rows with the schema `prepared`, and counts them for `monitor` if there is
-/// one.
+/// Returns the output transform that scores prepared rows, and computes their drift counts if there is a `monitor`.
 pub fn scored_output(
     artifact: ModelArtifact,
     request: &PredictRequest,
     monitor: Option<&watcher::DriftMonitor>,
-    prepared: &Schema,
+    prepared_schema: &Schema,
 ) -> OutputRows {
     OutputRows::Scores(Box::new(
-        build_scorer(artifact, request).with_monitoring(monitor.map(|monitor| monitor.watch.clone()), prepared),
+        build_scorer(artifact, request).with_monitoring(monitor.map(|monitor| monitor.drift_spec.clone()), prepared_schema),
     ))
 }

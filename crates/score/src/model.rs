@@ -33,7 +33,7 @@ pub struct LoadedModel {
     /// The scoring plan for prepared rows.
     pub prepared: Arc<ScoringPlan>,
     /// The scoring plan for raw table rows and the time at which it was made, or the reason why there is none.
-    table: Result<Mutex<(i64, Arc<ScoringPlan>)>, String>,
+    table_plan: Result<Mutex<(i64, Arc<ScoringPlan>)>, String>,
     uses_current_time: bool,
     scorer: ScorerSpec,
     stores: StoreRegistry,
@@ -58,35 +58,32 @@ impl LoadedModel {
     pub async fn open(registry: &ModelRegistry, record: ModelRecord, monitored: Option<bool>) -> Result<Self, ExecutionError> {
         let (stores, now_ns) = (registry.json_store().stores.clone(), sheaf_records::now_ns());
         let artifact = ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
-        let mut watched = None;
+        let mut monitoring = None;
         if monitored.unwrap_or(record.job.monitor.is_some()) {
-            let watcher = DriftMonitor::open(registry, &record, &artifact, record.job.monitor.as_deref()).await?;
-            let tally = Arc::new(Mutex::new(watcher.watch.empty_counts()));
-            watched = Some((watcher, tally));
+            let monitor = DriftMonitor::open(registry, &record, &artifact, record.job.monitor.as_deref()).await?;
+            let drift_counts = Arc::new(Mutex::new(monitor.drift_spec.empty_counts()));
+            monitoring = Some((monitor, drift_counts));
         }
-        let (watch, tally) = watched.as_ref().map(|(watcher, tally)| (Arc::clone(&watcher.watch), Arc::clone(tally))).unzip();
-        let scorer = ScorerSpec { watch, ..ScorerSpec::new(artifact.pipeline, artifact.model) };
+        let (drift_spec, drift_counts) = monitoring
+            .as_ref()
+            .map(|(monitor, drift_counts)| (Arc::clone(&monitor.drift_spec), Arc::clone(drift_counts)))
+            .unzip();
+        let scorer = ScorerSpec { drift: drift_spec, ..ScorerSpec::new(artifact.pipeline, artifact.model) };
         let columns = prepared_columns(&record, &scorer);
         let format = training_format(&record);
-        let passing =
+        let streaming_scorer =
             StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &create_session(&stores, now_ns))?
-                .with_tally(tally);
-        let prepared = ScoringPlan::new(columns, format, passing, original_columns(&record));
-        let asks_time = record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
-            let sql = sql.to_lowercase();
-            sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
-        });
-        let mut opened = Self {
-            record,
-            monitoring: watched,
-            prepared,
-            table: Err(String::new()),
-            uses_current_time: asks_time,
-            scorer,
-            stores,
-        };
-        opened.table = opened.plan(now_ns).await.map(|entrance| Mutex::new((now_ns, entrance)));
-        Ok(opened)
+                .with_drift_counts(drift_counts);
+        let prepared = ScoringPlan::new(columns, format, streaming_scorer, original_columns(&record));
+        // This keyword search may give false positives, which only cause needless replanning.
+        let uses_current_time =
+            record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
+                let sql = sql.to_lowercase();
+                sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
+            });
+        let mut model = Self { record, monitoring, prepared, table_plan: Err(String::new()), uses_current_time, scorer, stores };
+        model.table_plan = model.plan_table_rows(now_ns).await.map(|scoring_plan| Mutex::new((now_ns, scoring_plan)));
+        Ok(model)
     }
 
     /// Returns whether one model requires callers to prepare the rows while the other prepares them itself.
@@ -95,49 +92,54 @@ impl LoadedModel {
     pub fn differs_in_input_kind(&self, other: &LoadedModel) -> bool {
         let needs_external_sql = |model: &LoadedModel| {
             let job = &model.record.job;
-            model.table.is_err() && (job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some()))
+            model.table_plan.is_err() && (job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some()))
         };
-        (needs_external_sql(self) && other.table.is_ok()) || (needs_external_sql(other) && self.table.is_ok())
+        (needs_external_sql(self) && other.table_plan.is_ok()) || (needs_external_sql(other) && self.table_plan.is_ok())
     }
 
     /// Returns the reason why the model accepts only prepared rows, if that is the case.
     pub fn prepared_only_reason(&self) -> Option<&str> {
-        self.table.as_ref().err().map(String::as_str)
+        self.table_plan.as_ref().err().map(String::as_str)
     }
 
     /// Returns the plan for raw table rows, which applies the model's SQL. Falls back to the plan for prepared rows if
     /// there is none.
     pub async fn default_plan(&self) -> Result<Arc<ScoringPlan>, ExecutionError> {
-        let Ok(table) = &self.table else { return Ok(Arc::clone(&self.prepared)) };
-        let (now_ns, (planned_ns, entrance)) =
+        let Ok(table) = &self.table_plan else { return Ok(Arc::clone(&self.prepared)) };
+        let (now_ns, (planned_ns, scoring_plan)) =
             (sheaf_records::now_ns(), table.lock().unwrap_or_else(PoisonError::into_inner).clone());
         if !self.uses_current_time || (now_ns - planned_ns).abs() < REPLAN_INTERVAL_NS {
-            return Ok(entrance);
+            return Ok(scoring_plan);
         }
-        let entrance = self.plan(now_ns).await.map_err(ExecutionError::internal)?;
-        *table.lock().unwrap_or_else(PoisonError::into_inner) = (now_ns, Arc::clone(&entrance));
-        Ok(entrance)
+        let scoring_plan = self.plan_table_rows(now_ns).await.map_err(ExecutionError::internal)?;
+        *table.lock().unwrap_or_else(PoisonError::into_inner) = (now_ns, Arc::clone(&scoring_plan));
+        Ok(scoring_plan)
     }
 
-    async fn plan(&self, now_ns: i64) -> Result<Arc<ScoringPlan>, String> {
-        let read = match &self.record.tables[..] {
-            [read] => read,
+    /// Plans the scoring of raw table rows at the time `now_ns`, or returns the reason why the model cannot score them.
+    async fn plan_table_rows(&self, now_ns: i64) -> Result<Arc<ScoringPlan>, String> {
+        let table_options = match &self.record.tables[..] {
+            [table_options] => table_options,
             [] => return Err("it was imported, or trained by version 0.1".to_owned()),
-            several => return Err(format!("its query reads {} tables", several.len())),
+            tables => return Err(format!("its query reads {} tables", tables.len())),
         };
         let mut job: Job = prepare_only(&self.record.job_with_inferred_tables());
-        job.tables.retain(|table| table.sql.is_some() || table.name == read.name);
+        job.tables.retain(|table| table.sql.is_some() || table.name == table_options.name);
         set_input(&mut job, &self.record.tables, &pipeline_features(&self.scorer.pipeline), LabelUse::Ignored);
+        // Replace the training run's `$now` with the current time.
         job.params.remove("now");
         pin_now(&mut job, now_ns);
-        let fields = read.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
+        let fields =
+            table_options.columns.iter().filter_map(|column| Some(Field::new(&column.name, types::parse(&column.kind)?, true)));
         let columns = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let planned = StreamingScorer::for_table(&self.scorer, &job, &columns, &create_session(&self.stores, now_ns), now_ns)
             .await
             .map_err(ExecutionError::from);
-        let passing = planned.map_err(|fault| fault.errors.into_iter().next().map_or(fault.message, |error| error.message))?;
-        let passing = passing.with_tally(self.monitoring.as_ref().map(|(_, tally)| Arc::clone(tally)));
-        Ok(ScoringPlan::new(columns, training_format(&self.record), passing, &[]))
+        let streaming_scorer =
+            planned.map_err(|failure| failure.errors.into_iter().next().map_or(failure.message, |error| error.message))?;
+        let streaming_scorer =
+            streaming_scorer.with_drift_counts(self.monitoring.as_ref().map(|(_, drift_counts)| Arc::clone(drift_counts)));
+        Ok(ScoringPlan::new(columns, training_format(&self.record), streaming_scorer, &[]))
     }
 }
 
@@ -154,12 +156,14 @@ fn training_format(record: &ModelRecord) -> TrainingFormat {
 /// Returns the schema of prepared input rows: the feature inputs, the offset, and the monitoring slice columns.
 fn prepared_columns(record: &ModelRecord, scorer: &ScorerSpec) -> SchemaRef {
     let mut inputs = scorer.pipeline.inputs.clone();
-    let original = original_columns(record);
-    if !original.is_empty() {
-        let positions: HashMap<&String, usize> = original.iter().zip(0..).collect();
+    let library_columns = original_columns(record);
+    if !library_columns.is_empty() {
+        let positions: HashMap<&String, usize> = library_columns.iter().zip(0..).collect();
         inputs.sort_by_key(|(input, _)| positions.get(input).copied());
     } else if record.imported.is_some() {
         // Older records do not list the columns. The order of the features is right unless a pipeline reorders them.
+        //
+        // A feature's source is the longest input name that its own name starts with.
         let is_source_of = |input: &String, feature: &String| {
             scorer.pipeline.inputs.iter().filter(|(name, _)| feature.starts_with(name)).map(|(name, _)| name).max() == Some(input)
         };
@@ -172,32 +176,38 @@ fn prepared_columns(record: &ModelRecord, scorer: &ScorerSpec) -> SchemaRef {
                 .position(|feature| feature.name.starts_with(input) && is_source_of(input, &feature.name))
         });
     }
-    let of_tables = || record.tables.iter().flat_map(|table| &table.columns).map(|column| (&column.name, &column.kind));
+    let table_columns = || record.tables.iter().flat_map(|table| &table.columns).map(|column| (&column.name, &column.kind));
     // Reversed, so that the first entry for a name wins.
-    let kinds: HashMap<&String, &String> = inputs.iter().map(|(name, kind)| (name, kind)).chain(of_tables()).rev().collect();
+    let type_names: HashMap<&String, &String> =
+        inputs.iter().map(|(name, kind)| (name, kind)).chain(table_columns()).rev().collect();
     let field = |name: String| {
-        let unknown = if scorer.pipeline.offset.as_ref() == Some(&name) { DataType::Float64 } else { DataType::Utf8 };
-        let kind = kinds.get(&name).and_then(|kind| types::parse(kind)).unwrap_or(unknown);
+        let default_type = if scorer.pipeline.offset.as_ref() == Some(&name) { DataType::Float64 } else { DataType::Utf8 };
+        let kind = type_names.get(&name).and_then(|kind| types::parse(kind)).unwrap_or(default_type);
         Field::new(name, kind, true)
     };
     let features: HashSet<&String> = inputs.iter().map(|(name, _)| name).collect();
-    let others = scorer.inputs().into_iter().filter(|name| !features.contains(name));
-    Arc::new(Schema::new(inputs.iter().map(|(name, _)| name.clone()).chain(others).map(field).collect::<Vec<_>>()))
+    let other_inputs = scorer.inputs().into_iter().filter(|name| !features.contains(name));
+    Arc::new(Schema::new(inputs.iter().map(|(name, _)| name.clone()).chain(other_inputs).map(field).collect::<Vec<_>>()))
 }
 
 impl ScoringPlan {
-    fn new(columns: SchemaRef, format: TrainingFormat, passing: StreamingScorer, original: &[String]) -> Arc<Self> {
-        let [need_names, read_names] =
-            [passing.required_columns(), passing.read_columns()].map(|names| names.iter().collect::<HashSet<_>>());
-        let needs: Vec<FieldRef> = columns.fields().iter().filter(|field| need_names.contains(field.name())).cloned().collect();
-        let needed: HashMap<&String, &FieldRef> = needs.iter().map(|field| (field.name(), field)).collect();
-        let matrix_column = |name: &String| match needed.get(name) {
+    fn new(columns: SchemaRef, format: TrainingFormat, scorer: StreamingScorer, library_columns: &[String]) -> Arc<Self> {
+        let [required_names, read_names] =
+            [scorer.required_columns(), scorer.read_columns()].map(|names| names.iter().collect::<HashSet<_>>());
+        let required_columns: Vec<FieldRef> =
+            columns.fields().iter().filter(|field| required_names.contains(field.name())).cloned().collect();
+        let required_by_name: HashMap<&String, &FieldRef> = required_columns.iter().map(|field| (field.name(), field)).collect();
+        let matrix_column = |name: &String| match required_by_name.get(name) {
             Some(field) => Arc::clone(field),
             None => Arc::new(Field::new(name, DataType::Float64, true)),
         };
-        let matrix_columns = if original.is_empty() { needs.clone() } else { original.iter().map(matrix_column).collect() };
-        let read = columns.fields().iter().map(|field| read_names.contains(field.name())).collect();
-        Arc::new(Self { required_columns: needs, matrix_columns, columns: (columns, read), format, scorer: passing })
+        let matrix_columns = if library_columns.is_empty() {
+            required_columns.clone()
+        } else {
+            library_columns.iter().map(matrix_column).collect()
+        };
+        let read_mask = columns.fields().iter().map(|field| read_names.contains(field.name())).collect();
+        Arc::new(Self { required_columns, matrix_columns, columns: (columns, read_mask), format, scorer })
     }
 
     /// Returns the output schema.
@@ -209,26 +219,29 @@ impl ScoringPlan {
     /// ignored.
     ///
     /// # Errors
-    /// Returns a `Data` fault if a column is missing or a value cannot be converted to its column's type.
+    /// Returns a `Data` error if a column is missing or a value cannot be converted to its column's type.
     pub fn score(&self, input: &RequestRows) -> Result<RecordBatch, ExecutionError> {
         let (refused, rows) = (|message: String| ExecutionError::new(ExecutionErrorKind::Data, message), input.rows());
         if rows == 0 {
             return Ok(RecordBatch::new_empty(self.output_schema()));
         }
-        let (schema, read) = &self.columns;
+        let (schema, read_mask) = &self.columns;
         let mut missing: Vec<&str> =
-            self.required_columns.iter().map(|field| field.name().as_str()).filter(|name| !input.has(name)).collect();
+            self.required_columns.iter().map(|field| field.name().as_str()).filter(|name| !input.has_column(name)).collect();
+        // A JSON request may omit null fields if the model was trained on JSON.
         if !missing.is_empty() && self.format.is_json && matches!(input, RequestRows::Values(_)) {
-            let (names, trained) = (input.names(), schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>());
-            missing.retain(|name| !is_omitted_field(name, &names, &trained));
+            let (names, training_columns) =
+                (input.names(), schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>());
+            missing.retain(|name| !is_omitted_field(name, &names, &training_columns));
         }
         if !missing.is_empty() {
             let mut unused = input.names();
             unused.retain(|name| self.required_columns.iter().all(|field| field.name().as_str() != *name));
-            let near = missing.iter().find_map(|name| Some((name, closest_name(name, unused.iter().copied())?)));
-            let near = near.map_or_else(String::new, |(name, near)| format!("; did you mean `{name}` instead of `{near}`?"));
+            let suggestion = missing.iter().find_map(|name| Some((name, closest_name(name, unused.iter().copied())?)));
+            let suggestion = suggestion
+                .map_or_else(String::new, |(name, suggestion)| format!("; did you mean `{name}` instead of `{suggestion}`?"));
             return Err(refused(format!(
-                "the model reads `{}`, which the rows do not have; send null for a missing value{near}",
+                "the model reads `{}`, which the rows do not have; send null for a missing value{suggestion}",
                 missing.join("`, `")
             )));
         }
@@ -236,7 +249,7 @@ impl ScoringPlan {
             let values = if *is_read { input.column(field, &self.format)? } else { None };
             Ok(values.unwrap_or_else(|| new_null_array(field.data_type(), rows)))
         };
-        let columns = schema.fields().iter().zip(read).map(column).collect::<Result<_, ExecutionError>>()?;
+        let columns = schema.fields().iter().zip(read_mask).map(column).collect::<Result<_, ExecutionError>>()?;
         let batch =
             RecordBatch::try_new_with_options(Arc::clone(schema), columns, &RecordBatchOptions::new().with_row_count(Some(rows)));
         Ok(self.scorer.score(&batch.map_err(ExecutionError::internal)?)?)

@@ -25,11 +25,13 @@ use sheaf_records::registry::{ModelRecord, ModelRegistry, model_name};
 /// Monitors one version of a model.
 pub struct DriftMonitor {
     /// The columns and slices to count.
-    pub watch: Arc<DriftSpec>,
+    pub drift_spec: Arc<DriftSpec>,
     /// The thresholds.
-    pub monitor: MonitorSpec,
+    pub spec: MonitorSpec,
+    /// The model, as an immutable reference.
     model: String,
     task: PredictionTask,
+    /// Whether the positive class is the favorable outcome in fairness metrics.
     favors_positive: bool,
 }
 
@@ -54,23 +56,23 @@ impl DriftMonitor {
         })?;
         let profile: TrainingProfile = registry.documents().get(profile).await?;
         let monitor = monitor.cloned().unwrap_or_default().with_default_thresholds();
-        let is_read = |column: &&ColumnProfile| {
-            artifact.pipeline.inputs.iter().any(|(name, kind)| *name == column.name && is_monitored_type(kind))
+        let is_monitored_input = |column: &&ColumnProfile| {
+            artifact.pipeline.inputs.iter().any(|(name, type_name)| *name == column.name && is_monitored_type(type_name))
         };
         let reference =
             |column: &ColumnProfile| DriftReference::from_profile(column, record.job.columns.categorical.contains(&column.name));
-        let watch = DriftSpec {
-            inputs: profile.columns.iter().filter(is_read).map(reference).collect(),
+        let drift_spec = DriftSpec {
+            inputs: profile.columns.iter().filter(is_monitored_input).map(reference).collect(),
             outputs: profile.predictions.iter().map(reference).collect(),
             slices: monitor.groups(),
         };
-        check_columns_monitored("monitor.drift", &monitor.drift, &watch.inputs)?;
-        check_columns_monitored("monitor.prediction", &monitor.prediction, &watch.outputs)?;
-        let favours_positive = monitor
+        check_columns_monitored("monitor.drift", &monitor.drift, &drift_spec.inputs)?;
+        check_columns_monitored("monitor.prediction", &monitor.prediction, &drift_spec.outputs)?;
+        let favors_positive = monitor
             .favorable
             .as_ref()
             .map_or(Ok(true), |class| is_positive("monitor.favorable", class, &artifact.pipeline.schema.classes))?;
-        Ok(Self { watch: Arc::new(watch), monitor, model, task: artifact.model.task(), favors_positive: favours_positive })
+        Ok(Self { drift_spec: Arc::new(drift_spec), spec: monitor, model, task: artifact.model.task(), favors_positive })
     }
 
     /// Creates the monitor for a prediction request, or returns `None` if its rows are not monitored.
@@ -79,49 +81,49 @@ impl DriftMonitor {
         request: &PredictRequest,
         artifact: &ModelArtifact,
     ) -> Result<Option<Self>, ExecutionError> {
-        let Some(model) = &request.watched else { return Ok(None) };
+        let Some(model) = &request.monitored_model else { return Ok(None) };
         Self::open(registry, &registry.resolve(model).await?, artifact, request.job.monitor.as_deref()).await.map(Some)
     }
 
-    /// Computes the metrics of `tally` and checks them against the thresholds. `id` uniquely identifies the
+    /// Computes the metrics of `counts` and checks them against the thresholds. `id` uniquely identifies the
     /// observation, and `source` names what scored the rows.
-    pub fn observe(&self, tally: &DriftCounts, id: &str, source: &str, now_ns: i64) -> MonitoringObservation {
+    pub fn observe(&self, counts: &DriftCounts, id: &str, source: &str, now_ns: i64) -> MonitoringObservation {
         let (model, at) = (self.model.clone(), sheaf_records::format_rfc3339(now_ns));
         let mut observation = MonitoringObservation {
             id: id.to_owned(),
             model,
             at,
             source: source.to_owned(),
-            rows: tally.rows,
+            rows: counts.rows,
             ..MonitoringObservation::default()
         };
-        let pairs: Vec<DriftComparison<'_>> = self
-            .watch
+        let comparisons: Vec<DriftComparison<'_>> = self
+            .drift_spec
             .columns()
-            .zip(&tally.columns)
-            .map(|(then, now)| DriftComparison { reference: then, current: now, rows: tally.rows })
+            .zip(&counts.columns)
+            .map(|(reference, current)| DriftComparison { reference, current, rows: counts.rows })
             .collect();
-        for pair in &pairs {
-            let figures = DRIFT_METRICS
-                .iter()
-                .filter_map(|figure| Some((figure.name.to_owned(), (figure.compute)(pair).filter(|value| value.is_finite())?)));
-            observation.figures.insert(pair.reference.name.clone(), figures.collect());
+        for comparison in &comparisons {
+            let metrics = DRIFT_METRICS.iter().filter_map(|metric| {
+                Some((metric.name.to_owned(), (metric.compute)(comparison).filter(|value| value.is_finite())?))
+            });
+            observation.figures.insert(comparison.reference.name.clone(), metrics.collect());
         }
-        let (inputs, outputs) = pairs.split_at(self.watch.inputs.len());
-        self.monitor.drift.iter().for_each(|bound| check_threshold(bound, inputs, &mut observation));
-        self.monitor.prediction.iter().for_each(|bound| check_threshold(bound, outputs, &mut observation));
+        let (inputs, outputs) = comparisons.split_at(self.drift_spec.inputs.len());
+        self.spec.drift.iter().for_each(|threshold| check_threshold(threshold, inputs, &mut observation));
+        self.spec.prediction.iter().for_each(|threshold| check_threshold(threshold, outputs, &mut observation));
         // Apply the Bonferroni correction, so that the overall false alarm rate stays within `rate`. A rate of 1
         // disables the significance test.
-        let (tests, rate) =
-            (observation.limits.iter().filter(|limit| limit.p_value.is_some()).count(), self.monitor.alarm_rate());
+        let (test_count, rate) =
+            (observation.limits.iter().filter(|limit| limit.p_value.is_some()).count(), self.spec.alarm_rate());
         for limit in observation.limits.iter_mut().filter(|limit| !limit.passed && rate < 1.0) {
-            limit.passed = limit.p_value.is_some_and(|p| p * tests as f64 > rate);
-            observation
-                .notes
-                .extend(limit.passed.then(|| format!("{limit}; this is not statistically significant with {} rows", tally.rows)));
+            limit.passed = limit.p_value.is_some_and(|p| p * test_count as f64 > rate);
+            observation.notes.extend(
+                limit.passed.then(|| format!("{limit}; this is not statistically significant with {} rows", counts.rows)),
+            );
         }
-        for column in &self.watch.slices {
-            match tally.slices.get(column) {
+        for column in &self.drift_spec.slices {
+            match counts.slices.get(column) {
                 None => observation.notes.push(format!("no slices by `{column}`: the rows have no values for it")),
                 Some(slices) if slices.len() > MAX_DRIFT_SLICES => {
                     observation.notes.push(format!("no slices by `{column}`: it has more than {MAX_DRIFT_SLICES} values"))
@@ -129,13 +131,13 @@ impl DriftMonitor {
                 Some(slices) => self.observe_slices(column, slices, &mut observation),
             }
         }
-        if tally.rows < self.monitor.effective_min_rows() {
+        if counts.rows < self.spec.effective_min_rows() {
             (observation.limits, observation.notes) = (
                 Vec::new(),
                 vec![format!(
                     "thresholds are not checked for only {} rows: `min_rows` is {}",
-                    tally.rows,
-                    self.monitor.effective_min_rows()
+                    counts.rows,
+                    self.spec.effective_min_rows()
                 )],
             );
         }
@@ -151,35 +153,35 @@ impl DriftMonitor {
     ) {
         let mut groups = Vec::new();
         for (value, slice) in slices {
-            let (rows, figures) = (slice.rows as f64, observation.figures.entry(format!("{column}={value}")).or_default());
-            figures.insert("share".into(), rows / observation.rows as f64);
-            figures.extend(
+            let (rows, metrics) = (slice.rows as f64, observation.figures.entry(format!("{column}={value}")).or_default());
+            metrics.insert("share".into(), rows / observation.rows as f64);
+            metrics.extend(
                 (!matches!(self.task, PredictionTask::Multiclass | PredictionTask::Cluster))
                     .then(|| ("mean_score".into(), slice.sum / rows)),
             );
+            // Only groups with at least `min_rows` rows are compared for fairness.
             if self.task == PredictionTask::Binary {
                 let (name, rate) = ("selection_rate".to_owned(), slice.selected as f64 / rows);
-                figures.insert(name.clone(), rate);
-                groups
-                    .extend((slice.rows >= self.monitor.effective_min_rows()).then(|| GroupMetrics::from([(name, Some(rate))])));
+                metrics.insert(name.clone(), rate);
+                groups.extend((slice.rows >= self.spec.effective_min_rows()).then(|| GroupMetrics::from([(name, Some(rate))])));
             }
         }
         let disparities =
             FairnessGroups { metrics: groups.iter().collect(), favors_positive: self.favors_positive }.disparities();
-        for bound in self
-            .monitor
+        for threshold in self
+            .spec
             .fairness
             .iter()
-            .filter(|bound| bound.covers(column) && LABEL_FREE_FAIRNESS_METRICS.contains(&bound.metric.as_str()))
+            .filter(|threshold| threshold.covers(column) && LABEL_FREE_FAIRNESS_METRICS.contains(&threshold.metric.as_str()))
         {
-            let name = format!("{}[{column}]", bound.metric);
-            match disparities.get(&bound.metric).copied().flatten() {
+            let name = format!("{}[{column}]", threshold.metric);
+            match disparities.get(&threshold.metric).copied().flatten() {
                 None => observation.notes.push(format!(
                     "{name} is not checked: fewer than two groups have `min_rows` rows, or no row has the favorable outcome"
                 )),
                 Some(value) => {
-                    observation.figures.entry(column.clone()).or_default().insert(bound.metric.clone(), value);
-                    observation.limits.push(verdict(name, bound, Some(value)));
+                    observation.figures.entry(column.clone()).or_default().insert(threshold.metric.clone(), value);
+                    observation.limits.push(evaluate_threshold(name, threshold, Some(value)));
                 }
             }
         }
@@ -187,8 +189,8 @@ impl DriftMonitor {
 }
 
 /// Returns whether columns of this type are checked for drift. Dates and timestamps are not, since they always advance.
-pub fn is_monitored_type(kind: &str) -> bool {
-    !["date", "timestamp", "list", "vector"].iter().any(|other| kind.starts_with(other))
+pub fn is_monitored_type(type_name: &str) -> bool {
+    !["date", "timestamp", "list", "vector"].iter().any(|prefix| type_name.starts_with(prefix))
 }
 
 /// Appends an observation to its model's history, and returns it as stored.
@@ -208,25 +210,25 @@ pub async fn report_observation(
 ) -> Result<Option<String>, ExecutionError> {
     let Some(observation) = observation else { return Ok(None) };
     let observation = store_observation(registry, observation).await?;
-    let complaint = observation.describe_violations();
+    let violations = observation.describe_violations();
     result.monitor = Some(observation);
-    Ok(complaint.inspect(|_| result.state = Some(ResultState::Failed)))
+    Ok(violations.inspect(|_| result.state = Some(ResultState::Failed)))
 }
 
 /// Returns whether `class`, given by name or as `true` or `false`, is the positive class of a binary model. Errors are
-/// reported at `place`.
-pub fn is_positive(place: &str, class: &str, classes: &[String]) -> Result<bool, JobError> {
-    let named = classes.iter().position(|known| known == class).map(|at| at == 1);
-    named.or(class.parse().ok()).ok_or_else(|| {
-        JobError::at(place, format!("unknown class `{class}`")).hint(format!("the classes are `{}`", classes.join("` and `")))
+/// reported at the job file key `path`.
+pub fn is_positive(path: &str, class: &str, classes: &[String]) -> Result<bool, JobError> {
+    let is_positive_by_name = classes.iter().position(|known| known == class).map(|index| index == 1);
+    is_positive_by_name.or(class.parse().ok()).ok_or_else(|| {
+        JobError::at(path, format!("unknown class `{class}`")).hint(format!("the classes are `{}`", classes.join("` and `")))
     })
 }
 
-fn check_columns_monitored(place: &str, bounds: &[MonitorThreshold], columns: &[DriftReference]) -> Result<(), JobError> {
+fn check_columns_monitored(path: &str, thresholds: &[MonitorThreshold], columns: &[DriftReference]) -> Result<(), JobError> {
     let names = || columns.iter().map(|column| column.name.as_str());
-    let unknown = bounds.iter().flat_map(|bound| &bound.columns).find(|name| names().all(|known| known != *name));
+    let unknown = thresholds.iter().flat_map(|threshold| &threshold.columns).find(|name| names().all(|known| known != *name));
     unknown.map_or(Ok(()), |name| {
-        Err(JobError::at(place, format!("column `{name}` is not monitored")).hint(suggest_name(
+        Err(JobError::at(path, format!("column `{name}` is not monitored")).hint(suggest_name(
             name,
             names(),
             "monitored columns:",
@@ -234,40 +236,45 @@ fn check_columns_monitored(place: &str, bounds: &[MonitorThreshold], columns: &[
     })
 }
 
-fn verdict(name: String, bound: &MonitorThreshold, value: Option<f64>) -> ThresholdCheck {
+fn evaluate_threshold(name: String, threshold: &MonitorThreshold, value: Option<f64>) -> ThresholdCheck {
     ThresholdCheck {
         name,
         value,
-        min: bound.min,
-        max: bound.max,
+        min: threshold.min,
+        max: threshold.max,
         p_value: None,
-        passed: value.is_some_and(|value| bound.allows(value)),
+        passed: value.is_some_and(|value| threshold.allows(value)),
     }
 }
 
 /// Checks one threshold for every column to which its metric applies. A column that has lost all its values counts as a
 /// violation.
-fn check_threshold(bound: &MonitorThreshold, pairs: &[DriftComparison<'_>], observation: &mut MonitoringObservation) {
-    let Some(figure) = find_drift_metric(&bound.metric) else {
-        return observation.notes.push(format!("unknown drift metric `{}`", bound.metric));
+fn check_threshold(threshold: &MonitorThreshold, comparisons: &[DriftComparison<'_>], observation: &mut MonitoringObservation) {
+    let Some(metric) = find_drift_metric(&threshold.metric) else {
+        return observation.notes.push(format!("unknown drift metric `{}`", threshold.metric));
     };
-    let before = observation.limits.len();
-    for pair in pairs.iter().filter(|pair| bound.covers(&pair.reference.name)) {
+    let initial_check_count = observation.limits.len();
+    for comparison in comparisons.iter().filter(|comparison| threshold.covers(&comparison.reference.name)) {
         let (name, value) = (
-            format!("{}.{}", pair.reference.name, figure.name),
-            (figure.compute)(pair).map(|value| value.clamp(f64::MIN, f64::MAX)),
+            format!("{}.{}", comparison.reference.name, metric.name),
+            (metric.compute)(comparison).map(|value| value.clamp(f64::MIN, f64::MAX)),
         );
-        let training = &pair.reference.spread.cells;
-        if value.is_some() || (figure.compute)(&DriftComparison { current: training, rows: training.total(), ..*pair }).is_some()
+        let training_counts = &comparison.reference.distribution.cells;
+        // The metric applies to the column if it has a value now, or has one when the training data is compared with
+        // itself.
+        if value.is_some()
+            || (metric.compute)(&DriftComparison { current: training_counts, rows: training_counts.total(), ..*comparison })
+                .is_some()
         {
-            observation
-                .limits
-                .push(ThresholdCheck { p_value: figure.p_value.map(|chance| chance(pair)), ..verdict(name, bound, value) });
-        } else if !bound.columns.is_empty() {
+            observation.limits.push(ThresholdCheck {
+                p_value: metric.p_value.map(|chance| chance(comparison)),
+                ..evaluate_threshold(name, threshold, value)
+            });
+        } else if !threshold.columns.is_empty() {
             observation.notes.push(format!("{name} is not checked: the metric does not apply to this column"));
         }
     }
-    if observation.limits.len() == before && bound.columns.is_empty() {
-        observation.notes.push(format!("`{}` is not checked: it applies to no column", figure.name));
+    if observation.limits.len() == initial_check_count && threshold.columns.is_empty() {
+        observation.notes.push(format!("`{}` is not checked: it applies to no column", metric.name));
     }
 }

@@ -39,7 +39,7 @@ pub struct AdmissionControl {
 impl AdmissionControl {
     pub fn new(options: &ServeOptions) -> Result<Self, ExecutionError> {
         Ok(Self {
-            tokens: options.tokens.as_deref().map(read_token_file).transpose()?.map(RwLock::new),
+            tokens: options.token_file.as_deref().map(read_token_file).transpose()?.map(RwLock::new),
             rate: options.max_rate.map(f64::from).map(|rate| (rate, Mutex::new((rate, Instant::now())))),
             max_body_bytes: options.max_body_bytes,
             body_permits: Arc::new(Semaphore::new(options.threads * BUFFERED_BODIES_PER_THREAD)),
@@ -49,12 +49,13 @@ impl AdmissionControl {
 
     /// Reloads the token file periodically. If it becomes invalid, the previous tokens remain in effect.
     pub async fn reload_tokens(&self, options: &ServeOptions) -> Infallible {
-        let (Some(current), Some(file)) = (&self.tokens, &options.tokens) else { return std::future::pending().await };
+        let (Some(current), Some(file)) = (&self.tokens, &options.token_file) else { return std::future::pending().await };
         let mut has_warned = false;
         loop {
             tokio::time::sleep(options.reload_interval).await;
-            let read = read_token_file(file).map(|tokens| *current.write().unwrap_or_else(PoisonError::into_inner) = tokens);
-            if let (false, Err(error)) = (std::mem::replace(&mut has_warned, read.is_err()), read) {
+            let result = read_token_file(file).map(|tokens| *current.write().unwrap_or_else(PoisonError::into_inner) = tokens);
+            // Warn only on the first of consecutive failures.
+            if let (false, Err(error)) = (std::mem::replace(&mut has_warned, result.is_err()), result) {
                 tracing::warn!(%error, "failed to reload the token file; keeping the previous tokens");
             }
         }
@@ -83,20 +84,21 @@ impl AdmissionControl {
     pub fn check_rate_limit(&self) -> Result<(), HttpError> {
         let Some((rate, bucket)) = &self.rate else { return Ok(()) };
         let (mut bucket, now) = (bucket.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        let left = (bucket.0 + (now - bucket.1).as_secs_f64() * rate).min(*rate) - 1.0;
-        if left < 0.0 {
+        // Refill the bucket for the elapsed time, and take one token for this request.
+        let remaining_tokens = (bucket.0 + (now - bucket.1).as_secs_f64() * rate).min(*rate) - 1.0;
+        if remaining_tokens < 0.0 {
             return Err(HttpError(
                 StatusCode::TOO_MANY_REQUESTS,
                 format!("rate limit of {rate} requests per second exceeded (--max-rate); send more rows per request"),
             ));
         }
-        *bucket = (left, now);
+        *bucket = (remaining_tokens, now);
         Ok(())
     }
 
     /// Reads a complete body. For a large one, first acquires a buffer permit and returns it as well.
     pub async fn read_body(&self, body: Body) -> Result<(Bytes, Option<OwnedSemaphorePermit>), HttpError> {
-        let fits = |bytes: usize| match bytes <= self.max_body_bytes {
+        let check_size = |bytes: usize| match bytes <= self.max_body_bytes {
             true => Ok(()),
             false => Err(HttpError(
                 StatusCode::PAYLOAD_TOO_LARGE,
@@ -104,27 +106,28 @@ impl AdmissionControl {
             )),
         };
         let size = body.size_hint().exact().map(|bytes| bytes as usize);
-        fits(size.unwrap_or(0))?;
+        check_size(size.unwrap_or(0))?;
         let permit = match size {
             Some(..=SMALL_BODY_BYTES) => None,
             _ => Some(Arc::clone(&self.body_permits).acquire_owned().await.map_err(ExecutionError::internal)?),
         };
-        let reading = async {
+        let read_all = async {
             let (mut chunks, mut buffer) = (body.into_data_stream(), Vec::with_capacity(size.unwrap_or(0)));
-            while let Some(piece) = chunks.next().await {
-                buffer.extend_from_slice(&piece.map_err(|e| bad_request(format!("failed to read the body: {e}")))?);
-                fits(buffer.len())?;
+            while let Some(chunk) = chunks.next().await {
+                buffer.extend_from_slice(&chunk.map_err(|e| bad_request(format!("failed to read the body: {e}")))?);
+                check_size(buffer.len())?;
             }
             Ok((buffer.into(), permit))
         };
         let timed_out =
             |_| HttpError(StatusCode::REQUEST_TIMEOUT, format!("the body was not received within {} s", BODY_TIMEOUT.as_secs()));
-        tokio::time::timeout(BODY_TIMEOUT, reading).await.map_err(timed_out)?
+        tokio::time::timeout(BODY_TIMEOUT, read_all).await.map_err(timed_out)?
     }
 }
 
 fn read_token_file(file: &Path) -> Result<Vec<ClusterSecret>, ExecutionError> {
-    let invalid = |why: String| ExecutionError::new(ExecutionErrorKind::Job, format!("the token file {}: {why}", file.display()));
+    let invalid =
+        |reason: String| ExecutionError::new(ExecutionErrorKind::Job, format!("the token file {}: {reason}", file.display()));
     let text = std::fs::read_to_string(file).map_err(|e| invalid(e.to_string()))?;
     let lines: Vec<&str> = text
         .trim_start_matches('\u{feff}')

@@ -31,23 +31,25 @@ pub enum BodyFormat {
 impl BodyFormat {
     /// Returns the formats of the request and of its response, from the `Content-Type` and `Accept` headers.
     pub fn negotiate(headers: &HeaderMap) -> Result<(Self, Self), HttpError> {
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase();
-        let unknown = |what: String| {
-            Err(HttpError(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("{what}; send {JSON}, text/csv or {ARROW}")))
+        let header_value =
+            |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_ascii_lowercase();
+        let unsupported = |problem: String| {
+            Err(HttpError(StatusCode::UNSUPPORTED_MEDIA_TYPE, format!("{problem}; send {JSON}, text/csv or {ARROW}")))
         };
-        if !matches!(text(header::CONTENT_ENCODING).as_str(), "" | "identity") {
-            return unknown("compressed bodies are not supported".into());
+        if !matches!(header_value(header::CONTENT_ENCODING).as_str(), "" | "identity") {
+            return unsupported("compressed bodies are not supported".into());
         }
-        let request_format = match text(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
+        let request_format = match header_value(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
             // The body of a request with binary tensors begins with JSON, whatever its content type.
             _ if headers.contains_key(HEADER_LENGTH) => BodyFormat::Json,
             // The last type is the default of `curl -d`, whatever the content.
             "" | JSON | "application/x-www-form-urlencoded" => BodyFormat::Json,
             "text/csv" => BodyFormat::Csv,
             ARROW => BodyFormat::Arrow,
-            other => return unknown(format!("content type `{other}` is not supported")),
+            other => return unsupported(format!("content type `{other}` is not supported")),
         };
-        let accepts = text(header::ACCEPT);
+        let accepts = header_value(header::ACCEPT);
+        // Respond in Arrow if the client accepts it, or if it sent Arrow and does not ask for JSON.
         Ok((
             request_format,
             if accepts.contains(ARROW) || (request_format == BodyFormat::Arrow && !accepts.contains(JSON)) {
@@ -78,31 +80,42 @@ pub fn parse(bytes: &[u8]) -> Result<Value, HttpError> {
 
 /// Rewrites `NaN` and `Infinity` outside strings as standard JSON.
 fn to_strict_json(mut bytes: &[u8]) -> Vec<u8> {
-    const WORDS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"Infinity", b"\"inf\""), (b"-Infinity", b"\"-inf\"")];
-    let (mut out, mut in_string) = (Vec::with_capacity(bytes.len()), false);
+    const REPLACEMENTS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"Infinity", b"\"inf\""), (b"-Infinity", b"\"-inf\"")];
+    let (mut output, mut in_string) = (Vec::with_capacity(bytes.len()), false);
     while let Some(first) = bytes.first() {
+        // Copy a backslash together with the next byte, so that an escaped quote does not end the string.
         let unchanged = &bytes[..if *first == b'\\' { bytes.len().min(2) } else { 1 }];
         let (from, to) =
-            WORDS.into_iter().find(|(word, _)| !in_string && bytes.starts_with(word)).unwrap_or((unchanged, unchanged));
+            REPLACEMENTS.into_iter().find(|(word, _)| !in_string && bytes.starts_with(word)).unwrap_or((unchanged, unchanged));
         in_string ^= *first == b'"';
-        out.extend_from_slice(to);
+        output.extend_from_slice(to);
         bytes = &bytes[from.len()..];
     }
-    out
+    output
 }
 
 /// Builds request rows from named columns, which must all have the same length.
 pub fn from_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> Result<RequestRows, HttpError> {
-    let mut all = BTreeMap::<String, Vec<Value>>::new();
+    let mut columns_by_name = BTreeMap::<String, Vec<Value>>::new();
     for (name, values) in columns {
-        if let Some((other, known)) = all.first_key_value().filter(|(_, known)| known.len() != values.len()) {
-            return Err(bad_request(format!("column `{name}` has {} values, `{other}` has {}", values.len(), known.len())));
+        if let Some((other, other_values)) =
+            columns_by_name.first_key_value().filter(|(_, other_values)| other_values.len() != values.len())
+        {
+            return Err(bad_request(format!(
+                "column `{name}` has {} values, `{other}` has {}",
+                values.len(),
+                other_values.len()
+            )));
         }
-        if all.insert(name.clone(), values).is_some() {
+        if columns_by_name.insert(name.clone(), values).is_some() {
             return Err(bad_request(format!("duplicate column `{name}`")));
         }
     }
-    if all.is_empty() { Err(bad_request("the rows have no columns")) } else { Ok(RequestRows::Values(all)) }
+    if columns_by_name.is_empty() {
+        Err(bad_request("the rows have no columns"))
+    } else {
+        Ok(RequestRows::Values(columns_by_name))
+    }
 }
 
 /// Builds request rows from lists that each have one value per name.
@@ -124,7 +137,10 @@ pub fn from_rows(
 /// Parses UTF-8 CSV (RFC 4180). The delimiter is detected from the header line, and an empty field is a missing value.
 pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
     let header = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let delimiter = b"|\t;,".iter().copied().max_by_key(|sign| header.split(|byte| byte == sign).count()).unwrap_or(b',');
+    // Choose the candidate that is most frequent in the header. A tie goes to the last one, so the comma is the
+    // default.
+    let delimiter =
+        b"|\t;,".iter().copied().max_by_key(|candidate| header.split(|byte| byte == candidate).count()).unwrap_or(b',');
     let (mut reader, invalid) =
         (csv::ReaderBuilder::new().delimiter(delimiter).from_reader(bytes), |e: csv::Error| bad_request(e.to_string()));
     if let Some(name) = reader.headers().map_err(invalid)?.iter().find(|name| name.starts_with(' ')) {

@@ -27,9 +27,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until `shutdown_signal` completes, and then waits for the requests in flight.
 pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router, shutdown_signal: impl Future<Output = ()>) {
-    let (slots, open) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), GracefulShutdown::new());
+    let (permits, graceful_shutdown) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), GracefulShutdown::new());
     let accepting = async {
-        while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+        while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
             let Ok((stream, from)) =
                 listener.accept().await.inspect_err(|error| warn!(%error, "a connection could not be accepted"))
             else {
@@ -40,13 +40,13 @@ pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router
                 stream,
                 tls.as_ref().map(|tls| TlsAcceptor::from(tls.config())),
                 router.clone(),
-                open.watcher(),
+                graceful_shutdown.watcher(),
             );
             tokio::spawn(async move {
                 if let Err(error) = connection.await {
                     debug!(%from, %error, "connection closed with an error");
                 }
-                drop(slot);
+                drop(permit);
             });
         }
     };
@@ -55,25 +55,30 @@ pub async fn serve(listener: TcpListener, tls: Option<ServerTls>, router: Router
         () = shutdown_signal => {}
     }
     drop(listener);
-    if timeout(SHUTDOWN_GRACE_PERIOD, open.shutdown()).await.is_err() {
+    if timeout(SHUTDOWN_GRACE_PERIOD, graceful_shutdown.shutdown()).await.is_err() {
         warn!("shutdown grace period expired; aborting unfinished requests");
     }
 }
 
-async fn handle_connection(stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, open: Watcher) -> anyhow::Result<()> {
+async fn handle_connection(
+    stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    router: Router,
+    shutdown_watcher: Watcher,
+) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     match tls {
-        Some(tls) => serve_http(timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await??, router, open).await,
-        None => serve_http(stream, router, open).await,
+        Some(tls) => serve_http(timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)).await??, router, shutdown_watcher).await,
+        None => serve_http(stream, router, shutdown_watcher).await,
     }
 }
 
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     router: Router,
-    open: Watcher,
+    shutdown_watcher: Watcher,
 ) -> anyhow::Result<()> {
     let mut http = hyper::server::conn::http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
-    Ok(open.watch(http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))).await?)
+    Ok(shutdown_watcher.watch(http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))).await?)
 }

@@ -15,10 +15,10 @@ pub fn bad_request(message: impl Into<String>) -> HttpError {
 }
 
 impl From<ExecutionError> for HttpError {
-    fn from(fault: ExecutionError) -> Self {
+    fn from(error: ExecutionError) -> Self {
         Self(
-            if fault.kind == ExecutionErrorKind::Internal { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::BAD_REQUEST },
-            fault.message,
+            if error.kind == ExecutionErrorKind::Internal { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::BAD_REQUEST },
+            error.message,
         )
     }
 }

@@ -24,22 +24,23 @@ use crate::json_response;
 /// Returns the model metadata response, which lists the inputs and outputs.
 pub fn metadata(model: &LoadedModel, plan: &Arc<ScoringPlan>) -> Value {
     let describe = |field: &FieldRef| {
+        // Every dimension is dynamic. A list column has a second one.
         let shape = vec![-1; 1 + usize::from(field.data_type().is_nested())];
         json!({"name": field.name(), "datatype": datatype(field.data_type()), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
     };
-    let (record, rows) = (&model.record, if Arc::ptr_eq(plan, &model.prepared) { "prepared" } else { "table" });
+    let (record, row_kind) = (&model.record, if Arc::ptr_eq(plan, &model.prepared) { "prepared" } else { "table" });
     json!({
         "name": record.name.as_ref().unwrap_or(&record.job_id),
         "versions": Vec::from_iter(record.version.map(|version| version.to_string())),
         "platform": "sheaf",
         "inputs": plan.required_columns.iter().map(describe).collect::<Value>(),
         "outputs": plan.output_schema().fields().iter().map(describe).collect::<Value>(),
-        "parameters": {"sha256": record.sha256, "rows": rows, "only_prepared": model.prepared_only_reason().unwrap_or_default()},
+        "parameters": {"sha256": record.sha256, "rows": row_kind, "only_prepared": model.prepared_only_reason().unwrap_or_default()},
     })
 }
 
-fn datatype(kind: &DataType) -> String {
-    match kind {
+fn datatype(data_type: &DataType) -> String {
+    match data_type {
         DataType::Boolean => "BOOL".into(),
         DataType::Float32 => "FP32".into(),
         DataType::Float64 => "FP64".into(),
@@ -69,11 +70,11 @@ impl Tensor {
         let name = input["name"].as_str().ok_or_else(|| bad_request("an input has no `name`"))?.to_owned();
         let mut data = Vec::new();
         if let Some(size) = input["parameters"]["binary_data_size"].as_u64() {
-            let own = usize::try_from(size).ok().and_then(|size| raw.split_off(..size));
-            let own = own.ok_or_else(|| {
+            let tensor_bytes = usize::try_from(size).ok().and_then(|size| raw.split_off(..size));
+            let tensor_bytes = tensor_bytes.ok_or_else(|| {
                 bad_request(format!("input `{name}` has the `binary_data_size` {size}, but the body ends before that"))
             })?;
-            data = binary::decode(&name, input["datatype"].as_str().unwrap_or_default(), own)?;
+            data = binary::decode(&name, input["datatype"].as_str().unwrap_or_default(), tensor_bytes)?;
         } else {
             flatten(input.get_mut("data").ok_or_else(|| bad_request(format!("input `{name}` has no `data`")))?.take(), &mut data);
         }
@@ -100,6 +101,7 @@ pub fn parse_rows(request: &mut Value, mut raw: &[u8], columns: &[FieldRef]) -> 
         return Err(bad_request(format!("{} bytes of the body belong to no input; check each `binary_data_size`", raw.len())));
     }
     let field = |name: &String| columns.iter().find(|field| field.name() == name);
+    // A single tensor that is not named after a column is the feature matrix.
     if let [matrix] = &tensors[..]
         && field(&matrix.name).is_none()
     {
@@ -116,24 +118,25 @@ pub fn parse_rows(request: &mut Value, mut raw: &[u8], columns: &[FieldRef]) -> 
 
 /// Builds the response with the requested outputs, or with all outputs if the request names none.
 pub fn build_response(record: &ModelRecord, request: &Value, scored: &RecordBatch) -> Result<Response, HttpError> {
-    let all: Vec<&str> = scored.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
-    let named: Vec<&str> =
+    let output_names: Vec<&str> = scored.schema_ref().fields().iter().map(|field| field.name().as_str()).collect();
+    let requested_names: Vec<&str> =
         request["outputs"].as_array().into_iter().flatten().map(|output| output["name"].as_str().unwrap_or_default()).collect();
-    if let Some(name) = named.iter().find(|name| !all.contains(name)) {
-        return Err(bad_request(format!("unknown output `{name}`; the model has {}", all.join(", "))));
+    if let Some(name) = requested_names.iter().find(|name| !output_names.contains(name)) {
+        return Err(bad_request(format!("unknown output `{name}`; the model has {}", output_names.join(", "))));
     }
-    let mut wanted: Vec<(&str, &ArrayRef)> = all.iter().copied().zip(scored.columns()).collect();
-    wanted.retain(|(name, _)| named.is_empty() || named.contains(name));
-    wanted.sort_by_key(|(name, _)| named.iter().position(|other| other == name));
+    let mut selected_columns: Vec<(&str, &ArrayRef)> = output_names.iter().copied().zip(scored.columns()).collect();
+    selected_columns.retain(|(name, _)| requested_names.is_empty() || requested_names.contains(name));
+    selected_columns.sort_by_key(|(name, _)| requested_names.iter().position(|other| other == name));
     let (mut outputs, mut raw) = (Vec::new(), None::<Vec<u8>>);
-    for (name, column) in wanted {
+    for (name, column) in selected_columns {
         let column = as_tensor(column)?;
         let mut output = json!({"name": name, "datatype": datatype(column.data_type()), "shape": [scored.num_rows()]});
-        let own = named
+        // An output's `binary_data` parameter overrides the request's `binary_data_output`.
+        let binary_override = requested_names
             .iter()
             .position(|other| *other == name)
-            .and_then(|at| request["outputs"][at]["parameters"]["binary_data"].as_bool());
-        if own.unwrap_or(request["parameters"]["binary_data_output"] == true) {
+            .and_then(|index| request["outputs"][index]["parameters"]["binary_data"].as_bool());
+        if binary_override.unwrap_or(request["parameters"]["binary_data_output"] == true) {
             let raw = raw.get_or_insert_default();
             let start = raw.len();
             binary::encode(&column, raw)?;

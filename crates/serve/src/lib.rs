@@ -41,7 +41,7 @@ pub struct ServeOptions {
     /// Paths of the TLS certificate and private key.
     pub tls: Option<(PathBuf, PathBuf)>,
     /// Path of a file with the accepted bearer tokens, one per line.
-    pub tokens: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
     /// Maximum size of a request body, in bytes.
     pub max_body_bytes: usize,
     /// Maximum number of scoring requests per second.
@@ -79,7 +79,7 @@ pub struct ModelServer {
 impl ModelServer {
     /// Loads the models, and then binds the port.
     pub async fn start(registry: ModelRegistry, options: ServeOptions) -> anyhow::Result<Self> {
-        if !options.listen.ip().is_loopback() && (options.tls.is_none() || options.tokens.is_none()) {
+        if !options.listen.ip().is_loopback() && (options.tls.is_none() || options.token_file.is_none()) {
             let message = format!(
                 "refusing to listen on {} without TLS and tokens: pass --tls-cert, --tls-key and --token-file",
                 options.listen
@@ -87,13 +87,13 @@ impl ModelServer {
             return Err(ExecutionError::new(ExecutionErrorKind::Job, message).into());
         }
         let tls = options.tls.clone().map(|(certificate, key)| ServerTls::https(certificate, key)).transpose()?;
-        let (gate, mut models) = (AdmissionControl::new(&options)?, Vec::new());
+        let (admission, mut models) = (AdmissionControl::new(&options)?, Vec::new());
         for reference in &options.models {
             models.push(ServedModel::open(&registry, reference, options.monitor).await?);
         }
         let listener = TcpListener::bind(options.listen).await.with_context(|| format!("listen on {}", options.listen))?;
-        let site = Arc::new(ServerState { options, registry, models, admission: gate, metrics: ServeMetrics::new() });
-        Ok(Self { address: listener.local_addr()?, listener, tls, state: site })
+        let state = Arc::new(ServerState { options, registry, models, admission, metrics: ServeMetrics::new() });
+        Ok(Self { address: listener.local_addr()?, listener, tls, state })
     }
 
     /// Returns a one-line description of each served model.
@@ -104,9 +104,9 @@ impl ModelServer {
     /// Serves until `shutdown` completes, then finishes the requests in flight and stores the final drift observations.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
         let (drained, mut tasks) = (CancellationToken::new(), JoinSet::new());
-        for at in 0..self.state.models.len() {
-            let (site, drained) = (Arc::clone(&self.state), drained.clone());
-            tasks.spawn(async move { site.models[at].run_background_tasks(&site, &drained).await });
+        for index in 0..self.state.models.len() {
+            let (state, drained) = (Arc::clone(&self.state), drained.clone());
+            tasks.spawn(async move { state.models[index].run_background_tasks(&state, &drained).await });
         }
         let serving = connections::serve(self.listener, self.tls, routes::router(Arc::clone(&self.state)), shutdown);
         tokio::select! {

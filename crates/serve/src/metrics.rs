@@ -9,24 +9,24 @@ pub struct ServeMetrics {
     pub rows: DynamicLabelFamily<CounterMetric, 1>,
     pub seconds: DynamicLabelFamily<DurationHistogram, 1>,
     pub version: DynamicLabelFamily<GaugeMetric, 1>,
-    pub figures: ModelMonitorGauges,
-    pub exposition: MetricsRegistry,
+    pub monitoring: ModelMonitorGauges,
+    pub registry: MetricsRegistry,
 }
 
 impl ServeMetrics {
     pub fn new() -> Self {
-        let mut e = MetricsRegistry::new("serve");
+        let mut registry = MetricsRegistry::new("serve");
         Self {
-            requests: e.dynamic_family("serve_requests", "Scoring requests, by response status code", ["model", "code"]),
-            rows: e.dynamic_family("serve_rows", "Rows scored", ["model"]),
-            seconds: e.dynamic_family(
+            requests: registry.dynamic_family("serve_requests", "Scoring requests, by response status code", ["model", "code"]),
+            rows: registry.dynamic_family("serve_rows", "Rows scored", ["model"]),
+            seconds: registry.dynamic_family(
                 "serve_request_seconds",
                 "Time from receiving a request's headers to its response",
                 ["model"],
             ),
-            version: e.dynamic_family("serve_model_version", "The model version currently served", ["model"]),
-            figures: ModelMonitorGauges::new(&mut e),
-            exposition: e,
+            version: registry.dynamic_family("serve_model_version", "The model version currently served", ["model"]),
+            monitoring: ModelMonitorGauges::new(&mut registry),
+            registry,
         }
     }
 }

@@ -15,7 +15,7 @@ const KEYS: [&str; 4] = ["dataframe_split", "dataframe_records", "instances", "i
 
 /// Extracts the rows from a request. Unnamed values are matched to `expected`, in order.
 pub fn parse_rows(mut request: Value, expected: &[FieldRef]) -> Result<RequestRows, HttpError> {
-    let unnamed = || expected.iter().map(|field| field.name().clone()).collect();
+    let default_names = || expected.iter().map(|field| field.name().clone()).collect();
     if request["params"].as_object().is_some_and(|params| !params.is_empty()) {
         return Err(bad_request("`params` is not supported"));
     }
@@ -28,18 +28,20 @@ pub fn parse_rows(mut request: Value, expected: &[FieldRef]) -> Result<RequestRo
     match rows {
         Value::Object(mut split) if keys == ["dataframe_split"] => {
             // A data frame built from a matrix has the column names 0, 1, 2, ..., which count as unnamed.
-            let named =
-                split.remove("columns").map(into_list).filter(|names| !names.iter().enumerate().all(|(at, name)| *name == at));
+            let column_names = split
+                .remove("columns")
+                .map(into_list)
+                .filter(|names| !names.iter().enumerate().all(|(index, name)| *name == index));
             let name = |name: &Value| name.as_str().map_or_else(|| name.to_string(), str::to_owned);
             let data = split.remove("data").ok_or_else(|| bad_request("`dataframe_split` has no `data`"))?;
             from_rows(
-                named.map_or_else(unnamed, |names| names.iter().map(name).collect()),
+                column_names.map_or_else(default_names, |names| names.iter().map(name).collect()),
                 into_list(data).into_iter().map(into_list).map(Ok),
             )
         }
         Value::Object(columns) => from_columns(columns.into_iter().map(|(name, values)| (name, into_list(values)))),
         Value::Array(rows) if rows.first().is_some_and(Value::is_object) => from_records(rows),
-        rows => from_rows(unnamed(), into_list(rows).into_iter().map(into_list).map(Ok)),
+        rows => from_rows(default_names(), into_list(rows).into_iter().map(into_list).map(Ok)),
     }
 }
 
@@ -50,14 +52,14 @@ fn into_list(value: Value) -> Vec<Value> {
 
 /// Converts a list of JSON objects to columns. A key that is absent from a row is null there.
 fn from_records(rows: Vec<Value>) -> Result<RequestRows, HttpError> {
-    let (count, mut columns) = (rows.len(), BTreeMap::<String, Vec<Value>>::new());
-    for (at, row) in rows.into_iter().enumerate() {
+    let (row_count, mut columns) = (rows.len(), BTreeMap::<String, Vec<Value>>::new());
+    for (index, row) in rows.into_iter().enumerate() {
         let Value::Object(row) = row else {
-            return Err(bad_request(format!("row {} is not an object, unlike the first row", at + 1)));
+            return Err(bad_request(format!("row {} is not an object, unlike the first row", index + 1)));
         };
         for (name, value) in row {
-            check_request_size(count, columns.len())?;
-            columns.entry(name).or_insert_with(|| vec![Value::Null; count])[at] = value;
+            check_request_size(row_count, columns.len())?;
+            columns.entry(name).or_insert_with(|| vec![Value::Null; row_count])[index] = value;
         }
     }
     from_columns(columns)
@@ -70,8 +72,8 @@ pub fn build_response(scored: &RecordBatch) -> Result<Value, ExecutionError> {
     let mut response = json!({});
     response["predictions"] = match &mut columns[..] {
         [only] => std::mem::take(only).into(),
-        several => (0..scored.num_rows())
-            .map(|at| names().zip(several.iter_mut().map(|column| column[at].take())).collect::<Value>())
+        output_columns => (0..scored.num_rows())
+            .map(|row| names().zip(output_columns.iter_mut().map(|column| column[row].take())).collect::<Value>())
             .collect(),
     };
     Ok(response)

@@ -70,19 +70,19 @@ async fn metrics(State(state): SharedState, headers: HeaderMap) -> Response {
     for served in &state.models {
         state.metrics.version.with_labels([&served.reference]).set(served.current().record.version.unwrap_or(0).into());
     }
-    metrics_page(state.metrics.exposition.text(), &headers)
+    metrics_page(state.metrics.registry.text(), &headers)
 }
 
 /// Returns the reference and current version of the model that a path names. A path without a name selects the first
 /// model.
 fn find_model<'a>(state: &'a ServerState, path: &UrlParams) -> Result<(&'a str, Arc<LoadedModel>), HttpError> {
     let name = path.get("name").or(state.options.models.first()).cloned().unwrap_or_default();
-    let wanted = path.get("version").map_or(name.clone(), |version| format!("{name}@{version}"));
-    let found = state.models.iter().find_map(|served| Some((served.reference.as_str(), served.current_if_named(&wanted)?)));
+    let reference = path.get("version").map_or(name.clone(), |version| format!("{name}@{version}"));
+    let found = state.models.iter().find_map(|served| Some((served.reference.as_str(), served.current_if_named(&reference)?)));
     found.ok_or_else(|| {
         HttpError(
             StatusCode::NOT_FOUND,
-            format!("model `{wanted}` is not served here; available models: {}", state.options.models.join(", ")),
+            format!("model `{reference}` is not served here; available models: {}", state.options.models.join(", ")),
         )
     })
 }
@@ -94,7 +94,7 @@ async fn select_plan(model: &LoadedModel, query: &UrlParams) -> Result<Arc<Scori
             Err(bad_request("the only supported query parameter is `rows`; name the model in the path: /models/NAME/invocations"))
         }
         (Some("prepared"), _) => Ok(Arc::clone(&model.prepared)),
-        (Some("table"), Some(why)) => Err(bad_request(format!("the model takes prepared rows: {why}"))),
+        (Some("table"), Some(reason)) => Err(bad_request(format!("the model takes prepared rows: {reason}"))),
         (None | Some("table"), _) => Ok(model.default_plan().await?),
         (Some(other), _) => Err(bad_request(format!("invalid `rows={other}`; use `table` or `prepared`"))),
     }
@@ -110,8 +110,8 @@ async fn metadata(
     Query(query): Query<UrlParams>,
 ) -> Result<Response, HttpError> {
     let (_, model) = find_model(&state, &path)?;
-    let entrance = select_plan(&model, &query).await?;
-    Ok(json_response::json(&inference::metadata(&model, &entrance)))
+    let plan = select_plan(&model, &query).await?;
+    Ok(json_response::json(&inference::metadata(&model, &plan)))
 }
 
 async fn score(
@@ -120,13 +120,13 @@ async fn score(
     Query(query): Query<UrlParams>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (began, (model, loaded)) = (Instant::now(), find_model(&state, &path)?);
+    let (start, (model, loaded)) = (Instant::now(), find_model(&state, &path)?);
     let model_headers = [("sheaf-model", loaded.record.pinned_reference()), ("sheaf-model-sha256", loaded.record.sha256.clone())];
     let (rows, response) =
         score_request(&state, loaded, &query, request).await.unwrap_or_else(|error| (0, error.into_response()));
     state.metrics.requests.with_labels([model, response.status().as_str()]).inc();
     state.metrics.rows.with_labels([model]).inc_by(rows as u64);
-    state.metrics.seconds.with_labels([model]).observe(began.elapsed());
+    state.metrics.seconds.with_labels([model]).observe(start.elapsed());
     Ok((model_headers, response).into_response())
 }
 
@@ -142,22 +142,23 @@ async fn score_request(
     state.admission.check_rate_limit()?;
     let (head, body) = request.into_parts();
     let (bytes, body_permit) = state.admission.read_body(body).await?;
-    let (formats, entrance) = (BodyFormat::negotiate(&head.headers)?, select_plan(&model, query).await?);
+    // `formats` holds the format of the request and that of the response.
+    let (formats, plan) = (BodyFormat::negotiate(&head.headers)?, select_plan(&model, query).await?);
     let (is_small, max_bytes) = (bytes.len() <= SMALL_BODY_BYTES, state.options.max_body_bytes);
-    let work = move || {
+    let score_body = move || {
         let is_inference = head.uri.path().starts_with("/v2/");
         let (json, tensors) = if is_inference { inference::split_body(&head.headers, &bytes)? } else { (&bytes[..], &[][..]) };
         let mut payload = if formats.0 == BodyFormat::Json { body::parse(json)? } else { Value::Null };
         let input = match formats.0 {
             BodyFormat::Arrow => body::from_arrow(&bytes, max_bytes)?,
             BodyFormat::Csv => body::from_csv(&bytes)?,
-            BodyFormat::Json if is_inference => inference::parse_rows(&mut payload, tensors, &entrance.matrix_columns)?,
-            BodyFormat::Json => mlflow::parse_rows(payload.take(), &entrance.matrix_columns)?,
+            BodyFormat::Json if is_inference => inference::parse_rows(&mut payload, tensors, &plan.matrix_columns)?,
+            BodyFormat::Json => mlflow::parse_rows(payload.take(), &plan.matrix_columns)?,
         };
-        body::check_request_size(input.rows(), entrance.required_columns.len())?;
-        let scored = entrance.score(&input).map_err(|fault| match model.prepared_only_reason() {
-            Some(why) => fault.context(format!("the model takes prepared rows ({why})")),
-            None => fault,
+        body::check_request_size(input.rows(), plan.required_columns.len())?;
+        let scored = plan.score(&input).map_err(|error| match model.prepared_only_reason() {
+            Some(reason) => error.context(format!("the model takes prepared rows ({reason})")),
+            None => error,
         })?;
         let response = match formats.1 {
             BodyFormat::Arrow => body::arrow_response(&scored)?,
@@ -168,8 +169,9 @@ async fn score_request(
         Ok((scored.num_rows(), response))
     };
     if is_small {
-        return work();
+        return score_body();
     }
     let scoring_permit = Arc::clone(&state.admission.scoring_permits).acquire_owned().await.map_err(ExecutionError::internal)?;
-    tokio::task::spawn_blocking(move || (work(), scoring_permit).0).await.map_err(ExecutionError::internal)?
+    // The permit moves into the blocking task, so it is held until scoring ends even if the client disconnects.
+    tokio::task::spawn_blocking(move || (score_body(), scoring_permit).0).await.map_err(ExecutionError::internal)?
 }

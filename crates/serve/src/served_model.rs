@@ -38,43 +38,46 @@ impl ServedModel {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns the current version if `wanted` matches the model's name, its reference, or its name and version number.
-    pub fn current_if_named(&self, wanted: &str) -> Option<Arc<LoadedModel>> {
-        Some(self.current()).filter(|opened| {
-            wanted == model_name(&self.reference) || wanted == self.reference || wanted == opened.record.pinned_reference()
+    /// Returns the current version if `name` is the model's name, its reference, or its name and version number.
+    pub fn current_if_named(&self, name: &str) -> Option<Arc<LoadedModel>> {
+        Some(self.current()).filter(|model| {
+            name == model_name(&self.reference) || name == self.reference || name == model.record.pinned_reference()
         })
     }
 
     pub fn describe(&self) -> String {
         let model = self.current();
-        let takes =
-            model.prepared_only_reason().map_or_else(|| "raw table rows".to_owned(), |why| format!("prepared rows: {why}"));
-        let watched = if model.monitoring.is_some() { ", monitored" } else { "" };
-        format!("{} is {}{watched}; it takes {takes}", self.reference, model.record.pinned_reference())
+        let input_kind =
+            model.prepared_only_reason().map_or_else(|| "raw table rows".to_owned(), |reason| format!("prepared rows: {reason}"));
+        let monitoring_suffix = if model.monitoring.is_some() { ", monitored" } else { "" };
+        format!("{} is {}{monitoring_suffix}; it takes {input_kind}", self.reference, model.record.pinned_reference())
     }
 
     /// Reloads the reference and stores drift observations until `drained` is cancelled. The two run concurrently, so a
     /// slow webhook does not delay a rollback.
     pub async fn run_background_tasks(&self, state: &ServerState, drained: &CancellationToken) {
-        let (replace, mut replaced) = mpsc::unbounded_channel();
-        let following = drained.run_until_cancelled(async move {
+        let (replaced_sender, mut replaced_receiver) = mpsc::unbounded_channel();
+        let reload_loop = drained.run_until_cancelled(async move {
             let mut last_error = None;
             loop {
                 sleep(state.options.reload_interval).await;
                 // The receiver outlives this loop.
-                let failure = self.reload(state).await.map(|old| old.map(|old| replace.send(old))).err();
+                let failure = self.reload(state).await.map(|old| old.map(|old| replaced_sender.send(old))).err();
+                // Log each distinct error once, not at every interval.
                 if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
                     warn!(model = self.reference, %error, "failed to reload the model; still serving {}", self.current().record.pinned_reference());
                 }
                 last_error = failure;
             }
         });
-        let observing = async {
+        // Observe at every interval, when a version is replaced, and once more at shutdown, when the channel closes.
+        let observation_loop = async {
             loop {
-                match tokio::time::timeout(state.options.monitor_every, replaced.recv()).await {
+                match tokio::time::timeout(state.options.monitor_every, replaced_receiver.recv()).await {
                     Err(_) => self.observe(state, &self.current(), false).await,
                     Ok(None) => return self.observe(state, &self.current(), true).await,
                     Ok(Some(old)) => {
+                        // Wait for the requests that still use the replaced version, so that their rows are counted.
                         while Arc::strong_count(&old) > 1 && !drained.is_cancelled() {
                             sleep(DRAIN_POLL_INTERVAL).await;
                         }
@@ -83,7 +86,7 @@ impl ServedModel {
                 }
             }
         };
-        let _: (Option<()>, ()) = tokio::join!(following, observing);
+        let _: (Option<()>, ()) = tokio::join!(reload_loop, observation_loop);
     }
 
     /// Loads the version that the reference now points to, if it changed, and returns the replaced version.
@@ -94,9 +97,9 @@ impl ServedModel {
         let model =
             LoadedModel::open(&state.registry, state.registry.resolve(&self.reference).await?, state.options.monitor).await?;
         if self.current().differs_in_input_kind(&model) {
-            let new = model.record.pinned_reference();
+            let new_reference = model.record.pinned_reference();
             return Err(ExecutionError::internal(format!(
-                "only one of {new} and the previous version takes prepared rows; update the callers and restart the server"
+                "only one of {new_reference} and the previous version takes prepared rows; update the callers and restart the server"
             )));
         }
         let old = std::mem::replace(&mut *self.current.write().unwrap_or_else(PoisonError::into_inner), Arc::new(model));
@@ -106,28 +109,30 @@ impl ServedModel {
 
     /// Stores an observation of the rows counted so far. Fewer than `min_rows` rows are carried over to the next
     /// interval, unless this is the last one.
-    async fn observe(&self, state: &ServerState, opened: &LoadedModel, is_last: bool) {
-        let Some((watcher, counted)) = &opened.monitoring else { return };
-        let counted = || counted.lock().unwrap_or_else(PoisonError::into_inner);
-        if counted().rows < if is_last { 1 } else { watcher.monitor.effective_min_rows() } {
+    async fn observe(&self, state: &ServerState, loaded_model: &LoadedModel, is_last: bool) {
+        let Some((drift_monitor, counts)) = &loaded_model.monitoring else { return };
+        let counts = || counts.lock().unwrap_or_else(PoisonError::into_inner);
+        if counts().rows < if is_last { 1 } else { drift_monitor.spec.effective_min_rows() } {
             return;
         }
-        let tally = std::mem::replace(&mut *counted(), watcher.watch.empty_counts());
-        let observation = watcher.observe(&tally, &ulid::Ulid::new().to_string(), "serve", sheaf_records::now_ns());
+        let interval_counts = std::mem::replace(&mut *counts(), drift_monitor.drift_spec.empty_counts());
+        let observation =
+            drift_monitor.observe(&interval_counts, &ulid::Ulid::new().to_string(), "serve", sheaf_records::now_ns());
         let observation = match watcher::store_observation(&state.registry, observation).await {
             Ok(observation) => observation,
             Err(error) => {
-                counted().merge(tally);
+                // Return the counts, so that the next observation includes them.
+                counts().merge(interval_counts);
                 return error!(model = self.reference, %error, "failed to store the drift observation");
             }
         };
-        state.metrics.figures.export(&self.reference, &observation);
+        state.metrics.monitoring.export(&self.reference, &observation);
         let Some(alert) = WebhookAlert::from_observation(&observation) else { return };
         info!(model = observation.model, event = alert.event, "{}", alert.text);
         if let Some(webhook) = &state.options.alerts
-            && let Err(why) = webhook.send_with_retries(&alert).await
+            && let Err(reason) = webhook.send_with_retries(&alert).await
         {
-            error!(why, "failed to deliver an alert");
+            error!(why = reason, "failed to deliver an alert");
         }
     }
 }

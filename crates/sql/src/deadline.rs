@@ -21,7 +21,7 @@ use datafusion::prelude::SessionContext;
 use crate::blocking::run_blocking;
 
 /// The time that one phase of planning may take.
-const PHASE_TIME: Duration = Duration::from_secs(300);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 
 tokio::task_local! {
     static DEADLINE: Instant;
@@ -29,13 +29,13 @@ tokio::task_local! {
 
 /// Runs a phase of planning with a deadline. Other tasks of the runtime keep running meanwhile.
 pub(crate) async fn with_deadline<T>(phase: impl Future<Output = T>) -> T {
-    let mut phase = pin!(DEADLINE.scope(Instant::now() + PHASE_TIME, phase));
+    let mut phase = pin!(DEADLINE.scope(Instant::now() + PHASE_TIMEOUT, phase));
     poll_fn(|context| run_blocking(|| phase.as_mut().poll(context))).await
 }
 
 /// Optimizes a logical plan with a deadline.
 pub fn optimize(session: &SessionContext, plan: &LogicalPlan) -> Result<LogicalPlan> {
-    run_blocking(|| DEADLINE.sync_scope(Instant::now() + PHASE_TIME, || session.state().optimize(plan)))
+    run_blocking(|| DEADLINE.sync_scope(Instant::now() + PHASE_TIMEOUT, || session.state().optimize(plan)))
 }
 
 /// Fails if the deadline of the current phase has passed.
@@ -44,7 +44,7 @@ pub(crate) fn check() -> Result<()> {
         return plan_err!(
             "planning the query takes more than {} seconds: select fewer columns, use fewer subqueries and windows, or split it \
              into several jobs",
-            PHASE_TIME.as_secs()
+            PHASE_TIMEOUT.as_secs()
         );
     }
     Ok(())

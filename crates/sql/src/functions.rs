@@ -62,8 +62,8 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
     ];
     let timestamps = crate::workarounds::to_timestamp::all().map(ScalarUDF::from);
     let (dates, tokens) = (dates::DATE_FUNCTIONS.map(ScalarUDF::from), tokens::TOKEN_FUNCTIONS.map(ScalarUDF::from));
-    let all = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
-    all.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
+    let functions = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
+    functions.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -58,8 +58,8 @@ impl LocalSqlSession {
 
     /// Adds a table from the locations of its Parquet files. Rows are read in file order.
     pub async fn table(&mut self, name: &str, files: &[String]) -> Result<(), DataError> {
-        let failed = |e: DataFusionError| DataError::from(JobError::at(format!("tables.{name}"), message(&e)));
-        let provider = self.scan(files).await.map_err(failed)?;
+        let to_table_error = |e: DataFusionError| DataError::from(JobError::at(format!("tables.{name}"), message(&e)));
+        let provider = self.scan(files).await.map_err(to_table_error)?;
         self.tables.push(SqlTable { name: name.to_owned(), schema: provider.schema(), provider: Some(provider) });
         Ok(())
     }

@@ -37,11 +37,11 @@ const FREE_ACCESSORS: usize = 3;
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     let Ok(all_tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize() else { return Ok(()) };
     let tokens: Vec<Token> = all_tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))).cloned().collect();
-    let brackets = measure_bracket_depth(&tokens);
-    if brackets > MAX_BRACKET_DEPTH {
+    let bracket_depth = measure_bracket_depth(&tokens);
+    if bracket_depth > MAX_BRACKET_DEPTH {
         let error = JobError::at(
             path,
-            format!("parentheses and brackets are nested {brackets} levels deep; at most {MAX_BRACKET_DEPTH} are allowed"),
+            format!("parentheses and brackets are nested {bracket_depth} levels deep; at most {MAX_BRACKET_DEPTH} are allowed"),
         );
         return Err(error.hint("move the inner parts into a WITH clause"));
     }
@@ -66,10 +66,10 @@ fn check_query_count(tokens: &[Token], path: &str) -> Result<(), JobError> {
     use Keyword as K;
     let count = |keywords: &[K]| tokens.iter().filter(|token| keywords.contains(&keyword_of(token))).count();
     let pipes = tokens.iter().filter(|token| **token == Token::VerticalBarRightAngleBracket).count();
-    let from_first = tokens.windows(2).filter(|pair| pair[0] == Token::LParen && keyword_of(&pair[1]) == K::FROM).count();
+    let from_first_queries = tokens.windows(2).filter(|pair| pair[0] == Token::LParen && keyword_of(&pair[1]) == K::FROM).count();
     // A query need not begin with SELECT, so the operators between queries are counted too.
     let operators = count(&[K::UNION, K::EXCEPT, K::INTERSECT, K::MINUS]) + pipes;
-    let queries = operators.max(count(&[K::SELECT, K::VALUES]) + from_first).max(count(&[K::UNNEST]));
+    let queries = operators.max(count(&[K::SELECT, K::VALUES]) + from_first_queries).max(count(&[K::UNNEST]));
     if queries > MAX_QUERIES {
         let error = JobError::at(path, format!("too many queries in one SQL text ({queries}, at most {MAX_QUERIES})"));
         return Err(error.hint("write constant rows as one VALUES list, or put them into a file"));
@@ -80,33 +80,34 @@ fn check_query_count(tokens: &[Token], path: &str) -> Result<(), JobError> {
 /// Returns the deepest nesting of brackets. A `<` opens one only after the name of a composite type.
 fn measure_bracket_depth(tokens: &[Token]) -> usize {
     // The number of open angle brackets at the top level and inside each open bracket.
-    let (mut angles, mut outer) = (0_usize, Vec::new());
-    let (mut depth, mut deepest, mut previous) = (0_usize, 0, Keyword::NoKeyword);
+    let (mut open_angles, mut outer_angles) = (0_usize, Vec::new());
+    let (mut depth, mut max_depth, mut previous) = (0_usize, 0, Keyword::NoKeyword);
     for token in tokens {
         match token {
             Token::LParen | Token::LBracket | Token::LBrace => {
-                outer.push(std::mem::take(&mut angles));
+                outer_angles.push(std::mem::take(&mut open_angles));
                 depth += 1;
             }
             Token::RParen | Token::RBracket | Token::RBrace => {
-                depth = depth.saturating_sub(angles + 1);
-                angles = outer.pop().unwrap_or_default();
+                depth = depth.saturating_sub(open_angles + 1);
+                open_angles = outer_angles.pop().unwrap_or_default();
             }
             Token::Lt if matches!(previous, Keyword::ARRAY | Keyword::STRUCT | Keyword::MAP) => {
-                angles += 1;
+                open_angles += 1;
                 depth += 1;
             }
+            // The tokenizer reads the end of two nested types, `>>`, as one token.
             Token::Gt | Token::ShiftRight => {
-                let closed = angles.min(if *token == Token::Gt { 1 } else { 2 });
-                angles -= closed;
+                let closed = open_angles.min(if *token == Token::Gt { 1 } else { 2 });
+                open_angles -= closed;
                 depth -= closed;
             }
             _ => {}
         }
-        deepest = deepest.max(depth);
+        max_depth = max_depth.max(depth);
         previous = keyword_of(token);
     }
-    deepest
+    max_depth
 }
 
 fn keyword_of(token: &Token) -> Keyword {
@@ -127,14 +128,14 @@ struct BracketLevel {
     /// Subscripts and field accesses since the last name or operator.
     accessors: usize,
     /// The greatest depth of any bracket since the last comma.
-    inner: usize,
+    max_nested_depth: usize,
     /// The greatest depth of any list item before the last comma.
-    before: usize,
+    max_earlier_item_depth: usize,
 }
 
 impl BracketLevel {
     fn depth(&self) -> usize {
-        self.before.max(self.chain.max(self.ambiguous) + self.inner)
+        self.max_earlier_item_depth.max(self.chain.max(self.ambiguous) + self.max_nested_depth)
     }
 
     /// Counts a token at this level, given the token before it.
@@ -161,24 +162,25 @@ impl BracketLevel {
 /// Returns an upper bound on the operator depth of any expression as written. The items of a list are siblings, so
 /// their depths do not add up. Expressions that one SELECT inlines into another are checked after planning.
 fn operator_depth(tokens: &[Token]) -> usize {
-    let (mut outer, mut level) = (Vec::new(), BracketLevel::default());
+    let (mut outer_levels, mut level) = (Vec::new(), BracketLevel::default());
     for (previous, token) in std::iter::once(&Token::EOF).chain(tokens).zip(tokens) {
         match token {
             Token::LParen | Token::LBracket | Token::LBrace => {
                 level.count(previous, token);
-                outer.push(std::mem::take(&mut level));
+                outer_levels.push(std::mem::take(&mut level));
             }
             Token::RParen | Token::RBracket | Token::RBrace => {
                 let inner = level.depth();
-                level = outer.pop().unwrap_or_default();
-                level.inner = level.inner.max(inner);
+                level = outer_levels.pop().unwrap_or_default();
+                level.max_nested_depth = level.max_nested_depth.max(inner);
             }
-            Token::Comma => level = BracketLevel { before: level.depth(), ..BracketLevel::default() },
+            Token::Comma => level = BracketLevel { max_earlier_item_depth: level.depth(), ..BracketLevel::default() },
             _ => level.count(previous, token),
         }
     }
-    let open = outer.iter().map(BracketLevel::depth).sum::<usize>();
-    open + level.depth()
+    // Brackets that are never closed count too.
+    let unclosed_depth = outer_levels.iter().map(BracketLevel::depth).sum::<usize>();
+    unclosed_depth + level.depth()
 }
 
 /// Returns whether a keyword nests the adjacent expression, type, table or statement, unless it is used as a name.

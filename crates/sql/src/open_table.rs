@@ -30,44 +30,48 @@ async fn open_pruned(
 ) -> Result<(OpenTable, usize), DataError> {
     let job_path = format!("tables.{}", table.name);
     table.rules.ensure_supported(&job_path)?;
-    let listed = find_table_files(stores, table, &job_path).await?;
-    if listed.format == TableFormat::Delta {
-        let mut log = delta_table::read_log(stores, &listed.root, table, &job_path).await?;
+    let listing = find_table_files(stores, table, &job_path).await?;
+    if listing.format == TableFormat::Delta {
+        let mut log = delta_table::read_log(stores, &listing.root, table, &job_path).await?;
         if let Some(pruner) = pruner {
             let partitions = delta_table::partition_values(&log.partitions, &log.files);
-            let passed = pruner.needed_files_with_statistics(stores, &partitions, Some(&LogStatistics::parse(&log))).await;
-            if let Some(passed) = passed {
-                log.files = pruning::select_files(log.files, &passed);
+            let selected_files =
+                pruner.needed_files_with_statistics(stores, &partitions, Some(&LogStatistics::parse(&log))).await;
+            if let Some(selected_files) = selected_files {
+                log.files = pruning::select_files(log.files, &selected_files);
             }
         }
         // Skipped files cannot change a Delta table's schema, so the caller need not know of them.
-        return Ok((delta_table::open_delta_table(stores, &listed.root, &listed.objects, log).await?, 0));
+        return Ok((delta_table::open_delta_table(stores, &listing.root, &listing.objects, log).await?, 0));
     }
-    let paths: Vec<&str> = listed.files.iter().map(|(_, path)| path.as_str()).collect();
+    let paths: Vec<&str> = listing.files.iter().map(|(_, path)| path.as_str()).collect();
     let (partition_columns, mut warnings) = partitions::infer_partition_columns(&paths, table, &job_path)?;
     let (format, file_table) =
-        (formats::file_format(listed.format), partitions::without_partition_declarations(table, &partition_columns));
+        (formats::file_format(listing.format), partitions::without_partition_declarations(table, &partition_columns));
     let mut pruned = None;
     // Try the files that remain after partition pruning, and use them only if they determine the schema on their own.
     if let Some(pruner) = pruner {
-        let all = TablePartitions::from_paths(paths.iter().copied(), partition_columns.clone());
-        if let Some(passed) = pruner.needed_files(stores, &all).await {
-            let files = pin_files(stores, pruning::select_files(listed.files.clone(), &passed), &listed.objects).await?;
+        let all_partitions = TablePartitions::from_paths(paths.iter().copied(), partition_columns.clone());
+        if let Some(selected_files) = pruner.needed_files(stores, &all_partitions).await {
+            let files =
+                pin_files(stores, pruning::select_files(listing.files.clone(), &selected_files), &listing.objects).await?;
             let skipped = paths.len() - files.len();
-            let open = format.open(stores, files, &file_table, &job_path).await.ok();
-            pruned = open.filter(|open| pruning::determines_schema(open, table, &partition_columns)).map(|open| (open, skipped));
+            let opened_table = format.open(stores, files, &file_table, &job_path).await.ok();
+            pruned = opened_table
+                .filter(|opened_table| pruning::determines_schema(opened_table, table, &partition_columns))
+                .map(|opened_table| (opened_table, skipped));
         }
     }
-    let (mut open, skipped) = match pruned {
+    let (mut opened_table, skipped) = match pruned {
         Some(pruned) => pruned,
         None => {
-            let files = pin_files(stores, listed.files, &listed.objects).await?;
+            let files = pin_files(stores, listing.files, &listing.objects).await?;
             (format.open(stores, files, &file_table, &job_path).await?, 0)
         }
     };
     // A column that is both in the files and in the paths is read from the files.
     for ColumnSpec { name, kind } in &partition_columns {
-        let Some(file_column) = open.column(name) else { continue };
+        let Some(file_column) = opened_table.column(name) else { continue };
         if table.schema.contains_key(name) && types::parse(&file_column.kind) != types::parse(kind) {
             let error = JobError::at(
                 format!("{job_path}.schema.{name}"),
@@ -82,23 +86,23 @@ async fn open_pruned(
             warnings.insert(name.clone(), format!("{conflict}; to use the partition values, remove the column from the files"));
         }
     }
-    open.warnings.extend(warnings.into_values().chain(listed.warning).map(|warning| format!("{job_path}: {warning}")));
-    Ok((open.with_partitions(&partition_columns), skipped))
+    opened_table.warnings.extend(warnings.into_values().chain(listing.warning).map(|warning| format!("{job_path}: {warning}")));
+    Ok((opened_table.with_partitions(&partition_columns), skipped))
 }
 
 /// Opens a table whose files were pinned earlier.
 pub async fn open_pinned(stores: &StoreRegistry, table: &QueryTable) -> Result<OpenTable, DataError> {
-    if let Some(surveyed) = table.surveyed {
-        return Ok(restore_table(table, surveyed));
+    if let Some(survey) = table.survey {
+        return Ok(restore_table(table, survey));
     }
-    let at = format!("tables.{}", table.name);
-    Ok(formats::file_format(table.format()).reopen(stores, table, &at).await?.with_partitions(&table.columns))
+    let job_path = format!("tables.{}", table.name);
+    Ok(formats::file_format(table.format()).reopen(stores, table, &job_path).await?.with_partitions(&table.columns))
 }
 
 /// Restores a table from the stored results of an earlier pass over its files, without any I/O.
-fn restore_table(table: &QueryTable, surveyed: TableSurvey) -> OpenTable {
-    let file_columns = table.columns.len().saturating_sub(surveyed.in_paths as usize);
-    let (source, facts) = formats::file_format(table.format()).restore_metadata(table, surveyed);
+fn restore_table(table: &QueryTable, survey: TableSurvey) -> OpenTable {
+    let file_columns = table.columns.len().saturating_sub(survey.partition_column_count as usize);
+    let (source, stats) = formats::file_format(table.format()).restore_metadata(table, survey);
     let mut open = OpenTable {
         format: table.format(),
         source,
@@ -108,15 +112,16 @@ fn restore_table(table: &QueryTable, surveyed: TableSurvey) -> OpenTable {
         partitions: TablePartitions::default(),
         has_log_metadata: false,
         has_mixed_schemas: false,
-        stats: facts,
+        stats,
         warnings: Vec::new(),
     };
-    let Some(stated) = &table.stated else { return open.with_partitions(&table.columns) };
+    // Partition values come from the paths, unless a Delta log supplied them.
+    let Some(log_partitions) = &table.metadata_columns else { return open.with_partitions(&table.columns) };
     let column = |(index, column): (usize, &ColumnSpec)| {
-        (column.clone(), stated.values.iter().map(|values| values.get(index).cloned().flatten()).collect())
+        (column.clone(), log_partitions.values.iter().map(|values| values.get(index).cloned().flatten()).collect())
     };
     (open.has_log_metadata, open.has_mixed_schemas) = (true, true);
-    open.partitions = TablePartitions::from_strings(stated.columns.iter().enumerate().map(column).collect());
-    open.columns.extend(stated.columns.iter().cloned());
+    open.partitions = TablePartitions::from_strings(log_partitions.columns.iter().enumerate().map(column).collect());
+    open.columns.extend(log_partitions.columns.iter().cloned());
     open
 }

@@ -29,11 +29,11 @@ pub fn guard_rules(rules: Rules) -> Rules {
     let single_distinct = SingleDistinctToGroupBy::new();
     let replace = |rule: Rule| -> Rule {
         match rule.name() {
-            name if name == single_distinct.name() => Arc::new(ExactBesideDistinct(SingleDistinctToGroupBy::new())),
+            name if name == single_distinct.name() => Arc::new(GuardedSingleDistinctToGroupBy(SingleDistinctToGroupBy::new())),
             crate::workarounds::cast_unwrapping::SIMPLIFIER => {
                 Arc::new(crate::workarounds::cast_unwrapping::ExactCastUnwrapping(rule))
             }
-            FILTER_PUSHDOWN_RULE => Arc::new(AboveTotals(rule)),
+            FILTER_PUSHDOWN_RULE => Arc::new(GuardedFilterPushdown(rule)),
             name if crate::workarounds::functional_dependencies::CONSUMERS.contains(&name) => {
                 Arc::new(crate::workarounds::functional_dependencies::WithTrueDependencies(rule))
             }
@@ -48,9 +48,9 @@ pub fn guard_rules(rules: Rules) -> Rules {
 /// The rule rewrites `sum(y), count(DISTINCT x)` to a sum of `y` per `x`, followed by a sum of those sums. That is
 /// exact for integers and decimals, but a float sum would be rounded once per `x` and once more at the end.
 #[derive(Debug)]
-struct ExactBesideDistinct(SingleDistinctToGroupBy);
+struct GuardedSingleDistinctToGroupBy(SingleDistinctToGroupBy);
 
-impl OptimizerRule for ExactBesideDistinct {
+impl OptimizerRule for GuardedSingleDistinctToGroupBy {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -65,8 +65,8 @@ impl OptimizerRule for ExactBesideDistinct {
             LogicalPlan::Aggregate(aggregate) => {
                 // A sum of decimal sums has ten more digits of precision than the parent nodes expect, so restore the
                 // original types.
-                let before = Arc::clone(&aggregate.schema);
-                self.0.rewrite(plan, config)?.map_data(|plan| restore_schema::restore_columns(plan, &before))
+                let original_schema = Arc::clone(&aggregate.schema);
+                self.0.rewrite(plan, config)?.map_data(|plan| restore_schema::restore_columns(plan, &original_schema))
             }
             _ => self.0.rewrite(plan, config),
         }
@@ -77,9 +77,9 @@ impl OptimizerRule for ExactBesideDistinct {
 ///
 /// A global aggregate returns a row even for empty input, so pushing a constant filter through it changes the result.
 #[derive(Debug)]
-struct AboveTotals(Rule);
+struct GuardedFilterPushdown(Rule);
 
-impl OptimizerRule for AboveTotals {
+impl OptimizerRule for GuardedFilterPushdown {
     fn name(&self) -> &str {
         self.0.name()
     }
@@ -121,6 +121,7 @@ fn block_bound_inference(condition: Expr, schema: &DFSchema) -> Result<Transform
                 other => Ok(Transformed::no(other)),
             })?;
             let truncates = condition.data.exists(|expr| Ok(is_truncating(expr, schema)))?;
+            // DataFusion infers no bounds through `IS TRUE`, which selects the same rows in a filter.
             Ok(if truncates { Transformed::yes(condition.data.is_true()) } else { condition })
         }
         _ => Ok(Transformed::no(condition)),

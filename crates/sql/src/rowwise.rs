@@ -26,7 +26,7 @@ use crate::sql;
 #[derive(Debug)]
 pub struct RowwiseQuery {
     /// Indices of the table columns that the query reads, in the order in which it expects them.
-    pub source: Vec<usize>,
+    pub source_columns: Vec<usize>,
     input: SchemaRef,
     steps: Vec<RowwiseStep>,
     /// Schema of the prepared columns that the query returns.
@@ -70,23 +70,23 @@ impl RowwiseQuery {
         columns: Option<&[String]>,
         path: &str,
     ) -> Result<Self, DataError> {
-        let failed = |e: DataFusionError| DataError::Job(JobError::at(path, sql::message(&e)));
+        let to_data_error = |e: DataFusionError| DataError::Job(JobError::at(path, sql::message(&e)));
         if let Some(selection) = Self::select_from_scan(plan, columns, path)? {
             return Ok(selection);
         }
         let plan = match columns {
             None => plan.clone(),
-            Some(names) => project_columns(plan, names).map_err(failed)?,
+            Some(names) => project_columns(plan, names).map_err(to_data_error)?,
         };
-        let plan = crate::deadline::optimize(session, &plan).map_err(failed)?;
+        let plan = crate::deadline::optimize(session, &plan).map_err(to_data_error)?;
         let mut compiled = Self {
-            source: Vec::new(),
+            source_columns: Vec::new(),
             input: Arc::new(Schema::empty()),
             steps: Vec::new(),
             schema: prepared_schema(plan.schema().as_arrow(), path)?,
         };
         compiled.add_steps(&plan, path).map_err(|e| match e {
-            CompileError::Query(e) => failed(e),
+            CompileError::Query(e) => to_data_error(e),
             CompileError::Job(e) => DataError::Job(e),
         })?;
         Ok(compiled)
@@ -102,15 +102,20 @@ impl RowwiseQuery {
         }
         let table = scan.projected_schema.as_arrow();
         let positions = types::index_by_name(table);
-        let source: Option<Vec<usize>> = names.iter().map(|name| positions.get(name.as_str()).copied()).collect();
-        let Some(source) = source else { return Ok(None) };
-        let selected = Schema::new(source.iter().map(|at| table.field(*at).clone()).collect::<Vec<_>>());
-        Ok(Some(Self { source, input: nullable(&selected), steps: Vec::new(), schema: prepared_schema(&selected, path)? }))
+        let source_columns: Option<Vec<usize>> = names.iter().map(|name| positions.get(name.as_str()).copied()).collect();
+        let Some(source_columns) = source_columns else { return Ok(None) };
+        let selected = Schema::new(source_columns.iter().map(|index| table.field(*index).clone()).collect::<Vec<_>>());
+        Ok(Some(Self {
+            source_columns,
+            input: with_nullable_fields(&selected),
+            steps: Vec::new(),
+            schema: prepared_schema(&selected, path)?,
+        }))
     }
 
-    /// Returns a query that passes the `source` columns through unchanged.
-    pub fn identity(source: Vec<usize>, schema: SchemaRef) -> Self {
-        Self { source, input: Arc::clone(&schema), steps: Vec::new(), schema }
+    /// Returns a query that passes `source_columns` through unchanged.
+    pub fn identity(source_columns: Vec<usize>, schema: SchemaRef) -> Self {
+        Self { source_columns, input: Arc::clone(&schema), steps: Vec::new(), schema }
     }
 
     /// Returns whether the query may drop rows.
@@ -118,8 +123,8 @@ impl RowwiseQuery {
         self.steps.iter().any(|s| matches!(s, RowwiseStep::Filter(_)))
     }
 
-    /// Computes the prepared columns of `rows` rows. `columns` must be in the order of `source`, with the table's
-    /// types.
+    /// Computes the prepared columns of `rows` rows. `columns` must be in the order of `source_columns`, with the
+    /// table's types.
     pub fn evaluate(&self, columns: Vec<ArrayRef>, rows: usize) -> Result<EvaluatedBatch, DataFusionError> {
         let mut batch = new_batch(&self.input, columns, rows)?;
         let mut source_rows = UInt32Array::from_iter_values(0..rows as u32);
@@ -155,13 +160,13 @@ impl RowwiseQuery {
                 self.add_steps(&node.input, path)?;
                 let compile = |e: &Expr| to_physical(e, node.input.schema());
                 let exprs = node.expr.iter().map(compile).collect::<Result<Vec<_>, _>>()?;
-                self.steps.push(RowwiseStep::Project(exprs, nullable(node.schema.as_arrow())));
+                self.steps.push(RowwiseStep::Project(exprs, with_nullable_fields(node.schema.as_arrow())));
                 Ok(())
             }
             LogicalPlan::TableScan(scan) if scan.filters.is_empty() && scan.fetch.is_none() => {
-                let all = scan.source.schema().fields().len();
-                self.source = scan.projection.clone().unwrap_or_else(|| (0..all).collect());
-                self.input = nullable(scan.projected_schema.as_arrow());
+                let column_count = scan.source.schema().fields().len();
+                self.source_columns = scan.projection.clone().unwrap_or_else(|| (0..column_count).collect());
+                self.input = with_nullable_fields(scan.projected_schema.as_arrow());
                 Ok(())
             }
             LogicalPlan::EmptyRelation(_) => Err(CompileError::Job(
@@ -218,7 +223,7 @@ fn project_columns(plan: &LogicalPlan, names: &[String]) -> Result<LogicalPlan, 
     }
 }
 
-fn nullable(schema: &Schema) -> SchemaRef {
+fn with_nullable_fields(schema: &Schema) -> SchemaRef {
     let fields = schema.fields().iter().map(|f| Field::new(f.name(), f.data_type().clone(), true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }

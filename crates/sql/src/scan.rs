@@ -9,6 +9,8 @@
 //! * CSV columns are scanned as strings and parsed by `from_text` above the scan. DataFusion's typed CSV scan parses
 //!   numbers and timestamps differently, and loses the null marker when a plan is serialized. Unlike in Sheaf's own
 //!   reader, a parse error names the column and the value but not the file and the record.
+//!
+//! The scan supports projection and predicate pushdown.
 
 pub mod row_source;
 mod statistics;
@@ -58,10 +60,10 @@ type ScanPlanResult = QueryResult<Arc<dyn ExecutionPlan>>;
 pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> Result<Arc<dyn TableProvider>, DataError> {
     let internal = |message: &str| DataError::internal(format!("table {name}"), message);
     // A Delta table may have no files.
-    let Some(first) = table.files.first() else {
+    let Some(first_file) = table.files.first() else {
         return Ok(Arc::new(EmptyTable::new(table::planning_schema(&table.columns))));
     };
-    let url = pinned::store_url(first)?;
+    let url = pinned::store_url(first_file)?;
     let format = table.source.format().ok_or_else(|| internal("materialized rows must be read by the shard reader"))?;
     let files = table.files.iter().map(|file| pinned_meta_in_store(stores, file, &url)).collect::<Result<Vec<_>, _>>()?;
     Ok(Arc::new(PinnedTableProvider {
@@ -115,11 +117,11 @@ impl TableProvider for PinnedTableProvider {
 
     /// Filters are only used to prune files and row groups, so DataFusion must still evaluate them above the scan.
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> QueryResult<Vec<TableProviderFilterPushDown>> {
-        let skips = |filter: &Expr| {
+        let can_prune = |filter: &Expr| {
             self.is_partition_filter(filter)
                 || (formats::file_format(self.format).supports_pruning() && self.can_prune_row_groups(filter))
         };
-        let pushdown = |filter: &&Expr| match skips(filter) {
+        let pushdown = |filter: &&Expr| match can_prune(filter) {
             true => TableProviderFilterPushDown::Inexact,
             false => TableProviderFilterPushDown::Unsupported,
         };
@@ -160,9 +162,9 @@ impl PinnedTableProvider {
     /// Applies partition pruning: returns the table with only the files that satisfy the predicates. If none does, the
     /// first file is kept.
     fn prune_partitions(&self, state: &dyn Session, predicates: Vec<Expr>) -> QueryResult<Cow<'_, Self>> {
-        let Some(condition) = conjunction(predicates) else { return Ok(Cow::Borrowed(self)) };
+        let Some(predicate) = conjunction(predicates) else { return Ok(Cow::Borrowed(self)) };
         let files = self.partitions.to_record_batch()?;
-        let matches = state.create_physical_expr(condition, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
+        let matches = state.create_physical_expr(predicate, &DFSchema::try_from(files.schema())?)?.evaluate(&files)?;
         let matches = matches.into_array(files.num_rows())?;
         let mut selected: Vec<usize> =
             (0..files.num_rows()).filter(|index| matches.is_valid(*index) && matches.as_boolean().value(*index)).collect();
@@ -190,32 +192,33 @@ impl PinnedTableProvider {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
-        let touched = filters.iter().flat_map(|filter| filter.column_refs()).map(|c| self.schema.index_of(&c.name));
-        let touched = touched.collect::<Result<BTreeSet<_>, _>>()?;
-        let prune = columns.iter().chain(&touched).all(|i| self.properties.prunable[*i]);
+        let filter_columns = filters.iter().flat_map(|filter| filter.column_refs()).map(|c| self.schema.index_of(&c.name));
+        let filter_columns = filter_columns.collect::<Result<BTreeSet<_>, _>>()?;
+        // Prune only if every column that the query reads has reliable statistics.
+        let prune = columns.iter().chain(&filter_columns).all(|i| self.properties.prunable[*i]);
         let cache = state.runtime_env().cache_manager.get_file_metadata_cache();
         let store = state.runtime_env().object_store(&self.url)?;
         let by_name = columns_by_name(&self.columns);
         // Unannotated strings, UUIDs and Spark vectors are scanned in their stored types and converted above the scan.
         let stored_type = |name: &str| {
             let column = by_name.get(name)?;
-            let kinds = [
+            let stored_types = [
                 (types::UNMARKED_UTF8, DataType::Binary),
                 (types::UUID, DataType::FixedSizeBinary(16)),
                 (types::VECTOR, types::spark_vector()),
             ];
-            kinds.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, stored)| stored)
+            stored_types.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, to_stored_field)| to_stored_field)
         };
-        let stored = |field: &Arc<Field>| match stored_type(field.name()) {
-            Some(stored) => Arc::new(Field::new(field.name(), stored, true)),
+        let to_stored_field = |field: &Arc<Field>| match stored_type(field.name()) {
+            Some(to_stored_field) => Arc::new(Field::new(field.name(), to_stored_field, true)),
             None => Arc::clone(field),
         };
-        let mut source = ParquetSource::new(self.scan_schema(stored))
+        let mut source = ParquetSource::new(self.scan_schema(to_stored_field))
             .with_table_parquet_options(parquet_options(state, prune))
             .with_parquet_file_reader_factory(Arc::new(CachedParquetFileReaderFactory::new(store, cache)));
-        if let Some(condition) = conjunction(filters.iter().cloned()).filter(|_| prune) {
+        if let Some(predicate) = conjunction(filters.iter().cloned()).filter(|_| prune) {
             let schema = DFSchema::try_from(Arc::clone(&self.schema))?;
-            source = source.with_predicate(state.create_physical_expr(condition, &schema)?);
+            source = source.with_predicate(state.create_physical_expr(predicate, &schema)?);
         }
         let needs_conversion = columns.iter().any(|column| stored_type(self.schema.field(*column).name()).is_some());
         let scan = self.data_source(state, Arc::new(source), columns.clone(), limit)?;
@@ -229,7 +232,7 @@ impl PinnedTableProvider {
     /// Plans a CSV scan that reads all columns as strings, with a projection above it that parses them.
     fn scan_csv(&self, state: &dyn Session, columns: Vec<usize>, limit: Option<usize>) -> QueryResult<Arc<dyn ExecutionPlan>> {
         let options = &self.csv_options;
-        let text = |field: &Arc<Field>| Arc::new(Field::new(field.name(), DataType::Utf8, true));
+        let to_string_field = |field: &Arc<Field>| Arc::new(Field::new(field.name(), DataType::Utf8, true));
         let datafusion_options = EngineCsv {
             has_header: Some(options.header),
             delimiter: options.delimiter.map_or(b',', |delimiter| delimiter as u8),
@@ -239,11 +242,12 @@ impl PinnedTableProvider {
             newlines_in_values: Some(!self.properties.splittable),
             ..EngineCsv::default()
         };
-        let source = Arc::new(CsvSource::new(self.scan_schema(text)).with_csv_options(datafusion_options));
+        let source = Arc::new(CsvSource::new(self.scan_schema(to_string_field)).with_csv_options(datafusion_options));
         let scan = self.data_source(state, source, columns.clone(), limit)?;
-        let in_files = columns_by_name(&self.columns[..self.columns.len() - self.partitions.columns.len()]);
+        let file_columns = columns_by_name(&self.columns[..self.columns.len() - self.partitions.columns.len()]);
+        // A string column needs no parsing unless the table has null markers.
         let needs_parsing = |name: &str| {
-            let column = in_files.get(name);
+            let column = file_columns.get(name);
             column.is_some_and(|column| types::parse(&column.kind) != Some(DataType::Utf8) || !options.null.is_empty())
         };
         if columns.is_empty() {
@@ -263,17 +267,17 @@ impl PinnedTableProvider {
         conversion: impl Fn(&str) -> Option<CsvOptions>,
     ) -> QueryResult<Arc<dyn ExecutionPlan>> {
         let (input_schema, config) = (scan.schema(), Arc::new(state.config_options().clone()));
-        let value = |(index, column): (usize, usize)| {
+        let to_projection_expr = |(index, column): (usize, usize)| {
             let field = self.schema.field(column);
-            let text = Arc::new(Column::new(field.name(), index)) as Arc<dyn PhysicalExpr>;
-            let Some(csv) = conversion(field.name()) else { return Ok((text, field.name().clone())) };
+            let raw_column = Arc::new(Column::new(field.name(), index)) as Arc<dyn PhysicalExpr>;
+            let Some(csv) = conversion(field.name()) else { return Ok((raw_column, field.name().clone())) };
             let conversion = ConversionSpec { column: field.name().clone(), kind: types::name(field.data_type()), csv };
             let conversion = serde_json::to_string(&conversion).map_err(|e| DataFusionError::External(Box::new(e)))?;
-            let arguments = vec![text, Arc::new(Literal::new(ScalarValue::Utf8(Some(conversion)))) as _];
-            let read = ScalarFunctionExpr::try_new(from_text(), arguments, &input_schema, Arc::clone(&config))?;
-            Ok((Arc::new(read) as _, field.name().clone()))
+            let arguments = vec![raw_column, Arc::new(Literal::new(ScalarValue::Utf8(Some(conversion)))) as _];
+            let conversion_call = ScalarFunctionExpr::try_new(from_text(), arguments, &input_schema, Arc::clone(&config))?;
+            Ok((Arc::new(conversion_call) as _, field.name().clone()))
         };
-        let values = columns.into_iter().enumerate().map(value).collect::<QueryResult<Vec<_>>>()?;
+        let values = columns.into_iter().enumerate().map(to_projection_expr).collect::<QueryResult<Vec<_>>>()?;
         Ok(Arc::new(ProjectionExec::try_new(values, scan)?))
     }
 
@@ -301,8 +305,9 @@ impl PinnedTableProvider {
         let files: Vec<PartitionedFile> = self.files.iter().enumerate().map(file).collect();
         let groups = files.chunks(files_per_group).map(|files| FileGroup::new(files.to_vec())).collect();
         // The CSV decoder clears a buffer for a whole batch of fields, however few rows the file has.
-        let text_rows = sheaf_formats::text::batch_rows(self.columns.len());
-        let batch_size = (self.format == TableFormat::Csv && text_rows < state.config().batch_size()).then_some(text_rows);
+        let csv_batch_rows = sheaf_formats::text::batch_rows(self.columns.len());
+        let batch_size =
+            (self.format == TableFormat::Csv && csv_batch_rows < state.config().batch_size()).then_some(csv_batch_rows);
         let config = FileScanConfigBuilder::new(self.url.clone(), source)
             .with_batch_size(batch_size)
             .with_file_groups(groups)

@@ -47,13 +47,13 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     }
     context.register_udf(sort_key::tie_breaker());
     context.register_udf(normalize_bundle());
-    let ours =
+    let custom_aggregates =
         [functions::min_max_total_order::min(), functions::min_max_total_order::max(), functions::scalar_subquery::only_row()];
-    let ours = ours
+    let custom_aggregates = custom_aggregates
         .into_iter()
         .chain([functions::sorted_distinct_agg::sorted_array_agg(), functions::sorted_distinct_agg::sorted_string_agg()]);
-    let ours = ours.chain([crate::workarounds::percentile_cont::percentile_cont()]);
-    for function in functions::aggregates().into_iter().chain(ours).chain(functions::hypothesis_tests::all()) {
+    let custom_aggregates = custom_aggregates.chain([crate::workarounds::percentile_cont::percentile_cont()]);
+    for function in functions::aggregates().into_iter().chain(custom_aggregates).chain(functions::hypothesis_tests::all()) {
         context.register_udaf(Arc::unwrap_or_clone(function));
     }
     context
@@ -88,9 +88,10 @@ impl ObjectStoreRegistry for ConfiguredStoreRegistry {
     }
 
     fn get_store(&self, url: &url::Url) -> QueryResult<Arc<dyn ObjectStore>> {
-        let missing = || DataFusionError::Plan(format!("{url} is outside the allowed folders and prefixes"));
-        let store = if pinned::is_pinned_scheme(url.scheme()) { pinned::pinned_store(&self.0, url) } else { self.0.by_url(url) };
-        store.ok_or_else(missing)
+        let not_allowed_error = || DataFusionError::Plan(format!("{url} is outside the allowed folders and prefixes"));
+        let store =
+            if pinned::is_pinned_scheme(url.scheme()) { pinned::pinned_store(&self.0, url) } else { self.0.store_for_url(url) };
+        store.ok_or_else(not_allowed_error)
     }
 }
 

@@ -84,8 +84,8 @@ pub enum DataError {
 
 impl DataError {
     /// Returns an error for invalid data in a file, table or column.
-    pub fn input(what: impl Into<String>, message: impl Into<String>) -> Self {
-        Self::Input { what: what.into(), message: message.into() }
+    pub fn input(subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::Input { what: subject.into(), message: message.into() }
     }
 
     /// Returns an error for a location that cannot be accessed.
@@ -101,8 +101,8 @@ impl DataError {
     }
 
     /// Returns an internal error.
-    pub fn internal(what: impl Into<String>, message: impl ToString) -> Self {
-        Self::Internal { what: what.into(), message: message.to_string() }
+    pub fn internal(subject: impl Into<String>, message: impl ToString) -> Self {
+        Self::Internal { what: subject.into(), message: message.to_string() }
     }
 
     /// Returns a retryable error for an object that the coordinator did not deliver.

@@ -46,7 +46,8 @@ pub struct PinnedFile {
     pub modified_ns: i64,
     /// The decompression, transcoding or rewriting that is applied while reading, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub packing: Option<FileDecoding>,
+    #[serde(rename = "packing")]
+    pub decoding: Option<FileDecoding>,
 }
 
 impl PinnedFile {
@@ -60,30 +61,30 @@ impl PinnedFile {
             size: meta.size,
             etag: meta.e_tag,
             modified_ns: meta.last_modified.timestamp_nanos_opt().unwrap_or_default(),
-            packing: None,
+            decoding: None,
         })
     }
 
     /// Opens the file for reading; nothing is read yet.
     pub fn open(&self, stores: &StoreRegistry) -> Result<PinnedObject, DataError> {
         let (store, path) = stores.resolve(&self.location)?;
-        Ok(PinnedObject { footers: Some(stores.footer_cache()), ..self.open_in(store, path, stores.meter()) })
+        Ok(PinnedObject { footer_cache: Some(stores.footer_cache()), ..self.open_in(store, path, stores.byte_counter()) })
     }
 
-    /// Opens the file at `path` in `store`, which its location must resolve to. Bytes that are read are added to
-    /// `meter`.
-    pub fn open_in(&self, store: Arc<dyn ObjectStore>, path: Path, meter: Arc<AtomicU64>) -> PinnedObject {
-        let local = !is_remote(&self.location);
-        PinnedObject { store, path, local, file: Arc::new(self.clone()), meter, footers: None }
+    /// Opens the file at `path` in `store`, which its location must resolve to. The number of bytes read is added to
+    /// `bytes_read`.
+    pub fn open_in(&self, store: Arc<dyn ObjectStore>, path: Path, bytes_read: Arc<AtomicU64>) -> PinnedObject {
+        let is_local = !is_remote(&self.location);
+        PinnedObject { store, path, is_local, file: Arc::new(self.clone()), bytes_read, footer_cache: None }
     }
 }
 
 /// Reads exactly the bytes of a range, without zeroing the buffer first.
 fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
-    let wanted = range.end.saturating_sub(range.start);
-    let mut bytes = Vec::with_capacity(wanted as usize);
+    let length = range.end.saturating_sub(range.start);
+    let mut bytes = Vec::with_capacity(length as usize);
     file.seek(SeekFrom::Start(range.start))?;
-    match file.take(wanted).read_to_end(&mut bytes)? as u64 == wanted {
+    match file.take(length).read_to_end(&mut bytes)? as u64 == length {
         true => Ok(bytes.into()),
         false => Err(io::ErrorKind::UnexpectedEof.into()),
     }
@@ -94,10 +95,10 @@ fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
 pub struct PinnedObject {
     store: Arc<dyn ObjectStore>,
     path: Path,
-    local: bool,
+    is_local: bool,
     file: Arc<PinnedFile>,
-    meter: Arc<AtomicU64>,
-    footers: Option<Arc<MetadataCache<EncodedFooter>>>,
+    bytes_read: Arc<AtomicU64>,
+    footer_cache: Option<Arc<MetadataCache<EncodedFooter>>>,
 }
 
 impl PinnedObject {
@@ -108,7 +109,7 @@ impl PinnedObject {
 
     /// Returns the cache for its Parquet footer, if it was opened with one.
     pub fn footer_cache(&self) -> Option<&MetadataCache<EncodedFooter>> {
-        self.footers.as_deref()
+        self.footer_cache.as_deref()
     }
 
     /// Returns the object store that holds the file.
@@ -138,17 +139,17 @@ impl PinnedObject {
 
     /// Reads several byte ranges. For a remote file, nearby ranges are coalesced into one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
-        let found = match self.open_local().await? {
+        let buffers = match self.open_local().await? {
             Some(file) => self.read_local_ranges(file, ranges.to_vec()).await?,
             None => object_store::coalesce_ranges(ranges, |range| self.fetch(range), OBJECT_STORE_COALESCE_DEFAULT).await?,
         };
         self.verify_unchanged().await?;
-        Ok(found)
+        Ok(buffers)
     }
 
     /// Opens the file and checks its version if it is local. Returns `None` for a remote file.
     async fn open_local(&self) -> Result<Option<File>, DataError> {
-        if !self.local {
+        if !self.is_local {
             return Ok(None);
         }
         let result = self.store.get_opts(&self.path, self.preconditions()).await.map_err(|e| self.to_data_error(e))?;
@@ -165,29 +166,29 @@ impl PinnedObject {
         if ranges.iter().any(|range| range.end > self.file.size) {
             return Err(self.changed_error());
         }
-        let read = tokio::task::spawn_blocking(move || ranges.iter().map(|range| read_range(&file, range)).collect());
-        let found: Vec<Bytes> = match read.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(found) => found,
+        let read_task = tokio::task::spawn_blocking(move || ranges.iter().map(|range| read_range(&file, range)).collect());
+        let buffers: Vec<Bytes> = match read_task.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+            Ok(buffers) => buffers,
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(self.changed_error()),
             Err(error) => {
                 return Err(self.to_data_error(object_store::Error::Generic { store: "local", source: Box::new(error) }));
             }
         };
-        self.meter.fetch_add(found.iter().map(|bytes| bytes.len() as u64).sum(), Ordering::Relaxed);
-        Ok(found)
+        self.bytes_read.fetch_add(buffers.iter().map(|bytes| bytes.len() as u64).sum(), Ordering::Relaxed);
+        Ok(buffers)
     }
 
     async fn fetch(&self, range: Range<u64>) -> Result<Bytes, DataError> {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        let wanted = range.end - range.start;
+        let expected_length = range.end - range.start;
         let options = GetOptions { range: Some(GetRange::Bounded(range)), ..self.preconditions() };
         let result = self.store.get_opts(&self.path, options).await.map_err(|e| self.to_data_error(e))?;
         self.check_version(result.meta.size, result.meta.e_tag.as_deref())?;
         let bytes = result.bytes().await.map_err(|e| self.to_data_error(e))?;
-        self.meter.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        match bytes.len() as u64 == wanted {
+        self.bytes_read.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        match bytes.len() as u64 == expected_length {
             true => Ok(bytes),
             false => Err(self.changed_error()),
         }
@@ -195,7 +196,7 @@ impl PinnedObject {
 
     /// Checks that a local file still has its pinned version. It is called after each read.
     async fn verify_unchanged(&self) -> Result<(), DataError> {
-        if !self.local {
+        if !self.is_local {
             return Ok(());
         }
         let options = GetOptions { head: true, ..self.preconditions() };
@@ -216,8 +217,8 @@ impl PinnedObject {
     }
 
     fn check_version(&self, size: u64, etag: Option<&str>) -> Result<(), DataError> {
-        let same = size == self.file.size && (self.file.etag.is_none() || self.file.etag.as_deref() == etag);
-        if same { Ok(()) } else { Err(self.changed_error()) }
+        let is_unchanged = size == self.file.size && (self.file.etag.is_none() || self.file.etag.as_deref() == etag);
+        if is_unchanged { Ok(()) } else { Err(self.changed_error()) }
     }
 
     fn changed_error(&self) -> DataError {
@@ -237,10 +238,11 @@ impl PinnedObject {
 
 impl ContentKey {
     /// Returns the key, or `None` if a file is local or has no ETag. The metadata of such files is not cached.
-    pub fn of_files(files: &[PinnedFile]) -> Option<Self> {
+    pub fn from_files(files: &[PinnedFile]) -> Option<Self> {
         let mut digest = Sha256::new();
         for file in files {
             let etag = file.etag.as_ref().filter(|_| is_remote(&file.location))?;
+            // Prefix each string with its length, so that different inputs cannot produce the same bytes.
             for text in [&file.location, etag] {
                 digest.update(text.len().to_le_bytes());
                 digest.update(text);

@@ -20,13 +20,16 @@ pub struct FileDecoding {
     /// The character encoding, by its name in the WHATWG Encoding Standard. `None` means UTF-8.
     pub encoding: Option<String>,
     /// The number of lines to skip before the header.
-    pub skip: u32,
+    #[serde(rename = "skip")]
+    pub skip_lines: u32,
     /// The deleted rows and renamed columns of a Parquet file. If this is set, the other fields are unused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rewritten: Option<ParquetRewrite>,
+    #[serde(rename = "rewritten")]
+    pub parquet_rewrite: Option<ParquetRewrite>,
     /// The alignment of the file's columns to the table's, if they differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub order: Option<ColumnAlignment>,
+    #[serde(rename = "order")]
+    pub column_alignment: Option<ColumnAlignment>,
 }
 
 /// A compression format of text files.
@@ -44,6 +47,7 @@ pub enum TextCompression {
 }
 
 impl TextCompression {
+    /// Each format with its name and its magic bytes.
     const ALL: [(TextCompression, &'static str, &'static [u8]); 4] = [
         (TextCompression::Gzip, "gzip", b"\x1f\x8b"),
         (TextCompression::Zstd, "zstd", b"\x28\xb5\x2f\xfd"),
@@ -52,8 +56,8 @@ impl TextCompression {
     ];
 
     /// Detects the compression from a file's magic bytes.
-    pub fn from_magic_bytes(first: &[u8]) -> Option<Self> {
-        Self::ALL.iter().find(|(_, _, magic)| first.starts_with(magic)).map(|(compression, _, _)| *compression)
+    pub fn from_magic_bytes(header: &[u8]) -> Option<Self> {
+        Self::ALL.iter().find(|(_, _, magic)| header.starts_with(magic)).map(|(compression, _, _)| *compression)
     }
 
     fn name(self) -> &'static str {
@@ -66,13 +70,13 @@ impl TextCompression {
 impl fmt::Display for FileDecoding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let compression = self.compression.map_or("plain", TextCompression::name);
-        write!(f, "{compression}+{}+{}", self.encoding.as_deref().unwrap_or("UTF-8"), self.skip)?;
-        let (mark, json) = match (&self.rewritten, &self.order) {
-            (Some(rewritten), _) => ("+", serde_json::to_vec(rewritten)),
-            (None, Some(order)) => ("+o", serde_json::to_vec(order)),
+        write!(f, "{compression}+{}+{}", self.encoding.as_deref().unwrap_or("UTF-8"), self.skip_lines)?;
+        let (separator, json) = match (&self.parquet_rewrite, &self.column_alignment) {
+            (Some(rewrite), _) => ("+", serde_json::to_vec(rewrite)),
+            (None, Some(alignment)) => ("+o", serde_json::to_vec(alignment)),
             (None, None) => return Ok(()),
         };
-        f.write_str(mark)?;
+        f.write_str(separator)?;
         json.map_err(|_| fmt::Error)?.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
@@ -83,18 +87,18 @@ impl FromStr for FileDecoding {
     fn from_str(text: &str) -> Result<Self, ()> {
         let (compression, rest) = text.split_once('+').ok_or(())?;
         let (encoding, rest) = rest.split_once('+').ok_or(())?;
-        let (skip, more) = rest.split_once('+').map_or((rest, None), |(skip, more)| (skip, Some(more)));
-        let (order, rewritten) = match more.map(|more| more.strip_prefix('o').ok_or(more)) {
-            Some(Ok(order)) => (Some(from_json(order)?), None),
-            Some(Err(rewritten)) => (None, Some(from_json(rewritten)?)),
+        let (skip_lines, suffix) = rest.split_once('+').map_or((rest, None), |(skip_lines, suffix)| (skip_lines, Some(suffix)));
+        let (column_alignment, parquet_rewrite) = match suffix.map(|suffix| suffix.strip_prefix('o').ok_or(suffix)) {
+            Some(Ok(column_alignment)) => (Some(from_json(column_alignment)?), None),
+            Some(Err(parquet_rewrite)) => (None, Some(from_json(parquet_rewrite)?)),
             None => (None, None),
         };
         let compression = match compression {
             "plain" => None,
-            name => Some(TextCompression::ALL.iter().find(|(_, known, _)| *known == name).ok_or(())?.0),
+            name => Some(TextCompression::ALL.iter().find(|(_, format_name, _)| *format_name == name).ok_or(())?.0),
         };
         let encoding = (encoding != UTF_8.name()).then(|| encoding.to_owned());
-        Ok(Self { compression, encoding, skip: skip.parse().map_err(|_| ())?, rewritten, order })
+        Ok(Self { compression, encoding, skip_lines: skip_lines.parse().map_err(|_| ())?, parquet_rewrite, column_alignment })
     }
 }
 
@@ -107,12 +111,14 @@ fn from_json<T: DeserializeOwned>(hex: &str) -> Result<T, ()> {
 #[serde(deny_unknown_fields)]
 pub struct ColumnAlignment {
     /// The position in the file of each column of the table.
-    pub places: Vec<usize>,
+    #[serde(rename = "places")]
+    pub positions: Vec<usize>,
     /// The delimiter and the quote character of the file.
     pub csv: CsvOptions,
     /// The columns that the file lacks. Their indexes follow those of the file's own columns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub absent: Vec<String>,
+    #[serde(rename = "absent")]
+    pub missing_columns: Vec<String>,
 }
 
 // `CsvOptions` contains no floats, so equality is total.
@@ -121,8 +127,8 @@ impl Eq for ColumnAlignment {}
 impl ColumnAlignment {
     /// Returns the alignment of a file that has the same columns as the first file, in another order. Otherwise returns
     /// `None`.
-    pub fn for_permutation(first: &[String], file_columns: &[String], options: &CsvOptions) -> Option<Self> {
-        Self::for_subset(first, file_columns, options).filter(|order| order.absent.is_empty())
+    pub fn for_permutation(first_file_columns: &[String], file_columns: &[String], options: &CsvOptions) -> Option<Self> {
+        Self::for_subset(first_file_columns, file_columns, options).filter(|alignment| alignment.missing_columns.is_empty())
     }
 
     /// Returns the alignment of a file that has a subset of the table's columns. Returns `None` if it needs none, has
@@ -134,11 +140,11 @@ impl ColumnAlignment {
         if !is_plain || table_columns == file_columns || !in_file.is_subset(&in_table) {
             return None;
         }
-        let absent: Vec<String> = table_columns.iter().filter(|name| !in_file.contains(name)).cloned().collect();
-        let index_of: HashMap<&String, usize> = file_columns.iter().chain(&absent).zip(0..).collect();
-        let places = table_columns.iter().map(|name| index_of.get(name).copied()).collect::<Option<_>>()?;
+        let missing_columns: Vec<String> = table_columns.iter().filter(|name| !in_file.contains(name)).cloned().collect();
+        let index_of: HashMap<&String, usize> = file_columns.iter().chain(&missing_columns).zip(0..).collect();
+        let positions = table_columns.iter().map(|name| index_of.get(name).copied()).collect::<Option<_>>()?;
         let csv = CsvOptions { delimiter: options.delimiter, quote: options.quote, ..CsvOptions::default() };
-        Some(Self { places, csv, absent })
+        Some(Self { positions, csv, missing_columns })
     }
 }
 
@@ -150,12 +156,15 @@ pub struct ParquetRewrite {
     /// URL of the table.
     pub table: String,
     /// Maps column names in the file to logical names, where they differ.
-    pub names: BTreeMap<String, String>,
+    #[serde(rename = "names")]
+    pub column_mapping: BTreeMap<String, String>,
     /// The deletion vector descriptor from the log, as JSON.
-    pub deleted: Option<String>,
+    #[serde(rename = "deleted")]
+    pub deletion_vector: Option<String>,
     /// Columns of the file that are left out, because the table has another column of the same name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub hidden: BTreeSet<String>,
+    #[serde(rename = "hidden")]
+    pub excluded_columns: BTreeSet<String>,
 }
 
 /// Decodes a UTF-8 string from hexadecimal.
@@ -163,7 +172,7 @@ pub fn from_hex(hex: &str) -> Option<String> {
     if !hex.len().is_multiple_of(2) || !hex.is_ascii() {
         return None;
     }
-    let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).ok();
+    let byte = |offset: usize| u8::from_str_radix(&hex[offset..offset + 2], 16).ok();
     let bytes = (0..hex.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()?;
     String::from_utf8(bytes).ok()
 }
@@ -180,11 +189,11 @@ mod tests {
             FileDecoding {
                 compression: Some(TextCompression::Gzip),
                 encoding: Some("windows-1252".into()),
-                skip: 3,
+                skip_lines: 3,
                 ..FileDecoding::default()
             },
             FileDecoding {
-                order: ColumnAlignment::for_permutation(
+                column_alignment: ColumnAlignment::for_permutation(
                     &["a".into(), "b".into()],
                     &["b".into(), "a".into()],
                     &CsvOptions::default(),

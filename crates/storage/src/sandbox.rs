@@ -52,7 +52,7 @@ impl SandboxedStore {
     /// Returns a permission error if the location is outside the allowed roots.
     fn check_allowed(&self, location: &Path) -> Result<()> {
         let allowed = match &self.roots {
-            AllowedRoots::Directories(folders) => resolve_within(folders, &local_path(location)?).is_some(),
+            AllowedRoots::Directories(directories) => resolve_within(directories, &local_path(location)?).is_some(),
             AllowedRoots::Prefixes(prefixes) => prefixes.iter().any(|p| location.prefix_matches(p)),
         };
         if allowed { Ok(()) } else { Err(permission_denied(location)) }
@@ -90,16 +90,16 @@ pub(crate) fn resolve_within(directories: &[PathBuf], path: &FsPath) -> Option<P
 /// Resolves symlinks in the existing part of the path and appends the rest. Returns `None` if the path cannot be
 /// resolved.
 fn canonicalize_existing_prefix(path: &FsPath) -> Option<PathBuf> {
-    let (mut missing, mut retries) = (Vec::new(), 0);
+    let (mut missing_components, mut retries) = (Vec::new(), 0);
     let mut existing = path;
     loop {
-        if let Ok(mut found) = std::fs::canonicalize(existing) {
-            found.extend(missing.iter().rev());
-            return Some(found);
+        if let Ok(mut canonical) = std::fs::canonicalize(existing) {
+            canonical.extend(missing_components.iter().rev());
+            return Some(canonical);
         }
         match std::fs::symlink_metadata(existing) {
             Err(_) => {
-                missing.push(existing.file_name()?.to_owned());
+                missing_components.push(existing.file_name()?.to_owned());
                 existing = existing.parent()?;
             }
             // A write would follow a dangling symlink, so a path that cannot be resolved is rejected.
@@ -143,12 +143,12 @@ const MAX_DIRECTORIES: usize = 100_000;
 /// is not followed.
 pub(crate) fn walk_directory(allowed: &[PathBuf], prefix: &Path) -> Result<DirectoryListing> {
     let start = local_path(prefix)?;
-    let Some(real) = resolve_within(allowed, &start) else { return Err(symlink_escape_error(&start)) };
-    let (mut found, mut visited) = (DirectoryListing::default(), 0);
-    let mut pending = vec![(start, vec![real])];
+    let Some(canonical) = resolve_within(allowed, &start) else { return Err(symlink_escape_error(&start)) };
+    let (mut listing, mut visited_count) = (DirectoryListing::default(), 0);
+    let mut pending = vec![(start, vec![canonical])];
     while let Some((directory, ancestors)) = pending.pop() {
-        visited += 1;
-        if visited > MAX_DIRECTORIES {
+        visited_count += 1;
+        if visited_count > MAX_DIRECTORIES {
             return Err(local_store_error(std::io::Error::other(format!(
                 "cannot list {prefix}: it has more than {MAX_DIRECTORIES} subdirectories"
             ))));
@@ -157,19 +157,19 @@ pub(crate) fn walk_directory(allowed: &[PathBuf], prefix: &Path) -> Result<Direc
             // Skip dangling symlinks.
             let Ok(meta) = std::fs::metadata(&path) else { continue };
             match resolve_within(allowed, &path) {
-                None => found.escaping_links.push((Path::from_absolute_path(&path)?, meta.is_dir())),
-                Some(real) if meta.is_dir() && !ancestors.contains(&real) => {
-                    let ancestors = ancestors.iter().cloned().chain([real]).collect();
+                None => listing.escaping_links.push((Path::from_absolute_path(&path)?, meta.is_dir())),
+                Some(canonical) if meta.is_dir() && !ancestors.contains(&canonical) => {
+                    let ancestors = ancestors.iter().cloned().chain([canonical]).collect();
                     pending.push((path, ancestors));
                 }
-                Some(_) if meta.is_file() && is_staging_file(&path) => found.staging_files.push(path),
-                Some(_) if meta.is_file() => found.files.push(Path::from_absolute_path(&path)?),
+                Some(_) if meta.is_file() && is_staging_file(&path) => listing.staging_files.push(path),
+                Some(_) if meta.is_file() => listing.files.push(Path::from_absolute_path(&path)?),
                 Some(_) => {}
             }
         }
     }
-    found.files.sort();
-    Ok(found)
+    listing.files.sort();
+    Ok(listing)
 }
 
 /// Returns the sorted entries of a directory, without hidden ones. A missing directory has no entries.
@@ -231,12 +231,12 @@ impl ObjectStore for SandboxedStore {
         if let Err(e) = self.check_allowed(&prefix) {
             return futures::stream::once(async { Err(e) }).boxed();
         }
-        let AllowedRoots::Directories(folders) = &self.roots else { return self.inner.list(Some(&prefix)) };
-        let (folders, inner) = (Arc::clone(folders), Arc::clone(&self.inner));
+        let AllowedRoots::Directories(directories) = &self.roots else { return self.inner.list(Some(&prefix)) };
+        let (directories, inner) = (Arc::clone(directories), Arc::clone(&self.inner));
         let files = async move {
-            let walked = tokio::task::spawn_blocking(move || walk_directory(&folders, &prefix)).await??;
-            match walked.escaping_links.first() {
-                None => Ok(futures::stream::iter(walked.files.into_iter().map(Ok::<_, Error>))),
+            let listing = tokio::task::spawn_blocking(move || walk_directory(&directories, &prefix)).await??;
+            match listing.escaping_links.first() {
+                None => Ok(futures::stream::iter(listing.files.into_iter().map(Ok::<_, Error>))),
                 Some((link, _)) => Err(symlink_escape_error(&local_path(link)?)),
             }
         };
@@ -247,10 +247,10 @@ impl ObjectStore for SandboxedStore {
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
         let prefix = prefix.cloned().unwrap_or_default();
         self.check_allowed(&prefix)?;
-        let mut listed = self.inner.list_with_delimiter(Some(&prefix)).await?;
-        listed.objects.retain(|meta| self.check_allowed(&meta.location).is_ok());
-        listed.common_prefixes.retain(|path| self.check_allowed(path).is_ok());
-        Ok(listed)
+        let mut listing = self.inner.list_with_delimiter(Some(&prefix)).await?;
+        listing.objects.retain(|meta| self.check_allowed(&meta.location).is_ok());
+        listing.common_prefixes.retain(|path| self.check_allowed(path).is_ok());
+        Ok(listing)
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {

@@ -42,10 +42,10 @@ impl ScratchDir {
         let parent = parent.map_or_else(default_temp_dir, Path::to_owned);
         // Clean up first, which may free space on a full disk.
         remove_stale_dirs(&parent, prefix);
-        let folder = tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(&parent)?;
-        let owner = lock_owner_file(folder.path())?;
-        let directory_lock = File::open(folder.path()).ok().filter(|folder| folder.try_lock().is_ok());
-        Ok(Self { path: folder.keep(), _owner: owner, _directory_lock: directory_lock })
+        let directory = tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(&parent)?;
+        let owner = lock_owner_file(directory.path())?;
+        let directory_lock = File::open(directory.path()).ok().filter(|directory| directory.try_lock().is_ok());
+        Ok(Self { path: directory.keep(), _owner: owner, _directory_lock: directory_lock })
     }
 
     /// Returns the path of the directory.
@@ -77,22 +77,23 @@ fn default_temp_dir() -> PathBuf {
 /// Returns `default`, unless it is on a tmpfs and `fallback` is a writable directory that is not.
 fn prefer_disk<'p>(default: &'p Path, fallback: &'p Path) -> &'p Path {
     // `TMPFS_MAGIC` from statfs(2). It is a literal because its type differs between systems.
-    let in_memory = |folder: &Path| rustix::fs::statfs(folder).is_ok_and(|stats| stats.f_type == 0x0102_1994);
-    let better = in_memory(default) && !in_memory(fallback) && rustix::fs::access(fallback, rustix::fs::Access::WRITE_OK).is_ok();
-    if better { fallback } else { default }
+    let in_memory = |directory: &Path| rustix::fs::statfs(directory).is_ok_and(|stats| stats.f_type == 0x0102_1994);
+    let use_fallback =
+        in_memory(default) && !in_memory(fallback) && rustix::fs::access(fallback, rustix::fs::Access::WRITE_OK).is_ok();
+    if use_fallback { fallback } else { default }
 }
 
 /// Creates and locks the owner file of a new directory. The file gets its final name only after it is locked.
-fn lock_owner_file(folder: &Path) -> io::Result<Option<File>> {
-    let unlocked = folder.join(UNLOCKED_OWNER_FILE);
-    let owner = File::create_new(&unlocked)?;
+fn lock_owner_file(directory: &Path) -> io::Result<Option<File>> {
+    let unlocked_path = directory.join(UNLOCKED_OWNER_FILE);
+    let owner = File::create_new(&unlocked_path)?;
     match owner.try_lock() {
         Ok(()) => {
-            fs::rename(&unlocked, folder.join(OWNER_FILE))?;
+            fs::rename(&unlocked_path, directory.join(OWNER_FILE))?;
             Ok(Some(owner))
         }
         Err(error) => {
-            debug!(%error, folder = %folder.display(), "the file system does not support file locks");
+            debug!(%error, folder = %directory.display(), "the file system does not support file locks");
             Ok(None)
         }
     }
@@ -103,23 +104,23 @@ fn remove_stale_dirs(parent: &Path, prefix: &str) {
     // If the parent is unusable, creating the new directory reports the error.
     let Ok(entries) = fs::read_dir(parent) else { return };
     let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(prefix.as_bytes());
-    for folder in entries.flatten().filter(|entry| has_prefix(&entry.file_name())).map(|entry| entry.path()) {
+    for directory in entries.flatten().filter(|entry| has_prefix(&entry.file_name())).map(|entry| entry.path()) {
         // The lock is held until the directory is gone, so that only one of several processes removes it.
-        let Some(_lock) = lock_if_stale(&folder) else { continue };
-        match remove_scratch_dir(&folder) {
-            Ok(()) => info!(folder = %folder.display(), "removed the stale scratch directory of a killed process"),
+        let Some(_lock) = lock_if_stale(&directory) else { continue };
+        match remove_scratch_dir(&directory) {
+            Ok(()) => info!(folder = %directory.display(), "removed the stale scratch directory of a killed process"),
             // Another process finished removing it just before this one took the lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                warn!(%error, folder = %folder.display(), "failed to remove the stale scratch directory of a killed process")
+                warn!(%error, folder = %directory.display(), "failed to remove the stale scratch directory of a killed process")
             }
         }
     }
 }
 
 /// Locks and returns the owner file if the directory belongs to this user and its process has ended.
-fn lock_if_stale(folder: &Path) -> Option<File> {
-    let (metadata, owner) = (fs::symlink_metadata(folder).ok()?, folder.join(OWNER_FILE));
+fn lock_if_stale(directory: &Path) -> Option<File> {
+    let (metadata, owner) = (fs::symlink_metadata(directory).ok()?, directory.join(OWNER_FILE));
     if !metadata.is_dir() || metadata.uid() != rustix::process::geteuid().as_raw() {
         return None;
     }
@@ -131,15 +132,15 @@ fn lock_if_stale(folder: &Path) -> Option<File> {
         Ok(()) => Some(owner),
         Err(TryLockError::WouldBlock) => None,
         Err(TryLockError::Error(error)) => {
-            debug!(%error, folder = %folder.display(), "cannot determine whether the scratch directory is in use");
+            debug!(%error, folder = %directory.display(), "cannot determine whether the scratch directory is in use");
             None
         }
     }
 }
 
 /// Removes a directory, deleting the owner file last, so that an interrupted removal is finished by the next process.
-fn remove_scratch_dir(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn remove_scratch_dir(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name() == OWNER_FILE {
             continue;
@@ -149,7 +150,7 @@ fn remove_scratch_dir(folder: &Path) -> io::Result<()> {
             false => fs::remove_file(entry.path())?,
         }
     }
-    fs::remove_dir_all(folder)
+    fs::remove_dir_all(directory)
 }
 
 #[cfg(test)]
@@ -219,18 +220,18 @@ mod tests {
     #[test]
     fn unrelated_entries_are_not_removed() {
         let parent = tempfile::tempdir().unwrap();
-        let elsewhere = tempfile::tempdir().unwrap();
-        let target = create_stale(elsewhere.path());
-        let at = |name: &str| parent.path().join(name);
-        symlink(&target, at("sheaf-test-link")).unwrap();
-        fs::write(at("sheaf-test-file"), "").unwrap();
+        let other_parent = tempfile::tempdir().unwrap();
+        let target = create_stale(other_parent.path());
+        let entry_path = |name: &str| parent.path().join(name);
+        symlink(&target, entry_path("sheaf-test-link")).unwrap();
+        fs::write(entry_path("sheaf-test-file"), "").unwrap();
         // Directories that are still being created, or that Sheaf did not create.
-        fs::create_dir(at("sheaf-test-young")).unwrap();
-        fs::write(at("sheaf-test-young").join(UNLOCKED_OWNER_FILE), "").unwrap();
-        fs::create_dir_all(at("sheaf-test-odd").join(OWNER_FILE)).unwrap();
+        fs::create_dir(entry_path("sheaf-test-young")).unwrap();
+        fs::write(entry_path("sheaf-test-young").join(UNLOCKED_OWNER_FILE), "").unwrap();
+        fs::create_dir_all(entry_path("sheaf-test-odd").join(OWNER_FILE)).unwrap();
         // A different prefix.
-        fs::create_dir(at("sheaf-other-1")).unwrap();
-        fs::write(at("sheaf-other-1").join(OWNER_FILE), "").unwrap();
+        fs::create_dir(entry_path("sheaf-other-1")).unwrap();
+        fs::write(entry_path("sheaf-other-1").join(OWNER_FILE), "").unwrap();
         drop(create_scratch(parent.path()));
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 5);
         assert!(target.join("below/file").exists());
@@ -252,7 +253,7 @@ mod tests {
                 });
             }
         });
-        assert!(stale.iter().all(|folder| !folder.exists()));
+        assert!(stale.iter().all(|directory| !directory.exists()));
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);
     }
 

@@ -61,7 +61,7 @@ const SUMMARY_CACHE_BYTES: usize = 64 << 20;
 
 /// The result of listing a directory.
 #[derive(Debug, Default)]
-pub struct FolderListing {
+pub struct TableFileListing {
     /// The canonical locations of the files, in byte order.
     pub files: Vec<String>,
     /// Symlinks that point outside the allowed directories, each with whether it points to a directory.
@@ -90,7 +90,7 @@ pub struct RemoteStoreConfig {
     pub prefix: String,
     /// The connection settings and credentials. If they are empty, access is anonymous.
     #[serde(flatten)]
-    pub access: StoreSettings,
+    pub settings: StoreSettings,
 }
 
 impl RemoteStoreConfig {
@@ -98,19 +98,19 @@ impl RemoteStoreConfig {
     /// own tools. Web servers are accessed anonymously.
     pub fn from_environment(prefix: &str) -> Self {
         let is_web = location::parse(prefix).is_ok_and(|remote| remote.backend.is_web);
-        let access = if is_web { StoreSettings::default() } else { StoreSettings::from_environment() };
-        Self { prefix: prefix.to_owned(), access }
+        let settings = if is_web { StoreSettings::default() } else { StoreSettings::from_environment() };
+        Self { prefix: prefix.to_owned(), settings }
     }
 
     /// Returns whether this prefix contains the prefix `other`.
     pub fn covers(&self, other: &str) -> bool {
-        let (Ok(own), Ok(other)) = (location::parse(&self.prefix), location::parse(other)) else { return false };
-        own.root == other.root && other.path.prefix_matches(&own.path)
+        let (Ok(prefix), Ok(other)) = (location::parse(&self.prefix), location::parse(other)) else { return false };
+        prefix.root == other.root && other.path.prefix_matches(&prefix.path)
     }
 
     /// Returns whether the prefix `other` is in the same bucket.
     pub fn is_in_same_bucket(&self, other: &str) -> bool {
-        bucket_root(&self.prefix).is_some_and(|own| bucket_root(other) == Some(own))
+        bucket_root(&self.prefix).is_some_and(|root| bucket_root(other) == Some(root))
     }
 }
 
@@ -131,8 +131,8 @@ struct RegistryState {
     local: Arc<dyn ObjectStore>,
     /// The remote stores, keyed by canonical `SCHEME://BUCKET`.
     remotes: BTreeMap<String, RemoteBucket>,
-    footers: Arc<MetadataCache<EncodedFooter>>,
-    summaries: MetadataCache<dyn Any + Send + Sync>,
+    footer_cache: Arc<MetadataCache<EncodedFooter>>,
+    summary_cache: MetadataCache<dyn Any + Send + Sync>,
 }
 
 #[derive(Debug)]
@@ -145,12 +145,13 @@ impl StoreRegistry {
     /// Opens the stores. Local roots must exist, and all prefixes of one bucket must have the same settings.
     pub fn new(options: StoreOptions) -> Result<Self, DataError> {
         let roots = options.local_roots.iter().map(|root| canonical_root(root)).collect::<Result<Vec<_>, _>>()?;
-        let mut grouped: BTreeMap<String, (location::RemoteLocation, RemoteStoreConfig, Vec<Path>)> = BTreeMap::new();
+        // Group the prefixes by bucket, because each bucket has one client.
+        let mut buckets: BTreeMap<String, (location::RemoteLocation, RemoteStoreConfig, Vec<Path>)> = BTreeMap::new();
         for entry in options.remotes {
             let parsed = location::parse(&entry.prefix).map_err(|reason| option_error(&entry.prefix, &reason))?;
             let (root, path) = (parsed.root.clone(), parsed.path.clone());
-            let group = grouped.entry(root).or_insert_with(|| (parsed, entry.clone(), Vec::new()));
-            if group.1.access != entry.access {
+            let group = buckets.entry(root).or_insert_with(|| (parsed, entry.clone(), Vec::new()));
+            if group.1.settings != entry.settings {
                 return Err(option_error(
                     &entry.prefix,
                     "another prefix of this bucket has different settings; all prefixes of a bucket must use the same ones",
@@ -160,24 +161,25 @@ impl StoreRegistry {
         }
         let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let mut remotes = BTreeMap::new();
-        for (root, (parsed, entry, prefixes)) in grouped {
+        for (root, (parsed, entry, prefixes)) in buckets {
             let bucket = root.split_once("://").map_or(root.as_str(), |(_, bucket)| bucket);
-            let opened = (parsed.backend.open)(bucket, &entry.access, &environment);
-            let opened = opened.map_err(|reason| option_error(&entry.prefix, &reason))?;
-            let store: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::bucket(opened, prefixes.clone()));
+            let client = (parsed.backend.open)(bucket, &entry.settings, &environment);
+            let client = client.map_err(|reason| option_error(&entry.prefix, &reason))?;
+            let store: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::bucket(client, prefixes.clone()));
             remotes.insert(root, RemoteBucket { store, prefixes });
         }
         let local: Arc<dyn ObjectStore> = Arc::new(SandboxedStore::local(roots.clone()));
-        let (footers, summaries) = (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), MetadataCache::new(SUMMARY_CACHE_BYTES));
+        let (footer_cache, summary_cache) =
+            (Arc::new(MetadataCache::new(FOOTER_CACHE_BYTES)), MetadataCache::new(SUMMARY_CACHE_BYTES));
         Ok(Self {
-            inner: Arc::new(RegistryState { roots, remedy: options.remedy, local, remotes, footers, summaries }),
+            inner: Arc::new(RegistryState { roots, remedy: options.remedy, local, remotes, footer_cache, summary_cache }),
             bytes_read: Arc::default(),
             schema_workers: None,
         })
     }
 
     /// Returns a handle to the same stores with its own counter of bytes read.
-    pub fn with_new_meter(&self) -> Self {
+    pub fn with_new_byte_counter(&self) -> Self {
         Self { bytes_read: Arc::default(), ..self.clone() }
     }
 
@@ -199,20 +201,20 @@ impl StoreRegistry {
     }
 
     /// Returns the counter of bytes of pinned input that were read.
-    pub fn meter(&self) -> Arc<AtomicU64> {
+    pub fn byte_counter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.bytes_read)
     }
 
     /// Returns the cache of the footers of remote Parquet files.
     pub fn footer_cache(&self) -> Arc<MetadataCache<EncodedFooter>> {
-        Arc::clone(&self.inner.footers)
+        Arc::clone(&self.inner.footer_cache)
     }
 
     /// Returns the cache of the footer summaries of remote Parquet tables.
     ///
     /// `sheaf-formats` defines the type of the values, and downcasts them.
     pub fn summary_cache(&self) -> &MetadataCache<dyn Any + Send + Sync> {
-        &self.inner.summaries
+        &self.inner.summary_cache
     }
 
     /// Returns the store and the path for a location: an absolute path, a `file://` URL or an object store URL.
@@ -224,8 +226,8 @@ impl StoreRegistry {
             reject_unsafe_characters(location)?;
             return self.resolve_remote(location);
         }
-        let real = self.resolve_local_path(location)?;
-        let path = Path::from_absolute_path(&real).map_err(|e| DataError::denied(location, e.to_string()))?;
+        let local_path = self.resolve_local_path(location)?;
+        let path = Path::from_absolute_path(&local_path).map_err(|e| DataError::denied(location, e.to_string()))?;
         Ok((Arc::clone(&self.inner.local), path))
     }
 
@@ -259,8 +261,8 @@ impl StoreRegistry {
 
     fn resolve_remote(&self, location: &str) -> Result<(Arc<dyn ObjectStore>, Path), DataError> {
         let remote = location::parse(location).map_err(|reason| DataError::denied(location, reason))?;
-        let found = self.inner.remotes.get(&remote.root);
-        match found.filter(|bucket| bucket.prefixes.iter().any(|prefix| remote.path.prefix_matches(prefix))) {
+        let candidate_bucket = self.inner.remotes.get(&remote.root);
+        match candidate_bucket.filter(|bucket| bucket.prefixes.iter().any(|prefix| remote.path.prefix_matches(prefix))) {
             Some(bucket) => Ok((Arc::clone(&bucket.store), remote.path)),
             None => {
                 let reason = "no configured object store prefix covers this bucket and path";
@@ -289,8 +291,8 @@ impl StoreRegistry {
         Ok(canonical_location(location, &path))
     }
 
-    /// The store of a scheme and host, for engines that ask by URL; it stays confined.
-    pub fn by_url(&self, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
+    /// Returns the sandboxed store for the scheme and host of a URL, as DataFusion requests it.
+    pub fn store_for_url(&self, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
         match url.scheme() {
             "file" => Some(Arc::clone(&self.inner.local)),
             _ => self.inner.remotes.get(&url[..Position::BeforePath]).map(|bucket| Arc::clone(&bucket.store)),
@@ -309,9 +311,9 @@ impl StoreRegistry {
         let (store, path) = self.resolve(location)?;
         let read = async {
             let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
-            let found = store.get_opts(&path, options).await?;
-            let size = found.meta.size;
-            Ok((found.bytes().await?, size))
+            let response = store.get_opts(&path, options).await?;
+            let size = response.meta.size;
+            Ok((response.bytes().await?, size))
         };
         read.await.map_err(|e| DataError::store("read", location, e))
     }
@@ -346,15 +348,19 @@ impl StoreRegistry {
         }
     }
 
-    /// Checks that the store of `folder` supports conditional writes, which publishing a model and other commits rely
-    /// on. It leaves a small probe object there.
-    pub async fn check_conditional_writes(&self, folder: &str) -> Result<(), DataError> {
-        let probe = format!("{}/created-once", folder.trim_end_matches('/'));
-        let text = Bytes::from_static(b"Whoever creates this object again is refused.\n");
-        if is_remote(folder) && self.put_if_absent(&probe, text.clone()).await? && self.put_if_absent(&probe, text).await? {
+    /// Checks that the store of `directory` supports conditional writes, which publishing a model and other commits
+    /// rely on. It leaves a small probe object there.
+    pub async fn check_conditional_writes(&self, directory: &str) -> Result<(), DataError> {
+        let probe = format!("{}/created-once", directory.trim_end_matches('/'));
+        let contents = Bytes::from_static(b"Whoever creates this object again is refused.\n");
+        // A store with conditional writes never reports that it created the same object twice.
+        if is_remote(directory)
+            && self.put_if_absent(&probe, contents.clone()).await?
+            && self.put_if_absent(&probe, contents).await?
+        {
             let message = "this object store does not support conditional writes (it ignores If-None-Match), so two jobs could \
                  publish the same model version; use a store that supports them, or upgrade its server";
-            return Err(option_error(folder, message));
+            return Err(option_error(directory, message));
         }
         Ok(())
     }
@@ -371,8 +377,8 @@ impl StoreRegistry {
 
     /// Uploads a local file as an object, replacing any existing one.
     pub async fn put_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
-        let from = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
-        self.upload_multipart(location, from).await
+        let reader = tokio::fs::File::open(file).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
+        self.upload_multipart(location, reader).await
     }
 
     /// Writes a content-addressed object unless it exists. A large remote object uses a multipart upload, whose parts
@@ -386,25 +392,26 @@ impl StoreRegistry {
         Ok(())
     }
 
-    async fn upload_multipart(&self, location: &str, mut from: impl AsyncRead + Unpin) -> Result<(), DataError> {
+    async fn upload_multipart(&self, location: &str, mut reader: impl AsyncRead + Unpin) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
-        let failed = |e| DataError::store("write", location, e);
+        let to_write_error = |e| DataError::store("write", location, e);
         let mut upload =
-            WriteMultipart::new_with_chunk_size(store.put_multipart(&path).await.map_err(failed)?, UPLOAD_PART_BYTES);
-        let sent: Result<(), DataError> = async {
+            WriteMultipart::new_with_chunk_size(store.put_multipart(&path).await.map_err(to_write_error)?, UPLOAD_PART_BYTES);
+        let upload_result: Result<(), DataError> = async {
             let mut buffer = BytesMut::with_capacity(UPLOAD_PART_BYTES);
             loop {
                 buffer.reserve(UPLOAD_PART_BYTES);
-                let read = from.read_buf(&mut buffer).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
-                if read == 0 {
-                    return upload.wait_for_capacity(0).await.map_err(failed);
+                let bytes_read =
+                    reader.read_buf(&mut buffer).await.map_err(|source| DataError::Spill { action: "read rows", source })?;
+                if bytes_read == 0 {
+                    return upload.wait_for_capacity(0).await.map_err(to_write_error);
                 }
-                upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await.map_err(failed)?;
+                upload.wait_for_capacity(MAX_CONCURRENT_PARTS).await.map_err(to_write_error)?;
                 upload.put(buffer.split().freeze());
             }
         }
         .await;
-        if let Err(error) = sent {
+        if let Err(error) = upload_result {
             // Abort the upload, because its parts would stay in the object store, invisible but billed. A local staging
             // file is removed with its directory.
             if let Err(abort_error) = upload.abort().await
@@ -414,7 +421,7 @@ impl StoreRegistry {
             }
             return Err(error);
         }
-        upload.finish().await.map_err(failed)?;
+        upload.finish().await.map_err(to_write_error)?;
         Ok(())
     }
 
@@ -431,51 +438,53 @@ impl StoreRegistry {
     /// Downloads an object to a local file, which appears atomically.
     pub async fn get_file(&self, location: &str, file: &FsPath) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
-        let failed = |e| DataError::store("read", location, e);
+        let to_read_error = |e| DataError::store("read", location, e);
         let local_error = |source| DataError::Spill { action: "write rows", source };
-        let folder = file.parent().unwrap_or(FsPath::new("/"));
-        tokio::fs::create_dir_all(folder).await.map_err(local_error)?;
-        let mut chunks = store.get(&path).await.map_err(failed)?.into_stream();
-        let part = file.with_extension("part");
-        let mut out = tokio::fs::File::create(&part).await.map_err(local_error)?;
-        while let Some(chunk) = chunks.try_next().await.map_err(failed)? {
-            out.write_all(&chunk).await.map_err(local_error)?;
+        let directory = file.parent().unwrap_or(FsPath::new("/"));
+        tokio::fs::create_dir_all(directory).await.map_err(local_error)?;
+        let mut chunks = store.get(&path).await.map_err(to_read_error)?.into_stream();
+        let temp_path = file.with_extension("part");
+        let mut temp_file = tokio::fs::File::create(&temp_path).await.map_err(local_error)?;
+        while let Some(chunk) = chunks.try_next().await.map_err(to_read_error)? {
+            temp_file.write_all(&chunk).await.map_err(local_error)?;
         }
-        out.flush().await.map_err(local_error)?;
-        tokio::fs::rename(&part, file).await.map_err(local_error)
+        temp_file.flush().await.map_err(local_error)?;
+        tokio::fs::rename(&temp_path, file).await.map_err(local_error)
     }
 
     /// Returns the canonical locations of all objects under a directory, in byte order. A missing directory is empty.
-    pub async fn list(&self, folder: &str) -> Result<Vec<String>, DataError> {
-        Ok(self.list_objects(folder).await?.into_iter().map(|(location, _)| location).collect())
+    pub async fn list(&self, directory: &str) -> Result<Vec<String>, DataError> {
+        Ok(self.list_objects(directory).await?.into_iter().map(|(location, _)| location).collect())
     }
 
     /// Returns the locations of [`StoreRegistry::list`] with their metadata.
-    async fn list_objects(&self, folder: &str) -> Result<Vec<(String, ObjectMeta)>, DataError> {
-        let (store, path) = self.resolve(folder)?;
-        let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", folder, e))?;
-        let mut found: Vec<_> = metas.into_iter().map(|meta| (canonical_location(folder, &meta.location), meta)).collect();
-        found.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
+    async fn list_objects(&self, directory: &str) -> Result<Vec<(String, ObjectMeta)>, DataError> {
+        let (store, path) = self.resolve(directory)?;
+        let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", directory, e))?;
+        let mut objects: Vec<_> = metas.into_iter().map(|meta| (canonical_location(directory, &meta.location), meta)).collect();
+        objects.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
         // Hadoop writes an empty object as a directory marker.
-        let is_folder = |index: usize| {
-            let (name, meta) = &found[index];
-            let below = format!("{name}/");
+        let is_directory = |index: usize| {
+            let (name, meta) = &objects[index];
+            let child_prefix = format!("{name}/");
             meta.size == 0
-                && (found[index + 1..]
+                && (objects[index + 1..]
                     .iter()
                     .take_while(|(other, _)| other.starts_with(name.as_str()))
-                    .any(|(other, _)| other.starts_with(&below))
-                    || name == folder.trim_end_matches('/'))
+                    .any(|(other, _)| other.starts_with(&child_prefix))
+                    || name == directory.trim_end_matches('/'))
         };
-        let folders: Vec<bool> = (0..found.len()).map(is_folder).collect();
+        let directory_flags: Vec<bool> = (0..objects.len()).map(is_directory).collect();
         let mut files = Vec::new();
-        for ((name, meta), is_folder) in found.into_iter().zip(folders) {
+        for ((name, meta), is_directory) in objects.into_iter().zip(directory_flags) {
             // The key of a marker ends with a slash, which the listing strips, so a HEAD request for the listed name
             // finds nothing. Files such as `_SUCCESS` are also empty, but occur in every directory and are not worth a
             // request.
-            let may_be_marker =
-                !is_folder && meta.size == 0 && is_remote(&name) && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
-            let is_marker = is_folder || may_be_marker && self.size(&name).await?.is_none();
+            let may_be_marker = !is_directory
+                && meta.size == 0
+                && is_remote(&name)
+                && !name.rsplit('/').next().is_some_and(|n| n.starts_with('_'));
+            let is_marker = is_directory || may_be_marker && self.size(&name).await?.is_none();
             files.extend((!is_marker).then_some((name, meta)));
         }
         Ok(files)
@@ -483,28 +492,29 @@ impl StoreRegistry {
 
     /// Lists the files of a table's directory. The caller decides whether symlinks that point outside the allowed
     /// directories matter.
-    pub async fn list_table_files(&self, folder: &str) -> Result<FolderListing, DataError> {
-        let Some(walked) = self.walk_local(folder).await? else {
-            let objects = self.list_objects(folder).await?;
+    pub async fn list_table_files(&self, directory: &str) -> Result<TableFileListing, DataError> {
+        let Some(listing) = self.walk_local(directory).await? else {
+            let objects = self.list_objects(directory).await?;
             let files = objects.iter().map(|(location, _)| location.clone()).collect();
-            return Ok(FolderListing { files, escaping_links: Vec::new(), objects: objects.into_iter().collect() });
+            return Ok(TableFileListing { files, escaping_links: Vec::new(), objects: objects.into_iter().collect() });
         };
-        let mut files: Vec<_> = walked.files.iter().map(|file| canonical_location(folder, file)).collect();
+        let mut files: Vec<_> = listing.files.iter().map(|file| canonical_location(directory, file)).collect();
         files.sort();
-        let escaping_links = walked.escaping_links.iter().map(|(link, is_folder)| (canonical_location(folder, link), *is_folder));
-        Ok(FolderListing { files, escaping_links: escaping_links.collect(), objects: HashMap::new() })
+        let escaping_links =
+            listing.escaping_links.iter().map(|(link, is_directory)| (canonical_location(directory, link), *is_directory));
+        Ok(TableFileListing { files, escaping_links: escaping_links.collect(), objects: HashMap::new() })
     }
 
     /// Lists a local directory recursively. Returns `None` for a remote location.
-    async fn walk_local(&self, folder: &str) -> Result<Option<sandbox::DirectoryListing>, DataError> {
-        let (_, path) = self.resolve(folder)?;
-        if is_remote(folder) {
+    async fn walk_local(&self, directory: &str) -> Result<Option<sandbox::DirectoryListing>, DataError> {
+        let (_, path) = self.resolve(directory)?;
+        if is_remote(directory) {
             return Ok(None);
         }
         let roots = self.inner.roots.clone();
-        let walk = tokio::task::spawn_blocking(move || sandbox::walk_directory(&roots, &path)).await;
-        let walked = walk.map_err(|e| DataError::internal("listing", e))?;
-        walked.map(Some).map_err(|e| DataError::store("list", folder, e))
+        let join_result = tokio::task::spawn_blocking(move || sandbox::walk_directory(&roots, &path)).await;
+        let listing = join_result.map_err(|e| DataError::internal("listing", e))?;
+        listing.map(Some).map_err(|e| DataError::store("list", directory, e))
     }
 
     /// Deletes an object. A missing object is not an error.
@@ -518,8 +528,8 @@ impl StoreRegistry {
 
     /// Deletes all objects under a directory, and the staging files of interrupted writes. Returns the number of
     /// objects. There must be no concurrent writers.
-    pub async fn delete_folder(&self, folder: &str) -> Result<usize, DataError> {
-        for file in self.walk_local(folder).await?.into_iter().flat_map(|walked| walked.staging_files) {
+    pub async fn delete_directory(&self, directory: &str) -> Result<usize, DataError> {
+        for file in self.walk_local(directory).await?.into_iter().flat_map(|listing| listing.staging_files) {
             match tokio::fs::remove_file(&file).await {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     let source = object_store::Error::Generic { store: "LocalFileSystem", source: Box::new(e) };
@@ -528,11 +538,11 @@ impl StoreRegistry {
                 _ => {}
             }
         }
-        let found = self.list(folder).await?;
-        for location in &found {
+        let locations = self.list(directory).await?;
+        for location in &locations {
             self.delete(location).await?;
         }
-        Ok(found.len())
+        Ok(locations.len())
     }
 }
 
@@ -543,20 +553,20 @@ fn reject_unsafe_characters(location: &str) -> Result<(), DataError> {
     }
     // A partition directory may contain an escaped `/` as part of its value. That is allowed only if unescaping it
     // cannot cause path traversal.
-    let lower = location.to_ascii_lowercase();
-    let resolved = lower.replace("%2f", "/").replace("%5c", "/");
-    let is_traversal =
-        resolved != lower && (lower.starts_with("file://") || resolved.split('/').any(|name| matches!(name, "." | "..")));
-    match is_traversal || ["%2e", "%00"].iter().any(|escape| lower.contains(escape)) {
+    let lowercase = location.to_ascii_lowercase();
+    let unescaped = lowercase.replace("%2f", "/").replace("%5c", "/");
+    let is_traversal = unescaped != lowercase
+        && (lowercase.starts_with("file://") || unescaped.split('/').any(|name| matches!(name, "." | "..")));
+    match is_traversal || ["%2e", "%00"].iter().any(|escape| lowercase.contains(escape)) {
         true => Err(DataError::denied(location, "percent-encoded path separators and dots are not allowed")),
         false => Ok(()),
     }
 }
 
 fn canonical_root(root: &FsPath) -> Result<PathBuf, DataError> {
-    let found = std::fs::canonicalize(root).map_err(|e| option_error(&root.display().to_string(), &e.to_string()))?;
-    match found.is_dir() {
-        true => Ok(found),
+    let canonical = std::fs::canonicalize(root).map_err(|e| option_error(&root.display().to_string(), &e.to_string()))?;
+    match canonical.is_dir() {
+        true => Ok(canonical),
         false => Err(option_error(&root.display().to_string(), "not a directory")),
     }
 }

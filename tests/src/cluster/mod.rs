@@ -330,7 +330,7 @@ impl TestCluster {
         let folder = std::fs::canonicalize(self.folder()).unwrap();
         let bytes = std::fs::read(folder.join(file)).unwrap();
         let source = JobSource::from_bytes(file, &bytes).unwrap();
-        let job = file::read(&source, &JobOverrides { base: folder, ..JobOverrides::default() }).unwrap().job;
+        let job = file::read(&source, &JobOverrides { base_dir: folder, ..JobOverrides::default() }).unwrap().job;
         serde_json::to_string(&JobRequest::Run { job }).unwrap()
     }
 
@@ -338,7 +338,7 @@ impl TestCluster {
     pub fn client_config(&self) -> ClusterConnection {
         let target = ConnectionTarget {
             address: self.address.to_string(),
-            trust: ClusterCredentials::Secret(self.secret.for_role(PeerRole::Client)),
+            credentials: ClusterCredentials::Secret(self.secret.for_role(PeerRole::Client)),
         };
         ClusterConnection { target, namespace: "default".into(), allow: Vec::new() }
     }

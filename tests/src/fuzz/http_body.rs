@@ -110,7 +110,7 @@ async fn start_server(scratch: &ScratchStore) -> SocketAddr {
         models: vec!["m@latest".to_owned()],
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         tls: None,
-        tokens: None,
+        token_file: None,
         max_body_bytes: 1 << 20,
         max_rate: None,
         threads: 1,

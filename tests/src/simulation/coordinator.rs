@@ -392,7 +392,7 @@ impl SimWorld {
     }
 
     fn handle_job_logged(&mut self, client: usize, number: u64, submission: JobSubmission, reply: Option<LogReply>) {
-        let Some(LogReply::Submitted { job, fresh }) = reply else {
+        let Some(LogReply::Submitted { job, is_new: fresh }) = reply else {
             return self.report_violation("protocol", format!("unexpected reply to a submission: {reply:?}"));
         };
         if fresh {

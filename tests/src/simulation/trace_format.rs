@@ -87,7 +87,7 @@ pub(super) fn format_entry(entry: &ClusterLogEntry) -> String {
 pub(super) fn format_reply(reply: &LogEntryReply) -> String {
     match reply {
         LogEntryReply::Ok => "ok".to_owned(),
-        LogEntryReply::Submitted { job, fresh } => format!("{job}, fresh: {fresh}"),
+        LogEntryReply::Submitted { job, is_new: fresh } => format!("{job}, fresh: {fresh}"),
         LogEntryReply::Rejected(reason) => format!("rejected: {reason}"),
     }
 }

@@ -40,17 +40,17 @@ pub fn options(dir: &Path, trust: ClusterCredentials) -> CoordinatorOptions {
         state_is_scratch: false,
         store: store.to_string_lossy().into_owned(),
         stores: StoreOptions { local_roots: vec![store], ..StoreOptions::default() },
-        trust,
-        enrolling: None,
+        credentials: trust,
+        enrollment: None,
         worker_timeout: Duration::from_secs(10),
         namespace_weights: Default::default(),
         namespace_limits: Default::default(),
-        running_jobs: 1,
+        max_running_jobs: 1,
         speculation: true,
         reduce_scatter: Default::default(),
         admin: None,
         background: Default::default(),
-        checkpoint_every: Duration::from_secs(5),
+        checkpoint_interval: Duration::from_secs(5),
     }
 }
 
@@ -78,7 +78,7 @@ impl SecuredCoordinator {
         let (dir, authority) = create_authority();
         let files = issue_tls_files(&authority, dir.path(), PeerRole::Coordinator, DAY);
         let mut options = options(dir.path(), ClusterCredentials::Tls(files));
-        options.enrolling = Some(EnrollmentOptions { dir: dir.path().join("pki"), lifetime: life });
+        options.enrollment = Some(EnrollmentOptions { dir: dir.path().join("pki"), lifetime: life });
         Self::start(dir, authority, options).await
     }
 
@@ -118,7 +118,7 @@ impl SecuredCoordinator {
 
     /// Returns the connection target for a caller with this role.
     pub fn target(&self, role: PeerRole, life: Duration) -> ConnectionTarget {
-        ConnectionTarget { address: self.address(), trust: ClusterCredentials::Tls(self.files(role, life)) }
+        ConnectionTarget { address: self.address(), credentials: ClusterCredentials::Tls(self.files(role, life)) }
     }
 
     /// Replaces the running coordinator's certificate with one for `host`.

@@ -47,9 +47,9 @@ struct StepPartials {
 impl HeldPartials {
     /// Drops the partials of all earlier steps.
     pub(crate) fn advance_to(&self, step: u64) {
-        let mut held = lock(&self.latest);
-        if held.step < step {
-            *held = StepPartials { step, ..StepPartials::default() };
+        let mut latest = lock(&self.latest);
+        if latest.step < step {
+            *latest = StepPartials { step, ..StepPartials::default() };
             self.changed.notify_waiters();
         }
     }
@@ -59,25 +59,27 @@ impl HeldPartials {
         // Reserve cached memory, not working memory. Other operations would wait for working memory to be released, and
         // the step may depend on them to finish.
         let grant = cache.reserve_with_eviction(partial.pieces.iter().flatten().map(|piece| piece.len() as u64).sum());
-        let mut held = lock(&self.latest);
-        if held.step == step {
-            held.pieces.insert((partial.shards.start, partial.shards.end), partial.pieces);
-            held.grants.extend(grant);
+        let mut latest = lock(&self.latest);
+        if latest.step == step {
+            latest.pieces.insert((partial.shards.start, partial.shards.end), partial.pieces);
+            latest.grants.extend(grant);
             self.changed.notify_waiters();
         }
     }
 
-    /// Returns one partition of the partial of a range, or `None` if that partition is empty. Owners ask while the partial is
-    /// still being computed, so this waits for it. If it never comes, the coordinator moves on and the owner drops its request.
+    /// Returns one partition of the partial of a range, or `None` if that partition is empty.
+    ///
+    /// Partition owners request it while the partial is still being computed, so this waits for it. If it is never
+    /// computed, the coordinator advances the stage and the owner drops its request.
     pub(super) async fn wait_for_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
         loop {
             let changed = self.changed.notified();
             {
-                let held = lock(&self.latest);
-                if held.step > step {
+                let latest = lock(&self.latest);
+                if latest.step > step {
                     return Err(Status::not_found(format!("it no longer holds the partials of step {step}")));
                 }
-                if let Some(pieces) = held.pieces.get(&(shards.start, shards.end)).filter(|_| held.step == step) {
+                if let Some(pieces) = latest.pieces.get(&(shards.start, shards.end)).filter(|_| latest.step == step) {
                     return Ok(pieces.get(partition as usize).cloned().flatten());
                 }
             }

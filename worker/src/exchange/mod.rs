@@ -55,8 +55,13 @@ pub struct ExchangeEndpoint(Arc<Mutex<Weak<WorkerExchange>>>);
 
 impl ExchangeEndpoint {
     /// Creates the state of a new session and serves it from now on.
-    pub(crate) fn begin(&self, worker: u64, client: CoordinatorClient, trust: ClusterCredentials) -> Arc<WorkerExchange> {
-        let (peers, relay, stages) = (PeerDirectory::new(trust), RelayCache::default(), Mutex::default());
+    pub(crate) fn begin_session(
+        &self,
+        worker: u64,
+        client: CoordinatorClient,
+        credentials: ClusterCredentials,
+    ) -> Arc<WorkerExchange> {
+        let (peers, relay, stages) = (PeerDirectory::new(credentials), RelayCache::default(), Mutex::default());
         let exchange = Arc::new(WorkerExchange { worker, client, peers, relay, stages });
         *lock(&self.0) = Arc::downgrade(&exchange);
         exchange

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::lock;
 
 /// The time for which a worker that failed as a relay is not used as one.
-const RELAY_PAUSE: Duration = Duration::from_secs(30);
+const RELAY_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The workers by their numbers, including this one.
 pub(crate) struct PeerDirectory {
@@ -28,17 +28,17 @@ struct PeerConnection {
 }
 
 impl PeerDirectory {
-    pub(super) fn new(trust: ClusterCredentials) -> Self {
-        Self { connector: ClusterPeers::for_worker(trust), peers: Mutex::default() }
+    pub(super) fn new(credentials: ClusterCredentials) -> Self {
+        Self { connector: ClusterPeers::for_worker(credentials), peers: Mutex::default() }
     }
 
     /// Replaces the list. Connections to workers that remain are kept.
-    pub(crate) fn replace(&self, listed: Vec<v1::Peer>) {
+    pub(crate) fn replace(&self, new_peers: Vec<v1::Peer>) {
         let mut peers = lock(&self.peers);
-        let mut earlier = std::mem::take(&mut *peers);
-        for v1::Peer { worker, address } in listed {
+        let mut previous_peers = std::mem::take(&mut *peers);
+        for v1::Peer { worker, address } in new_peers {
             let create = || Arc::new(PeerConnection { address, client: OnceCell::new(), failed_at: Mutex::default() });
-            peers.insert(worker, earlier.remove(&worker).unwrap_or_else(create));
+            peers.insert(worker, previous_peers.remove(&worker).unwrap_or_else(create));
         }
     }
 
@@ -58,7 +58,7 @@ impl PeerDirectory {
 
     /// Returns whether a worker has not failed as a relay recently.
     pub(super) fn can_relay(&self, worker: u64) -> bool {
-        self.find(worker).is_some_and(|peer| lock(&peer.failed_at).is_none_or(|failed_at| failed_at.elapsed() > RELAY_PAUSE))
+        self.find(worker).is_some_and(|peer| lock(&peer.failed_at).is_none_or(|failed_at| failed_at.elapsed() > RELAY_BACKOFF))
     }
 
     pub(super) fn record_relay_failure(&self, worker: u64) {

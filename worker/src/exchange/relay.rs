@@ -19,7 +19,7 @@ use tracing::debug;
 use super::{WorkerExchange, lock};
 use crate::fetch;
 
-/// The first bytes of a value come from the coordinator, together with its size.
+/// The number of leading bytes of a value that come directly from the coordinator, together with its size.
 const HEAD_BYTES: u64 = 16 << 10;
 /// The size of a relayed piece.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -64,6 +64,7 @@ impl WorkerExchange {
             return fetch::document(&self.client, key, piece_bytes).await;
         }
         let (head, size) = fetch::document_piece(&self.client, key, v1::Piece { from: 0, most: HEAD_BYTES }).await?;
+        // All workers derive the same first relay from the key. The pieces then go round-robin over the relays.
         let first_relay = xxhash_rust::xxh3::xxh3_64(key.as_bytes()) as u32 as usize;
         let offsets = (head.len() as u64..size).step_by(PIECE_BYTES as usize).enumerate();
         let fetches = offsets.map(|(index, offset)| self.fetch_piece(relays[(first_relay + index) % relays.len()], key, offset));
@@ -87,11 +88,11 @@ impl WorkerExchange {
             return self.relay_piece(key, offset).await;
         }
         if self.peers.can_relay(relay) {
-            let relayed = tokio::time::timeout(RELAY_TIMEOUT, async {
+            let relay_request = tokio::time::timeout(RELAY_TIMEOUT, async {
                 let request = v1::RelayPieceRequest { key: key.to_owned(), offset };
                 self.peers.connect(relay).await?.relay_piece(request).await
             });
-            match relayed.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
+            match relay_request.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
                 Ok(response) => return Ok(response.into_inner().piece),
                 // The value is gone because its step has ended, which is not the relay's fault.
                 Err(status) if status.code() == Code::NotFound => return Err(status),

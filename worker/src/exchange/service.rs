@@ -52,7 +52,7 @@ impl PeerService for ExchangeService {
             let piece = held.wait_for_piece(step, &(range.start..range.end), partition).await?;
             values.push(BlockValue { present: piece.is_some(), value: piece.unwrap_or_default(), ..BlockValue::default() });
         }
-        self.metrics.sent_to_peer(values.iter().map(|value| value.value.len()).sum());
+        self.metrics.record_peer_bytes(values.iter().map(|value| value.value.len()).sum());
         let batches = batch_values(values, self.piece_bytes).into_iter().map(|values| Ok(v1::FetchPartialsResponse { values }));
         Ok(Response::new(tokio_stream::iter(batches.collect::<Vec<_>>())))
     }
@@ -60,7 +60,7 @@ impl PeerService for ExchangeService {
     async fn relay_piece(&self, request: Request<v1::RelayPieceRequest>) -> Result<Response<v1::RelayPieceResponse>, Status> {
         let v1::RelayPieceRequest { key, offset } = request.into_inner();
         let piece = self.find_exchange()?.relay_piece(&key, offset).await?;
-        self.metrics.sent_to_peer(piece.len());
+        self.metrics.record_peer_bytes(piece.len());
         Ok(Response::new(v1::RelayPieceResponse { piece }))
     }
 }

@@ -23,12 +23,13 @@ use tracing::{debug, info};
 use crate::control_client::CoordinatorClient;
 use crate::stage::WorkerResources;
 
-/// The pause before a broken stream is opened again.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The delay before a failed stream is reopened.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The largest output that fits into a message with its other fields.
 const MAX_OUTPUT_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 
-/// Takes tasks until it is dropped, or until the coordinator turns out to be of another release.
+/// Runs tasks until the future is dropped or the coordinator rejects the stream, for example because it is of another
+/// release.
 pub(super) async fn serve(name: String, mut client: CoordinatorClient, resources: WorkerResources) {
     loop {
         match serve_stream(&name, &mut client, &resources).await {
@@ -37,9 +38,9 @@ pub(super) async fn serve(name: String, mut client: CoordinatorClient, resources
                 return;
             }
             // The control stream decides whether the worker is still in the cluster.
-            ended => debug!(?ended, "the stream of schema inference tasks ended; opening it again"),
+            result => debug!(ended = ?result, "the stream of schema inference tasks ended; opening it again"),
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -50,19 +51,20 @@ async fn serve_stream(name: &str, client: &mut CoordinatorClient, resources: &Wo
     let send = move |report: Report| drop(reports.send(v1::InferSchemasRequest { report: Some(report) }));
     send(Report::Offer(v1::SchemaTaskOffer { name: name.to_owned(), protocol: TASK_PROTOCOL.to_owned(), slots: slots as u32 }));
     let mut commands = client.infer_schemas(UnboundedReceiverStream::new(outgoing)).await?.into_inner();
-    let (slots, mut running) = (Arc::new(Semaphore::new(slots)), HashMap::<u64, AbortOnDropHandle<()>>::new());
+    let (slots, mut running_tasks) = (Arc::new(Semaphore::new(slots)), HashMap::<u64, AbortOnDropHandle<()>>::new());
     while let Some(response) = commands.message().await? {
-        running.retain(|_, task| !task.is_finished());
+        running_tasks.retain(|_, task| !task.is_finished());
         match response.command {
             Some(Command::Run(task)) => {
-                let (id, stores, slots, send) = (task.id, resources.stores.with_new_meter(), Arc::clone(&slots), send.clone());
-                let queued = async move {
+                let (id, stores, slots, send) =
+                    (task.id, resources.stores.with_new_byte_counter(), Arc::clone(&slots), send.clone());
+                let queued_task = async move {
                     let _slot = slots.acquire().await;
                     send(Report::Finished(run_task(&stores, task).await));
                 };
-                running.insert(id, AbortOnDropHandle::new(resources.reading.spawn(queued)));
+                running_tasks.insert(id, AbortOnDropHandle::new(resources.io_runtime.spawn(queued_task)));
             }
-            Some(Command::Cancel(id)) => drop(running.remove(&id)),
+            Some(Command::Cancel(id)) => drop(running_tasks.remove(&id)),
             None => {}
         }
     }

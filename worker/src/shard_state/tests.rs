@@ -73,7 +73,7 @@ fn train(budget: usize, mut before_step: impl FnMut(usize, &Path) -> Range<usize
         let count = sync_broadcast_variables(program.as_ref(), &state, &mut broadcasts).unwrap();
         let step = program.open_step(&broadcasts, count, &program.step_input(&state).unwrap()).unwrap();
         let context =
-            StateContext { program: program.as_ref(), step: step.as_ref(), columns: &[], cache: &cache, metrics: &metrics };
+            StateContext { program: program.as_ref(), step: step.as_ref(), column_keys: &[], cache: &cache, metrics: &metrics };
         // The steps before the first broadcast only compute the bin edges.
         let assigned = if count == 0 { 0..SHARDS } else { before_step(steps.len(), folder.path()) };
         let (mut total, mut binned, mut restored, before) = (None, 0, 0, metrics.state_counts());

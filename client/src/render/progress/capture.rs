@@ -29,6 +29,6 @@ impl Write for CapturedOutput {
 
 /// Returns a reporter that writes plain lines, and the buffer that receives them.
 pub fn capture_progress() -> (ProgressReporter, CapturedOutput) {
-    let caught = CapturedOutput::default();
-    (ProgressReporter::lines(Box::new(caught.clone())), caught)
+    let output = CapturedOutput::default();
+    (ProgressReporter::lines(Box::new(output.clone())), output)
 }

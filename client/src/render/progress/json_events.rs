@@ -28,25 +28,25 @@ pub(super) fn note(text: &str) -> String {
     json!({"note": text}).to_string()
 }
 
-fn phase_event(phase: &PhaseInfo, state: &PhaseState, is: &str) -> String {
-    let known = |n: u64| (n > 0).then(|| json!(n));
+fn phase_event(phase: &PhaseInfo, state: &PhaseState, status: &str) -> String {
+    let nonzero = |n: u64| (n > 0).then(|| json!(n));
     let step = state.step.map(|(step, _)| json!(step));
     let loss = state.step.map(|(_, loss)| json!(loss));
-    let facts = [
+    let fields = [
         ("phase", Some(json!(phase.name))),
-        ("state", Some(json!(is))),
+        ("state", Some(json!(status))),
         ("seconds", Some(json!(phase.started.elapsed().as_secs_f64()))),
         ("done", Some(json!(state.done))),
-        ("total", state.total.and_then(known)),
+        ("total", state.total.and_then(nonzero)),
         ("unit", Some(json!(phase.unit))),
-        ("rows", known(state.rows)),
-        ("workers", known(u64::from(state.workers))),
+        ("rows", nonzero(state.rows)),
+        ("workers", nonzero(u64::from(state.workers))),
         ("step", step),
         ("loss", loss),
     ];
     let rounds = state.rounds.map(|(count, unit)| (unit, Some(json!(count))));
-    let known = facts.into_iter().chain(rounds).filter_map(|(name, fact)| Some((name.to_owned(), fact?)));
-    Value::Object(known.collect::<Map<_, _>>()).to_string()
+    let nonzero = fields.into_iter().chain(rounds).filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    Value::Object(nonzero.collect::<Map<_, _>>()).to_string()
 }
 
 #[cfg(test)]

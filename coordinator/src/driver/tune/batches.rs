@@ -33,13 +33,15 @@ const MAX_TRIALS_PER_BATCH: usize = 32;
 /// The first stage number of a search. A search needs more numbers than a phase has, so it uses a range above those of
 /// all phases.
 const FIRST_STAGE: u32 = 1 << 30;
+/// The number of stage numbers reserved for each lane, which is a sequence of stages that runs concurrently with
+/// others.
 const STAGES_PER_LANE: u32 = 1 << 12;
 
 /// The inputs shared by all trials.
 pub struct TrialContext<'a> {
     pub driver: &'a JobDriver,
     pub job: &'a Job,
-    pub rows: &'a EvaluationData<'a>,
+    pub evaluation_data: &'a EvaluationData<'a>,
     pub target: Option<&'a TargetSpec>,
     pub metrics: Vec<String>,
 }
@@ -50,14 +52,16 @@ pub type TrialOutcome = (Result<HoldoutResult, String>, f64);
 /// A feature pipeline that is fitted, in its own lane, by the first batch that needs it.
 struct SharedFeatures {
     lane: u32,
-    fitted: OnceCell<Result<FeaturePipeline, ExecutionError>>,
+    pipeline: OnceCell<Result<FeaturePipeline, ExecutionError>>,
 }
 
 /// Trials that can be trained in the same passes.
 struct TrialFamily {
     /// The job of the first trial.
     job: Job,
+    /// The indices of the trials in the search.
     trials: Vec<usize>,
+    /// The learner of each trial, in the order of `trials`.
     learners: Vec<TrainSpec>,
 }
 
@@ -69,17 +73,22 @@ struct TrialBatch<'a> {
     features: Arc<SharedFeatures>,
 }
 
+/// The result of a batch. It is stored, so that a new leader does not train the batch again.
 #[derive(Serialize, Deserialize)]
 struct BatchResult {
-    tested: Result<Vec<HoldoutResult>, String>,
+    /// One result per trial, or the error that failed the whole batch.
+    #[serde(rename = "tested")]
+    results: Result<Vec<HoldoutResult>, String>,
     seconds: f64,
-    account: StageTimings,
+    #[serde(rename = "account")]
+    timings: StageTimings,
 }
 
 /// Runs the batches of a search, and holds the state that persists across rounds.
 #[derive(Default)]
 pub struct TrialRunner {
     next_lane: u32,
+    /// The fitted features, keyed by the JSON of the algorithm and feature steps, and by the fold.
     features: BTreeMap<(String, u32), Arc<SharedFeatures>>,
     pub timings: StageTimings,
 }
@@ -94,15 +103,16 @@ impl TrialRunner {
         mut on_result: impl FnMut(usize, u32, TrialOutcome),
     ) -> Result<(), ExecutionError> {
         let mut families: Vec<TrialFamily> = Vec::new();
-        let best = trials.iter().filter_map(|trial| *trial.scores.first()?).max_by(f64::total_cmp);
-        for number in &round.trials {
-            match build_trial_job(trial_context.job, &trials[*number]) {
+        let best_score = trials.iter().filter_map(|trial| *trial.scores.first()?).max_by(f64::total_cmp);
+        for trial_index in &round.trials {
+            match build_trial_job(trial_context.job, &trials[*trial_index]) {
                 Ok((job, mut train)) => {
-                    let bar = best.and_then(|score| pruning_threshold(trial_context.job, &train, -score));
-                    train.params.extend(bar.map(|loss| (trial_pruning::NAME.to_owned(), json!(loss))));
-                    add_to_family(&mut families, *number, job, train);
+                    // Pruning applies only to minimized metrics, whose score is the negated metric value.
+                    let pruning_loss = best_score.and_then(|score| pruning_threshold(trial_context.job, &train, -score));
+                    train.params.extend(pruning_loss.map(|loss| (trial_pruning::NAME.to_owned(), json!(loss))));
+                    add_to_family(&mut families, *trial_index, job, train);
                 }
-                Err(error) => round.folds.clone().for_each(|fold| on_result(*number, fold, (Err(error.to_string()), 0.0))),
+                Err(error) => round.folds.clone().for_each(|fold| on_result(*trial_index, fold, (Err(error.to_string()), 0.0))),
             }
         }
         let mut batches = Vec::new();
@@ -112,13 +122,13 @@ impl TrialRunner {
         let runs: Vec<_> = batches.iter().map(|batch| batch.run(trial_context)).collect();
         let mut results = futures::stream::iter(runs).buffered(MAX_CONCURRENT_LANES);
         while let Some((batch, result)) = results.next().await.transpose()? {
-            self.timings.add(&result.account);
+            self.timings.add(&result.timings);
             let seconds = result.seconds / batch.family.trials.len() as f64;
-            for (at, number) in batch.family.trials.iter().enumerate() {
+            for (position, trial_index) in batch.family.trials.iter().enumerate() {
                 on_result(
-                    *number,
+                    *trial_index,
                     batch.fold,
-                    (result.tested.as_ref().map(|all| all[at].clone()).map_err(Clone::clone), seconds),
+                    (result.results.as_ref().map(|trial_results| trial_results[position].clone()).map_err(Clone::clone), seconds),
                 );
             }
         }
@@ -129,10 +139,15 @@ impl TrialRunner {
         let lane = self.next_lane;
         // Reserve two lanes: one for training, and one for fitting the features.
         self.next_lane += 2;
-        let fresh = || Arc::new(SharedFeatures { lane: lane + 1, fitted: OnceCell::new() });
+        let create_features = || Arc::new(SharedFeatures { lane: lane + 1, pipeline: OnceCell::new() });
         // The key includes the algorithm, because a learner that accepts raw strings gets different features.
-        let steps = json!([family.learners[0].algorithm, family.job.features]).to_string();
-        TrialBatch { lane, fold, family, features: Arc::clone(self.features.entry((steps, fold)).or_insert_with(fresh)) }
+        let features_key = json!([family.learners[0].algorithm, family.job.features]).to_string();
+        TrialBatch {
+            lane,
+            fold,
+            family,
+            features: Arc::clone(self.features.entry((features_key, fold)).or_insert_with(create_features)),
+        }
     }
 }
 
@@ -152,15 +167,15 @@ pub fn pruning_threshold(job: &Job, train: &TrainSpec, best: f64) -> Option<f64>
 fn build_trial_job(job: &Job, trial: &SearchTrial) -> Result<(Job, TrainSpec), JobError> {
     let job = job.with_candidate(&trial.candidate)?;
     let mut train = job.train.clone().ok_or_else(|| JobError::at("tune", "`tune` requires `train`"))?;
-    if let Some(effort) = registry::learner(&train.algorithm)
+    if let Some(budget_parameter) = registry::learner(&train.algorithm)
         .map_err(JobError::from_learn_error)?
         .budget_parameter()
         .filter(|_| trial.budget_divisor > 1)
     {
-        let full_budget = train.params.get(effort.name).cloned().or_else(|| effort.default.value());
+        let full_budget = train.params.get(budget_parameter.name).cloned().or_else(|| budget_parameter.default.value());
         let budget =
             full_budget.as_ref().and_then(Value::as_u64).map(|full_budget| full_budget.div_ceil(trial.budget_divisor.into()));
-        train.params.extend(budget.map(|budget| (effort.name.to_owned(), json!(budget))));
+        train.params.extend(budget.map(|budget| (budget_parameter.name.to_owned(), json!(budget))));
     }
     Ok((job, train))
 }
@@ -171,6 +186,7 @@ fn add_to_family(families: &mut Vec<TrialFamily>, trial: usize, job: Job, train:
         regularization_path::shared_parameters(&train.algorithm, &train.params).map(|params| (train.algorithm.clone(), params))
     };
     let key = family_key(&train);
+    // A trial without a key cannot share passes, so it always starts its own family.
     let accepts = |family: &&mut TrialFamily| {
         key.is_some()
             && family.trials.len() < MAX_TRIALS_PER_BATCH
@@ -201,29 +217,40 @@ impl TrialBatch<'_> {
 
     /// Trains and evaluates the batch. Parameter and data errors fail only its trials; any other error fails the job.
     async fn train_and_evaluate(&self, trial_context: &TrialContext<'_>) -> Result<BatchResult, ExecutionError> {
-        let (began, held_out) = (Instant::now(), HoldoutEvaluator::new(&self.family.job, self.fold));
-        let create_lane = |number: u32| {
-            StageLane::new(trial_context.driver, trial_context.rows.dataset, FIRST_STAGE + number * STAGES_PER_LANE, 1)
+        let (start_time, evaluator) = (Instant::now(), HoldoutEvaluator::new(&self.family.job, self.fold));
+        let create_lane = |lane_index: u32| {
+            StageLane::new(
+                trial_context.driver,
+                trial_context.evaluation_data.dataset,
+                FIRST_STAGE + lane_index * STAGES_PER_LANE,
+                1,
+            )
         };
-        let (mut fitting, mut lane) = (create_lane(self.features.lane), create_lane(self.lane));
-        let tested = match self
+        let (mut feature_lane, mut training_lane) = (create_lane(self.features.lane), create_lane(self.lane));
+        let results = match self
             .features
-            .fitted
-            .get_or_init(|| held_out.fit_features(&mut fitting, trial_context.rows, trial_context.target))
+            .pipeline
+            .get_or_init(|| evaluator.fit_features(&mut feature_lane, trial_context.evaluation_data, trial_context.target))
             .await
         {
             Ok(pipeline) => {
-                held_out
-                    .train_and_evaluate(&mut lane, trial_context.rows, pipeline, &self.family.learners, &trial_context.metrics)
+                evaluator
+                    .train_and_evaluate(
+                        &mut training_lane,
+                        trial_context.evaluation_data,
+                        pipeline,
+                        &self.family.learners,
+                        &trial_context.metrics,
+                    )
                     .await
             }
-            Err(fault) => Err(fault.clone()),
+            Err(error) => Err(error.clone()),
         };
-        lane.timings.add(&fitting.timings);
-        let tested = match tested {
-            Err(fault) if !matches!(fault.kind, ExecutionErrorKind::Job | ExecutionErrorKind::Data) => return Err(fault),
-            tested => tested.map_err(|fault| fault.message),
+        training_lane.timings.add(&feature_lane.timings);
+        let results = match results {
+            Err(error) if !matches!(error.kind, ExecutionErrorKind::Job | ExecutionErrorKind::Data) => return Err(error),
+            results => results.map_err(|error| error.message),
         };
-        Ok(BatchResult { tested, seconds: began.elapsed().as_secs_f64(), account: lane.timings })
+        Ok(BatchResult { results, seconds: start_time.elapsed().as_secs_f64(), timings: training_lane.timings })
     }
 }

@@ -33,17 +33,20 @@ impl<'a> Leaderboard<'a> {
     }
 
     /// Records the result of a trial on one fold. Returns its score, for which higher is better.
-    pub fn record(&mut self, trial: usize, fold: u32, (tested, seconds): TrialOutcome) -> Option<f64> {
+    pub fn record(&mut self, trial: usize, fold: u32, (result, seconds): TrialOutcome) -> Option<f64> {
         let (entry, metric) = (self.entries.entry(trial).or_default(), &self.tune.metric);
-        let value = tested.as_ref().map_err(Clone::clone).and_then(|HoldoutResult { measured, .. }| {
-            let why = measured.undefined.get(metric).map_or("there are no rows to evaluate it on", String::as_str);
-            measured.value(metric).ok_or_else(|| format!("{metric} is undefined: {why}"))
+        let value = result.as_ref().map_err(Clone::clone).and_then(|HoldoutResult { metrics: measured, .. }| {
+            let reason = measured.undefined.get(metric).map_or("there are no rows to evaluate it on", String::as_str);
+            measured.value(metric).ok_or_else(|| format!("{metric} is undefined: {reason}"))
         });
         entry.seconds += seconds;
+        // A new successive halving rung starts again at fold 0, and replaces the results of the previous rung.
         entry.fold_results.truncate(fold as usize);
-        entry.fold_results.push(tested.unwrap_or_default());
-        if let Err(why) = &value {
-            entry.error.get_or_insert(self.job.folds().map_or_else(|| why.clone(), |_| format!("fold {}: {why}", fold + 1)));
+        entry.fold_results.push(result.unwrap_or_default());
+        if let Err(reason) = &value {
+            entry
+                .error
+                .get_or_insert(self.job.folds().map_or_else(|| reason.clone(), |_| format!("fold {}: {reason}", fold + 1)));
         }
         value.ok().map(|value| if self.tune.maximize { value } else { -value })
     }
@@ -53,45 +56,50 @@ impl<'a> Leaderboard<'a> {
     }
 
     /// Describes how far a trial got, or returns `None` if it ran to completion.
-    fn partial_progress(&self, number: usize, trial: &SearchTrial) -> Option<String> {
-        let (done, all) = (self.entries[&number].fold_results.len(), self.job.folds().unwrap_or(1) as usize);
-        let by_fold = (done < all).then(|| format!("{done} of {all} folds"));
-        let pruned = self.entries[&number].fold_results.iter().find(|tested| tested.gave_up);
-        by_fold
-            .or_else(|| pruned.map(|tested| format!("{} trees", tested.iterations)))
+    fn partial_progress(&self, trial_index: usize, trial: &SearchTrial) -> Option<String> {
+        let (done, fold_count) = (self.entries[&trial_index].fold_results.len(), self.job.folds().unwrap_or(1) as usize);
+        let fold_progress = (done < fold_count).then(|| format!("{done} of {fold_count} folds"));
+        let pruned = self.entries[&trial_index].fold_results.iter().find(|result| result.was_pruned);
+        fold_progress
+            .or_else(|| pruned.map(|result| format!("{} trees", result.iterations)))
             .or_else(|| (trial.budget_divisor > 1).then(|| format!("1/{} of training", trial.budget_divisor)))
     }
 
     /// Formats the progress line of a trial.
-    pub fn format_trial(&self, number: usize, trial: &SearchTrial) -> String {
+    pub fn format_trial(&self, trial_index: usize, trial: &SearchTrial) -> String {
         let learner = (self.tune.learners.len() > 1).then(|| self.tune.learners[trial.candidate.learner].algorithm.clone());
         let settings =
             trial.candidate.settings.iter().map(|(path, value)| format!("{}={value}", path.trim_start_matches("train.")));
-        let tried = learner.into_iter().chain(settings).collect::<Vec<_>>().join(" ");
-        let progress = self.partial_progress(number, trial).map(|progress| format!(" after {progress}")).unwrap_or_default();
-        let outcome = match &self.entries[&number].error {
+        let candidate_text = learner.into_iter().chain(settings).collect::<Vec<_>>().join(" ");
+        let progress = self.partial_progress(trial_index, trial).map(|progress| format!(" after {progress}")).unwrap_or_default();
+        let outcome = match &self.entries[&trial_index].error {
             Some(error) => format!("failed, {error}"),
             None => {
-                format!("{} {:.5}{progress}", self.tune.metric, self.folds(number).mean(&self.tune.metric).unwrap_or(f64::NAN))
+                format!(
+                    "{} {:.5}{progress}",
+                    self.tune.metric,
+                    self.folds(trial_index).mean(&self.tune.metric).unwrap_or(f64::NAN)
+                )
             }
         };
-        format!("trial {}: {outcome} ({tried})", number + 1)
+        format!("trial {}: {outcome} ({candidate_text})", trial_index + 1)
     }
 
     /// Returns the winner and the summary of all trials, best first.
     pub fn result(&self, search: &HyperparameterSearch<'_>) -> Result<TuningOutcome, ExecutionError> {
         let (ranking, trials) = (search.ranking(), search.trials());
-        let is_complete = |at: &usize| self.entries[at].error.is_none() && self.partial_progress(*at, &trials[*at]).is_none();
+        let is_complete =
+            |index: &usize| self.entries[index].error.is_none() && self.partial_progress(*index, &trials[*index]).is_none();
         let Some(best) = ranking.first().copied().filter(is_complete) else {
-            let first = self.failures().next().unwrap_or_default();
+            let first_failure = self.failures().next().unwrap_or_default();
             return Err(ExecutionError::new(
                 ExecutionErrorKind::Data,
-                format!("none of the {} trials completed; {first}", trials.len()),
+                format!("none of the {} trials completed; {first_failure}", trials.len()),
             ));
         };
-        let summarize = |(rank, number): (usize, &usize)| {
-            let (trial, entry, folds) = (&trials[*number], &self.entries[number], self.folds(*number).summary());
-            let progress = self.partial_progress(*number, trial);
+        let summarize = |(rank, trial_index): (usize, &usize)| {
+            let (trial, entry, folds) = (&trials[*trial_index], &self.entries[trial_index], self.folds(*trial_index).summary());
+            let progress = self.partial_progress(*trial_index, trial);
             let state = if entry.error.is_some() {
                 TrialState::Failed
             } else if progress.is_some() {
@@ -101,7 +109,7 @@ impl<'a> Leaderboard<'a> {
             };
             TrialResult {
                 rank: rank + 1,
-                trial: number + 1,
+                trial: trial_index + 1,
                 state,
                 after: progress,
                 error: entry.error.clone(),
@@ -125,16 +133,18 @@ impl<'a> Leaderboard<'a> {
             best: best + 1,
             trials: ranking.iter().enumerate().map(summarize).collect(),
         };
-        Ok(TuningOutcome { winner: trials[best].candidate.clone(), folds: self.folds(best), told: summary })
+        Ok(TuningOutcome { winner: trials[best].candidate.clone(), folds: self.folds(best), summary })
     }
 
     fn failures(&self) -> impl Iterator<Item = String> {
-        self.entries.iter().filter_map(|(number, entry)| Some(format!("trial {}: {}", number + 1, entry.error.as_ref()?)))
+        self.entries
+            .iter()
+            .filter_map(|(trial_index, entry)| Some(format!("trial {}: {}", trial_index + 1, entry.error.as_ref()?)))
     }
 
     /// Returns a warning if any trials failed.
     pub fn warnings(&self, search: &HyperparameterSearch<'_>) -> Option<String> {
-        let (failed, all) = (self.failures().count(), search.trials().len());
-        self.failures().next().map(|first| format!("{failed} of {all} trials failed; {first}"))
+        let (failed, total) = (self.failures().count(), search.trials().len());
+        self.failures().next().map(|first| format!("{failed} of {total} trials failed; {first}"))
     }
 }

@@ -35,7 +35,8 @@ pub struct TuningOutcome {
     /// The held-out results of the best candidate.
     pub folds: FoldResults,
     /// The summary of the search for the job result.
-    pub told: TuningSummary,
+    #[serde(rename = "told")]
+    pub summary: TuningSummary,
 }
 
 /// Runs the job's hyperparameter search, if it has one. `target` is the target specification that was fitted on all
@@ -43,34 +44,35 @@ pub struct TuningOutcome {
 pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
-    rows: &EvaluationData<'_>,
+    evaluation_data: &EvaluationData<'_>,
     target: Option<&TargetSpec>,
 ) -> Result<Option<TuningOutcome>, ExecutionError> {
     let Some(tune) = &job.tune else { return Ok(None) };
-    let plan = search_plan(job, tune);
-    if let Some(tuned) = driver.enter_phase("tune", &format!("{} trials by {}", plan.trials, tune.metric)).await? {
-        return Ok(Some(tuned));
+    let config = search_config(job, tune);
+    if let Some(tuning) = driver.enter_phase("tune", &format!("{} trials by {}", config.trials, tune.metric)).await? {
+        return Ok(Some(tuning));
     }
     let mut search = tune
-        .only
+        .fixed_candidate
         .clone()
-        .map_or_else(|| HyperparameterSearch::new(plan), |only| HyperparameterSearch::with_single_candidate(plan, only));
-    let trial_context = TrialContext { driver, job, rows, target, metrics: metric_names(job, tune) };
-    let (mut batches, mut leaderboard, mut within_budget) = (TrialRunner::default(), Leaderboard::new(job, tune), true);
-    for number in 0.. {
-        within_budget = within_budget && is_within_budget(driver, tune, number).await?;
+        .map_or_else(|| HyperparameterSearch::new(config), |only| HyperparameterSearch::with_single_candidate(config, only));
+    let trial_context = TrialContext { driver, job, evaluation_data, target, metrics: metric_names(job, tune) };
+    let (mut runner, mut leaderboard, mut within_budget) = (TrialRunner::default(), Leaderboard::new(job, tune), true);
+    for round_number in 0.. {
+        within_budget = within_budget && is_within_budget(driver, tune, round_number).await?;
         let Some(round) = search.ask(within_budget) else { break };
         let trials = search.trials().to_vec();
         let on_result = |trial: usize, fold: u32, outcome| {
             search.tell(trial, leaderboard.record(trial, fold, outcome));
+            // Report a trial once, after the last fold of the round.
             if fold + 1 == round.folds.end {
                 driver.emit(Watch::Note(v1::Note { text: leaderboard.format_trial(trial, &trials[trial]) }));
             }
         };
-        batches.run(&trial_context, &trials, &round, on_result).await?;
+        runner.run(&trial_context, &trials, &round, on_result).await?;
     }
-    let mut tuned = leaderboard.result(&search)?;
-    tuned.told.out_of_time = !within_budget;
+    let mut tuning = leaderboard.result(&search)?;
+    tuning.summary.out_of_time = !within_budget;
     if tune.budget_s.is_some() {
         driver.warn(
             "the search has a time budget and is not reproducible: a faster or slower cluster runs different trials and \
@@ -78,17 +80,18 @@ pub async fn run(
         );
     }
     leaderboard.warnings(&search).into_iter().for_each(|warning| driver.warn(warning));
-    driver.record_lane_timings(batches.timings);
-    driver.finish_phase(&tuned).await?;
-    Ok(Some(tuned))
+    driver.record_lane_timings(runner.timings);
+    driver.finish_phase(&tuning).await?;
+    Ok(Some(tuning))
 }
 
-fn search_plan<'a>(job: &Job, tune: &'a TuneSpec) -> SearchConfig<'a> {
+fn search_config<'a>(job: &Job, tune: &'a TuneSpec) -> SearchConfig<'a> {
     let can_prune = tune.learners.iter().any(|train| batches::pruning_threshold(job, train, 0.0).is_some());
     SearchConfig {
         method: tune.search,
         space: tune.space(),
-        trials: if tune.only.is_some() { 1 } else { tune.trials },
+        trials: if tune.fixed_candidate.is_some() { 1 } else { tune.trials },
+        // The time budget and the pruning threshold are only checked between rounds, so they need small rounds.
         trials_per_round: if tune.budget_s.is_some() || can_prune { MAX_CONCURRENT_LANES } else { usize::MAX },
         folds: job.folds().unwrap_or(1),
         prune: tune.prune,
@@ -99,9 +102,12 @@ fn search_plan<'a>(job: &Job, tune: &'a TuneSpec) -> SearchConfig<'a> {
 /// Returns the metrics computed for every trial: the objective, the job's metrics, and those that thresholds need from
 /// the winner.
 fn metric_names(job: &Job, tune: &TuneSpec) -> Vec<String> {
-    let limits =
-        job.evaluate.limits.iter().filter(|limit| [FOLDS, DataSplit::Validation.name()].contains(&limit.segment.as_str()));
-    let names = std::iter::once(&tune.metric).chain(&job.evaluate.metrics).chain(limits.map(|limit| &limit.metric));
+    let thresholds = job
+        .evaluate
+        .metric_thresholds
+        .iter()
+        .filter(|threshold| [FOLDS, DataSplit::Validation.name()].contains(&threshold.split.as_str()));
+    let names = std::iter::once(&tune.metric).chain(&job.evaluate.metrics).chain(thresholds.map(|threshold| &threshold.metric));
     job.evaluate.built_in_metrics(names.map(String::as_str))
 }
 
@@ -109,8 +115,8 @@ fn metric_names(job: &Job, tune: &TuneSpec) -> Vec<String> {
 /// one.
 async fn is_within_budget(driver: &JobDriver, tune: &TuneSpec, round: u32) -> Result<bool, ExecutionError> {
     let Some(budget) = tune.budget_s else { return Ok(true) };
-    let spent = driver.open_phase.as_ref().map_or(0.0, OpenPhase::seconds);
-    load_or_compute(driver, &format!("round-{round}"), async { Ok(spent < budget as f64) }).await
+    let elapsed_seconds = driver.open_phase.as_ref().map_or(0.0, OpenPhase::seconds);
+    load_or_compute(driver, &format!("round-{round}"), async { Ok(elapsed_seconds < budget as f64) }).await
 }
 
 /// Returns the value that a previous leader stored under `name`. Otherwise computes it and stores it with the job's
@@ -125,7 +131,7 @@ async fn load_or_compute<T: Serialize + DeserializeOwned>(
     let location = join(&checkpoint::checkpoint_directory(&driver.context, &driver.job), &name);
     match retry::with_store_retries(|| stores.get(&location)).await.map(|bytes| serde_json::from_slice(&bytes)) {
         Ok(Ok(stored)) => return Ok(stored),
-        Ok(Err(why)) => driver.log("warn", None, format!("{location} is corrupt and will be recomputed: {why}")),
+        Ok(Err(parse_error)) => driver.log("warn", None, format!("{location} is corrupt and will be recomputed: {parse_error}")),
         Err(DataError::NotFound { .. }) => {}
         Err(error) => return Err(error.into()),
     }

@@ -7,7 +7,7 @@ use sheaf_cluster::id::{JobId, Millis};
 use sheaf_proto::v1;
 use tonic::Status;
 
-use super::unavailable;
+use super::unavailable_status;
 use crate::context::CoordinatorContext;
 use crate::query_registry::is_query_id;
 
@@ -18,29 +18,34 @@ const MAX_LISTED_MATCHES: usize = 5;
 const STATES: &[&str] = &["queued", "running", "succeeded", "failed", "cancelled"];
 
 /// Returns the job with the given id or unique id prefix.
-pub async fn find_job(context: &CoordinatorContext, text: &str) -> Result<(JobId, JobRecord), Status> {
-    if text.is_empty() || text.len() > 64 {
-        return Err(Status::not_found(format!("invalid job id `{text}`; pass a job id or a prefix of one")));
+pub async fn find_job(context: &CoordinatorContext, id_prefix: &str) -> Result<(JobId, JobRecord), Status> {
+    if id_prefix.is_empty() || id_prefix.len() > 64 {
+        return Err(Status::not_found(format!("invalid job id `{id_prefix}`; pass a job id or a prefix of one")));
     }
-    if is_query_id(text) && context.query_registry.find_query(text).is_ok() {
-        return Err(Status::invalid_argument(format!("{text} is a query, not a job; queries can only be shown or cancelled")));
+    if is_query_id(id_prefix) && context.query_registry.find_query(id_prefix).is_ok() {
+        return Err(Status::invalid_argument(format!(
+            "{id_prefix} is a query, not a job; queries can only be shown or cancelled"
+        )));
     }
-    let prefix = text.to_ascii_uppercase();
-    let begin = JobId(prefix.clone());
-    let found = context.log.read(move |jobs| {
-        let jobs = jobs.0.jobs.range(begin..).take_while(|(id, _)| id.0.starts_with(&prefix)).take(MAX_LISTED_MATCHES + 1);
+    let prefix = id_prefix.to_ascii_uppercase();
+    let range_start = JobId(prefix.clone());
+    let candidates = context.log.read(move |jobs| {
+        let jobs = jobs.0.jobs.range(range_start..).take_while(|(id, _)| id.0.starts_with(&prefix)).take(MAX_LISTED_MATCHES + 1);
         jobs.map(|(id, record)| (id.clone(), record.clone())).collect::<Vec<_>>()
     });
-    let mut found = found.await.map_err(unavailable)?;
-    match found.len() {
-        0 => Err(Status::not_found(format!("job {text} not found; run `sheaf jobs list` to list the jobs"))),
-        1 => Ok(found.remove(0)),
-        more => {
-            let mut names: Vec<&str> = found.iter().take(MAX_LISTED_MATCHES).map(|(id, _)| id.0.as_str()).collect();
-            if more > MAX_LISTED_MATCHES {
+    let mut candidates = candidates.await.map_err(unavailable_status)?;
+    match candidates.len() {
+        0 => Err(Status::not_found(format!("job {id_prefix} not found; run `sheaf jobs list` to list the jobs"))),
+        1 => Ok(candidates.remove(0)),
+        match_count => {
+            let mut names: Vec<&str> = candidates.iter().take(MAX_LISTED_MATCHES).map(|(id, _)| id.0.as_str()).collect();
+            if match_count > MAX_LISTED_MATCHES {
                 names.push("…");
             }
-            Err(Status::not_found(format!("id prefix {text} matches several jobs ({}); use a longer prefix", names.join(", "))))
+            Err(Status::not_found(format!(
+                "id prefix {id_prefix} matches several jobs ({}); use a longer prefix",
+                names.join(", ")
+            )))
         }
     }
 }
@@ -59,17 +64,19 @@ pub async fn list_jobs(
         let is_match = |record: &JobRecord| {
             (state.is_empty() || name(&record.state) == state) && (namespace.is_empty() || record.namespace == namespace)
         };
-        let mut found: Vec<(Reverse<Millis>, Reverse<&JobId>, &JobRecord)> = Vec::new();
-        found.extend(jobs.0.jobs.iter().filter(|(_, r)| is_match(r)).map(|(id, r)| (Reverse(r.submitted), Reverse(id), r)));
-        found.sort_by_key(|(submitted, id, _)| (*submitted, *id));
-        let shown = found.iter().take(limit).map(|(_, id, record)| (id.0.clone(), (*record).clone())).collect();
-        (shown, found.len() as u32)
+        let mut matching_jobs: Vec<(Reverse<Millis>, Reverse<&JobId>, &JobRecord)> = Vec::new();
+        matching_jobs
+            .extend(jobs.0.jobs.iter().filter(|(_, r)| is_match(r)).map(|(id, r)| (Reverse(r.submitted), Reverse(id), r)));
+        matching_jobs.sort_by_key(|(submitted, id, _)| (*submitted, *id));
+        let listed_jobs = matching_jobs.iter().take(limit).map(|(_, id, record)| (id.0.clone(), (*record).clone())).collect();
+        (listed_jobs, matching_jobs.len() as u32)
     });
-    read.await.map_err(unavailable)
+    read.await.map_err(unavailable_status)
 }
 
 /// Returns the newest ad-hoc queries that match a list request.
 pub fn list_queries(context: &CoordinatorContext, request: &v1::ListJobsRequest) -> Vec<v1::QuestionSummary> {
+    // Queries belong to no namespace. Finished queries are listed only on request.
     let mut queries = match request.state.as_str() {
         _ if !request.namespace.is_empty() => Vec::new(),
         state if request.ended_questions => context.query_registry.list_queries(state),

@@ -10,7 +10,7 @@ use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 
-use super::{internal, list_workers, unavailable, wire_error};
+use super::{internal_status, list_workers, unavailable_status, wire_error};
 use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
 use crate::crash;
 use crate::event_loop::LoopInput;
@@ -77,7 +77,7 @@ pub struct SubmitOutcome {
     /// The job id. It is empty if the request has errors.
     pub job: String,
     /// Whether the job is new, rather than an existing job with the same key.
-    pub fresh: bool,
+    pub is_new: bool,
     /// The validation errors.
     pub errors: Vec<v1::JobError>,
     /// The estimated size of the job.
@@ -93,18 +93,18 @@ pub async fn submit(
 ) -> Result<SubmitOutcome, Status> {
     let _guard = locks.lock_key(&options.key).await;
     context.check_accepting()?;
-    if let Some(earlier) = find_duplicate(context, &spec, &options.key).await? {
-        return Ok(earlier);
+    if let Some(duplicate) = find_duplicate(context, &spec, &options.key).await? {
+        return Ok(duplicate);
     }
-    let accepted = now();
-    let spec = match validate_request(context, spec, accepted).await {
+    let accepted_at = now();
+    let spec = match validate_request(context, spec, accepted_at).await {
         Ok(spec) => spec,
-        Err(fault) if fault.kind == ExecutionErrorKind::Internal => return Err(internal(fault)),
-        Err(fault) => return Ok(SubmitOutcome { errors: wire_errors(fault), ..SubmitOutcome::default() }),
+        Err(error) if error.kind == ExecutionErrorKind::Internal => return Err(internal_status(error)),
+        Err(error) => return Ok(SubmitOutcome { errors: wire_errors(error), ..SubmitOutcome::default() }),
     };
-    let hash = context.documents.put(&spec).await.map_err(internal)?;
-    let (job, fresh) = enqueue(context, hash, options, accepted).await.map_err(internal)?;
-    Ok(SubmitOutcome { job: job.0, fresh, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
+    let hash = context.documents.put(&spec).await.map_err(internal_status)?;
+    let (job, is_new) = enqueue(context, hash, options, accepted_at).await.map_err(internal_status)?;
+    Ok(SubmitOutcome { job: job.0, is_new, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
 }
 
 /// Returns the job that was already submitted with this key. Fails if that job has a different request.
@@ -113,70 +113,93 @@ async fn find_duplicate(
     spec: &AcceptedJobSpec,
     key: &str,
 ) -> Result<Option<SubmitOutcome>, Status> {
-    let wanted = key.to_owned();
-    let known = context.log.read(move |jobs| {
-        let job = jobs.0.keys.get(&wanted)?;
+    let owned_key = key.to_owned();
+    let lookup = context.log.read(move |jobs| {
+        let job = jobs.0.keys.get(&owned_key)?;
         Some((job.clone(), jobs.0.jobs.get(job)?.spec.clone()))
     });
-    let Some((job, hash)) = known.await.map_err(unavailable)? else { return Ok(None) };
-    let old: AcceptedJobSpec = context.documents.get(&hash).await.map_err(internal)?;
-    if !spec.order.clone().with_now(old.now_ns).is_resubmission_of(&old.order) || spec.retry_of != old.retry_of {
+    let Some((job, hash)) = lookup.await.map_err(unavailable_status)? else { return Ok(None) };
+    let existing_spec: AcceptedJobSpec = context.documents.get(&hash).await.map_err(internal_status)?;
+    // Pin the new request to the original time first, so that a later submission time does not count as a difference.
+    if !spec.request.clone().with_now(existing_spec.now_ns).is_resubmission_of(&existing_spec.request)
+        || spec.retry_of != existing_spec.retry_of
+    {
+        // Show the key without its namespace prefix.
         let key = key.split_once('/').map_or(key, |(_, key)| key);
         return Err(Status::already_exists(format!(
             "the key `{key}` was already used for job {job}, which has a different definition; use a new key"
         )));
     }
-    Ok(Some(SubmitOutcome { job: job.0, fresh: false, errors: Vec::new(), estimate: Some((&old.estimate).into()) }))
+    Ok(Some(SubmitOutcome { job: job.0, is_new: false, errors: Vec::new(), estimate: Some((&existing_spec.estimate).into()) }))
 }
 
 /// Pins the request's time and validates the request against the data.
 async fn validate_request(
     context: &CoordinatorContext,
     spec: AcceptedJobSpec,
-    accepted: Millis,
+    accepted_at: Millis,
 ) -> Result<AcceptedJobSpec, ExecutionError> {
-    let now_ns = if spec.now_ns == 0 { accepted.0 as i64 * 1_000_000 } else { spec.now_ns };
-    let order = spec.order.with_now(now_ns);
-    let known = PinnedModels { existing: spec.existing, earlier: spec.earlier };
-    let ValidatedRequest { data, mut estimate, existing, earlier, scored } = validate(context, &order, known, now_ns).await?;
+    // A time of 0 means that none has been pinned yet.
+    let now_ns = if spec.now_ns == 0 { accepted_at.0 as i64 * 1_000_000 } else { spec.now_ns };
+    let request = spec.request.with_now(now_ns);
+    let pinned_models = PinnedModels { existing_model: spec.existing, warm_start_model: spec.warm_start_model };
+    let ValidatedRequest {
+        data_fingerprint: data,
+        mut estimate,
+        existing_model: existing,
+        warm_start_model: earlier,
+        scoring_fingerprint: scored,
+    } = validate(context, &request, pinned_models, now_ns).await?;
     let workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
     estimate.workers = workers.len() as u32;
     estimate.memory_bytes = workers.iter().map(|worker| worker.memory_bytes).sum();
-    Ok(AcceptedJobSpec { order, now_ns, data, existing, earlier, scored, estimate, retry_of: spec.retry_of, cause: spec.cause })
+    Ok(AcceptedJobSpec {
+        request,
+        now_ns,
+        data_fingerprint: data,
+        existing,
+        warm_start_model: earlier,
+        scoring_fingerprint: scored,
+        estimate,
+        retry_of: spec.retry_of,
+        cause: spec.cause,
+    })
 }
 
-/// Writes the job into the log and queues it.
+/// Writes the job to the log and queues it. `spec` is the document hash of its specification. Returns the job id and
+/// whether the job is new.
 async fn enqueue(
     context: &CoordinatorContext,
     spec: String,
     options: SubmitOptions,
-    accepted: Millis,
+    accepted_at: Millis,
 ) -> Result<(JobId, bool), ExecutionError> {
     let SubmitOptions { key, namespace, priority, deadline_ms } = options;
     let job = JobId(ulid::Ulid::new().to_string());
     context.write_gc_roots(&job, vec![spec.clone()], false).await?;
-    let deadline = deadline_ms.map(|ms| accepted.plus(Millis(ms)));
+    let deadline = deadline_ms.map(|ms| accepted_at.plus(Millis(ms)));
     let key = Some(key);
-    let entry = ClusterLogEntry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted };
+    let entry =
+        ClusterLogEntry::JobSubmitted { job, key, spec, priority, namespace: namespace.clone(), deadline, now: accepted_at };
     let context = context.clone();
     // Use a separate task, so that a client disconnect cannot leave a job logged but not queued.
-    let accepting = tokio::spawn(async move {
-        let LogEntryReply::Submitted { job, fresh } = context.propose(entry).await? else {
+    let accept_task = tokio::spawn(async move {
+        let LogEntryReply::Submitted { job, is_new: fresh } = context.propose(entry).await? else {
             return Err(ExecutionError::internal("the log returned an unexpected reply to a job submission"));
         };
         crash::point("after-submit-logged");
         if fresh {
-            let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted };
+            let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted_at };
             context.events.send(LoopInput::Event(queued));
         }
         Ok((job, fresh))
     });
-    accepting.await.map_err(|e| ExecutionError::internal(format!("the task that accepts the job failed: {e}")))?
+    accept_task.await.map_err(|e| ExecutionError::internal(format!("the task that accepts the job failed: {e}")))?
 }
 
-fn wire_errors(fault: ExecutionError) -> Vec<v1::JobError> {
-    match fault.errors.is_empty() {
-        true => vec![v1::JobError { path: String::new(), message: fault.message, hint: String::new() }],
-        false => fault.errors.iter().map(wire_error).collect(),
+fn wire_errors(error: ExecutionError) -> Vec<v1::JobError> {
+    match error.errors.is_empty() {
+        true => vec![v1::JobError { path: String::new(), message: error.message, hint: String::new() }],
+        false => error.errors.iter().map(wire_error).collect(),
     }
 }

@@ -11,7 +11,7 @@ use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
 pub use super::find::name as state_name;
-use super::{internal, waiting_reason, wire_kind};
+use super::{internal_status, waiting_reason, wire_kind};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 
 /// The maximum number of cached requests.
@@ -30,22 +30,22 @@ struct RequestDigest {
 pub struct JobSummarizer(Mutex<BTreeMap<String, Arc<RequestDigest>>>);
 
 impl JobSummarizer {
-    async fn load_digest(&self, context: &CoordinatorContext, spec: &str) -> Result<Arc<RequestDigest>, Status> {
-        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(spec).cloned();
+    async fn load_digest(&self, context: &CoordinatorContext, spec_hash: &str) -> Result<Arc<RequestDigest>, Status> {
+        let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(spec_hash).cloned();
         if let Some(digest) = cached {
             return Ok(digest);
         }
-        let read: AcceptedJobSpec = context.documents.get(spec).await.map_err(internal)?;
+        let accepted_spec: AcceptedJobSpec = context.documents.get(spec_hash).await.map_err(internal_status)?;
         let digest = Arc::new(RequestDigest {
-            name: read.order.job().name.clone(),
-            retry_of: read.retry_of.unwrap_or_default(),
-            estimate: (&read.estimate).into(),
+            name: accepted_spec.request.job().name.clone(),
+            retry_of: accepted_spec.retry_of.unwrap_or_default(),
+            estimate: (&accepted_spec.estimate).into(),
         });
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.len() >= MAX_CACHED_REQUESTS {
             cache.clear();
         }
-        cache.insert(spec.to_owned(), Arc::clone(&digest));
+        cache.insert(spec_hash.to_owned(), Arc::clone(&digest));
         Ok(digest)
     }
 
@@ -81,15 +81,15 @@ impl JobSummarizer {
             JobState::Ended(JobOutcome::Failed { kind, message, .. }) => (message.clone(), wire_kind(*kind)),
             _ => (String::new(), v1::FailKind::Unspecified),
         };
-        let open = !record.has_ended();
-        let phase = record.phases.values().rev().find(|p| open && p.finished.is_none());
+        let is_active = !record.has_ended();
+        let phase = record.phases.values().rev().find(|p| is_active && p.finished.is_none());
         let time = |time: Option<Millis>| time.map_or(0, |t| t.0);
         Ok(v1::JobSummary {
             job: job.0.clone(),
             name: digest.name.clone(),
             state: state_name(&record.state).to_owned(),
             phase: phase.map_or_else(String::new, |p| p.name.clone()),
-            waiting: if open { waiting_reason(context, job).await? } else { String::new() },
+            waiting: if is_active { waiting_reason(context, job).await? } else { String::new() },
             namespace: record.namespace.clone(),
             priority: record.priority,
             submitted_ms: record.submitted.0,
@@ -97,7 +97,7 @@ impl JobSummarizer {
             restarts: record.restarts,
             ended_ms: time(record.ended),
             deadline_ms: time(record.deadline),
-            progress: if open { context.feeds.for_job(job).progress() } else { None },
+            progress: if is_active { context.feeds.for_job(job).progress() } else { None },
             error,
             error_kind: error_kind.into(),
             cancel_requested: record.cancel_requested,
@@ -113,8 +113,8 @@ impl JobSummarizer {
 /// Returns the phases in order. A phase that was running when the job ended gets the job's end time.
 fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
     let summary = |phase: &sheaf_cluster::durable::PhaseRecord| {
-        let ended = phase.finished.as_ref().map(|f| f.at).or(record.ended);
-        let (started_ms, ended_ms) = (phase.entered.0, ended.map_or(0, |at| at.0));
+        let end_time = phase.finished.as_ref().map(|f| f.finished_at).or(record.ended);
+        let (started_ms, ended_ms) = (phase.entered.0, end_time.map_or(0, |at| at.0));
         v1::PhaseSummary { phase: phase.name.clone(), started_ms, ended_ms }
     };
     record.phases.values().map(summary).collect()
@@ -133,7 +133,7 @@ pub async fn result(context: &CoordinatorContext, record: &JobRecord) -> Result<
         _ => None,
     };
     match hash {
-        Some(hash) => Ok(serialize_result(context, context.documents.get(hash).await.map_err(internal)?)),
+        Some(hash) => Ok(serialize_result(context, context.documents.get(hash).await.map_err(internal_status)?)),
         None => Ok(String::new()),
     }
 }

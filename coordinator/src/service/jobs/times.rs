@@ -16,7 +16,7 @@ pub async fn add_timings(context: &CoordinatorContext, job: &JobId, summary: &mu
     let (reply, timings) = oneshot::channel();
     context.events.send(LoopInput::GetTimings(job.clone(), reply));
     let timings = timings.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-    summary.times = timings.iter().flat_map(|(phase, account)| to_time_splits(phase, account)).collect();
+    summary.times = timings.iter().flat_map(|(phase, stage_timings)| to_time_splits(phase, stage_timings)).collect();
     if !timings.is_empty() {
         summary.work = json!(summarize_timings(&timings)).to_string();
     }
@@ -24,16 +24,16 @@ pub async fn add_timings(context: &CoordinatorContext, job: &JobId, summary: &mu
 }
 
 fn to_time_splits(phase: &str, timings: &StageTimings) -> Vec<v1::TimeSplit> {
-    let split = |(worker, part): (&u64, &crate::stage_timings::WorkerStageTimings)| v1::TimeSplit {
+    let split = |(worker, worker_timings): (&u64, &crate::stage_timings::WorkerStageTimings)| v1::TimeSplit {
         phase: phase.to_owned(),
         worker: *worker,
-        read_ns: part.read_ns,
-        compute_ns: part.compute_ns,
-        merge_ns: part.merge_ns,
-        wait_ns: part.wait_ns,
-        rows: part.rows,
-        bytes: part.bytes_read,
-        shards: part.shards,
+        read_ns: worker_timings.read_ns,
+        compute_ns: worker_timings.compute_ns,
+        merge_ns: worker_timings.merge_ns,
+        wait_ns: worker_timings.wait_ns,
+        rows: worker_timings.rows,
+        bytes: worker_timings.bytes_read,
+        shards: worker_timings.shards,
     };
     timings.workers.iter().map(split).collect()
 }

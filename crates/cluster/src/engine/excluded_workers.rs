@@ -46,12 +46,12 @@ impl SchedulerStateMachine {
     /// Returns false if the caller must handle it as an ordinary shard failure instead.
     pub(super) fn try_exclude_worker(
         &mut self,
-        from: &ReportSource,
+        source: &ReportSource,
         shard: u32,
         message: &str,
         out: &mut Vec<SchedulerCommand>,
     ) -> bool {
-        let ReportSource { worker, stage, token } = from;
+        let ReportSource { worker, stage, token } = source;
         if !self.has_usable_worker(&stage.job, Some(*worker)) {
             return false;
         }
@@ -69,10 +69,10 @@ impl SchedulerStateMachine {
         true
     }
 
-    /// Returns whether any worker other than `without` can be assigned shards of the job.
-    fn has_usable_worker(&self, job: &JobId, without: Option<WorkerId>) -> bool {
+    /// Returns whether any worker other than `except` can be assigned shards of the job.
+    fn has_usable_worker(&self, job: &JobId, except: Option<WorkerId>) -> bool {
         let is_usable = |worker: WorkerId| self.workers.weight(worker).is_some() && self.excluded.admits(job, worker);
-        self.all_workers().into_iter().any(|worker| Some(worker) != without && is_usable(worker))
+        self.all_workers().into_iter().any(|worker| Some(worker) != except && is_usable(worker))
     }
 
     /// Readmits the excluded workers of jobs that have had no usable worker for [`READMISSION_DELAY`].
@@ -83,8 +83,8 @@ impl SchedulerStateMachine {
                 self.excluded.starved_since.remove(&job);
                 continue;
             }
-            let since = *self.excluded.starved_since.entry(job.clone()).or_insert(self.now);
-            if self.now.since(since) < READMISSION_DELAY {
+            let starved_since = *self.excluded.starved_since.entry(job.clone()).or_insert(self.now);
+            if self.now.since(starved_since) < READMISSION_DELAY {
                 continue;
             }
             self.excluded.clear_job(&job);

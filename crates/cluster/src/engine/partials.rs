@@ -23,30 +23,36 @@ impl SchedulerStateMachine {
     /// Accepts or rejects a partial, and completes the step once all shards are covered.
     pub(super) fn handle_partial(
         &mut self,
-        from: ReportSource,
+        source: ReportSource,
         step: Step,
         shards: PartialShards,
         digest: u64,
         out: &mut Vec<SchedulerCommand>,
     ) {
-        let ReportSource { worker, stage, token } = from;
+        let ReportSource { worker, stage, token } = source;
         if !self.workers.touch(worker, self.now) {
             return;
         }
         let Some(run) = self.stages.get_mut(&stage) else { return };
-        run.record_answer(worker, step, token);
+        run.record_response(worker, step, token);
         let (term, range) = match &shards {
             PartialShards::Block(block) => (self.tokens.term(), block.range(run.shards())),
             PartialShards::Sum(range) => (self.tokens.term(), range.clone()),
         };
         let verdict = match (run.step.as_mut(), &shards) {
             (None, _) => PartialVerdict::Reject(RejectionReason::NoStep),
-            (Some(now), _) if now.step != step => PartialVerdict::Reject(RejectionReason::OtherStep { current: now.step }),
-            (Some(now), PartialShards::Block(block)) => now.submit_block((worker, token), term, *block, digest, self.now),
-            (Some(now), PartialShards::Sum(_)) => now.submit_range((worker, token), term, range.clone(), digest, self.now),
+            (Some(step_run), _) if step_run.step != step => {
+                PartialVerdict::Reject(RejectionReason::OtherStep { current: step_run.step })
+            }
+            (Some(step_run), PartialShards::Block(block)) => {
+                step_run.submit_block((worker, token), term, *block, digest, self.now)
+            }
+            (Some(step_run), PartialShards::Sum(_)) => {
+                step_run.submit_range((worker, token), term, range.clone(), digest, self.now)
+            }
         };
-        let reject = |refusal: RejectionReason| {
-            let (stage, reason) = (stage.clone(), refusal.to_string());
+        let reject = |rejection: RejectionReason| {
+            let (stage, reason) = (stage.clone(), rejection.to_string());
             match &shards {
                 PartialShards::Block(block) => SchedulerCommand::Reject { worker, stage, step, block: *block, reason },
                 PartialShards::Sum(range) => SchedulerCommand::RejectSum { worker, stage, step, range: range.clone(), reason },
@@ -60,17 +66,19 @@ impl SchedulerStateMachine {
                     PartialShards::Sum(_) => SchedulerCommand::AcceptSum { stage: stage.clone(), step, range },
                 });
                 if run.step.as_ref().is_some_and(StepRun::is_complete) {
-                    let pace_verdicts = run.record_step_timings(context!(self, &mut *out));
+                    let throughput_verdicts = run.record_step_timings(context!(self, &mut *out));
+                    // A reduce-scatter step, whose partials stay on the workers, completes only after its partitions
+                    // are reduced.
                     if !is_held {
                         out.push(SchedulerCommand::CompleteStep { stage: stage.clone(), step });
                     }
-                    self.apply_pace_verdicts(&stage, pace_verdicts, out);
+                    self.apply_throughput_verdicts(&stage, throughput_verdicts, out);
                 }
                 if !self.workers.draining().is_empty() {
                     self.finish_drains(out);
                 }
             }
-            PartialVerdict::Reject(refusal) => out.push(reject(refusal)),
+            PartialVerdict::Reject(rejection) => out.push(reject(rejection)),
             PartialVerdict::PartlyCovered(missing) => {
                 out.push(reject(RejectionReason::Covered));
                 run.reassign(missing, None, context!(self, &mut *out));

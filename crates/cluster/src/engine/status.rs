@@ -19,11 +19,11 @@ impl SchedulerStateMachine {
         let status = |(worker, state): (WorkerId, &WorkerState)| WorkerStatus {
             worker,
             threads: state.threads,
-            seen: state.seen,
+            last_seen: state.last_seen,
             draining: state.draining,
             outstanding_shards: self.outstanding_shards(worker),
-            pace: state.pace.share(),
-            reserved: self.workers.reserved().get(&worker).map(|reservation| reservation.stage.clone()),
+            relative_throughput: state.throughput.share(),
+            reserved_for: self.workers.reserved().get(&worker).map(|reservation| reservation.stage.clone()),
             preloading: self.is_preloading(worker),
         };
         self.workers.iter().map(status).collect()
@@ -55,8 +55,9 @@ impl SchedulerStateMachine {
     }
 
     fn stage_wait_reason(&self, run: &StageRun) -> Option<WaitReason> {
-        let (StageProgress { shards, covered, waiting, workers, preparing, step, .. }, pending_isolation) =
+        let (StageProgress { shards, covered, unassigned_shards: waiting, workers, preparing, step, .. }, pending_isolation) =
             (run.progress(), run.pending_isolation_count());
+        // A stage that has not begun a step is not waiting.
         step?;
         let stage = run.name().to_owned();
         if pending_isolation > 0 && self.workers.active_count() > 0 {
@@ -65,8 +66,8 @@ impl SchedulerStateMachine {
         if waiting > 0 && self.workers.reserved().is_empty() {
             return Some(WaitReason::NoWorkers { stage, shards: waiting, draining: self.workers.draining().len() });
         }
-        let nobody_is_ready = workers > 0 && preparing == workers && covered == 0 && shards > 0;
-        nobody_is_ready.then_some(WaitReason::Preparing { stage, workers })
+        let all_preparing = workers > 0 && preparing == workers && covered == 0 && shards > 0;
+        all_preparing.then_some(WaitReason::Preparing { stage, workers })
     }
 
     /// Returns the queued jobs in the order in which they would start now.

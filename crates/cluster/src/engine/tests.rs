@@ -447,7 +447,7 @@ fn status_reports_outstanding_shards_per_worker() {
     script.check(ready(0, 0), &["compute 1 a/0#0 1.2 [0..4]", "compute 2 a/0#0 1.2 [4..8]"]);
     script.check(block(2, 0, 2, 1, 2), &["accept a/0#0 1.2"]);
     let progress = script.0.progress(&stage(0)).unwrap();
-    assert_eq!((progress.covered, progress.shards, progress.busy, progress.workers), (2, 8, 2, 2));
+    assert_eq!((progress.covered, progress.shards, progress.busy_workers, progress.workers), (2, 8, 2, 2));
     let outstanding: Vec<_> = script.0.workers().iter().map(|worker| worker.outstanding_shards).collect();
     assert_eq!(outstanding, [4, 2]);
     let leases = script.0.leases(&stage(0));

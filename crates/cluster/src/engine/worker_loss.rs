@@ -37,8 +37,8 @@ impl SchedulerStateMachine {
         if !self.workers.remove(worker) {
             return;
         }
-        let taken = self.stages.iter_mut().filter_map(|(stage, run)| Some((stage.clone(), run.remove(worker)?)));
-        let lost: Vec<(StageId, RevokedShards)> = taken.collect();
+        let revoked_by_stage = self.stages.iter_mut().filter_map(|(stage, run)| Some((stage.clone(), run.remove(worker)?)));
+        let lost: Vec<(StageId, RevokedShards)> = revoked_by_stage.collect();
         if let Some(reason) = reason {
             for (stage, lost) in &lost {
                 if let Some(run) = self.stages.get(stage) {
@@ -58,13 +58,13 @@ impl SchedulerStateMachine {
         }
         // Assign the shards that were held back for this worker while it was reserved for a suspect shard.
         for run in self.stages.values_mut() {
-            run.lease_waiting(context!(self, &mut *out));
+            run.lease_deferred(context!(self, &mut *out));
         }
         self.refill_limited_stages(out);
         if was_reserved {
             // The reservation has ended, so pending shards need not wait any longer.
             for run in self.stages.values_mut() {
-                run.lease_waiting(context!(self, &mut *out));
+                run.lease_deferred(context!(self, &mut *out));
             }
         }
     }
@@ -88,6 +88,7 @@ impl SchedulerStateMachine {
         was_not_preloading: bool,
     ) -> Option<PoisonShard> {
         self.losses.evict_expired(self.now);
+        // The loss of a worker that ran a shard in isolation is not added to the cluster's recent losses.
         let loss_id = isolated_shard.is_none().then(|| self.losses.add(self.now));
         let cause: Arc<str> = format!("worker {worker}: {reason}").into();
         let outstanding_count: u32 = lost.iter().map(|(_, lost)| count_shards(&lost.outstanding)).sum();
@@ -101,11 +102,11 @@ impl SchedulerStateMachine {
                     && outstanding_count == 1
                     && suspicion.count() >= self.losses.confirmation_threshold(suspicion, self.options.max_attempts)
                 {
-                    let (times, ends) = (suspicion.count(), suspicion.causes.join("; "));
+                    let (crash_count, causes) = (suspicion.count(), suspicion.causes.join("; "));
                     self.losses.remove_explained(suspicion);
                     let message = format!(
-                        "shard {shard} of {name} crashed {times} workers, the last of which was computing only this \
-                             shard: {ends}"
+                        "shard {shard} of {name} crashed {crash_count} workers, the last of which was computing only this \
+                             shard: {causes}"
                     );
                     return Some(PoisonShard { stage: stage.clone(), shard, message });
                 }
@@ -129,42 +130,44 @@ impl SchedulerStateMachine {
             return false;
         }
         self.reserve_isolation_workers();
-        let mut released = false;
+        let mut has_released = false;
         let reservation: Vec<_> =
             self.workers.reserved().iter().map(|(worker, reservation)| (*worker, reservation.clone())).collect();
         for (worker, reservation) in reservation {
-            let busy = reservation.shard.is_some_and(|shard| {
+            let is_running_suspect = reservation.shard.is_some_and(|shard| {
                 self.stages
                     .get(&reservation.stage)
                     .and_then(|run| run.step.as_ref())
                     .is_some_and(|step| step.is_outstanding_on(worker, shard))
             });
-            if busy {
+            if is_running_suspect {
                 continue;
             }
-            let idle = self.outstanding_shards(worker) == 0 && !self.is_preloading(worker);
+            let is_idle = self.outstanding_shards(worker) == 0 && !self.is_preloading(worker);
             let is_draining = self.workers.draining().contains(&worker);
             let run = self.stages.get_mut(&reservation.stage).filter(|run| run.pending_isolation_count() > 0 && !is_draining);
+            // Give an idle worker the next suspect shard, keep a busy one reserved, and release one that is no longer
+            // needed.
             match run {
-                Some(run) if idle => {
+                Some(run) if is_idle => {
                     let shard = run.run_in_isolation(worker, context!(self, &mut *out));
                     self.workers.reserve(worker, reservation.stage, shard);
                 }
                 Some(_) => self.workers.reserve(worker, reservation.stage, None),
                 None => {
                     self.workers.release(worker);
-                    released = true;
+                    has_released = true;
                 }
             }
         }
-        if released {
+        if has_released {
             for run in self.stages.values_mut() {
-                run.lease_waiting(context!(self, &mut *out));
+                run.lease_deferred(context!(self, &mut *out));
             }
             // A suspect shard may have been waiting for a worker that is now draining, so reserve another one.
             self.schedule_suspect_shards(out);
         }
-        released
+        has_released
     }
 
     /// Reserves workers for suspect shards: at most half of the workers (at least one), and no more than there are
@@ -175,22 +178,22 @@ impl SchedulerStateMachine {
         for stage in stages {
             let max_reserved = (self.workers.active_count() / 2).max(1);
             let Some(run) = self.stages.get(&stage) else { continue };
-            let waiting = self
+            let unused_reservations = self
                 .workers
                 .reserved()
                 .values()
                 .filter(|reservation| reservation.stage == stage && reservation.shard.is_none())
                 .count();
             let capacity = max_reserved.saturating_sub(self.workers.reserved().len());
-            let wanted = run.pending_isolation_count().saturating_sub(waiting).min(capacity);
-            if wanted == 0 {
+            let reserve_count = run.pending_isolation_count().saturating_sub(unused_reservations).min(capacity);
+            if reserve_count == 0 {
                 continue;
             }
-            let mut free = run.isolation_candidates(&self.workers);
-            free.retain(|worker| !self.is_preloading(*worker));
+            let mut candidates = run.isolation_candidates(&self.workers);
+            candidates.retain(|worker| !self.is_preloading(*worker));
             // Prefer the workers with the fewest outstanding shards, which will be idle soonest.
-            free.sort_by_cached_key(|worker| self.outstanding_shards(*worker));
-            for worker in free.into_iter().take(wanted) {
+            candidates.sort_by_cached_key(|worker| self.outstanding_shards(*worker));
+            for worker in candidates.into_iter().take(reserve_count) {
                 self.workers.reserve(worker, stage.clone(), None);
             }
         }

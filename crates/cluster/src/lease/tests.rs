@@ -9,7 +9,7 @@ const W2: WorkerId = WorkerId(2);
 const NOW: Millis = Millis(0);
 
 fn failed(times: u32) -> Option<FailedAttempt> {
-    Some(FailedAttempt { attempts: times, missing: true })
+    Some(FailedAttempt { attempts: times, needs_reassignment: true })
 }
 
 fn step() -> (StepRun, FencingToken, FencingToken) {
@@ -119,7 +119,7 @@ fn a_partly_covered_block_leaves_speculative_shards_with_the_other_worker() {
 #[test]
 fn revocation_does_not_reassign_shards_held_by_the_other_worker() {
     let (mut run, token, newer) = speculative_step();
-    assert_eq!(run.record_failure(W2, newer, 1, NOW), Some(FailedAttempt { attempts: 1, missing: false }));
+    assert_eq!(run.record_failure(W2, newer, 1, NOW), Some(FailedAttempt { attempts: 1, needs_reassignment: false }));
     assert_eq!(run.revoke(W1), RevokedShards { outstanding: vec![0..4], missing: vec![0..2, 3..4] });
     assert_eq!(submit(&mut run, W1, token, 0, 2, 7), PartialVerdict::Reject(RejectionReason::NotLeased));
     assert_eq!(submit(&mut run, W2, newer, 0, 2, 7), PartialVerdict::Accept);

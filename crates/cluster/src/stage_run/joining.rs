@@ -28,11 +28,11 @@ impl StageRun {
         let is_eligible = |id: &WorkerId| !self.members.contains_key(id) && cx.workers.weight(*id).is_some();
         let mut joiners: Vec<WorkerId> = candidates.iter().copied().filter(is_eligible).collect();
         if let Some(max) = self.max_workers {
-            let active = self.members.keys().filter(|worker| cx.workers.weight(**worker).is_some()).count();
-            let held = self.shards_per_owner();
-            let held = |worker: &WorkerId| held.get(worker).copied().unwrap_or(0);
-            joiners.sort_by_cached_key(|worker| (Reverse(held(worker)), outstanding(*worker), *worker));
-            joiners.truncate((max as usize).saturating_sub(active));
+            let active_members = self.members.keys().filter(|worker| cx.workers.weight(**worker).is_some()).count();
+            let owned_shards = self.shards_per_owner();
+            let owned_shards = |worker: &WorkerId| owned_shards.get(worker).copied().unwrap_or(0);
+            joiners.sort_by_cached_key(|worker| (Reverse(owned_shards(worker)), outstanding(*worker), *worker));
+            joiners.truncate((max as usize).saturating_sub(active_members));
         }
         if joiners.is_empty() {
             return;
@@ -42,7 +42,7 @@ impl StageRun {
         // If no member is ready, the new workers get leases immediately, so preloading would only read the shards
         // twice.
         let mut shares = if has_started && has_ready_member { self.promise_units(&joiners, cx.workers) } else { BTreeMap::new() };
-        self.stale |= !has_started || !has_ready_member;
+        self.is_layout_stale |= !has_started || !has_ready_member;
         let token = self.issue_token(cx);
         for worker in joiners {
             // Workers that join before the first step count as ready, because their leases follow `OpenStage` on the
@@ -60,27 +60,27 @@ impl StageRun {
             }
             cx.out.push(SchedulerCommand::OpenStage { worker, stage: self.stage.clone(), token, prepare });
         }
-        self.lease_waiting(cx);
+        self.lease_deferred(cx);
     }
 
     /// Returns the owner that each unit would have once all members and `joiners` are ready.
     pub(super) fn target_owners(&self, joiners: &[WorkerId], workers: &WorkerMembership) -> Vec<WorkerId> {
         let all_workers = self.members.keys().chain(joiners);
         let weights: WorkerWeights = all_workers.filter_map(|id| workers.weight(*id).map(|weight| (*id, weight))).collect();
-        let mut home = self.unit_owners.clone();
-        for (unit, worker) in &self.promised {
-            home[*unit] = Some(*worker);
+        let mut owners = self.unit_owners.clone();
+        for (unit, worker) in &self.promised_units {
+            owners[*unit] = Some(*worker);
         }
-        place_units(&self.cuts, &home, &weights)
+        place_units(&self.cuts, &owners, &weights)
     }
 
     /// Promises units to `joiners` and returns their shares. Earlier joiners keep their promised units, except those
     /// that move to the new ones.
     fn promise_units(&mut self, joiners: &[WorkerId], workers: &WorkerMembership) -> ShardLayout {
         let target = self.target_owners(joiners, workers);
-        self.promised.retain(|unit, worker| target[*unit] == *worker);
-        let fresh = target.iter().enumerate().filter(|(_, worker)| joiners.contains(worker));
-        self.promised.extend(fresh.map(|(unit, worker)| (unit, *worker)));
+        self.promised_units.retain(|unit, worker| target[*unit] == *worker);
+        let joiner_units = target.iter().enumerate().filter(|(_, worker)| joiners.contains(worker));
+        self.promised_units.extend(joiner_units.map(|(unit, worker)| (unit, *worker)));
         layout_from_owners(&self.cuts, target.into_iter().map(|worker| joiners.contains(&worker).then_some(worker)))
     }
 
@@ -92,7 +92,7 @@ impl StageRun {
             return;
         }
         (member.ready, member.retry_at) = (true, None);
-        self.stale = true;
+        self.is_layout_stale = true;
         let share = self.promised_shards(worker);
         let text = match share.as_slice() {
             [] => format!("worker {worker} is ready {}", self.describe_position()),
@@ -101,13 +101,13 @@ impl StageRun {
             }
         };
         self.emit_note(SchedulingNoteKind::Joining, Some(worker), share, text, cx);
-        self.lease_waiting(cx);
+        self.lease_deferred(cx);
     }
 
     /// Returns the shards that are promised to a worker.
     fn promised_shards(&self, worker: WorkerId) -> Vec<Range<u32>> {
         let mut share = Vec::new();
-        for unit in self.promised.iter().filter(|(_, owner)| **owner == worker).map(|(unit, _)| *unit) {
+        for unit in self.promised_units.iter().filter(|(_, owner)| **owner == worker).map(|(unit, _)| *unit) {
             crate::stage::push_merged(&mut share, self.cuts[unit]..self.cuts[unit + 1]);
         }
         share
@@ -117,25 +117,25 @@ impl StageRun {
     /// runs it.
     fn preloadable_shards(&self, share: &[Range<u32>], cx: &SchedulingContext) -> Vec<Range<u32>> {
         let Some(step) = &self.step else { return share.to_vec() };
-        let mut safe = Vec::new();
+        let mut safe_ranges = Vec::new();
         for range in share {
             let mut start = range.start;
             let is_isolated =
                 |(_, suspicion): &(u32, &ShardLossHistory)| RecentLosses::requires_isolation(suspicion, cx.options.max_attempts);
             for (shard, _) in step.suspects(range.clone()).filter(is_isolated) {
-                safe.push(start..shard);
+                safe_ranges.push(start..shard);
                 start = shard + 1;
             }
-            safe.push(start..range.end);
+            safe_ranges.push(start..range.end);
         }
-        safe.retain(|range| !range.is_empty());
-        safe
+        safe_ranges.retain(|range| !range.is_empty());
+        safe_ranges
     }
 
     /// Returns whether the worker is preloading promised units. That can crash it regardless of its outstanding shards.
     pub fn is_preloading(&self, worker: WorkerId) -> bool {
-        let reads = self.members.get(&worker).is_some_and(|member| !member.acknowledged && member.retry_at.is_none());
-        reads && self.promised.values().any(|owner| *owner == worker)
+        let is_preparing = self.members.get(&worker).is_some_and(|member| !member.acknowledged && member.retry_at.is_none());
+        is_preparing && self.promised_units.values().any(|owner| *owner == worker)
     }
 
     /// Handles a failure to prepare by scheduling a retry. Returns false if `token` is not that of a pending
@@ -160,20 +160,20 @@ impl StageRun {
     /// Returns `None` if `token` is neither that of a lease on the shard nor that of a pending `OpenStage`.
     pub fn exclude_worker(
         &mut self,
-        from: (WorkerId, FencingToken),
+        sender: (WorkerId, FencingToken),
         shard: u32,
         message: &str,
         cx: &mut SchedulingContext,
     ) -> Option<Vec<Range<u32>>> {
-        let (worker, token) = from;
+        let (worker, token) = sender;
         let member = self.members.get(&worker)?;
         let is_preparing = member.open_token == token && !member.acknowledged;
-        let failed = self.step.as_mut().and_then(|step| step.record_failure(worker, token, shard, cx.now));
-        if !is_preparing && failed.is_none() {
+        let failure = self.step.as_mut().and_then(|step| step.record_failure(worker, token, shard, cx.now));
+        if !is_preparing && failure.is_none() {
             return None;
         }
         let mut missing = self.remove(worker).unwrap_or_default().missing;
-        if failed.is_some_and(|failed| failed.missing) {
+        if failure.is_some_and(|failure| failure.needs_reassignment) {
             missing.push(shard..shard + 1);
             missing.sort_by_key(|range| range.start);
         }
@@ -184,7 +184,7 @@ impl StageRun {
 
     /// Resends `OpenStage` to the workers that failed to prepare and whose retry delay has passed.
     pub fn retry_preparation(&mut self, cx: &mut SchedulingContext) {
-        let due = |member: &StageMember| member.retry_at.is_some_and(|again| again <= cx.now);
+        let due = |member: &StageMember| member.retry_at.is_some_and(|retry_at| retry_at <= cx.now);
         let due: Vec<WorkerId> = self.members.iter().filter(|(_, member)| due(member)).map(|(id, _)| *id).collect();
         for worker in due {
             let token = self.issue_token(cx);

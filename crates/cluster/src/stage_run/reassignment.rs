@@ -26,38 +26,39 @@ impl StageRun {
     /// queued instead.
     pub fn reassign(&mut self, missing: Vec<Range<u32>>, avoid: Option<WorkerId>, cx: &mut SchedulingContext) {
         let Some(step) = self.step.as_mut() else { return };
-        let limit = cx.options.max_attempts;
+        let max_attempts = cx.options.max_attempts;
         let suspects = missing.iter().flat_map(|range| step.suspects(range.clone()));
         let isolated: Vec<(u32, String)> = suspects
-            .filter(|(_, suspicion)| RecentLosses::requires_isolation(suspicion, limit))
+            .filter(|(_, suspicion)| RecentLosses::requires_isolation(suspicion, max_attempts))
             .map(|(shard, suspicion)| (shard, suspicion.causes.join("; ")))
             .collect();
         if isolated.is_empty() {
             return self.distribute(missing, avoid, cx);
         }
-        let mut rest = Vec::new();
+        // Cut the isolated shards out of the ranges.
+        let mut ordinary_ranges = Vec::new();
         for range in missing {
-            let mut at = range.start;
+            let mut cursor = range.start;
             for (shard, _) in isolated.iter().filter(|(shard, _)| range.contains(shard)) {
-                rest.extend((at < *shard).then_some(at..*shard));
-                at = shard + 1;
+                ordinary_ranges.extend((cursor < *shard).then_some(cursor..*shard));
+                cursor = shard + 1;
             }
-            rest.extend((at < range.end).then_some(at..range.end));
+            ordinary_ranges.extend((cursor < range.end).then_some(cursor..range.end));
         }
-        for (shard, ends) in isolated {
+        for (shard, causes) in isolated {
             if let Some(step) = self.step.as_mut() {
                 step.queue_for_isolation(shard);
             }
-            let text = format!("shard {shard} is computed alone from now on, because it may have crashed its workers: {ends}");
+            let text = format!("shard {shard} is computed alone from now on, because it may have crashed its workers: {causes}");
             self.emit_note(SchedulingNoteKind::Suspected, None, single_range(shard..shard + 1), text, cx);
         }
-        self.distribute(rest, avoid, cx);
+        self.distribute(ordinary_ranges, avoid, cx);
     }
 
     /// Leases the deferred shards if a worker is available.
-    pub fn lease_waiting(&mut self, cx: &mut SchedulingContext) {
-        let waiting = self.step.as_mut().map(StepRun::take_waiting).unwrap_or_default();
-        self.distribute(waiting, None, cx);
+    pub fn lease_deferred(&mut self, cx: &mut SchedulingContext) {
+        let deferred = self.step.as_mut().map(StepRun::take_deferred).unwrap_or_default();
+        self.distribute(deferred, None, cx);
     }
 
     /// Leases shards of the current step to the available workers, or defers them if there are none.
@@ -99,9 +100,9 @@ impl StageRun {
 
     /// Returns the preferred worker for a unit: a ready worker that has preloaded it, or else its current owner.
     fn preferred_worker(&self, unit: usize, weights: &WorkerWeights) -> Option<WorkerId> {
-        let ready = |worker: &WorkerId| self.members.get(worker).is_some_and(|member| member.ready);
-        let prepared = self.promised.get(&unit).copied().filter(ready);
-        prepared
+        let is_ready = |worker: &WorkerId| self.members.get(worker).is_some_and(|member| member.ready);
+        let preloading_worker = self.promised_units.get(&unit).copied().filter(is_ready);
+        preloading_worker
             .filter(|worker| weights.contains_key(worker))
             .or(self.unit_owners[unit].filter(|worker| weights.contains_key(worker)))
     }
@@ -112,12 +113,12 @@ impl StageRun {
         for (tag, Range { mut start, end }) in missing {
             let mut unit = self.unit_of_shard(start);
             while start < end {
-                let stop = end.min(self.cuts[unit + 1]);
+                let piece_end = end.min(self.cuts[unit + 1]);
                 match pieces.last_mut() {
-                    Some((last, ranges)) if *last == unit => ranges.push((tag, start..stop)),
-                    _ => pieces.push((unit, vec![(tag, start..stop)])),
+                    Some((last, ranges)) if *last == unit => ranges.push((tag, start..piece_end)),
+                    _ => pieces.push((unit, vec![(tag, start..piece_end)])),
                 }
-                start = stop;
+                start = piece_end;
                 unit += 1;
             }
         }
@@ -128,13 +129,13 @@ impl StageRun {
     fn lease_shards(&mut self, worker: WorkerId, token: FencingToken, ranges: Vec<Range<u32>>, cx: &mut SchedulingContext) {
         for range in &ranges {
             for unit in self.unit_of_shard(range.start)..=self.unit_of_shard(range.end - 1) {
-                if self.unit_owners[unit] != Some(worker) && self.promised.get(&unit) != Some(&worker) {
-                    self.cold.insert(worker);
+                if self.unit_owners[unit] != Some(worker) && self.promised_units.get(&unit) != Some(&worker) {
+                    self.cold_workers.insert(worker);
                 }
                 self.unit_owners[unit] = Some(worker);
             }
         }
-        self.stale = true;
+        self.is_layout_stale = true;
         let Some(run) = self.step.as_mut() else { return };
         run.grant(worker, token, ranges.clone(), cx.now);
         let (stage, step) = (self.stage.clone(), run.step);
@@ -148,17 +149,19 @@ impl StageRun {
     }
 
     /// Retries a failed shard on the least loaded worker, preferring one on which it has not failed yet.
-    pub fn retry(&mut self, shard: u32, failed: WorkerId, message: &str, cx: &mut SchedulingContext) {
+    pub fn retry(&mut self, shard: u32, failed_worker: WorkerId, message: &str, cx: &mut SchedulingContext) {
         let Some(step) = self.step.as_ref() else { return };
-        let text = format!("shard {shard} failed on worker {failed} and is tried again: {message}");
-        let suspected = step.suspicion(shard).is_some_and(|s| RecentLosses::requires_isolation(s, cx.options.max_attempts));
-        let best = self.unreserved_weights(cx.workers).into_iter().min_by_key(|(worker, weight)| {
+        let text = format!("shard {shard} failed on worker {failed_worker} and is tried again: {message}");
+        let needs_isolation =
+            step.loss_history(shard).is_some_and(|s| RecentLosses::requires_isolation(s, cx.options.max_attempts));
+        let least_loaded = self.unreserved_weights(cx.workers).into_iter().min_by_key(|(worker, weight)| {
+            // Shift into fixed point, so that the division by the weight keeps its precision.
             let outstanding = u128::from(step.outstanding_shards(*worker)) << 32;
             (step.failed_on(shard, *worker), outstanding / u128::from(*weight), *worker)
         });
-        self.emit_note(SchedulingNoteKind::Retried, Some(failed), single_range(shard..shard + 1), text, cx);
-        match best {
-            _ if suspected => self.reassign(single_range(shard..shard + 1), None, cx),
+        self.emit_note(SchedulingNoteKind::Retried, Some(failed_worker), single_range(shard..shard + 1), text, cx);
+        match least_loaded {
+            _ if needs_isolation => self.reassign(single_range(shard..shard + 1), None, cx),
             Some((worker, _)) => {
                 let token = self.issue_token(cx);
                 self.lease_shards(worker, token, single_range(shard..shard + 1), cx);
@@ -187,11 +190,12 @@ impl StageRun {
     /// Returns the unreserved workers that could run the next suspect shard, with those on which it has not failed
     /// first.
     pub fn isolation_candidates(&self, workers: &WorkerMembership) -> Vec<WorkerId> {
-        let next = self.step.as_ref().and_then(|step| step.pending_isolation().first().copied());
-        let mut free: Vec<WorkerId> = self.unreserved_weights(workers).into_keys().collect();
-        let failed = |worker: &WorkerId| next.zip(self.step.as_ref()).is_some_and(|(shard, step)| step.failed_on(shard, *worker));
-        free.sort_by_key(|worker| (failed(worker), *worker));
-        free
+        let next_shard = self.step.as_ref().and_then(|step| step.pending_isolation().first().copied());
+        let mut candidates: Vec<WorkerId> = self.unreserved_weights(workers).into_keys().collect();
+        let has_failed =
+            |worker: &WorkerId| next_shard.zip(self.step.as_ref()).is_some_and(|(shard, step)| step.failed_on(shard, *worker));
+        candidates.sort_by_key(|worker| (has_failed(worker), *worker));
+        candidates
     }
 
     /// Leases the next suspect shard to an idle worker, and returns the shard. The owner of its unit does not change.
@@ -213,9 +217,9 @@ fn add_ranges(assignments: &mut ShardLayout, worker: WorkerId, ranges: Vec<((), 
 /// Sorts disjoint ranges and merges adjacent ones.
 fn merge_adjacent(mut ranges: Vec<Range<u32>>) -> Vec<Range<u32>> {
     ranges.sort_by_key(|range| range.start);
-    let mut joined = Vec::new();
-    ranges.into_iter().for_each(|range| push_merged(&mut joined, range));
-    joined
+    let mut merged = Vec::new();
+    ranges.into_iter().for_each(|range| push_merged(&mut merged, range));
+    merged
 }
 
 /// Distributes units among workers in contiguous runs, in proportion to their weights.

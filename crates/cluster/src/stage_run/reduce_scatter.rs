@@ -22,7 +22,7 @@ pub(super) struct ExchangeRun {
     /// Once owners are assigned: their token, and the owner of each partition without a result.
     pending: Option<(FencingToken, BTreeMap<u32, WorkerId>)>,
     /// Present until every shard is covered, if the owners were assigned at the start of the step.
-    early: Option<EarlyAssignment>,
+    early_assignment: Option<EarlyAssignment>,
 }
 
 /// The leases that owners rely on when they are assigned at the start of a step.
@@ -31,7 +31,7 @@ struct EarlyAssignment {
     token: FencingToken,
     leases: ShardLayout,
     /// The leaseholders that have computed their partials.
-    answered: BTreeSet<WorkerId>,
+    responded: BTreeSet<WorkerId>,
     /// Whether an owner has failed or a leaseholder has left.
     has_failed: bool,
 }
@@ -41,26 +41,30 @@ impl StageRun {
     pub fn handle_exchange(&mut self, step: Step, event: ExchangeEvent, cx: &mut SchedulingContext) {
         let pending = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| {
             let (token, owners) = exchange.pending.as_mut()?;
-            Some((*token, owners, &mut exchange.failure, &mut exchange.early))
+            Some((*token, owners, &mut exchange.failure, &mut exchange.early_assignment))
         });
         match (event, pending) {
             (ExchangeEvent::StepReady { partitions }, _) => {
-                let was_under_way = self.has_step_in_progress();
+                let was_in_progress = self.has_step_in_progress();
                 self.begin(step, cx);
-                if !was_under_way && self.has_step_in_progress() {
+                if !was_in_progress && self.has_step_in_progress() {
                     self.exchange = Some(self.begin_exchange(step, partitions, cx));
                 }
             }
-            (ExchangeEvent::Reduced { worker, token, partition }, Some((expected, owners, ..)))
-                if token == expected && owners.get(&partition) == Some(&worker) =>
+            (ExchangeEvent::Reduced { worker, token, partition }, Some((expected_token, owners, ..)))
+                if token == expected_token && owners.get(&partition) == Some(&worker) =>
             {
                 owners.remove(&partition);
                 self.command_exchange(step, ExchangeCommand::AcceptResult { partition }, cx);
             }
-            (ExchangeEvent::Failed { token, .. }, Some((expected, _, _, Some(early)))) if token == expected => {
+            // A failure under an early assignment does not abort the step: the partitions are assigned again once all
+            // shards are covered.
+            (ExchangeEvent::Failed { token, .. }, Some((expected_token, _, _, Some(early)))) if token == expected_token => {
                 early.has_failed = true;
             }
-            (ExchangeEvent::Failed { worker, token, message }, Some((expected, _, failure, None))) if token == expected => {
+            (ExchangeEvent::Failed { worker, token, message }, Some((expected_token, _, failure, None)))
+                if token == expected_token =>
+            {
                 failure.get_or_insert(format!("worker {worker} could not reduce its partition: {message}"));
             }
             _ => {}
@@ -70,21 +74,25 @@ impl StageRun {
     /// Creates the state of a step that has just begun, and assigns its owners at once if nothing has changed since the last one.
     fn begin_exchange(&mut self, step: Step, partitions: Vec<u32>, cx: &mut SchedulingContext) -> ExchangeRun {
         let mut exchange =
-            ExchangeRun { step, partitions, holders: ShardLayout::new(), failure: None, pending: None, early: None };
+            ExchangeRun { step, partitions, holders: ShardLayout::new(), failure: None, pending: None, early_assignment: None };
         let is_all_leased = self.step.as_ref().is_some_and(|run| run.unassigned_shards() == 0);
         if self.was_reduced && is_all_leased && self.layout.keys().eq(&self.last_holders) {
             let (token, leases) = (self.token, self.layout.clone());
             exchange.pending = Some(self.assign_owners(step, &exchange.partitions, &leases, cx));
-            exchange.early = Some(EarlyAssignment { token, leases, answered: BTreeSet::new(), has_failed: false });
+            exchange.early_assignment = Some(EarlyAssignment { token, leases, responded: BTreeSet::new(), has_failed: false });
         }
         exchange
     }
 
     /// Records that a worker has sent a partial, accepted or not. It then holds all partials of that lease.
-    pub fn record_answer(&mut self, worker: WorkerId, step: Step, token: FencingToken) {
-        let early = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| exchange.early.as_mut());
+    pub fn record_response(&mut self, worker: WorkerId, step: Step, token: FencingToken) {
+        let early = self
+            .exchange
+            .as_mut()
+            .filter(|exchange| exchange.step == step)
+            .and_then(|exchange| exchange.early_assignment.as_mut());
         if let Some(early) = early.filter(|early| early.token == token) {
-            early.answered.insert(worker);
+            early.responded.insert(worker);
         }
     }
 
@@ -100,7 +108,7 @@ impl StageRun {
 
     /// Records that a worker has left the stage, with any partials that it held.
     pub(super) fn lose_holder(&mut self, worker: WorkerId) {
-        if let Some(early) = self.exchange.as_mut().and_then(|exchange| exchange.early.as_mut()) {
+        if let Some(early) = self.exchange.as_mut().and_then(|exchange| exchange.early_assignment.as_mut()) {
             early.has_failed |= early.leases.contains_key(&worker);
         }
         if let Some(exchange) = self.exchange.as_mut().filter(|exchange| exchange.holders.contains_key(&worker)) {
@@ -117,18 +125,23 @@ impl StageRun {
         // that kills workers is identified only within one step.
         let is_covered = self.step.as_ref().is_some_and(|step| step.is_complete());
         let Some(mut exchange) = self.exchange.take_if(|_| is_covered) else { return false };
-        let unassigned = match (exchange.early.take(), &exchange.pending) {
-            (Some(early), _) if !early.has_failed && early.leases.keys().eq(&early.answered) => {
+        let partitions_to_assign = match (exchange.early_assignment.take(), &exchange.pending) {
+            // The early assignment holds, because every leaseholder has responded and nothing has failed.
+            (Some(early), _) if !early.has_failed && early.leases.keys().eq(&early.responded) => {
                 exchange.holders = early.leases;
                 None
             }
+            // The early assignment does not hold, so the partitions without a result need new owners.
             (Some(_), Some((_, owners))) => Some(owners.keys().copied().collect()),
+            // Owners are already assigned, and their results are pending.
             (None, Some(_)) => None,
+            // No owners have been assigned yet.
             (_, None) => Some(exchange.partitions.clone()),
         };
-        if let Some(partitions) = unassigned.filter(|_| exchange.failure.is_none()) {
+        if let Some(partitions) = partitions_to_assign.filter(|_| exchange.failure.is_none()) {
             exchange.pending = Some(self.assign_owners(exchange.step, &partitions, &exchange.holders, cx));
         }
+        // The step is reduced once no partition is waiting for its owner.
         let (step, is_reduced) = (exchange.step, exchange.pending.as_ref().is_some_and(|(_, owners)| owners.is_empty()));
         if is_reduced {
             cx.out.push(SchedulerCommand::CompleteStep { stage: self.stage.clone(), step });

@@ -14,7 +14,7 @@ use crate::membership::WorkerMembership;
 use crate::note::{DisplayShards, SchedulingNoteKind};
 use crate::placement::WorkerWeights;
 use crate::stage::push_merged;
-use crate::throughput::{FULL_PACE, PaceVerdict, fixed_point_ratio};
+use crate::throughput::{FULL_THROUGHPUT, ThroughputVerdict, fixed_point_ratio};
 
 /// Factor by which the straggler threshold is relaxed when few workers have finished, or when a worker has to read
 /// uncached units and the others do not.
@@ -31,27 +31,29 @@ impl StageRun {
         let Some(threshold) = self.straggler_threshold(&stats, cx) else { return };
         let is_isolating =
             |worker: &WorkerId| cx.workers.reserved().get(worker).is_some_and(|reservation| reservation.shard.is_some());
-        let grace = |worker: &WorkerId| if self.cold.contains(worker) && !self.all_cold(&stats) { GRACE_FACTOR } else { 1 };
-        let is_late = |stat: &&WorkerStepStats| {
+        let grace =
+            |worker: &WorkerId| if self.cold_workers.contains(worker) && !self.all_cold(&stats) { GRACE_FACTOR } else { 1 };
+        let is_straggler = |stat: &&WorkerStepStats| {
             stat.outstanding > 0
                 && cx.now.since(stat.last_assigned).0 > threshold.0 * grace(&stat.worker)
                 && !is_isolating(&stat.worker)
         };
-        let late: Vec<WorkerStepStats> = stats.iter().filter(|_| cx.options.speculate).filter(is_late).copied().collect();
-        let overdue = step.has_waiting() && cx.now.since(step.started_at) > threshold;
-        if late.is_empty() && !overdue {
+        let stragglers: Vec<WorkerStepStats> =
+            stats.iter().filter(|_| cx.options.speculate).filter(is_straggler).copied().collect();
+        let are_deferred_overdue = step.has_deferred() && cx.now.since(step.started_at) > threshold;
+        if stragglers.is_empty() && !are_deferred_overdue {
             return;
         }
         let helpers = self.idle_weights(step, cx);
         if helpers.is_empty() {
             return;
         }
-        if overdue {
+        if are_deferred_overdue {
             // The deferred shards are waiting for a worker that is reserved for a suspect shard, but other workers are
             // idle now.
-            return self.lease_waiting(cx);
+            return self.lease_deferred(cx);
         }
-        self.grant_speculative_leases(&late, &helpers, cx);
+        self.grant_speculative_leases(&stragglers, &helpers, cx);
     }
 
     /// Returns the time after which a worker is a straggler, or `None` if there is no baseline yet.
@@ -64,7 +66,7 @@ impl StageRun {
         times.sort_unstable();
         let baseline = match times.len() {
             0 => None,
-            done if done * 2 >= stats.len() => Some(times[(done - 1) / 2]),
+            finished_count if finished_count * 2 >= stats.len() => Some(times[(finished_count - 1) / 2]),
             _ => self.typical_step_time.map(|baseline| baseline.0 * GRACE_FACTOR),
         };
         let limit = baseline? * u64::from(cx.options.speculate_percent) / 100;
@@ -73,7 +75,7 @@ impl StageRun {
 
     /// Returns whether every worker has to read uncached units, in which case their times are comparable.
     fn all_cold(&self, stats: &[WorkerStepStats]) -> bool {
-        stats.iter().all(|stat| self.cold.contains(&stat.worker))
+        stats.iter().all(|stat| self.cold_workers.contains(&stat.worker))
     }
 
     /// Returns the weights of the ready members that have no outstanding shards in this step and are not reserved.
@@ -83,29 +85,29 @@ impl StageRun {
     }
 
     /// Distributes the stragglers' outstanding shards among `helpers` as speculative leases.
-    fn grant_speculative_leases(&mut self, late: &[WorkerStepStats], helpers: &WorkerWeights, cx: &mut SchedulingContext) {
+    fn grant_speculative_leases(&mut self, stragglers: &[WorkerStepStats], helpers: &WorkerWeights, cx: &mut SchedulingContext) {
         let Some(step) = self.step.as_ref() else { return };
         let mut outstanding: Vec<(WorkerId, Range<u32>)> = Vec::new();
         let mut notes = Vec::new();
-        for stat in late {
-            let exclusive = step.exclusively_outstanding(stat.worker);
-            if exclusive.is_empty() {
+        for stat in stragglers {
+            let exclusive_ranges = step.exclusively_outstanding(stat.worker);
+            if exclusive_ranges.is_empty() {
                 continue;
             }
-            let waited = cx.now.since(stat.last_assigned);
-            notes.push((stat.worker, exclusive.clone(), waited));
-            outstanding.extend(exclusive.into_iter().map(|range| (stat.worker, range)));
+            let elapsed = cx.now.since(stat.last_assigned);
+            notes.push((stat.worker, exclusive_ranges.clone(), elapsed));
+            outstanding.extend(exclusive_ranges.into_iter().map(|range| (stat.worker, range)));
         }
         if outstanding.is_empty() {
             return;
         }
         outstanding.sort_by_key(|(_, range)| range.start);
         let assignments = group_by_worker(distribute_by_weight(self.group_by_unit(outstanding), helpers));
-        for (worker, shards, waited) in notes {
+        for (worker, shards, elapsed) in notes {
             self.stragglers.insert(worker);
             let helper_list = assignments.keys().take(8).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let text = format!(
-                "worker {worker} has had {} outstanding for {waited} ms; running speculative copies on worker {helper_list}",
+                "worker {worker} has had {} outstanding for {elapsed} ms; running speculative copies on worker {helper_list}",
                 DisplayShards(&shards)
             );
             self.emit_note(SchedulingNoteKind::Speculated, Some(worker), shards, text, cx);
@@ -113,18 +115,18 @@ impl StageRun {
         let token = self.issue_token(cx);
         for (worker, pieces) in assignments {
             self.speculative_owners.extend(pieces.iter().map(|(unit, _)| (*unit, worker)));
-            let tagged: Vec<(WorkerId, Range<u32>)> = pieces.into_iter().flat_map(|(_, ranges)| ranges).collect();
+            let ranges_by_straggler: Vec<(WorkerId, Range<u32>)> = pieces.into_iter().flat_map(|(_, ranges)| ranges).collect();
             let mut ranges = Vec::new();
-            tagged.iter().for_each(|(_, range)| push_merged(&mut ranges, range.clone()));
+            ranges_by_straggler.iter().for_each(|(_, range)| push_merged(&mut ranges, range.clone()));
             let Some(run) = self.step.as_mut() else { return };
-            run.grant_speculative(worker, token, &tagged, cx.now);
+            run.grant_speculative(worker, token, &ranges_by_straggler, cx.now);
             let (stage, step) = (self.stage.clone(), run.step);
             cx.out.push(SchedulerCommand::Compute { worker, stage, step, token, ranges });
         }
     }
 
     /// Records the timings of a completed step, and returns any resulting verdicts on the workers' throughput.
-    pub fn record_step_timings(&mut self, cx: &mut SchedulingContext) -> Vec<(WorkerId, PaceVerdict)> {
+    pub fn record_step_timings(&mut self, cx: &mut SchedulingContext) -> Vec<(WorkerId, ThroughputVerdict)> {
         let Some(step) = self.step.as_ref() else { return Vec::new() };
         let stats: Vec<WorkerStepStats> = step.worker_stats().collect();
         let mut times: Vec<u64> = stats
@@ -140,24 +142,29 @@ impl StageRun {
         }
         // A worker that read uncached units is comparable with the others only if all of them did.
         let all_cold = self.all_cold(&stats);
-        let comparable = |stat: &&WorkerStepStats| all_cold || !self.cold.contains(&stat.worker);
+        let is_comparable = |stat: &&WorkerStepStats| all_cold || !self.cold_workers.contains(&stat.worker);
         let mut verdicts = Vec::new();
-        for stat in stats.iter().filter(comparable) {
+        for stat in stats.iter().filter(is_comparable) {
             let elapsed = cx.now.since(stat.first_assigned);
             if self.stragglers.contains(&stat.worker) && stat.delivered < stat.granted {
                 // The straggler's progress is unknown. Assume that it was at most half done, since other workers
                 // overtook it.
-                let usual = self.typical_step_time.unwrap_or_default();
-                let pace = fixed_point_ratio(u128::from(usual.0 * u64::from(cx.concurrent_stages)), u128::from(elapsed.0)) / 2;
-                verdicts.push((stat.worker, PaceVerdict::Overtaken(pace.clamp(FULL_PACE / 4, FULL_PACE))));
+                let typical_time = self.typical_step_time.unwrap_or_default();
+                let relative_speed =
+                    fixed_point_ratio(u128::from(typical_time.0 * u64::from(cx.concurrent_stages)), u128::from(elapsed.0)) / 2;
+                // One verdict reduces the estimate to no less than a quarter.
+                verdicts.push((
+                    stat.worker,
+                    ThroughputVerdict::Overtaken(relative_speed.clamp(FULL_THROUGHPUT / 4, FULL_THROUGHPUT)),
+                ));
             } else if completed_single_assignment(stat)
                 && let Some(time) = completion_time(stat)
             {
                 self.window.add(stat.worker, stat.granted, time);
             }
         }
-        if self.window.record_step(cx.now.since(step.started_at), cx.concurrent_stages, cx.options.pace_window) {
-            verdicts.extend(self.window.evaluate(|worker| cx.workers.weight_and_pace(worker)));
+        if self.window.record_step(cx.now.since(step.started_at), cx.concurrent_stages, cx.options.throughput_window) {
+            verdicts.extend(self.window.evaluate(|worker| cx.workers.weight_and_throughput(worker)));
         }
         verdicts
     }
@@ -167,8 +174,8 @@ impl StageRun {
     pub fn transfer_straggler_units(&mut self, worker: WorkerId, workers: &WorkerMembership) {
         let member_weights = self.member_weights(workers);
         let weight = u128::from(member_weights.get(&worker).copied().unwrap_or(0));
-        let weights: u128 = member_weights.values().map(|weight| u128::from(*weight)).sum();
-        let share = u128::from(self.shards()) * weight / weights.max(1);
+        let total_weight: u128 = member_weights.values().map(|weight| u128::from(*weight)).sum();
+        let share = u128::from(self.shards()) * weight / total_weight.max(1);
         let mut retained = 0;
         for unit in 0..self.unit_owners.len() {
             if self.unit_owners[unit] != Some(worker) {
@@ -176,26 +183,27 @@ impl StageRun {
             }
             let size = u128::from(self.cuts[unit + 1] - self.cuts[unit]);
             match self.speculative_owners.get(&unit).filter(|helper| member_weights.contains_key(helper)) {
+                // Transfer the unit if its midpoint lies beyond the straggler's reduced share.
                 Some(helper) if retained + size / 2 >= share => self.unit_owners[unit] = Some(*helper),
                 _ => retained += size,
             }
         }
-        self.stale = true;
+        self.is_layout_stale = true;
     }
 
     /// Emits a note about a change in a worker's share of shards.
-    pub fn note_pace(&self, worker: WorkerId, pace: u32, cx: &mut SchedulingContext) {
+    pub fn note_throughput_change(&self, worker: WorkerId, relative_throughput: u32, cx: &mut SchedulingContext) {
         if self.members.contains_key(&worker) {
-            let percent = (u64::from(pace) * 100).div_ceil(u64::from(FULL_PACE));
+            let percent = (u64::from(relative_throughput) * 100).div_ceil(u64::from(FULL_THROUGHPUT));
             let text = format!("worker {worker} gets {percent}% of a full share of shards from the next step on");
-            self.emit_note(SchedulingNoteKind::Paced, Some(worker), Vec::new(), text, cx);
+            self.emit_note(SchedulingNoteKind::ThroughputChanged, Some(worker), Vec::new(), text, cx);
         }
     }
 }
 
 /// Returns the time from the worker's first assignment until it finished, or `None` if it has not.
 fn completion_time(stats: &WorkerStepStats) -> Option<Millis> {
-    stats.finished_at.map(|done| done.since(stats.first_assigned))
+    stats.finished_at.map(|finished_at| finished_at.since(stats.first_assigned))
 }
 
 /// Returns whether the worker received a single assignment and delivered all of it itself.
@@ -304,11 +312,11 @@ mod tests {
     #[test]
     fn a_cold_cache_doubles_the_threshold_unless_all_caches_are_cold() {
         let mut scene = with_one_unfinished_worker();
-        scene.run.cold = BTreeSet::from([WorkerId(4)]);
+        scene.run.cold_workers = BTreeSet::from([WorkerId(4)]);
         scene.check(2_000, &[]);
         scene.check(2_001, &["1: [6..7]", "3: [7..8]"]);
         let mut scene = with_one_unfinished_worker();
-        scene.run.cold = (1..=4).map(WorkerId).collect();
+        scene.run.cold_workers = (1..=4).map(WorkerId).collect();
         scene.check(1_001, &["1: [6..7]", "3: [7..8]"]);
     }
 

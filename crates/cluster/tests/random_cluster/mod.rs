@@ -105,7 +105,7 @@ pub struct RandomCluster {
 const MAX_RUNNING: usize = 2;
 
 fn options() -> SchedulingOptions {
-    SchedulingOptions { max_running_jobs: MAX_RUNNING, remembered_views: 2, ..SchedulingOptions::default() }
+    SchedulingOptions { max_running_jobs: MAX_RUNNING, placement_cache_size: 2, ..SchedulingOptions::default() }
 }
 
 fn pick<T: Clone>(from: impl IntoIterator<Item = T>, number: u16) -> Option<T> {

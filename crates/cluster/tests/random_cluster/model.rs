@@ -443,12 +443,17 @@ impl ReferenceModel {
             let covered = step.counts.iter().sum::<u32>();
             let pairs = step.counts.iter().zip(&step.owners);
             let unassigned = pairs.filter(|(count, owners)| **count == 0 && owners.is_empty()).count();
-            assert_eq!((progress.covered, progress.waiting as usize), (covered, unassigned), "{stage} step {}", step.step);
+            assert_eq!(
+                (progress.covered, progress.unassigned_shards as usize),
+                (covered, unassigned),
+                "{stage} step {}",
+                step.step
+            );
             assert_eq!(step.complete, covered == open.plan.shards, "{stage}");
             if unassigned > 0 {
                 // Shards may wait only if a worker is reserved for a suspect shard, all candidates are preloading, or
                 // no worker accepts leases.
-                let has_reserved = engine.workers().iter().any(|worker| worker.reserved.is_some());
+                let has_reserved = engine.workers().iter().any(|worker| worker.reserved_for.is_some());
                 let excused = has_reserved || self.all_are_preloading(open, engine) || self.taking_leases().is_empty();
                 assert!(excused, "shards of {stage} wait while workers are idle");
             }

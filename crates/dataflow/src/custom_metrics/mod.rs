@@ -31,38 +31,46 @@ impl CustomMetricPlan {
     /// # Errors
     /// Returns an error if a metric is not an arithmetic expression over aggregates, or refers to an unknown column.
     pub fn plan(job: &Job, prepared: &Schema, task: PredictionTask) -> Result<Self, JobError> {
-        let (mut out, mut texts) = (Self::default(), Vec::new());
-        let known = visible_columns(job, prepared, task);
-        let columns: Vec<(String, FeatureType)> = known.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
-        for (name, sql) in &job.evaluate.own {
+        let (mut metric_plan, mut term_sqls) = (Self::default(), Vec::new());
+        let visible = visible_columns(job, prepared, task);
+        let columns: Vec<(String, FeatureType)> = visible.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
+        for (name, sql) in &job.evaluate.custom_metrics {
             let path = format!("evaluate.metrics.{name}");
-            out.formulas.push((name.clone(), syntax::parse_formula(sql, &path, &job.params, &mut texts)?));
-            for sql in &texts[out.terms.len()..] {
-                let explained = |error: JobError| match (task, &error.hint) {
+            metric_plan.formulas.push((name.clone(), syntax::parse_formula(sql, &path, &job.params, &mut term_sqls)?));
+            // Plan only the terms that this metric added.
+            for sql in &term_sqls[metric_plan.terms.len()..] {
+                let add_hint = |error: JobError| match (task, &error.hint) {
                     (PredictionTask::Binary, None) => error.hint(
                         "in binary classification, `prediction` and `target` are booleans that are true for the positive class",
                     ),
                     _ => error,
                 };
-                let planned =
-                    expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(explained)?;
-                if !planned.ty.is_numeric_feature() {
+                let planned_term =
+                    expression::plan(&expression::planning_session(), &path, sql, &columns, &job.params).map_err(add_hint)?;
+                if !planned_term.ty.is_numeric_feature() {
                     return Err(JobError::at(
                         path,
-                        format!("`{sql}` is {}, but a metric can only aggregate numbers", planned.ty.name()),
+                        format!("`{sql}` is {}, but a metric can only aggregate numbers", planned_term.ty.name()),
                     ));
                 }
-                let reads = known.iter().filter(|(name, ..)| planned.reads.contains(name)).cloned().collect();
-                let params = job.params.clone().into_iter().filter(|(name, _)| planned.params.contains(name)).collect();
-                out.terms.push(MetricTerm { sql: sql.clone(), reads, params, is_positive: false, target: None, scorer: None });
+                let reads = visible.iter().filter(|(name, ..)| planned_term.reads.contains(name)).cloned().collect();
+                let params = job.params.clone().into_iter().filter(|(name, _)| planned_term.params.contains(name)).collect();
+                metric_plan.terms.push(MetricTerm {
+                    sql: sql.clone(),
+                    reads,
+                    params,
+                    is_positive: false,
+                    target: None,
+                    scorer: None,
+                });
             }
         }
-        Ok(out)
+        Ok(metric_plan)
     }
 
     /// Returns the formula of the metric `name`.
     pub fn formula(&self, name: &str) -> Option<&MetricFormula> {
-        self.formulas.iter().find(|(known, _)| known == name).map(|(_, formula)| formula)
+        self.formulas.iter().find(|(formula_name, _)| formula_name == name).map(|(_, formula)| formula)
     }
 
     /// Returns whether any term reads the model's predictions, so that its column differs between models.
@@ -72,22 +80,24 @@ impl CustomMetricPlan {
 
     /// Adds the terms as columns to the view on which a model is evaluated.
     pub fn add_to(&self, view: &mut EncodingSpec, pipeline: &FeaturePipeline, model: &Model) -> CustomMetrics {
-        let columns = |term: &MetricTerm| {
+        let add_columns = |term: &MetricTerm| {
             let scorer = term.reads(&TermInput::Score).then(|| ScorerSpec::new(pipeline.clone(), model.clone()));
             let term =
                 MetricTerm { scorer, target: view.target.clone().filter(|_| term.reads(&TermInput::Class)), ..term.clone() };
+            // Each term gets two columns, for a negative and a positive decision. They are the same unless the term
+            // reads the decision.
             [false, term.reads(&TermInput::Decision)].map(|is_positive| {
                 view.add_auxiliary(AuxiliaryColumn::Term(Box::new(MetricTerm { is_positive, ..term.clone() })))
             })
         };
-        CustomMetrics { formulas: self.formulas.clone(), terms: self.terms.iter().map(columns).collect() }
+        CustomMetrics { formulas: self.formulas.clone(), terms: self.terms.iter().map(add_columns).collect() }
     }
 }
 
 /// Returns the columns that a metric may refer to: the predictions, `target`, and the prepared columns that these do
 /// not shadow.
 fn visible_columns(job: &Job, prepared: &Schema, task: PredictionTask) -> Vec<(String, FeatureType, TermInput)> {
-    let columns = roles::columns(prepared).inputs();
+    let columns = roles::to_feature_schema(prepared).inputs();
     let target = columns.iter().find(|(name, _)| Some(name) == job.columns.target.as_ref());
     let mut builtin = match task {
         PredictionTask::Binary => {
@@ -105,7 +115,7 @@ fn visible_columns(job: &Job, prepared: &Schema, task: PredictionTask) -> Vec<(S
         PredictionTask::Binary | PredictionTask::Anomaly => ("target", FeatureType::Bool, TermInput::Class),
         _ => ("target", *ty, TermInput::Column(name.clone())),
     }));
-    let others = columns.iter().filter(|(name, _)| builtin.iter().all(|(taken, ..)| taken != name));
-    let others = others.map(|(name, ty)| (name.clone(), *ty, TermInput::Column(name.clone())));
-    builtin.iter().map(|(name, ty, input)| ((*name).to_owned(), *ty, input.clone())).chain(others).collect()
+    let other_columns = columns.iter().filter(|(name, _)| builtin.iter().all(|(builtin_name, ..)| builtin_name != name));
+    let other_columns = other_columns.map(|(name, ty)| (name.clone(), *ty, TermInput::Column(name.clone())));
+    builtin.iter().map(|(name, ty, input)| ((*name).to_owned(), *ty, input.clone())).chain(other_columns).collect()
 }

@@ -40,7 +40,7 @@ impl FormulaParser<'_> {
             let error = JobError::at(self.path, format!("more than {MAX_FORMULA_DEPTH} nested operations around an aggregate"));
             return Err(error.hint("move the arithmetic inside the aggregate, as in `sum(a + b)`"));
         }
-        let found = match expr {
+        let formula = match expr {
             Expr::Nested(inner)
             | Expr::UnaryOp { op: UnaryOperator::Plus, expr: inner }
             | Expr::Cast {
@@ -56,7 +56,7 @@ impl FormulaParser<'_> {
             Expr::Function(function) => self.parse_function(function, depth)?,
             _ => None,
         };
-        found.ok_or_else(|| {
+        formula.ok_or_else(|| {
             let supported: Vec<&str> = FUNCTIONS.iter().map(|(name, ..)| *name).collect();
             let hint = format!(
                 "columns must be inside sum, avg, count, min or max, without DISTINCT; supported outside aggregates: {}",
@@ -94,7 +94,7 @@ impl FormulaParser<'_> {
                 _ => None,
             });
         }
-        if filter.is_some() || FUNCTIONS.iter().all(|(known, ..)| *known != name) {
+        if filter.is_some() || FUNCTIONS.iter().all(|(function_name, ..)| *function_name != name) {
             return Ok(None);
         }
         let mut arguments = Vec::new();
@@ -107,7 +107,7 @@ impl FormulaParser<'_> {
 
     fn aggregate(&mut self, name: &str, inner: &str, filter: Option<&Expr>) -> MetricFormula {
         let sql = filter.map_or_else(|| inner.to_owned(), |filter| format!("CASE WHEN {filter} THEN {inner} END"));
-        let term = self.terms.iter().position(|known| *known == sql).unwrap_or_else(|| {
+        let term = self.terms.iter().position(|existing| *existing == sql).unwrap_or_else(|| {
             self.terms.push(sql);
             self.terms.len() - 1
         });
@@ -116,12 +116,13 @@ impl FormulaParser<'_> {
             "count" => MetricFormula::Count(term),
             "min" => MetricFormula::Min(term),
             "max" => MetricFormula::Max(term),
+            // `avg` and `mean` are the sum divided by the count.
             _ => MetricFormula::Call("/".to_owned(), vec![MetricFormula::Sum(term), MetricFormula::Count(term)]),
         }
     }
 }
 
 fn known_call(name: &str, arguments: Vec<MetricFormula>) -> Option<MetricFormula> {
-    let is_known = FUNCTIONS.iter().any(|(known, arity, _)| *known == name && *arity == arguments.len());
+    let is_known = FUNCTIONS.iter().any(|(function_name, arity, _)| *function_name == name && *arity == arguments.len());
     is_known.then(|| MetricFormula::Call(name.to_owned(), arguments))
 }

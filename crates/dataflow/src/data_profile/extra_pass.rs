@@ -58,8 +58,8 @@ impl ColumnHistogram {
         let stats = profile.numbers.as_ref()?;
         let (low, high) = (stats.min?, stats.max?);
         let bins = if high > low && (high - low).is_finite() { bins.max(1) } else { 1 };
-        let inner = (1..bins).map(|bin| low + (high - low) / f64::from(bins) * f64::from(bin));
-        let edges = std::iter::once(low).chain(inner).chain([high]).collect();
+        let inner_edges = (1..bins).map(|bin| low + (high - low) / f64::from(bins) * f64::from(bin));
+        let edges = std::iter::once(low).chain(inner_edges).chain([high]).collect();
         Some(Self { column: profile.name.clone(), edges, counts: vec![0.0; usize::from(bins)] })
     }
 
@@ -90,7 +90,7 @@ struct RowAttributes {
 struct ColumnAccumulator<'a> {
     column: &'a TypedColumn,
     histogram: Option<ColumnHistogram>,
-    tally: WeightedMoments,
+    moments: WeightedMoments,
     class_ranges: Vec<ClassRange>,
     future_rows: u64,
 }
@@ -105,11 +105,11 @@ impl ColumnAccumulator<'_> {
                 histogram.add(x, weight.unwrap_or(1.0));
             }
             if let Some(weight) = weight {
-                self.tally += WeightedMoments { weight, mean: x, deviation: 0.0 };
+                self.moments += WeightedMoments { weight, mean: x, squared_deviations: 0.0 };
             }
-            if let Some(span) = attributes.classes.get(row).copied().flatten().and_then(|class| self.class_ranges.get_mut(class))
+            if let Some(range) = attributes.classes.get(row).copied().flatten().and_then(|class| self.class_ranges.get_mut(class))
             {
-                *span = ClassRange { rows: span.rows + 1.0, low: span.low.min(x), high: span.high.max(x) };
+                *range = ClassRange { rows: range.rows + 1.0, low: range.low.min(x), high: range.high.max(x) };
             }
             if let Some((times, row_time_type)) = times {
                 // A timestamp is truncated to its day when compared with a date.
@@ -123,74 +123,77 @@ impl ColumnAccumulator<'_> {
     ///
     /// Of the `n!` orderings of the rows, `k! * n_1! * ... * n_k!` separate the `k` classes.
     fn separates_classes(&self) -> bool {
-        let mut spans = self.class_ranges.clone();
-        spans.sort_by(|a, b| a.low.total_cmp(&b.low));
+        let mut ranges = self.class_ranges.clone();
+        ranges.sort_by(|a, b| a.low.total_cmp(&b.low));
         let ln_factorial = |count: f64| ln_gamma(count + 1.0);
-        let ln_separating = ln_factorial(spans.len() as f64) + spans.iter().map(|span| ln_factorial(span.rows)).sum::<f64>();
-        spans.iter().all(|span| span.rows > 0.0)
-            && spans.windows(2).all(|pair| pair[0].high < pair[1].low)
-            && ln_separating - ln_factorial(spans.iter().map(|span| span.rows).sum::<f64>()) < ln(SEPARATION_P_VALUE)
+        let ln_separating = ln_factorial(ranges.len() as f64) + ranges.iter().map(|range| ln_factorial(range.rows)).sum::<f64>();
+        ranges.iter().all(|range| range.rows > 0.0)
+            && ranges.windows(2).all(|pair| pair[0].high < pair[1].low)
+            && ln_separating - ln_factorial(ranges.iter().map(|range| range.rows).sum::<f64>()) < ln(SEPARATION_P_VALUE)
     }
 
-    /// Adds the column's histogram, weighted moments and warnings to `out`.
-    fn report(self, options: &DataProfileOptions, time: Option<&TypedColumn>, out: &mut DataProfileReport) {
+    /// Adds the column's histogram, weighted moments and warnings to `report`.
+    fn report(self, options: &DataProfileOptions, time: Option<&TypedColumn>, report: &mut DataProfileReport) {
         let (name, ty) = self.column;
-        let already_reported =
-            out.target.iter().any(|association| association.column == *name && association.share >= LEAKAGE_THRESHOLD);
+        let already_reported = report
+            .target
+            .iter()
+            .any(|association| association.column == *name && association.explained_fraction >= LEAKAGE_THRESHOLD);
         if let Some(target) =
             options.target.as_ref().filter(|target| *target != name && !already_reported && self.separates_classes())
         {
-            out.warnings.push(format!("`{name}` alone separates the classes of `{target}`: possible target leakage"));
+            report.warnings.push(format!("`{name}` alone separates the classes of `{target}`: possible target leakage"));
         }
         if let Some((time, _)) = time.filter(|_| self.future_rows > 0 && options.target.as_ref() != Some(name)) {
-            out.warnings.push(format!(
+            report.warnings.push(format!(
                 "`{name}` is after `{time}` in {} of {} rows: possible leakage from the future",
-                self.future_rows, out.rows
+                self.future_rows, report.rows
             ));
         }
-        let WeightedMoments { weight, mean, deviation } = self.tally;
+        let WeightedMoments { weight, mean, squared_deviations: deviation } = self.moments;
         if weight > 0.0 && !is_time(*ty) && options.weight.as_ref() != Some(name) {
-            out.weighted.push(WeightedSummary { column: name.clone(), weight, mean, variance: deviation / weight });
+            report.weighted.push(WeightedSummary { column: name.clone(), weight, mean, variance: deviation / weight });
         }
-        out.histograms.extend(self.histogram);
+        report.histograms.extend(self.histogram);
     }
 }
 
 impl DataProfiler<'_> {
-    /// Runs the extra pass and adds its results to `out`. Reads no rows if none of its analyses apply.
+    /// Runs the extra pass and adds its results to `report`. Reads no rows if none of its analyses apply.
     pub(super) async fn run_extra_pass(
         &self,
         options: &DataProfileOptions,
-        typed: &[TypedColumn],
-        out: &mut DataProfileReport,
+        typed_columns: &[TypedColumn],
+        report: &mut DataProfileReport,
     ) -> Result<(), DataError> {
-        let weight = find_column(typed, options.weight.as_deref(), FeatureType::is_number, "numbers")?;
-        let job_time = typed.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_time(*ty));
-        let time = find_column(typed, options.time.as_deref(), is_time, "dates or times")?.or(job_time);
-        let time = time.filter(|_| typed.iter().filter(|(_, ty)| is_time(*ty)).count() > 1);
-        let profile = |name: &str| out.columns.iter().find(|column| column.name == name);
+        let weight = find_column(typed_columns, options.weight.as_deref(), FeatureType::is_number, "numbers")?;
+        let job_time = typed_columns.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_time(*ty));
+        let time = find_column(typed_columns, options.time.as_deref(), is_time, "dates or times")?.or(job_time);
+        // Looking for future timestamps requires a second time column to compare with.
+        let time = time.filter(|_| typed_columns.iter().filter(|(_, ty)| is_time(*ty)).count() > 1);
+        let profile = |name: &str| report.columns.iter().find(|column| column.name == name);
         let class_target =
             options.target.as_deref().and_then(profile).filter(|target| target.exact && target.distinct <= MAX_CLASSES);
         let classes = class_target.map_or(0, |target| target.distinct as usize);
-        let target = typed.iter().find(|(name, _)| classes > 1 && options.target.as_ref() == Some(name));
+        let target = typed_columns.iter().find(|(name, _)| classes > 1 && options.target.as_ref() == Some(name));
         if options.bins.is_none() && weight.or(time).or(target).is_none() {
             return Ok(());
         }
         let mut accumulators = Vec::new();
-        for column in typed.iter().filter(|(_, ty)| *ty != FeatureType::Text) {
+        for column in typed_columns.iter().filter(|(_, ty)| *ty != FeatureType::Text) {
             let bins = options.bins.filter(|_| column.1 != FeatureType::Bool);
             let histogram = bins.and_then(|bins| ColumnHistogram::for_column(profile(&column.0)?, bins));
             accumulators.push(ColumnAccumulator {
                 column,
                 histogram,
-                tally: WeightedMoments::default(),
+                moments: WeightedMoments::default(),
                 class_ranges: vec![EMPTY_RANGE; classes],
                 future_rows: 0,
             });
         }
         let mut class_indices = BTreeMap::new();
-        let mut read = self.local.prepared(self.job, self.now_ns, None).await?;
-        while let Some(batch) = read.next().await? {
+        let mut reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+        while let Some(batch) = reader.next().await? {
             let attributes = RowAttributes {
                 classes: target.map(|target| read_classes(&batch, target, &mut class_indices)).transpose()?.unwrap_or_default(),
                 weights: weight.map(|weight| read_weights(&batch, weight)).transpose()?.unwrap_or_default(),
@@ -202,7 +205,7 @@ impl DataProfiler<'_> {
             }
         }
         for accumulator in accumulators {
-            accumulator.report(options, time, out);
+            accumulator.report(options, time, report);
         }
         Ok(())
     }
@@ -212,24 +215,25 @@ fn is_time(ty: FeatureType) -> bool {
     matches!(ty, FeatureType::Date | FeatureType::Timestamp)
 }
 
+/// Returns the day of a date or timestamp, in days since the Unix epoch.
 fn day(time: f64, ty: FeatureType) -> f64 {
     if ty == FeatureType::Date { time } else { (time / DAY_NS).floor() }
 }
 
-/// Looks up the column `name`, if given, and checks its type with `fits`. `what` describes the expected type in the
-/// error.
+/// Looks up the column `name`, if given, and checks its type with `accepts_type`. `expected` describes the expected
+/// type in the error.
 fn find_column<'a>(
-    typed: &'a [TypedColumn],
+    typed_columns: &'a [TypedColumn],
     name: Option<&str>,
-    fits: fn(FeatureType) -> bool,
-    what: &str,
+    accepts_type: fn(FeatureType) -> bool,
+    expected: &str,
 ) -> Result<Option<&'a TypedColumn>, DataError> {
     let Some(name) = name else { return Ok(None) };
-    let message = match typed.iter().find(|(candidate, _)| candidate == name) {
-        Some(column) if fits(column.1) => return Ok(Some(column)),
-        Some((_, ty)) => format!("`{name}` has type {}, but must contain {what}; cast it in a SELECT", ty.name()),
+    let message = match typed_columns.iter().find(|(candidate, _)| candidate == name) {
+        Some(column) if accepts_type(column.1) => return Ok(Some(column)),
+        Some((_, ty)) => format!("`{name}` has type {}, but must contain {expected}; cast it in a SELECT", ty.name()),
         None => {
-            let hint = suggest_name(name, typed.iter().map(|(candidate, _)| candidate.as_str()), "there are:");
+            let hint = suggest_name(name, typed_columns.iter().map(|(candidate, _)| candidate.as_str()), "there are:");
             format!("unknown column `{name}`: {hint}")
         }
     };
@@ -263,8 +267,12 @@ fn read_classes(
     let (codes, values) = distinct_strings(&read_column(batch, target)?, target.1)?;
     let mut class_by_code: Vec<Option<usize>> = vec![None; values.len()];
     let class = |code: &u32| {
-        let (at, next) = (*code as usize, class_indices.len());
-        Some(*class_by_code.get_mut(at)?.get_or_insert_with(|| *class_indices.entry(values[at].to_vec()).or_insert(next)))
+        let (position, next_class) = (*code as usize, class_indices.len());
+        Some(
+            *class_by_code
+                .get_mut(position)?
+                .get_or_insert_with(|| *class_indices.entry(values[position].to_vec()).or_insert(next_class)),
+        )
     };
     Ok(codes.iter().map(class).collect())
 }

@@ -20,26 +20,26 @@ use crate::features::column_types::{FeatureType, to_f64};
 use crate::features::date_parts::{civil_from_days, split_ns};
 pub(crate) use sheaf_job::features::canonical_float;
 
-/// Calls `each(row, string)` for every row. `None` is a missing value (null or NaN).
-pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut each: impl FnMut(usize, Option<Cow<'a, str>>)) {
+/// Calls `visit(row, string)` for every row. `None` is a missing value (null or NaN).
+pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visit: impl FnMut(usize, Option<Cow<'a, str>>)) {
     macro_rules! integers {
         ($t:ty) => {
             for (i, v) in array.as_primitive::<$t>().iter().enumerate() {
                 // Avoid allocating for single digits, which most class labels are.
                 let digit = |v: i128| usize::try_from(v).ok().and_then(|at| "0123456789".get(at..)?.get(..1));
-                each(i, v.map(|v| digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
+                visit(i, v.map(|v| digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
             }
         };
     }
     match ty {
         FeatureType::Text => {
             for (i, v) in array.as_string::<i32>().iter().enumerate() {
-                each(i, v.map(Cow::Borrowed));
+                visit(i, v.map(Cow::Borrowed));
             }
         }
         FeatureType::Bool => {
             for (i, v) in array.as_boolean().iter().enumerate() {
-                each(i, v.map(|b| Cow::Borrowed(if b { "true" } else { "false" })));
+                visit(i, v.map(|b| Cow::Borrowed(if b { "true" } else { "false" })));
             }
         }
         FeatureType::Int(8) => integers!(Int8Type),
@@ -52,27 +52,27 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut each
         FeatureType::UInt(_) => integers!(UInt64Type),
         FeatureType::Float32 => {
             for (i, v) in array.as_primitive::<Float32Type>().iter().enumerate() {
-                each(i, v.filter(|v| !v.is_nan()).map(|v| Cow::Owned(canonical_float(f64::from(v)))));
+                visit(i, v.filter(|v| !v.is_nan()).map(|v| Cow::Owned(canonical_float(f64::from(v)))));
             }
         }
         FeatureType::Float64 => {
             for (i, v) in array.as_primitive::<Float64Type>().iter().enumerate() {
-                each(i, v.filter(|v| !v.is_nan()).map(|v| Cow::Owned(canonical_float(v))));
+                visit(i, v.filter(|v| !v.is_nan()).map(|v| Cow::Owned(canonical_float(v))));
             }
         }
         FeatureType::Decimal(..) => {
             for (i, v) in to_f64(array, ty).into_iter().enumerate() {
-                each(i, (!v.is_nan()).then(|| Cow::Owned(canonical_float(v))));
+                visit(i, (!v.is_nan()).then(|| Cow::Owned(canonical_float(v))));
             }
         }
         FeatureType::Date => {
             for (i, v) in array.as_primitive::<Date32Type>().iter().enumerate() {
-                each(i, v.map(|days| Cow::Owned(format_date(i64::from(days)))));
+                visit(i, v.map(|days| Cow::Owned(format_date(i64::from(days)))));
             }
         }
         FeatureType::Timestamp => {
             for (i, v) in array.as_primitive::<TimestampNanosecondType>().iter().enumerate() {
-                each(i, v.map(|ns| Cow::Owned(format_timestamp(ns))));
+                visit(i, v.map(|ns| Cow::Owned(format_timestamp(ns))));
             }
         }
         FeatureType::Vector => {
@@ -81,7 +81,7 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut each
                     let numbers = vector.as_primitive::<Float64Type>().iter();
                     numbers.map(|x| x.map_or_else(String::new, canonical_float)).collect::<Vec<_>>().join(",")
                 };
-                each(i, vector.map(|vector| Cow::Owned(format!("[{}]", text(vector)))));
+                visit(i, vector.map(|vector| Cow::Owned(format!("[{}]", text(vector)))));
             }
         }
     }
@@ -129,8 +129,8 @@ pub(crate) fn parse_scalar(text: &str, ty: FeatureType) -> Option<ArrayRef> {
         FeatureType::Float32 => {
             let value = text.parse::<f64>().ok()?;
             // Accept only values that are exactly representable as `f32`.
-            let narrow = Some(value as f32).filter(|v| f64::from(*v) == value)?;
-            Arc::new(PrimitiveArray::<Float32Type>::from_value(narrow, 1))
+            let as_f32 = Some(value as f32).filter(|v| f64::from(*v) == value)?;
+            Arc::new(PrimitiveArray::<Float32Type>::from_value(as_f32, 1))
         }
         FeatureType::Float64 => number!(Float64Type, f64),
         FeatureType::Decimal(..) | FeatureType::Vector => return None,
@@ -141,8 +141,8 @@ pub(crate) fn parse_scalar(text: &str, ty: FeatureType) -> Option<ArrayRef> {
         FeatureType::Timestamp => {
             let time = text.parse::<NaiveDateTime>().ok()?;
             {
-                let stamp = PrimitiveArray::<TimestampNanosecondType>::from_value(time.and_utc().timestamp_nanos_opt()?, 1);
-                Arc::new(stamp.with_timezone(UTC))
+                let timestamps = PrimitiveArray::<TimestampNanosecondType>::from_value(time.and_utc().timestamp_nanos_opt()?, 1);
+                Arc::new(timestamps.with_timezone(UTC))
             }
         }
     })

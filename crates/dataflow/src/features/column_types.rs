@@ -21,9 +21,9 @@ pub(crate) fn cast_to(column: &str, array: &ArrayRef, to: FeatureType) -> Result
 
 /// Returns an error if a timestamp column contains saturated (out-of-range) values.
 pub(crate) fn check_timestamp_range(column: &str, array: &ArrayRef, ty: FeatureType) -> Result<(), FitError> {
-    let ends = [i64::MIN, i64::MAX];
+    let saturated_values = [i64::MIN, i64::MAX];
     if ty == FeatureType::Timestamp
-        && array.as_primitive::<TimestampNanosecondType>().iter().flatten().any(|time| ends.contains(&time))
+        && array.as_primitive::<TimestampNanosecondType>().iter().flatten().any(|time| saturated_values.contains(&time))
     {
         let remedy = "set them to NULL in `prepare`, or leave the column out of `features`";
         return Err(FitError::Data(format!(

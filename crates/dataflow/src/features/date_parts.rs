@@ -20,6 +20,7 @@ pub(crate) fn split_ns(ns: i64) -> (i64, i64) {
 /// Converts days since 1970-01-01 to `(year, month, day)`, using `civil_from_days` from Howard Hinnant's
 /// "chrono-compatible low-level date algorithms".
 pub(crate) fn civil_from_days(days: i64) -> (i64, i64, i64) {
+    // Count from 0000-03-01, which is 719,468 days before the Unix epoch. An era is 400 years, or 146,097 days.
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);
@@ -46,6 +47,7 @@ fn day_of_year(days: i64) -> i64 {
 
 /// Returns the ISO 8601 week number. Weeks begin on Monday, and week 1 contains the year's first Thursday.
 fn iso_week(days: i64) -> i64 {
+    // A week belongs to the year that contains its Thursday.
     (day_of_year(days + 3 - day_of_week(days)) - 1) / 7 + 1
 }
 
@@ -71,18 +73,20 @@ pub(crate) fn extract(array: &ArrayRef, ty: FeatureType, part: DatePart, zone: O
     let out: Int32Array = if ty == FeatureType::Date {
         array.as_primitive::<Date32Type>().iter().map(|v| v.map(|d| date_part(part, i64::from(d), 0))).collect()
     } else {
-        let stamps = array.as_primitive::<TimestampNanosecondType>().iter();
-        stamps.map(|v| v.map(|ns| local_day_and_time(ns, zone)).map(|(days, of_day)| date_part(part, days, of_day))).collect()
+        let timestamps = array.as_primitive::<TimestampNanosecondType>().iter();
+        timestamps
+            .map(|v| v.map(|ns| local_day_and_time(ns, zone)).map(|(days, nanos_of_day)| date_part(part, days, nanos_of_day)))
+            .collect()
     };
     Arc::new(out)
 }
 
 /// Returns the days since 1970-01-01 and the nanoseconds since midnight in the local time of `zone`.
 fn local_day_and_time(ns: i64, zone: Option<TimeZoneSpec>) -> (i64, i64) {
-    let (days, of_day) = split_ns(ns);
+    let (days, nanos_of_day) = split_ns(ns);
     let utc_offset = zone.map_or(0, |zone| i64::from(zone.utc_offset(ns.div_euclid(NS_PER_S))));
-    let of_day = of_day + utc_offset * NS_PER_S;
-    (days + of_day.div_euclid(NS_PER_DAY), of_day.rem_euclid(NS_PER_DAY))
+    let nanos_of_day = nanos_of_day + utc_offset * NS_PER_S;
+    (days + nanos_of_day.div_euclid(NS_PER_DAY), nanos_of_day.rem_euclid(NS_PER_DAY))
 }
 
 #[cfg(test)]

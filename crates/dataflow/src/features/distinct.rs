@@ -28,9 +28,10 @@ pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<Dict
         }
         FeatureType::Vector => {
             let vectors = array.as_list::<i32>();
-            let (ends, numbers) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>().values());
+            let (offsets, numbers) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>().values());
             let bytes = numbers.inner().as_slice();
-            assign_codes(array, |row| &bytes[ends[row] as usize * 8..ends[row + 1] as usize * 8])
+            // Compare vectors by their raw bytes, 8 per element.
+            assign_codes(array, |row| &bytes[offsets[row] as usize * 8..offsets[row + 1] as usize * 8])
         }
         _ => {
             let data = array.to_data();
@@ -40,16 +41,16 @@ pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<Dict
         }
     };
     let arrow_error = |source| FitError::Arrow { what: "pick distinct values".into(), source };
-    let picked = take(array, &UInt32Array::from(first_rows), None).map_err(arrow_error)?;
-    let mut values: Vec<Box<[u8]>> = Vec::with_capacity(picked.len());
+    let distinct_values = take(array, &UInt32Array::from(first_rows), None).map_err(arrow_error)?;
+    let mut values: Vec<Box<[u8]>> = Vec::with_capacity(distinct_values.len());
     // NaN is non-null in the array, but counts as a missing value.
-    let mut present = Vec::with_capacity(picked.len());
-    for_each_string(&picked, ty, |_, text| {
-        present.push(text.is_some());
+    let mut is_present = Vec::with_capacity(distinct_values.len());
+    for_each_string(&distinct_values, ty, |_, text| {
+        is_present.push(text.is_some());
         values.push(text.map_or_else(Box::default, |t| t.as_bytes().into()));
     });
-    if present.contains(&false) {
-        let missing = |code: &u32| present.get(*code as usize) == Some(&false);
+    if is_present.contains(&false) {
+        let missing = |code: &u32| is_present.get(*code as usize) == Some(&false);
         codes.iter_mut().filter(|code| missing(code)).for_each(|code| *code = NULL);
     }
     Ok((codes, values))
@@ -58,11 +59,11 @@ pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<Dict
 /// Assigns codes to distinct values in order of first appearance. Returns the code of every row and the first row of
 /// every code.
 fn assign_codes<'a>(array: &ArrayRef, value: impl Fn(usize) -> &'a [u8]) -> (Vec<u32>, Vec<u32>) {
-    let (mut lexicon, mut first_rows) = (StringInterner::default(), Vec::new());
+    let (mut interner, mut first_rows) = (StringInterner::default(), Vec::new());
     let mut codes = Vec::with_capacity(array.len());
     let nulls = array.nulls();
     for row in 0..array.len() {
-        let code = if nulls.is_some_and(|nulls| nulls.is_null(row)) { NULL } else { lexicon.intern(value(row)) };
+        let code = if nulls.is_some_and(|nulls| nulls.is_null(row)) { NULL } else { interner.intern(value(row)) };
         if code as usize == first_rows.len() {
             first_rows.push(row as u32);
         }

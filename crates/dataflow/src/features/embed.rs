@@ -17,7 +17,7 @@ pub(crate) struct TextEmbedder {
 
 impl TextEmbedder {
     pub(crate) fn new(embed: EmbeddingOp) -> Result<Self, FitError> {
-        let invalid = |what: String| FitError::Data(format!("column `{}`: {what}", embed.column));
+        let invalid = |problem: String| FitError::Data(format!("column `{}`: {problem}", embed.column));
         let (size, columns) = (embed.vectors.size(), embed.outputs.len());
         if size != columns && !embed.vectors.words().is_empty() {
             return Err(invalid(format!(
@@ -40,14 +40,14 @@ impl TextEmbedder {
         let mut sums = vec![0.0_f64; outputs.len()];
         for_each_string(array, ty, |row, text| {
             let Some(text) = text else { return };
-            let mut words = 0_u64;
+            let mut word_count = 0_u64;
             sums.fill(0.0);
             self.analyzer.for_each_term(&text, |word| {
-                words += 1;
+                word_count += 1;
                 sums.iter_mut().zip(vectors.vector_of(word).unwrap_or_default()).for_each(|(sum, x)| *sum += f64::from(*x));
             });
             for (column, sum) in columns.iter_mut().zip(&sums) {
-                column[row] = sum / words.max(1) as f64;
+                column[row] = sum / word_count.max(1) as f64;
             }
         });
         outputs.iter().cloned().zip(columns.into_iter().map(float_column)).collect()

@@ -62,7 +62,7 @@ pub(crate) fn plan(
     params: &BTreeMap<String, JobParam>,
 ) -> Result<PlannedExpression, JobError> {
     let schema = schema_of(columns);
-    let (expr, used) = bind(session, path, sql, &schema, params)?;
+    let (expr, used_params) = bind(session, path, sql, &schema, params)?;
     let mut reads: Vec<String> = Vec::new();
     expr.apply(|e| {
         if let Expr::Column(column) = e
@@ -79,7 +79,7 @@ pub(crate) fn plan(
         JobError::at(path, format!("`{sql}` has type {}, which is not supported for features", type_name(&data_type)))
             .hint("cast it: CAST(… AS DOUBLE), CAST(… AS VARCHAR)")
     })?;
-    Ok(PlannedExpression { reads, params: used, ty })
+    Ok(PlannedExpression { reads, params: used_params, ty })
 }
 
 /// Compiles `sql` over exactly the columns that it reads; its values are cast to `ty`.
@@ -101,11 +101,11 @@ impl CompiledExpression {
     /// Evaluates the expression over `rows` rows. `arrays` must be in the order of the columns that it was compiled
     /// for.
     pub(crate) fn evaluate(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<ArrayRef, FitError> {
-        let failed = |source| FitError::Expression { expression: self.text.clone(), source: Box::new(source) };
+        let to_fit_error = |source| FitError::Expression { expression: self.text.clone(), source: Box::new(source) };
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(Arc::clone(&self.schema), arrays, &options)
-            .map_err(|e| failed(DataFusionError::from(e)))?;
-        let array = self.physical.evaluate(&batch).and_then(|v| v.into_array(rows)).map_err(failed)?;
+            .map_err(|e| to_fit_error(DataFusionError::from(e)))?;
+        let array = self.physical.evaluate(&batch).and_then(|v| v.into_array(rows)).map_err(to_fit_error)?;
         cast_to(&self.text, &array, self.ty)
     }
 }
@@ -151,48 +151,48 @@ fn substitute_params(
     params: &BTreeMap<String, JobParam>,
     columns: &[(String, FeatureType)],
 ) -> Result<(Expr, Vec<String>), JobError> {
-    let (mut used, mut unknown) = (Vec::new(), None);
-    let bound = expr.transform(|e| {
+    let (mut used_params, mut unknown_param) = (Vec::new(), None);
+    let bound_expr = expr.transform(|e| {
         let Expr::Placeholder(placeholder) = &e else { return Ok(Transformed::no(e)) };
         let name = placeholder.id.trim_start_matches('$').to_string();
         let Some(value) = params.get(&name).and_then(literal) else {
-            unknown = Some(name);
+            unknown_param = Some(name);
             return Ok(Transformed::no(e));
         };
-        if !used.contains(&name) {
-            used.push(name);
+        if !used_params.contains(&name) {
+            used_params.push(name);
         }
         Ok(Transformed::yes(Expr::Literal(value, None)))
     });
-    let bound = bound.map_err(|e| planning_error(path, sql, &e, columns))?.data;
-    match unknown {
-        None => Ok((bound, used)),
+    let bound_expr = bound_expr.map_err(|e| planning_error(path, sql, &e, columns))?.data;
+    match unknown_param {
+        None => Ok((bound_expr, used_params)),
         Some(name) => {
-            let known = format_name_list(params.keys().map(String::as_str));
-            let known = if known.is_empty() { "the job declares none".to_string() } else { format!("known parameters: {known}") };
-            Err(JobError::at(path, format!("parameter `${name}` is unknown, or its value is invalid for its type")).hint(known))
+            let hint = format_name_list(params.keys().map(String::as_str));
+            let hint = if hint.is_empty() { "the job declares none".to_string() } else { format!("known parameters: {hint}") };
+            Err(JobError::at(path, format!("parameter `${name}` is unknown, or its value is invalid for its type")).hint(hint))
         }
     }
 }
 
 /// Returns an error message and a hint if `expr` is not deterministic and row-wise.
 fn unsupported_reason(expr: &Expr) -> Option<(String, &'static str)> {
-    let row_wise = "a feature expression sees one row at a time; compute it in `prepare`";
-    let clock = "use the parameter $now, which is pinned when the job is accepted, or compute it in `prepare`";
+    let row_wise_hint = "a feature expression sees one row at a time; compute it in `prepare`";
+    let clock_hint = "use the parameter $now, which is pinned when the job is accepted, or compute it in `prepare`";
     match expr {
-        Expr::AggregateFunction(f) => Some((format!("aggregate `{}` in a feature expression", f.func.name()), row_wise)),
-        Expr::WindowFunction(f) => Some((format!("window function `{}` in a feature expression", f.fun.name()), row_wise)),
+        Expr::AggregateFunction(f) => Some((format!("aggregate `{}` in a feature expression", f.func.name()), row_wise_hint)),
+        Expr::WindowFunction(f) => Some((format!("window function `{}` in a feature expression", f.fun.name()), row_wise_hint)),
         Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_) => {
-            Some(("subquery in a feature expression".into(), row_wise))
+            Some(("subquery in a feature expression".into(), row_wise_hint))
         }
-        Expr::Unnest(_) => Some(("unnest in a feature expression".into(), row_wise)),
+        Expr::Unnest(_) => Some(("unnest in a feature expression".into(), row_wise_hint)),
         // Each session fixes the current time, but every process has its own session.
         Expr::ScalarFunction(f) if CLOCK_FUNCTIONS.contains(&f.func.name()) => {
-            Some((format!("`{}()` in a feature expression", f.func.name()), clock))
+            Some((format!("`{}()` in a feature expression", f.func.name()), clock_hint))
         }
         Expr::ScalarFunction(f) => match f.func.signature().volatility {
             Volatility::Immutable => None,
-            Volatility::Stable => Some((format!("`{}` depends on when it runs", f.func.name()), clock)),
+            Volatility::Stable => Some((format!("`{}` depends on when it runs", f.func.name()), clock_hint)),
             Volatility::Volatile => {
                 Some((format!("`{}` is nondeterministic", f.func.name()), "remove it: a model must be reproducible"))
             }
@@ -211,8 +211,8 @@ fn planning_error(path: &str, sql: &str, error: &DataFusionError, columns: &[(St
     if let DataFusionError::SchemaError(schema, _) = error.find_root()
         && let datafusion::common::SchemaError::FieldNotFound { field, .. } = schema.as_ref()
     {
-        let out = JobError::at(path, format!("column `{}` not found in `{sql}`", field.name));
-        return out.with_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(suggest_name(
+        let job_error = JobError::at(path, format!("column `{}` not found in `{sql}`", field.name));
+        return job_error.with_kind(sheaf_job::ErrorKind::UnknownColumn(field.name.clone())).hint(suggest_name(
             &field.name,
             names,
             "available columns:",

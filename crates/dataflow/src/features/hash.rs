@@ -17,25 +17,25 @@ const BLOCK_ROWS: usize = 512;
 pub(crate) fn apply(step: &HashOp, columns: &[(ArrayRef, FeatureType)], rows: usize) -> (Vec<u32>, Vec<(u32, f32)>) {
     // Scratch space for one entry per column in each row, filled from the front.
     let stride = columns.len();
-    let mut cells = vec![(0, 0.0); rows.min(BLOCK_ROWS) * stride];
+    let mut scratch = vec![(0, 0.0); rows.min(BLOCK_ROWS) * stride];
     let prefixes: Vec<Murmur3Prefix> =
         step.columns.iter().map(|name| Murmur3Prefix::new(format!("{name}=").as_bytes())).collect();
     let mut offsets = Vec::with_capacity(rows + 1);
     let mut entries = Vec::with_capacity(columns.iter().map(|(array, _)| array.len() - array.null_count()).sum());
     offsets.push(0);
-    for first in (0..rows).step_by(BLOCK_ROWS) {
-        let mut filled = vec![0_usize; BLOCK_ROWS.min(rows - first)];
+    for block_start in (0..rows).step_by(BLOCK_ROWS) {
+        let mut entry_counts = vec![0_usize; BLOCK_ROWS.min(rows - block_start)];
         for (prefix, (array, ty)) in prefixes.iter().zip(columns) {
-            let block = array.slice(first, filled.len());
+            let block = array.slice(block_start, entry_counts.len());
             for_each_string(&block, *ty, |row, text| {
                 if let Some(text) = text {
-                    cells[row * stride + filled[row]] = prefix.bucket(text.as_bytes(), step.size);
-                    filled[row] += 1;
+                    scratch[row * stride + entry_counts[row]] = prefix.bucket(text.as_bytes(), step.size);
+                    entry_counts[row] += 1;
                 }
             });
         }
-        for (row, filled) in filled.into_iter().enumerate() {
-            append_row(&mut cells[row * stride..row * stride + filled], &mut entries);
+        for (row, entry_counts) in entry_counts.into_iter().enumerate() {
+            append_row(&mut scratch[row * stride..row * stride + entry_counts], &mut entries);
             offsets.push(entries.len() as u32);
         }
     }
@@ -43,9 +43,9 @@ pub(crate) fn apply(step: &HashOp, columns: &[(ArrayRef, FeatureType)], rows: us
 }
 
 /// Appends one row's entries, sorted by bucket, summing those that share a bucket and dropping zeros.
-pub(super) fn append_row(cells: &mut [(u32, f32)], entries: &mut Vec<(u32, f32)>) {
-    cells.sort_unstable_by_key(|(slot, _)| *slot);
-    for chunk in cells.chunk_by(|a, b| a.0 == b.0) {
+pub(super) fn append_row(row_entries: &mut [(u32, f32)], entries: &mut Vec<(u32, f32)>) {
+    row_entries.sort_unstable_by_key(|(bucket, _)| *bucket);
+    for chunk in row_entries.chunk_by(|a, b| a.0 == b.0) {
         // The values are small integers, so the sum is exact in any order.
         let sum: f32 = chunk.iter().map(|(_, v)| v).sum();
         if sum != 0.0 {

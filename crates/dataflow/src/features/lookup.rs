@@ -22,14 +22,14 @@ pub(crate) struct OneHotLookup {
     column: String,
     strict: bool,
     index: HashMap<String, u32>,
-    unknown: AtomicU64,
+    unknown_rows: AtomicU64,
 }
 
 impl OneHotLookup {
-    pub(crate) fn new(slots: OneHotOp) -> Self {
-        let mut index: HashMap<String, u32> = slots.names.into_iter().zip(0..).collect();
-        index.extend(slots.dropped.map(|dropped| (dropped, NO_INDEX)));
-        Self { column: slots.column, strict: slots.unknown == UnknownCategoryPolicy::Error, index, unknown: AtomicU64::new(0) }
+    pub(crate) fn new(op: OneHotOp) -> Self {
+        let mut index: HashMap<String, u32> = op.names.into_iter().zip(0..).collect();
+        index.extend(op.dropped.map(|dropped_category| (dropped_category, NO_INDEX)));
+        Self { column: op.column, strict: op.unknown == UnknownCategoryPolicy::Error, index, unknown_rows: AtomicU64::new(0) }
     }
 
     pub(crate) fn column(&self) -> &str {
@@ -38,21 +38,21 @@ impl OneHotLookup {
 
     /// Returns the one-hot index of every row.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType) -> Result<Vec<u32>, FitError> {
-        let (out, unknown) = look_up(&self.index, array, ty, NO_INDEX, NO_INDEX);
+        let (indices, unknown) = look_up(&self.index, array, ty, NO_INDEX, NO_INDEX);
         match unknown {
             Some((value, _)) if self.strict => {
                 Err(unknown_category_error(&self.column, &value, "set `unknown: zero` to encode it as all zeros"))
             }
             _ => {
-                self.unknown.fetch_add(unknown.map_or(0, |(_, rows)| rows), Ordering::Relaxed);
-                Ok(out)
+                self.unknown_rows.fetch_add(unknown.map_or(0, |(_, rows)| rows), Ordering::Relaxed);
+                Ok(indices)
             }
         }
     }
 
     /// Returns the column name and the number of rows with an unknown category so far.
     pub(crate) fn unknown_count(&self) -> (&str, u64) {
-        (&self.column, self.unknown.load(Ordering::Relaxed))
+        (&self.column, self.unknown_rows.load(Ordering::Relaxed))
     }
 }
 
@@ -61,10 +61,10 @@ pub(crate) struct TableLookup {
     column: String,
     output: String,
     strict: bool,
-    /// Index of each category in `numbers`.
+    /// Index of each category in `encoding`.
     index: HashMap<String, usize>,
-    numbers: FoldEncoding,
-    /// For cross-fitting: the fold assignment, and the per-fold tables that training rows use instead of `numbers`.
+    encoding: FoldEncoding,
+    /// For cross-fitting: the fold assignment, and the per-fold tables that training rows use instead of `encoding`.
     cross_fitted: Option<(FoldAssignment, Vec<FoldEncoding>)>,
 }
 
@@ -74,16 +74,24 @@ const MISSING: usize = usize::MAX - 1;
 
 impl TableLookup {
     pub(crate) fn new(table: CategoryLookupOp) -> Self {
-        let crossed = table.crossed.map(|crossed| {
-            (FoldAssignment::new(crossed.seed, CROSS_FITTING_PURPOSE, crossed.folds.len() as u32, &crossed.cuts), crossed.folds)
+        let cross_fitted = table.cross_fitting.map(|cross_fitted| {
+            (
+                FoldAssignment::new(
+                    cross_fitted.seed,
+                    CROSS_FITTING_PURPOSE,
+                    cross_fitted.folds.len() as u32,
+                    &cross_fitted.cuts,
+                ),
+                cross_fitted.folds,
+            )
         });
         Self {
             output: table.output.unwrap_or_else(|| table.column.clone()),
             column: table.column,
             strict: table.strict,
             index: table.names.into_iter().zip(0..).collect(),
-            numbers: FoldEncoding { of: table.numbers, unseen: table.unseen, missing: table.missing },
-            cross_fitted: crossed,
+            encoding: FoldEncoding { values: table.numbers, unseen: table.unseen, missing: table.missing },
+            cross_fitted,
         }
     }
 
@@ -101,20 +109,20 @@ impl TableLookup {
         if let Some((value, _)) = unknown.filter(|_| self.strict) {
             return Err(unknown_category_error(&self.column, &value, "set `unknown: missing` to treat it as a missing value"));
         }
-        let value_at = |numbers: &FoldEncoding, index: usize| {
+        let value_at = |encoding: &FoldEncoding, index: usize| {
             let number = match index {
-                UNSEEN => numbers.unseen,
-                MISSING => numbers.missing,
-                index => numbers.of.get(index).copied(),
+                UNSEEN => encoding.unseen,
+                MISSING => encoding.missing,
+                index => encoding.values.get(index).copied(),
             };
             number.unwrap_or(f64::NAN)
         };
-        let Some((folds, crossed)) = &self.cross_fitted else {
-            return Ok(indices.into_iter().map(|index| value_at(&self.numbers, index)).collect());
+        let Some((folds, fold_encodings)) = &self.cross_fitted else {
+            return Ok(indices.into_iter().map(|index| value_at(&self.encoding, index)).collect());
         };
         let TrainingRows { ids, is_training: is } = rows.training;
-        let numbers = |row: usize| if is(row) { &crossed[folds.fold_of(ids[row]) as usize] } else { &self.numbers };
-        Ok(indices.into_iter().enumerate().map(|(row, index)| value_at(numbers(row), index)).collect())
+        let encoding = |row: usize| if is(row) { &fold_encodings[folds.fold_of(ids[row]) as usize] } else { &self.encoding };
+        Ok(indices.into_iter().enumerate().map(|(row, index)| value_at(encoding(row), index)).collect())
     }
 }
 
@@ -127,16 +135,16 @@ fn look_up<T: Copy>(
     unseen: T,
     missing: T,
 ) -> (Vec<T>, Option<(String, u64)>) {
-    let mut out = Vec::with_capacity(array.len());
+    let mut results = Vec::with_capacity(array.len());
     let mut unknown: Option<(String, u64)> = None;
     for_each_string(array, ty, |_, text| {
-        let Some(text) = text else { return out.push(missing) };
-        out.push(index.get(text.as_ref()).copied().unwrap_or_else(|| {
+        let Some(text) = text else { return results.push(missing) };
+        results.push(index.get(text.as_ref()).copied().unwrap_or_else(|| {
             unknown.get_or_insert_with(|| (Cow::into_owned(text), 0)).1 += 1;
             unseen
         }));
     });
-    (out, unknown)
+    (results, unknown)
 }
 
 fn unknown_category_error(column: &str, value: &str, remedy: &str) -> FitError {

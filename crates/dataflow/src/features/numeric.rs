@@ -77,16 +77,17 @@ pub(crate) fn quantile_transform(quantiles: &QuantileTransformOp, (array, ty): &
     let edges = &quantiles.edges;
     let last = edges.len().saturating_sub(1);
     let transform = |x: f64| {
-        let (below, through) = (edges.partition_point(|edge| *edge < x), edges.partition_point(|edge| *edge <= x));
-        let rank = if below == 0 {
+        let (count_below, count_at_or_below) =
+            (edges.partition_point(|edge| *edge < x), edges.partition_point(|edge| *edge <= x));
+        let rank = if count_below == 0 {
             0.0
-        } else if through > last {
+        } else if count_at_or_below > last {
             last as f64
-        } else if below < through {
-            (below + through - 1) as f64 / 2.0
+        } else if count_below < count_at_or_below {
+            (count_below + count_at_or_below - 1) as f64 / 2.0
         } else {
-            let (low, high) = (edges[below - 1], edges[below]);
-            (below - 1) as f64 + (x - low) / (high - low)
+            let (low, high) = (edges[count_below - 1], edges[count_below]);
+            (count_below - 1) as f64 + (x - low) / (high - low)
         };
         let probability = rank / last.max(1) as f64;
         if quantiles.normal { normal_quantile(probability.clamp(PROBABILITY_CLIP, 1.0 - PROBABILITY_CLIP)) } else { probability }

@@ -37,13 +37,14 @@ pub(crate) type ColumnsByName = BTreeMap<String, ColumnValues>;
 pub(crate) struct TypedOp {
     #[serde(serialize_with = "briefly")]
     op: FeatureOp,
+    /// The types of the columns that the operation reads.
     reads: Vec<FeatureType>,
     /// Index of the step that the operation belongs to.
     #[serde(skip)]
     step: usize,
     /// Path of the step in the job file, for error messages.
     #[serde(skip)]
-    place: String,
+    path: String,
 }
 
 /// Serializes an operation for the cache keys of its output columns. Word vectors are replaced by their digest.
@@ -59,65 +60,69 @@ fn briefly<S: Serializer>(op: &FeatureOp, serializer: S) -> Result<S::Ok, S::Err
 /// The operations of the fitted steps in order, indexed by the columns that they write.
 pub(crate) struct LoweredSteps {
     ops: Vec<TypedOp>,
+    /// The indices of the operations that write each column.
     producers: BTreeMap<String, Vec<usize>>,
+    /// The indices of the rename operations.
     renames: Vec<usize>,
 }
 
 /// Flattens fitted steps into a list of operations, omitting the `folded` ones.
 pub(crate) fn lower(steps: &[FittedStep], inputs: &[(String, FeatureType)], folded: &FoldedOps) -> LoweredSteps {
     let mut types: BTreeMap<&str, FeatureType> = inputs.iter().map(|(name, ty)| (name.as_str(), *ty)).collect();
-    let (mut all, mut renames) = (Vec::new(), Vec::new());
+    let (mut typed_ops, mut renames) = (Vec::new(), Vec::new());
     let mut producers = BTreeMap::<String, Vec<usize>>::new();
-    let ops = steps.iter().enumerate().flat_map(|(at, step)| step.ops.iter().map(move |op| (at, &step.place, op)));
-    for (_, (step, place, op)) in ops.enumerate().filter(|(at, _)| !folded.contains(at)) {
+    let ops = steps.iter().enumerate().flat_map(|(index, step)| step.ops.iter().map(move |op| (index, &step.key_path, op)));
+    for (_, (step, place, op)) in ops.enumerate().filter(|(index, _)| !folded.contains(index)) {
         let reads = op.reads().into_iter().filter_map(|column| types.get(column).copied()).collect();
         if let FeatureOp::Rename(names) = op {
-            let moved: Vec<_> = names.iter().filter_map(|(old, new)| Some((new.as_str(), types.remove(old.as_str())?))).collect();
-            types.extend(moved);
-            renames.push(all.len());
+            let renamed: Vec<_> =
+                names.iter().filter_map(|(old, new)| Some((new.as_str(), types.remove(old.as_str())?))).collect();
+            types.extend(renamed);
+            renames.push(typed_ops.len());
         } else {
             for column in op.writes() {
                 match op.output_type() {
                     Some(ty) => drop(types.insert(column, ty)),
                     None => drop(types.remove(column)),
                 }
-                producers.entry(column.to_owned()).or_default().push(all.len());
+                producers.entry(column.to_owned()).or_default().push(typed_ops.len());
             }
         }
-        all.push(TypedOp { op: op.clone(), reads, step, place: place.clone() });
+        typed_ops.push(TypedOp { op: op.clone(), reads, step, path: place.clone() });
     }
-    LoweredSteps { ops: all, producers, renames }
+    LoweredSteps { ops: typed_ops, producers, renames }
 }
 
-/// Returns `steps` without the operations that the `wanted` columns do not need.
+/// Returns `steps` without the operations that the `outputs` columns do not need.
 pub(crate) fn prune_steps(
     steps: &[FittedStep],
     inputs: &[(String, FeatureType)],
-    wanted: impl IntoIterator<Item = String>,
+    outputs: impl IntoIterator<Item = String>,
 ) -> Vec<FittedStep> {
-    let mut out: Vec<FittedStep> = steps.iter().map(|step| FittedStep { ops: Vec::new(), ..step.clone() }).collect();
-    for TypedOp { op, step, .. } in lower(steps, inputs, &FoldedOps::new()).dependencies_of(wanted).0 {
-        out[step].ops.push(op);
+    let mut pruned_steps: Vec<FittedStep> = steps.iter().map(|step| FittedStep { ops: Vec::new(), ..step.clone() }).collect();
+    for TypedOp { op, step, .. } in lower(steps, inputs, &FoldedOps::new()).dependencies_of(outputs).0 {
+        pruned_steps[step].ops.push(op);
     }
-    out.retain(|step| !step.ops.is_empty());
-    out
+    pruned_steps.retain(|step| !step.ops.is_empty());
+    pruned_steps
 }
 
 impl LoweredSteps {
-    /// Returns the operations that `wanted` depends on, and the input columns that they require.
+    /// Returns the operations that `outputs` depends on, and the input columns that they require.
     ///
     /// Only those operations are visited, because a view with thousands of columns calls this once per column.
-    pub(crate) fn dependencies_of(&self, wanted: impl IntoIterator<Item = String>) -> (Vec<TypedOp>, BTreeSet<String>) {
+    pub(crate) fn dependencies_of(&self, outputs: impl IntoIterator<Item = String>) -> (Vec<TypedOp>, BTreeSet<String>) {
         let mut required = BTreeSet::new();
+        // Walk backward through the operations: the max-heap yields the latest pending one first.
         let mut pending: BinaryHeap<usize> = self.renames.iter().copied().collect();
-        for column in wanted {
+        for column in outputs {
             pending.extend(self.last_producer(&column, self.ops.len()));
             required.insert(column);
         }
         let mut retained = Vec::new();
-        while let Some(at) = pending.pop() {
-            let mut typed = self.ops[at].clone();
-            match &mut typed.op {
+        while let Some(index) = pending.pop() {
+            let mut typed_op = self.ops[index].clone();
+            match &mut typed_op.op {
                 FeatureOp::Rename(names) => {
                     names.retain(|(_, new)| required.remove(new));
                     if names.is_empty() {
@@ -128,12 +133,12 @@ impl LoweredSteps {
                 op if op.writes().into_iter().filter(|column| required.remove(*column)).count() > 0 => {}
                 _ => continue,
             }
-            for column in typed.op.reads() {
+            for column in typed_op.op.reads() {
                 if required.insert(column.to_owned()) {
-                    pending.extend(self.last_producer(column, at));
+                    pending.extend(self.last_producer(column, index));
                 }
             }
-            retained.push(typed);
+            retained.push(typed_op);
         }
         retained.reverse();
         (retained, required)
@@ -141,8 +146,8 @@ impl LoweredSteps {
 
     /// Returns the last operation before index `before` that writes `column`.
     fn last_producer(&self, column: &str, before: usize) -> Option<usize> {
-        let makers = self.producers.get(column)?;
-        makers[..makers.partition_point(|maker| *maker < before)].last().copied()
+        let producers = self.producers.get(column)?;
+        producers[..producers.partition_point(|producer| *producer < before)].last().copied()
     }
 }
 
@@ -164,14 +169,14 @@ pub(crate) struct TrainingRows<'a> {
 
 /// Returns whether any operation is cross-fitted, and so encodes training rows differently from other rows.
 pub(crate) fn has_cross_fitting(ops: &[TypedOp]) -> bool {
-    ops.iter().any(|typed| matches!(&typed.op, FeatureOp::Table(table) if table.crossed.is_some()))
+    ops.iter().any(|typed_op| matches!(&typed_op.op, FeatureOp::Table(table) if table.cross_fitting.is_some()))
 }
 
 /// Returns the column by which cross-fitted operations assign their folds, if it is not the row ID. A job has at most
 /// one.
 pub(crate) fn cross_fitting_group(ops: &[TypedOp]) -> Option<&str> {
-    ops.iter().find_map(|typed| match &typed.op {
-        FeatureOp::Table(table) => table.crossed.as_ref()?.group.as_deref(),
+    ops.iter().find_map(|typed_op| match &typed_op.op {
+        FeatureOp::Table(table) => table.cross_fitting.as_ref()?.group.as_deref(),
         _ => None,
     })
 }
@@ -179,7 +184,7 @@ pub(crate) fn cross_fitting_group(ops: &[TypedOp]) -> Option<&str> {
 /// A compiled operation.
 pub(crate) enum CompiledOp {
     Sql(CompiledExpression, SqlColumn),
-    Slots(OneHotLookup),
+    OneHot(OneHotLookup),
     Table(TableLookup),
     Words(WordCounter),
     Embed(TextEmbedder),
@@ -188,20 +193,20 @@ pub(crate) enum CompiledOp {
 
 /// Compiles SQL expressions and builds lookup tables. Other operations need no preparation.
 pub(crate) fn compile(ops: Vec<TypedOp>, session: &SessionContext) -> Result<Vec<CompiledOp>, FitError> {
-    let ready = |TypedOp { op, reads, place, .. }| match op {
+    let compile_op = |TypedOp { op, reads, path: step_path, .. }| match op {
         FeatureOp::Sql(sql) => {
-            let path = format!("{place}.{}", sql.column);
+            let path = format!("{step_path}.{}", sql.column);
             let columns: Vec<(String, FeatureType)> = sql.reads.iter().cloned().zip(reads).collect();
             let compiled = expression::compile(session, &path, &sql.expression, &columns, &sql.params, sql.data_type)?;
             Ok(CompiledOp::Sql(compiled, sql))
         }
-        FeatureOp::Slots(slots) => Ok(CompiledOp::Slots(OneHotLookup::new(slots))),
+        FeatureOp::Slots(one_hot) => Ok(CompiledOp::OneHot(OneHotLookup::new(one_hot))),
         FeatureOp::Table(table) => Ok(CompiledOp::Table(TableLookup::new(table))),
         FeatureOp::Words(words) => Ok(CompiledOp::Words(WordCounter::new(words)?)),
         FeatureOp::Embed(embed) => Ok(CompiledOp::Embed(TextEmbedder::new(embed)?)),
         other => Ok(CompiledOp::Plain(other)),
     };
-    ops.into_iter().map(ready).collect()
+    ops.into_iter().map(compile_op).collect()
 }
 
 /// Applies `ops` to `columns` in order.
@@ -209,15 +214,15 @@ pub(crate) fn run(ops: &[CompiledOp], columns: &mut ColumnsByName, rows: &BatchR
     for op in ops {
         let (column, values) = match op {
             CompiledOp::Sql(compiled, sql) => {
-                let read = |name: &String| {
+                let read_column = |name: &String| {
                     let (array, ty) = plain_column(columns, name)?;
                     check_timestamp_range(name, &array, ty)?;
                     Ok(array)
                 };
-                let arrays = sql.reads.iter().map(read).collect::<Result<_, FitError>>()?;
+                let arrays = sql.reads.iter().map(read_column).collect::<Result<_, FitError>>()?;
                 (sql.column.as_str(), ColumnValues::Plain(compiled.evaluate(arrays, rows.count)?, sql.data_type))
             }
-            CompiledOp::Slots(lookup) => {
+            CompiledOp::OneHot(lookup) => {
                 let (array, ty) = plain_column(columns, lookup.column())?;
                 (lookup.column(), ColumnValues::Code(lookup.encode(&array, ty)?))
             }
@@ -245,6 +250,7 @@ pub(crate) fn run(ops: &[CompiledOp], columns: &mut ColumnsByName, rows: &BatchR
     Ok(())
 }
 
+/// Applies an operation that needs no compilation.
 fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result<(), FitError> {
     let (column, values) = match op {
         FeatureOp::Indicate { column, output } => {
@@ -255,19 +261,19 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
             let (array, ty) = plain_column(columns, &fill.column)?;
             (&fill.column, ColumnValues::Plain(impute::apply(&array, ty, fill)?, fill.data_type))
         }
-        FeatureOp::Hash(hashed) => {
-            let inputs = hashed.columns.iter().map(|c| plain_column(columns, c)).collect::<Result<Vec<_>, _>>()?;
-            let (offsets, entries) = hash::apply(hashed, &inputs, rows);
-            (&hashed.output, ColumnValues::Sparse(offsets, entries))
+        FeatureOp::Hash(hash_op) => {
+            let inputs = hash_op.columns.iter().map(|c| plain_column(columns, c)).collect::<Result<Vec<_>, _>>()?;
+            let (offsets, entries) = hash::apply(hash_op, &inputs, rows);
+            (&hash_op.output, ColumnValues::Sparse(offsets, entries))
         }
         FeatureOp::Part { column, part, zone, output } => {
             let (array, ty) = plain_column(columns, column)?;
             check_timestamp_range(column, &array, ty)?;
-            let unknown = |name: &String| FitError::Data(format!("`{column}`: unknown time zone `{name}`"));
-            let zone = zone.as_ref().map(|name| TimeZoneSpec::parse(name).ok_or_else(|| unknown(name))).transpose()?;
+            let unknown_zone_error = |name: &String| FitError::Data(format!("`{column}`: unknown time zone `{name}`"));
+            let zone = zone.as_ref().map(|name| TimeZoneSpec::parse(name).ok_or_else(|| unknown_zone_error(name))).transpose()?;
             (output, ColumnValues::Plain(date_parts::extract(&array, ty, *part, zone), FeatureType::Int(32)))
         }
-        FeatureOp::Element { column, at, size, output } => {
+        FeatureOp::Element { column, index: at, size, output } => {
             let (array, _) = plain_column(columns, column)?;
             (output, ColumnValues::Plain(vectors::extract_element(column, &array, *at, *size)?, FeatureType::Float64))
         }
@@ -297,8 +303,8 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
             return Ok(());
         }
         FeatureOp::Rename(names) => {
-            let moved: Vec<_> = names.iter().filter_map(|(old, new)| Some((new.clone(), columns.remove(old)?))).collect();
-            columns.extend(moved);
+            let renamed: Vec<_> = names.iter().filter_map(|(old, new)| Some((new.clone(), columns.remove(old)?))).collect();
+            columns.extend(renamed);
             return Ok(());
         }
         // These are compiled and handled by `run`.
@@ -329,7 +335,7 @@ mod tests {
     use sheaf_job::features::op::AffineOp;
 
     fn step(op: FeatureOp) -> FittedStep {
-        FittedStep { id: "s".into(), place: "features[0]".into(), ops: vec![op] }
+        FittedStep { id: "s".into(), key_path: "features[0]".into(), ops: vec![op] }
     }
 
     #[test]

@@ -21,30 +21,30 @@ pub(crate) struct TracedFeature {
 /// The operations of the fitted steps, indexed by the columns that they read or write.
 pub(crate) struct FeatureLineage<'a> {
     ops: Vec<&'a FeatureOp>,
-    touching: HashMap<&'a str, Vec<usize>>,
+    ops_by_column: HashMap<&'a str, Vec<usize>>,
     renames: Vec<usize>,
 }
 
 impl<'a> FeatureLineage<'a> {
     pub(crate) fn new(steps: &'a [FittedStep]) -> Self {
         let ops: Vec<&FeatureOp> = steps.iter().flat_map(|step| &step.ops).collect();
-        let (mut touching, mut renames) = (HashMap::<&str, Vec<usize>>::new(), Vec::new());
-        for (at, op) in ops.iter().enumerate() {
+        let (mut ops_by_column, mut renames) = (HashMap::<&str, Vec<usize>>::new(), Vec::new());
+        for (index, op) in ops.iter().enumerate() {
             if matches!(op, FeatureOp::Rename(_)) {
-                renames.push(at);
+                renames.push(index);
                 continue;
             }
             for column in op.reads().into_iter().chain(op.writes()) {
-                touching.entry(column).or_default().push(at);
+                ops_by_column.entry(column).or_default().push(index);
             }
         }
-        Self { ops, touching, renames }
+        Self { ops, ops_by_column, renames }
     }
 
     /// Returns the last operation before index `before` that reads or writes `column`, or is a rename.
     fn previous_op(&self, column: &str, before: usize) -> Option<usize> {
-        let last = |all: &Vec<usize>| all[..all.partition_point(|at| *at < before)].last().copied();
-        last(&self.renames).max(self.touching.get(column).and_then(last))
+        let last = |indices: &Vec<usize>| indices[..indices.partition_point(|index| *index < before)].last().copied();
+        last(&self.renames).max(self.ops_by_column.get(column).and_then(last))
     }
 
     /// Traces the feature `name` back to the operation that determines its encoding.
@@ -53,17 +53,17 @@ impl<'a> FeatureLineage<'a> {
         let (mut current, mut before) = (name, self.ops.len());
         let (mut shift, mut scale) = (0.0_f64, 1.0_f64);
         let mut folded = Vec::new();
-        while let Some(at) = self.previous_op(current, before) {
-            before = at;
-            match self.ops[at] {
+        while let Some(index) = self.previous_op(current, before) {
+            before = index;
+            match self.ops[index] {
                 FeatureOp::Rename(names) => {
                     if let Some((old, _)) = names.iter().find(|(_, new)| new == current) {
                         current = old;
                     }
                 }
-                FeatureOp::Slots(slots) => return encoded(FeatureKind::Slots { names: slots.names.clone() }),
-                FeatureOp::Hash(hashed) if hashed.output == current => {
-                    return encoded(FeatureKind::Sparse { width: hashed.size });
+                FeatureOp::Slots(one_hot) => return encoded(FeatureKind::Slots { names: one_hot.names.clone() }),
+                FeatureOp::Hash(hash_op) if hash_op.output == current => {
+                    return encoded(FeatureKind::Sparse { width: hash_op.size });
                 }
                 FeatureOp::SparseVector { size, .. } => return encoded(FeatureKind::Sparse { width: *size }),
                 FeatureOp::Words(words) => {
@@ -76,11 +76,12 @@ impl<'a> FeatureLineage<'a> {
                     // Compose the transforms: `(x - s1) * k1` followed by `(y - s2) * k2` is `(x - (s1 + s2 / k1)) *
                     // (k1 * k2)`.
                     let composed = (compose_shift(first.shift, first.scale, shift), first.scale * scale);
+                    // Stop folding if the composed shift or scale would not be finite.
                     if !(composed.0.is_finite() && composed.1.is_finite()) {
                         break;
                     }
                     (shift, scale) = composed;
-                    folded.push(at);
+                    folded.push(index);
                 }
                 // This operation creates the column or reads its current values, so nothing earlier can be folded.
                 _ => break,
@@ -90,8 +91,9 @@ impl<'a> FeatureLineage<'a> {
     }
 }
 
-fn compose_shift(shift: f64, scale: f64, later: f64) -> f64 {
-    if later == 0.0 { shift } else { shift + later / scale }
+/// Returns the shift of an affine transform that is followed by another one with the shift `later_shift`.
+fn compose_shift(shift: f64, scale: f64, later_shift: f64) -> f64 {
+    if later_shift == 0.0 { shift } else { shift + later_shift / scale }
 }
 
 #[cfg(test)]
@@ -101,7 +103,7 @@ mod tests {
     use sheaf_job::features::op::{AffineOp, SqlColumn};
 
     fn step(op: FeatureOp) -> FittedStep {
-        FittedStep { id: "s".into(), place: "features[0]".into(), ops: vec![op] }
+        FittedStep { id: "s".into(), key_path: "features[0]".into(), ops: vec![op] }
     }
 
     fn affine(column: &str, shift: f64, scale: f64) -> FittedStep {

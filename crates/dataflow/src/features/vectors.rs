@@ -7,20 +7,20 @@ use arrow::datatypes::Float64Type;
 
 use crate::features::FitError;
 
-/// Returns element `at` of every vector, or null for a null vector. Fails if a vector does not have `size` elements.
-pub(crate) fn extract_element(column: &str, vectors: &ArrayRef, at: u32, size: u32) -> Result<ArrayRef, FitError> {
+/// Returns element `index` of every vector, or null for a null vector. Fails if a vector does not have `size` elements.
+pub(crate) fn extract_element(column: &str, vectors: &ArrayRef, index: u32, size: u32) -> Result<ArrayRef, FitError> {
     let vectors = vectors.as_list::<i32>();
     let (offsets, numbers) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>());
     let number = |row: usize| {
         if vectors.is_null(row) {
             return Ok(None);
         }
-        let found = offsets[row + 1] - offsets[row];
-        if i64::from(found) != i64::from(size) {
-            return Err(FitError::Data(format!("a vector in column `{column}` has {found} elements; expected {size}")));
+        let length = offsets[row + 1] - offsets[row];
+        if i64::from(length) != i64::from(size) {
+            return Err(FitError::Data(format!("a vector in column `{column}` has {length} elements; expected {size}")));
         }
-        let at = offsets[row] as usize + at as usize;
-        Ok(numbers.is_valid(at).then(|| numbers.value(at)))
+        let index = offsets[row] as usize + index as usize;
+        Ok(numbers.is_valid(index).then(|| numbers.value(index)))
     };
     Ok(Arc::new((0..vectors.len()).map(number).collect::<Result<Float64Array, _>>()?))
 }

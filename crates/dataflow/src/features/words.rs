@@ -14,48 +14,49 @@ use crate::features::{FeatureType, FitError, hash};
 
 /// Counts the terms in each string of a column.
 pub(crate) struct WordCounter {
-    words: BagOfWordsOp,
+    op: BagOfWordsOp,
     analyzer: TextAnalyzer,
     /// Feature index of each vocabulary term.
     index: StringInterner,
 }
 
 impl WordCounter {
-    pub(crate) fn new(mut words: BagOfWordsOp) -> Result<Self, FitError> {
-        let analyzer =
-            TextAnalyzer::new(&words.analysis).map_err(|e| FitError::Data(format!("column `{}`: {e}", words.column)))?;
+    pub(crate) fn new(mut op: BagOfWordsOp) -> Result<Self, FitError> {
+        let analyzer = TextAnalyzer::new(&op.analysis).map_err(|e| FitError::Data(format!("column `{}`: {e}", op.column)))?;
         let mut index = StringInterner::default();
-        if let TermIndex::Known(terms) = &mut words.terms {
+        if let TermIndex::Known(terms) = &mut op.terms {
             for term in std::mem::take(terms) {
                 index.push(term.as_bytes());
             }
         }
-        Ok(Self { words, analyzer, index })
+        Ok(Self { op, analyzer, index })
     }
 
     pub(crate) fn column(&self) -> &str {
-        &self.words.column
+        &self.op.column
     }
 
     /// Encodes a column in CSR form. Row `i` has the `(index, value)` entries `offsets[i]..offsets[i + 1]`, sorted by
     /// index.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType) -> (Vec<u32>, Vec<(u32, f32)>) {
         let (mut offsets, mut entries) = (vec![0], Vec::new());
-        let mut cells = Vec::new();
+        let mut row_entries = Vec::new();
         for_each_string(array, ty, |_, text| {
-            cells.clear();
+            row_entries.clear();
             if let Some(text) = text {
-                self.analyzer.for_each_term(&text, |term| match self.words.terms {
-                    TermIndex::Known(_) => cells.extend(self.index.find(term.as_bytes()).map(|slot| (slot, 1.0))),
+                self.analyzer.for_each_term(&text, |term| match self.op.terms {
+                    TermIndex::Known(_) => {
+                        row_entries.extend(self.index.find(term.as_bytes()).map(|feature_index| (feature_index, 1.0)))
+                    }
                     TermIndex::Hashed { size, signed } => {
-                        let (slot, sign) = feature_bucket(term.as_bytes(), size);
-                        cells.push((slot, if signed { sign } else { 1.0 }));
+                        let (feature_index, sign) = feature_bucket(term.as_bytes(), size);
+                        row_entries.push((feature_index, if signed { sign } else { 1.0 }));
                     }
                 });
             }
-            let first = entries.len();
-            hash::append_row(&mut cells, &mut entries);
-            self.apply_weights(&mut entries[first..]);
+            let row_start = entries.len();
+            hash::append_row(&mut row_entries, &mut entries);
+            self.apply_weights(&mut entries[row_start..]);
             offsets.push(entries.len() as u32);
         });
         (offsets, entries)
@@ -63,18 +64,19 @@ impl WordCounter {
 
     /// Converts one row's term counts to weighted, normalized values.
     fn apply_weights(&self, row: &mut [(u32, f32)]) {
-        let BagOfWordsOp { count, weights, norm, .. } = &self.words;
+        let BagOfWordsOp { count, weights, norm, .. } = &self.op;
+        // Raw counts without weights or a norm are already the final values.
         if *count == TermFrequencyMode::Times && weights.is_empty() && norm.is_none() {
             return;
         }
-        let value = |(slot, raw_count): (u32, f32)| {
+        let value = |(feature_index, raw_count): (u32, f32)| {
             let frequency = f64::from(raw_count);
-            let counted = match count {
+            let term_frequency = match count {
                 TermFrequencyMode::Times => frequency,
                 TermFrequencyMode::Once => 1.0,
                 TermFrequencyMode::Sublinear => 1.0 + math::ln(frequency),
             };
-            counted * weights.get(slot as usize).copied().unwrap_or(1.0)
+            term_frequency * weights.get(feature_index as usize).copied().unwrap_or(1.0)
         };
         let mut length = 0.0;
         for entry in &*row {

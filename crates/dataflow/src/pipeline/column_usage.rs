@@ -9,7 +9,7 @@ use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind};
 use sheaf_job::features::{FeaturePlan, type_name};
 
 use crate::pipeline::{fit_statistics, is_encodable};
-use crate::roles::ROW_LABEL;
+use crate::roles::PANDAS_INDEX_ROLE;
 use crate::target;
 use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
@@ -25,26 +25,30 @@ pub struct ColumnUse {
     /// Whether the job reads it.
     pub used: bool,
     /// A human-readable reason why the column is or is not used.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 /// Returns the usage of all prepared columns, in order.
-pub(crate) fn column_uses(job: &Job, prepared: &Schema, plan: &FeaturePlan) -> Vec<ColumnUse> {
-    let read = read_by_features(plan);
-    let start = plan.roles.iter();
-    let positions = sheaf_formats::types::index_by_name(prepared);
+pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePlan) -> Vec<ColumnUse> {
+    let feature_inputs = read_by_features(plan);
+    let columns = plan.roles.iter();
+    let positions = sheaf_formats::types::index_by_name(prepared_schema);
     let usage = |col: &FeatureColumn| {
-        let data_type = positions.get(col.name.as_str()).map(|at| type_name(prepared.field(*at).data_type())).unwrap_or_default();
+        let data_type = positions
+            .get(col.name.as_str())
+            .map(|index| type_name(prepared_schema.field(*index).data_type()))
+            .unwrap_or_default();
         let role = col.role.clone().unwrap_or_else(|| "feature".into());
-        let feature = read.contains(&col.name);
-        let needed = role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query"].contains(&r));
-        let why = usage_reason(job, plan, col, feature);
-        ColumnUse { name: col.name.clone(), data_type, role, used: feature || needed, why }
+        let feeds_feature = feature_inputs.contains(&col.name);
+        let has_required_role = role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query"].contains(&r));
+        let why = usage_reason(job, plan, col, feeds_feature);
+        ColumnUse { name: col.name.clone(), data_type, role, used: feeds_feature || has_required_role, reason: why }
     };
-    start.map(usage).collect()
+    columns.map(usage).collect()
 }
 
-fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feature: bool) -> String {
+fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feeds_feature: bool) -> String {
     let algorithm = job.train.as_ref().map_or("nothing", |t| t.algorithm.as_str());
     let role = col.role.as_deref().map(|r| r.split(", ").next().unwrap_or(r));
     match role {
@@ -59,15 +63,15 @@ fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feature: boo
         Some("offset") => "added to the linear predictor".into(),
         Some("query") => "groups the rows that are ranked together".into(),
         Some("split") => "assigns the row to a split".into(),
-        Some(_) if feature => "not a feature, but read by a step".into(),
+        Some(_) if feeds_feature => "not a feature, but read by a step".into(),
         Some("ignore") => "listed in columns.ignore".into(),
-        Some(ROW_LABEL) => "the index of a pandas frame; rename it in `prepare` to use it as a feature".into(),
+        Some(PANDAS_INDEX_ROLE) => "the index of a pandas frame; rename it in `prepare` to use it as a feature".into(),
         Some(_) => "has a role, but is not read".into(),
-        None => match (plan.notes.get(&col.name), feature) {
+        None => match (plan.notes.get(&col.name), feeds_feature) {
             (Some(note), true) => format!("other features are derived from it; {note}"),
             (Some(note), false) => note.clone(),
             (None, true) => describe_encoding(plan, &col.name),
-            (None, false) if plan.frame.get(&col.name).is_some_and(|c| c.feature) => match is_encodable(&col.kind) {
+            (None, false) if plan.schema.get(&col.name).is_some_and(|c| c.feature) => match is_encodable(&col.kind) {
                 true => "replaced by a step that does not read it".into(),
                 false => format!("{} and no step encodes it", col.kind.name()),
             },
@@ -77,7 +81,7 @@ fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feature: boo
 }
 
 fn describe_encoding(plan: &FeaturePlan, name: &str) -> String {
-    match plan.frame.get(name).map(|c| &c.kind) {
+    match plan.schema.get(name).map(|c| &c.kind) {
         Some(FeatureColumnKind::Slots) if plan.is_native_categorical(name) => "feature, treated as categorical".into(),
         Some(FeatureColumnKind::Slots) => "feature, one-hot encoded".into(),
         Some(FeatureColumnKind::Sparse(_)) => "feature, hashed".into(),
@@ -88,7 +92,7 @@ fn describe_encoding(plan: &FeaturePlan, name: &str) -> String {
 
 /// Returns the prepared columns that the final features depend on.
 fn read_by_features(plan: &FeaturePlan) -> BTreeSet<String> {
-    let features = plan.frame.features().filter(|c| is_encodable(&c.kind));
+    let features = plan.schema.features().filter(|c| is_encodable(&c.kind));
     let outputs = features.map(|c| EncodedOutput { name: c.name.clone(), source: OutputSource::Feature }).collect();
     EncodingSpec { steps: fit_statistics::to_fitted_steps(&plan.steps), outputs, ..EncodingSpec::new(plan.inputs.clone()) }
         .required_ops()

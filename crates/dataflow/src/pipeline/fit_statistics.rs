@@ -37,16 +37,16 @@ pub(crate) fn request(
 }
 
 /// Returns the request that verifies a precondition.
-pub(crate) fn precondition_request(fitting: &PipelineFitter, precondition: FitPrecondition) -> FitRequest {
-    let view = EncodingSpec::new(fitting.inputs.clone());
-    let roles = &fitting.roles;
+pub(crate) fn precondition_request(fitter: &PipelineFitter, precondition: FitPrecondition) -> FitRequest {
+    let view = EncodingSpec::new(fitter.inputs.clone());
+    let roles = &fitter.roles;
     match precondition {
         FitPrecondition::Key => {
-            let null = |column| OutputSource::Flag { test: RowPredicate::Null(column), filter: None };
-            request(format!("check key {}", abbreviate_names(&roles.key)), view, &roles.key, null, ("counts", json!({})))
+            let null_flag = |column| OutputSource::Flag { test: RowPredicate::Null(column), filter: None };
+            request(format!("check key {}", abbreviate_names(&roles.key)), view, &roles.key, null_flag, ("counts", json!({})))
         }
         FitPrecondition::Split => {
-            let column: Vec<String> = fitting.split.column().map(String::from).into_iter().collect();
+            let column: Vec<String> = fitter.split.column().map(String::from).into_iter().collect();
             let program = ("vocabulary", json!({"limit": MAX_SPLIT_VALUES, "segment": "all"}));
             request(format!("check split {}", column.join(", ")), view, &column, OutputSource::Text, program)
         }
@@ -57,59 +57,59 @@ pub(crate) fn precondition_request(fitting: &PipelineFitter, precondition: FitPr
             request(format!("check target {}", column.join(", ")), view, &column, OutputSource::Text, program)
         }
         FitPrecondition::Numbers => {
-            let columns: Vec<String> = numeric_roles(fitting).into_iter().map(|(_, column)| column).collect();
-            let view = EncodingSpec { split: fitting.split.clone(), ..view };
+            let columns: Vec<String> = numeric_roles(fitter).into_iter().map(|(_, column)| column).collect();
+            let view = EncodingSpec { split: fitter.split.clone(), ..view };
             request(format!("check {}", columns.join(", ")), view, &columns, OutputSource::Number, ("moments", json!({})))
         }
     }
 }
 
 /// Returns the `(role, column)` pairs whose columns must be numeric.
-fn numeric_roles(fitting: &PipelineFitter) -> Vec<(&'static str, String)> {
-    let roles = &fitting.roles;
-    let target = roles.target.as_ref().filter(|_| fitting.classifier == Some(false));
-    let all = [("target", target), ("weight", roles.weight.as_ref()), ("offset", roles.offset.as_ref())];
-    all.into_iter().filter_map(|(role, column)| Some((role, column?.clone()))).collect()
+fn numeric_roles(fitter: &PipelineFitter) -> Vec<(&'static str, String)> {
+    let roles = &fitter.roles;
+    let target = roles.target.as_ref().filter(|_| fitter.is_classification == Some(false));
+    let role_columns = [("target", target), ("weight", roles.weight.as_ref()), ("offset", roles.offset.as_ref())];
+    role_columns.into_iter().filter_map(|(role, column)| Some((role, column?.clone()))).collect()
 }
 
 /// Verifies a precondition from the result of its request. For `Classes`, returns the kind of the target.
 pub(crate) fn verify_precondition(
-    fitting: &mut PipelineFitter,
-    fact: FitPrecondition,
+    fitter: &mut PipelineFitter,
+    precondition: FitPrecondition,
     result: Value,
 ) -> Result<Option<TargetKind>, FitError> {
-    let label = format!("{fact:?}").to_lowercase();
-    match fact {
+    let label = format!("{precondition:?}").to_lowercase();
+    match precondition {
         FitPrecondition::Key => {
             let output: CountsOutput = statistics::decode_result(&label, result)?;
-            match output.all.columns.iter().find(|c| c.count > 0) {
+            match output.overall.columns.iter().find(|c| c.count > 0) {
                 None => Ok(None),
-                Some(null) => Err(null_key_error(&null.name, null.count, output.all.rows)),
+                Some(null_column) => Err(null_key_error(&null_column.name, null_column.count, output.overall.rows)),
             }
         }
         FitPrecondition::Split => {
-            let seen = statistics::vocabulary(&label, result)?;
-            let column = fitting.split.column().unwrap_or_default();
-            fitting.split.validate_values(statistics::find_column("split", &seen, column)?)?;
+            let vocabulary = statistics::vocabulary(&label, result)?;
+            let column = fitter.split.column().unwrap_or_default();
+            fitter.split.validate_values(statistics::find_column("split", &vocabulary, column)?)?;
             Ok(None)
         }
         FitPrecondition::Classes => {
-            let seen = statistics::vocabulary(&label, result)?;
-            let column = fitting.roles.target.clone().unwrap_or_default();
-            let ty = fitting.type_of(&column).unwrap_or(FeatureType::Text);
-            let seen = statistics::find_column("columns.target", &seen, &column)?;
-            if !fitting.trains && !fitting.multiclass && seen.values.len() > 2 {
-                let classes = seen.values.len();
+            let vocabulary = statistics::vocabulary(&label, result)?;
+            let column = fitter.roles.target.clone().unwrap_or_default();
+            let ty = fitter.type_of(&column).unwrap_or(FeatureType::Text);
+            let vocabulary = statistics::find_column("columns.target", &vocabulary, &column)?;
+            if !fitter.has_learner && !fitter.is_multiclass && vocabulary.values.len() > 2 {
+                let classes = vocabulary.values.len();
                 return Err(FitError::Data(format!(
                     "target `{column}` has {classes} classes, but the feature steps need two; make it binary in `prepare`"
                 )));
             }
-            target::classes(ty, seen, fitting.roles.positive.as_ref(), fitting.multiclass).map(Some)
+            target::determine_classes(ty, vocabulary, fitter.roles.positive.as_ref(), fitter.is_multiclass).map(Some)
         }
         FitPrecondition::Numbers => {
             let output: MomentsOutput = statistics::decode_result(&label, result)?;
-            for (role, column) in numeric_roles(fitting) {
-                verify_numeric_role(fitting, role, &column, &output)?;
+            for (role, column) in numeric_roles(fitter) {
+                verify_numeric_role(fitter, role, &column, &output)?;
             }
             Ok(None)
         }
@@ -124,10 +124,9 @@ fn null_key_error(column: &str, nulls: u64, rows: u64) -> FitError {
 
 /// Rejects missing, infinite or out-of-range values in a target, weight or offset column, and warns about a constant
 /// target.
-fn verify_numeric_role(fitting: &mut PipelineFitter, role: &str, column: &str, output: &MomentsOutput) -> Result<(), FitError> {
+fn verify_numeric_role(fitter: &mut PipelineFitter, role: &str, column: &str, output: &MomentsOutput) -> Result<(), FitError> {
     let find_column = |columns: &'_ Vec<ColumnMoments>| columns.iter().find(|c| c.name == column).cloned();
-    let by_split: Vec<(&String, ColumnMoments)> =
-        output.segments.iter().filter_map(|(s, c)| Some((s, find_column(c)?))).collect();
+    let by_split: Vec<(&String, ColumnMoments)> = output.splits.iter().filter_map(|(s, c)| Some((s, find_column(c)?))).collect();
     let sum = |count: fn(&ColumnMoments) -> u64| by_split.iter().map(|(_, m)| count(m)).sum::<u64>();
     let (rows, missing, infinite) = (sum(|m| m.rows), sum(|m| m.missing), sum(|m| m.infinite));
     if missing > 0 && role == "target" {
@@ -140,7 +139,7 @@ fn verify_numeric_role(fitting: &mut PipelineFitter, role: &str, column: &str, o
         let message = format!("{role} `{column}` is infinite in {infinite} of {rows} rows; remove these rows in `prepare`");
         return Err(FitError::Data(message));
     }
-    if let Some(transform) = fitting.roles.target_transform.filter(|_| role == "target") {
+    if let Some(transform) = fitter.roles.target_transform.filter(|_| role == "target") {
         for minimum in by_split.iter().filter_map(|(_, m)| m.min) {
             target::transform_value(column, transform, minimum)?;
         }
@@ -148,9 +147,9 @@ fn verify_numeric_role(fitting: &mut PipelineFitter, role: &str, column: &str, o
     if role == "weight" && by_split.iter().any(|(_, m)| m.min.is_some_and(|min| min < 0.0)) {
         return Err(FitError::Data(format!("weight `{column}` is negative in some rows; weights must be non-negative")));
     }
-    let train = by_split.iter().find(|(segment, _)| *segment == DataSplit::Train.name()).map(|(_, m)| m);
+    let train = by_split.iter().find(|(split, _)| *split == DataSplit::Train.name()).map(|(_, m)| m);
     if role == "target" && train.is_some_and(|m| m.min.is_some() && m.min == m.max) {
-        fitting.warn(format!("target `{column}` is constant in the training rows"));
+        fitter.warn(format!("target `{column}` is constant in the training rows"));
     }
     Ok(())
 }
@@ -161,9 +160,9 @@ type IndexedFit = (usize, StepFitResult);
 /// Steps that can be fitted in the same pass, because none reads a column that an earlier unfitted step changes.
 pub(crate) struct FitWave<'a> {
     /// The preceding steps, which are already fitted.
-    fitted: Vec<FittedStep>,
+    fitted_steps: Vec<FittedStep>,
     /// The index of each step in the wave, and what it has to learn.
-    learns: Vec<(usize, &'a UnfittedStep)>,
+    unfitted_steps: Vec<(usize, &'a UnfittedStep)>,
     /// The statistics to compute, each with its deduplicated columns.
     statistics: Vec<(&'a FeatureStatistic, Vec<&'a String>)>,
 }
@@ -172,38 +171,42 @@ impl<'a> FitWave<'a> {
     /// Returns the next wave, or `None` if every step is fitted.
     pub(crate) fn next(steps: &'a [PlannedStep]) -> Option<Self> {
         let first = steps.iter().position(|step| matches!(step.action, StepAction::Fit(_)))?;
-        let mut wave = FitWave { fitted: to_fitted_steps(&steps[..first]), learns: Vec::new(), statistics: Vec::new() };
-        let mut changed = BTreeSet::new();
-        for (at, step) in steps.iter().enumerate().skip(first) {
-            if let StepAction::Fit(learn) = &step.action
-                && !learn.columns.iter().any(|column| changed.contains(column.as_str()))
+        let mut wave =
+            FitWave { fitted_steps: to_fitted_steps(&steps[..first]), unfitted_steps: Vec::new(), statistics: Vec::new() };
+        let mut changed_columns = BTreeSet::new();
+        for (index, step) in steps.iter().enumerate().skip(first) {
+            if let StepAction::Fit(unfitted) = &step.action
+                && !unfitted.columns.iter().any(|column| changed_columns.contains(column.as_str()))
             {
-                wave.add_statistic(learn);
-                wave.learns.push((at, learn));
+                wave.add_statistic(unfitted);
+                wave.unfitted_steps.push((index, unfitted));
             }
+            // Every step from the first unfitted one on changes its output columns, whether or not it joins the wave. A
+            // rename also changes the columns that it reads.
             for op in step.action.ops() {
-                changed.extend(op.writes());
-                changed.extend(matches!(op, FeatureOp::Rename(_)).then(|| op.reads()).into_iter().flatten());
+                changed_columns.extend(op.writes());
+                changed_columns.extend(matches!(op, FeatureOp::Rename(_)).then(|| op.reads()).into_iter().flatten());
             }
         }
         Some(wave)
     }
 
-    fn add_statistic(&mut self, learn: &'a UnfittedStep) {
-        let at = self.statistics.iter().position(|(statistic, _)| *statistic == &learn.statistic).unwrap_or_else(|| {
-            self.statistics.push((&learn.statistic, Vec::new()));
+    fn add_statistic(&mut self, unfitted: &'a UnfittedStep) {
+        let index = self.statistics.iter().position(|(statistic, _)| *statistic == &unfitted.statistic).unwrap_or_else(|| {
+            self.statistics.push((&unfitted.statistic, Vec::new()));
             self.statistics.len() - 1
         });
-        let columns = &mut self.statistics[at].1;
+        let columns = &mut self.statistics[index].1;
         let existing: BTreeSet<&String> = columns.iter().copied().collect();
-        let new: Vec<&String> = learn.columns.iter().filter(|column| !existing.contains(column)).collect();
-        columns.extend(new);
+        let new_columns: Vec<&String> = unfitted.columns.iter().filter(|column| !existing.contains(column)).collect();
+        columns.extend(new_columns);
     }
 
     /// Returns a single request for all statistics of the wave.
-    pub(crate) fn request(&self, fitting: &PipelineFitter) -> FitRequest {
-        let describe = |(_, learn): &(usize, &UnfittedStep)| format!("{} {}", learn.label, abbreviate_names(&learn.columns));
-        let label = format!("fit {}", self.learns.iter().map(describe).collect::<Vec<_>>().join("; "));
+    pub(crate) fn request(&self, fitter: &PipelineFitter) -> FitRequest {
+        let describe =
+            |(_, unfitted): &(usize, &UnfittedStep)| format!("{} {}", unfitted.label, abbreviate_names(&unfitted.columns));
+        let label = format!("fit {}", self.unfitted_steps.iter().map(describe).collect::<Vec<_>>().join("; "));
         let source = |statistic: &FeatureStatistic, column: &String| match statistic.reads_text(column) {
             true => OutputSource::Text(column.clone()),
             false => OutputSource::Number(column.clone()),
@@ -211,20 +214,26 @@ impl<'a> FitWave<'a> {
         let outputs = self.statistics.iter().flat_map(|(statistic, columns)| {
             columns.iter().map(|column| EncodedOutput { name: (*column).clone(), source: source(statistic, column) })
         });
-        let (steps, split, held_out) = (self.fitted.clone(), fitting.split.clone(), fitting.held_out);
-        let mut view =
-            EncodingSpec { steps, split, held_out, outputs: outputs.collect(), ..EncodingSpec::new(fitting.inputs.clone()) };
+        let (steps, split, held_out) = (self.fitted_steps.clone(), fitter.split.clone(), fitter.held_out_fold);
+        let mut view = EncodingSpec {
+            steps,
+            split,
+            held_out_fold: held_out,
+            outputs: outputs.collect(),
+            ..EncodingSpec::new(fitter.inputs.clone())
+        };
         if self.statistics.iter().any(|(statistic, _)| statistic.reads_target()) {
-            (view.target, view.weight) = (fitting.target.clone(), fitting.roles.weight.clone());
-            view.target_transform = fitting.roles.target_transform;
+            (view.target, view.weight) = (fitter.target.clone(), fitter.roles.weight.clone());
+            view.target_transform = fitter.roles.target_transform;
             // Target encoders assign their folds by group, unless the folds are time periods.
             let has_random_folds = self
                 .statistics
                 .iter()
                 .any(|(statistic, _)| matches!(statistic, FeatureStatistic::Targets { cuts, .. } if cuts.is_empty()));
-            let group = fitting.roles.split_group().filter(|_| has_random_folds);
+            let group = fitter.roles.split_group().filter(|_| has_random_folds);
             view.row_ids = group.map_or(RowIds::OfRows, |group| RowIds::OfGroups(group.to_owned()));
         }
+        // Several statistics are computed together in a shared scan.
         let (name, params) = match self.statistics.as_slice() {
             [(statistic, _)] => statistic.program(),
             several => (shared_scan::NAME, shared_scan::params(several.iter().map(|(s, columns)| (s.program(), columns.len())))),
@@ -239,67 +248,71 @@ impl<'a> FitWave<'a> {
             1 => vec![result],
             _ => statistics::decode_result("steps", result)?,
         };
-        let mut all = Vec::new();
-        for (at, learn) in &self.learns {
-            let asked = self.statistics.iter().position(|(statistic, _)| *statistic == &learn.statistic);
-            let result = asked.and_then(|asked| results.get(asked)).cloned().unwrap_or_default();
-            all.push((*at, learn.fit(&steps[*at].path, result)?));
+        let mut fits = Vec::new();
+        for (step_index, unfitted) in &self.unfitted_steps {
+            let statistic_index = self.statistics.iter().position(|(statistic, _)| *statistic == &unfitted.statistic);
+            let result = statistic_index.and_then(|statistic_index| results.get(statistic_index)).cloned().unwrap_or_default();
+            fits.push((*step_index, unfitted.fit(&steps[*step_index].path, result)?));
         }
-        Ok(all)
+        Ok(fits)
     }
 }
 
 /// Converts planned steps to the form stored in a pipeline. Steps that are not fitted yet have placeholder constants.
 pub(crate) fn to_fitted_steps(steps: &[PlannedStep]) -> Vec<FittedStep> {
     let convert =
-        |step: &PlannedStep| FittedStep { id: step.id.clone(), place: step.path.clone(), ops: step.action.ops().to_vec() };
+        |step: &PlannedStep| FittedStep { id: step.id.clone(), key_path: step.path.clone(), ops: step.action.ops().to_vec() };
     steps.iter().map(convert).collect()
 }
 
 /// Formats the first three names, followed by the number of remaining ones.
 fn abbreviate_names(names: &[String]) -> String {
-    let shown = names.iter().take(3).cloned().collect::<Vec<_>>().join(", ");
-    if names.len() > 3 { format!("{shown} and {} more", names.len() - 3) } else { shown }
+    let listed = names.iter().take(3).cloned().collect::<Vec<_>>().join(", ");
+    if names.len() > 3 { format!("{listed} and {} more", names.len() - 3) } else { listed }
 }
 
 /// See [`crate::pipeline::profile_warnings`].
 pub(crate) fn profile_warnings(inputs: &BTreeMap<String, FeatureType>, profile: &Value) -> Result<Vec<String>, FitError> {
     let output: MomentsOutput = statistics::decode_result("profile", profile.clone())?;
     let mut by_column = BTreeMap::<&str, Vec<&ColumnMoments>>::new();
-    for moments in output.segments.values().flatten() {
+    for moments in output.splits.values().flatten() {
         by_column.entry(moments.name.as_str()).or_default().push(moments);
     }
-    let mut out = Vec::new();
-    for m in output.segments.get(DataSplit::Train.name()).into_iter().flatten() {
+    let mut warnings = Vec::new();
+    for m in output.splits.get(DataSplit::Train.name()).into_iter().flatten() {
         let Some(ty) = inputs.get(&m.name).filter(|ty| ty.is_integer()) else { continue };
         let (Some(min), Some(max)) = (m.min, m.max) else { continue };
         if min < -MAX_EXACT_INTEGER || max > MAX_EXACT_INTEGER {
-            out.push(format!(
+            warnings.push(format!(
                 "column `{}` ({}) contains integers beyond 2^53, which lose precision as a feature",
                 m.name,
                 ty.name()
             ));
         } else if looks_like_row_number(&by_column[m.name.as_str()]) {
-            out.push(format!(
+            warnings.push(format!(
                 "feature `{}` looks like a row number (unique consecutive integers); list it in columns.key or \
                  columns.ignore if it is an identifier",
                 m.name
             ));
         }
     }
-    Ok(out)
+    Ok(warnings)
 }
 
 /// Returns whether a column's moments match a permutation of `n` consecutive integers: range `n - 1` and variance
 /// `(n² - 1) / 12`.
-fn looks_like_row_number(parts: &[&ColumnMoments]) -> bool {
-    let rows: u64 = parts.iter().map(|m| m.rows).sum();
+fn looks_like_row_number(split_moments: &[&ColumnMoments]) -> bool {
+    let rows: u64 = split_moments.iter().map(|m| m.rows).sum();
     let n = rows as f64;
-    let low = parts.iter().filter_map(|m| m.min).fold(f64::INFINITY, f64::min);
-    let high = parts.iter().filter_map(|m| m.max).fold(f64::NEG_INFINITY, f64::max);
-    let mean = parts.iter().filter_map(|m| Some(m.mean? * m.rows as f64)).sum::<f64>() / n;
-    let spread = |m: &ColumnMoments| Some(m.m2? + m.rows as f64 * (m.mean? - mean) * (m.mean? - mean));
-    let variance = parts.iter().filter_map(|m| spread(m)).sum::<f64>() / n;
+    let low = split_moments.iter().filter_map(|m| m.min).fold(f64::INFINITY, f64::min);
+    let high = split_moments.iter().filter_map(|m| m.max).fold(f64::NEG_INFINITY, f64::max);
+    let mean = split_moments.iter().filter_map(|m| Some(m.mean? * m.rows as f64)).sum::<f64>() / n;
+    let squared_deviations = |m: &ColumnMoments| Some(m.m2? + m.rows as f64 * (m.mean? - mean) * (m.mean? - mean));
+    let variance = split_moments.iter().filter_map(|m| squared_deviations(m)).sum::<f64>() / n;
     let expected = (n * n - 1.0) / 12.0;
-    rows > 20 && parts.iter().all(|m| m.missing == 0) && high - low == n - 1.0 && (variance - expected).abs() <= expected * 1e-9
+    // Require more than 20 rows, because a few values can be consecutive by chance.
+    rows > 20
+        && split_moments.iter().all(|m| m.missing == 0)
+        && high - low == n - 1.0
+        && (variance - expected).abs() <= expected * 1e-9
 }

@@ -55,11 +55,11 @@ impl DistributedQuery {
             let DatasetSource::Query(tables) = &dataset.source else {
                 return Err(DataError::internal("prepare", "the dataset is not a query"));
             };
-            let mut open = Vec::with_capacity(tables.len());
+            let mut open_tables = Vec::with_capacity(tables.len());
             for table in tables {
-                open.push((table.name.clone(), open_table::open_pinned(stores, table).await?));
+                open_tables.push((table.name.clone(), open_table::open_pinned(stores, table).await?));
             }
-            self.plan_over_tables(session, stores, &open, &dataset.views).await.map(|(plan, _)| plan)
+            self.plan_over_tables(session, stores, &open_tables, &dataset.views).await.map(|(plan, _)| plan)
         })
     }
 
@@ -70,13 +70,13 @@ impl DistributedQuery {
         tables: &[(String, OpenTable)],
         views: &[StoredView],
     ) -> Result<(LogicalPlan, SchemaRef), DataError> {
-        let shape = |(name, open): &(String, OpenTable)| -> Result<SqlTable, DataError> {
+        let to_sql_table = |(name, open): &(String, OpenTable)| -> Result<SqlTable, DataError> {
             let provider = Some(scan::table_provider(stores, name, open)?);
             Ok(SqlTable { name: name.clone(), schema: table::planning_schema(&open.columns), provider })
         };
-        let shapes = tables.iter().map(shape).collect::<Result<Vec<_>, _>>()?;
+        let sql_tables = tables.iter().map(to_sql_table).collect::<Result<Vec<_>, _>>()?;
         let views = sql::to_sql_views(views);
-        let query = sql::plan(session, &shapes, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
+        let query = sql::plan(session, &sql_tables, &views, &self.text, &self.params, self.now_ns, &self.path).await?;
         let plan = query.without_ordering(&self.path).plan;
         let schema = batches::prepared_schema(&bundles::flat_schema(plan.schema().as_arrow()), &self.path)?;
         if schema.fields().is_empty() {
@@ -87,14 +87,17 @@ impl DistributedQuery {
 
     /// Adds a projection that casts each column to its prepared type and drops its table qualifier.
     fn cast_to_prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
-        let failed = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
+        let to_job_error = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
         let input_schema = Arc::clone(plan.schema());
         if bundles::has_bundles(input_schema.as_arrow()) {
-            return bundles::expand(plan, true).map_err(failed);
+            return bundles::expand(plan, true).map_err(to_job_error);
         }
         // Skip a no-op projection for wide tables, where it is slow to plan.
-        let has_prepared_types =
-            input_schema.fields().iter().zip(schema.fields()).all(|(own, to)| own.data_type() == to.data_type());
+        let has_prepared_types = input_schema
+            .fields()
+            .iter()
+            .zip(schema.fields())
+            .all(|(input_field, prepared_field)| input_field.data_type() == prepared_field.data_type());
         if has_prepared_types && input_schema.fields().len() >= sheaf_formats::types::WIDE_COLUMNS {
             return Ok(plan);
         }
@@ -102,22 +105,24 @@ impl DistributedQuery {
             let name = column.name.clone();
             Ok(datafusion::logical_expr::ExprSchemable::cast_to(col(column), field.data_type(), &input_schema)?.alias(name))
         });
-        let columns = columns.collect::<Result<Vec<_>, datafusion::common::DataFusionError>>().map_err(failed)?;
-        LogicalPlanBuilder::from(plan).project(columns).and_then(LogicalPlanBuilder::build).map_err(failed)
+        let columns = columns.collect::<Result<Vec<_>, datafusion::common::DataFusionError>>().map_err(to_job_error)?;
+        LogicalPlanBuilder::from(plan).project(columns).and_then(LogicalPlanBuilder::build).map_err(to_job_error)
     }
 }
 
 impl DatasetPlan {
-    /// Runs the query in this process and materializes its rows under `area`, as the distributed query engine would on
-    /// a cluster.
-    pub async fn materialize_locally(&self, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
-        let general = self.general.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
-        let session = create_session(stores, general.now_ns);
-        let failed = |e| crate::query::failure(&e);
-        let logical = general.plan(&session, stores, &self.dataset).await?;
-        let plan = session.state().create_physical_plan(&logical).await.map_err(failed)?;
-        let rows = execute_stream(physical::substitute_operators(plan).map_err(failed)?, session.task_ctx()).map_err(failed)?;
-        sink::materialize_rows(&self.dataset, stores, area, rows.map_err(|e| crate::query::failure(&e))).await
+    /// Runs the query in this process and materializes its rows under `output_dir`, as the distributed query engine
+    /// would on a cluster.
+    pub async fn materialize_locally(&self, stores: &StoreRegistry, output_dir: &str) -> Result<Dataset, DataError> {
+        let distributed =
+            self.distributed_query.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+        let session = create_session(stores, distributed.now_ns);
+        let to_data_error = |e| crate::query::to_data_error(&e);
+        let logical = distributed.plan(&session, stores, &self.dataset).await?;
+        let plan = session.state().create_physical_plan(&logical).await.map_err(to_data_error)?;
+        let rows = execute_stream(physical::substitute_operators(plan).map_err(to_data_error)?, session.task_ctx())
+            .map_err(to_data_error)?;
+        sink::materialize_rows(&self.dataset, stores, output_dir, rows.map_err(|e| crate::query::to_data_error(&e))).await
     }
 }
 
@@ -125,69 +130,80 @@ impl DatasetPlan {
 pub(super) async fn plan(
     job: &Job,
     stores: &StoreRegistry,
-    open: Vec<(String, OpenTable)>,
+    open_tables: Vec<(String, OpenTable)>,
     views: Vec<StoredView>,
-    general: DistributedQuery,
+    distributed: DistributedQuery,
     query: &PlannedQuery,
 ) -> Result<DatasetPlan, DataError> {
-    let session = create_session(stores, general.now_ns);
+    let session = create_session(stores, distributed.now_ns);
     // Match the workers' configuration, since they may receive this plan: all strings are `Utf8`.
     session.state_ref().write().config_mut().options_mut().sql_parser.map_string_types_to_utf8view = false;
     session.state_ref().write().config_mut().options_mut().execution.parquet.schema_force_view_types = false;
-    let (logical, schema) = general.plan_over_tables(&session, stores, &open, &views).await?;
+    let (logical, schema) = distributed.plan_over_tables(&session, stores, &open_tables, &views).await?;
     check_key(job, &schema)?;
     ranking_groups::check_column(job, &schema)?;
-    let failed = |e| DataError::Job(JobError::at(&general.path, sql::message(&e)));
+    let to_job_error = |e| DataError::Job(JobError::at(&distributed.path, sql::message(&e)));
     let state = session.state();
-    let optimized = deadline::optimize(&session, &logical).map_err(failed)?;
-    let operators = state.query_planner().create_physical_plan(&optimized, &state).await.map_err(failed)?;
-    let table_warnings = [warnings_of_tables(&open, query), sql::history::zone_warnings(job, &open)?].concat();
+    let optimized = deadline::optimize(&session, &logical).map_err(to_job_error)?;
+    let physical_plan = state.query_planner().create_physical_plan(&optimized, &state).await.map_err(to_job_error)?;
+    let table_warnings = [warnings_of_tables(&open_tables, query), sql::history::zone_warnings(job, &open_tables)?].concat();
     let rows = match &query.shape {
-        QueryShape::RowWise { table, .. } => open.iter().find(|(name, _)| name == table).map_or(0, |(_, table)| table.rows()),
+        QueryShape::RowWise { table, .. } => {
+            open_tables.iter().find(|(name, _)| name == table).map_or(0, |(_, table)| table.rows())
+        }
         QueryShape::General => 0,
     };
-    let tables = query_tables(open, |name| query.tables.contains(name));
+    let tables = query_tables(open_tables, |name| query.tables.contains(name));
     let explain = explain(&tables, &optimized);
     let bytes = tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
-    let single_task = SingleTaskPlan::try_new(&optimized, operators, bytes).map_err(failed)?;
-    let params = general.params.iter().filter(|(name, _)| query.params.contains(*name));
+    let single_task = SingleTaskPlan::try_new(&optimized, physical_plan, bytes).map_err(to_job_error)?;
+    let params = distributed.params.iter().filter(|(name, _)| query.params.contains(*name));
     let dataset = Dataset {
         format: FORMAT,
         table: "prepared".to_owned(),
         source: DatasetSource::Query(tables),
         files: Vec::new(),
         table_columns: Vec::new(),
-        sql: Some(general.text.clone()),
+        sql: Some(distributed.text.clone()),
         views,
         params: params.map(|(name, value)| (name.clone(), value.clone())).collect(),
-        now_ns: query.uses_now.then_some(general.now_ns),
+        now_ns: query.uses_now.then_some(distributed.now_ns),
         columns: column_specs(&schema),
         key: job.columns.key.clone(),
-        query: job.columns.query.clone(),
+        query_id_column: job.columns.query.clone(),
         shard_rows: shard_rows(job, &schema)?,
-        counted: true,
+        is_counted: true,
         units: Vec::new(),
         origin: None,
     };
     let warnings =
         [table_warnings, query.warnings.clone(), warnings(job, query, dataset.key.is_empty(), RequiredPass::Query)].concat();
-    let (now_ns, general) = (general.now_ns, Some(Arc::new(DistributedQuery { single_task, ..general })));
-    Ok(DatasetPlan { schema, dataset, rows, needs: RequiredPass::Query, explain, warnings, now_ns, general })
+    let (now_ns, distributed) = (distributed.now_ns, Some(Arc::new(DistributedQuery { single_task, ..distributed })));
+    Ok(DatasetPlan {
+        schema,
+        dataset,
+        rows,
+        required_pass: RequiredPass::Query,
+        explain,
+        warnings,
+        now_ns,
+        distributed_query: distributed,
+    })
 }
 
 /// Converts the open tables selected by `is_read` to their form in a dataset descriptor.
-pub(super) fn query_tables(open: Vec<(String, OpenTable)>, is_read: impl Fn(&String) -> bool) -> Vec<QueryTable> {
-    open.into_iter().filter(|(name, _)| is_read(name)).map(|(name, table)| query_table(name, table)).collect()
+pub(super) fn query_tables(open_tables: Vec<(String, OpenTable)>, is_read: impl Fn(&String) -> bool) -> Vec<QueryTable> {
+    open_tables.into_iter().filter(|(name, _)| is_read(name)).map(|(name, table)| query_table(name, table)).collect()
 }
 
 fn query_table(name: String, table: OpenTable) -> QueryTable {
-    let (surveyed, stated) = (table.survey_result(), table.log_partitions());
+    let (survey, log_partitions) = (table.survey_result(), table.log_partitions());
     let (csv, format) = match table.source {
         DatasetSource::Csv(options) => (Some(options), None),
         DatasetSource::Rows(format) => (None, Some(format)),
         DatasetSource::Parquet | DatasetSource::Sink | DatasetSource::Query(_) => (None, None),
     };
-    QueryTable { name, csv, format, surveyed, stated, files: table.files, columns: table.columns }
+    QueryTable { name, csv, format, survey, metadata_columns: log_partitions, files: table.files, columns: table.columns }
 }
 
 fn explain(tables: &[QueryTable], plan: &LogicalPlan) -> String {

@@ -11,8 +11,8 @@ use sheaf_job::Job;
 /// Returns the names in `columns.ignore`, in `drop` steps, and in the EXCLUDE and EXCEPT lists of the job's SQL.
 pub(super) fn find_names(job: &Job) -> Vec<String> {
     let mut names = job.columns.ignore.clone();
-    let dropped = job.features.iter().filter(|step| step.name == "drop").filter_map(|step| step.args["columns"].as_array());
-    names.extend(dropped.flatten().filter_map(|name| name.as_str()).map(str::to_owned));
+    let drop_lists = job.features.iter().filter(|step| step.name == "drop").filter_map(|step| step.args["columns"].as_array());
+    names.extend(drop_lists.flatten().filter_map(|name| name.as_str()).map(str::to_owned));
     for sql in job.prepare.iter().chain(job.tables.iter().flat_map(|table| &table.sql)) {
         names.extend(find_excluded(sql));
     }

@@ -17,33 +17,43 @@ const ONE_TASK_BYTES: u64 = 16 << 20;
 impl DatasetPlan {
     /// Returns this row-wise plan as a query for the query engine, and the estimated size of its result in bytes.
     ///
-    /// `counted` is the dataset with the counts of its filter. Returns `None` if the table is small enough for one task.
-    pub fn as_distributed_filter(&self, counted: &Dataset) -> Option<(Self, u64)> {
-        let file_bytes = counted.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
-        if counted.source != DatasetSource::Parquet || file_bytes <= ONE_TASK_BYTES {
+    /// `counted_dataset` is the dataset with the row counts of its filter. Returns `None` if the table is not Parquet
+    /// or is small enough for one task.
+    pub fn as_distributed_filter(&self, counted_dataset: &Dataset) -> Option<(Self, u64)> {
+        let file_bytes = counted_dataset.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
+        if counted_dataset.source != DatasetSource::Parquet || file_bytes <= ONE_TASK_BYTES {
             return None;
         }
         let table = QueryTable {
-            name: counted.table.clone(),
+            name: counted_dataset.table.clone(),
             csv: None,
             format: None,
-            surveyed: None,
-            stated: None,
-            files: counted.files.clone(),
-            columns: counted.table_columns.clone(),
+            survey: None,
+            metadata_columns: None,
+            files: counted_dataset.files.clone(),
+            columns: counted_dataset.table_columns.clone(),
         };
-        let (path, text) = match &counted.sql {
-            Some(text) => ("prepare".to_owned(), text.clone()),
+        let (path, sql_text) = match &counted_dataset.sql {
+            Some(sql_text) => ("prepare".to_owned(), sql_text.clone()),
             None => {
-                let last = counted.views.last().map_or(&counted.table, |view| &view.name);
-                (format!("tables.{last}"), sql::select_all_sql(last))
+                let last_table = counted_dataset.views.last().map_or(&counted_dataset.table, |view| &view.name);
+                (format!("tables.{last_table}"), sql::select_all_sql(last_table))
             }
         };
-        let general = DistributedQuery { text, path, params: counted.params.clone(), now_ns: self.now_ns, single_task: None };
+        let query = DistributedQuery {
+            text: sql_text,
+            path,
+            params: counted_dataset.params.clone(),
+            now_ns: self.now_ns,
+            single_task: None,
+        };
         // Models record the fingerprint of their data, which must not depend on how the rows were written.
-        let (source, origin) = (DatasetSource::Query(vec![table]), Some(counted.fingerprint()));
-        let dataset = Dataset { source, origin, files: Vec::new(), units: Vec::new(), ..counted.clone() };
-        let result_bytes = counted.rows().saturating_mul(estimate_row_width(&self.schema) as u64);
-        Some((Self { dataset, needs: RequiredPass::Query, general: Some(Arc::new(general)), ..self.clone() }, result_bytes))
+        let (source, origin) = (DatasetSource::Query(vec![table]), Some(counted_dataset.fingerprint()));
+        let dataset = Dataset { source, origin, files: Vec::new(), units: Vec::new(), ..counted_dataset.clone() };
+        let result_bytes = counted_dataset.rows().saturating_mul(estimate_row_width(&self.schema) as u64);
+        Some((
+            Self { dataset, required_pass: RequiredPass::Query, distributed_query: Some(Arc::new(query)), ..self.clone() },
+            result_bytes,
+        ))
     }
 }

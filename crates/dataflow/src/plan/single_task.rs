@@ -33,7 +33,9 @@ impl SingleTaskPlan {
     /// Returns the single-task plan, or `None` if the input is too large or `plan` has several partitions. `query` is
     /// the optimized logical plan.
     pub(super) fn try_new(query: &LogicalPlan, plan: Arc<dyn ExecutionPlan>, file_bytes: u64) -> Result<Option<Self>> {
-        let bytes = estimate_input_bytes(query)?.zip(usize::try_from(file_bytes).ok()).map(|(columns, files)| columns.max(files));
+        let bytes = estimate_input_bytes(query)?
+            .zip(usize::try_from(file_bytes).ok())
+            .map(|(column_bytes, files)| column_bytes.max(files));
         let Some(bytes) = bytes.filter(|bytes| *bytes <= MAX_INPUT_BYTES) else { return Ok(None) };
         let is_partitioned = |node: &Arc<dyn ExecutionPlan>| {
             let shuffles =
@@ -50,19 +52,20 @@ fn estimate_input_bytes(query: &LogicalPlan) -> Result<Option<usize>> {
     let mut total = Some(0usize);
     query.apply_with_subqueries(|node| {
         use LogicalPlan as P;
-        let more = match node {
+        let node_bytes = match node {
             P::TableScan(scan) => estimate_scan_bytes(scan),
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Union(_) | P::Limit(_) | P::Sort(_) => Some(0),
             P::Window(_) | P::Aggregate(_) | P::Distinct(_) | P::Values(_) | P::EmptyRelation(_) => Some(0),
             _ if bundles::is_expansion(node) => Some(0),
             _ => None,
         };
-        total = total.zip(more).map(|(total, more)| total.saturating_add(more));
+        total = total.zip(node_bytes).map(|(total, node_bytes)| total.saturating_add(node_bytes));
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(total)
 }
 
+/// Returns the scan's row count times its estimated row width, or `None` if the table has no statistics.
 fn estimate_scan_bytes(scan: &TableScan) -> Option<usize> {
     let rows = *source_as_provider(&scan.source).ok()?.statistics()?.num_rows.get_value()?;
     Some(rows.saturating_mul(estimate_row_width(scan.projected_schema.as_arrow())))

@@ -11,16 +11,16 @@ use sheaf_storage::error::DataError;
 pub const INPUT_CHANGED_PREFIX: &str = "input changed: ";
 
 /// Converts an error from planning or running a query to a [`DataError`].
-pub fn failure(error: &DataFusionError) -> DataError {
-    let text = error.strip_backtrace();
-    if let Some((_, file)) = text.split_once(INPUT_CHANGED_PREFIX) {
+pub fn to_data_error(error: &DataFusionError) -> DataError {
+    let error_text = error.strip_backtrace();
+    if let Some((_, file)) = error_text.split_once(INPUT_CHANGED_PREFIX) {
         return DataError::InputChanged { file: file.lines().next().unwrap_or(file).to_owned() };
     }
     let root = error.find_root();
     if let DataFusionError::External(inner) = root
-        && let Some(job) = inner.downcast_ref::<JobError>()
+        && let Some(job_error) = inner.downcast_ref::<JobError>()
     {
-        return job.clone().into();
+        return job_error.clone().into();
     }
     let message = sql::message(error);
     match root {
@@ -45,12 +45,12 @@ mod tests {
     #[test]
     fn errors_are_classified_by_cause() {
         let changed = DataFusionError::Execution("Failed to fetch: input changed: /a b.parquet\nmore".into());
-        assert!(matches!(failure(&changed), DataError::InputChanged { file } if file == "/a b.parquet"));
+        assert!(matches!(to_data_error(&changed), DataError::InputChanged { file } if file == "/a b.parquet"));
         let job = DataFusionError::External(Box::new(JobError::at("tables.t", "bad").hint("help")));
-        assert_eq!(failure(&job.context("somewhere")).to_string(), "tables.t: bad\n  hint: help");
-        assert_eq!(failure(&DataFusionError::Plan("Bad thing".into())).to_string(), "sql: bad thing");
-        let full = failure(&DataFusionError::ResourcesExhausted("no room".into()));
+        assert_eq!(to_data_error(&job.context("somewhere")).to_string(), "tables.t: bad\n  hint: help");
+        assert_eq!(to_data_error(&DataFusionError::Plan("Bad thing".into())).to_string(), "sql: bad thing");
+        let full = to_data_error(&DataFusionError::ResourcesExhausted("no room".into()));
         assert!(full.to_string().contains("needs more memory than the limit allows: "), "{full}");
-        assert!(!failure(&DataFusionError::Execution("Divide by zero".into())).is_job_error());
+        assert!(!to_data_error(&DataFusionError::Execution("Divide by zero".into())).is_job_error());
     }
 }

@@ -24,7 +24,7 @@ use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::watch;
 
 use super::planned_query::AdhocQueryPlan;
-use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, RowStream, RunQueries, failure};
+use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, RowStream, RunQueries, to_data_error};
 
 /// Options for local query execution.
 #[derive(Debug, Clone, Copy)]
@@ -39,8 +39,8 @@ pub struct LocalOptions {
 impl Default for LocalOptions {
     /// Uses one partition per hardware thread and no memory limit.
     fn default() -> Self {
-        let one = NonZeroUsize::MIN;
-        Self { partitions: std::thread::available_parallelism().unwrap_or(one), memory_bytes: None }
+        let fallback_partitions = NonZeroUsize::MIN;
+        Self { partitions: std::thread::available_parallelism().unwrap_or(fallback_partitions), memory_bytes: None }
     }
 }
 
@@ -77,8 +77,8 @@ impl LocalQueryRunner {
 
     async fn plan(&self, request: &QueryRequest, path: &str) -> Result<(SessionContext, AdhocQueryPlan), DataError> {
         let session = self.session(request.now_ns, request.partitions)?;
-        let planned = AdhocQueryPlan::plan(&session, &self.stores, request, path).await?;
-        Ok((session, planned))
+        let query_plan = AdhocQueryPlan::plan(&session, &self.stores, request, path).await?;
+        Ok((session, query_plan))
     }
 
     async fn start(
@@ -87,41 +87,44 @@ impl LocalQueryRunner {
         path: &str,
         progress: watch::Sender<QueryProgress>,
     ) -> Result<QueryRows, DataError> {
-        let (session, planned) = self.plan(request, path).await?;
-        let physical = planned.physical(&session.state()).await?;
+        let (session, query_plan) = self.plan(request, path).await?;
+        let physical = query_plan.physical(&session.state()).await?;
         let tasks = u32::try_from(physical.properties().output_partitioning().partition_count()).unwrap_or(u32::MAX);
         progress.send_replace(QueryProgress { stages: 1, stages_done: 0, tasks, tasks_done: 0 });
         let schema = physical.schema();
-        let rows =
-            substitute_operators(physical).and_then(|plan| execute_stream(plan, session.task_ctx())).map_err(|e| failure(&e))?;
+        let rows = substitute_operators(physical)
+            .and_then(|plan| execute_stream(plan, session.task_ctx()))
+            .map_err(|e| to_data_error(&e))?;
         // Decoders can panic on malformed files. Report that as an input error.
-        let rows = AssertUnwindSafe(rows.map_err(|e| failure(&e))).catch_unwind().map(|row| match row {
+        let rows = AssertUnwindSafe(rows.map_err(|e| to_data_error(&e))).catch_unwind().map(|row| match row {
             Ok(row) => row,
             Err(_) => Err(DataError::input("query", "a file cannot be decoded")),
         });
-        let done = futures::stream::once(async move {
+        // Report completion after the last batch. This stream yields `None`, which is filtered out below.
+        let completion = futures::stream::once(async move {
             progress.send_replace(QueryProgress { stages: 1, stages_done: 1, tasks, tasks_done: tasks });
             None
         });
-        let rows: RowStream = Box::pin(rows.map(Some).chain(done).filter_map(futures::future::ready));
-        Ok(QueryRows { schema, rows, warnings: planned.warnings(request) })
+        let rows: RowStream = Box::pin(rows.map(Some).chain(completion).filter_map(futures::future::ready));
+        Ok(QueryRows { schema, rows, warnings: query_plan.warnings(request) })
     }
 
     /// Streams the job's prepared rows with their prepared types, limited to `rows` if given. Errors refer to paths in
     /// the job file.
     pub async fn prepared(&self, job: &Job, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
-        let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
+        let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
         let (path, sql) = match &job.prepare {
             Some(text) => ("prepare".to_owned(), text.clone()),
-            None => (format!("tables.{}", last.name), sql::select_all_sql(&last.name)),
+            None => (format!("tables.{}", last_table.name), sql::select_all_sql(&last_table.name)),
         };
         let (tables, params) = (job.tables.clone(), job.params.clone());
-        let request = QueryRequest { sql, tables, params, now_ns, stop_after: rows, partitions: None };
+        let request = QueryRequest { sql, tables, params, now_ns, row_limit: rows, partitions: None };
         let (progress, _) = watch::channel(QueryProgress::default());
         let result = self.start(&request, &path, progress).await?;
         let schema = batches::prepared_schema(&result.schema, &path)?;
-        let to = Arc::clone(&schema);
-        let rows = result.rows.map(move |batch| rowwise::cast_to_prepared(&batch?, &to).map_err(|e| failure(&e)));
+        let target_schema = Arc::clone(&schema);
+        let rows =
+            result.rows.map(move |batch| rowwise::cast_to_prepared(&batch?, &target_schema).map_err(|e| to_data_error(&e)));
         Ok(QueryRows { schema, rows: Box::pin(rows), warnings: result.warnings })
     }
 }
@@ -133,7 +136,7 @@ impl RunQueries for LocalQueryRunner {
     }
 
     async fn explain(&self, request: QueryRequest) -> Result<String, DataError> {
-        let (session, planned) = self.plan(&request, JOB_PATH).await?;
-        planned.explain(&session.state()).await
+        let (session, query_plan) = self.plan(&request, JOB_PATH).await?;
+        query_plan.explain(&session.state()).await
     }
 }

@@ -51,12 +51,12 @@ fn encoding_error(error: ArrowError) -> DataError {
 
 /// Splits a batch into slices of about [`CHUNK_BYTES`].
 pub fn split_batch(rows: &RecordBatch) -> Vec<RecordBatch> {
-    let count = rows.num_rows();
+    let row_count = rows.num_rows();
     // Assume that a column is large if its size cannot be determined.
     let size = |column: &dyn Array| column.to_data().get_slice_memory_size().unwrap_or(CHUNK_BYTES);
     let bytes: usize = rows.columns().iter().map(|column| size(column.as_ref())).sum();
-    let step = (count / bytes.div_ceil(CHUNK_BYTES).max(1)).max(1);
-    (0..count).step_by(step).map(|start| rows.slice(start, step.min(count - start))).collect()
+    let rows_per_chunk = (row_count / bytes.div_ceil(CHUNK_BYTES).max(1)).max(1);
+    (0..row_count).step_by(rows_per_chunk).map(|start| rows.slice(start, rows_per_chunk.min(row_count - start))).collect()
 }
 
 /// Decodes chunks into result batches.

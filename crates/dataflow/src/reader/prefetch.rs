@@ -28,7 +28,7 @@ struct PendingFetch {
 /// The load units of a range of rows, in order. Dropping it cancels the pending fetches.
 pub(crate) struct UnitQueue {
     loader: Arc<UnitLoader>,
-    query: Arc<CompiledPrepare>,
+    prepare: Arc<CompiledPrepare>,
     /// The global numbers of the rows that have not been requested yet.
     rows: Range<u64>,
     /// The index of the next unit, and the global number of its first row.
@@ -40,7 +40,7 @@ pub(crate) struct UnitQueue {
 impl UnitQueue {
     /// Creates the queue. Nothing is fetched yet.
     pub(crate) fn new(loader: Arc<UnitLoader>, query: Arc<CompiledPrepare>, rows: Range<u64>) -> Self {
-        Self { loader, query, rows, unit: 0, unit_start: 0, pending: VecDeque::new() }
+        Self { loader, prepare: query, rows, unit: 0, unit_start: 0, pending: VecDeque::new() }
     }
 
     /// Starts to decode the next unit. Returns `None` after the last one.
@@ -51,10 +51,10 @@ impl UnitQueue {
                 task.await.map_err(|e| DataError::internal("prefetch", e))??
             }
             None => {
-                let Some((unit, wanted)) = self.peek() else { return Ok(None) };
-                self.rows.start += wanted.end - wanted.start;
+                let Some((unit, row_range)) = self.peek() else { return Ok(None) };
+                self.rows.start += row_range.end - row_range.start;
                 self.prefetch();
-                self.loader.fetch(&self.query, unit, wanted).await?
+                self.loader.fetch(&self.prepare, unit, row_range).await?
             }
         };
         Ok(Some(DecodedBatches::spawn(job)))
@@ -63,19 +63,19 @@ impl UnitQueue {
     /// Starts fetches until a limit is reached.
     fn prefetch(&mut self) {
         while self.pending.len() < PREFETCH_UNITS {
-            let Some((unit, wanted)) = self.peek() else { return };
-            let Some(bytes) = self.loader.estimate_remote_bytes(&self.query, &unit) else { return };
+            let Some((unit, row_range)) = self.peek() else { return };
+            let Some(bytes) = self.loader.estimate_remote_bytes(&self.prepare, &unit) else { return };
             if bytes.saturating_add(self.pending.iter().map(|fetch| fetch.bytes).sum()) > PREFETCH_BYTES {
                 return;
             }
-            self.rows.start += wanted.end - wanted.start;
-            let (loader, query) = (Arc::clone(&self.loader), Arc::clone(&self.query));
-            let task = tokio::spawn(async move { loader.fetch(&query, unit, wanted).await });
+            self.rows.start += row_range.end - row_range.start;
+            let (loader, query) = (Arc::clone(&self.loader), Arc::clone(&self.prepare));
+            let task = tokio::spawn(async move { loader.fetch(&query, unit, row_range).await });
             self.pending.push_back(PendingFetch { task: AbortOnDropHandle::new(task), bytes });
         }
     }
 
-    /// Returns the first unit that has not been requested, and the wanted rows within it.
+    /// Returns the first unit that has not been requested, and the range of rows to read within it.
     fn peek(&mut self) -> Option<(LoadUnit, Range<u64>)> {
         while !self.rows.is_empty() {
             let unit = *self.loader.dataset.units.get(self.unit)?;

@@ -12,15 +12,16 @@ use crate::fitted_pipeline::FeaturePipeline;
 /// The id of the one feature step of an imported model.
 pub const IMPORT_STEP: &str = "import";
 
-/// Makes an imported pipeline read the columns of `rows` that have spaces where its inputs have underscores. An input
-/// is left unchanged if it exists in `rows` or if several columns match it.
-pub fn match_imported_names(pipeline: &mut FeaturePipeline, rows: &Schema) {
+/// Makes an imported pipeline read the columns of `schema` that have spaces where its inputs have underscores. An input
+/// is left unchanged if it exists in `schema` or if several columns match it.
+pub fn match_imported_names(pipeline: &mut FeaturePipeline, schema: &Schema) {
     let [step] = pipeline.steps.as_mut_slice() else { return };
-    if step.id != IMPORT_STEP || step.place != IMPORT_STEP {
+    // Only imported models have names that were changed.
+    if step.id != IMPORT_STEP || step.key_path != IMPORT_STEP {
         return;
     }
     let mut by_stored_name: HashMap<String, Vec<&String>> = HashMap::new();
-    for field in rows.fields() {
+    for field in schema.fields() {
         by_stored_name.entry(field.name().replace(' ', "_")).or_default().push(field.name());
     }
     let inputs: HashSet<String> = pipeline.inputs.iter().map(|(name, _)| name.clone()).collect();

@@ -26,23 +26,24 @@ const MIN_BATCH_ROWS: usize = 64;
 /// Builds the requested optional output columns.
 pub(super) struct DetailColumns {
     details: PredictionDetails,
-    expected: Vec<f64>,
+    /// The mean contribution of each feature, for linear models.
+    mean_contributions: Vec<f64>,
     /// Inverted in staged predictions. Contributions stay on the transformed scale, where they add up.
     transform: Option<TargetTransform>,
-    features: Vec<String>,
+    feature_names: Vec<String>,
     /// Column name suffix of each model output: empty for a single output, otherwise `_<class>`.
-    outputs: Vec<String>,
+    output_suffixes: Vec<String>,
     /// Working memory per row, in bytes.
     row_bytes: usize,
     /// The uncalibrated model, if margins are requested.
-    margins: Option<Box<dyn ModelScorer>>,
+    margin_scorer: Option<Box<dyn ModelScorer>>,
 }
 
 impl DetailColumns {
     /// Validates the requested outputs, or returns `None` if there are none. The model must already be checked against
     /// `schema`.
     pub fn new(
-        ScorerSpec { details, model, expected, .. }: &ScorerSpec,
+        ScorerSpec { details, model, mean_contributions: expected, .. }: &ScorerSpec,
         schema: &EncodedSchema,
     ) -> Result<Option<Self>, FitError> {
         if details.requested_keys().is_empty() && !details.margins {
@@ -52,6 +53,8 @@ impl DetailColumns {
             return Err(FitError::Data("a clustering model has no margins; remove `--margins` and use `distance`".into()));
         }
         let unsupported = |message: String, hint: String| FitError::Data(format!("{message}; {hint}"));
+        // Apart from margins, optional outputs need a tree model. The exception is `explain`, which linear models
+        // support too.
         let trees = match (
             model.base_model(),
             details.requested_keys().into_iter().find(|key| *key != "explain" || !linear::is_linear(model)),
@@ -59,38 +62,41 @@ impl DetailColumns {
             (Model::Trees(trees), _) => trees.trees.len(),
             (_, None) => 0,
             (_, Some(key)) => {
-                let refusal = requires_tree_model(key, "another kind");
-                return Err(unsupported(refusal.message, refusal.hint));
+                let rejection = requires_tree_model(key, "another kind");
+                return Err(unsupported(rejection.message, rejection.hint));
             }
         };
         if details.explain.is_some() && schema.is_sparse() && matches!(model.base_model(), Model::Trees(_)) {
             let message = "contributions are not available for trees over sparse features";
             return Err(unsupported(message.into(), "remove `explain`, and use the model's importances instead".into()));
         }
-        let scores = model.output_count(schema);
-        if let Some(error) = details.column_count_error(schema.features.len() * scores) {
+        let output_count = model.output_count(schema);
+        if let Some(error) = details.column_count_error(schema.features.len() * output_count) {
             return Err(unsupported(error.message, error.hint.unwrap_or_default()));
         }
-        if let Some((_, refusal)) = details.list_length_error(trees, trees / scores) {
-            return Err(unsupported(refusal.message, refusal.hint));
+        if let Some((_, rejection)) = details.list_length_error(trees, trees / output_count) {
+            return Err(unsupported(rejection.message, rejection.hint));
         }
-        let outputs = match scores {
+        let outputs = match output_count {
             1 => vec![String::new()],
             _ => schema.classes.iter().map(|class| format!("_{class}")).collect(),
         };
         let features: Vec<String> = schema.features.iter().map(|feature| feature.name.clone()).collect();
-        let explained = details.explain.map_or(0, |_| outputs.len() * (features.len() + 1));
-        let entries = usize::from(details.leaves) + 4 * usize::from(details.staged.is_some());
-        let bytes = 16 * explained + 8 * entries * (trees + outputs.len()) + 16 * usize::from(details.margins) * scores;
+        // Estimate the working memory per row from the number of values in each requested output.
+        let contribution_count = details.explain.map_or(0, |_| outputs.len() * (features.len() + 1));
+        let words_per_tree = usize::from(details.leaves) + 4 * usize::from(details.staged.is_some());
+        let row_bytes = 16 * contribution_count
+            + 8 * words_per_tree * (trees + outputs.len())
+            + 16 * usize::from(details.margins) * output_count;
         let margins = details.margins.then(|| model.base_model().create_scorer(schema));
         Ok(Some(Self {
             details: details.clone(),
-            expected: expected.clone(),
+            mean_contributions: expected.clone(),
             transform: model.target_transform(),
-            features,
-            outputs,
-            row_bytes: bytes.max(1),
-            margins,
+            feature_names: features,
+            output_suffixes: outputs,
+            row_bytes: row_bytes.max(1),
+            margin_scorer: margins,
         }))
     }
 
@@ -106,60 +112,70 @@ impl DetailColumns {
 
     /// Returns the output fields in order.
     pub fn fields(&self) -> Vec<Field> {
-        let number = |name: String| Field::new(name, DataType::Float64, false);
-        let margins = self.outputs.iter().filter(|_| self.margins.is_some());
-        let mut out: Vec<Field> = margins.map(|output| Field::new(format!("margin{output}"), DataType::Float64, true)).collect();
-        for output in &self.outputs {
+        let float_field = |name: String| Field::new(name, DataType::Float64, false);
+        let margins = self.output_suffixes.iter().filter(|_| self.margin_scorer.is_some());
+        let mut fields: Vec<Field> =
+            margins.map(|output| Field::new(format!("margin{output}"), DataType::Float64, true)).collect();
+        for output in &self.output_suffixes {
             match self.details.explain {
                 Some(ContributionOutput::All) => {
-                    let middle = if output.is_empty() { String::new() } else { format!("{}_", &output[1..]) };
-                    out.extend(self.features.iter().map(|feature| number(format!("contribution_{middle}{feature}"))));
+                    // Turn the suffix `_<class>` into the prefix `<class>_`.
+                    let class_prefix = if output.is_empty() { String::new() } else { format!("{}_", &output[1..]) };
+                    fields.extend(
+                        self.feature_names.iter().map(|feature| float_field(format!("contribution_{class_prefix}{feature}"))),
+                    );
                 }
                 Some(ContributionOutput::Largest(_)) => {
-                    out.push(Field::new(format!("contributions{output}"), DataType::List(contribution_list_item()), false));
-                    out.push(number(format!("contribution_rest{output}")));
+                    fields.push(Field::new(format!("contributions{output}"), DataType::List(contribution_list_item()), false));
+                    fields.push(float_field(format!("contribution_rest{output}")));
                 }
                 None => {}
             }
-            out.extend(self.details.explain.map(|_| number(format!("base_value{output}"))));
+            fields.extend(self.details.explain.map(|_| float_field(format!("base_value{output}"))));
         }
-        out.extend(self.details.leaves.then(|| Field::new("leaf", DataType::List(list_item(DataType::Int32)), false)));
-        let staged = self.outputs.iter().filter(|_| self.details.staged.is_some());
-        let list = DataType::List(list_item(DataType::Float64));
-        out.extend(staged.map(|output| Field::new(format!("staged_prediction{output}"), list.clone(), false)));
-        out
+        fields.extend(self.details.leaves.then(|| Field::new("leaf", DataType::List(list_item(DataType::Int32)), false)));
+        let staged_outputs = self.output_suffixes.iter().filter(|_| self.details.staged.is_some());
+        let list_type = DataType::List(list_item(DataType::Float64));
+        fields.extend(staged_outputs.map(|output| Field::new(format!("staged_prediction{output}"), list_type.clone(), false)));
+        fields
     }
 
     /// Computes the optional output columns for all rows of a shard.
     pub fn compute(&self, model: &Model, schema: &EncodedSchema, shard: &EncodedShard) -> Result<Vec<ArrayRef>, FitError> {
-        let mut out: Vec<ArrayRef> = Vec::new();
-        if let Some(opened) = &self.margins {
-            let (margins, outputs) = (opened.margins(shard, 0..shard.rows), self.outputs.len());
+        let mut columns: Vec<ArrayRef> = Vec::new();
+        if let Some(scorer) = &self.margin_scorer {
+            let (margins, outputs) = (scorer.margins(shard, 0..shard.rows), self.output_suffixes.len());
             for output in 0..outputs {
-                let own = margins.iter().skip(output).step_by(outputs).map(|margin| (!margin.is_nan()).then_some(*margin));
-                out.push(Arc::new(own.collect::<Float64Array>()));
+                let output_values =
+                    margins.iter().skip(output).step_by(outputs).map(|margin| (!margin.is_nan()).then_some(*margin));
+                columns.push(Arc::new(output_values.collect::<Float64Array>()));
             }
         }
         if let Some(explain) = self.details.explain {
-            let all = match model {
+            let all_contributions = match model {
                 Model::Trees(trees) => contributions(trees, schema, shard, 0..shard.rows),
-                _ => linear::contributions(model, schema, &self.expected, shard),
+                _ => linear::contributions(model, schema, &self.mean_contributions, shard),
             };
-            for output in 0..self.outputs.len() {
-                let own = OutputContributions { all: &all, features: self.features.len(), outputs: self.outputs.len(), output };
-                out.extend(self.contribution_columns(explain, &own)?);
+            for output in 0..self.output_suffixes.len() {
+                let output_values = OutputContributions {
+                    values: &all_contributions,
+                    feature_count: self.feature_names.len(),
+                    output_count: self.output_suffixes.len(),
+                    output_index: output,
+                };
+                columns.extend(self.contribution_columns(explain, &output_values)?);
             }
         }
-        let Model::Trees(trees) = model else { return Ok(out) };
+        let Model::Trees(trees) = model else { return Ok(columns) };
         if self.details.leaves {
             let leaves = trees.leaves(schema, shard, 0..shard.rows).into_iter().map(|leaf| leaf as i32);
             let values: ArrayRef = Arc::new(Int32Array::from_iter_values(leaves));
-            out.push(equal_length_lists(list_item(DataType::Int32), shard.rows, values)?);
+            columns.push(equal_length_lists(list_item(DataType::Int32), shard.rows, values)?);
         }
         if let Some(step) = self.details.staged {
-            out.extend(self.staged_predictions(trees, schema, shard, step.max(1) as usize)?);
+            columns.extend(self.staged_predictions(trees, schema, shard, step.max(1) as usize)?);
         }
-        Ok(out)
+        Ok(columns)
     }
 
     /// Returns the contribution columns of one output: either one per feature, or the largest ones and the sum of the
@@ -169,33 +185,40 @@ impl DetailColumns {
         explain: ContributionOutput,
         contributions: &OutputContributions<'_>,
     ) -> Result<Vec<ArrayRef>, FitError> {
-        let column = |at: usize| Arc::new(Float64Array::from_iter_values(contributions.rows().map(|row| row[at]))) as ArrayRef;
-        let base = column(self.features.len());
+        let column =
+            |index: usize| Arc::new(Float64Array::from_iter_values(contributions.rows().map(|row| row[index]))) as ArrayRef;
+        let base_values = column(self.feature_names.len());
         let ContributionOutput::Largest(count) = explain else {
-            return Ok((0..self.features.len()).map(column).chain([base]).collect());
+            return Ok((0..self.feature_names.len()).map(column).chain([base_values]).collect());
         };
-        let count = (count as usize).min(self.features.len());
+        let count = (count as usize).min(self.feature_names.len());
         let rows = contributions.rows().len();
         let (mut names, mut values) = (Vec::with_capacity(rows * count), Vec::with_capacity(rows * count));
-        let mut rests = Vec::with_capacity(rows);
+        let mut remainders = Vec::with_capacity(rows);
         let mut order: Vec<usize> = Vec::new();
         for row in contributions.rows() {
             order.clear();
-            order.extend(0..self.features.len());
+            order.extend(0..self.feature_names.len());
             // Sort by descending magnitude, breaking ties by feature index.
-            let by_size = |a: &usize, b: &usize| row[*b].abs().total_cmp(&row[*a].abs()).then(a.cmp(b));
+            let by_magnitude = |a: &usize, b: &usize| row[*b].abs().total_cmp(&row[*a].abs()).then(a.cmp(b));
             if count < order.len() {
-                order.select_nth_unstable_by(count, by_size);
+                order.select_nth_unstable_by(count, by_magnitude);
+                // Sum the remaining contributions in feature order, so that the sum does not depend on the selection
+                // algorithm.
                 order[count..].sort_unstable();
             }
-            order[..count].sort_unstable_by(by_size);
-            names.extend(order[..count].iter().map(|at| self.features[*at].as_str()));
-            values.extend(order[..count].iter().map(|at| row[*at]));
-            rests.push(order[count..].iter().fold(0.0, |sum, at| sum + row[*at]));
+            order[..count].sort_unstable_by(by_magnitude);
+            names.extend(order[..count].iter().map(|index| self.feature_names[*index].as_str()));
+            values.extend(order[..count].iter().map(|index| row[*index]));
+            remainders.push(order[count..].iter().fold(0.0, |sum, index| sum + row[*index]));
         }
         let entries: Vec<ArrayRef> = vec![Arc::new(StringArray::from(names)), Arc::new(Float64Array::from(values))];
         let entries: ArrayRef = Arc::new(StructArray::try_new(contribution_fields(), entries, None).map_err(arrow_error)?);
-        Ok(vec![equal_length_lists(contribution_list_item(), rows, entries)?, Arc::new(Float64Array::from(rests)), base])
+        Ok(vec![
+            equal_length_lists(contribution_list_item(), rows, entries)?,
+            Arc::new(Float64Array::from(remainders)),
+            base_values,
+        ])
     }
 
     /// Returns the predictions after every `step` boosting rounds and after the last round.
@@ -206,20 +229,21 @@ impl DetailColumns {
         shard: &EncodedShard,
         step: usize,
     ) -> Result<Vec<ArrayRef>, FitError> {
-        let outputs = self.outputs.len();
+        let outputs = self.output_suffixes.len();
         let rounds = trees.trees.len() / outputs;
         let reported_rounds: Vec<usize> = (1..=rounds).filter(|round| round % step == 0 || *round == rounds).collect();
         let scores = trees.staged_scores(schema, shard, 0..shard.rows);
-        let mut picked = Vec::with_capacity(shard.rows * reported_rounds.len() * outputs);
+        let mut predictions = Vec::with_capacity(shard.rows * reported_rounds.len() * outputs);
+        // Each row holds the scores after 0, 1, ..., `rounds` rounds.
         for row in scores.chunks_exact((rounds + 1) * outputs) {
-            picked.extend(reported_rounds.iter().flat_map(|round| &row[round * outputs..(round + 1) * outputs]));
+            predictions.extend(reported_rounds.iter().flat_map(|round| &row[round * outputs..(round + 1) * outputs]));
         }
-        trees.link.predict(&mut picked, outputs);
+        trees.link.predict(&mut predictions, outputs);
         if let Some(transform) = self.transform {
-            picked.iter_mut().for_each(|prediction| *prediction = transform.invert(*prediction));
+            predictions.iter_mut().for_each(|prediction| *prediction = transform.invert(*prediction));
         }
         let list = |output: usize| {
-            let values = Float64Array::from_iter_values(picked.iter().skip(output).step_by(outputs).copied());
+            let values = Float64Array::from_iter_values(predictions.iter().skip(output).step_by(outputs).copied());
             equal_length_lists(list_item(DataType::Float64), shard.rows, Arc::new(values))
         };
         (0..outputs).map(list).collect()
@@ -228,18 +252,20 @@ impl DetailColumns {
 
 /// The feature contributions to one model output.
 struct OutputContributions<'a> {
-    all: &'a [f64],
-    features: usize,
-    outputs: usize,
-    output: usize,
+    /// The contributions to all outputs, ordered by row, output and feature. A base value follows each output's
+    /// features.
+    values: &'a [f64],
+    feature_count: usize,
+    output_count: usize,
+    output_index: usize,
 }
 
 impl<'a> OutputContributions<'a> {
     /// Returns each row's feature contributions, followed by its base value.
     fn rows(&self) -> impl ExactSizeIterator<Item = &'a [f64]> + use<'a> {
-        let width = self.features + 1;
-        let from = self.output * width;
-        self.all.chunks_exact(self.outputs * width).map(move |row| &row[from..from + width])
+        let width = self.feature_count + 1;
+        let start = self.output_index * width;
+        self.values.chunks_exact(self.output_count * width).map(move |row| &row[start..start + width])
     }
 }
 
@@ -250,8 +276,8 @@ fn equal_length_lists(field: FieldRef, rows: usize, values: ArrayRef) -> Result<
     Ok(Arc::new(ListArray::try_new(field, offsets, values, None).map_err(arrow_error)?))
 }
 
-fn list_item(kind: DataType) -> FieldRef {
-    Arc::new(Field::new_list_field(kind, false))
+fn list_item(data_type: DataType) -> FieldRef {
+    Arc::new(Field::new_list_field(data_type, false))
 }
 
 fn contribution_list_item() -> FieldRef {

@@ -12,44 +12,50 @@ use crate::features::{FeatureType, FitError};
 
 impl CompiledScorer {
     /// Returns empty drift counts if the rows are monitored.
-    pub fn empty_tally(&self) -> Option<DriftCounts> {
-        self.watch.as_ref().map(|watch| watch.empty_counts())
+    pub fn empty_drift_counts(&self) -> Option<DriftCounts> {
+        self.drift.as_ref().map(|drift| drift.empty_counts())
     }
 
-    /// Adds the `prepared` rows and their predictions `scored` to `tally`, which must come from
-    /// [`CompiledScorer::empty_tally`].
-    pub fn count(&self, prepared: &RecordBatch, scored: &RecordBatch, tally: &mut DriftCounts) -> Result<(), FitError> {
-        let Some(watch) = &self.watch else { return Ok(()) };
-        tally.rows += prepared.num_rows() as u64;
-        for (at, (reference, cells)) in watch.columns().zip(&mut tally.columns).enumerate() {
-            let (name, is_input) = (&reference.name, at < watch.inputs.len());
-            let (array, given) = monitored_column(if is_input { prepared } else { scored }, name)?;
+    /// Adds the `prepared` rows and their predictions `scored` to `counts`, which must come from
+    /// [`CompiledScorer::empty_drift_counts`].
+    pub fn update_drift_counts(
+        &self,
+        prepared: &RecordBatch,
+        scored: &RecordBatch,
+        counts: &mut DriftCounts,
+    ) -> Result<(), FitError> {
+        let Some(drift) = &self.drift else { return Ok(()) };
+        counts.rows += prepared.num_rows() as u64;
+        for (index, (reference, bin_counts)) in drift.columns().zip(&mut counts.columns).enumerate() {
+            let (name, is_input) = (&reference.name, index < drift.inputs.len());
+            let (array, actual_type) = monitored_column(if is_input { prepared } else { scored }, name)?;
             // The bins are those of the training type: 0.1 as f64 is below the edge 0.1 as f32.
-            let ty = self.input_types.get(name).filter(|_| is_input).copied().unwrap_or(given);
-            count_into_bins((&cast_to(name, array, ty)?, ty), &reference.spread.grid, cells)?;
+            let ty = self.input_types.get(name).filter(|_| is_input).copied().unwrap_or(actual_type);
+            count_into_bins((&cast_to(name, array, ty)?, ty), &reference.distribution.grid, bin_counts)?;
         }
-        if watch.slices.is_empty() {
+        if drift.slices.is_empty() {
             return Ok(());
         }
+        // Aggregate the predictions by slice. Multiclass and clustering models have no single score, so they use zeros.
         let scores = match self.model.task() {
             PredictionTask::Multiclass | PredictionTask::Cluster => vec![0.0; scored.num_rows()],
             task => monitored_column(scored, if task == PredictionTask::Binary { "probability" } else { "prediction" })
                 .map(|(array, ty)| to_f64(array, ty))?,
         };
-        for name in &watch.slices {
+        for name in &drift.slices {
             let (codes, values) = monitored_column(prepared, name).and_then(|(array, ty)| distinct_strings(array, ty))?;
-            let (mut slices, cut) = (vec![SlicePredictions::default(); values.len()], self.model.decision_threshold());
+            let (mut slices, threshold) = (vec![SlicePredictions::default(); values.len()], self.model.decision_threshold());
             for (code, score) in codes.iter().zip(&scores).filter(|(_, score)| score.is_finite()) {
                 if let Some(slice) = slices.get_mut(*code as usize) {
                     *slice = SlicePredictions {
                         rows: slice.rows + 1,
-                        selected: slice.selected + u64::from(*score >= cut),
+                        selected: slice.selected + u64::from(*score >= threshold),
                         sum: slice.sum + score,
                     };
                 }
             }
             for (value, slice) in values.iter().zip(slices).filter(|(_, slice)| slice.rows > 0) {
-                tally.add_to_slice(name, String::from_utf8_lossy(&abbreviate(value)).into_owned(), slice);
+                counts.add_to_slice(name, String::from_utf8_lossy(&abbreviate(value)).into_owned(), slice);
             }
         }
         Ok(())
@@ -57,18 +63,25 @@ impl CompiledScorer {
 }
 
 fn monitored_column<'a>(rows: &'a RecordBatch, name: &str) -> Result<(&'a ArrayRef, FeatureType), FitError> {
-    let found = rows.column_by_name(name).and_then(|array| Some((array, FeatureType::from_arrow(array.data_type())?)));
-    found.ok_or_else(|| FitError::Data(format!("monitored column `{name}` is missing or does not have a scalar type")))
+    let column = rows.column_by_name(name).and_then(|array| Some((array, FeatureType::from_arrow(array.data_type())?)));
+    column.ok_or_else(|| FitError::Data(format!("monitored column `{name}` is missing or does not have a scalar type")))
 }
 
-fn count_into_bins((array, ty): (&ArrayRef, FeatureType), grid: &HistogramGrid, cells: &mut CellCounts) -> Result<(), FitError> {
+fn count_into_bins(
+    (array, ty): (&ArrayRef, FeatureType),
+    grid: &HistogramGrid,
+    bin_counts: &mut CellCounts,
+) -> Result<(), FitError> {
     match grid {
-        HistogramGrid::Edges(edges) => to_f64(array, ty).into_iter().for_each(|value| cells.add_number(edges, value, 1)),
-        HistogramGrid::Texts(texts) => {
+        HistogramGrid::Edges(edges) => to_f64(array, ty).into_iter().for_each(|value| bin_counts.add_number(edges, value, 1)),
+        HistogramGrid::Texts(categories) => {
             let (codes, values) = distinct_strings(array, ty)?;
-            let mut rows = vec![0; values.len()];
-            codes.iter().filter(|code| (**code as usize) < values.len()).for_each(|code| rows[*code as usize] += 1);
-            values.iter().zip(rows).for_each(|(value, rows)| cells.add_string(texts, &abbreviate(value), rows));
+            let mut row_counts = vec![0; values.len()];
+            codes.iter().filter(|code| (**code as usize) < values.len()).for_each(|code| row_counts[*code as usize] += 1);
+            values
+                .iter()
+                .zip(row_counts)
+                .for_each(|(value, row_counts)| bin_counts.add_string(categories, &abbreviate(value), row_counts));
         }
     }
     Ok(())

@@ -7,32 +7,33 @@ use sheaf_sql::sql::select_all_sql;
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::read_options::{ResolvedCsvOptions, TableReadOptions};
 
-/// Marks a job as one that prepares rows for a model. `read` tells how training read the tables, and `features` holds
-/// the name and type name of each prepared column that the model depends on.
-pub fn set_input(job: &mut Job, read: &[TableReadOptions], features: &[(String, String)], labels: LabelUse) {
-    let trained = |table: &TableReadOptions| TrainingTable {
+/// Marks a job as one that prepares rows for a model. `read_options` tells how training read the tables, and `features`
+/// holds the name and type name of each prepared column that the model depends on.
+pub fn set_input(job: &mut Job, read_options: &[TableReadOptions], features: &[(String, String)], labels: LabelUse) {
+    let to_training_table = |table: &TableReadOptions| TrainingTable {
         name: table.name.clone(),
         columns: table.columns.iter().map(|column| (column.name.clone(), column.kind.clone())).collect(),
         text: training_parse_options(std::slice::from_ref(table)),
     };
-    let mut tables: Vec<TrainingTable> = read.iter().map(trained).collect();
+    let mut tables: Vec<TrainingTable> = read_options.iter().map(to_training_table).collect();
 
     // A table that training did not read holds prepared rows if it reaches the model without SQL, as it does with
     // `sheaf predict --input`, `predict.from` and imported models.
-    let last = job.tables.last().map(|table| table.name.clone()).unwrap_or_default();
-    let direct = [job.prepare.is_none().then_some(&last), job.predict.as_ref().and_then(|section| section.from.as_ref())];
+    let last_table = job.tables.last().map(|table| table.name.clone()).unwrap_or_default();
+    let direct_inputs =
+        [job.prepare.is_none().then_some(&last_table), job.predict.as_ref().and_then(|section| section.from.as_ref())];
     for table in &mut job.tables {
-        if direct.contains(&Some(&table.name)) && table.sql.is_none() && table.types.is_empty() {
+        if direct_inputs.contains(&Some(&table.name)) && table.sql.is_none() && table.types.is_empty() {
             table.types = features.iter().cloned().collect();
-            tables.retain(|known| known.name != table.name);
+            tables.retain(|existing| existing.name != table.name);
             tables.push(TrainingTable {
                 name: table.name.clone(),
                 columns: features.to_vec(),
-                text: training_parse_options(read),
+                text: training_parse_options(read_options),
             });
         }
     }
-    let query = job.prepare.clone().unwrap_or_else(|| select_all_sql(&last));
+    let query = job.prepare.clone().unwrap_or_else(|| select_all_sql(&last_table));
     let features = features.iter().map(|(name, _)| name.clone()).collect();
     job.scoring = Some(Box::new(ScoringInput { query, features, keep: Vec::new(), tables, labels }));
 }
@@ -45,8 +46,8 @@ pub fn pipeline_features(pipeline: &FeaturePipeline) -> Vec<(String, String)> {
 
 /// Returns the parsing options of the CSV table that a model was trained on, if there was exactly one table, and
 /// otherwise the defaults.
-pub fn training_parse_options(read: &[TableReadOptions]) -> CsvOptions {
-    match read {
+pub fn training_parse_options(read_options: &[TableReadOptions]) -> CsvOptions {
+    match read_options {
         [table] => table.csv.as_ref().map_or_else(default_parse_options, ResolvedCsvOptions::value_options),
         _ => default_parse_options(),
     }

@@ -36,7 +36,7 @@ pub struct StreamingScorer {
     prepare: Option<RowwiseQuery>,
     required_columns: Vec<String>,
     read_columns: Vec<String>,
-    tally: Option<Arc<Mutex<DriftCounts>>>,
+    drift_counts: Option<Arc<Mutex<DriftCounts>>>,
 }
 
 impl StreamingScorer {
@@ -55,17 +55,20 @@ impl StreamingScorer {
         let scorer = restrict_to_columns(scorer, &rows);
         let inputs = scorer.inputs();
         let features = pipeline_features(&scorer.pipeline);
-        let trained: HashMap<&String, DataType> =
-            features.iter().filter_map(|(name, kind)| Some((name, types::parse(kind)?))).collect();
-        let present: HashSet<&String> = rows.fields().iter().map(|field| field.name()).collect();
+        let training_types: HashMap<&String, DataType> =
+            features.iter().filter_map(|(name, data_type)| Some((name, types::parse(data_type)?))).collect();
+        let present_columns: HashSet<&String> = rows.fields().iter().map(|field| field.name()).collect();
         // If an input is missing, the scorer sees all columns, so that its error can list them.
-        let read = if inputs.iter().all(|name| present.contains(name)) { inputs.iter().collect() } else { present };
-        let typed =
-            rows.fields().iter().enumerate().filter(|(_, field)| read.contains(field.name())).filter_map(|(at, field)| {
-                let kind = trained.get(field.name()).cloned().or_else(|| sql_type(field, None))?;
-                Some((at, Field::new(field.name(), kind, true)))
-            });
-        let (positions, fields): (Vec<usize>, Vec<Field>) = typed.unzip();
+        let columns_to_read =
+            if inputs.iter().all(|name| present_columns.contains(name)) { inputs.iter().collect() } else { present_columns };
+        let typed_fields =
+            rows.fields().iter().enumerate().filter(|(_, field)| columns_to_read.contains(field.name())).filter_map(
+                |(index, field)| {
+                    let data_type = training_types.get(field.name()).cloned().or_else(|| sql_type(field, None))?;
+                    Some((index, Field::new(field.name(), data_type, true)))
+                },
+            );
+        let (positions, fields): (Vec<usize>, Vec<Field>) = typed_fields.unzip();
         let input = InputColumns {
             positions,
             schema: prepared_schema(&Schema::new(fields), "input")?,
@@ -78,7 +81,7 @@ impl StreamingScorer {
             prepare: None,
             required_columns: feature_inputs(&scorer),
             read_columns: inputs,
-            tally: None,
+            drift_counts: None,
         })
     }
 
@@ -94,45 +97,46 @@ impl StreamingScorer {
         session: &SessionContext,
         now_ns: i64,
     ) -> Result<Self, FitError> {
-        let PlannedTable { all, query, path } = plan_table(job, rows, session, now_ns).await?;
+        let PlannedTable { table_schema: all, query, path } = plan_table(job, rows, session, now_ns).await?;
         if query.shape == QueryShape::General {
             return Err(not_row_wise_error(job));
         }
-        let compile = |wanted: Option<&[String]>| {
-            RowwiseQuery::compile(session, &query.plan, wanted, &path).map_err(|error| match error {
+        let compile = |columns: Option<&[String]>| {
+            RowwiseQuery::compile(session, &query.plan, columns, &path).map_err(|error| match error {
                 DataError::Job(error) => FitError::Job(error),
                 other => FitError::Data(other.to_string()),
             })
         };
         let outputs = bundles::flat_schema(query.plan.schema().as_arrow());
         let scorer = restrict_to_columns(scorer, &outputs);
-        let present = types::index_by_name(&outputs);
+        let output_indices = types::index_by_name(&outputs);
         let inputs = scorer.inputs();
         // If an input is missing, the scorer sees all columns, so that its error can list them.
-        let prepare = compile(inputs.iter().all(|name| present.contains_key(name.as_str())).then_some(&inputs[..]))?;
-        let fields: Vec<Field> = prepare.source.iter().map(|at| all.field(*at).clone()).collect();
+        let prepare = compile(inputs.iter().all(|name| output_indices.contains_key(name.as_str())).then_some(&inputs[..]))?;
+        let fields: Vec<Field> = prepare.source_columns.iter().map(|index| all.field(*index).clone()).collect();
         if let Some(field) = fields.iter().find(|field| field.data_type().is_null()) {
             let message = format!("column `{}` has a type that is not supported", field.name());
             return Err(JobError::at(path, message).hint("cast it to a number, text, boolean, date or timestamp").into());
         }
         let compiled = scorer.compile(Arc::clone(&prepare.schema), session)?;
-        let sources = |query: &RowwiseQuery| {
-            let positions: BTreeSet<usize> = query.source.iter().copied().collect();
-            positions.into_iter().map(|at| all.field(at).name().clone()).collect()
+        let source_columns = |query: &RowwiseQuery| {
+            let positions: BTreeSet<usize> = query.source_columns.iter().copied().collect();
+            positions.into_iter().map(|index| all.field(index).name().clone()).collect()
         };
-        let (needs, reads) = (sources(&compile(Some(&feature_inputs(&scorer)))?), sources(&prepare));
+        let (required_columns, read_columns) =
+            (source_columns(&compile(Some(&feature_inputs(&scorer)))?), source_columns(&prepare));
         let input = InputColumns {
-            positions: prepare.source.clone(),
+            positions: prepare.source_columns.clone(),
             schema: Arc::new(Schema::new(fields)),
             parse_options: default_parse_options(),
         };
-        Ok(Self { scorer: compiled, input, prepare: Some(prepare), required_columns: needs, read_columns: reads, tally: None })
+        Ok(Self { scorer: compiled, input, prepare: Some(prepare), required_columns, read_columns, drift_counts: None })
     }
 
-    /// Adds the scored rows to the drift counts in `tally`.
+    /// Adds the scored rows to `drift_counts`.
     #[must_use]
-    pub fn with_tally(self, tally: Option<Arc<Mutex<DriftCounts>>>) -> Self {
-        Self { tally, ..self }
+    pub fn with_drift_counts(self, drift_counts: Option<Arc<Mutex<DriftCounts>>>) -> Self {
+        Self { drift_counts, ..self }
     }
 
     /// Returns the input columns that the predictions depend on.
@@ -149,7 +153,7 @@ impl StreamingScorer {
     /// Returns the output schema, as described for [`CompiledScorer::schema`]. All columns are nullable if a query may
     /// drop rows.
     pub fn schema(&self) -> SchemaRef {
-        if self.prepare.is_some() { nullable(&self.scorer.schema()) } else { self.scorer.schema() }
+        if self.prepare.is_some() { with_nullable_fields(&self.scorer.schema()) } else { self.scorer.schema() }
     }
 
     /// Returns one output row for each input row, in order. Rows that the query drops get nulls.
@@ -161,18 +165,21 @@ impl StreamingScorer {
         let Some(prepare) = &self.prepare else { return self.score_prepared(&input) };
         let prepared = prepare.evaluate(input.columns().to_vec(), input.num_rows()).map_err(|e| read_error(&e))?;
         let scored = self.score_prepared(&prepared.batch)?;
+        // The query dropped no rows, so the output is already aligned with the input.
         if prepared.source_rows.len() == rows.num_rows() {
             return scored.with_schema(self.schema()).map_err(|e| read_error(&e.into()));
         }
         let mut positions = vec![None; rows.num_rows()];
-        (0..).zip(prepared.source_rows.values()).for_each(|(at, kept)| positions[*kept as usize] = Some(at));
+        (0..)
+            .zip(prepared.source_rows.values())
+            .for_each(|(position, source_row)| positions[*source_row as usize] = Some(position));
         take_rows(&scored, &UInt32Array::from(positions))
     }
 
     fn score_prepared(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let scored = self.score_in_batches(rows)?;
-        if let Some(tally) = &self.tally {
-            self.scorer.count(rows, &scored, &mut tally.lock().unwrap_or_else(PoisonError::into_inner))?;
+        if let Some(counts) = &self.drift_counts {
+            self.scorer.update_drift_counts(rows, &scored, &mut counts.lock().unwrap_or_else(PoisonError::into_inner))?;
         }
         Ok(scored)
     }
@@ -182,8 +189,9 @@ impl StreamingScorer {
         if rows.num_rows() <= max_rows {
             return self.scorer.score(rows);
         }
-        let pieces = (0..rows.num_rows()).step_by(max_rows).map(|at| rows.slice(at, max_rows.min(rows.num_rows() - at)));
-        let scored = pieces.map(|piece| self.scorer.score(&piece)).collect::<Result<Vec<_>, _>>()?;
+        let batches =
+            (0..rows.num_rows()).step_by(max_rows).map(|start| rows.slice(start, max_rows.min(rows.num_rows() - start)));
+        let scored = batches.map(|batch| self.scorer.score(&batch)).collect::<Result<Vec<_>, _>>()?;
         concat_batches(&self.scorer.schema(), &scored).map_err(|e| read_error(&e.into()))
     }
 }
@@ -191,37 +199,40 @@ impl StreamingScorer {
 /// The query of a job, planned over the columns of its one table.
 struct PlannedTable {
     /// The columns of the table, as the query reads them.
-    all: SchemaRef,
+    table_schema: SchemaRef,
     query: sql::PlannedQuery,
     /// The location of the query in the job file.
     path: String,
 }
 
+/// Plans the job's query over its only table, whose columns are `rows`.
 async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: i64) -> Result<PlannedTable, FitError> {
     let tables: Vec<_> = job.tables.iter().filter(|table| table.sql.is_none()).collect();
     let [table] = tables[..] else { return Err(not_row_wise_error(job)) };
     // A column of an unsupported type is null to the planner. It is an error only if the model depends on it.
     let field = |field: &Arc<Field>| {
-        let trained = table.types.get(field.name()).and_then(|kind| types::parse(kind));
-        Field::new(field.name(), sql_type(field, trained).unwrap_or(DataType::Null), true)
+        let training_type = table.types.get(field.name()).and_then(|kind| types::parse(kind));
+        Field::new(field.name(), sql_type(field, training_type).unwrap_or(DataType::Null), true)
     };
-    let all = Arc::new(Schema::new(flat_schema(rows)?.fields().iter().map(field).collect::<Vec<_>>()));
-    let shapes = [SqlTable { name: table.name.clone(), schema: Arc::clone(&all), provider: None }];
-    let mut adapted = JobQuery::new(job)?;
+    let table_schema = Arc::new(Schema::new(flat_schema(rows)?.fields().iter().map(field).collect::<Vec<_>>()));
+    let sql_tables = [SqlTable { name: table.name.clone(), schema: Arc::clone(&table_schema), provider: None }];
+    let mut job_query = JobQuery::new(job)?;
     // Ignore the warnings, which apply only to JSON files.
-    scoring::adapt(session, job, (&shapes, &[]), &mut adapted, now_ns).await;
-    let JobQuery { path, text, views } = adapted;
-    let query = sql::plan(session, &shapes, &views, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
-    Ok(PlannedTable { all, query, path })
+    scoring::adapt(session, job, (&sql_tables, &[]), &mut job_query, now_ns).await;
+    let JobQuery { path, text, views } = job_query;
+    let query = sql::plan(session, &sql_tables, &views, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
+    Ok(PlannedTable { table_schema, query, path })
 }
 
 /// Returns the scored rows at some positions. A null position gives a row of nulls.
 fn take_rows(scored: &RecordBatch, positions: &dyn Array) -> Result<RecordBatch, FitError> {
     let columns = take_arrays(scored.columns(), positions, None);
-    columns.and_then(|columns| RecordBatch::try_new(nullable(scored.schema_ref()), columns)).map_err(|e| read_error(&e.into()))
+    columns
+        .and_then(|columns| RecordBatch::try_new(with_nullable_fields(scored.schema_ref()), columns))
+        .map_err(|e| read_error(&e.into()))
 }
 
-fn nullable(schema: &Schema) -> SchemaRef {
+fn with_nullable_fields(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()))
 }
 
@@ -234,7 +245,7 @@ fn feature_inputs(scorer: &ScorerSpec) -> Vec<String> {
 fn restrict_to_columns(scorer: &ScorerSpec, rows: &Schema) -> ScorerSpec {
     let exists = |name: &&String| rows.column_with_name(name).is_some();
     ScorerSpec { key: scorer.key.iter().filter(exists).cloned().collect(), ..scorer.clone() }
-        .with_monitoring(scorer.watch.clone(), rows)
+        .with_monitoring(scorer.drift.clone(), rows)
 }
 
 fn not_row_wise_error(job: &Job) -> FitError {

@@ -33,7 +33,7 @@ pub struct BucketLayout {
     /// not compressed, and has the row groups that those buckets would have.
     pub single_file_bucket_bits: Option<u32>,
     /// The size in bytes from which a file is closed at the end of the current row group.
-    pub file_bytes: usize,
+    pub target_file_bytes: usize,
 }
 
 /// A complete Parquet file.
@@ -48,8 +48,9 @@ impl EncodedFile {
     /// Returns a name that contains a hash of the bytes, so that two attempts never write different files under one name.
     pub fn name(&self, number: usize) -> String {
         let mut hasher = ValueHasher::new();
-        let hash = self.bytes.chunks(1 << 16).fold(0u128, |before, chunk| {
-            hasher.bytes(&before.to_le_bytes());
+        // Hash in chunks of 64 KiB, chaining each hash into the next, because the hasher buffers its input.
+        let hash = self.bytes.chunks(1 << 16).fold(0u128, |previous_hash, chunk| {
+            hasher.bytes(&previous_hash.to_le_bytes());
             hasher.bytes(chunk);
             hasher.finish()
         });
@@ -74,6 +75,7 @@ pub struct BucketEncoder {
     group_bucket: u128,
     properties: Option<WriterProperties>,
     writer: Option<ArrowWriter<Vec<u8>>>,
+    /// The wrapping sum of the hashes of all rows so far.
     digest: u128,
 }
 
@@ -105,7 +107,7 @@ impl BucketEncoder {
         let batch = self.with_row_ids(&rows)?;
         let mut start = 0;
         for end in self.group_ends(&rows) {
-            let file_bytes = self.layout.file_bytes;
+            let file_bytes = self.layout.target_file_bytes;
             let writer = self.writer(&batch)?;
             writer.write(&batch.slice(start, end - start)).map_err(sink_error)?;
             writer.flush().map_err(sink_error)?;
@@ -133,18 +135,18 @@ impl BucketEncoder {
     fn complete_queries(&mut self, rows: SortedRows) -> Result<SortedRows, DataError> {
         let Some(query) = &self.layout.ordering.query else { return Ok(rows) };
         let rows = match self.open_query.take() {
-            Some(open) => open.concat(&rows)?,
+            Some(open_query) => open_query.concat(&rows)?,
             None => rows,
         };
-        let last_query = rows.buckets.chunk_by(|a, b| a == b).next_back().map_or(0, <[u128]>::len);
-        let held = if self.remaining == 0 { 0 } else { last_query };
-        let complete = rows.slice(0, rows.num_rows() - held);
-        ranking_groups::check_rows(&complete.batch, query, &complete.buckets, self.dropped_rows)?;
+        let last_query_rows = rows.bucket_hashes.chunk_by(|a, b| a == b).next_back().map_or(0, <[u128]>::len);
+        let held_back_rows = if self.remaining == 0 { 0 } else { last_query_rows };
+        let complete_rows = rows.slice(0, rows.num_rows() - held_back_rows);
+        ranking_groups::check_rows(&complete_rows.batch, query, &complete_rows.bucket_hashes, self.dropped_rows)?;
         // The error for a query that is too long needs only one of its rows, and their number.
-        let retained = if held > ranking_groups::MAX_GROUP_ROWS { 1 } else { held };
-        self.dropped_rows += held - retained;
-        self.open_query = Some(rows.slice(complete.num_rows(), retained));
-        Ok(complete)
+        let retained_rows = if held_back_rows > ranking_groups::MAX_GROUP_ROWS { 1 } else { held_back_rows };
+        self.dropped_rows += held_back_rows - retained_rows;
+        self.open_query = Some(rows.slice(complete_rows.num_rows(), retained_rows));
+        Ok(complete_rows)
     }
 
     /// Appends the column of row ids, and adds the rows to the digest.
@@ -154,7 +156,7 @@ impl BucketEncoder {
             // Identical rows are numbered, so that each has its own id.
             let mut ids = Vec::with_capacity(rows.num_rows());
             for &sort_hash in rows.sort_hashes.iter() {
-                let occurrence = self.last_row.filter(|(last, _)| *last == sort_hash).map_or(0, |(_, before)| before + 1);
+                let occurrence = self.last_row.filter(|(last, _)| *last == sort_hash).map_or(0, |(_, previous)| previous + 1);
                 self.last_row = Some((sort_hash, occurrence));
                 ids.push(hash::content_row_id(sort_hash, occurrence));
             }
@@ -177,11 +179,13 @@ impl BucketEncoder {
     /// single longer one.
     fn group_ends(&mut self, rows: &SortedRows) -> Vec<usize> {
         let (has_queries, bits) = (self.layout.ordering.query.is_some(), self.layout.single_file_bucket_bits.unwrap_or(0));
-        let limit = self.group_limit();
+        let max_group_rows = self.group_limit();
+        // With 0 bits the shift overflows, and every row is in bucket 0.
         let bucket = |hash: u128| hash.checked_shr(u128::BITS - bits).unwrap_or(0);
         let (mut ends, mut position) = (Vec::new(), 0);
-        for unit in rows.buckets.chunk_by(|a, b| has_queries && a == b) {
-            if self.group_rows > 0 && (self.group_rows + unit.len() > limit || bucket(unit[0]) != self.group_bucket) {
+        // A unit is a whole ranking query, or a single row if there are no queries.
+        for unit in rows.bucket_hashes.chunk_by(|a, b| has_queries && a == b) {
+            if self.group_rows > 0 && (self.group_rows + unit.len() > max_group_rows || bucket(unit[0]) != self.group_bucket) {
                 ends.push(position);
                 self.group_rows = 0;
             }
@@ -192,6 +196,7 @@ impl BucketEncoder {
         ends
     }
 
+    /// Returns the target number of rows in a row group.
     fn group_limit(&self) -> usize {
         let shard_rows = self.layout.shard_rows;
         if self.layout.ordering.query.is_some() { shard_rows } else { GROUP_ROWS.next_multiple_of(shard_rows) }
@@ -254,8 +259,8 @@ mod tests {
     }
 
     fn layout(key: Option<&str>, query: Option<&str>, shard_rows: usize) -> BucketLayout {
-        let by = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
-        BucketLayout { ordering: by, shard_rows, single_file_bucket_bits: None, file_bytes: usize::MAX }
+        let ordering = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+        BucketLayout { ordering, shard_rows, single_file_bucket_bits: None, target_file_bytes: usize::MAX }
     }
 
     fn layouts() -> [BucketLayout; 4] {
@@ -291,12 +296,13 @@ mod tests {
         for layout in layouts() {
             let hashes = layout.ordering.bucket_hashes(&table()).unwrap();
             let bucket = |number| {
+                // The top 3 bits of the hash select one of 8 buckets.
                 let mask: BooleanArray = hashes.iter().map(|hash| Some(hash >> 125 == number)).collect();
                 encode(filter_record_batch(&table(), &mask).unwrap(), &layout, usize::MAX).unwrap().0
             };
-            let whole =
+            let single_file =
                 encode(table(), &BucketLayout { single_file_bucket_bits: Some(3), ..layout.clone() }, usize::MAX).unwrap().0;
-            assert_eq!(read(whole), read((0..8).flat_map(bucket).collect()), "{layout:?}");
+            assert_eq!(read(single_file), read((0..8).flat_map(bucket).collect()), "{layout:?}");
         }
     }
 
@@ -306,8 +312,9 @@ mod tests {
             let (files, digest) = encode(table(), &layout, usize::MAX).unwrap();
             let expected = read(files);
             for chunk_rows in [1, 7, 1000] {
-                let (files, chunked) = encode(table(), &BucketLayout { file_bytes: 1, ..layout.clone() }, chunk_rows).unwrap();
-                assert_eq!((files.len(), chunked), (expected.1.len(), digest), "{layout:?}");
+                let (files, chunked_digest) =
+                    encode(table(), &BucketLayout { target_file_bytes: 1, ..layout.clone() }, chunk_rows).unwrap();
+                assert_eq!((files.len(), chunked_digest), (expected.1.len(), digest), "{layout:?}");
                 assert_eq!(read(files), expected, "{layout:?}");
             }
         }
@@ -322,7 +329,7 @@ mod tests {
     #[test]
     fn shards_end_between_queries() {
         let ids: ScalarBuffer<u128> = vec![7, 7, 7, 1, 1, 9, 9, 9, 9, 9, 9, 4].into();
-        let rows = SortedRows { batch: queries([None; 12]), buckets: ids.clone(), sort_hashes: ids };
+        let rows = SortedRows { batch: queries([None; 12]), bucket_hashes: ids.clone(), sort_hashes: ids };
         let ends = |shard_rows| BucketEncoder::new(layout(None, Some("q"), shard_rows), 12).group_ends(&rows);
         assert_eq!([ends(5), ends(6), ends(2), ends(100)], [vec![5, 11], vec![5, 11], vec![3, 5, 11], vec![]]);
     }

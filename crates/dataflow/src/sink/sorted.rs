@@ -21,7 +21,7 @@ pub struct SortedRows {
     pub batch: RecordBatch,
     /// The hash whose top bits select each row's bucket: that of the ranking query if there is one, otherwise the sort
     /// hash.
-    pub(super) buckets: ScalarBuffer<u128>,
+    pub(super) bucket_hashes: ScalarBuffer<u128>,
     /// The hash of each row's key, or of its content if there is no key.
     pub(super) sort_hashes: ScalarBuffer<u128>,
 }
@@ -33,7 +33,7 @@ impl SortedRows {
         let rows = u32::try_from(unsorted.num_rows()).map_err(|_| sink_error("cannot sort more than 2^32 rows in memory"))?;
         // The top 32 bits of the hash and the row number fit one integer. Only ties need the full comparison.
         let packed = |(hash, row): (&u128, u32)| ((hash >> 96) as u64) << 32 | u64::from(row);
-        let mut order: Vec<u64> = unsorted.buckets.iter().zip(0..rows).map(packed).collect();
+        let mut order: Vec<u64> = unsorted.bucket_hashes.iter().zip(0..rows).map(packed).collect();
         order.sort_unstable();
         let mut comparator = RowComparator::new(std::slice::from_ref(&unsorted))?;
         for ties in order.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|ties| ties.len() > 1) {
@@ -41,16 +41,21 @@ impl SortedRows {
         }
         let order = UInt32Array::from_iter_values(order.into_iter().map(|packed| packed as u32));
         let take = |hashes: &[u128]| order.values().iter().map(|row| hashes[*row as usize]).collect::<ScalarBuffer<u128>>();
-        let places = take(&unsorted.sort_hashes);
-        let buckets = if ordering.query.is_some() { take(&unsorted.buckets) } else { places.clone() };
-        Ok(Self { batch: take_record_batch(&unsorted.batch, &order).map_err(sink_error)?, buckets, sort_hashes: places })
+        let sorted_hashes = take(&unsorted.sort_hashes);
+        let buckets = if ordering.query.is_some() { take(&unsorted.bucket_hashes) } else { sorted_hashes.clone() };
+        Ok(Self {
+            batch: take_record_batch(&unsorted.batch, &order).map_err(sink_error)?,
+            bucket_hashes: buckets,
+            sort_hashes: sorted_hashes,
+        })
     }
 
     /// Computes the hashes of rows that are in canonical order already.
     pub fn from_sorted(batch: RecordBatch, ordering: &RowOrdering) -> Result<Self, DataError> {
-        let places = ScalarBuffer::from(sort_hashes(&batch, &ordering.key)?);
-        let buckets = if ordering.query.is_some() { ScalarBuffer::from(ordering.bucket_hashes(&batch)?) } else { places.clone() };
-        Ok(Self { batch, buckets, sort_hashes: places })
+        let row_hashes = ScalarBuffer::from(sort_hashes(&batch, &ordering.key)?);
+        let buckets =
+            if ordering.query.is_some() { ScalarBuffer::from(ordering.bucket_hashes(&batch)?) } else { row_hashes.clone() };
+        Ok(Self { batch, bucket_hashes: buckets, sort_hashes: row_hashes })
     }
 
     /// Performs one step of a k-way merge, given the next rows of each run.
@@ -58,18 +63,19 @@ impl SortedRows {
     /// Removes and returns all rows that no later row of any run can precede. At least one of `heads` is empty afterwards, and the
     /// caller must refill or drop it before the next step. There must be at least one head, and each must have rows.
     pub fn merge_step(heads: &mut [Self]) -> Result<Self, DataError> {
-        let mut taken = Vec::with_capacity(heads.len());
+        let mut taken_rows = Vec::with_capacity(heads.len());
         let mut order: Vec<(usize, usize)> = Vec::new();
         {
             let mut comparator = RowComparator::new(heads)?;
             let last_rows = heads.iter().enumerate().map(|(run, head)| (run, head.num_rows() - 1));
+            // No row after the smallest of the heads' last rows is safe to emit yet.
             let bound =
                 last_rows.min_by(|a, b| comparator.compare(*a, *b)).ok_or_else(|| sink_error("there are no runs to merge"))?;
             for (run, head) in heads.iter().enumerate() {
-                let before = order.len();
+                let previous_len = order.len();
                 order
                     .extend((0..head.num_rows()).map(|row| (run, row)).take_while(|row| comparator.compare(*row, bound).is_le()));
-                taken.push(order.len() - before);
+                taken_rows.push(order.len() - previous_len);
             }
             // The stable sort finds the ascending runs and merges them.
             order.sort_by(|a, b| comparator.compare(*a, *b));
@@ -77,11 +83,11 @@ impl SortedRows {
         let batches: Vec<&RecordBatch> = heads.iter().map(|head| &head.batch).collect();
         let merged = Self {
             batch: interleave_record_batch(&batches, &order).map_err(sink_error)?,
-            buckets: order.iter().map(|(run, row)| heads[*run].buckets[*row]).collect(),
+            bucket_hashes: order.iter().map(|(run, row)| heads[*run].bucket_hashes[*row]).collect(),
             sort_hashes: order.iter().map(|(run, row)| heads[*run].sort_hashes[*row]).collect(),
         };
-        for (head, taken) in heads.iter_mut().zip(taken) {
-            *head = head.slice(taken, head.num_rows() - taken);
+        for (head, taken_rows) in heads.iter_mut().zip(taken_rows) {
+            *head = head.slice(taken_rows, head.num_rows() - taken_rows);
         }
         Ok(merged)
     }
@@ -92,16 +98,16 @@ impl SortedRows {
     }
 
     pub(super) fn slice(&self, offset: usize, rows: usize) -> Self {
-        let (buckets, places) = (self.buckets.slice(offset, rows), self.sort_hashes.slice(offset, rows));
-        Self { batch: self.batch.slice(offset, rows), buckets, sort_hashes: places }
+        let (buckets, sort_hashes) = (self.bucket_hashes.slice(offset, rows), self.sort_hashes.slice(offset, rows));
+        Self { batch: self.batch.slice(offset, rows), bucket_hashes: buckets, sort_hashes }
     }
 
-    /// Returns these rows followed by `later`.
-    pub(super) fn concat(&self, later: &Self) -> Result<Self, DataError> {
+    /// Returns these rows followed by `other`.
+    pub(super) fn concat(&self, other: &Self) -> Result<Self, DataError> {
         Ok(Self {
-            batch: concat_batches(self.batch.schema_ref(), [&self.batch, &later.batch]).map_err(sink_error)?,
-            buckets: self.buckets.iter().chain(later.buckets.iter()).copied().collect(),
-            sort_hashes: self.sort_hashes.iter().chain(later.sort_hashes.iter()).copied().collect(),
+            batch: concat_batches(self.batch.schema_ref(), [&self.batch, &other.batch]).map_err(sink_error)?,
+            bucket_hashes: self.bucket_hashes.iter().chain(other.bucket_hashes.iter()).copied().collect(),
+            sort_hashes: self.sort_hashes.iter().chain(other.sort_hashes.iter()).copied().collect(),
         })
     }
 }
@@ -110,6 +116,7 @@ impl SortedRows {
 struct RowComparator<'a> {
     batches: &'a [SortedRows],
     values: Vec<RowValues<'a>>,
+    /// Scratch buffers for the serialized values of the two rows.
     left: ValueHasher,
     right: ValueHasher,
 }
@@ -121,7 +128,8 @@ impl<'a> RowComparator<'a> {
     }
 
     fn compare(&mut self, a: (usize, usize), b: (usize, usize)) -> Ordering {
-        let hashes = |(batch, row): (usize, usize)| (self.batches[batch].buckets[row], self.batches[batch].sort_hashes[row]);
+        let hashes =
+            |(batch, row): (usize, usize)| (self.batches[batch].bucket_hashes[row], self.batches[batch].sort_hashes[row]);
         let by_hashes = hashes(a).cmp(&hashes(b));
         by_hashes.then_with(|| {
             self.left.clear();

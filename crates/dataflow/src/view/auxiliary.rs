@@ -48,9 +48,9 @@ impl AuxiliaryColumn {
     pub(super) fn compile(&self, prepared: &SchemaRef, session: &SessionContext) -> Result<CompiledAuxiliaryColumn, FitError> {
         Ok(match self {
             AuxiliaryColumn::Text(column) => CompiledAuxiliaryColumn::Text(column_reader(prepared, column, None)?),
-            AuxiliaryColumn::Lot(column) => {
-                CompiledAuxiliaryColumn::Lot(column.as_ref().map(|column| column_reader(prepared, column, None)).transpose()?)
-            }
+            AuxiliaryColumn::Lot(column) => CompiledAuxiliaryColumn::SamplingKey(
+                column.as_ref().map(|column| column_reader(prepared, column, None)).transpose()?,
+            ),
             AuxiliaryColumn::Term(term) => CompiledAuxiliaryColumn::Term(Box::new(term.compile(prepared, session)?)),
         })
     }
@@ -58,7 +58,7 @@ impl AuxiliaryColumn {
 
 pub(super) enum CompiledAuxiliaryColumn {
     Text(ColumnReader),
-    Lot(Option<ColumnReader>),
+    SamplingKey(Option<ColumnReader>),
     Term(Box<CompiledTerm>),
 }
 
@@ -69,6 +69,7 @@ impl CompiledAuxiliaryColumn {
         row_ids: &[u128],
         permutation: &SplitPermutation,
     ) -> Result<EncodedColumn, FitError> {
+        // Keep 53 bits of the ID, which an `f64` represents exactly.
         let sampling_keys =
             |ids: &[u128]| EncodedColumn::F64(permutation.gather(ids.len(), |row| (ids[row] as u64 >> 11) as f64).into());
         Ok(match self {
@@ -76,8 +77,8 @@ impl CompiledAuxiliaryColumn {
                 let (codes, values) = distinct_strings(&column.read(batch)?, column.ty)?;
                 EncodedColumn::Bytes { codes: permutation.apply(codes).into(), values: values.into() }
             }
-            Self::Lot(None) => sampling_keys(row_ids),
-            Self::Lot(Some(column)) => {
+            Self::SamplingKey(None) => sampling_keys(row_ids),
+            Self::SamplingKey(Some(column)) => {
                 sampling_keys(&ranking_groups::group_ids(&column.read(batch)?).map_err(|e| FitError::Data(e.to_string()))?)
             }
             Self::Term(term) => EncodedColumn::F64(permutation.apply(term.values(batch)?).into()),

@@ -45,8 +45,10 @@ pub struct CompiledView {
     fold_column: Option<ColumnReader>,
     /// The group column by which target encoders assign their folds.
     group: Option<ColumnReader>,
-    ids: Vec<ColumnReader>,
-    filters: BTreeMap<String, CompiledPredicate>,
+    /// The columns whose hash replaces the row ID. Rows with a null in one of them are left out.
+    id_columns: Vec<ColumnReader>,
+    /// The compiled predicates, keyed by their SQL text.
+    predicates: BTreeMap<String, CompiledPredicate>,
     /// For each output, its compiled form if it is an auxiliary column.
     auxiliary: Vec<Option<CompiledAuxiliaryColumn>>,
     /// Cached, because computing it clones every vocabulary.
@@ -62,7 +64,7 @@ pub(crate) struct ColumnReader {
 
 /// A compiled row-wise predicate over prepared columns.
 struct CompiledPredicate {
-    reads: Vec<ColumnReader>,
+    inputs: Vec<ColumnReader>,
     compiled: CompiledExpression,
 }
 
@@ -71,37 +73,37 @@ impl CompiledView {
         let (ops, inputs) = view.required_ops();
         let types: BTreeMap<&String, FeatureType> = view.columns.iter().map(|(name, ty)| (name, *ty)).collect();
         let positions = sheaf_formats::types::index_by_name(&prepared);
-        let start = |name: &String| match types.get(name) {
+        let step_input_reader = |name: &String| match types.get(name) {
             Some(ty) => column_reader_at(&prepared, positions.get(name.as_str()).copied(), name, Some(*ty)),
             None => Err(FitError::Data(format!(
                 "the pipeline reads `{name}` but does not list it as an input; it is corrupt or was modified"
             ))),
         };
-        let starts = inputs.iter().map(start).collect::<Result<_, _>>()?;
-        let role = |name: Option<&str>, ty: Option<FeatureType>| name.map(|n| column_reader(&prepared, n, ty)).transpose();
+        let step_inputs = inputs.iter().map(step_input_reader).collect::<Result<_, _>>()?;
+        let role_reader = |name: Option<&str>, ty: Option<FeatureType>| name.map(|n| column_reader(&prepared, n, ty)).transpose();
         let target = view.target.as_ref();
         let ids = match &view.row_ids {
             RowIds::OfColumns(columns) => columns.iter().map(|c| column_reader(&prepared, c, None)).collect::<Result<_, _>>()?,
             _ => Vec::new(),
         };
-        let beside = |output: &EncodedOutput| match &output.source {
-            OutputSource::Beside(beside) => beside.compile(&prepared, session).map(Some),
+        let auxiliary = |output: &EncodedOutput| match &output.source {
+            OutputSource::Beside(auxiliary) => auxiliary.compile(&prepared, session).map(Some),
             _ => Ok(None),
         };
         Ok(CompiledView {
-            auxiliary: view.outputs.iter().map(beside).collect::<Result<_, _>>()?,
+            auxiliary: view.outputs.iter().map(auxiliary).collect::<Result<_, _>>()?,
             schema: view.schema(),
-            step_inputs: starts,
-            group: role(view.fold_group_column(&ops), None)?,
+            step_inputs,
+            group: role_reader(view.fold_group_column(&ops), None)?,
             ops: run::compile(ops, session)?,
-            target: role(target.map(|t| t.column.as_str()), target.map(|t| t.data_type))?,
-            weight: role(view.weight.as_deref(), None)?,
-            offset: role(view.offset.as_deref(), None)?,
-            query: role(view.query.as_deref(), None)?,
-            split: role(view.split.input_column(), view.split.input_type())?,
-            fold_column: role(view.split.fold_column(), None)?,
-            ids,
-            filters: compile_predicates(view, &prepared, session)?,
+            target: role_reader(target.map(|t| t.column.as_str()), target.map(|t| t.data_type))?,
+            weight: role_reader(view.weight.as_deref(), None)?,
+            offset: role_reader(view.offset.as_deref(), None)?,
+            query: role_reader(view.query.as_deref(), None)?,
+            split: role_reader(view.split.input_column(), view.split.input_type())?,
+            fold_column: role_reader(view.split.fold_column(), None)?,
+            id_columns: ids,
+            predicates: compile_predicates(view, &prepared, session)?,
             reads_row_ids: view.reads_row_ids(),
             view: view.clone(),
             prepared,
@@ -116,7 +118,7 @@ impl CompiledView {
     /// Returns, for each column, the number of rows so far with a category that was not seen in training.
     pub fn unknown_categories(&self) -> BTreeMap<String, u64> {
         let lookups = self.ops.iter().filter_map(|op| match op {
-            CompiledOp::Slots(lookup) => Some(lookup.unknown_count()),
+            CompiledOp::OneHot(lookup) => Some(lookup.unknown_count()),
             _ => None,
         });
         lookups.filter(|(_, n)| *n > 0).map(|(c, n)| (c.to_string(), n)).collect()
@@ -124,27 +126,28 @@ impl CompiledView {
 
     /// Encodes one shard. Rows are grouped by split and retain their order within each split.
     pub fn encode(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
-        let (all_folds, frame) = self.encode_all_folds(shard)?;
+        let (all_folds, layout) = self.encode_all_folds(shard)?;
         all_folds
-            .into_fold_window(&frame, self.view.held_out)
+            .into_fold_window(&layout, self.view.held_out_fold)
             .ok_or_else(|| FitError::Data("the held-out fold does not exist".into()))
     }
 
-    /// Encodes one shard with all of its folds, so that it can be cached once for cross-validation. The returned frame
+    /// Encodes one shard with all of its folds, so that it can be cached once for cross-validation. The returned layout
     /// gives the row range of each fold.
     pub fn encode_all_folds(&self, shard: &PreparedShard) -> Result<(EncodedShard, ShardRowLayout), FitError> {
-        self.encode_by(shard, group_by_split)
+        self.encode_permuted(shard, group_by_split)
     }
 
     /// Encodes one shard in its original row order, ignoring the splits.
     pub(crate) fn encode_in_order(&self, shard: &PreparedShard) -> Result<EncodedShard, FitError> {
-        self.encode_by(shard, SplitPermutation::identity).map(|(encoded, _)| encoded)
+        self.encode_permuted(shard, SplitPermutation::identity).map(|(encoded, _)| encoded)
     }
 
-    fn encode_by(
+    /// Filters and encodes a shard, in the row order that `permute` derives from the split assignment.
+    fn encode_permuted(
         &self,
         shard: &PreparedShard,
-        group: impl Fn(&SplitAssignment) -> SplitPermutation,
+        permute: impl Fn(&SplitAssignment) -> SplitPermutation,
     ) -> Result<(EncodedShard, ShardRowLayout), FitError> {
         if self.reads_row_ids && shard.batch.num_rows() != shard.row_ids.len() {
             let (rows, ids) = (shard.batch.num_rows(), shard.row_ids.len());
@@ -154,24 +157,24 @@ impl CompiledView {
             self.check_schema(&shard.batch)?;
         }
         match self.row_mask(&shard.batch)? {
-            None => self.encode_rows(shard.index, &shard.batch, &shard.row_ids, group),
-            Some(keep) => {
+            None => self.encode_rows(shard.index, &shard.batch, &shard.row_ids, permute),
+            Some(mask) => {
                 let arrow_error = |source| FitError::Arrow { what: format!("filter shard {}", shard.index), source };
-                let batch = filter_record_batch(&shard.batch, &keep).map_err(arrow_error)?;
-                let ids = shard.row_ids.iter().zip(keep.values()).filter(|(_, k)| *k).map(|(id, _)| *id);
-                self.encode_rows(shard.index, &batch, &ids.collect::<Vec<_>>(), group)
+                let batch = filter_record_batch(&shard.batch, &mask).map_err(arrow_error)?;
+                let ids = shard.row_ids.iter().zip(mask.values()).filter(|(_, k)| *k).map(|(id, _)| *id);
+                self.encode_rows(shard.index, &batch, &ids.collect::<Vec<_>>(), permute)
             }
         }
     }
 
     /// Checks that the batch has the column names and types that the view was compiled for. Metadata may differ.
     fn check_schema(&self, batch: &RecordBatch) -> Result<(), FitError> {
-        let same = |(a, b): (&Arc<_>, &Arc<_>)| {
+        let is_same_field = |(a, b): (&Arc<_>, &Arc<_>)| {
             let (a, b): (&arrow::datatypes::Field, &arrow::datatypes::Field) = (a, b);
             a.name() == b.name() && a.data_type() == b.data_type()
         };
-        let (ours, theirs) = (self.prepared.fields(), batch.schema_ref().fields());
-        if ours.len() == theirs.len() && ours.iter().zip(theirs.iter()).all(same) {
+        let (expected, actual) = (self.prepared.fields(), batch.schema_ref().fields());
+        if expected.len() == actual.len() && expected.iter().zip(actual.iter()).all(is_same_field) {
             return Ok(());
         }
         Err(FitError::Data("the batch schema differs from the one that the encoding was compiled for".into()))
@@ -179,24 +182,24 @@ impl CompiledView {
 
     /// Returns the mask of the rows that pass the filter and have no null ID column, or `None` if no rows are filtered.
     fn row_mask(&self, batch: &RecordBatch) -> Result<Option<BooleanArray>, FitError> {
-        let mut keep = match &self.view.filter {
+        let mut mask = match &self.view.filter {
             Some(filter) => Some(self.evaluate_predicate(filter, batch)?),
             None => None,
         };
-        for reading in &self.ids {
-            let null = missing_mask(&reading.read(batch)?, reading.ty);
-            let here = keep.take().unwrap_or_else(|| BooleanArray::from(vec![true; batch.num_rows()]));
-            keep = Some(here.values().iter().zip(null.values().iter()).map(|(k, n)| Some(k && !n)).collect());
+        for reader in &self.id_columns {
+            let null_mask = missing_mask(&reader.read(batch)?, reader.ty);
+            let current_mask = mask.take().unwrap_or_else(|| BooleanArray::from(vec![true; batch.num_rows()]));
+            mask = Some(current_mask.values().iter().zip(null_mask.values().iter()).map(|(k, n)| Some(k && !n)).collect());
         }
-        Ok(keep)
+        Ok(mask)
     }
 
     /// Evaluates a predicate, treating null as false.
     fn evaluate_predicate(&self, sql: &str, batch: &RecordBatch) -> Result<BooleanArray, FitError> {
-        let Some(condition) = self.filters.get(sql) else {
+        let Some(condition) = self.predicates.get(sql) else {
             return Err(FitError::Data(format!("predicate `{sql}` was not compiled")));
         };
-        let arrays = condition.reads.iter().map(|r| r.read(batch)).collect::<Result<_, _>>()?;
+        let arrays = condition.inputs.iter().map(|r| r.read(batch)).collect::<Result<_, _>>()?;
         let values = condition.compiled.evaluate(arrays, batch.num_rows())?;
         Ok(values.as_boolean().iter().map(|v| Some(v == Some(true))).collect())
     }
@@ -210,46 +213,48 @@ impl CompiledView {
     ) -> Result<(EncodedShard, ShardRowLayout), FitError> {
         let rows = batch.num_rows();
         let mut columns = ColumnsByName::new();
-        for reading in &self.step_inputs {
-            columns.insert(reading.name.clone(), ColumnValues::Plain(reading.read(batch)?, reading.ty));
+        for reader in &self.step_inputs {
+            columns.insert(reader.name.clone(), ColumnValues::Plain(reader.read(batch)?, reader.ty));
         }
+        // Assign splits and folds before running the steps, because target encoders treat training rows differently.
         let split_values = self.split.as_ref().map(|r| r.read(batch)).transpose()?;
-        let places = self.view.split.assign(rows, row_ids, split_values.as_ref())?;
+        let assignment = self.view.split.assign(rows, row_ids, split_values.as_ref())?;
         let groups = self.fold_column.as_ref().map(|r| r.read(batch)).transpose()?;
-        let places = self.view.split.with_folds(places, row_ids, groups.as_ref())?;
+        let assignment = self.view.split.with_folds(assignment, row_ids, groups.as_ref())?;
         // In a split by time, row IDs encode the timestamp, so that target encoders use only earlier rows.
         let times = self.view.split.time_ids(split_values.as_ref())?;
         let (original_ids, row_ids) = (row_ids, times.as_deref().unwrap_or(row_ids));
-        let trains = |row: usize| {
-            let held_out = places.folds.get(row).is_some_and(|fold| Some(*fold) == self.view.held_out);
-            let left_out = places.excluded.get(row).copied().unwrap_or(false);
-            places.segments[row] == DataSplit::Train && !held_out && !left_out
+        let is_training_row = |row: usize| {
+            let held_out = assignment.folds.get(row).is_some_and(|fold| Some(*fold) == self.view.held_out_fold);
+            let is_excluded = assignment.excluded.get(row).copied().unwrap_or(false);
+            assignment.splits[row] == DataSplit::Train && !held_out && !is_excluded
         };
-        let group_ids = self.group.as_ref().map(|group| group.ids(batch)).transpose()?;
+        let group_ids = self.group.as_ref().map(|group| group.value_hashes(batch)).transpose()?;
         let fold_ids = group_ids.as_deref().unwrap_or(row_ids);
         run::run(
             &self.ops,
             &mut columns,
-            &BatchRows { count: rows, training: TrainingRows { ids: fold_ids, is_training: &trains } },
+            &BatchRows { count: rows, training: TrainingRows { ids: fold_ids, is_training: &is_training_row } },
         )?;
-        let queries = self.query.as_ref().map(|query| query.ranking_group_numbers(batch, &places.segments)).transpose()?;
-        let grouped = group(&places);
-        let outputs = self.view.outputs.iter().zip(&self.auxiliary).map(|(output, beside)| match beside {
-            Some(beside) => beside.encode(batch, original_ids, &grouped),
-            None => self.encode_output(output, &columns, batch, &grouped),
+        let query_numbers =
+            self.query.as_ref().map(|query| query.ranking_group_numbers(batch, &assignment.splits)).transpose()?;
+        let permutation = group(&assignment);
+        let outputs = self.view.outputs.iter().zip(&self.auxiliary).map(|(output, auxiliary)| match auxiliary {
+            Some(auxiliary) => auxiliary.encode(batch, original_ids, &permutation),
+            None => self.encode_output(output, &columns, batch, &permutation),
         });
         let shard = EncodedShard {
             index,
-            rows: grouped.frame.stored_rows(),
+            rows: permutation.layout.stored_rows(),
             bounds: [0; 4],
             columns: outputs.collect::<Result<_, _>>()?,
-            target: self.read_target(batch)?.map(|v| grouped.apply(v).into()),
-            weight: self.read_role("weight", &self.weight, batch)?.map(|v| grouped.apply(v).into()),
-            offset: self.read_role("offset", &self.offset, batch)?.map(|v| grouped.apply(v).into()),
-            query: queries.map(|v| grouped.apply(v).into()),
-            row_ids: self.read_ids(batch, row_ids, fold_ids)?.map(|v| grouped.apply(v).into()),
+            target: self.read_target(batch)?.map(|v| permutation.apply(v).into()),
+            weight: self.read_role("weight", &self.weight, batch)?.map(|v| permutation.apply(v).into()),
+            offset: self.read_role("offset", &self.offset, batch)?.map(|v| permutation.apply(v).into()),
+            query: query_numbers.map(|v| permutation.apply(v).into()),
+            row_ids: self.read_ids(batch, row_ids, fold_ids)?.map(|v| permutation.apply(v).into()),
         };
-        Ok((shard, grouped.frame))
+        Ok((shard, permutation.layout))
     }
 
     fn encode_output(
@@ -257,19 +262,21 @@ impl CompiledView {
         output: &EncodedOutput,
         columns: &ColumnsByName,
         batch: &RecordBatch,
-        grouped: &SplitPermutation,
+        permutation: &SplitPermutation,
     ) -> Result<EncodedColumn, FitError> {
-        let number = |name: &str| plain_column(columns, name).map(|(array, ty)| encode_numeric(&array, ty, grouped));
+        let encode_number = |name: &str| plain_column(columns, name).map(|(array, ty)| encode_numeric(&array, ty, permutation));
         match &output.source {
-            OutputSource::Number(name) => number(name),
+            OutputSource::Number(name) => encode_number(name),
             OutputSource::Beside(_) => Err(FitError::Data(format!("`{}` was not compiled", output.name))),
             OutputSource::Feature => match columns.get(&output.name) {
-                Some(ColumnValues::Code(codes)) => Ok(EncodedColumn::Code(grouped.gather(codes.len(), |row| codes[row]).into())),
+                Some(ColumnValues::Code(codes)) => {
+                    Ok(EncodedColumn::Code(permutation.gather(codes.len(), |row| codes[row]).into()))
+                }
                 Some(ColumnValues::Sparse(offsets, entries)) => {
-                    let (offsets, entries) = grouped.apply_sparse(offsets, entries);
+                    let (offsets, entries) = permutation.apply_sparse(offsets, entries);
                     Ok(EncodedColumn::sparse(offsets, entries))
                 }
-                _ => number(&output.name),
+                _ => encode_number(&output.name),
             },
             OutputSource::Text(name) | OutputSource::Glimpse(name) => {
                 let (array, ty) = plain_column(columns, name)?;
@@ -280,39 +287,45 @@ impl CompiledView {
                         .filter(|value| needs_abbreviation(value))
                         .for_each(|value| *value = abbreviate(value).into());
                 }
-                Ok(EncodedColumn::Bytes { codes: grouped.apply(codes).into(), values: values.into() })
+                Ok(EncodedColumn::Bytes { codes: permutation.apply(codes).into(), values: values.into() })
             }
             OutputSource::Flag { test, filter } => {
                 let mut flags = match test {
-                    RowPredicate::True(condition) => {
-                        self.evaluate_predicate(condition, batch)?.values().iter().map(|is| f32::from(u8::from(is))).collect()
-                    }
+                    RowPredicate::True(condition) => self
+                        .evaluate_predicate(condition, batch)?
+                        .values()
+                        .iter()
+                        .map(|is_true| f32::from(u8::from(is_true)))
+                        .collect(),
                     _ => evaluate_test(test, columns, batch.num_rows())?,
                 };
                 if let Some(filter) = filter {
-                    let here = self.evaluate_predicate(filter, batch)?;
-                    flags.iter_mut().zip(here.values().iter()).for_each(|(f, here)| *f = if here { *f } else { 0.0 });
+                    let matches_filter = self.evaluate_predicate(filter, batch)?;
+                    flags
+                        .iter_mut()
+                        .zip(matches_filter.values().iter())
+                        .for_each(|(f, matches_filter)| *f = if matches_filter { *f } else { 0.0 });
                 }
-                Ok(EncodedColumn::F32(grouped.apply(flags).into()))
+                Ok(EncodedColumn::F32(permutation.apply(flags).into()))
             }
         }
     }
 
     fn read_target(&self, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
-        let (Some(spec), Some(reading)) = (&self.view.target, &self.target) else { return Ok(None) };
-        let values = spec.read(&reading.read(batch)?)?;
+        let (Some(spec), Some(reader)) = (&self.view.target, &self.target) else { return Ok(None) };
+        let values = spec.encode(&reader.read(batch)?)?;
         let Some(transform) = self.view.target_transform else { return Ok(Some(values)) };
         let transformed = values.into_iter().map(|value| transform_value(&spec.column, transform, value));
         transformed.collect::<Result<_, _>>().map(Some)
     }
 
     /// Reads the weight or offset column. A null is an error.
-    fn read_role(&self, role: &str, reading: &Option<ColumnReader>, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
-        let Some(reading) = reading else { return Ok(None) };
-        let values = to_f64(&reading.read(batch)?, reading.ty);
+    fn read_role(&self, role: &str, reader: &Option<ColumnReader>, batch: &RecordBatch) -> Result<Option<Vec<f64>>, FitError> {
+        let Some(reader) = reader else { return Ok(None) };
+        let values = to_f64(&reader.read(batch)?, reader.ty);
         match values.iter().filter(|v| v.is_nan()).count() {
             0 => Ok(Some(values)),
-            nulls => Err(null_role_error(role, &reading.name, nulls as u64, values.len() as u64)),
+            nulls => Err(null_role_error(role, &reader.name, nulls as u64, values.len() as u64)),
         }
     }
 
@@ -323,8 +336,8 @@ impl CompiledView {
             RowIds::OfGroups(_) => Ok(Some(group_ids.to_vec())),
             RowIds::OfColumns(_) => {
                 let mut hashers = vec![ValueHasher::new(); batch.num_rows()];
-                for reading in &self.ids {
-                    hash_column(&reading.read(batch)?, reading.ty, &mut hashers);
+                for reader in &self.id_columns {
+                    hash_column(&reader.read(batch)?, reader.ty, &mut hashers);
                 }
                 Ok(Some(hashers.iter_mut().map(ValueHasher::finish).collect()))
             }
@@ -338,16 +351,16 @@ impl ColumnReader {
     }
 
     /// Returns the hash of each row's value.
-    fn ids(&self, batch: &RecordBatch) -> Result<Vec<u128>, FitError> {
+    fn value_hashes(&self, batch: &RecordBatch) -> Result<Vec<u128>, FitError> {
         ranking_groups::group_ids(&self.read(batch)?).map_err(|e| FitError::Data(e.to_string()))
     }
 
     /// Returns the number of each row's ranking group. Fails if a group has rows in several splits.
-    fn ranking_group_numbers(&self, batch: &RecordBatch, segments: &[DataSplit]) -> Result<Vec<u32>, FitError> {
+    fn ranking_group_numbers(&self, batch: &RecordBatch, splits: &[DataSplit]) -> Result<Vec<u32>, FitError> {
         let column = self.read(batch)?;
         let numbers =
             ranking_groups::group_numbers(&ranking_groups::group_ids(&column).map_err(|e| FitError::Data(e.to_string()))?);
-        ranking_groups::check_groups_not_split(&self.name, &column, &numbers, segments)?;
+        ranking_groups::check_groups_not_split(&self.name, &column, &numbers, splits)?;
         Ok(numbers)
     }
 }
@@ -355,7 +368,7 @@ impl ColumnReader {
 /// Returns a reader for the column `name`, which converts it to `ty` if given. Fails if the column is missing or
 /// incompatible.
 pub(crate) fn column_reader(prepared: &SchemaRef, name: &str, ty: Option<FeatureType>) -> Result<ColumnReader, FitError> {
-    column_reader_at(prepared, prepared.column_with_name(name).map(|(at, _)| at), name, ty)
+    column_reader_at(prepared, prepared.column_with_name(name).map(|(index, _)| index), name, ty)
 }
 
 /// Like [`column_reader`], for a caller that has already looked up the position of the column.
@@ -365,19 +378,19 @@ fn column_reader_at(
     name: &str,
     ty: Option<FeatureType>,
 ) -> Result<ColumnReader, FitError> {
-    let Some((at, field)) = position.map(|at| (at, prepared.field(at))) else {
+    let Some((index, field)) = position.map(|index| (index, prepared.field(index))) else {
         let names = prepared.fields().iter().map(|f| f.name().as_str());
         let hint = suggest_name(name, names, "available columns:");
         return Err(FitError::Data(format!("column `{name}` not found; {hint}")));
     };
     let actual = FeatureType::from_arrow(field.data_type());
     match (actual, ty) {
-        (Some(actual), None) => Ok(ColumnReader { index: at, name: name.to_string(), ty: actual }),
-        (Some(actual), Some(ty)) if ty.accepts(actual) => Ok(ColumnReader { index: at, name: name.to_string(), ty }),
+        (Some(actual), None) => Ok(ColumnReader { index, name: name.to_string(), ty: actual }),
+        (Some(actual), Some(ty)) if ty.accepts(actual) => Ok(ColumnReader { index, name: name.to_string(), ty }),
         (_, ty) => {
-            let has = type_name(field.data_type());
-            let wants = ty.map_or("a plain column".to_string(), FeatureType::name);
-            Err(FitError::Data(format!("column `{name}` is {has}, but {wants} is needed; cast it in `prepare`")))
+            let actual_type = type_name(field.data_type());
+            let expected_type = ty.map_or("a plain column".to_string(), FeatureType::name);
+            Err(FitError::Data(format!("column `{name}` is {actual_type}, but {expected_type} is needed; cast it in `prepare`")))
         }
     }
 }
@@ -388,38 +401,38 @@ fn compile_predicates(
     prepared: &SchemaRef,
     session: &SessionContext,
 ) -> Result<BTreeMap<String, CompiledPredicate>, FitError> {
-    let mut out = BTreeMap::new();
+    let mut predicates = BTreeMap::new();
     for sql in view.predicates() {
         let planned = expression::plan(session, "where", sql, &view.columns, &view.params)?;
-        let typed = |name: &String| view.columns.iter().find(|(n, _)| n == name).cloned();
-        let columns: Vec<(String, FeatureType)> = planned.reads.iter().filter_map(typed).collect();
-        let reads = columns.iter().map(|(n, ty)| column_reader(prepared, n, Some(*ty))).collect::<Result<_, _>>()?;
+        let with_type = |name: &String| view.columns.iter().find(|(n, _)| n == name).cloned();
+        let columns: Vec<(String, FeatureType)> = planned.reads.iter().filter_map(with_type).collect();
+        let inputs = columns.iter().map(|(n, ty)| column_reader(prepared, n, Some(*ty))).collect::<Result<_, _>>()?;
         let compiled = expression::compile(session, "where", sql, &columns, &view.params, FeatureType::Bool)?;
-        out.insert(sql.to_owned(), CompiledPredicate { reads, compiled });
+        predicates.insert(sql.to_owned(), CompiledPredicate { inputs, compiled });
     }
-    Ok(out)
+    Ok(predicates)
 }
 
 /// Encodes a numeric column in split order. Float arrays are read directly, without an intermediate copy.
-fn encode_numeric(array: &ArrayRef, ty: FeatureType, grouped: &SplitPermutation) -> EncodedColumn {
+fn encode_numeric(array: &ArrayRef, ty: FeatureType, permutation: &SplitPermutation) -> EncodedColumn {
     match ty {
         FeatureType::Float32 => {
             let values = array.as_primitive::<Float32Type>();
             let canonical_nan = |v: f32| if v.is_nan() { f32::NAN } else { v };
             let raw = values.values();
-            let picked = match values.nulls().filter(|nulls| nulls.null_count() > 0) {
-                None => grouped.gather(raw.len(), |row| canonical_nan(raw[row])),
+            let permuted = match values.nulls().filter(|nulls| nulls.null_count() > 0) {
+                None => permutation.gather(raw.len(), |row| canonical_nan(raw[row])),
                 Some(nulls) => {
-                    grouped.gather(raw.len(), |row| if nulls.is_null(row) { f32::NAN } else { canonical_nan(raw[row]) })
+                    permutation.gather(raw.len(), |row| if nulls.is_null(row) { f32::NAN } else { canonical_nan(raw[row]) })
                 }
             };
-            EncodedColumn::F32(picked.into())
+            EncodedColumn::F32(permuted.into())
         }
         FeatureType::Float64 if array.null_count() == 0 => {
             let raw = array.as_primitive::<Float64Type>().values();
-            narrowest_float_column(grouped.gather(raw.len(), |row| raw[row]))
+            narrowest_float_column(permutation.gather(raw.len(), |row| raw[row]))
         }
-        _ => narrowest_float_column(grouped.apply(to_f64(array, ty))),
+        _ => narrowest_float_column(permutation.apply(to_f64(array, ty))),
     }
 }
 
@@ -431,8 +444,9 @@ fn narrowest_float_column(values: Vec<f64>) -> EncodedColumn {
     EncodedColumn::F64(values.into_iter().map(|v| if v.is_nan() { f64::NAN } else { v }).collect())
 }
 
+/// Returns 1 for each row that satisfies `test`, and 0 for the others.
 fn evaluate_test(test: &RowPredicate, columns: &ColumnsByName, rows: usize) -> Result<Vec<f32>, FitError> {
-    let flag = |set: bool| if set { 1.0 } else { 0.0 };
+    let flag = |is_set: bool| if is_set { 1.0 } else { 0.0 };
     match test {
         // The caller evaluates SQL predicates against the original batch.
         RowPredicate::Row | RowPredicate::True(_) => Ok(vec![1.0; rows]),

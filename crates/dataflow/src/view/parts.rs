@@ -20,7 +20,7 @@ use crate::view::{EncodingSpec, OutputSource, RowIds, RowPredicate};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShardPart {
     /// The number of rows and the split boundaries.
-    Frame,
+    RowLayout,
     /// A column, by its position among the outputs.
     Column(usize),
     /// The target values.
@@ -60,40 +60,41 @@ struct ColumnKey<'a> {
 impl EncodingSpec {
     /// Returns the parts of the encoded shards, each with its cache key.
     pub fn parts(&self) -> Vec<(ShardPart, String)> {
-        let frame = self.row_layout_key();
-        let mut out = vec![(ShardPart::Frame, to_key(&"frame"))];
-        let all = run::lower(&self.steps, &self.columns, &self.trace_features().1);
+        let layout_key = self.row_layout_key();
+        let mut parts = vec![(ShardPart::RowLayout, to_key(&"frame"))];
+        let lowered_steps = run::lower(&self.steps, &self.columns, &self.trace_features().1);
         let lineage = FeatureLineage::new(&self.steps);
         let outputs = self.outputs.iter().enumerate();
         let positions: HashMap<&String, usize> = self.columns.iter().map(|(name, _)| name).zip(0..).collect();
-        out.extend(outputs.map(|(at, output)| {
-            (ShardPart::Column(at), self.column_key(&all, &lineage, &positions, &output.name, &output.source))
+        parts.extend(outputs.map(|(index, output)| {
+            (ShardPart::Column(index), self.column_key(&lowered_steps, &lineage, &positions, &output.name, &output.source))
         }));
-        let target = self.target_transform.map_or("target", TargetTransform::name);
-        out.extend(self.target.as_ref().map(|t| (ShardPart::Target, to_key(&(target, t)))));
-        out.extend(self.weight.as_ref().map(|w| (ShardPart::Weight, to_key(&("weight", w)))));
-        out.extend(self.offset.as_ref().map(|o| (ShardPart::Offset, to_key(&("offset", o)))));
-        out.extend(self.query.as_ref().map(|q| (ShardPart::Query, to_key(&("query", q)))));
-        out.extend((self.row_ids != RowIds::Without).then(|| (ShardPart::RowIds, to_key(&("ids", &self.row_ids)))));
-        out.into_iter().map(|(part, key)| (part, format!("{frame}{key}"))).collect()
+        let target_kind = self.target_transform.map_or("target", TargetTransform::name);
+        parts.extend(self.target.as_ref().map(|t| (ShardPart::Target, to_key(&(target_kind, t)))));
+        parts.extend(self.weight.as_ref().map(|w| (ShardPart::Weight, to_key(&("weight", w)))));
+        parts.extend(self.offset.as_ref().map(|o| (ShardPart::Offset, to_key(&("offset", o)))));
+        parts.extend(self.query.as_ref().map(|q| (ShardPart::Query, to_key(&("query", q)))));
+        parts.extend((self.row_ids != RowIds::Without).then(|| (ShardPart::RowIds, to_key(&("ids", &self.row_ids)))));
+        parts.into_iter().map(|(part, key)| (part, format!("{layout_key}{key}"))).collect()
     }
 
-    /// Returns a view that produces only `parts`, for the same rows in the same order. The frame is always included.
+    /// Returns a view that produces only `parts`, for the same rows in the same order. The row layout is always
+    /// included.
     ///
     /// A view outputs either features or other transformed columns, never both, so omitting some does not change the
     /// others.
     pub fn select_parts(&self, parts: &[ShardPart]) -> EncodingSpec {
         let parts: BTreeSet<ShardPart> = parts.iter().copied().collect();
-        let wanted = |part| parts.contains(&part);
-        let outputs = self.outputs.iter().enumerate().filter(|(at, _)| wanted(ShardPart::Column(*at)));
+        let is_selected = |part| parts.contains(&part);
+        let outputs = self.outputs.iter().enumerate().filter(|(index, _)| is_selected(ShardPart::Column(*index)));
         EncodingSpec {
             outputs: outputs.map(|(_, output)| output.clone()).collect(),
-            target: self.target.clone().filter(|_| wanted(ShardPart::Target)),
-            weight: self.weight.clone().filter(|_| wanted(ShardPart::Weight)),
-            offset: self.offset.clone().filter(|_| wanted(ShardPart::Offset)),
-            query: self.query.clone().filter(|_| wanted(ShardPart::Query)),
+            target: self.target.clone().filter(|_| is_selected(ShardPart::Target)),
+            weight: self.weight.clone().filter(|_| is_selected(ShardPart::Weight)),
+            offset: self.offset.clone().filter(|_| is_selected(ShardPart::Offset)),
+            query: self.query.clone().filter(|_| is_selected(ShardPart::Query)),
             row_ids: match self.row_ids {
-                RowIds::OfRows | RowIds::OfGroups(_) if !wanted(ShardPart::RowIds) => RowIds::Without,
+                RowIds::OfRows | RowIds::OfGroups(_) if !is_selected(ShardPart::RowIds) => RowIds::Without,
                 // ID columns also filter the rows, so they must be retained.
                 _ => self.row_ids.clone(),
             },
@@ -107,14 +108,14 @@ impl EncodingSpec {
             _ => &[],
         };
         let filter = self.filter.as_deref().map(|f| (f, &self.params));
-        let frame = to_key(&RowLayoutKey { split: &self.split, filter, not_null });
+        let key = to_key(&RowLayoutKey { split: &self.split, filter, not_null });
         // Hash a long key, because every part's key repeats it and a split may list a thousand groups.
-        if frame.len() > 1024 { format!("{:x}", Sha256::digest(frame)) } else { frame }
+        if key.len() > 1024 { format!("{:x}", Sha256::digest(key)) } else { key }
     }
 
     fn column_key(
         &self,
-        all: &LoweredSteps,
+        lowered_steps: &LoweredSteps,
         lineage: &FeatureLineage<'_>,
         positions: &HashMap<&String, usize>,
         name: &str,
@@ -123,8 +124,8 @@ impl EncodingSpec {
         let (kind, column, test, filter) = match source {
             OutputSource::Feature => (feature_key_kind(lineage, name), name, None, None),
             // Hash it, because it may contain an entire model.
-            OutputSource::Beside(beside) => return format!("beside {:x}", Sha256::digest(to_key(beside))),
-            OutputSource::Number(column) => (NUMBER, column.as_str(), None, None),
+            OutputSource::Beside(auxiliary) => return format!("beside {:x}", Sha256::digest(to_key(auxiliary))),
+            OutputSource::Number(column) => (NUMERIC_KEY_KIND, column.as_str(), None, None),
             OutputSource::Text(column) => ("text", column.as_str(), None, None),
             OutputSource::Glimpse(column) => ("glimpse", column.as_str(), None, None),
             // A tested predicate reads parameters, just as a filter does.
@@ -138,25 +139,25 @@ impl EncodingSpec {
             Some(RowPredicate::Row | RowPredicate::True(_)) => None,
             None => Some(column.to_owned()),
         };
-        let (ops, inputs) = all.dependencies_of(reads);
+        let (ops, inputs) = lowered_steps.dependencies_of(reads);
         // In the order of the view's columns.
         let inputs: BTreeSet<usize> = inputs.iter().filter_map(|name| positions.get(name).copied()).collect();
-        let reads = inputs.into_iter().map(|at| (self.columns[at].0.as_str(), self.columns[at].1));
-        let held_out = self.held_out.filter(|_| run::has_cross_fitting(&ops));
+        let reads = inputs.into_iter().map(|index| (self.columns[index].0.as_str(), self.columns[index].1));
+        let held_out = self.held_out_fold.filter(|_| run::has_cross_fitting(&ops));
         to_key(&ColumnKey { kind, column, ops, reads: reads.collect(), test, filter, held_out })
     }
 }
 
 /// Returns the kind of a feature for its cache key. A numeric feature is stored before its trailing affine steps, so it
 /// shares a key with the unscaled column.
-fn feature_key_kind(trail: &FeatureLineage<'_>, feature: &str) -> &'static str {
-    match trail.trace_feature(feature).feature.kind {
-        FeatureKind::Numeric { .. } => NUMBER,
+fn feature_key_kind(lineage: &FeatureLineage<'_>, feature: &str) -> &'static str {
+    match lineage.trace_feature(feature).feature.kind {
+        FeatureKind::Numeric { .. } => NUMERIC_KEY_KIND,
         FeatureKind::Slots { .. } | FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => "encoded",
     }
 }
 
-const NUMBER: &str = "number";
+const NUMERIC_KEY_KIND: &str = "number";
 
 fn to_key(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain data always serializes")
@@ -183,7 +184,7 @@ mod tests {
 
     fn standardized(column: &str) -> Vec<FittedStep> {
         let affine = FeatureOp::Affine(sheaf_job::features::op::AffineOp { column: column.into(), shift: 1.0, scale: 2.0 });
-        vec![FittedStep { id: "s".into(), place: "features[0]".into(), ops: vec![affine] }]
+        vec![FittedStep { id: "s".into(), key_path: "features[0]".into(), ops: vec![affine] }]
     }
 
     fn names(view: &EncodingSpec) -> Vec<String> {
@@ -203,7 +204,7 @@ mod tests {
     fn row_layout_changes_every_key() {
         let plain = view(OutputSource::Feature, Vec::new());
         let split = EncodingSpec {
-            split: SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 0, groups: Vec::new() },
+            split: SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, group_column: None, folds: 0, groups: Vec::new() },
             ..plain.clone()
         };
         let filtered = EncodingSpec { filter: Some("x > 0".into()), ..plain.clone() };
@@ -215,9 +216,9 @@ mod tests {
 
     #[test]
     fn held_out_fold_does_not_change_keys() {
-        let split = SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, query: None, folds: 5, groups: Vec::new() };
+        let split = SplitRule::Random { seed: 7, test: 0.2, validation: 0.0, group_column: None, folds: 5, groups: Vec::new() };
         let whole = EncodingSpec { split, ..view(OutputSource::Feature, Vec::new()) };
-        assert_eq!(names(&EncodingSpec { held_out: Some(3), ..whole.clone() }), names(&whole));
+        assert_eq!(names(&EncodingSpec { held_out_fold: Some(3), ..whole.clone() }), names(&whole));
     }
 
     #[test]

@@ -37,8 +37,10 @@ pub(crate) enum TermInput {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MetricTerm {
     pub(crate) sql: String,
+    /// The name, type and source of each column that the term refers to.
     pub(crate) reads: Vec<(String, FeatureType, TermInput)>,
     pub(crate) params: BTreeMap<String, JobParam>,
+    /// The value of [`TermInput::Decision`] in this evaluation.
     pub(crate) is_positive: bool,
     pub(crate) target: Option<TargetSpec>,
     pub(crate) scorer: Option<ScorerSpec>,
@@ -46,13 +48,14 @@ pub struct MetricTerm {
 
 impl MetricTerm {
     pub(crate) fn reads(&self, input: &TermInput) -> bool {
-        self.reads.iter().any(|(.., own)| own == input)
+        self.reads.iter().any(|(.., source)| source == input)
     }
 
     pub(crate) fn inputs(&self) -> Vec<String> {
-        let own = self.reads.iter().filter_map(|(.., input)| if let TermInput::Column(name) = input { Some(name) } else { None });
+        let columns =
+            self.reads.iter().filter_map(|(.., input)| if let TermInput::Column(name) = input { Some(name) } else { None });
         let target = self.target.iter().map(|target| &target.column);
-        own.chain(target).cloned().chain(self.scorer.iter().flat_map(ScorerSpec::inputs)).collect()
+        columns.chain(target).cloned().chain(self.scorer.iter().flat_map(ScorerSpec::inputs)).collect()
     }
 
     pub(crate) fn compile(&self, prepared: &SchemaRef, session: &SessionContext) -> Result<CompiledTerm, FitError> {
@@ -79,16 +82,16 @@ impl CompiledTerm {
         let scores = self.scorer.as_ref().map(|scorer| scorer.score(batch)).transpose()?;
         let column = |name: &str, ty: FeatureType| column_reader(batch.schema_ref(), name, Some(ty))?.read(batch);
         let array = |(name, ty, input): &(String, FeatureType, TermInput)| -> Result<ArrayRef, FitError> {
-            let absent = || FitError::Data(format!("`{}` reads `{name}`, which this model does not have", self.term.sql));
+            let missing_input = || FitError::Data(format!("`{}` reads `{name}`, which this model does not have", self.term.sql));
             match input {
                 TermInput::Column(name) => column(name, *ty),
                 TermInput::Decision => Ok(Arc::new(BooleanArray::from(vec![self.term.is_positive; batch.num_rows()]))),
                 TermInput::Score => {
-                    cast_to(name, scores.as_ref().and_then(|scores| scores.column_by_name(name)).ok_or_else(absent)?, *ty)
+                    cast_to(name, scores.as_ref().and_then(|scores| scores.column_by_name(name)).ok_or_else(missing_input)?, *ty)
                 }
                 TermInput::Class => {
-                    let target = self.term.target.as_ref().ok_or_else(absent)?;
-                    let classes = target.read(&column(&target.column, target.data_type)?)?;
+                    let target = self.term.target.as_ref().ok_or_else(missing_input)?;
+                    let classes = target.encode(&column(&target.column, target.data_type)?)?;
                     Ok(Arc::new(classes.into_iter().map(|class| Some(class == 1.0)).collect::<BooleanArray>()))
                 }
             }

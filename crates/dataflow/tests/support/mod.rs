@@ -104,9 +104,9 @@ pub async fn prepare_dataset(folder: &TestDirectory, job: &Job) -> Dataset {
 
 /// Runs the counting or materialization pass that `planned` requires.
 pub async fn run_required_pass(planned: DatasetPlan, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
-    match planned.needs {
+    match planned.required_pass {
         RequiredPass::Nothing => Ok(planned.dataset),
-        RequiredPass::Materialise => sink::materialize(&planned.dataset, stores, area).await,
+        RequiredPass::Materialize => sink::materialize(&planned.dataset, stores, area).await,
         RequiredPass::Query => planned.materialize_locally(stores, area).await,
         RequiredPass::Count => {
             let reader = ShardReader::open(Arc::new(planned.dataset.clone()), stores.clone(), None).await?;

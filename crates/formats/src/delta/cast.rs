@@ -49,15 +49,15 @@ pub(super) fn delta_type(data_type: &DataType) -> Option<DeltaType> {
 /// Casts the values of column `name` to a primitive Delta type.
 pub(super) fn cast_primitive(values: &ArrayRef, to: &DeltaType, name: &str) -> Result<ArrayRef, JobError> {
     use DataType as T;
-    let failed = |error: ArrowError| arrow_error(name, &error);
-    let (from, target): (_, DataType) = (values.data_type(), to.try_into_arrow().map_err(failed)?);
+    let to_job_error = |error: ArrowError| arrow_error(name, &error);
+    let (from, target): (_, DataType) = (values.data_type(), to.try_into_arrow().map_err(to_job_error)?);
     let is_interval = [DeltaType::INTERVAL_YEAR_MONTH, DeltaType::INTERVAL_DAY_TIME].contains(to);
     match (from, &target) {
         _ if is_interval => Err(type_mismatch(name, from, to)),
         _ if *from == target => Ok(Arc::clone(values)),
-        (T::Dictionary(_, plain), _) => cast_primitive(&cast(values, plain).map_err(failed)?, to, name),
+        (T::Dictionary(_, value_type), _) => cast_primitive(&cast(values, value_type).map_err(to_job_error)?, to, name),
         (T::LargeUtf8 | T::Utf8View, T::Utf8) | (T::Float16 | T::Float32, T::Float32 | T::Float64) => {
-            cast(values, &target).map_err(failed)
+            cast(values, &target).map_err(to_job_error)
         }
         (T::Timestamp(_, _) | T::Date32, T::Timestamp(_, zone)) => {
             // The zone is removed and attached without shifting any value: `timestamp_ntz` gets the time of day in UTC.
@@ -66,7 +66,7 @@ pub(super) fn cast_primitive(values: &ArrayRef, to: &DeltaType, name: &str) -> R
                 _ => Ok(Arc::clone(values)),
             };
             let hint = format!("Delta stores microseconds; use date_trunc('microsecond', \"{name}\") in `prepare`");
-            let micros = cast_exactly(&naive.map_err(failed)?, &T::Timestamp(TimeUnit::Microsecond, None), to, name);
+            let micros = cast_exactly(&naive.map_err(to_job_error)?, &T::Timestamp(TimeUnit::Microsecond, None), to, name);
             let micros = micros.map_err(|error| error.hint(hint))?;
             Ok(Arc::new(micros.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
         }
@@ -78,12 +78,12 @@ pub(super) fn cast_primitive(values: &ArrayRef, to: &DeltaType, name: &str) -> R
 
 /// Casts values, and fails at the first one that casting back does not restore.
 fn cast_exactly(values: &ArrayRef, target: &DataType, to: &DeltaType, name: &str) -> Result<ArrayRef, JobError> {
-    let failed = |error: ArrowError| arrow_error(name, &error);
-    let converted = cast(values, target).map_err(failed)?;
-    let restored = cast(&converted, values.data_type()).map_err(failed)?;
-    let changed = distinct(values, &restored).map_err(failed)?;
+    let to_job_error = |error: ArrowError| arrow_error(name, &error);
+    let converted = cast(values, target).map_err(to_job_error)?;
+    let restored = cast(&converted, values.data_type()).map_err(to_job_error)?;
+    let changed = distinct(values, &restored).map_err(to_job_error)?;
     let Some(row) = changed.values().set_indices().next() else { return Ok(converted) };
-    let value = array_value_to_string(values, row).map_err(failed)?;
+    let value = array_value_to_string(values, row).map_err(to_job_error)?;
     let message = format!("column `{name}` has the value {value}, which does not fit its type {to} in the Delta table");
     Err(JobError::at("", message).hint("correct or filter such values in `prepare`, or widen the column in the table"))
 }

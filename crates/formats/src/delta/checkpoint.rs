@@ -34,14 +34,17 @@ fn without_unused_features(snapshot: SnapshotRef) -> KernelResult<SnapshotRef> {
     if table.ensure_operation_supported(Operation::Write).is_ok() {
         return Ok(snapshot);
     }
-    let mut readers = table.protocol().reader_features().unwrap_or_default().to_vec();
-    if table.is_feature_supported(&TableFeature::ColumnMapping) && !readers.contains(&TableFeature::ColumnMapping) {
-        readers.push(TableFeature::ColumnMapping);
+    let mut reader_features = table.protocol().reader_features().unwrap_or_default().to_vec();
+    // Legacy protocol versions imply column mapping without listing it.
+    if table.is_feature_supported(&TableFeature::ColumnMapping) && !reader_features.contains(&TableFeature::ColumnMapping) {
+        reader_features.push(TableFeature::ColumnMapping);
     }
-    let mut writers = table.protocol().writer_features().unwrap_or_default().to_vec();
-    writers.retain(|feature| !SUPPORTED_IF_UNUSED.contains(&feature.to_string().as_str()) && !readers.contains(feature));
-    writers.extend(readers.iter().cloned());
-    let protocol = Protocol::try_new(3, 7, Some(readers), Some(writers))?;
+    let mut writer_features = table.protocol().writer_features().unwrap_or_default().to_vec();
+    writer_features
+        .retain(|feature| !SUPPORTED_IF_UNUSED.contains(&feature.to_string().as_str()) && !reader_features.contains(feature));
+    writer_features.extend(reader_features.iter().cloned());
+    // Reader version 3 and writer version 7 are the versions that list their features explicitly.
+    let protocol = Protocol::try_new(3, 7, Some(reader_features), Some(writer_features))?;
     let table = TableConfiguration::try_new(table.metadata().clone(), protocol, table.table_root().clone(), table.version())?;
     Ok(Arc::new(Snapshot::new(snapshot.log_segment().clone(), table)?))
 }

@@ -19,7 +19,7 @@ use super::partitioning::PartitionValues;
 use super::write::{DeltaWriteOptions, NewDataFile};
 
 /// The `engineInfo` of commits.
-const ENGINE: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
+const ENGINE_INFO: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
 
 /// The metadata domain that stores the highest row id of a table with row tracking.
 const ROW_TRACKING_DOMAIN: &str = "delta.rowTracking";
@@ -33,7 +33,7 @@ struct RowTrackingDomain {
 /// Files that wait to be committed.
 #[derive(Debug)]
 pub(super) struct PendingCommit {
-    pub(super) addition: DeltaWriteOptions,
+    pub(super) options: DeltaWriteOptions,
     /// The layout that the files were written with.
     pub(super) layout: DeltaLayout,
     pub(super) files: Vec<NewDataFile>,
@@ -49,7 +49,7 @@ impl PendingCommit {
     pub(super) fn create_actions(&self, location: &str) -> KernelResult<Vec<Value>> {
         let now = Utc::now().timestamp_millis();
         let metadata = json!({
-            "id": table_id(&format!("{location} {} {now}", self.addition.run)),
+            "id": table_id(&format!("{location} {} {now}", self.options.run)),
             "format": {"provider": "parquet", "options": {}},
             "schemaString": serde_json::to_string(&self.layout.schema)?,
             "partitionColumns": [],
@@ -60,9 +60,9 @@ impl PendingCommit {
             json!({"commitInfo": self.commit_info("CREATE TABLE", now)}),
             json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 1}}),
             json!({"metaData": metadata}),
-            self.transaction(now),
+            self.transaction_action(now),
         ];
-        actions.extend(self.files.iter().map(|file| json!({"add": self.add(file, now)})));
+        actions.extend(self.files.iter().map(|file| json!({"add": self.add_action(file, now)})));
         Ok(actions)
     }
 
@@ -76,6 +76,7 @@ impl PendingCommit {
         let (table, now) = (snapshot.table_configuration(), Utc::now().timestamp_millis());
         let mut info = self.commit_info("WRITE", now);
         info["readVersion"] = json!(snapshot.version());
+        // In-commit timestamps must increase strictly.
         if let Some(previous) = snapshot.get_in_commit_timestamp(engine)? {
             info["inCommitTimestamp"] = json!(now.max(previous + 1));
         }
@@ -84,9 +85,9 @@ impl PendingCommit {
             info["tags"] = json!({"delta.rowTracking.preserved": "true"});
         }
         // With in-commit timestamps, `commitInfo` must be the first action.
-        let mut actions = vec![json!({"commitInfo": info}), self.transaction(now)];
-        actions.extend(removed.iter().map(|file| json!({"remove": self.remove(file, now)})));
-        let mut adds: Vec<Value> = self.files.iter().map(|file| self.add(file, now)).collect();
+        let mut actions = vec![json!({"commitInfo": info}), self.transaction_action(now)];
+        actions.extend(removed.iter().map(|file| json!({"remove": self.remove_action(file, now)})));
+        let mut adds: Vec<Value> = self.files.iter().map(|file| self.add_action(file, now)).collect();
         let is_suspended = snapshot.table_properties().row_tracking_suspended == Some(true);
         if table.is_feature_supported(&TableFeature::RowTracking) && !is_suspended {
             actions.push(self.assign_row_ids(&mut adds, snapshot, engine)?);
@@ -111,22 +112,22 @@ impl PendingCommit {
     }
 
     fn commit_info(&self, operation: &str, now: i64) -> Value {
-        let is_append = self.addition.mode == WriteMode::Append;
+        let is_append = self.options.mode == WriteMode::Append;
         json!({
             "timestamp": now,
             "operation": operation,
             "operationParameters": {"mode": if is_append { "Append" } else { "Overwrite" }},
             "isBlindAppend": is_append,
-            "engineInfo": ENGINE,
+            "engineInfo": ENGINE_INFO,
         })
     }
 
-    fn transaction(&self, now: i64) -> Value {
+    fn transaction_action(&self, now: i64) -> Value {
         let rows: u64 = self.files.iter().map(|file| file.rows).sum();
-        json!({"txn": {"appId": transaction_id(&self.addition.run), "version": rows, "lastUpdated": now}})
+        json!({"txn": {"appId": transaction_id(&self.options.run), "version": rows, "lastUpdated": now}})
     }
 
-    fn add(&self, file: &NewDataFile, now: i64) -> Value {
+    fn add_action(&self, file: &NewDataFile, now: i64) -> Value {
         json!({
             "path": file.path,
             "partitionValues": file.description.partition_values,
@@ -134,11 +135,11 @@ impl PendingCommit {
             "modificationTime": now,
             "dataChange": true,
             "stats": file.description.statistics,
-            "tags": {WRITER_TAG: self.addition.writer},
+            "tags": {WRITER_TAG: self.options.writer},
         })
     }
 
-    fn remove(&self, file: &DeltaDataFile, now: i64) -> Value {
+    fn remove_action(&self, file: &DeltaDataFile, now: i64) -> Value {
         let value = |name: String| (name.clone(), file.partition_values.get(&name).cloned().flatten());
         let values: PartitionValues = self.layout.physical_partition_columns().into_iter().map(value).collect();
         let mut remove = json!({
@@ -150,8 +151,8 @@ impl PendingCommit {
             "size": file.size,
         });
         // A file is identified by its path together with its deletion vector.
-        if let Some(deleted) = &file.deletion_vector {
-            remove["deletionVector"] = deleted.descriptor.clone();
+        if let Some(vector) = &file.deletion_vector {
+            remove["deletionVector"] = vector.descriptor.clone();
         }
         if let Some((base_row_id, version)) = file.row_tracking {
             remove["baseRowId"] = json!(base_row_id);
@@ -164,5 +165,6 @@ impl PendingCommit {
 /// Derives a UUID from a string that is unique to the new table.
 fn table_id(seed: &str) -> String {
     let hex: String = Sha256::digest(seed.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
+    // The digits 4 and 8 are the version and variant of a random UUID.
     format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..30])
 }

@@ -102,13 +102,14 @@ impl KernelEngine {
 
 impl StorageHandler for KernelEngine {
     fn list_from(&self, path: &Url) -> KernelResult<KernelResultIteratorStatic<FileMeta>> {
-        let from = Path::from_url_path(path.path()).map_err(KernelError::generic_err)?;
-        let folder = match path.path().ends_with('/') {
-            true => from.clone(),
-            false => Path::from_iter(from.parts().take(from.parts().count().saturating_sub(1))),
+        let start = Path::from_url_path(path.path()).map_err(KernelError::generic_err)?;
+        // The kernel expects the files of the same directory that sort after `path`, in order.
+        let directory = match path.path().ends_with('/') {
+            true => start.clone(),
+            false => Path::from_iter(start.parts().take(start.parts().count().saturating_sub(1))),
         };
-        let listed = self.runtime.block_on(self.store.list(Some(&folder)).try_collect::<Vec<_>>()).map_err(to_kernel_error)?;
-        let mut files: Vec<ObjectMeta> = listed.into_iter().filter(|meta| meta.location.as_ref() > from.as_ref()).collect();
+        let listed = self.runtime.block_on(self.store.list(Some(&directory)).try_collect::<Vec<_>>()).map_err(to_kernel_error)?;
+        let mut files: Vec<ObjectMeta> = listed.into_iter().filter(|meta| meta.location.as_ref() > start.as_ref()).collect();
         files.sort_by(|a, b| a.location.as_ref().cmp(b.location.as_ref()));
         let metas: Vec<_> = files.iter().map(|meta| self.to_file_meta(meta)).collect();
         Ok(Box::new(metas.into_iter()))
@@ -119,8 +120,8 @@ impl StorageHandler for KernelEngine {
         let read = move |(location, range): FileSlice| {
             let bytes = engine.read_object(&location)?;
             let Some(range) = range else { return Ok(bytes) };
-            let at = |end: u64| usize::try_from(end).unwrap_or(usize::MAX).min(bytes.len());
-            Ok(bytes.slice(at(range.start)..at(range.end)))
+            let clamp = |end: u64| usize::try_from(end).unwrap_or(usize::MAX).min(bytes.len());
+            Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
         };
         Ok(Box::new(files.into_iter().map(read)))
     }
@@ -198,10 +199,10 @@ impl ParquetHandler for KernelEngine {
                 builder = builder.with_projection(mask);
             }
             let (location, schema) = (location.to_owned(), Arc::clone(&schema));
-            let fixed = move |batch: Result<RecordBatch, _>| {
+            let fix_up = move |batch: Result<RecordBatch, _>| {
                 fixup_parquet_read(batch?, &order, row_indexes.as_mut(), Some(&location), Some(&schema))
             };
-            Ok(builder.build()?.map(fixed))
+            Ok(builder.build()?.map(fix_up))
         })
     }
 

@@ -68,7 +68,9 @@ pub(super) fn check_writable(snapshot: &Snapshot) -> Result<(), JobError> {
 
 fn check_column(column: &StructField) -> Result<(), JobError> {
     match COLUMN_FEATURES.iter().find(|(key, _, _)| column.metadata.contains_key(*key)) {
-        Some((_, feature, what)) => Err(unsupported(&format!("the feature `{feature}` (column `{}` {what})", column.name()))),
+        Some((_, feature, description)) => {
+            Err(unsupported(&format!("the feature `{feature}` (column `{}` {description})", column.name())))
+        }
         None => check_nested_columns(column.data_type()),
     }
 }
@@ -82,7 +84,7 @@ fn check_nested_columns(data_type: &DataType) -> Result<(), JobError> {
     }
 }
 
-fn unsupported(what: &str) -> JobError {
-    JobError::at("", format!("this Delta table uses {what}, which is not supported for writing"))
+fn unsupported(feature: &str) -> JobError {
+    JobError::at("", format!("this Delta table uses {feature}, which is not supported for writing"))
         .hint("write to another table or directory, and copy the rows from there with a tool that supports it")
 }

@@ -22,7 +22,7 @@ use super::cast::{arrow_error, cast_primitive, delta_type, type_mismatch};
 use crate::types;
 
 /// The hint for a column that the table requires and the rows lack.
-const ADD_COLUMN: &str = "list the column in `keep`, or compute it in `prepare`";
+const ADD_COLUMN_HINT: &str = "list the column in `keep`, or compute it in `prepare`";
 
 /// Everything that decides what the data files of a Delta table contain. It is sent to the workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -94,8 +94,8 @@ impl DeltaLayout {
     }
 
     /// Checks a subset of the columns, for use when the others are not known yet.
-    pub(super) fn check_columns(&self, known: &Schema) -> Result<(), JobError> {
-        for field in known.fields() {
+    pub(super) fn check_columns(&self, known_columns: &Schema) -> Result<(), JobError> {
+        for field in known_columns.fields() {
             let column = find_column(&self.schema, field.name(), "")?;
             self.convert_values(&new_empty_array(field.data_type()), column.data_type(), field.name())?;
         }
@@ -119,19 +119,21 @@ impl DeltaLayout {
     fn check_partition_columns(&self, rows: &RecordBatch) -> Result<(), JobError> {
         for column in self.partition_columns.iter().filter_map(|name| self.schema.field(name)) {
             let (name, data_type) = (column.name(), column.data_type());
-            let partition_error = |why: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {why}"));
+            let partition_error =
+                |reason: &str| JobError::at("", format!("this Delta table is partitioned by `{name}`, {reason}"));
             if !super::partitioning::can_partition(data_type) {
-                let why = format!("which is {data_type}; only string, integer, date and boolean partitions can be written");
-                return Err(partition_error(&why).hint("write to another table or directory"));
+                let reason = format!("which is {data_type}; only string, integer, date and boolean partitions can be written");
+                return Err(partition_error(&reason).hint("write to another table or directory"));
             }
             let Some(values) = rows.column_by_name(name) else {
                 if self.default_value(column, 0)?.is_none() {
-                    return Err(partition_error("and the new rows have no such column").hint(ADD_COLUMN));
+                    return Err(partition_error("and the new rows have no such column").hint(ADD_COLUMN_HINT));
                 }
                 continue;
             };
-            let has_empty = || values.as_string_opt::<i32>().is_some_and(|texts| texts.iter().any(|text| text == Some("")));
-            if !column.is_nullable() && has_empty() {
+            let has_empty_string =
+                || values.as_string_opt::<i32>().is_some_and(|texts| texts.iter().any(|text| text == Some("")));
+            if !column.is_nullable() && has_empty_string() {
                 let error =
                     partition_error("which is NOT NULL, and the new rows have an empty string there, which Delta stores as null");
                 return Err(error.hint("replace or filter empty strings in `prepare`"));
@@ -149,14 +151,14 @@ impl DeltaLayout {
         rows: usize,
         prefix: &str,
     ) -> Result<(Fields, Vec<ArrayRef>), JobError> {
-        let mut given = HashMap::new();
+        let mut arrays_by_column = HashMap::new();
         for (field, values) in fields.iter().zip(arrays) {
-            given.insert(find_column(table, field.name(), prefix)?.name(), values);
+            arrays_by_column.insert(find_column(table, field.name(), prefix)?.name(), values);
         }
         let (mut file_fields, mut file_arrays) = (Vec::new(), Vec::new());
         for column in table.fields() {
             let name = format!("{prefix}{}", column.name());
-            let values = match given.get(column.name()) {
+            let values = match arrays_by_column.get(column.name()) {
                 Some(values) => self.convert_values(values, column.data_type(), &name)?,
                 None => match self.omitted_values(column, rows, &name)? {
                     Some(values) => values,
@@ -182,7 +184,7 @@ impl DeltaLayout {
             Some(values) if is_primitive => Ok(Some(values)),
             _ if !column.is_nullable() => {
                 let message = format!("column `{name}` of this Delta table is NOT NULL, and the new rows have no such column");
-                Err(JobError::at("", message).hint(ADD_COLUMN))
+                Err(JobError::at("", message).hint(ADD_COLUMN_HINT))
             }
             // A column of nulls has statistics, and keeps the schemas of the table's files equal.
             _ if is_primitive => self.convert_values(&new_null_array(&DataType::Null, rows), column.data_type(), name).map(Some),
@@ -202,7 +204,7 @@ impl DeltaLayout {
                  for literal defaults only",
                 default.raw_sql()
             );
-            return Err(JobError::at("", message).hint(ADD_COLUMN));
+            return Err(JobError::at("", message).hint(ADD_COLUMN_HINT));
         };
         value.to_array(rows).map(Some).map_err(|e| arrow_error(name, &e))
     }

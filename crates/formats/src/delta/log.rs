@@ -118,11 +118,11 @@ pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResu
 pub(super) fn active_files(snapshot: &SnapshotRef, engine: &KernelEngine) -> KernelResult<Vec<DeltaDataFile>> {
     let scan = Arc::clone(snapshot).scan_builder().build()?;
     let mut files = Vec::new();
-    for found in scan.scan_metadata(engine)? {
-        let (data, selected) = found?.scan_files.into_parts();
+    for metadata in scan.scan_metadata(engine)? {
+        let (data, selection) = metadata?.scan_files.into_parts();
         let batch = ArrowEngineData::try_from_engine_data(data)?.record_batch().clone();
         // Rows beyond the end of the selection vector are selected.
-        let rows = (0..batch.num_rows()).map(|row| Some(selected.get(row).copied().unwrap_or(true)));
+        let rows = (0..batch.num_rows()).map(|row| Some(selection.get(row).copied().unwrap_or(true)));
         let batch = filter_record_batch(&batch, &rows.collect::<BooleanArray>())?;
         // Convert the batch to JSON lines, so that serde can decode the nested fields.
         let mut lines = LineDelimitedWriter::new(Vec::new());
@@ -137,7 +137,7 @@ pub(super) fn active_files(snapshot: &SnapshotRef, engine: &KernelEngine) -> Ker
 }
 
 fn to_data_file(row: ScanFileRow, table: &Url) -> KernelResult<DeltaDataFile> {
-    let deleted = row.deletion_vector.filter(|vector| !vector.is_null()).map(|vector| {
+    let deletion_vector = row.deletion_vector.filter(|vector| !vector.is_null()).map(|vector| {
         let count = vector.get("cardinality").and_then(serde_json::Value::as_u64);
         count
             .map(|rows| DeletionVector { descriptor: vector, rows })
@@ -150,7 +150,7 @@ fn to_data_file(row: ScanFileRow, table: &Url) -> KernelResult<DeltaDataFile> {
         path: row.path,
         size: row.size,
         partition_values: constants.partition_values,
-        deletion_vector: deleted.transpose()?,
+        deletion_vector: deletion_vector.transpose()?,
         statistics: row.stats,
         writer: constants.tags.remove(WRITER_TAG).flatten(),
         row_tracking: constants.base_row_id.zip(constants.default_row_commit_version),

@@ -35,25 +35,25 @@ pub use skipping::LogStatistics;
 pub use statistics::{FileDescription, NanColumns};
 
 /// Reads the log of the Delta table in a directory.
-pub(crate) async fn read_log(stores: &StoreRegistry, folder: &str) -> Result<DeltaTableState, DataError> {
-    let (kernel_engine, table) = open_table(stores, folder)?;
-    let read = tokio::task::spawn_blocking(move || log::read_table_state(&kernel_engine, &table));
-    let read = read.await.map_err(|e| DataError::internal(folder, e))?;
-    read.map_err(|error| table_error(folder, "readable as", &error))
+pub(crate) async fn read_log(stores: &StoreRegistry, table_dir: &str) -> Result<DeltaTableState, DataError> {
+    let (kernel_engine, table) = open_table(stores, table_dir)?;
+    let result = tokio::task::spawn_blocking(move || log::read_table_state(&kernel_engine, &table));
+    let result = result.await.map_err(|e| DataError::internal(table_dir, e))?;
+    result.map_err(|error| table_error(table_dir, "readable as", &error))
 }
 
 /// Returns a Delta kernel engine for the table's store, and the URL of the table.
-fn open_table(stores: &StoreRegistry, folder: &str) -> Result<(KernelEngine, Url), DataError> {
-    let (store, path) = stores.resolve(folder)?;
-    let root = bucket_root(folder).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
-    let root = Url::parse(&root).map_err(|e| DataError::internal(folder, e))?;
-    let table = engine::object_url(&root, &format!("{path}/")).map_err(|e| DataError::internal(folder, e))?;
+fn open_table(stores: &StoreRegistry, table_dir: &str) -> Result<(KernelEngine, Url), DataError> {
+    let (store, path) = stores.resolve(table_dir)?;
+    let root = bucket_root(table_dir).map_or_else(|| "file:///".to_owned(), |root| format!("{root}/"));
+    let root = Url::parse(&root).map_err(|e| DataError::internal(table_dir, e))?;
+    let table = engine::object_url(&root, &format!("{path}/")).map_err(|e| DataError::internal(table_dir, e))?;
     Ok((KernelEngine { store, root, runtime: Handle::current() }, table))
 }
 
-/// Returns the input error "not `what` a Delta table", where `what` is a phrase such as "readable as".
-fn table_error(folder: &str, what: &str, error: &KernelError) -> DataError {
-    DataError::input(folder, format!("not {what} a Delta table: {}", error_text(error)))
+/// Returns the input error "not `phrase` a Delta table", for a phrase such as "readable as".
+fn table_error(table_dir: &str, phrase: &str, error: &KernelError) -> DataError {
+    DataError::input(table_dir, format!("not {phrase} a Delta table: {}", error_text(error)))
 }
 
 /// Returns the whole message of a kernel error on one line.

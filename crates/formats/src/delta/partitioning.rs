@@ -28,9 +28,9 @@ type RowPosition = (usize, usize);
 const BUFFER_BYTES: usize = 32 << 20;
 
 /// Returns whether Arrow formats values of this type as the protocol requires of partition values.
-pub(super) fn can_partition(kind: &DeltaType) -> bool {
+pub(super) fn can_partition(data_type: &DeltaType) -> bool {
     use DeltaType as T;
-    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(kind)
+    [T::BYTE, T::SHORT, T::INTEGER, T::LONG, T::STRING, T::BOOLEAN, T::DATE].contains(data_type)
 }
 
 /// The rows of one partition as a Parquet file.
@@ -54,14 +54,20 @@ pub struct PartitionBuffer<'l> {
     batches: Vec<RecordBatch>,
     /// The rows of each partition, by its values. An empty string is null, as in the protocol.
     partitions: BTreeMap<Vec<String>, Vec<RowPosition>>,
-    bytes: usize,
+    buffered_bytes: usize,
 }
 
 impl<'l> PartitionBuffer<'l> {
     /// Returns an empty buffer, or `None` if the table has no partitions.
     pub fn new(layout: &'l DeltaLayout) -> Option<Self> {
         let columns = layout.physical_partition_columns();
-        (!columns.is_empty()).then(|| Self { layout, columns, batches: Vec::new(), partitions: BTreeMap::new(), bytes: 0 })
+        (!columns.is_empty()).then(|| Self {
+            layout,
+            columns,
+            batches: Vec::new(),
+            partitions: BTreeMap::new(),
+            buffered_bytes: 0,
+        })
     }
 
     /// Adds rows that have the layout's file schema.
@@ -85,26 +91,27 @@ impl<'l> PartitionBuffer<'l> {
         }
         // The size of the values, unlike that of their allocations, is the same on every worker.
         for column in batch.columns() {
-            self.bytes += column.to_data().get_slice_memory_size()?;
+            self.buffered_bytes += column.to_data().get_slice_memory_size()?;
         }
-        self.bytes += batch.num_rows() * size_of::<RowPosition>();
+        self.buffered_bytes += batch.num_rows() * size_of::<RowPosition>();
         self.batches.push(batch.clone());
         Ok(())
     }
 
     /// Returns whether the rows should be written before more are added.
     pub fn is_full(&self) -> bool {
-        self.bytes >= BUFFER_BYTES
+        self.buffered_bytes >= BUFFER_BYTES
     }
 
     /// Removes the rows of the first partition and returns their file. Returns `None` when the buffer is empty.
     pub fn pop_file(&mut self) -> Result<Option<PartitionFile>, ParquetError> {
         let Some((key, rows)) = self.partitions.pop_first() else {
-            (self.batches, self.bytes) = (Vec::new(), 0);
+            (self.batches, self.buffered_bytes) = (Vec::new(), 0);
             return Ok(None);
         };
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         let (head, tail) = rows.split_at(rows.len().min(BATCH_ROWS));
+        // The first batch determines the column encodings.
         let first = interleave_record_batch(&batches, head)?;
         let (mut bytes, mut nan_columns) = (Vec::new(), NanColumns::default());
         let mut writer =

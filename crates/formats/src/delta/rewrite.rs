@@ -27,7 +27,12 @@ use crate::parquet_file::ParquetFile;
 /// Returns the rewrite for a data file of the table at the given URL.
 pub(crate) fn describe_file(table: &Url, file: &DeltaDataFile, mapping: FileMapping) -> ParquetRewrite {
     let deleted = file.deletion_vector.as_ref().map(|deleted| deleted.descriptor.to_string());
-    ParquetRewrite { table: table.to_string(), names: mapping.renamed, deleted, hidden: mapping.hidden }
+    ParquetRewrite {
+        table: table.to_string(),
+        column_mapping: mapping.renamed,
+        deletion_vector: deleted,
+        excluded_columns: mapping.hidden,
+    }
 }
 
 /// Returns the live rows of a file as an Arrow IPC stream.
@@ -41,36 +46,39 @@ async fn encode_ipc_stream(
     rewrite: ParquetRewrite,
 ) -> Result<BoxStream<'static, Result<Bytes, DataError>>, DataError> {
     let location = object.file().location.clone();
-    let deleted = match &rewrite.deleted {
+    let deleted_rows = match &rewrite.deletion_vector {
         Some(vector) => read_deleted_rows(&object, &rewrite.table, vector).await?,
         None => Vec::new(),
     };
     let file = ParquetFile::from_object(object).await?;
-    let total = file.row_group_rows().sum();
-    let rows = file.read_row_ranges(live_row_ranges(&deleted, total))?;
+    let total_rows = file.row_group_rows().sum();
+    let rows = file.read_row_ranges(live_row_ranges(&deleted_rows, total_rows))?;
     let names = file.unique_column_names();
-    let visible: Arc<[usize]> = (0..names.len()).filter(|at| !rewrite.hidden.contains(&names[*at])).collect();
-    let name = |name: &String| rewrite.names.get(name).unwrap_or(name).clone();
-    let fields = visible.iter().map(|at| file.schema().field(*at).clone().with_name(name(&names[*at])));
+    let visible_columns: Arc<[usize]> =
+        (0..names.len()).filter(|index| !rewrite.excluded_columns.contains(&names[*index])).collect();
+    let name = |name: &String| rewrite.column_mapping.get(name).unwrap_or(name).clone();
+    let fields = visible_columns.iter().map(|index| file.schema().field(*index).clone().with_name(name(&names[*index])));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    let failed = move |error: arrow::error::ArrowError| DataError::internal(&location, error);
-    let encoder = StreamEncoder::try_new(&schema).map_err(&failed)?;
+    let to_data_error = move |error: arrow::error::ArrowError| DataError::internal(&location, error);
+    let encoder = StreamEncoder::try_new(&schema).map_err(&to_data_error)?;
     let rows = rows.map_ok(move |batch| {
-        let columns = visible.iter().map(|at| Arc::clone(batch.column(*at))).collect();
+        let columns = visible_columns.iter().map(|index| Arc::clone(batch.column(*index))).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         RecordBatch::try_new_with_options(Arc::clone(&schema), columns, &options)
     });
-    let state = (rows.boxed(), Some(encoder), failed);
-    let buffers_per_batch = stream::try_unfold(state, |(mut rows, encoder, failed)| async move {
+    // The encoder becomes `None` once it has written the end of the stream.
+    let state = (rows.boxed(), Some(encoder), to_data_error);
+    let buffers_per_batch = stream::try_unfold(state, |(mut rows, encoder, to_data_error)| async move {
         let Some(mut encoder) = encoder else { return Ok::<_, DataError>(None) };
         let buffers = match rows.try_next().await? {
-            None => return Ok(Some((encoder.finish().map_err(&failed)?, (rows, None, failed)))),
-            Some(batch) => encoder.encode(&batch.map_err(&failed)?).map_err(&failed)?,
+            None => return Ok(Some((encoder.finish().map_err(&to_data_error)?, (rows, None, to_data_error)))),
+            Some(batch) => encoder.encode(&batch.map_err(&to_data_error)?).map_err(&to_data_error)?,
         };
-        Ok(Some((buffers, (rows, Some(encoder), failed))))
+        Ok(Some((buffers, (rows, Some(encoder), to_data_error))))
     });
-    let bytes = |buffers: Vec<arrow::buffer::Buffer>| stream::iter(buffers).map(|buffer| Ok(Bytes::copy_from_slice(&buffer)));
-    Ok(buffers_per_batch.map_ok(bytes).try_flatten().boxed())
+    let to_byte_stream =
+        |buffers: Vec<arrow::buffer::Buffer>| stream::iter(buffers).map(|buffer| Ok(Bytes::copy_from_slice(&buffer)));
+    Ok(buffers_per_batch.map_ok(to_byte_stream).try_flatten().boxed())
 }
 
 /// Reads a deletion vector and returns the indexes of the deleted rows in ascending order.
@@ -82,8 +90,8 @@ async fn read_deleted_rows(object: &PinnedObject, table: &str, vector: &str) -> 
     let table = Url::parse(table).map_err(|e| invalid(&e))?;
     let root = table.join("/").map_err(|e| invalid(&e))?;
     let engine = KernelEngine { store: object.store(), root, runtime: Handle::current() };
-    let read = tokio::task::spawn_blocking(move || vector.row_indexes(Arc::new(engine), &table)).await;
-    read.map_err(|e| invalid(&e))?.map_err(|e| invalid(&e))
+    let result = tokio::task::spawn_blocking(move || vector.row_indexes(Arc::new(engine), &table)).await;
+    result.map_err(|e| invalid(&e))?.map_err(|e| invalid(&e))
 }
 
 /// Returns the ranges of rows that are not deleted.

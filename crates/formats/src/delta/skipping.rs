@@ -25,6 +25,7 @@ const TIMESTAMP_TOLERANCE_MICROS: i64 = 999;
 /// The statistics of all files of a table.
 pub struct LogStatistics<'l> {
     log: &'l DeltaTableState,
+    /// The statistics of each file, in the order of the log's files.
     files: Vec<ParsedStatistics>,
 }
 
@@ -58,17 +59,19 @@ impl<'l> LogStatistics<'l> {
         self.log.columns.iter().map(|column| column.spec.clone()).collect()
     }
 
-    fn find(&self, name: &ColumnName) -> Option<(&DeltaColumn, DataType)> {
+    /// Returns the column and its type, unless it is missing or nested.
+    fn find_column(&self, name: &ColumnName) -> Option<(&DeltaColumn, DataType)> {
         let column = self.log.columns.iter().find(|column| column.spec.name == name.name)?;
         Some((column, types::parse(&column.spec.kind).filter(|data_type| !data_type.is_nested())?))
     }
 
+    /// Returns the lower or upper bound of a column in each file, with null where it is unknown or unreliable.
     fn bounds(&self, name: &ColumnName, side: BoundSide) -> Option<ArrayRef> {
-        let (column, data_type) = self.find(name)?;
+        let (column, data_type) = self.find_column(name)?;
         if matches!(data_type, DataType::Decimal128(precision, _) if precision > MAX_EXACT_DIGITS) {
             return None;
         }
-        let text = |(file, statistics): (&DeltaDataFile, &ParsedStatistics)| {
+        let bound_text = |(file, statistics): (&DeltaDataFile, &ParsedStatistics)| {
             // Other writers leave NaN out of their bounds. Sheaf writes none for a column that contains NaN.
             if data_type.is_floating() && file.writer.is_none() {
                 return None;
@@ -76,14 +79,16 @@ impl<'l> LogStatistics<'l> {
             let bounds = if side == BoundSide::Min { &statistics.min_values } else { &statistics.max_values };
             match (bounds.as_ref()?.get(&column.physical_name)?, &data_type) {
                 // A long string may have been cut to a prefix.
-                (Value::String(text), DataType::Utf8) if side == BoundSide::Max => Some(format!("{text}{}", char::MAX)),
-                (Value::String(text), _) => Some(text.clone()),
+                (Value::String(bound_text), DataType::Utf8) if side == BoundSide::Max => {
+                    Some(format!("{bound_text}{}", char::MAX))
+                }
+                (Value::String(bound_text), _) => Some(bound_text.clone()),
                 (_, DataType::Utf8) => None,
                 (other @ (Value::Number(_) | Value::Bool(_)), _) => Some(other.to_string()),
                 _ => None,
             }
         };
-        let texts: StringArray = self.log.files.iter().zip(&self.files).map(text).collect();
+        let texts: StringArray = self.log.files.iter().zip(&self.files).map(bound_text).collect();
         let bounds = cast(&texts, &data_type).ok()?;
         let DataType::Timestamp(TimeUnit::Microsecond, zone) = data_type else { return Some(bounds) };
         let widen = |time: i64| match side {
@@ -111,7 +116,7 @@ impl PruningStatistics for LogStatistics<'_> {
     }
 
     fn null_counts(&self, column: &ColumnName) -> Option<ArrayRef> {
-        let (column, _) = self.find(column)?;
+        let (column, _) = self.find_column(column)?;
         // With a deletion vector, the count may or may not include the deleted rows.
         let count = |(file, statistics): (&DeltaDataFile, &ParsedStatistics)| {
             statistics.null_count.as_ref().filter(|_| file.deletion_vector.is_none())?.get(&column.physical_name)?.as_u64()

@@ -72,15 +72,17 @@ pub(super) fn indexed_columns(layout: &DeltaLayout, table: Option<(&Snapshot, &K
         DataSkippingNumIndexedCols::AllColumns => usize::MAX,
         DataSkippingNumIndexedCols::NumColumns(count) => usize::try_from(count).unwrap_or(usize::MAX),
     };
-    let named = properties.and_then(|properties| properties.data_skipping_stats_columns.as_ref());
+    let explicit_columns = properties.and_then(|properties| properties.data_skipping_stats_columns.as_ref());
     let mut columns = BTreeSet::new();
     for (position, (logical, physical)) in layout.data_columns().enumerate() {
-        if named.map_or(position < count, |named| named.iter().any(|column| column.path() == [logical])) {
+        if explicit_columns
+            .map_or(position < count, |explicit_columns| explicit_columns.iter().any(|column| column.path() == [logical]))
+        {
             columns.insert(physical.to_owned());
         }
     }
-    if let Some((snapshot, reading)) = table {
-        let clustering = snapshot.get_physical_clustering_columns(reading)?.unwrap_or_default();
+    if let Some((snapshot, engine)) = table {
+        let clustering = snapshot.get_physical_clustering_columns(engine)?.unwrap_or_default();
         columns.extend(clustering.iter().filter_map(|column| column.path().first().cloned()));
     }
     Ok(columns)
@@ -108,9 +110,10 @@ fn to_json(
     let mut statistics = FileStatistics { num_records: rows.iter().sum(), ..FileStatistics::default() };
     for field in schema.fields().iter().filter(|field| indexed.contains(field.name()) && !field.data_type().is_nested()) {
         let name = field.name().as_str();
-        let footer = StatisticsConverter::try_new(name, schema, file.file_metadata().schema_descr())?;
-        let footer = footer.with_missing_null_counts_as_zero(false);
-        let nulls = footer.row_group_null_counts(groups)?;
+        let converter = StatisticsConverter::try_new(name, schema, file.file_metadata().schema_descr())?;
+        let converter = converter.with_missing_null_counts_as_zero(false);
+        let nulls = converter.row_group_null_counts(groups)?;
+        // Skip the column if the null count of a row group is unknown.
         if nulls.null_count() > 0 {
             continue;
         }
@@ -118,9 +121,9 @@ fn to_json(
         if nan_columns.0.contains(name) {
             continue;
         }
-        let with_values: Vec<usize> = (0..rows.len()).filter(|group| nulls.value(*group) < rows[*group]).collect();
-        let min = extreme_bound(&footer.row_group_mins(groups)?, &with_values, ScalarValue::lt);
-        let max = extreme_bound(&footer.row_group_maxes(groups)?, &with_values, ScalarValue::gt);
+        let non_null_groups: Vec<usize> = (0..rows.len()).filter(|group| nulls.value(*group) < rows[*group]).collect();
+        let min = extreme_bound(&converter.row_group_mins(groups)?, &non_null_groups, ScalarValue::lt);
+        let max = extreme_bound(&converter.row_group_maxes(groups)?, &non_null_groups, ScalarValue::gt);
         if let Some((min, max)) = min.and_then(bound_json).zip(max.and_then(bound_json)) {
             statistics.min_values.insert(name, min);
             statistics.max_values.insert(name, max);
@@ -131,14 +134,14 @@ fn to_json(
 
 /// Returns the most extreme bound of some row groups, or `None` if one of them has no bound.
 fn extreme_bound(bounds: &ArrayRef, groups: &[usize], exceeds: fn(&ScalarValue, &ScalarValue) -> bool) -> Option<ScalarValue> {
-    let mut found = None;
+    let mut extreme = None;
     for group in groups {
         let bound = ScalarValue::try_from_array(bounds, *group).ok().filter(|bound| !bound.is_null())?;
-        if found.as_ref().is_none_or(|found| exceeds(&bound, found)) {
-            found = Some(bound);
+        if extreme.as_ref().is_none_or(|extreme| exceeds(&bound, extreme)) {
+            extreme = Some(bound);
         }
     }
-    found
+    extreme
 }
 
 /// Returns a bound as JSON, or `None` if the log has no notation for it.

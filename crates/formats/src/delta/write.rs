@@ -54,19 +54,19 @@ enum WriteError {
 }
 
 /// Returns whether a directory holds a Delta table.
-pub async fn is_table(stores: &StoreRegistry, folder: &str) -> Result<bool, DataError> {
-    Ok(!stores.list(&format!("{}/_delta_log", folder.trim_end_matches('/'))).await?.is_empty())
+pub async fn is_table(stores: &StoreRegistry, table_dir: &str) -> Result<bool, DataError> {
+    Ok(!stores.list(&format!("{}/_delta_log", table_dir.trim_end_matches('/'))).await?.is_empty())
 }
 
 /// Returns the number of rows that a run has committed to a table, if it has committed.
-pub async fn find_committed_rows(stores: &StoreRegistry, folder: &str, run: &str) -> Result<Option<u64>, DataError> {
+pub async fn find_committed_rows(stores: &StoreRegistry, table_dir: &str, run: &str) -> Result<Option<u64>, DataError> {
     let run = run.to_owned();
-    with_table(stores, folder, move |table, engine| Ok(committed_rows(table.as_deref(), engine, &run)?)).await
+    with_table(stores, table_dir, move |table, engine| Ok(committed_rows(table.as_deref(), engine, &run)?)).await
 }
 
 /// Rejects a table that uses an unsupported feature, or whose rows the writer may not replace.
-pub async fn check_write(stores: &StoreRegistry, folder: &str, options: DeltaWriteOptions) -> Result<(), DataError> {
-    with_table(stores, folder, move |table, engine| {
+pub async fn check_write(stores: &StoreRegistry, table_dir: &str, options: DeltaWriteOptions) -> Result<(), DataError> {
+    with_table(stores, table_dir, move |table, engine| {
         let Some(snapshot) = table else { return Ok(()) };
         features::check_writable(&snapshot)?;
         replaced_files(&snapshot, engine, &options).map(drop)
@@ -75,8 +75,8 @@ pub async fn check_write(stores: &StoreRegistry, folder: &str, options: DeltaWri
 }
 
 /// Returns the layout that rows must be written with, or rejects their schema. If there is no table, it is that of a new one.
-pub async fn plan_layout(stores: &StoreRegistry, folder: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
-    with_table(stores, folder, move |table, engine| {
+pub async fn plan_layout(stores: &StoreRegistry, table_dir: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
+    with_table(stores, table_dir, move |table, engine| {
         let table = table.as_deref();
         let mut layout =
             table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::of_table(snapshot)))?;
@@ -88,10 +88,10 @@ pub async fn plan_layout(stores: &StoreRegistry, folder: &str, rows: SchemaRef) 
 }
 
 /// Rejects columns that the table cannot take, when the rows will have further columns that are not known yet.
-pub async fn check_columns(stores: &StoreRegistry, folder: &str, known: SchemaRef) -> Result<(), DataError> {
-    with_table(stores, folder, move |table, _| match table {
-        Some(snapshot) => Ok(DeltaLayout::of_table(&snapshot).check_columns(&known)?),
-        None => Ok(DeltaLayout::for_new_table(&known).map(drop)?),
+pub async fn check_columns(stores: &StoreRegistry, table_dir: &str, known_columns: SchemaRef) -> Result<(), DataError> {
+    with_table(stores, table_dir, move |table, _| match table {
+        Some(snapshot) => Ok(DeltaLayout::of_table(&snapshot).check_columns(&known_columns)?),
+        None => Ok(DeltaLayout::for_new_table(&known_columns).map(drop)?),
     })
     .await
 }
@@ -99,12 +99,12 @@ pub async fn check_columns(stores: &StoreRegistry, folder: &str, known: SchemaRe
 /// Commits files that were written with `layout` as one version. A run commits once, however often this is called.
 pub async fn commit_files(
     stores: &StoreRegistry,
-    folder: &str,
-    addition: DeltaWriteOptions,
+    table_dir: &str,
+    options: DeltaWriteOptions,
     layout: DeltaLayout,
     files: Vec<NewDataFile>,
 ) -> Result<(), DataError> {
-    commit(stores, folder.trim_end_matches('/'), Arc::new(PendingCommit { addition, layout, files })).await
+    commit(stores, table_dir.trim_end_matches('/'), Arc::new(PendingCommit { options, layout, files })).await
 }
 
 /// The next version of a table, ready to be written.
@@ -114,21 +114,22 @@ struct NextVersion {
     needs_checkpoint: bool,
 }
 
-async fn commit(stores: &StoreRegistry, folder: &str, pending: Arc<PendingCommit>) -> Result<(), DataError> {
+/// Writes the next log version, and retries on a conflict with another writer.
+async fn commit(stores: &StoreRegistry, table_dir: &str, pending: Arc<PendingCommit>) -> Result<(), DataError> {
     for _ in 0..MAX_CONFLICTS {
-        let (pending, location) = (Arc::clone(&pending), folder.to_owned());
-        let next = with_table(stores, folder, move |table, engine| next_version(&pending, table, engine, &location)).await?;
+        let (pending, location) = (Arc::clone(&pending), table_dir.to_owned());
+        let next = with_table(stores, table_dir, move |table, engine| next_version(&pending, table, engine, &location)).await?;
         let Some(NextVersion { version, actions, needs_checkpoint }) = next else { return Ok(()) };
         let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
         // If the version exists, another writer was faster or the response to this request was lost. The next pass finds out.
-        if stores.put_if_absent(&format!("{folder}/_delta_log/{version:020}.json"), text.into()).await? {
+        if stores.put_if_absent(&format!("{table_dir}/_delta_log/{version:020}.json"), text.into()).await? {
             if needs_checkpoint {
-                write_checkpoint(stores, folder).await;
+                write_checkpoint(stores, table_dir).await;
             }
             return Ok(());
         }
     }
-    Err(DataError::input(folder, format!("other writers committed first {MAX_CONFLICTS} times in a row; run the job again")))
+    Err(DataError::input(table_dir, format!("other writers committed first {MAX_CONFLICTS} times in a row; run the job again")))
 }
 
 /// Builds the commit on the table's current state, which may have changed since planning. Returns `None` if the run has committed.
@@ -138,17 +139,18 @@ fn next_version(
     engine: &KernelEngine,
     location: &str,
 ) -> Result<Option<NextVersion>, WriteError> {
-    let changed = || {
+    let table_changed_error = || {
         JobError::at("", "the schema or partitioning of this Delta table changed while the rows were being written")
             .hint("run the job again")
     };
     let Some(snapshot) = table else {
+        // Without a table, this commit creates one, which supports only a plain layout.
         if !pending.layout.is_plain() {
-            return Err(changed().into());
+            return Err(table_changed_error().into());
         }
         return Ok(Some(NextVersion { version: 0, actions: pending.create_actions(location)?, needs_checkpoint: false }));
     };
-    if committed_rows(Some(snapshot.as_ref()), engine, &pending.addition.run)?.is_some() {
+    if committed_rows(Some(snapshot.as_ref()), engine, &pending.options.run)?.is_some() {
         return Ok(None);
     }
     features::check_writable(&snapshot)?;
@@ -156,9 +158,9 @@ fn next_version(
     let mut current = DeltaLayout::of_table(&snapshot);
     current.indexed_columns.clone_from(&pending.layout.indexed_columns);
     if current != pending.layout {
-        return Err(changed().into());
+        return Err(table_changed_error().into());
     }
-    let actions = pending.update_actions(&snapshot, engine, &replaced_files(&snapshot, engine, &pending.addition)?)?;
+    let actions = pending.update_actions(&snapshot, engine, &replaced_files(&snapshot, engine, &pending.options)?)?;
     Ok(Some(NextVersion { version: snapshot.version() + 1, actions, needs_checkpoint: checkpoint::is_due_after(&snapshot) }))
 }
 
@@ -186,6 +188,7 @@ fn replaced_files(
         let error = JobError::at("", "this Delta table uses the feature `appendOnly`, so its rows cannot be replaced");
         return Err(error.hint("set `mode: append` (`--mode append`)").into());
     }
+    // Rows of other writers may be replaced only in overwrite mode.
     let other_writers_file = files.iter().find(|file| file.writer.as_ref() != Some(&options.writer));
     let Some(other_writers_file) = other_writers_file.filter(|_| options.mode != WriteMode::Overwrite) else { return Ok(files) };
     let message = match &other_writers_file.writer {
@@ -204,17 +207,17 @@ fn committed_rows(table: Option<&Snapshot>, engine: &KernelEngine, run: &str) ->
 /// Runs a blocking function on the latest snapshot of the table in a directory, or on `None` if there is no table.
 async fn with_table<T: Send + 'static>(
     stores: &StoreRegistry,
-    folder: &str,
-    work: impl FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<T, WriteError> + Send + 'static,
+    table_dir: &str,
+    operation: impl FnOnce(Option<SnapshotRef>, &KernelEngine) -> Result<T, WriteError> + Send + 'static,
 ) -> Result<T, DataError> {
-    let exists = is_table(stores, folder).await?;
-    let (engine, url) = open_table(stores, folder)?;
-    let done = tokio::task::spawn_blocking(move || -> Result<T, WriteError> {
+    let exists = is_table(stores, table_dir).await?;
+    let (engine, url) = open_table(stores, table_dir)?;
+    let task = tokio::task::spawn_blocking(move || -> Result<T, WriteError> {
         let table = exists.then(|| Snapshot::builder_for(url.as_str()).build(&engine)).transpose()?;
-        work(table, &engine)
+        operation(table, &engine)
     });
-    done.await.map_err(|error| DataError::internal(folder, error))?.map_err(|error| match error {
-        WriteError::Kernel(error) => table_error(folder, "writable as", &error),
-        WriteError::Rejected(error) => JobError { message: format!("{folder}: {}", error.message), ..error }.into(),
+    task.await.map_err(|error| DataError::internal(table_dir, error))?.map_err(|error| match error {
+        WriteError::Kernel(error) => table_error(table_dir, "writable as", &error),
+        WriteError::Rejected(error) => JobError { message: format!("{table_dir}: {}", error.message), ..error }.into(),
     })
 }

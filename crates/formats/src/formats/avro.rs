@@ -22,15 +22,15 @@ pub(super) struct AvroFormat;
 
 impl RowFormat for AvroFormat {
     fn read_batches(&self, file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
-        let failed = |error| format!("not readable as Avro: {error}");
+        let read_error = |error| format!("not readable as Avro: {error}");
         let position = Rc::new(Cell::new(BlockPosition::Header));
         let file = FramedInput { file, position: Rc::clone(&position) };
-        let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(failed)?;
+        let reader = ReaderBuilder::new().with_batch_size(BATCH_ROWS).build(file).map_err(read_error)?;
         position.set(BlockPosition::Start);
         // Start with an empty batch, so that a file without rows still reports its schema.
         let empty_batch = RecordBatch::new_empty(reader.schema());
         let batches = std::iter::once(Ok(empty_batch)).chain(reader);
-        Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| flatten_numeric_unions(&batch)).map_err(failed))))
+        Ok(Box::new(batches.map(move |batch| batch.and_then(|batch| flatten_numeric_unions(&batch)).map_err(read_error))))
     }
 }
 
@@ -58,12 +58,13 @@ fn flatten_numeric_unions(batch: &RecordBatch) -> Result<RecordBatch, arrow::err
 /// Returns the values of a union as one numeric array, or `None` if a member type is neither numeric nor null.
 fn union_to_numeric(union: &UnionArray) -> Option<ArrayRef> {
     let DataType::Union(fields, _) = union.data_type() else { return None };
-    let mut kinds = fields.iter().map(|(_, field)| types::name(field.data_type()));
-    let first = kinds.next()?;
-    let to =
-        types::parse(&kinds.try_fold(first, |known, kind| table::common_type(&known, &kind))?).filter(DataType::is_numeric)?;
-    let values = fields.iter().map(|(id, _)| cast_strict(union.child(id), &to).ok()).collect::<Option<Vec<ArrayRef>>>()?;
-    let child_index = |id: i8| fields.iter().position(|(known, _)| known == id);
+    let mut type_names = fields.iter().map(|(_, field)| types::name(field.data_type()));
+    let first = type_names.next()?;
+    let common_type = types::parse(&type_names.try_fold(first, |widest, kind| table::common_type(&widest, &kind))?)
+        .filter(DataType::is_numeric)?;
+    let values =
+        fields.iter().map(|(id, _)| cast_strict(union.child(id), &common_type).ok()).collect::<Option<Vec<ArrayRef>>>()?;
+    let child_index = |id: i8| fields.iter().position(|(widest, _)| widest == id);
     let rows = (0..union.len()).map(|row| Some((child_index(union.type_id(row))?, union.value_offset(row))));
     let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
     interleave(&values, &rows.collect::<Option<Vec<_>>>()?).ok()

@@ -23,20 +23,20 @@ impl FileFormat for CsvFormat {
         stores: &StoreRegistry,
         files: Vec<PinnedFile>,
         table: &TableSpec,
-        at: &str,
+        job_path: &str,
     ) -> Result<OpenTable, DataError> {
-        open_csv(stores, files, table, at).await
+        open_csv(stores, files, table, job_path).await
     }
 
-    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, at: &str) -> Result<OpenTable, DataError> {
+    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
         let schema = table.columns.iter().map(|c| (c.name.clone(), c.kind.clone())).collect();
         let (declared_table, options) = (TableSpec { schema, ..TableSpec::default() }, table.csv.clone().unwrap_or_default());
-        open_with_dialect(stores, table.files.clone(), &declared_table, &options, at).await
+        open_with_dialect(stores, table.files.clone(), &declared_table, &options, job_path).await
     }
 
-    fn restore_metadata(&self, table: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats) {
-        let facts = TableFileStats::Text { rows: surveyed.rows, nulls: Vec::new(), splittable: surveyed.splittable };
-        (DatasetSource::Csv(table.csv.clone().unwrap_or_default()), facts)
+    fn restore_metadata(&self, table: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats) {
+        let stats = TableFileStats::Text { rows: survey.rows, nulls: Vec::new(), splittable: survey.splittable };
+        (DatasetSource::Csv(table.csv.clone().unwrap_or_default()), stats)
     }
 
     fn checks_partition_values(&self) -> bool {
@@ -65,7 +65,7 @@ async fn open_csv(
     let options = text::detect_csv_options(stores, &mut files, &table.csv, job_path).await?;
     match open_with_dialect(stores, files.clone(), table, &options, job_path).await {
         Err(error) => Err(text::add_error_hint(stores, &files, &options, error).await),
-        open => open,
+        result => result,
     }
 }
 
@@ -77,14 +77,14 @@ async fn open_with_dialect(
     options: &CsvOptions,
     job_path: &str,
 ) -> Result<OpenTable, DataError> {
-    let wanted = schema_hints(table, job_path)?;
-    let scan = text::infer_csv_table(stores, files, options, &wanted, job_path).await?;
+    let hints = schema_hints(table, job_path)?;
+    let scan = text::infer_csv_table(stores, files, options, &hints, job_path).await?;
     let unit = |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
     let units = scan.rows.iter().enumerate().map(unit).collect();
-    let facts = TableFileStats::from_csv(&scan);
+    let stats = TableFileStats::from_csv(&scan);
     let warnings = scan.warnings.iter().map(|warning| format!("{job_path}: {warning}")).collect();
     let (source, partitions) = (DatasetSource::Csv(scan.options), TablePartitions::default());
-    let open = OpenTable {
+    let open_table = OpenTable {
         format: TableFormat::Csv,
         source,
         files: scan.files,
@@ -93,8 +93,8 @@ async fn open_with_dialect(
         partitions,
         has_log_metadata: false,
         has_mixed_schemas: false,
-        stats: facts,
+        stats,
         warnings,
     };
-    Ok(open)
+    Ok(open_table)
 }

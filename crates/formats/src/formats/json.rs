@@ -29,9 +29,9 @@ const MAX_DEPTH: usize = 128;
 /// The longest name of a flattened column. Every field of an object repeats the names of the objects around it.
 const MAX_NAME_BYTES: usize = 4096;
 /// Marks a key in the metadata of a batch's schema as the name of a field that held an object in one of the rows.
-pub(super) const OBJECT: &str = "json object";
+pub(super) const OBJECT_MARKER: &str = "json object";
 /// A key in the metadata of a field that has a JSON string among its values.
-pub(super) const HAS_STRINGS: &str = "json strings";
+pub(super) const HAS_STRINGS_KEY: &str = "json strings";
 
 /// The JSON format.
 pub(super) struct JsonFormat;
@@ -41,8 +41,8 @@ impl RowFormat for JsonFormat {
         true
     }
 
-    fn read_batches(&self, file: FileInput, wanted: Option<&Schema>) -> Result<BatchIterator, String> {
-        let columns = match wanted {
+    fn read_batches(&self, file: FileInput, projection: Option<&Schema>) -> Result<BatchIterator, String> {
+        let builder = match projection {
             Some(schema) => JsonBatchBuilder::with_columns(schema.fields().iter().map(|field| field.name().clone())),
             None => JsonBatchBuilder::default(),
         };
@@ -53,7 +53,7 @@ impl RowFormat for JsonFormat {
             is_eof: false,
             records_read: 0,
             checked_first_record: false,
-            columns,
+            builder,
         }))
     }
 }
@@ -67,7 +67,7 @@ impl RowFormat for JsonRange {
     }
 
     fn read_batches(&self, file: FileInput, _: Option<&Schema>) -> Result<BatchIterator, String> {
-        let columns = JsonBatchBuilder::default();
+        let builder = JsonBatchBuilder::default();
         Ok(Box::new(JsonBatchReader {
             file,
             buffer: Vec::new(),
@@ -75,7 +75,7 @@ impl RowFormat for JsonRange {
             is_eof: false,
             records_read: 0,
             checked_first_record: true,
-            columns,
+            builder,
         }))
     }
 }
@@ -90,7 +90,7 @@ struct JsonBatchReader {
     records_read: u64,
     /// Whether the first record has been checked for being a whole table in one object.
     checked_first_record: bool,
-    columns: JsonBatchBuilder,
+    builder: JsonBatchBuilder,
 }
 
 impl Iterator for JsonBatchReader {
@@ -98,17 +98,18 @@ impl Iterator for JsonBatchReader {
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut bytes = 0;
-        while self.columns.rows < batch_rows(self.columns.columns.len()) && bytes < BATCH_BYTES {
+        while self.builder.rows < batch_rows(self.builder.columns.len()) && bytes < BATCH_BYTES {
             match self.read_record() {
                 Ok(Some(length)) => bytes += length,
                 Ok(None) => break,
                 Err(message) => {
-                    (self.is_eof, self.offset, self.columns.rows) = (true, self.buffer.len(), 0);
+                    // Discard the remaining input and the partial batch, so that the iterator ends after the error.
+                    (self.is_eof, self.offset, self.builder.rows) = (true, self.buffer.len(), 0);
                     return Some(Err(format!("record {}: {message}", self.records_read + 1)));
                 }
             }
         }
-        (self.columns.rows > 0).then(|| self.columns.finish())
+        (self.builder.rows > 0).then(|| self.builder.finish())
     }
 }
 
@@ -134,7 +135,7 @@ impl JsonBatchReader {
                             }
                             continue;
                         }
-                        self.columns.append_record(&record)?;
+                        self.builder.append_record(&record)?;
                         self.offset += length;
                         self.records_read += 1;
                         return Ok(Some(length));
@@ -146,6 +147,7 @@ impl JsonBatchReader {
                                 (self.buffer, self.offset) = (text, 0);
                                 continue;
                             }
+                            // The buffer may end in the middle of such a literal, so read more input.
                             None if !self.is_eof && single_object::ends_with_partial_literal(rest) => {}
                             None => return Err(message_without_position(&error)),
                         }
@@ -253,10 +255,10 @@ impl<'de> Deserialize<'de> for JsonString<'de> {
 /// Builds a batch of string columns, one record at a time.
 #[derive(Default)]
 struct JsonBatchBuilder {
-    names: HashMap<String, usize>,
+    index_by_name: HashMap<String, usize>,
     columns: Vec<JsonColumnBuilder>,
     /// Flattened names of the fields that held an object in this batch.
-    objects: HashSet<String>,
+    object_fields: HashSet<String>,
     /// Whether the set of columns is fixed, so that other fields are ignored.
     is_projected: bool,
     rows: usize,
@@ -266,7 +268,7 @@ struct JsonColumnBuilder {
     name: String,
     values: StringBuilder,
     /// Whether all non-null values are JSON strings.
-    quoted: bool,
+    all_quoted: bool,
     /// Whether any of its values is a string.
     has_strings: bool,
 }
@@ -274,27 +276,27 @@ struct JsonColumnBuilder {
 impl JsonBatchBuilder {
     /// Creates a builder that collects only the named columns.
     fn with_columns(names: impl Iterator<Item = String>) -> Self {
-        let mut columns = Self::default();
+        let mut builder = Self::default();
         for name in names {
-            columns.column_index(&name);
+            builder.column_index(&name);
         }
-        columns.is_projected = true;
-        columns
+        builder.is_projected = true;
+        builder
     }
 
     /// Returns the index of a column, adding it if it is new. Returns `None` if the projection excludes it.
     fn column_index(&mut self, name: &str) -> Option<usize> {
-        if let Some(at) = self.names.get(name) {
-            return Some(*at);
+        if let Some(index) = self.index_by_name.get(name) {
+            return Some(*index);
         }
         if self.is_projected {
             return None;
         }
-        self.names.insert(name.to_owned(), self.columns.len());
+        self.index_by_name.insert(name.to_owned(), self.columns.len());
         self.columns.push(JsonColumnBuilder {
             name: name.to_owned(),
             values: StringBuilder::with_capacity(0, 0),
-            quoted: true,
+            all_quoted: true,
             has_strings: false,
         });
         Some(self.columns.len() - 1)
@@ -322,14 +324,17 @@ impl JsonBatchBuilder {
                 Some(b'{') => {
                     let nested: JsonObject<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
                     self.append_fields(&name, &nested, depth + 1)?;
-                    if !self.is_projected && self.objects.len() < MAX_COLUMNS && !self.objects.contains(name.as_ref()) {
-                        self.objects.insert(name.into_owned());
+                    // Record the object's name, so that schema inference can tell a missing object from a null column.
+                    if !self.is_projected && self.object_fields.len() < MAX_COLUMNS && !self.object_fields.contains(name.as_ref())
+                    {
+                        self.object_fields.insert(name.into_owned());
                     }
                 }
                 Some(b'"') => {
                     let JsonString(text) = serde_json::from_str(text).map_err(|error| error.to_string())?;
                     self.append_value(&name, Some(&text), true)?;
                 }
+                // A null counts as quoted, so that it does not affect whether all values are strings.
                 Some(b'n') => self.append_value(&name, None, true)?,
                 _ => self.append_value(&name, Some(text), false)?,
             }
@@ -337,6 +342,7 @@ impl JsonBatchBuilder {
         Ok(())
     }
 
+    /// Appends a value to the current row. `quoted` is false for numbers, booleans and arrays.
     fn append_value(&mut self, name: &str, text: Option<&str>, quoted: bool) -> Result<(), String> {
         let rows = self.rows;
         let Some(index) = self.column_index(name) else { return Ok(()) };
@@ -345,12 +351,14 @@ impl JsonBatchBuilder {
             return Err(format!("more than {MAX_COLUMNS} columns; {remedy}"));
         }
         let column = &mut self.columns[index];
+        // The column already has a value in this row.
         if ArrayBuilder::len(&column.values) > rows {
             return Err(format!("duplicate column `{name}`: two fields have this name after flattening"));
         }
+        // Fill in the earlier rows that lacked this field.
         column.values.append_nulls(rows - ArrayBuilder::len(&column.values));
         column.values.append_option(text);
-        column.quoted &= quoted;
+        column.all_quoted &= quoted;
         column.has_strings |= quoted && text.is_some();
         Ok(())
     }
@@ -360,17 +368,17 @@ impl JsonBatchBuilder {
         let (mut fields, mut arrays): (Vec<_>, Vec<ArrayRef>) = (Vec::new(), Vec::new());
         for column in &mut self.columns {
             column.values.append_nulls(rows - ArrayBuilder::len(&column.values));
-            let mut field = untyped_field(&column.name, std::mem::replace(&mut column.quoted, true));
+            let mut field = untyped_field(&column.name, std::mem::replace(&mut column.all_quoted, true));
             if std::mem::take(&mut column.has_strings) {
-                field.metadata_mut().insert(HAS_STRINGS.to_owned(), String::new());
+                field.metadata_mut().insert(HAS_STRINGS_KEY.to_owned(), String::new());
             }
             fields.push(field);
             arrays.push(Arc::new(column.values.finish()));
         }
-        let count = RecordBatchOptions::new().with_row_count(Some(rows));
-        let objects = self.objects.drain().map(|name| (name, OBJECT.to_owned())).collect();
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        let objects = self.object_fields.drain().map(|name| (name, OBJECT_MARKER.to_owned())).collect();
         let schema = Schema::new_with_metadata(fields, objects);
-        RecordBatch::try_new_with_options(Arc::new(schema), arrays, &count).map_err(|error| error.to_string())
+        RecordBatch::try_new_with_options(Arc::new(schema), arrays, &options).map_err(|error| error.to_string())
     }
 }
 

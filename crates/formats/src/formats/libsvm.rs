@@ -14,8 +14,8 @@ use super::{BatchIterator, FileInput, MAX_RECORD_BYTES, RowFormat, batch_rows, u
 
 /// The largest feature index. It is limited because each feature becomes a dense column.
 const MAX_FEATURE_INDEX: usize = 16_384;
-const LABEL: &str = "label";
-const QUERY: &str = "qid";
+const LABEL_COLUMN: &str = "label";
+const QUERY_ID_COLUMN: &str = "qid";
 
 /// The LIBSVM format.
 pub(super) struct LibsvmFormat;
@@ -29,10 +29,10 @@ impl RowFormat for LibsvmFormat {
         true
     }
 
-    fn read_batches(&self, file: FileInput, wanted: Option<&Schema>) -> Result<BatchIterator, String> {
-        let index = |field: &Arc<Field>| field.name().strip_prefix('f')?.parse::<usize>().ok();
-        let features = wanted.map(|schema| schema.fields().iter().filter_map(index).collect());
-        Ok(Box::new(LibsvmBatchReader { file, features, line: 0, ended: false }))
+    fn read_batches(&self, file: FileInput, projection: Option<&Schema>) -> Result<BatchIterator, String> {
+        let feature_index = |field: &Arc<Field>| field.name().strip_prefix('f')?.parse::<usize>().ok();
+        let features = projection.map(|schema| schema.fields().iter().filter_map(feature_index).collect());
+        Ok(Box::new(LibsvmBatchReader { file, features, line_number: 0, is_finished: false }))
     }
 }
 
@@ -41,19 +41,19 @@ struct LibsvmBatchReader {
     file: FileInput,
     /// The indexes of the features to read, or `None` for all.
     features: Option<Vec<usize>>,
-    line: u64,
-    ended: bool,
+    line_number: u64,
+    is_finished: bool,
 }
 
 /// The parsed lines of one batch, in sparse form.
 #[derive(Default)]
 struct SparseBatch {
     labels: StringBuilder,
-    queries: StringBuilder,
+    query_ids: StringBuilder,
     has_queries: bool,
     /// The entries as (row, feature index, value).
-    cells: Vec<(usize, usize, f64)>,
-    /// The features that occur in `cells`.
+    entries: Vec<(usize, usize, f64)>,
+    /// The features that occur in `entries`.
     features: HashSet<usize>,
     rows: usize,
 }
@@ -62,24 +62,24 @@ impl Iterator for LibsvmBatchReader {
     type Item = Result<RecordBatch, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut block = SparseBatch::default();
+        let mut batch = SparseBatch::default();
         let mut line = String::new();
-        while block.rows < batch_rows(self.features.as_ref().map_or(block.features.len(), Vec::len)) && !self.ended {
+        while batch.rows < batch_rows(self.features.as_ref().map_or(batch.features.len(), Vec::len)) && !self.is_finished {
             line.clear();
             match self.file.by_ref().take(MAX_RECORD_BYTES as u64).read_line(&mut line) {
-                Ok(0) => self.ended = true,
+                Ok(0) => self.is_finished = true,
                 Ok(MAX_RECORD_BYTES) => {
-                    return Some(Err(format!("line {}: longer than {} GiB", self.line + 1, MAX_RECORD_BYTES >> 30)));
+                    return Some(Err(format!("line {}: longer than {} GiB", self.line_number + 1, MAX_RECORD_BYTES >> 30)));
                 }
-                Ok(_) => self.line += 1,
+                Ok(_) => self.line_number += 1,
                 Err(error) => return Some(Err(error.to_string())),
             }
-            if let Err(message) = block.parse_line(&line) {
-                self.ended = true;
-                return Some(Err(format!("line {}: {message}", self.line)));
+            if let Err(message) = batch.parse_line(&line) {
+                self.is_finished = true;
+                return Some(Err(format!("line {}: {message}", self.line_number)));
             }
         }
-        (block.rows > 0).then(|| block.into_record_batch(self.features.as_deref()))
+        (batch.rows > 0).then(|| batch.into_record_batch(self.features.as_deref()))
     }
 }
 
@@ -92,9 +92,9 @@ impl SparseBatch {
         }
         self.labels.append_value(label);
         let mut query = None;
-        for word in tokens {
-            let (index, value) = word.split_once(':').ok_or_else(|| format!("expected `index:value`, found `{word}`"))?;
-            if index == QUERY {
+        for token in tokens {
+            let (index, value) = token.split_once(':').ok_or_else(|| format!("expected `index:value`, found `{token}`"))?;
+            if index == QUERY_ID_COLUMN {
                 query = Some(value);
                 continue;
             }
@@ -103,34 +103,34 @@ impl SparseBatch {
                 return Err(format!("feature index {index} exceeds the maximum of {MAX_FEATURE_INDEX}"));
             }
             let value = value.parse().map_err(|_| format!("`{value}` is not a number"))?;
-            self.cells.push((self.rows, index, value));
+            self.entries.push((self.rows, index, value));
             self.features.insert(index);
         }
         self.has_queries |= query.is_some();
-        self.queries.append_option(query);
+        self.query_ids.append_option(query);
         self.rows += 1;
         Ok(())
     }
 
-    /// Converts the entries to dense columns: the `wanted` features, or all that occur in this batch.
-    fn into_record_batch(mut self, wanted: Option<&[usize]>) -> Result<RecordBatch, String> {
-        let mut features: Vec<usize> = match wanted {
-            Some(wanted) => wanted.to_vec(),
+    /// Converts the entries to dense columns: the features in `projection`, or all that occur in this batch.
+    fn into_record_batch(mut self, projection: Option<&[usize]>) -> Result<RecordBatch, String> {
+        let mut features: Vec<usize> = match projection {
+            Some(projection) => projection.to_vec(),
             None => self.features.iter().copied().collect(),
         };
         features.sort_unstable();
         features.dedup();
         let mut values = vec![vec![0.0; self.rows]; features.len()];
-        for (row, feature, value) in self.cells {
-            if let Ok(at) = features.binary_search(&feature) {
-                values[at][row] = value;
+        for (row, feature, value) in self.entries {
+            if let Ok(index) = features.binary_search(&feature) {
+                values[index][row] = value;
             }
         }
-        let mut fields = vec![untyped_field(LABEL, false)];
+        let mut fields = vec![untyped_field(LABEL_COLUMN, false)];
         let mut columns: Vec<ArrayRef> = vec![Arc::new(self.labels.finish())];
         if self.has_queries {
-            fields.push(untyped_field(QUERY, false));
-            columns.push(Arc::new(self.queries.finish()));
+            fields.push(untyped_field(QUERY_ID_COLUMN, false));
+            columns.push(Arc::new(self.query_ids.finish()));
         }
         for (feature, values) in features.into_iter().zip(values) {
             fields.push(Field::new(format!("f{feature}"), DataType::Float64, true));

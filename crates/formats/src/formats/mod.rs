@@ -63,24 +63,24 @@ pub fn file_format(format: TableFormat) -> &'static dyn FileFormat {
 /// A file format that can infer the schema of a table and plan a scan of it.
 #[async_trait]
 pub trait FileFormat: Sync {
-    /// Reads the columns, load units and statistics of the files, not including partition columns. `at` is the table's
-    /// path in the job file, for error messages.
+    /// Reads the columns, load units and statistics of the files, not including partition columns. `job_path` is the
+    /// table's path in the job file, for error messages.
     async fn open(
         &self,
         stores: &StoreRegistry,
         files: Vec<PinnedFile>,
         table: &TableSpec,
-        at: &str,
+        job_path: &str,
     ) -> Result<OpenTable, DataError>;
 
     /// Opens a table that was pinned earlier and has no stored result of schema inference.
-    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, at: &str) -> Result<OpenTable, DataError> {
+    async fn reopen(&self, stores: &StoreRegistry, table: &QueryTable, job_path: &str) -> Result<OpenTable, DataError> {
         let default_table = TableSpec::default();
-        self.open(stores, table.files.clone(), &default_table, at).await
+        self.open(stores, table.files.clone(), &default_table, job_path).await
     }
 
     /// Returns the source and the statistics of a table from its stored result of schema inference. No file is opened.
-    fn restore_metadata(&self, table: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats);
+    fn restore_metadata(&self, table: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats);
 
     /// Returns whether a scan can use its filters to skip rows.
     fn supports_pruning(&self) -> bool {
@@ -111,12 +111,12 @@ pub trait RowFormat: Sync {
         false
     }
 
-    /// Decodes a file. If `wanted` is given, other columns may be left out. Fields created by [`untyped_field`] hold
-    /// strings whose type is inferred from all files.
+    /// Decodes a file. If `projection` is given, other columns may be left out. Fields created by [`untyped_field`]
+    /// hold strings whose type is inferred from all files.
     ///
     /// # Errors
     /// The file is not in this format.
-    fn read_batches(&self, file: FileInput, wanted: Option<&Schema>) -> Result<BatchIterator, String>;
+    fn read_batches(&self, file: FileInput, projection: Option<&Schema>) -> Result<BatchIterator, String>;
 
     /// Reads a file through the index in its footer. Returns `None` if the file is of a kind that has no footer; it is
     /// then read by [`RowFormat::read_batches`].
@@ -172,8 +172,8 @@ pub fn read_with_schema(
     bytes: FileBytes,
     schema: SchemaRef,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
-    let wanted = Arc::clone(&schema);
-    let raw = read_raw_batches(format, location.clone(), bytes, Some(wanted));
+    let projection = Arc::clone(&schema);
+    let raw = read_raw_batches(format, location.clone(), bytes, Some(projection));
     raw.map(move |batch| adapt_to_schema(&batch?, &schema).map_err(|message| DataError::input(&location, message))).boxed()
 }
 
@@ -182,11 +182,11 @@ fn read_raw_batches(
     format: &'static dyn RowFormat,
     location: String,
     bytes: FileBytes,
-    wanted: Option<SchemaRef>,
+    projection: Option<SchemaRef>,
 ) -> BoxStream<'static, Result<RecordBatch, DataError>> {
     let (sender, receiver) = mpsc::channel(BUFFERED_BATCHES);
     let runtime = Handle::current();
-    let (name, task) = (location.clone(), move || {
+    let (error_location, task) = (location.clone(), move || {
         // Decoders reduce I/O errors to strings, so the original error is saved here.
         let saved_error = Arc::new(Mutex::new(None));
         let error_slot = Arc::clone(&saved_error);
@@ -201,14 +201,15 @@ fn read_raw_batches(
             let original = saved_error.lock().unwrap_or_else(PoisonError::into_inner).take();
             original.unwrap_or_else(|| DataError::input(&location, message))
         };
-        let indexed = ranges.and_then(|ranges| format.read_indexed_batches(ranges).transpose());
-        let rows = match indexed.unwrap_or_else(|| format.read_batches(file, wanted.as_deref())) {
-            Ok(rows) => rows,
+        let indexed_batches = ranges.and_then(|ranges| format.read_indexed_batches(ranges).transpose());
+        let batches = match indexed_batches.unwrap_or_else(|| format.read_batches(file, projection.as_deref())) {
+            Ok(batches) => batches,
             Err(message) => return drop(sender.blocking_send(Err(error(message)))),
         };
-        for batch in rows {
+        for batch in batches {
             let batch = batch.map_err(&error);
-            // The receiver may have been dropped, for example after a LIMIT was reached.
+            // Stop after an error, or if the receiver was dropped, for example after a LIMIT. `|` does not
+            // short-circuit, so the error is still sent.
             if batch.is_err() | sender.blocking_send(batch).is_err() {
                 return;
             }
@@ -216,13 +217,13 @@ fn read_raw_batches(
     });
     let task = tokio::task::spawn_blocking(task);
     stream::try_unfold((receiver, task), move |(mut receiver, task)| {
-        let name = name.clone();
+        let error_location = error_location.clone();
         async move {
             if let Some(batch) = receiver.recv().await {
                 return Ok(Some((batch?, (receiver, task))));
             }
             // The channel also closes if the decoder panics, which must not be mistaken for the end of the file.
-            task.await.map_err(|_| DataError::input(&name, "cannot read the file: decoding failed"))?;
+            task.await.map_err(|_| DataError::input(&error_location, "cannot read the file: decoding failed"))?;
             Ok(None)
         }
     })
@@ -248,6 +249,6 @@ fn adapt_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatc
         cast_strict(values, field.data_type()).map_err(|error| format!("column `{}`: {}", field.name(), error.strip_backtrace()))
     };
     let columns = schema.fields().iter().map(column).collect::<Result<Vec<_>, _>>()?;
-    let count = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &count).map_err(|error| error.to_string())
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options).map_err(|error| error.to_string())
 }

@@ -22,13 +22,13 @@ impl FileFormat for ParquetFormat {
         stores: &StoreRegistry,
         files: Vec<PinnedFile>,
         table: &TableSpec,
-        at: &str,
+        job_path: &str,
     ) -> Result<OpenTable, DataError> {
-        open_parquet(stores, files, table, at).await
+        open_parquet(stores, files, table, job_path).await
     }
 
-    fn restore_metadata(&self, _: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats) {
-        (DatasetSource::Parquet, TableFileStats::Rows { rows: surveyed.rows })
+    fn restore_metadata(&self, _: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats) {
+        (DatasetSource::Parquet, TableFileStats::Rows { rows: survey.rows })
     }
 
     fn supports_pruning(&self) -> bool {
@@ -50,19 +50,20 @@ async fn open_parquet(
         return Err(error.hint("use CAST in `prepare` to change a column's type").into());
     }
     let footers = FooterSummary::read_cached(stores, &files).await?;
-    let found: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
-    let MergedSchema { columns, has_mixed_schemas: is_uneven, warnings } = merge_schemas(&found)?;
-    let twins = footers.first().map(duplicate_column_warnings).unwrap_or_default();
-    let warnings = twins.into_iter().chain(warnings).map(|warning| format!("{job_path}: {warning}")).collect();
+    let file_schemas: Vec<_> = files.iter().zip(&footers.file_columns).map(|(file, columns)| (file, &columns[..])).collect();
+    let MergedSchema { columns, has_mixed_schemas: is_mixed, warnings } = merge_schemas(&file_schemas)?;
+    let duplicate_warnings = footers.first().map(duplicate_column_warnings).unwrap_or_default();
+    let warnings = duplicate_warnings.into_iter().chain(warnings).map(|warning| format!("{job_path}: {warning}")).collect();
     let (units, rows, is_retyped) = (footers.units.clone(), footers.rows(), footers.is_retyped);
-    let facts = if is_uneven || is_retyped { TableFileStats::Rows { rows } } else { TableFileStats::Parquet(footers) };
+    // Footer statistics are indexed by column position, so they are usable only if all files match the table's schema.
+    let stats = if is_mixed || is_retyped { TableFileStats::Rows { rows } } else { TableFileStats::Parquet(footers) };
     let (mut source, partitions, format) = (DatasetSource::Parquet, TablePartitions::default(), TableFormat::Parquet);
     if is_retyped {
         // DataFusion's Parquet reader would use the file's own names and types, so the files are converted to Arrow
         // streams instead.
         source = DatasetSource::Rows(TableFormat::Arrow);
         files.iter_mut().for_each(|file| {
-            file.packing = Some(FileDecoding { rewritten: Some(ParquetRewrite::default()), ..FileDecoding::default() })
+            file.decoding = Some(FileDecoding { parquet_rewrite: Some(ParquetRewrite::default()), ..FileDecoding::default() })
         });
     }
     Ok(OpenTable {
@@ -73,8 +74,8 @@ async fn open_parquet(
         units,
         partitions,
         has_log_metadata: false,
-        has_mixed_schemas: is_uneven,
-        stats: facts,
+        has_mixed_schemas: is_mixed,
+        stats,
         warnings,
     })
 }
@@ -88,8 +89,8 @@ fn duplicate_column_warnings(file: &ParquetFile) -> Vec<String> {
         .zip(file.unique_column_names())
         .enumerate()
         .filter(|(_, (field, name))| field.name() != name);
-    let warnings = renamed.map(|(at, (field, name))| {
-        format!("duplicate column name `{}`: the column at position {} was renamed to `{name}`", field.name(), at + 1)
+    let warnings = renamed.map(|(index, (field, name))| {
+        format!("duplicate column name `{}`: the column at position {} was renamed to `{name}`", field.name(), index + 1)
     });
     warnings.collect()
 }

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use crate::{pinned, text};
 
 /// The minimum number of bytes that one request fetches, so that a file of many small batches needs few requests.
-const READ_AHEAD: u64 = 1 << 20;
+const READ_AHEAD_BYTES: u64 = 1 << 20;
 
 type ByteStream = BoxStream<'static, Result<Bytes, DataError>>;
 type FetchRange = Box<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Bytes, DataError>> + Send>;
@@ -26,16 +26,17 @@ type FetchRange = Box<dyn Fn(Range<u64>) -> BoxFuture<'static, Result<Bytes, Dat
 pub struct FileBytes {
     /// The content from its start, decompressed and decoded to UTF-8 where that applies.
     stream: ByteStream,
-    /// The size, and a function that fetches a range. The size is absent where the content differs from the stored bytes.
+    /// The size in bytes, or `None` if the content differs from the stored bytes, which rules out range reads.
     size: Option<u64>,
+    /// Fetches a range of the stored bytes.
     fetch: FetchRange,
 }
 
 impl FileBytes {
     /// Opens a pinned file.
     pub(super) fn from_pinned(object: PinnedObject) -> Self {
-        let stream = text::decoded_text(&object, &object.file().packing.clone().unwrap_or_default());
-        let size = object.file().packing.is_none().then_some(object.file().size);
+        let stream = text::decoded_text(&object, &object.file().decoding.clone().unwrap_or_default());
+        let size = object.file().decoding.is_none().then_some(object.file().size);
         let fetch = move |range: Range<u64>| {
             let object = object.clone();
             async move { object.read(range).await }.boxed()
@@ -51,25 +52,26 @@ impl FileBytes {
 
     /// Opens an object of the store of pinned files. Errors name it as `location`.
     pub async fn from_object(store: Arc<dyn ObjectStore>, meta: ObjectMeta, location: String) -> object_store::Result<Self> {
-        let failed = move |error: object_store::Error| DataError::store("read", &location, error);
-        let stream = store.get(&meta.location).await?.into_stream().map_err(failed.clone()).boxed();
+        let to_data_error = move |error: object_store::Error| DataError::store("read", &location, error);
+        let stream = store.get(&meta.location).await?.into_stream().map_err(to_data_error.clone()).boxed();
         let size = (!pinned::is_converted(&meta.location)).then_some(meta.size);
         let fetch = move |range: Range<u64>| {
-            let (store, path, failed) = (Arc::clone(&store), meta.location.clone(), failed.clone());
-            async move { store.get_range(&path, range).await.map_err(failed) }.boxed()
+            let (store, path, to_data_error) = (Arc::clone(&store), meta.location.clone(), to_data_error.clone());
+            async move { store.get_range(&path, range).await.map_err(to_data_error) }.boxed()
         };
         Ok(Self { stream, size, fetch: Box::new(fetch) })
     }
 
-    /// Returns the stream and, if the file allows it, a blocking reader of ranges, whose errors pass through `failed`.
+    /// Returns the stream and, if the file allows it, a blocking reader of ranges, whose errors pass through
+    /// `to_io_error`.
     pub(super) fn split(
         self,
         runtime: Handle,
-        failed: impl Fn(DataError) -> io::Error + 'static,
+        to_io_error: impl Fn(DataError) -> io::Error + 'static,
     ) -> (ByteStream, Option<RangeReader>) {
         let Self { stream, size, fetch } = self;
-        let fetch = move |range: Range<u64>| runtime.block_on(fetch(range)).map_err(&failed);
-        (stream, size.map(|size| RangeReader { size, fetch: Box::new(fetch), start: 0, window: Bytes::new() }))
+        let fetch = move |range: Range<u64>| runtime.block_on(fetch(range)).map_err(&to_io_error);
+        (stream, size.map(|size| RangeReader { size, fetch: Box::new(fetch), window_start: 0, window: Bytes::new() }))
     }
 }
 
@@ -79,7 +81,7 @@ pub struct RangeReader {
     fetch: Box<dyn Fn(Range<u64>) -> io::Result<Bytes>>,
     /// The bytes that were fetched last, and their offset in the file.
     window: Bytes,
-    start: u64,
+    window_start: u64,
 }
 
 impl RangeReader {
@@ -90,13 +92,13 @@ impl RangeReader {
 
     /// Returns `length` bytes from `offset` on. A range outside the file is an error, and allocates nothing.
     pub(super) fn read(&mut self, offset: u64, length: u64) -> Result<Bytes, String> {
-        let outside = || format!("{length} bytes at offset {offset} lie outside the file of {} bytes", self.size);
-        let end = offset.checked_add(length).filter(|end| *end <= self.size).ok_or_else(outside)?;
-        if offset < self.start || end > self.start + self.window.len() as u64 {
-            let ahead = end.max(offset + READ_AHEAD).min(self.size);
-            self.window = (self.fetch)(offset..ahead).map_err(|error| error.to_string())?;
-            self.start = offset;
+        let out_of_bounds = || format!("{length} bytes at offset {offset} lie outside the file of {} bytes", self.size);
+        let end = offset.checked_add(length).filter(|end| *end <= self.size).ok_or_else(out_of_bounds)?;
+        if offset < self.window_start || end > self.window_start + self.window.len() as u64 {
+            let fetch_end = end.max(offset + READ_AHEAD_BYTES).min(self.size);
+            self.window = (self.fetch)(offset..fetch_end).map_err(|error| error.to_string())?;
+            self.window_start = offset;
         }
-        Ok(self.window.slice((offset - self.start) as usize..(end - self.start) as usize))
+        Ok(self.window.slice((offset - self.window_start) as usize..(end - self.window_start) as usize))
     }
 }

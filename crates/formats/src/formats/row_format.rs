@@ -22,13 +22,13 @@ impl FileFormat for RowFormatAdapter {
         stores: &StoreRegistry,
         files: Vec<PinnedFile>,
         table: &TableSpec,
-        at: &str,
+        job_path: &str,
     ) -> Result<OpenTable, DataError> {
-        open_rows(stores, files, table, (self.0, self.1), at).await
+        open_rows(stores, files, table, (self.0, self.1), job_path).await
     }
 
-    fn restore_metadata(&self, _: &QueryTable, surveyed: TableSurvey) -> (DatasetSource, TableFileStats) {
-        (DatasetSource::Rows(self.0), TableFileStats::Rows { rows: surveyed.rows })
+    fn restore_metadata(&self, _: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats) {
+        (DatasetSource::Rows(self.0), TableFileStats::Rows { rows: survey.rows })
     }
 
     fn as_row_format(&self) -> Option<&'static dyn RowFormat> {
@@ -44,12 +44,12 @@ async fn open_rows(
     (format, decoder): (TableFormat, &'static dyn RowFormat),
     job_path: &str,
 ) -> Result<OpenTable, DataError> {
-    let wanted = schema_hints(table, job_path)?;
-    let inferred = infer_table((format, decoder), stores, drop_empty_files(files), &wanted).await?;
+    let hints = schema_hints(table, job_path)?;
+    let inferred = infer_table((format, decoder), stores, drop_empty_files(files), &hints).await?;
     if inferred.columns.is_empty() {
         return Err(JobError::at(job_path, format!("all files at {} are empty", table.path)).into());
     }
-    for name in wanted.declared.keys() {
+    for name in hints.declared.keys() {
         if inferred.columns.iter().all(|column| column.name != *name) {
             let names: Vec<&str> = inferred.columns.iter().map(|column| column.name.as_str()).collect();
             let error = JobError::at(format!("{job_path}.schema.{name}"), format!("column `{name}` not found in the files"));
@@ -57,7 +57,7 @@ async fn open_rows(
         }
     }
     let unit = |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
-    let open = OpenTable {
+    let open_table = OpenTable {
         format,
         source: DatasetSource::Rows(format),
         files: inferred.files,
@@ -69,5 +69,5 @@ async fn open_rows(
         stats: TableFileStats::Rows { rows: inferred.rows.iter().sum() },
         warnings: inferred.warnings.into_iter().map(|warning| format!("{job_path}: {warning}")).collect(),
     };
-    Ok(open)
+    Ok(open_table)
 }

@@ -22,7 +22,7 @@ use crate::text::{DetectedDecoding, MAX_COLUMNS, TypeInference};
 use crate::{types, vectors};
 
 /// The extensions of compressed files, which cannot be read from the middle.
-const COMPRESSED: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
+const COMPRESSED_EXTENSIONS: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
 /// The bytes at the start of an Avro file that are searched for the end of its header.
 const AVRO_HEADER_WINDOWS: [u64; 2] = [64 << 10, 4 << 20];
 
@@ -33,11 +33,14 @@ pub(crate) struct RowPass(pub(super) TableFormat);
 /// The summary of a file or a range.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct RowSummary {
-    pub(super) packing: DetectedDecoding,
+    /// The detected compression and character encoding.
+    #[serde(rename = "packing")]
+    pub(super) decoding: DetectedDecoding,
     /// The columns in the order of their first occurrence.
     pub(super) columns: Vec<ColumnValues>,
     /// The names of the JSON fields that hold an object in some record.
-    pub(super) objects: HashSet<String>,
+    #[serde(rename = "objects")]
+    pub(super) object_fields: HashSet<String>,
     pub(super) rows: u64,
     /// A field of the first record that holds a list of records.
     pub(super) nested_field: Option<String>,
@@ -66,9 +69,11 @@ pub(super) enum TypeEvidence {
 /// The summary of values that are stored as text.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct TextValues {
-    pub(super) guess: TypeInference,
+    #[serde(rename = "guess")]
+    pub(super) inference: TypeInference,
     /// Whether any value is not a JSON string.
-    pub(super) has_bare: bool,
+    #[serde(rename = "has_bare")]
+    pub(super) has_unquoted: bool,
     /// Whether any value is a JSON string.
     has_strings: bool,
     /// Whether some batch has nothing but JSON strings.
@@ -80,29 +85,29 @@ pub(super) struct TextValues {
 impl TextValues {
     /// Returns whether the column holds lists of numbers.
     pub(super) fn are_vectors(&self) -> bool {
-        self.has_bare && !self.has_non_lists && !self.has_string_batch
+        self.has_unquoted && !self.has_non_lists && !self.has_string_batch
     }
 
     /// Returns whether [`TextValues::are_vectors`] depends on where the batches end.
     fn depends_on_batches(&self) -> bool {
-        self.has_bare && !self.has_non_lists && self.has_strings
+        self.has_unquoted && !self.has_non_lists && self.has_strings
     }
 
     fn add(&mut self, field: &Field, array: &ArrayRef) {
         let texts = array.as_string::<i32>();
         if array.null_count() < array.len() {
-            let is_bare = field.metadata().get(UNTYPED_KEY).is_some_and(|how| how != "quoted");
-            self.has_bare |= is_bare;
-            self.has_string_batch |= !is_bare;
-            self.has_strings |= field.metadata().contains_key(json::HAS_STRINGS);
+            let is_unquoted = field.metadata().get(UNTYPED_KEY).is_some_and(|quoting| quoting != "quoted");
+            self.has_unquoted |= is_unquoted;
+            self.has_string_batch |= !is_unquoted;
+            self.has_strings |= field.metadata().contains_key(json::HAS_STRINGS_KEY);
             self.has_non_lists = self.has_non_lists || !texts.iter().flatten().all(vectors::is_vector_literal);
         }
-        self.guess.observe_batch(texts, &value_parse_options());
+        self.inference.observe_batch(texts, &value_parse_options());
     }
 
     fn merge(&mut self, next: Self) {
-        self.guess.merge(next.guess);
-        self.has_bare |= next.has_bare;
+        self.inference.merge(next.inference);
+        self.has_unquoted |= next.has_unquoted;
         self.has_strings |= next.has_strings;
         self.has_string_batch |= next.has_string_batch;
         self.has_non_lists |= next.has_non_lists;
@@ -116,15 +121,15 @@ impl ColumnValues {
         match (&mut self.evidence, next.evidence) {
             (TypeEvidence::Inferred(values), TypeEvidence::Inferred(next)) => values.merge(*next),
             (_, TypeEvidence::Inferred(_)) => self.declare(types::name(&DataType::Utf8)),
-            (_, TypeEvidence::Declared(kinds)) => kinds.into_iter().for_each(|kind| self.declare(kind)),
+            (_, TypeEvidence::Declared(type_names)) => type_names.into_iter().for_each(|kind| self.declare(kind)),
         }
     }
 
-    fn declare(&mut self, kind: String) {
+    fn declare(&mut self, type_name: String) {
         match &mut self.evidence {
-            TypeEvidence::Declared(kinds) if kinds.contains(&kind) => {}
-            TypeEvidence::Declared(kinds) => kinds.push(kind),
-            TypeEvidence::Inferred(_) => self.evidence = TypeEvidence::Declared(vec![types::name(&DataType::Utf8), kind]),
+            TypeEvidence::Declared(kinds) if kinds.contains(&type_name) => {}
+            TypeEvidence::Declared(kinds) => kinds.push(type_name),
+            TypeEvidence::Inferred(_) => self.evidence = TypeEvidence::Declared(vec![types::name(&DataType::Utf8), type_name]),
         }
     }
 }
@@ -144,8 +149,8 @@ impl RowSummary {
 
     fn add(&mut self, batch: &RecordBatch, positions: &mut HashMap<String, usize>) {
         self.rows += batch.num_rows() as u64;
-        let marked = batch.schema_ref().metadata().iter().filter(|(_, mark)| *mark == json::OBJECT);
-        self.objects.extend(marked.map(|(name, _)| name.clone()));
+        let object_fields = batch.schema_ref().metadata().iter().filter(|(_, mark)| *mark == json::OBJECT_MARKER);
+        self.object_fields.extend(object_fields.map(|(name, _)| name.clone()));
         for (field, array) in batch.schema_ref().fields().iter().zip(batch.columns()) {
             let position = *positions.entry(field.name().clone()).or_insert_with(|| {
                 let evidence = match field.metadata().contains_key(UNTYPED_KEY) {
@@ -202,19 +207,19 @@ impl FilePass for RowPass {
     type Summary = RowSummary;
 
     async fn read_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<RowSummary, DataError> {
-        let (format, mut file, mut packing) = (self.reader()?, file.clone(), DetectedDecoding::default());
+        let (format, mut file, mut decoding) = (self.reader()?, file.clone(), DetectedDecoding::default());
         if format.is_text() {
-            packing = DetectedDecoding::detect(stores, &file).await?;
-            file.packing = packing.to_decoding();
+            decoding = DetectedDecoding::detect(stores, &file).await?;
+            file.decoding = decoding.to_decoding();
         }
         let summary = RowSummary::read(format, &file.location, FileBytes::from_pinned(file.open(stores)?)).await?;
-        Ok(RowSummary { packing, ..summary })
+        Ok(RowSummary { decoding, ..summary })
     }
 
     fn can_split(&self, file: &PinnedFile) -> bool {
         let location = file.location.to_ascii_lowercase();
         matches!(self.0, TableFormat::Json | TableFormat::Libsvm | TableFormat::Avro)
-            && !COMPRESSED.iter().any(|end| location.ends_with(end))
+            && !COMPRESSED_EXTENSIONS.iter().any(|extension| location.ends_with(extension))
     }
 
     async fn read_range(
@@ -224,12 +229,14 @@ impl FilePass for RowPass {
         range: Range<u64>,
     ) -> Result<Option<RangeSummary<RowSummary>>, DataError> {
         let format: &'static dyn RowFormat = if self.0 == TableFormat::Json { &json::JsonRange } else { self.reader()? };
+        // A file that must be decompressed or transcoded cannot be read in ranges.
         if range.start == 0 && format.is_text() && DetectedDecoding::detect(stores, file).await?.to_decoding().is_some() {
             return Ok(None);
         }
         let object = file.open(stores)?;
         let Some((header, terminator)) = self.find_framing(&object).await? else { return Ok(None) };
         let find_start = |window: &[u8]| memchr::memmem::rfind(window, &terminator).map(|position| position + terminator.len());
+        // Move both ends of the range back to the start of a record.
         let mut bytes = range;
         for offset in [&mut bytes.start, &mut bytes.end] {
             if *offset < file.size {
@@ -253,7 +260,7 @@ impl FilePass for RowPass {
                 None => summary.columns.push(column),
             }
         }
-        summary.objects.extend(next.objects);
+        summary.object_fields.extend(next.object_fields);
         summary.rows += next.rows;
         // The error for too many columns names the record, which only a sequential read knows.
         (summary.columns.len() <= MAX_COLUMNS).then_some(summary)

@@ -19,7 +19,7 @@ use crate::text::{MAX_COLUMNS, SchemaHints};
 use crate::types::{self, ColumnSpec};
 
 /// The type name of a column of numeric arrays.
-const VECTORS: &str = "list(float64)";
+const VECTOR_TYPE_NAME: &str = "list(float64)";
 
 /// The inferred schema and row counts of a table.
 pub(crate) struct InferredTable {
@@ -38,9 +38,9 @@ struct TableSummary {
     /// The columns, each with the number of files that have it. A declared column has exactly one type.
     columns: Vec<(ColumnValues, usize)>,
     /// The names of the JSON fields that hold an object in some record.
-    objects: HashSet<String>,
+    object_fields: HashSet<String>,
     /// The detected compression and encoding of each file.
-    packings: Vec<Option<FileDecoding>>,
+    decodings: Vec<Option<FileDecoding>>,
     /// The number of rows in each file.
     rows: Vec<u64>,
     warnings: Vec<String>,
@@ -62,15 +62,15 @@ pub(crate) async fn infer_table(
         None => SUMMARIES.put(key, summarize(format, reader.is_text(), stores, &files).await?),
     };
     if reader.is_text() {
-        files.iter_mut().zip(&table.packings).for_each(|(file, packing)| file.packing.clone_from(packing));
+        files.iter_mut().zip(&table.decodings).for_each(|(file, packing)| file.decoding.clone_from(packing));
     }
     // `"user": null` represents a missing object where other records have `"user": {"age": 3}`. It makes `user_age`
     // null and is not a column of its own, unless the job names it or the model that is being scored had it.
     let is_column =
-        |column: &ColumnValues| column.has_values || !table.objects.contains(&column.name) || hints.mentions(&column.name);
+        |column: &ColumnValues| column.has_values || !table.object_fields.contains(&column.name) || hints.mentions(&column.name);
     let columns: Vec<&(ColumnValues, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
-    let (mut warnings, count) = (table.warnings.clone(), files.len());
-    for (column, present) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
+    let (mut warnings, file_count) = (table.warnings.clone(), files.len());
+    for (column, files_with_column) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
         // A job may declare a type only where the file format does not define one.
         if hints.is_declared(&column.name) {
             let message = format!(
@@ -79,11 +79,11 @@ pub(crate) async fn infer_table(
             );
             return Err(DataError::input(files.first().map_or("", |file| &file.location), message));
         }
-        if *present < count && !reader.omits_zeros() {
+        if *files_with_column < file_count && !reader.omits_zeros() {
             warnings.push(format!(
-                "column `{}` is missing from {} of {count} files; it is null in their rows",
+                "column `{}` is missing from {} of {file_count} files; it is null in their rows",
                 column.name,
-                count - present
+                file_count - files_with_column
             ));
         }
     }
@@ -105,15 +105,16 @@ async fn summarize(
         for column in summary.columns {
             let position = *positions.entry(column.name.clone()).or_insert(table.columns.len());
             match table.columns.get_mut(position) {
-                Some((known, _)) => known.merge(column),
+                Some((existing, _)) => existing.merge(column),
                 None => table.columns.push((column, 0)),
             }
-            let (column, present) = &mut table.columns[position];
-            *present += 1;
-            if let TypeEvidence::Declared(kinds) = &mut column.evidence {
-                while kinds.len() > 1 {
-                    let next = kinds.remove(1);
-                    kinds[0] = merge_column_types(&kinds[0], &next, &column.name, file)?;
+            let (column, files_with_column) = &mut table.columns[position];
+            *files_with_column += 1;
+            // Reduce the declared types to one common type.
+            if let TypeEvidence::Declared(type_names) = &mut column.evidence {
+                while type_names.len() > 1 {
+                    let next = type_names.remove(1);
+                    type_names[0] = merge_column_types(&type_names[0], &next, &column.name, file)?;
                 }
             }
         }
@@ -125,8 +126,8 @@ async fn summarize(
                 format!("with this file the table has {} columns, at most {MAX_COLUMNS} are allowed", table.columns.len());
             return Err(DataError::input(&file.location, format!("{message}; remove the fields that are not needed")));
         }
-        table.objects.extend(summary.objects);
-        table.packings.push(summary.packing.to_decoding());
+        table.object_fields.extend(summary.object_fields);
+        table.decodings.push(summary.decoding.to_decoding());
         table.rows.push(summary.rows);
         if let (1, Some(field)) = (summary.rows, summary.nested_field) {
             table.warnings.push(format!(
@@ -140,10 +141,10 @@ async fn summarize(
 }
 
 /// Returns the common type of a column that has different types in two files, or an error if there is none.
-fn merge_column_types(known: &str, kind: &str, column: &str, file: &PinnedFile) -> Result<String, DataError> {
-    crate::table::common_type(known, kind).ok_or_else(|| {
+fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &PinnedFile) -> Result<String, DataError> {
+    crate::table::common_type(earlier_type, file_type).ok_or_else(|| {
         let message = format!(
-            "column `{column}` has type {kind}, but type {known} in another file; read the files as separate tables \
+            "column `{column}` has type {file_type}, but type {earlier_type} in another file; read the files as separate tables \
                  and use CAST in `prepare`"
         );
         DataError::input(&file.location, message)
@@ -152,18 +153,18 @@ fn merge_column_types(known: &str, kind: &str, column: &str, file: &PinnedFile) 
 
 /// Decides the type of a column, and adds a warning if it was probably meant as a number.
 fn choose_type(column: &ColumnValues, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
-    let (name, declared) = (&column.name, hints.is_declared(&column.name));
+    let (name, is_declared_in_job) = (&column.name, hints.is_declared(&column.name));
     let kind = match &column.evidence {
         TypeEvidence::Declared(kinds) => kinds.first().cloned().unwrap_or_default(),
-        TypeEvidence::Inferred(values) if values.are_vectors() && !declared => VECTORS.to_owned(),
+        TypeEvidence::Inferred(values) if values.are_vectors() && !is_declared_in_job => VECTOR_TYPE_NAME.to_owned(),
         TypeEvidence::Inferred(values) => {
-            let inferred = hints.data_type(name, &values.guess, &value_parse_options());
+            let inferred = hints.data_type(name, &values.inference, &value_parse_options());
             let is_time = matches!(inferred, DataType::Date32 | DataType::Timestamp(_, _));
             // A quoted number such as `"12345"` stays a string. Dates are still inferred, because JSON can only write
             // them as strings.
-            let kind = if !values.has_bare && !is_time && !declared { DataType::Utf8 } else { inferred };
-            if kind == DataType::Utf8 && !declared && values.has_bare {
-                warnings.extend(values.guess.mostly_numeric().map(|(percent, example)| {
+            let kind = if !values.has_unquoted && !is_time && !is_declared_in_job { DataType::Utf8 } else { inferred };
+            if kind == DataType::Utf8 && !is_declared_in_job && values.has_unquoted {
+                warnings.extend(values.inference.mostly_numeric().map(|(percent, example)| {
                     let remedy = format!("use NULLIF(\"{name}\", '{example}') in the query to make it null");
                     format!(
                         "column `{name}` is read as text because `{example}` is not a number, although {percent}% of its \

@@ -14,7 +14,7 @@ use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataR
 use sheaf_storage::pin::PinnedObject;
 use sheaf_storage::stores::metadata_cache::{ContentKey, EncodedFooter};
 
-use super::external;
+use super::to_parquet_error;
 
 /// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
 const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
@@ -36,7 +36,7 @@ impl MetadataFetch for FooterSource<'_> {
             }
             let bytes = match self.available.find(&range) {
                 Some(bytes) => bytes,
-                None => self.object.read(range.clone()).await.map_err(external)?,
+                None => self.object.read(range.clone()).await.map_err(to_parquet_error)?,
             };
             self.requested.0.push((range.start, bytes.clone()));
             Ok(bytes)
@@ -48,12 +48,12 @@ impl MetadataFetch for FooterSource<'_> {
 /// Returns the decoded footer, with the offset index if the file has one.
 pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
     let size = object.file().size;
-    let cache = object.footer_cache().zip(ContentKey::of_files(std::slice::from_ref(object.file())));
+    let cache = object.footer_cache().zip(ContentKey::from_files(std::slice::from_ref(object.file())));
     let available = match cache.and_then(|(cache, key)| cache.get(key)) {
         Some(cached) => cached,
         None => {
             let start = size.saturating_sub(FOOTER_PREFETCH_BYTES);
-            Arc::new(EncodedFooter(vec![(start, object.read(start..size).await.map_err(external)?)]))
+            Arc::new(EncodedFooter(vec![(start, object.read(start..size).await.map_err(to_parquet_error)?)]))
         }
     };
     let mut requested = EncodedFooter::default();

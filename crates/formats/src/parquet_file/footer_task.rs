@@ -10,7 +10,7 @@ use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
 use sheaf_storage::stores::StoreRegistry;
 
 use super::ParquetFile;
-use super::summary::FooterFacts;
+use super::summary::FooterStats;
 use crate::schema_tasks::{InputError, SchemaTask};
 
 /// Reads the footers of consecutive files.
@@ -20,14 +20,15 @@ pub(crate) struct FooterTask(Vec<PinnedFile>);
 /// The result for one file.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FooterReport {
-    pub(super) facts: FooterFacts,
+    #[serde(rename = "facts")]
+    pub(super) stats: FooterStats,
     /// Equal for files whose Parquet schemas, including field ids, are equal.
     pub(super) schema_digest: [u8; 32],
 }
 
 impl FooterTask {
     /// Divides the files of a table into tasks.
-    pub(super) fn divide(files: &[PinnedFile]) -> Vec<Self> {
+    pub(super) fn partition_files(files: &[PinnedFile]) -> Vec<Self> {
         files.chunks(2 * MAX_CONCURRENT_OPENS).map(|files| Self(files.to_vec())).collect()
     }
 }
@@ -43,11 +44,11 @@ impl SchemaTask for FooterTask {
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
         let opens = futures::stream::iter((0..self.0.len()).map(|index| ParquetFile::open(stores, &self.0[index])));
-        let (mut opened, mut reports) = (opens.buffered(MAX_CONCURRENT_OPENS), Vec::new());
-        while let Some(file) = opened.next().await {
+        let (mut open_files, mut reports) = (opens.buffered(MAX_CONCURRENT_OPENS), Vec::new());
+        while let Some(file) = open_files.next().await {
             reports.push(InputError::capture(file)?.map(|file| {
                 let schema = format!("{:?} {:?}", file.unique_column_names(), file.metadata().file_metadata().schema());
-                FooterReport { facts: FooterFacts::of(&file), schema_digest: Sha256::digest(schema).into() }
+                FooterReport { stats: FooterStats::from_file(&file), schema_digest: Sha256::digest(schema).into() }
             }));
         }
         Ok(reports)

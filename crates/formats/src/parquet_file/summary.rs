@@ -36,7 +36,7 @@ type SchemaVisitor<'a> = &'a mut (dyn FnMut(&PinnedFile, &ParquetFile) -> Result
 /// The approximate memory of a [`ColumnSpec`] and its strings.
 const COLUMN_SPEC_BYTES: usize = 128;
 
-/// The exact facts about one column, over all files.
+/// The exact statistics of one column, over all files.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct ColumnSummary {
     /// The number of nulls, if every row group records it.
@@ -45,27 +45,28 @@ pub struct ColumnSummary {
     pub has_reliable_statistics: bool,
 }
 
-/// The exact facts about one file.
+/// The exact statistics of one file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct FooterFacts {
+pub(super) struct FooterStats {
+    /// The number of rows in each row group.
     row_groups: Vec<u64>,
     specs: Vec<ColumnSpec>,
     columns: Vec<ColumnSummary>,
     is_retyped: bool,
 }
 
-impl FooterFacts {
-    pub(super) fn of(file: &ParquetFile) -> Self {
+impl FooterStats {
+    pub(super) fn from_file(file: &ParquetFile) -> Self {
         let specs = file
             .unique_column_names()
             .into_iter()
             .enumerate()
-            .map(|(at, name)| ColumnSpec { name, kind: file.column_type_name(at) })
+            .map(|(index, name)| ColumnSpec { name, kind: file.column_type_name(index) })
             .collect();
-        let columns = file.schema().fields().iter().enumerate().map(|(at, field)| ColumnSummary {
-            nulls: count_nulls(file.metadata(), at),
+        let columns = file.schema().fields().iter().enumerate().map(|(index, field)| ColumnSummary {
+            nulls: count_nulls(file.metadata(), index),
             has_reliable_statistics: types::source_type(field.data_type()).is_some()
-                && !has_misleading_statistics(file.metadata(), at),
+                && !has_misleading_statistics(file.metadata(), index),
         });
         Self { row_groups: file.row_group_rows().collect(), specs, columns: columns.collect(), is_retyped: file.is_retyped() }
     }
@@ -78,7 +79,7 @@ pub struct FooterSummary {
     pub units: Vec<LoadUnit>,
     /// The columns of each file. Consecutive files with equal columns share one list.
     pub file_columns: Vec<Arc<[ColumnSpec]>>,
-    /// Facts by column position. They are only meaningful if all files have the same columns.
+    /// Statistics by column position. They are only meaningful if all files have the same columns.
     pub columns: Vec<ColumnSummary>,
     /// Whether [`ParquetFile::is_retyped`] holds for any file.
     pub(crate) is_retyped: bool,
@@ -90,7 +91,7 @@ impl FooterSummary {
     /// Returns the summary from the cache, or reads the footers. A job plans its tables when it is submitted and again
     /// when it starts.
     pub(crate) async fn read_cached(stores: &StoreRegistry, files: &[PinnedFile]) -> Result<Arc<Self>, DataError> {
-        let key = ContentKey::of_files(files);
+        let key = ContentKey::from_files(files);
         if let Some(summary) = key.and_then(|key| stores.summary_cache().get(key)?.downcast::<Self>().ok()) {
             return Ok(summary);
         }
@@ -120,18 +121,19 @@ impl FooterSummary {
         let mut summary = Self::default();
         if !runner.is_distributed() {
             let mut add = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
-                summary.add(FooterFacts::of(footer));
+                summary.add(FooterStats::from_file(footer));
                 visit.as_mut().map_or(Ok(()), |visit| visit(file, footer))
             };
             let sample = read_sample(stores, files, &mut add).await?;
             return Ok(Self { sample, ..summary });
         }
-        let mut batches = runner.run_all(FooterTask::divide(files));
+        // Workers return only statistics. For the visitor, open one example file for each distinct schema.
+        let mut batches = runner.run_all(FooterTask::partition_files(files));
         let mut examples: HashMap<[u8; 32], ParquetFile> = HashMap::new();
         while let Some(batch) = batches.try_next().await? {
             for report in batch {
                 let (report, file) = (report?, &files[summary.file_columns.len()]);
-                summary.add(report.facts);
+                summary.add(report.stats);
                 let Some(visit) = &mut visit else { continue };
                 if examples.len() > MAX_SCHEMA_EXAMPLES {
                     examples.clear();
@@ -143,10 +145,11 @@ impl FooterSummary {
                 visit(file, example)?;
             }
         }
+        // Sample evenly spaced files, from the first to the last.
         let position = |index: usize| index * (files.len() - 1) / (DISTRIBUTED_SAMPLE_FILES - 1);
         let sampled: Vec<PinnedFile> = (0..DISTRIBUTED_SAMPLE_FILES).map(|index| files[position(index)].clone()).collect();
-        let mut ignore = |_: &PinnedFile, _: &ParquetFile| -> Result<(), DataError> { Ok(()) };
-        summary.sample = read_sample(stores, &sampled, &mut ignore).await?;
+        let mut no_op_visitor = |_: &PinnedFile, _: &ParquetFile| -> Result<(), DataError> { Ok(()) };
+        summary.sample = read_sample(stores, &sampled, &mut no_op_visitor).await?;
         Ok(summary)
     }
 
@@ -165,7 +168,7 @@ impl FooterSummary {
         self.units.iter().fold(0, |rows, unit| u64::saturating_add(rows, unit.source_rows))
     }
 
-    fn add(&mut self, FooterFacts { row_groups, specs, columns, is_retyped }: FooterFacts) {
+    fn add(&mut self, FooterStats { row_groups, specs, columns, is_retyped }: FooterStats) {
         let (index, mut first_row) = (self.file_columns.len() as u32, 0);
         for (group, rows) in (0..).zip(row_groups) {
             self.units.push(LoadUnit { file: index, group, first_row, source_rows: rows, rows });
@@ -174,21 +177,21 @@ impl FooterSummary {
         if index == 0 {
             self.columns = vec![ColumnSummary { nulls: Some(0), has_reliable_statistics: true }; specs.len()];
         }
-        for (column, own) in self.columns.iter_mut().zip(columns) {
-            column.nulls = column.nulls.and_then(|nulls| nulls.checked_add(own.nulls?));
-            column.has_reliable_statistics &= own.has_reliable_statistics;
+        for (column, file_column) in self.columns.iter_mut().zip(columns) {
+            column.nulls = column.nulls.and_then(|nulls| nulls.checked_add(file_column.nulls?));
+            column.has_reliable_statistics &= file_column.has_reliable_statistics;
         }
-        let shared = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
-        self.file_columns.push(shared.unwrap_or_else(|| specs.into()));
+        let previous_specs = self.file_columns.last().filter(|previous| previous[..] == specs[..]).cloned();
+        self.file_columns.push(previous_specs.unwrap_or_else(|| specs.into()));
         self.is_retyped |= is_retyped;
     }
 
     fn estimate_bytes(&self) -> usize {
-        let specs: usize = self.file_columns.chunk_by(Arc::ptr_eq).map(|run| run[0].len()).sum();
+        let spec_count: usize = self.file_columns.chunk_by(Arc::ptr_eq).map(|run| run[0].len()).sum();
         measure_sample(&self.sample)
             + size_of_val(&self.units[..])
             + size_of_val(&self.file_columns[..])
-            + specs * COLUMN_SPEC_BYTES
+            + spec_count * COLUMN_SPEC_BYTES
     }
 }
 
@@ -199,9 +202,9 @@ async fn read_sample(
     visit: SchemaVisitor<'_>,
 ) -> Result<Vec<ParquetFile>, DataError> {
     let opens = futures::stream::iter((0..files.len()).map(|index| ParquetFile::open(stores, &files[index])));
-    let mut opened = opens.buffered(MAX_CONCURRENT_OPENS);
+    let mut open_files = opens.buffered(MAX_CONCURRENT_OPENS);
     let (mut sample, mut index, mut stride, mut sample_bytes) = (Vec::new(), 0_usize, 1, 0);
-    while let Some(file) = opened.try_next().await? {
+    while let Some(file) = open_files.try_next().await? {
         visit(&files[index], &file)?;
         if index + 1 == files.len() {
             sample.push(file);

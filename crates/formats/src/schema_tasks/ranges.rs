@@ -106,8 +106,8 @@ impl<P: FilePass> SchemaTask for RangeTask<P> {
 
     async fn run(&self, stores: &StoreRegistry) -> Result<Self::Output, DataError> {
         // An error may come from a wrong guess. If it is real, the task that reads the whole file reports it.
-        let read = InputError::capture(self.pass.read_range(stores, &self.file, self.range.clone()).await)?;
-        Ok(read.ok().flatten())
+        let result = InputError::capture(self.pass.read_range(stores, &self.file, self.range.clone()).await)?;
+        Ok(result.ok().flatten())
     }
 }
 
@@ -116,7 +116,7 @@ type RangeOutputs<S> = BoxStream<'static, Result<Option<RangeSummary<S>>, DataEr
 impl TaskRunner {
     /// Returns whether a file is large enough to be read in ranges, and there are workers to read them.
     pub(crate) fn would_split(&self, file: &PinnedFile) -> bool {
-        self.is_distributed() && file.size > READ_CHUNK_BYTES && file.packing.is_none()
+        self.is_distributed() && file.size > READ_CHUNK_BYTES && file.decoding.is_none()
     }
 
     /// Makes a pass over files and returns their summaries in order.
@@ -133,8 +133,8 @@ impl TaskRunner {
         }
         let state = (self.run_all(range_tasks), file_tasks.into_iter());
         let merged = stream::unfold(state, |(mut outputs, mut file_tasks)| async move {
-            let (task, count) = file_tasks.next()?;
-            let merged = merge_ranges(&task.pass, &mut outputs, count).await;
+            let (task, range_count) = file_tasks.next()?;
+            let merged = merge_ranges(&task.pass, &mut outputs, range_count).await;
             Some(((task, merged), (outputs, file_tasks)))
         });
         let runner = self.clone();
@@ -142,7 +142,7 @@ impl TaskRunner {
             Some(result) => future::ready(result).boxed(),
             None => runner.run(task),
         });
-        summaries.buffered(self.window).boxed()
+        summaries.buffered(self.max_in_flight).boxed()
     }
 }
 
@@ -150,16 +150,17 @@ impl TaskRunner {
 async fn merge_ranges<P: FilePass>(
     pass: &P,
     outputs: &mut RangeOutputs<P::Summary>,
-    count: usize,
+    range_count: usize,
 ) -> Result<Option<P::Summary>, DataError> {
     let mut merged: Option<RangeSummary<P::Summary>> = None;
-    for index in 0..count {
+    // Consume all of the file's outputs even after a failure, so that the stream stays aligned with the files.
+    for index in 0..range_count {
         let next = outputs.next().await.transpose()?.flatten();
         merged = match (merged, next) {
             (None, first) if index == 0 => first,
-            (Some(before), Some(next)) if before.bytes.end == next.bytes.start => {
-                let bytes = before.bytes.start..next.bytes.end;
-                pass.merge(before.summary, next.summary).map(|summary| RangeSummary { bytes, summary })
+            (Some(previous), Some(next)) if previous.bytes.end == next.bytes.start => {
+                let bytes = previous.bytes.start..next.bytes.end;
+                pass.merge(previous.summary, next.summary).map(|summary| RangeSummary { bytes, summary })
             }
             _ => None,
         };

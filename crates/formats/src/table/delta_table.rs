@@ -16,39 +16,39 @@ use crate::parquet_file::{FooterSummary, ParquetFile};
 use crate::source::DatasetSource;
 use crate::types::ColumnSpec;
 
-/// Reads the log of the latest version of the table in a folder.
+/// Reads the log of the latest version of the table in a directory.
 pub async fn read_log(
     stores: &StoreRegistry,
-    folder: &str,
+    table_dir: &str,
     table: &TableSpec,
-    at: &str,
+    job_path: &str,
 ) -> Result<delta::DeltaTableState, DataError> {
     if !table.schema.is_empty() {
         let error = JobError::at(
-            format!("{at}.schema"),
+            format!("{job_path}.schema"),
             "`schema` cannot be set for a Delta table, because its log defines the column types",
         );
         return Err(error.hint("use CAST in `prepare` to change a column's type").into());
     }
-    delta::read_log(stores, folder).await
+    delta::read_log(stores, table_dir).await
 }
 
 /// Opens the files that remain in `log` after pruning.
 ///
-/// The log has no ETags, so the files are pinned from `listed`, the listing of the folder.
+/// The log has no ETags, so the files are pinned from `listing`, the listing of the directory.
 pub async fn open_delta_table(
     stores: &StoreRegistry,
-    folder: &str,
-    listed: &ListedObjects,
+    table_dir: &str,
+    listing: &ListedObjects,
     log: delta::DeltaTableState,
 ) -> Result<OpenTable, DataError> {
     let location_and_path = |file: &delta::DeltaDataFile| {
         let location = delta::url_to_location(&file.url)?;
-        let relative = location.strip_prefix(folder.trim_end_matches('/')).unwrap_or(&location);
+        let relative = location.strip_prefix(table_dir.trim_end_matches('/')).unwrap_or(&location);
         Ok((location.clone(), relative.trim_start_matches('/').to_owned()))
     };
     let locations = log.files.iter().map(location_and_path).collect::<Result<_, DataError>>()?;
-    let mut files = pin_files(stores, locations, listed).await?;
+    let mut files = pin_files(stores, locations, listing).await?;
     let (source, footers) = read_footers(stores, &log, &mut files).await?;
     let (units, partitions) = (footers.units.clone(), partition_values(&log.partitions, &log.files));
     let mut columns: Vec<ColumnSpec> = log.columns.into_iter().map(|column| column.spec).collect();
@@ -57,9 +57,10 @@ pub async fn open_delta_table(
     let is_plain = source == DatasetSource::Parquet
         && partitions.is_empty()
         && !files.is_empty()
-        && footers.file_columns.iter().all(|found| found[..] == columns[..]);
-    let deleted: u64 = log.files.iter().filter_map(|file| file.deletion_vector.as_ref()).map(|deleted| deleted.rows).sum();
-    let rows = units.iter().map(|unit| unit.rows).sum::<u64>().saturating_sub(deleted);
+        && footers.file_columns.iter().all(|file_columns| file_columns[..] == columns[..]);
+    let deleted_rows: u64 =
+        log.files.iter().filter_map(|file| file.deletion_vector.as_ref()).map(|deleted_rows| deleted_rows.rows).sum();
+    let rows = units.iter().map(|unit| unit.rows).sum::<u64>().saturating_sub(deleted_rows);
     columns.extend(partitions.columns.iter().cloned());
     Ok(OpenTable {
         format: TableFormat::Delta,
@@ -84,7 +85,7 @@ async fn read_footers(
 ) -> Result<(DatasetSource, FooterSummary), DataError> {
     let (mapper, mut mappings) = (ColumnMapper::new(log), Vec::with_capacity(files.len()));
     let map = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
-        mappings.push(mapper.map(footer).map_err(|why| DataError::input(&file.location, why))?);
+        mappings.push(mapper.map(footer).map_err(|reason| DataError::input(&file.location, reason))?);
         Ok(())
     };
     let footers = FooterSummary::read(stores, files, map).await?;
@@ -94,9 +95,11 @@ async fn read_footers(
     {
         return Ok((DatasetSource::Parquet, footers));
     }
-    for ((file, logged), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
-        file.packing =
-            Some(FileDecoding { rewritten: Some(delta::describe_file(&log.url, logged, mapping)), ..FileDecoding::default() });
+    for ((file, log_entry), mapping) in files.iter_mut().zip(&log.files).zip(mappings) {
+        file.decoding = Some(FileDecoding {
+            parquet_rewrite: Some(delta::describe_file(&log.url, log_entry, mapping)),
+            ..FileDecoding::default()
+        });
     }
     Ok((DatasetSource::Rows(TableFormat::Arrow), footers))
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use sheaf_job::read_rules::ReadRules;
 use sheaf_job::{JobError, TableFormat, TableSpec};
 use sheaf_storage::error::DataError;
-use sheaf_storage::stores::{self, FolderListing, StoreRegistry};
+use sheaf_storage::stores::{self, StoreRegistry, TableFileListing};
 
 use super::listing::ListedObjects;
 use unsupported::find_unsupported;
@@ -64,31 +64,34 @@ fn denied_to_job_error(error: DataError, job_path: &str) -> DataError {
 
 /// Lists the files of a table whose path is a file, a directory or a glob.
 pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_path: &str) -> Result<TableFiles, DataError> {
-    let refused = |e: DataError| denied_to_job_error(e, job_path);
+    let to_job_error = |e: DataError| denied_to_job_error(e, job_path);
     let (base, pattern, root) = resolve_table_path(stores, table, job_path).await?;
     let matcher = match pattern {
         None => None,
         Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(job_path, format!("invalid glob pattern `{p}`: {e}")))?),
     };
-    let FolderListing { files: listed, escaping_links, objects } = match stores.list_table_files(&root).await {
+    let TableFileListing { files: listed, escaping_links, objects } = match stores.list_table_files(&root).await {
         // A single object may be readable even if listing is forbidden, or unsupported as on a web server.
         Err(_) if stores::is_remote(&root) && matcher.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
-            FolderListing::default()
+            TableFileListing::default()
         }
-        listed => listed.map_err(refused)?,
+        listed => listed.map_err(to_job_error)?,
     };
     // The path is a single file.
-    if listed.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(refused)?.is_some() {
+    if listed.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(to_job_error)?.is_some() {
         let name = given_name(base, &root);
         let format = detect_format(&[&name], table, job_path)?;
         return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, objects, warning: None });
     }
-    let lake = detect_lakehouse_format(stores, &listed, &root).await;
+    let lakehouse_format = detect_lakehouse_format(stores, &listed, &root).await;
     if matcher.is_none()
-        && let Some(lake) = lake
+        && let Some(lakehouse_format) = lakehouse_format
     {
-        let LakehouseFormat::Delta = lake else {
-            let error = JobError::at(job_path, format!("{} is an Apache {lake:?} table, which is not supported yet", table.path));
+        let LakehouseFormat::Delta = lakehouse_format else {
+            let error = JobError::at(
+                job_path,
+                format!("{} is an Apache {lakehouse_format:?} table, which is not supported yet", table.path),
+            );
             return Err(error
                 .hint(
                     "only its metadata records which files are current; export the table as plain Parquet files and use \
@@ -106,13 +109,14 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     let relative_path = |location: &str| Some(location.strip_prefix(root.as_str())?.trim_start_matches('/').to_owned());
     let is_selected = |path: &str| is_table_file(path, matcher.as_ref(), table.format, table.rules);
     // A symlink to a location that is not allowed is an error only if the table could include it.
-    let is_relevant = |(link, is_folder): &&(String, bool)| {
-        relative_path(link).is_some_and(|path| if *is_folder { may_contain_matches(&path, pattern) } else { is_selected(&path) })
+    let is_relevant = |(link, is_directory): &&(String, bool)| {
+        relative_path(link)
+            .is_some_and(|path| if *is_directory { may_contain_matches(&path, pattern) } else { is_selected(&path) })
     };
     if let Some((link, _)) = escaping_links.iter().find(is_relevant) {
-        return Err(refused(DataError::not_allowed(link, "a symlink leads out of the allowed folders", stores.remedy())));
+        return Err(to_job_error(DataError::not_allowed(link, "a symlink leads out of the allowed folders", stores.remedy())));
     }
-    let (files, mut others): (Vec<_>, Vec<_>) =
+    let (files, mut excluded_files): (Vec<_>, Vec<_>) =
         listed.into_iter().filter_map(|l| relative_path(&l).map(|p| (l, p))).partition(|(_, path)| is_selected(path));
     // If a directory has Parquet or CSV files, ignore files of other formats, which are often metadata such as
     // `schema.json`.
@@ -121,10 +125,10 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     let has_parquet_or_csv = matcher.is_none() && table.format.is_none() && files.iter().any(|(_, path)| is_parquet_or_csv(path));
     let (mut files, ignored): (Vec<_>, Vec<_>) =
         files.into_iter().partition(|(_, path)| !has_parquet_or_csv || is_parquet_or_csv(path));
-    others.extend(ignored);
+    excluded_files.extend(ignored);
     files.sort_by(|a, b| a.1.as_bytes().cmp(b.1.as_bytes()));
     if files.is_empty() {
-        let visible = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules));
+        let visible = excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules));
         if let Some(error) = find_unsupported(visible, job_path).filter(|_| matcher.is_none()) {
             return Err(error.into());
         }
@@ -134,11 +138,12 @@ pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_pat
     }
     let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
     let format = detect_format(&names, table, job_path)?;
-    let others: Vec<&str> = others.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
-    let left_out = (matcher.is_none() && !others.is_empty())
-        .then(|| ignored_files_warning(&others))
-        .or_else(|| lake.map(bypassed_log_warning));
-    Ok(TableFiles { format, root, files, objects, warning: left_out })
+    let excluded_files: Vec<&str> =
+        excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
+    let warning = (matcher.is_none() && !excluded_files.is_empty())
+        .then(|| ignored_files_warning(&excluded_files))
+        .or_else(|| lakehouse_format.map(bypassed_log_warning));
+    Ok(TableFiles { format, root, files, objects, warning })
 }
 
 /// Table formats whose directories also hold files that are no longer part of the table.
@@ -152,14 +157,14 @@ enum LakehouseFormat {
 /// Detects the table format of a directory from its metadata files.
 async fn detect_lakehouse_format(stores: &StoreRegistry, files: &[String], root: &str) -> Option<LakehouseFormat> {
     let relative_path = |file: &String| file.strip_prefix(root).map(|path| path.trim_start_matches('/').to_owned());
-    let has = |fits: fn(&str) -> bool| files.iter().filter_map(relative_path).any(|path| fits(&path));
+    let has_file = |fits: fn(&str) -> bool| files.iter().filter_map(relative_path).any(|path| fits(&path));
     // Some stores do not list names that begin with a dot, so Hudi's file is requested directly.
-    let hudi = format!("{}/.hoodie/hoodie.properties", root.trim_end_matches('/'));
-    if has(|path| path.starts_with("_delta_log/")) {
+    let hudi_properties = format!("{}/.hoodie/hoodie.properties", root.trim_end_matches('/'));
+    if has_file(|path| path.starts_with("_delta_log/")) {
         Some(LakehouseFormat::Delta)
-    } else if has(|path| path.starts_with("metadata/") && path.ends_with(".metadata.json")) {
+    } else if has_file(|path| path.starts_with("metadata/") && path.ends_with(".metadata.json")) {
         Some(LakehouseFormat::Iceberg)
-    } else if stores.size(&hudi).await.is_ok_and(|size| size.is_some()) {
+    } else if stores.size(&hudi_properties).await.is_ok_and(|size| size.is_some()) {
         Some(LakehouseFormat::Hudi)
     } else {
         None
@@ -167,13 +172,13 @@ async fn detect_lakehouse_format(stores: &StoreRegistry, files: &[String], root:
 }
 
 /// Returns the warning for a glob that reads the files of a lakehouse table directly.
-fn bypassed_log_warning(lake: LakehouseFormat) -> String {
-    let remedy = match lake {
+fn bypassed_log_warning(lakehouse_format: LakehouseFormat) -> String {
+    let remedy = match lakehouse_format {
         LakehouseFormat::Delta => "use the table's directory as the path instead",
         LakehouseFormat::Iceberg | LakehouseFormat::Hudi => "export the table as plain Parquet files",
     };
     format!(
-        "the glob reads the files of this {lake:?} table without its log, so deleted and overwritten rows are included; \
+        "the glob reads the files of this {lakehouse_format:?} table without its log, so deleted and overwritten rows are included; \
          {remedy}"
     )
 }
@@ -190,12 +195,12 @@ fn is_hidden(path: &str, rules: ReadRules) -> bool {
 /// The maximum number of files that a warning lists.
 const MAX_LISTED_FILES: usize = 5;
 
-fn ignored_files_warning(others: &[&str]) -> String {
-    let named = others[..others.len().min(MAX_LISTED_FILES)].join(", ");
-    let more = others.len().saturating_sub(MAX_LISTED_FILES);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+fn ignored_files_warning(paths: &[&str]) -> String {
+    let listed_paths = paths[..paths.len().min(MAX_LISTED_FILES)].join(", ");
+    let remainder = paths.len().saturating_sub(MAX_LISTED_FILES);
+    let remainder = if remainder > 0 { format!(" and {remainder} more") } else { String::new() };
     format!(
-        "ignored files whose extension does not match the table's format: {named}{more}; set the table's `format` or use \
+        "ignored files whose extension does not match the table's format: {listed_paths}{remainder}; set the table's `format` or use \
          a glob to include them"
     )
 }
@@ -226,10 +231,10 @@ fn file_name(path: &str) -> &str {
 }
 
 /// Returns whether files under this directory can match the pattern. Without a pattern, they always can.
-fn may_contain_matches(folder: &str, pattern: Option<&str>) -> bool {
-    let mut folders = folder.split('/');
+fn may_contain_matches(directory: &str, pattern: Option<&str>) -> bool {
+    let mut directory_segments = directory.split('/');
     for segment in pattern.unwrap_or("**").split('/') {
-        match (segment, folders.next()) {
+        match (segment, directory_segments.next()) {
             ("**", _) | (_, None) => return true,
             (segment, Some(name)) if glob::Pattern::new(segment).is_ok_and(|p| !p.matches(name)) => return false,
             _ => {}
@@ -240,29 +245,29 @@ fn may_contain_matches(folder: &str, pattern: Option<&str>) -> bool {
 
 /// Returns the file name of a single-file table as the job gives it, so that a symlink keeps its own name.
 fn given_name(base: &str, root: &str) -> String {
-    let last = |path: &str| path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).to_owned();
+    let last_segment = |path: &str| path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).to_owned();
     match base.strip_prefix("file://") {
-        None => last(base),
+        None => last_segment(base),
         Some(rest) => object_store::path::Path::from_url_path(rest)
             .ok()
             .and_then(|path| path.filename().map(str::to_owned))
-            .unwrap_or_else(|| last(root)),
+            .unwrap_or_else(|| last_segment(root)),
     }
 }
 
 /// Splits a path before the first segment that has a wildcard and is not the literal name of an existing file or
 /// directory.
 async fn split_at_glob<'a>(stores: &StoreRegistry, path: &'a str) -> (&'a str, Option<&'a str>) {
-    let mut from = 0;
+    let mut search_start = 0;
     loop {
-        let (base, pattern) = split_glob(path, from);
+        let (base, pattern) = split_glob(path, search_start);
         let Some(pattern) = pattern else { return (base, None) };
         let start = path.len() - pattern.len();
         let end = start + pattern.find('/').unwrap_or(pattern.len());
         if !exists(stores, &path[..end]).await {
             return (base, Some(pattern));
         }
-        from = end;
+        search_start = end;
     }
 }
 
@@ -271,14 +276,18 @@ async fn split_at_glob<'a>(stores: &StoreRegistry, path: &'a str) -> (&'a str, O
 async fn exists(stores: &StoreRegistry, location: &str) -> bool {
     let is_file = stores.size(location).await.is_ok_and(|size| size.is_some());
     is_file
-        || stores.list_table_files(location).await.is_ok_and(|found| !found.files.is_empty() || !found.escaping_links.is_empty())
+        || stores
+            .list_table_files(location)
+            .await
+            .is_ok_and(|listing| !listing.files.is_empty() || !listing.escaping_links.is_empty())
 }
 
 /// Splits a path before the first segment that has a wildcard at or after byte `from`.
 fn split_glob(path: &str, from: usize) -> (&str, Option<&str>) {
     match path[from..].find(['*', '?', '[']) {
         None => (path, None),
-        Some(wild) => match path[..from + wild].rfind('/') {
+        Some(wildcard_offset) => match path[..from + wildcard_offset].rfind('/') {
+            // `max(1)` keeps the root `/` as the base of an absolute path.
             Some(slash) => (&path[..slash.max(1)], Some(&path[slash + 1..])),
             None => ("", Some(path)),
         },
@@ -288,11 +297,13 @@ fn split_glob(path: &str, from: usize) -> (&str, Option<&str>) {
 /// Returns the format that a file's extension indicates. The parsing rules of version 0.1 recognize fewer extensions.
 fn format_from_extension(path: &str, rules: ReadRules) -> Option<TableFormat> {
     let name = file_name(path);
-    let known =
-        ["parquet", "pq", "csv", "tsv", "txt"].iter().any(|ending| name.to_ascii_lowercase().ends_with(&format!(".{ending}")));
-    TableFormat::from_file_name(name).filter(|_| rules.detects_options() || known)
+    let is_legacy_extension = ["parquet", "pq", "csv", "tsv", "txt"]
+        .iter()
+        .any(|extension| name.to_ascii_lowercase().ends_with(&format!(".{extension}")));
+    TableFormat::from_file_name(name).filter(|_| rules.detects_options() || is_legacy_extension)
 }
 
+/// Returns the table's declared format, or the one format that all file extensions indicate.
 fn detect_format(names: &[&str], table: &TableSpec, job_path: &str) -> Result<TableFormat, JobError> {
     if let Some(format) = table.format {
         return Ok(format);
@@ -300,8 +311,8 @@ fn detect_format(names: &[&str], table: &TableSpec, job_path: &str) -> Result<Ta
     if let Some(error) = find_unsupported(names.iter().copied(), job_path) {
         return Err(error);
     }
-    let found: BTreeSet<_> = names.iter().map(|name| format_from_extension(name, table.rules)).collect();
-    let message = match found.into_iter().collect::<Vec<_>>()[..] {
+    let formats: BTreeSet<_> = names.iter().map(|name| format_from_extension(name, table.rules)).collect();
+    let message = match formats.into_iter().collect::<Vec<_>>()[..] {
         [Some(format)] => return Ok(format),
         [None] => "cannot infer the format from the file extension",
         _ => "the path matches files of several formats",

@@ -19,18 +19,19 @@ pub type ListedObjects = HashMap<String, ObjectMeta>;
 pub async fn pin_files(
     stores: &StoreRegistry,
     files: Vec<(String, String)>,
-    listed: &ListedObjects,
+    listing: &ListedObjects,
 ) -> Result<Vec<PinnedFile>, DataError> {
     let from_listing: Vec<Option<PinnedFile>> =
-        files.iter().map(|(location, path)| pin_from_listing(location, path, listed.get(location)?)).collect();
-    let known: Vec<&PinnedFile> = from_listing.iter().flatten().collect();
-    let [first, _, .., last] = known[..] else { return pin_by_request(stores, files).await };
+        files.iter().map(|(location, path)| pin_from_listing(location, path, listing.get(location)?)).collect();
+    let listed_pins: Vec<&PinnedFile> = from_listing.iter().flatten().collect();
+    // With fewer than three files, probing saves no requests.
+    let [first, _, .., last] = listed_pins[..] else { return pin_by_request(stores, files).await };
     let probes = vec![(first.location.clone(), first.path.clone()), (last.location.clone(), last.path.clone())];
     let probed = pin_by_request(stores, probes).await?;
     if probed[0] != *first || probed[1] != *last {
         return pin_by_request(stores, files).await;
     }
-    // A Delta log can name files outside the folder, and files that were written after the listing.
+    // A Delta log can name files outside the directory, and files that were written after the listing.
     let unlisted = files.into_iter().zip(&from_listing).filter(|(_, pinned)| pinned.is_none()).map(|(file, _)| file).collect();
     let mut requested = pin_by_request(stores, unlisted).await?.into_iter();
     Ok(from_listing.into_iter().filter_map(|pinned| pinned.or_else(|| requested.next())).collect())
@@ -55,6 +56,6 @@ fn pin_from_listing(location: &str, path: &str, meta: &ObjectMeta) -> Option<Pin
         etag: Some(if etag.ends_with('"') { etag.clone() } else { format!("\"{etag}\"") }),
         // The Last-Modified header has no fraction of a second.
         modified_ns: meta.last_modified.timestamp().checked_mul(1_000_000_000)?,
-        packing: None,
+        decoding: None,
     })
 }

@@ -25,14 +25,14 @@ impl TablePartitions {
     /// Parses the values of the given columns from paths relative to the table's root. As in pyarrow, a value is null
     /// if the path has no directory for the column.
     pub fn from_paths<'p>(paths: impl Iterator<Item = &'p str>, columns: Vec<ColumnSpec>) -> Self {
-        let mut out = Self { columns, values: Vec::new() };
-        let fields = out.fields();
+        let mut partitions = Self { columns, values: Vec::new() };
+        let fields = partitions.fields();
         for segments in paths.filter(|_| !fields.is_empty()).map(parse_partition_segments) {
-            out.values.push(
+            partitions.values.push(
                 fields.iter().map(|field| parse_value(partition_value(&segments, field.name()), field.data_type())).collect(),
             );
         }
-        out
+        partitions
     }
 
     /// Returns the values as a batch with one row per file.
@@ -44,17 +44,17 @@ impl TablePartitions {
 
     /// Builds the partitions from a string for each column and file, as a Delta log records them. `None` is null.
     pub fn from_strings(columns: Vec<(ColumnSpec, Vec<Option<String>>)>) -> Self {
-        let mut out = Self { columns: Vec::new(), values: Vec::new() };
+        let mut partitions = Self { columns: Vec::new(), values: Vec::new() };
         for (column, texts) in columns {
-            let kind = types::parse(&column.kind).unwrap_or(DataType::Utf8);
-            out.values.resize(texts.len(), Vec::new());
-            for (values, text) in out.values.iter_mut().zip(texts) {
+            let data_type = types::parse(&column.kind).unwrap_or(DataType::Utf8);
+            partitions.values.resize(texts.len(), Vec::new());
+            for (values, text) in partitions.values.iter_mut().zip(texts) {
                 // The Delta protocol treats an empty string as null.
-                values.push(parse_value(text.as_deref().filter(|text| !text.is_empty()), &kind));
+                values.push(parse_value(text.as_deref().filter(|text| !text.is_empty()), &data_type));
             }
-            out.columns.push(column);
+            partitions.columns.push(column);
         }
-        out
+        partitions
     }
 
     /// Returns the values of each file as the strings that [`TablePartitions::from_strings`] parses.
@@ -96,26 +96,28 @@ pub fn infer_partition_columns(
         if columns.iter().any(|column| column.name == name) {
             continue;
         }
-        let texts: Vec<Option<&str>> = segments_by_file.iter().map(|segments| partition_value(segments, name)).collect();
+        let values: Vec<Option<&str>> = segments_by_file.iter().map(|segments| partition_value(segments, name)).collect();
         let hints = crate::text::schema_hints(table, job_path)?;
-        let (declared, known) = (hints.declared.get(name).cloned(), hints.training_types.get(name).cloned());
-        if let Some(to) = &declared
-            && let Some(text) = first_unparsable(&texts, to)
+        let (declared, training_type) = (hints.declared.get(name).cloned(), hints.training_types.get(name).cloned());
+        if let Some(data_type) = &declared
+            && let Some(text) = first_unparsable(&values, data_type)
         {
-            let message = format!("the value of the partition directory `{name}={text}` cannot be parsed as {}", types::name(to));
+            let message =
+                format!("the value of the partition directory `{name}={text}` cannot be parsed as {}", types::name(data_type));
             return Err(JobError::at(format!("{job_path}.schema.{name}"), message)
                 .hint("declare the column as utf8, or rename the directory"));
         }
-        let given = declared.or_else(|| known.filter(|to| first_unparsable(&texts, to).is_none()));
-        let (to, mut warning) = given.map_or_else(|| infer_type(name, &texts), |to| (to, None));
-        columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&to) });
-        let missing = segments_by_file.iter().filter(|segments| segments.iter().all(|(other, _)| *other != name)).count();
-        if missing > 0 {
-            let nulls = format!(
-                "{missing} of {} files are not in a partition directory `{name}=…`; the column is null in their rows",
+        let hinted_type = declared.or_else(|| training_type.filter(|data_type| first_unparsable(&values, data_type).is_none()));
+        let (data_type, mut warning) = hinted_type.map_or_else(|| infer_type(name, &values), |data_type| (data_type, None));
+        columns.push(ColumnSpec { name: name.to_owned(), kind: types::name(&data_type) });
+        let files_without_column =
+            segments_by_file.iter().filter(|segments| segments.iter().all(|(other, _)| *other != name)).count();
+        if files_without_column > 0 {
+            let null_warning = format!(
+                "{files_without_column} of {} files are not in a partition directory `{name}=…`; the column is null in their rows",
                 paths.len()
             );
-            warning = Some(warning.map_or_else(|| nulls.clone(), |first| format!("{nulls}; {first}")));
+            warning = Some(warning.map_or_else(|| null_warning.clone(), |first| format!("{null_warning}; {first}")));
         }
         warnings.extend(warning.map(|warning| (name.to_owned(), warning)));
     }
@@ -133,13 +135,13 @@ pub fn without_partition_declarations(table: &TableSpec, partition_columns: &[Co
 }
 
 /// Returns the first string that cannot be parsed as the given type.
-fn first_unparsable<'t>(texts: &[Option<&'t str>], to: &DataType) -> Option<&'t str> {
-    texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(to).is_err())
+fn first_unparsable<'t>(texts: &[Option<&'t str>], data_type: &DataType) -> Option<&'t str> {
+    texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(data_type).is_err())
 }
 
 /// Returns the value of the outermost partition directory for a column.
-fn partition_value<'f>(folders: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
-    folders.iter().find(|(own, _)| *own == name)?.1.as_deref()
+fn partition_value<'f>(segments: &'f [(&str, Option<String>)], name: &str) -> Option<&'f str> {
+    segments.iter().find(|(segment_name, _)| *segment_name == name)?.1.as_deref()
 }
 
 /// Infers the type of a partition column. It is a string if two directory names would become the same number. A warning
@@ -175,20 +177,21 @@ fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) 
 /// Returns `Int64` or `Date32` if all values parse as that, and otherwise `Utf8`. As in Spark, `month=01` is an
 /// integer.
 fn narrowest_type(texts: &[Option<&str>]) -> DataType {
-    let all = |fits: fn(&str) -> bool| texts.iter().flatten().next().is_some() && texts.iter().flatten().all(|text| fits(text));
-    if all(|text| text.parse::<i64>().is_ok() && !text.starts_with('+')) {
+    let all_values =
+        |fits: fn(&str) -> bool| texts.iter().flatten().next().is_some() && texts.iter().flatten().all(|text| fits(text));
+    if all_values(|text| text.parse::<i64>().is_ok() && !text.starts_with('+')) {
         DataType::Int64
-    } else if all(|text| text.len() == 10 && chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok()) {
+    } else if all_values(|text| text.len() == 10 && chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok()) {
         DataType::Date32
     } else {
         DataType::Utf8
     }
 }
 
-fn parse_value(text: Option<&str>, kind: &DataType) -> ScalarValue {
+fn parse_value(text: Option<&str>, data_type: &DataType) -> ScalarValue {
     let text = ScalarValue::Utf8(text.map(str::to_owned));
     // The type was chosen so that every value can be parsed.
-    text.cast_to(kind).unwrap_or(text)
+    text.cast_to(data_type).unwrap_or(text)
 }
 
 #[cfg(test)]

@@ -29,8 +29,8 @@ pub(crate) fn merge_schemas(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Me
     // The position of each column, and the number of files that have it.
     let mut positions: HashMap<String, (usize, usize)> =
         columns.iter().enumerate().map(|(index, column)| (column.name.clone(), (index, 1))).collect();
-    for (file, found) in rest {
-        for column in *found {
+    for (file, file_columns) in rest {
+        for column in *file_columns {
             let Some((index, count)) = positions.get_mut(&column.name) else {
                 positions.insert(column.name.clone(), (columns.len(), 1));
                 columns.push(column.clone());
@@ -50,17 +50,17 @@ pub(crate) fn merge_schemas(files: &[(&PinnedFile, &[ColumnSpec])]) -> Result<Me
             })?;
         }
     }
-    let is_uneven = files.iter().any(|(_, found)| *found != columns.as_slice());
+    let is_mixed = files.iter().any(|(_, file_columns)| *file_columns != columns.as_slice());
     let missing = |column: &&ColumnSpec| files.len().saturating_sub(positions.get(&column.name).map_or(0, |(_, count)| *count));
     let warnings =
-        columns.iter().filter(|_| is_uneven).map(|column| (column, missing(&column))).filter(|(_, missing)| *missing > 0);
+        columns.iter().filter(|_| is_mixed).map(|column| (column, missing(&column))).filter(|(_, missing)| *missing > 0);
     let warnings = warnings.map(|(column, missing)| {
         format!("column `{}` is missing from {missing} of {} files; it is null in their rows", column.name, files.len())
     });
     let warnings = warnings.collect();
     // A column of the null type has no values to infer a type from, so it becomes a string column.
     columns.iter_mut().filter(|column| column.kind == NULL_TYPE).for_each(|column| column.kind = types::name(&DataType::Utf8));
-    Ok(MergedSchema { columns, has_mixed_schemas: is_uneven, warnings })
+    Ok(MergedSchema { columns, has_mixed_schemas: is_mixed, warnings })
 }
 
 /// Returns a type that holds the values of both types, or `None` if they are incompatible.
@@ -71,6 +71,7 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
     if a == NULL_TYPE {
         return Some(b.to_owned());
     }
+    // These types are converted on reading, so they are compatible only with themselves.
     if [a, b].iter().any(|kind| [types::UUID, types::TIME_OF_DAY, types::VECTOR].contains(kind)) {
         return None;
     }
@@ -80,14 +81,15 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
         return Some(types::UNMARKED_UTF8.to_owned());
     }
     let (signed, whole) = (|t: &DataType| t.is_signed_integer(), |t: &DataType| t.is_integer());
-    let wide = |t: &DataType| t.primitive_width().unwrap_or_default();
+    let width = |t: &DataType| t.primitive_width().unwrap_or_default();
     let both = |fits: fn(&DataType) -> bool| fits(&a) && fits(&b);
-    let widest = |a: &DataType, b: &DataType| if wide(a) >= wide(b) { a.clone() } else { b.clone() };
-    let found = if both(DataType::is_integer) && signed(&a) == signed(&b) {
+    let widest = |a: &DataType, b: &DataType| if width(a) >= width(b) { a.clone() } else { b.clone() };
+    let common = if both(DataType::is_integer) && signed(&a) == signed(&b) {
         widest(&a, &b)
     } else if both(DataType::is_integer) {
         let unsigned = if signed(&a) { &b } else { &a };
-        if wide(unsigned) == 8 { DataType::Decimal128(20, 0) } else { DataType::Int64 }
+        // Only a 20-digit decimal holds both `UInt64` and negative values.
+        if width(unsigned) == 8 { DataType::Decimal128(20, 0) } else { DataType::Int64 }
     } else if (a.is_floating() || whole(&a)) && (b.is_floating() || whole(&b)) {
         DataType::Float64
     } else {
@@ -99,7 +101,7 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
             _ => return None,
         }
     };
-    Some(types::name(&found))
+    Some(types::name(&common))
 }
 
 #[cfg(test)]

@@ -30,9 +30,9 @@ pub enum TableFileStats {
 impl TableFileStats {
     /// Returns the statistics from a pass over all CSV files of a table.
     pub(crate) fn from_csv(scan: &InferredCsvTable) -> Self {
-        let rows = scan.rows.iter().fold(0u64, |rows, more| rows.saturating_add(*more));
+        let rows = scan.rows.iter().fold(0u64, |rows, file_rows| rows.saturating_add(*file_rows));
         // A file that is decompressed, transcoded or rewritten cannot be read from a byte offset.
-        let is_decoded = scan.files.iter().any(|file| file.packing.is_some());
+        let is_decoded = scan.files.iter().any(|file| file.decoding.is_some());
         Self::Text { rows, nulls: scan.nulls.clone(), splittable: !scan.multiline && !is_decoded }
     }
 

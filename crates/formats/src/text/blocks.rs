@@ -32,12 +32,14 @@ const MAX_BYTES_WITHOUT_BOUNDARY: usize = 16 << 20;
 pub(super) struct CsvRecordSummary {
     pub(super) rows: u64,
     /// The type inference state of each column.
-    pub(super) guesses: Vec<TypeInference>,
+    #[serde(rename = "guesses")]
+    pub(super) inferences: Vec<TypeInference>,
     pub(super) nulls: Vec<u64>,
     /// Whether any value contains a line break.
     pub(super) multiline: bool,
     /// The number of rows in which every field is empty.
-    pub(super) empty: u64,
+    #[serde(rename = "empty")]
+    pub(super) empty_rows: u64,
 }
 
 /// Counts the rows of a batch in which every field is empty.
@@ -51,14 +53,20 @@ pub(super) fn count_empty_rows(batch: &RecordBatch) -> u64 {
 
 impl CsvRecordSummary {
     pub(super) fn with_columns(columns: usize) -> Self {
-        Self { rows: 0, guesses: vec![TypeInference::default(); columns], nulls: vec![0; columns], multiline: false, empty: 0 }
+        Self {
+            rows: 0,
+            inferences: vec![TypeInference::default(); columns],
+            nulls: vec![0; columns],
+            multiline: false,
+            empty_rows: 0,
+        }
     }
 
     fn add_batch(&mut self, batch: Option<RecordBatch>, options: &CsvOptions) {
         let Some(batch) = batch else { return };
         self.rows += batch.num_rows() as u64;
-        self.empty += count_empty_rows(&batch);
-        for ((inference, nulls), column) in self.guesses.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
+        self.empty_rows += count_empty_rows(&batch);
+        for ((inference, nulls), column) in self.inferences.iter_mut().zip(&mut self.nulls).zip(batch.columns()) {
             self.multiline |= column.as_string::<i32>().values().contains(&b'\n');
             let column = value::apply_null_markers(column, &options.null);
             inference.observe_batch(column.as_string(), options);
@@ -70,8 +78,8 @@ impl CsvRecordSummary {
     pub(super) fn merge(&mut self, next: Self) {
         self.rows += next.rows;
         self.multiline |= next.multiline;
-        self.empty += next.empty;
-        self.guesses.iter_mut().zip(next.guesses).for_each(|(inference, next)| inference.merge(next));
+        self.empty_rows += next.empty_rows;
+        self.inferences.iter_mut().zip(next.inferences).for_each(|(inference, next)| inference.merge(next));
         self.nulls.iter_mut().zip(next.nulls).for_each(|(nulls, next)| *nulls += next);
     }
 }
@@ -85,7 +93,7 @@ pub(super) async fn summarize_file(
     names: &[String],
     threads: usize,
 ) -> Result<Option<CsvRecordSummary>, DataError> {
-    let text = decode::decoded_text(&file.open(stores)?, &file.packing.clone().unwrap_or_default());
+    let text = decode::decoded_text(&file.open(stores)?, &file.decoding.clone().unwrap_or_default());
     let span = TextSpan { text, is_first: true, is_last: true };
     Ok(read_blocks(span, file, options, names, threads).await?.map(|(summary, _)| summary))
 }
@@ -105,18 +113,18 @@ pub(super) async fn summarize_range(
     let start = range.start - tail.len() as u64;
     let text = stream::iter((!tail.is_empty()).then_some(Ok(tail))).chain(object.stream_range(range.clone())).boxed();
     let span = TextSpan { text, is_first: range.start == 0, is_last: range.end == file.size };
-    let read = read_blocks(span, file, options, names, 1).await?;
-    Ok(read.map(|(summary, unread)| (start..range.end - unread as u64, summary)))
+    let result = read_blocks(span, file, options, names, 1).await?;
+    Ok(result.map(|(summary, leftover_bytes)| (start..range.end - leftover_bytes as u64, summary)))
 }
 
 /// Guesses the position after the last complete record in a window from the middle of a file. The window's first line break
 /// either ends a record or is within a quoted field. The wrong assumption usually leads to a misplaced quote.
 fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
-    let from = memchr::memchr(b'\n', window)? + 1;
-    let find_end = |inside: bool| {
-        QuoteTracker { in_quotes: inside, ..QuoteTracker::new(options) }.last_record_end(&window[from..]).ok().flatten()
+    let scan_start = memchr::memchr(b'\n', window)? + 1;
+    let find_end = |in_quotes: bool| {
+        QuoteTracker { in_quotes, ..QuoteTracker::new(options) }.last_record_end(&window[scan_start..]).ok().flatten()
     };
-    find_end(false).or_else(|| find_end(true)).map(|end| from + end + 1)
+    find_end(false).or_else(|| find_end(true)).map(|end| scan_start + end + 1)
 }
 
 /// Text that begins with a record, and whether it includes the start and the end of its file.
@@ -138,50 +146,55 @@ async fn read_blocks(
     let mut quotes = QuoteTracker::new(options);
     let mut summary = CsvRecordSummary::with_columns(names.len());
     // The chunks that are not part of a block yet, and their total size.
-    let (mut rest, mut size) = (Vec::new(), 0);
-    let (mut blocks, mut is_past_header, mut ended) = (Vec::new(), !is_first, false);
+    let (mut pending_chunks, mut pending_bytes) = (Vec::new(), 0);
+    let (mut blocks, mut is_past_header, mut is_finished) = (Vec::new(), !is_first, false);
     let unterminated_quote = |text: String| {
         let message = format!("unterminated quoted field starting with `{text}`; it would include the rows that follow");
         let remedy =
             "add the closing quote or, if quotes are ordinary characters in this file, set `quote: \"\\u0001\"` under `csv`";
         DataError::input(&file.location, format!("{message}; {remedy}"))
     };
-    while !ended {
+    while !is_finished {
         match chunks.recv().await.transpose()? {
-            None if !is_last => ended = true,
+            // The bytes after the last complete record belong to the next span.
+            None if !is_last => is_finished = true,
             None => {
-                (ended, size) = (true, 0);
+                (is_finished, pending_bytes) = (true, 0);
                 if let Some(text) = quotes.unterminated_field().filter(|_| options.lenient) {
                     return Err(unterminated_quote(text));
                 }
-                blocks.push(std::mem::take(&mut rest));
+                blocks.push(std::mem::take(&mut pending_chunks));
             }
             Some(chunk) => match quotes.last_record_end(&chunk) {
                 Err(IrregularQuote::Unterminated(text)) if options.lenient => return Err(unterminated_quote(text)),
                 Err(_) => return Ok(None),
-                Ok(Some(end)) if size + end >= MIN_BLOCK_BYTES => {
+                Ok(Some(end)) if pending_bytes + end >= MIN_BLOCK_BYTES => {
                     let next = chunk.slice(end + 1..);
-                    rest.push(chunk.slice(..=end));
-                    size = next.len();
-                    blocks.push(std::mem::replace(&mut rest, vec![next]));
+                    pending_chunks.push(chunk.slice(..=end));
+                    pending_bytes = next.len();
+                    blocks.push(std::mem::replace(&mut pending_chunks, vec![next]));
                 }
-                Ok(None) if size > MAX_BYTES_WITHOUT_BOUNDARY => return Ok(None),
+                Ok(None) if pending_bytes > MAX_BYTES_WITHOUT_BOUNDARY => return Ok(None),
                 Ok(_) => {
-                    size += chunk.len();
-                    rest.push(chunk);
+                    pending_bytes += chunk.len();
+                    pending_chunks.push(chunk);
                 }
             },
         }
-        if !ended && blocks.len() < threads {
+        // Collect one block per thread before decoding.
+        if !is_finished && blocks.len() < threads {
             continue;
         }
-        let read = |(at, block): (usize, &Vec<Bytes>)| summarize_block(block, options, names, !is_past_header && at == 0);
-        let Ok(found) = blocks.par_iter().enumerate().map(read).collect::<Result<Vec<_>, _>>() else { return Ok(None) };
-        found.into_iter().for_each(|found| summary.merge(found));
+        let summarize =
+            |(index, block): (usize, &Vec<Bytes>)| summarize_block(block, options, names, !is_past_header && index == 0);
+        let Ok(block_summaries) = blocks.par_iter().enumerate().map(summarize).collect::<Result<Vec<_>, _>>() else {
+            return Ok(None);
+        };
+        block_summaries.into_iter().for_each(|block_summaries| summary.merge(block_summaries));
         is_past_header = true;
         blocks.clear();
     }
-    Ok(Some((summary, size)))
+    Ok(Some((summary, pending_bytes)))
 }
 
 /// Prefetches up to `count` chunks in a background task, and strips a leading byte order mark.
@@ -190,7 +203,7 @@ fn prefetch_chunks(
     count: usize,
     mut is_first: bool,
 ) -> Receiver<Result<Bytes, DataError>> {
-    let (send, receive) = tokio::sync::mpsc::channel(count);
+    let (sender, receiver) = tokio::sync::mpsc::channel(count);
     tokio::spawn(async move {
         while let Some(mut chunk) = chunks.next().await {
             if let Ok(chunk) = &mut chunk
@@ -200,12 +213,12 @@ fn prefetch_chunks(
                 *chunk = chunk.slice(BOM.len()..);
             }
             // The receiver is dropped if the pass ends early.
-            if send.send(chunk).await.is_err() {
+            if sender.send(chunk).await.is_err() {
                 break;
             }
         }
     });
-    receive
+    receiver
 }
 
 /// Tracks the quoting state across chunks, to find the line breaks that end records.
@@ -223,6 +236,7 @@ struct QuoteTracker {
     field_start: Option<usize>,
     /// The first bytes of the current quoted field, if it began in an earlier chunk.
     field_prefix: Vec<u8>,
+    /// Whether the current quoted field had a line break in an earlier chunk.
     spans_lines: bool,
 }
 
@@ -238,7 +252,7 @@ const MAX_EXCERPT_BYTES: usize = 40;
 
 impl QuoteTracker {
     fn new(options: &CsvOptions) -> Self {
-        let byte = |given: Option<char>, default: u8| given.map_or(default, |given| given as u8);
+        let byte = |option: Option<char>, default: u8| option.map_or(default, |option| option as u8);
         let (quote, delimiter) = (byte(options.quote, b'"'), byte(options.delimiter, b','));
         Self {
             quote,
@@ -258,10 +272,10 @@ impl QuoteTracker {
     }
 
     /// Returns the start of the current quoted field if the field spans several lines.
-    fn multiline_field_excerpt(&self, chunk: &[u8], to: usize) -> Option<String> {
-        let from = self.field_start.unwrap_or(0);
-        let text = if self.field_start.is_some() { &chunk[from..to] } else { &self.field_prefix[..] };
-        let spans_lines = self.spans_lines || memchr::memchr(b'\n', &chunk[from..to]).is_some();
+    fn multiline_field_excerpt(&self, chunk: &[u8], end: usize) -> Option<String> {
+        let start = self.field_start.unwrap_or(0);
+        let text = if self.field_start.is_some() { &chunk[start..end] } else { &self.field_prefix[..] };
+        let spans_lines = self.spans_lines || memchr::memchr(b'\n', &chunk[start..end]).is_some();
         let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next().unwrap_or_default();
         spans_lines.then(|| String::from_utf8_lossy(&line[..line.len().min(MAX_EXCERPT_BYTES)]).into_owned())
     }
@@ -272,9 +286,11 @@ impl QuoteTracker {
     }
 
     /// Classifies a quote in the middle of a quoted field, which is followed by the byte `next`.
-    fn classify_irregular_quote(&self, chunk: &[u8], at: usize, next: u8) -> IrregularQuote {
-        let blank = next == b' ' || next == b'\t';
-        self.multiline_field_excerpt(chunk, at).filter(|_| !blank).map_or(IrregularQuote::Misplaced, IrregularQuote::Unterminated)
+    fn classify_irregular_quote(&self, chunk: &[u8], offset: usize, next: u8) -> IrregularQuote {
+        let is_blank = next == b' ' || next == b'\t';
+        self.multiline_field_excerpt(chunk, offset)
+            .filter(|_| !is_blank)
+            .map_or(IrregularQuote::Misplaced, IrregularQuote::Unterminated)
     }
 
     /// Scans the next chunk, and returns the offset of its last line break that ends a record.
@@ -292,19 +308,20 @@ impl QuoteTracker {
         loop {
             let next = memchr::memchr(self.quote, &chunk[position..]).map(|next| position + next);
             if !self.in_quotes {
-                let plain = &chunk[position..next.unwrap_or(chunk.len())];
-                end = memchr::memrchr(b'\n', plain).map(|found| position + found).or(end);
+                let unquoted = &chunk[position..next.unwrap_or(chunk.len())];
+                end = memchr::memrchr(b'\n', unquoted).map(|offset| position + offset).or(end);
             }
             let Some(next) = next else { break };
-            let before = next.checked_sub(1).map_or(self.previous_byte, |before| chunk[before]);
+            let previous = next.checked_sub(1).map_or(self.previous_byte, |previous| chunk[previous]);
             position = next + 1;
             match (self.in_quotes, chunk.get(position)) {
-                (false, _) if self.is_field_boundary(before) => {
+                (false, _) if self.is_field_boundary(previous) => {
                     (self.in_quotes, self.field_start, self.spans_lines) = (true, Some(position), false)
                 }
                 (false, _) => return Err(IrregularQuote::Misplaced),
-                (true, _) if before == self.escape => return Err(IrregularQuote::Misplaced),
+                (true, _) if previous == self.escape => return Err(IrregularQuote::Misplaced),
                 (true, None) => self.has_pending_quote = true,
+                // A doubled quote is a literal quote.
                 (true, Some(&next)) if next == self.quote => position += 1,
                 (true, Some(&next)) if self.is_field_boundary(next) => (self.in_quotes, self.field_start) = (false, None),
                 (true, Some(&other)) => return Err(self.classify_irregular_quote(chunk, next, other)),
@@ -312,10 +329,10 @@ impl QuoteTracker {
         }
         // Save the start of a field that continues in the next chunk, for error messages.
         if self.in_quotes {
-            let from = self.field_start.take();
-            self.spans_lines |= memchr::memchr(b'\n', &chunk[from.unwrap_or(0)..]).is_some();
-            if let Some(from) = from {
-                self.field_prefix = chunk[from..chunk.len().min(from + MAX_EXCERPT_BYTES)].to_vec();
+            let start = self.field_start.take();
+            self.spans_lines |= memchr::memchr(b'\n', &chunk[start.unwrap_or(0)..]).is_some();
+            if let Some(start) = start {
+                self.field_prefix = chunk[start..chunk.len().min(start + MAX_EXCERPT_BYTES)].to_vec();
             }
         }
         self.previous_byte = chunk.last().copied().unwrap_or(self.previous_byte);
@@ -390,18 +407,26 @@ mod tests {
             let pieces: Vec<Bytes> = pieces.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
             summarize_block(&pieces, &options, &names, is_first).unwrap()
         };
-        let whole = read(&[text], true);
-        assert_eq!((whole.rows, &whole.nulls[..], whole.multiline, whole.empty), (4, &[0, 1, 1][..], true, 0));
-        assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], true).empty, 2);
+        let single_block = read(&[text], true);
+        assert_eq!(
+            (single_block.rows, &single_block.nulls[..], single_block.multiline, single_block.empty_rows),
+            (4, &[0, 1, 1][..], true, 0)
+        );
+        assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], true).empty_rows, 2);
         for cut in 0..=text.len() {
             let Some(Some(end)) = QuoteTracker::new(&options).last_record_end(&text.as_bytes()[..cut]).ok() else { continue };
             let (first, rest) = text.split_at(end + 1);
-            let mut parts = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], true);
-            parts.merge(read(&[rest], false));
-            assert_eq!((parts.rows, &parts.nulls, parts.multiline), (whole.rows, &whole.nulls, whole.multiline), "cut at {end}");
-            let types =
-                |common: &CsvRecordSummary| common.guesses.iter().map(|guess| guess.data_type(&options)).collect::<Vec<_>>();
-            assert_eq!(types(&parts), types(&whole));
+            let mut merged = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], true);
+            merged.merge(read(&[rest], false));
+            assert_eq!(
+                (merged.rows, &merged.nulls, merged.multiline),
+                (single_block.rows, &single_block.nulls, single_block.multiline),
+                "cut at {end}"
+            );
+            let types = |summary: &CsvRecordSummary| {
+                summary.inferences.iter().map(|inference| inference.data_type(&options)).collect::<Vec<_>>()
+            };
+            assert_eq!(types(&merged), types(&single_block));
         }
     }
 }

@@ -23,31 +23,33 @@ const ESCAPED_QUOTE: &[u8] = b"\\\"";
 /// that case no columns are added, and reading the file fails later.
 pub(super) fn align_headers(headers: &[ParsedHeader], options: &CsvOptions) -> Vec<Option<ColumnAlignment>> {
     let Some(first) = headers.first() else { return Vec::new() };
-    let mut known: HashSet<&String> = first.names.iter().collect();
-    let belongs =
-        |header: &ParsedHeader| header.warnings == first.warnings && header.names.iter().any(|name| known.contains(name));
-    if !headers.iter().all(belongs) {
+    let mut seen_names: HashSet<&String> = first.names.iter().collect();
+    let is_compatible =
+        |header: &ParsedHeader| header.warnings == first.warnings && header.names.iter().any(|name| seen_names.contains(name));
+    if !headers.iter().all(is_compatible) {
         return headers.iter().map(|header| ColumnAlignment::for_permutation(&first.names, &header.names, options)).collect();
     }
-    let mut all = first.names.clone();
+    let mut table_columns = first.names.clone();
     for name in headers[1..].iter().flat_map(|header| &header.names) {
-        if known.insert(name) {
-            all.push(name.clone());
+        if seen_names.insert(name) {
+            table_columns.push(name.clone());
         }
     }
-    headers.iter().map(|header| ColumnAlignment::for_subset(&all, &header.names, options)).collect()
+    headers.iter().map(|header| ColumnAlignment::for_subset(&table_columns, &header.names, options)).collect()
 }
 
 /// Returns a warning for each column that some files lack.
 pub(super) fn missing_column_warnings(files: &[PinnedFile]) -> Vec<String> {
     let mut counts = BTreeMap::<&String, usize>::new();
-    for name in files.iter().filter_map(|file| file.packing.as_ref()?.order.as_ref()).flat_map(|order| &order.absent) {
+    for name in
+        files.iter().filter_map(|file| file.decoding.as_ref()?.column_alignment.as_ref()).flat_map(|order| &order.missing_columns)
+    {
         *counts.entry(name).or_default() += 1;
     }
-    let all = files.len();
+    let file_count = files.len();
     counts
         .iter()
-        .map(|(name, count)| format!("column `{name}` is missing from {count} of {all} files; it is null in their rows"))
+        .map(|(name, count)| format!("column `{name}` is missing from {count} of {file_count} files; it is null in their rows"))
         .collect()
 }
 
@@ -69,7 +71,8 @@ pub(super) fn align_columns(
     alignment: &ColumnAlignment,
     file: &PinnedFile,
 ) -> BoxStream<'static, Result<Bytes, DataError>> {
-    let names: Vec<String> = (alignment.absent.len()..alignment.places.len()).map(|index| index.to_string()).collect();
+    let names: Vec<String> =
+        (alignment.missing_columns.len()..alignment.positions.len()).map(|index| index.to_string()).collect();
     // The header is decoded as an ordinary record, so that it is reordered too.
     let decoder = field_decoder(&names, &alignment.csv, false);
     let state = AlignmentStream {
@@ -81,27 +84,27 @@ pub(super) fn align_columns(
         wrote_header: false,
         is_eof: false,
     };
-    stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|piece| (piece, state))) }).boxed()
+    stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|chunk| (chunk, state))) }).boxed()
 }
 
 impl AlignmentStream {
     async fn next(&mut self) -> Result<Option<Bytes>, DataError> {
         while !self.is_eof {
             if self.pending.is_empty()
-                && let Some(piece) = self.text.next().await.transpose()?
+                && let Some(chunk) = self.text.next().await.transpose()?
             {
-                if memchr::memmem::find(&piece, ESCAPED_QUOTE).is_some() {
+                if memchr::memmem::find(&chunk, ESCAPED_QUOTE).is_some() {
                     let message = "the file's columns differ from those of the other files, and cannot be aligned because it \
                          escapes quotes with backslashes; write all files with the same columns in the same order";
                     return Err(DataError::input(&self.file.location, message));
                 }
-                self.pending = piece;
+                self.pending = chunk;
             }
             self.is_eof = self.pending.is_empty();
             let failed =
                 |error: String| DataError::input(&self.file.location, format!("not readable as delimited text: {error}"));
-            let used = self.decoder.decode(&self.pending).map_err(|error| failed(error.to_string()))?;
-            self.pending = self.pending.slice(used..);
+            let consumed = self.decoder.decode(&self.pending).map_err(|error| failed(error.to_string()))?;
+            self.pending = self.pending.slice(consumed..);
             if self.decoder.capacity() == 0 || self.is_eof {
                 let batch =
                     self.decoder.flush().map_err(|error| DataError::input(&self.file.location, parse_error_message(&error)))?;
@@ -115,22 +118,24 @@ impl AlignmentStream {
     }
 }
 
-fn write_aligned(order: &ColumnAlignment, batch: &RecordBatch, has_header: bool) -> Result<Bytes, String> {
+/// Formats a batch as CSV in the table's column order. Absent columns get their name in the header and are empty in the
+/// data rows.
+fn write_aligned(alignment: &ColumnAlignment, batch: &RecordBatch, has_header: bool) -> Result<Bytes, String> {
     let byte = |character: Option<char>, default: u8| character.map_or(default, |character| character as u8);
-    let mut out = csv::WriterBuilder::new()
-        .delimiter(byte(order.csv.delimiter, b','))
-        .quote(byte(order.csv.quote, b'"'))
+    let mut writer = csv::WriterBuilder::new()
+        .delimiter(byte(alignment.csv.delimiter, b','))
+        .quote(byte(alignment.csv.quote, b'"'))
         .from_writer(Vec::new());
     let columns: Vec<_> = batch.columns().iter().map(|column| column.as_string::<i32>()).collect();
     for row in 0..batch.num_rows() {
-        let fields = order.places.iter().map(|place| match columns.get(*place) {
+        let fields = alignment.positions.iter().map(|source_index| match columns.get(*source_index) {
             Some(column) if column.is_valid(row) => column.value(row),
-            None if has_header && row == 0 => order.absent[*place - columns.len()].as_str(),
+            None if has_header && row == 0 => alignment.missing_columns[*source_index - columns.len()].as_str(),
             _ => "",
         });
-        out.write_record(fields).map_err(|error| error.to_string())?;
+        writer.write_record(fields).map_err(|error| error.to_string())?;
     }
-    out.into_inner().map(Bytes::from).map_err(|error| error.to_string())
+    writer.into_inner().map(Bytes::from).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -141,7 +146,7 @@ mod tests {
     fn permutation_requires_the_same_columns() {
         let names = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let of = |first, own| {
-            ColumnAlignment::for_permutation(&names(first), &names(own), &CsvOptions::default()).map(|order| order.places)
+            ColumnAlignment::for_permutation(&names(first), &names(own), &CsvOptions::default()).map(|order| order.positions)
         };
         assert_eq!(of("a,b,c", "c,a,b"), Some(vec![1, 2, 0]));
         assert_eq!([of("a,b", "a,b"), of("a,b", "a,c"), of("a,b", "a"), of("a,b", "b,a,c")], [None, None, None, None]);

@@ -39,17 +39,17 @@ pub(super) async fn detect_decoding(
     options: &CsvOptions,
     job_path: &str,
 ) -> Result<(FileDecoding, FileHead), DataError> {
-    let first = object.read(0..object.file().size.min(8)).await?;
-    let mut decoding = FileDecoding { compression: TextCompression::from_magic_bytes(&first), ..FileDecoding::default() };
-    let given = match &options.encoding {
+    let magic = object.read(0..object.file().size.min(8)).await?;
+    let mut decoding = FileDecoding { compression: TextCompression::from_magic_bytes(&magic), ..FileDecoding::default() };
+    let declared_encoding = match &options.encoding {
         None => None,
         Some(label) => Some(Encoding::for_label(label.as_bytes()).ok_or_else(|| unknown_encoding(label, job_path))?),
     };
     let raw = read_head(decoded_text(object, &decoding)).await?;
-    if let Some(what) = magic_bytes::describe_non_text_file(&raw.text) {
-        return Err(DataError::input(&object.file().location, format!("the file is {what}")));
+    if let Some(description) = magic_bytes::describe_non_text_file(&raw.text) {
+        return Err(DataError::input(&object.file().location, format!("the file is {description}")));
     }
-    let encoding = given.unwrap_or_else(|| detect_encoding(&raw.text));
+    let encoding = declared_encoding.unwrap_or_else(|| detect_encoding(&raw.text));
     if encoding == UTF_8 {
         return Ok((decoding, raw));
     }
@@ -70,10 +70,12 @@ fn detect_encoding(text: &[u8]) -> &'static Encoding {
         return encoding;
     }
     let pairs = text.as_chunks::<2>().0;
-    let all = |zero: usize| pairs.len() > 1 && pairs.iter().take(200).all(|pair| pair[zero] == 0 && pair[1 - zero] != 0);
-    if all(1) {
+    // Only the first 200 code units are checked.
+    let has_zero_byte_at =
+        |zero: usize| pairs.len() > 1 && pairs.iter().take(200).all(|pair| pair[zero] == 0 && pair[1 - zero] != 0);
+    if has_zero_byte_at(1) {
         UTF_16LE
-    } else if all(0) {
+    } else if has_zero_byte_at(0) {
         UTF_16BE
     } else {
         UTF_8
@@ -81,23 +83,23 @@ fn detect_encoding(text: &[u8]) -> &'static Encoding {
 }
 
 async fn read_head(mut text: BoxStream<'static, Result<Bytes, DataError>>) -> Result<FileHead, DataError> {
-    let mut found = Vec::new();
+    let mut head = Vec::new();
     while let Some(chunk) = text.next().await {
-        found.extend_from_slice(&chunk?);
-        if found.len() >= HEAD_BYTES {
-            found.truncate(HEAD_BYTES);
-            return Ok(FileHead { text: found, is_truncated: true });
+        head.extend_from_slice(&chunk?);
+        if head.len() >= HEAD_BYTES {
+            head.truncate(HEAD_BYTES);
+            return Ok(FileHead { text: head, is_truncated: true });
         }
     }
-    Ok(FileHead { text: found, is_truncated: false })
+    Ok(FileHead { text: head, is_truncated: false })
 }
 
 /// Streams the decoded text of a file.
 pub(crate) fn decoded_text(object: &PinnedObject, decoding: &FileDecoding) -> BoxStream<'static, Result<Bytes, DataError>> {
-    match &decoding.order {
+    match &decoding.column_alignment {
         None => decompress_and_transcode(object, decoding),
         Some(order) => column_alignment::align_columns(
-            decompress_and_transcode(object, &FileDecoding { order: None, ..decoding.clone() }),
+            decompress_and_transcode(object, &FileDecoding { column_alignment: None, ..decoding.clone() }),
             order,
             object.file(),
         ),
@@ -138,11 +140,11 @@ fn decompress_and_transcode(object: &PinnedObject, decoding: &FileDecoding) -> B
     let state = DecodeStream {
         bytes,
         transcoder: encoding.map(|encoding| (encoding, encoding.new_decoder_with_bom_removal())),
-        skip: decoding.skip,
+        lines_to_skip: decoding.skip_lines,
         file: object.file().clone(),
         is_eof: false,
     };
-    stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|piece| (piece, state))) }).boxed()
+    stream::try_unfold(state, |mut state| async move { Ok(state.next().await?.map(|chunk| (chunk, state))) }).boxed()
 }
 
 /// The state of a stream that transcodes decompressed bytes and skips leading lines.
@@ -150,7 +152,7 @@ struct DecodeStream {
     bytes: Pin<Box<dyn AsyncRead + Send>>,
     transcoder: Option<(&'static Encoding, encoding_rs::Decoder)>,
     /// The number of lines that remain to be skipped.
-    skip: u32,
+    lines_to_skip: u32,
     file: PinnedFile,
     is_eof: bool,
 }
@@ -184,8 +186,8 @@ impl DecodeStream {
     fn transcode(&mut self, chunk: Vec<u8>) -> Result<Vec<u8>, DataError> {
         let Some((encoding, decoder)) = &mut self.transcoder else { return Ok(chunk) };
         let max_len = decoder.max_utf8_buffer_length_without_replacement(chunk.len()).unwrap_or(4 * chunk.len() + 16);
-        let mut out = vec![0; max_len];
-        let (result, _, written) = decoder.decode_to_utf8_without_replacement(&chunk, &mut out, self.is_eof);
+        let mut decoded = vec![0; max_len];
+        let (result, _, written) = decoder.decode_to_utf8_without_replacement(&chunk, &mut decoded, self.is_eof);
         if let DecoderResult::Malformed(_, _) = result {
             let name = encoding.name();
             return Err(DataError::input(
@@ -193,15 +195,15 @@ impl DecodeStream {
                 format!("the file contains bytes that are not valid {name}; set a different `encoding`"),
             ));
         }
-        out.truncate(written);
-        Ok(out)
+        decoded.truncate(written);
+        Ok(decoded)
     }
 
     fn skip_leading_lines(&mut self, mut text: Vec<u8>) -> Vec<u8> {
-        while self.skip > 0 {
+        while self.lines_to_skip > 0 {
             let Some(end) = text.iter().position(|&byte| byte == b'\n') else { return Vec::new() };
             text.drain(..=end);
-            self.skip -= 1;
+            self.lines_to_skip -= 1;
         }
         text
     }

@@ -19,7 +19,7 @@ use super::batch_rows;
 pub(super) struct FieldDecoder {
     inner: Decoder,
     /// The records before the next batch, including the header.
-    records: usize,
+    records_read: usize,
 }
 
 /// Returns a decoder for these columns. `header` is true if the text begins with their names.
@@ -37,7 +37,7 @@ pub(super) fn field_decoder(names: &[String], options: &CsvOptions, header: bool
     if let Some(comment) = options.comment {
         builder = builder.with_comment(comment as u8);
     }
-    FieldDecoder { inner: builder.build_decoder(), records: usize::from(header) }
+    FieldDecoder { inner: builder.build_decoder(), records_read: usize::from(header) }
 }
 
 impl FieldDecoder {
@@ -55,17 +55,19 @@ impl FieldDecoder {
     pub(super) fn flush(&mut self) -> Result<Option<RecordBatch>, ArrowError> {
         let Some(batch) = self.inner.flush()? else { return Ok(None) };
         let columns = batch.columns().iter().zip(1_usize..);
-        if let Some((row, field)) = columns.filter_map(|(column, field)| Some((find_split(column.as_string())?, field))).min() {
-            let line = self.records + row + 1;
+        if let Some((row, field)) =
+            columns.filter_map(|(column, field)| Some((find_split_character(column.as_string())?, field))).min()
+        {
+            let line = self.records_read + row + 1;
             return Err(ArrowError::CsvError(format!("Encountered invalid UTF-8 data for line {line} and field {field}")));
         }
-        self.records += batch.num_rows();
+        self.records_read += batch.num_rows();
         Ok(Some(batch))
     }
 }
 
 /// Returns the first row whose value begins in the middle of a character.
-fn find_split(column: &StringArray) -> Option<usize> {
+fn find_split_character(column: &StringArray) -> Option<usize> {
     let (bytes, offsets) = (column.value_data(), column.value_offsets());
     if bytes.is_ascii() {
         return None;

@@ -33,17 +33,18 @@ pub(super) struct DetectedDialect {
 
 /// Detects the dialect of a file. `default` is the delimiter to prefer, and to use if none is detected.
 pub(super) fn detect_dialect(head: &FileHead, options: &CsvOptions, default: u8) -> DetectedDialect {
-    let given = options.delimiter.map(|delimiter| delimiter as u8);
+    let job_delimiter = options.delimiter.map(|delimiter| delimiter as u8);
     let skip = options.skip.unwrap_or(0);
     if options.skip.is_none()
         && let Some(delimiter) = declared_delimiter(&head.text)
     {
-        return DetectedDialect { delimiter: given.unwrap_or(delimiter), quote: None, skip: 1 };
+        return DetectedDialect { delimiter: job_delimiter.unwrap_or(delimiter), quote: None, skip: 1 };
     }
-    let candidates: Vec<u8> = given.map_or_else(|| std::iter::once(default).chain(DELIMITERS).collect(), |given| vec![given]);
+    let candidates: Vec<u8> =
+        job_delimiter.map_or_else(|| std::iter::once(default).chain(DELIMITERS).collect(), |job_delimiter| vec![job_delimiter]);
     let text = skip_lines(&head.text, skip);
-    let fits = |delimiter: &&u8| has_uniform_width(&record_widths(text, head.is_truncated, options, **delimiter));
-    if let Some(delimiter) = candidates.iter().find(fits) {
+    let splits_uniformly = |delimiter: &&u8| has_uniform_width(&record_widths(text, head.is_truncated, options, **delimiter));
+    if let Some(delimiter) = candidates.iter().find(splits_uniformly) {
         return DetectedDialect { delimiter: *delimiter, quote: None, skip };
     }
     if options.quote.is_none()
@@ -52,8 +53,8 @@ pub(super) fn detect_dialect(head: &FileHead, options: &CsvOptions, default: u8)
     {
         return DetectedDialect { delimiter: *delimiter, quote: Some(b'\''), skip };
     }
-    let is_space_delimited = given.is_none() && looks_space_delimited(text, head.is_truncated, options);
-    DetectedDialect { delimiter: given.unwrap_or(if is_space_delimited { b' ' } else { default }), quote: None, skip }
+    let is_space_delimited = job_delimiter.is_none() && looks_space_delimited(text, head.is_truncated, options);
+    DetectedDialect { delimiter: job_delimiter.unwrap_or(if is_space_delimited { b' ' } else { default }), quote: None, skip }
 }
 
 /// Returns whether all records have the same number of fields, and more than one.
@@ -66,8 +67,10 @@ fn has_uniform_width(widths: &[usize]) -> bool {
 fn has_single_quotes(text: &[u8], is_truncated: bool, options: &CsvOptions, delimiter: u8) -> bool {
     let options = CsvOptions { quote: Some('\''), ..options.clone() };
     let records = || flexible_reader(text, &options, delimiter).into_byte_records().map_while(Result::ok).take(SAMPLE_RECORDS);
-    let is_line = || records().all(|record| !record.as_slice().contains(&b'\n'));
-    !text.contains(&b'"') && has_uniform_width(&record_widths(text, is_truncated, &options, delimiter)) && is_line()
+    let records_are_single_lines = || records().all(|record| !record.as_slice().contains(&b'\n'));
+    !text.contains(&b'"')
+        && has_uniform_width(&record_widths(text, is_truncated, &options, delimiter))
+        && records_are_single_lines()
 }
 
 /// Returns whether spaces are delimiters: all records have the same number of fields, and too many to be words of one
@@ -85,13 +88,15 @@ fn looks_space_delimited(text: &[u8], is_truncated: bool, options: &CsvOptions) 
 /// Returns a warning for a file with the single column `name` if another delimiter would split its lines consistently.
 pub(super) fn single_column_warning(text: &[u8], is_truncated: bool, options: &CsvOptions, name: &str) -> Option<String> {
     let current = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
-    let separates = |delimiter: &&u8| {
+    let splits_consistently = |delimiter: &&u8| {
         let widths = record_widths(text, is_truncated, options, **delimiter);
         let same_width = widths.iter().filter(|width| widths.first() == Some(*width)).count();
-        let is_sure = DELIMITERS.contains(*delimiter);
-        widths.len() > 1 && widths[0] > 1 && (same_width == widths.len() || (is_sure && 2 * same_width > widths.len()))
+        let is_unambiguous = DELIMITERS.contains(*delimiter);
+        // A common delimiter must split most lines alike, and an ambiguous one all of them.
+        widths.len() > 1 && widths[0] > 1 && (same_width == widths.len() || (is_unambiguous && 2 * same_width > widths.len()))
     };
-    let delimiter = DELIMITERS.iter().chain(&AMBIGUOUS_DELIMITERS).filter(|delimiter| **delimiter != current).find(separates)?;
+    let delimiter =
+        DELIMITERS.iter().chain(&AMBIGUOUS_DELIMITERS).filter(|delimiter| **delimiter != current).find(splits_consistently)?;
     let candidate = char::from(*delimiter).to_string();
     Some(format!(
         "the file has only one column, `{name}`; if the delimiter is {candidate:?}, set `delimiter: {candidate:?}` under \
@@ -176,8 +181,8 @@ fn find_header_candidate(head: &FileHead, options: &CsvOptions, delimiter: u8) -
     let records = flexible_reader(&head.text, options, delimiter).into_byte_records().map_while(Result::ok).take(SAMPLE_RECORDS);
     let records: Vec<(usize, usize)> =
         records.map(|record| (record.position().map_or(0, |offset| offset.byte() as usize), record.len())).collect();
-    let first = records.first()?.1;
-    let header = records.iter().position(|(_, width)| *width > first)?;
+    let first_width = records.first()?.1;
+    let header = records.iter().position(|(_, width)| *width > first_width)?;
     let (offset, width) = records[header];
     let rest = &records[header..];
     let same_width = rest.iter().filter(|(_, other)| *other == width).count();
@@ -185,11 +190,11 @@ fn find_header_candidate(head: &FileHead, options: &CsvOptions, delimiter: u8) -
     let offset = offset + head.text[offset..].iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
     let lines = head.text[..offset].iter().filter(|byte| **byte == b'\n').count();
     // The last record may be truncated.
-    let is_even = rest.len() > 1 && same_width + usize::from(head.is_truncated) >= rest.len();
+    let is_uniform = rest.len() > 1 && same_width + usize::from(head.is_truncated) >= rest.len();
     (lines > 0 && same_width * 10 >= rest.len() * 9).then_some(HeaderCandidate {
         lines,
-        has_one_extra_field: header == 1 && width == first + 1,
-        has_uniform_rows: is_even,
+        has_one_extra_field: header == 1 && width == first_width + 1,
+        has_uniform_rows: is_uniform,
     })
 }
 
@@ -199,11 +204,11 @@ fn find_header_candidate(head: &FileHead, options: &CsvOptions, delimiter: u8) -
 /// widths, and the real header looks like another title. The delimiter that gives the earliest header is therefore
 /// used.
 pub(super) fn ragged_rows_hint(head: &FileHead, options: &CsvOptions, delimiter: u8) -> Option<String> {
-    let candidate_for = |delimiter: u8| find_header_candidate(head, options, delimiter).map(|found| (delimiter, found));
-    let others = DELIMITERS.into_iter().filter_map(candidate_for).filter(|(_, found)| found.has_uniform_rows);
-    let (delimiter, HeaderCandidate { lines, has_one_extra_field: is_one_more, .. }) =
-        candidate_for(delimiter).into_iter().chain(others).min_by_key(|(_, found)| found.lines)?;
-    if is_one_more && second_record_is_data(&head.text, options, delimiter) {
+    let candidate_for = |delimiter: u8| find_header_candidate(head, options, delimiter).map(|candidate| (delimiter, candidate));
+    let others = DELIMITERS.into_iter().filter_map(candidate_for).filter(|(_, candidate)| candidate.has_uniform_rows);
+    let (delimiter, HeaderCandidate { lines, has_one_extra_field: has_extra_field, .. }) =
+        candidate_for(delimiter).into_iter().chain(others).min_by_key(|(_, candidate)| candidate.lines)?;
+    if has_extra_field && second_record_is_data(&head.text, options, delimiter) {
         return Some(
             "the rows have one more field than the header; if R's `write.table` omitted the name of the first column, \
              write the file with `col.names = NA`; if the rows end with a delimiter, add one to the end of the header"
@@ -217,7 +222,7 @@ pub(super) fn ragged_rows_hint(head: &FileHead, options: &CsvOptions, delimiter:
 /// same name.
 pub(super) fn partition_mismatch_warning(text: &[u8], options: &CsvOptions, names: &[String], path: &str) -> Option<String> {
     let partitions = hive_paths::parse_partition_segments(path);
-    if partitions.iter().all(|(name, _)| names.iter().all(|own| own != name)) {
+    if partitions.iter().all(|(name, _)| names.iter().all(|value| value != name)) {
         return None;
     }
     let delimiter = options.delimiter.map_or(b',', |delimiter| delimiter as u8);
@@ -225,13 +230,14 @@ pub(super) fn partition_mismatch_warning(text: &[u8], options: &CsvOptions, name
         flexible_reader(text, options, delimiter).into_byte_records().map_while(Result::ok).nth(usize::from(options.header))?;
     let number = |text: &str| text.parse::<f64>().ok();
     partitions.into_iter().find_map(|(name, partition_value)| {
-        let own = std::str::from_utf8(row.get(names.iter().position(|own| own == name)?)?).ok()?.trim();
+        let value = std::str::from_utf8(row.get(names.iter().position(|value| value == name)?)?).ok()?.trim();
         let partition_value = partition_value?;
-        let is_same =
-            own.is_empty() || own == partition_value || number(own).is_some_and(|own| Some(own) == number(&partition_value));
+        let is_same = value.is_empty()
+            || value == partition_value
+            || number(value).is_some_and(|value| Some(value) == number(&partition_value));
         (!is_same).then(|| {
             format!(
-                "column `{name}` is `{own}` in {path}, but `{partition_value}` in its partition directory; the values in \
+                "column `{name}` is `{value}` in {path}, but `{partition_value}` in its partition directory; the values in \
                  the files are used; to use the partition values, remove the column from the files"
             )
         })

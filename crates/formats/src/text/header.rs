@@ -39,27 +39,28 @@ pub(super) fn read_header(head: &[u8], options: &CsvOptions) -> Result<ParsedHea
     let records = if options.header { 0 } else { 1 };
     let (schema, _) = format.infer_schema(std::io::Cursor::new(head), Some(records)).map_err(|e| parse_error_message(&e))?;
     let multiline = schema.fields().iter().any(|f| f.name().contains('\n'));
-    let given: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
-    if given.is_empty() {
+    let raw_names: Vec<_> = schema.fields().iter().map(|f| f.name().trim().to_owned()).collect();
+    if raw_names.is_empty() {
         return Err("the file is empty".to_owned());
     }
-    let nameless = given.iter().filter(|name| name.is_empty()).count();
-    if nameless > 1
-        && 2 * nameless >= given.len()
+    let unnamed_count = raw_names.iter().filter(|name| name.is_empty()).count();
+    // If half the names are empty, the line is probably a title, unless a data row follows it.
+    if unnamed_count > 1
+        && 2 * unnamed_count >= raw_names.len()
         && !(options.lenient && dialect::second_record_is_data(head, options, delimiter))
     {
-        let first = given.iter().position(String::is_empty).map_or(1, |index| index + 1);
+        let first_unnamed = raw_names.iter().position(String::is_empty).map_or(1, |index| index + 1);
         return Err(format!(
-            "column {first} has no name; if the header is further down, set `skip: LINES` under `csv`, or --skip LINES"
+            "column {first_unnamed} has no name; if the header is further down, set `skip: LINES` under `csv`, or --skip LINES"
         ));
     }
     let mut warnings: Vec<String> =
-        (options.header && options.lenient).then(|| missing_header_warning(&given)).flatten().into_iter().collect();
-    if let ([name], true) = (&given[..], options.lenient) {
+        (options.header && options.lenient).then(|| missing_header_warning(&raw_names)).flatten().into_iter().collect();
+    if let ([name], true) = (&raw_names[..], options.lenient) {
         warnings.extend(dialect::single_column_warning(head, head.len() == HEAD_BYTES, options, name));
     }
-    let names = make_unique(&given, options.lenient)?;
-    warnings.extend(describe_renames(&given, &names));
+    let names = make_unique(&raw_names, options.lenient)?;
+    warnings.extend(describe_renames(&raw_names, &names));
     Ok(ParsedHeader { names, warnings, multiline })
 }
 
@@ -79,12 +80,12 @@ fn check_width(head: &[u8], options: &CsvOptions, delimiter: u8) -> Result<(), S
 }
 
 /// Replaces an empty name by `column_N` and a repeated one by `NAME_N`, with the lowest `N` that gives an unused name.
-fn make_unique(given: &[String], lenient: bool) -> Result<Vec<String>, String> {
-    let mut taken: HashSet<String> = given.iter().cloned().collect();
+fn make_unique(raw_names: &[String], lenient: bool) -> Result<Vec<String>, String> {
+    let mut used_names: HashSet<String> = raw_names.iter().cloned().collect();
     // The next suffix to try for each name that has occurred. No suffix is tried twice, which keeps the time linear.
     let mut suffixes: HashMap<&str, usize> = HashMap::new();
-    let mut names = Vec::with_capacity(given.len());
-    for (number, name) in (1_usize..).zip(given) {
+    let mut names = Vec::with_capacity(raw_names.len());
+    for (number, name) in (1_usize..).zip(raw_names) {
         let is_repeated = suffixes.contains_key(name.as_str());
         let suffix = suffixes.entry(name).or_insert(if name.is_empty() { 1 } else { 2 });
         let stem = match name.as_str() {
@@ -103,7 +104,7 @@ fn make_unique(given: &[String], lenient: bool) -> Result<Vec<String>, String> {
         names.push(loop {
             let candidate = format!("{stem}_{suffix}");
             *suffix += 1;
-            if taken.insert(candidate.clone()) {
+            if used_names.insert(candidate.clone()) {
                 break candidate;
             }
         });
@@ -112,16 +113,16 @@ fn make_unique(given: &[String], lenient: bool) -> Result<Vec<String>, String> {
 }
 
 /// Returns a warning for each of the first renamed columns, and one for all the others.
-fn describe_renames(given: &[String], names: &[String]) -> Vec<String> {
-    let mut renamed = (1_usize..).zip(given.iter().zip(names)).filter(|(_, (old, new))| old != new);
+fn describe_renames(raw_names: &[String], names: &[String]) -> Vec<String> {
+    let mut renamed = (1_usize..).zip(raw_names.iter().zip(names)).filter(|(_, (old, new))| old != new);
     let describe = |(number, (old, new)): (usize, (&String, &String))| match old.is_empty() {
         true => format!("column {number} has no name and was named `{new}`"),
         false => format!("duplicate column name `{old}`: the column at position {number} was renamed to `{new}`"),
     };
     let mut warnings: Vec<String> = renamed.by_ref().take(MAX_RENAME_WARNINGS).map(describe).collect();
-    let more = renamed.count();
-    if more > 0 {
-        warnings.push(format!("{more} more columns with empty or duplicate names were renamed in the same way"));
+    let remaining_count = renamed.count();
+    if remaining_count > 0 {
+        warnings.push(format!("{remaining_count} more columns with empty or duplicate names were renamed in the same way"));
     }
     warnings
 }
@@ -130,8 +131,8 @@ fn describe_renames(given: &[String], names: &[String]) -> Vec<String> {
 fn missing_header_warning(names: &[String]) -> Option<String> {
     let is_number = |name: &&String| name.parse::<f64>().is_ok_and(f64::is_finite);
     let numbers: Vec<&String> = names.iter().filter(is_number).collect();
-    let fraction = numbers.iter().find(|name| name.contains(['.', '-']))?;
-    let warning = format!("the first line was read as the header, but it contains the number `{fraction}`");
+    let example = numbers.iter().find(|name| name.contains(['.', '-']))?;
+    let warning = format!("the first line was read as the header, but it contains the number `{example}`");
     (2 * numbers.len() > names.len())
         .then(|| format!("{warning}; if it is a data row, set `header: false` under `csv`, or --no-header"))
 }

@@ -21,11 +21,11 @@ pub(super) fn describe_non_text_file(text: &[u8]) -> Option<String> {
         return Some("an Excel workbook; save the sheet as CSV".to_owned());
     }
     let text = text.trim_ascii_start();
-    let begin = text[..text.len().min(16)].to_ascii_lowercase();
-    if begin.starts_with(b"<!doctype html") || begin.starts_with(b"<html") {
+    let prefix = text[..text.len().min(16)].to_ascii_lowercase();
+    if prefix.starts_with(b"<!doctype html") || prefix.starts_with(b"<html") {
         return Some("an HTML web page, not the data; download the raw file that the page links to".to_owned());
     }
-    SIGNATURES.iter().find(|(first, _)| text.starts_with(first)).map(|(_, what)| (*what).to_owned())
+    SIGNATURES.iter().find(|(magic, _)| text.starts_with(magic)).map(|(_, description)| (*description).to_owned())
 }
 
 #[cfg(test)]

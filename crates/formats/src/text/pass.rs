@@ -49,14 +49,16 @@ pub(super) struct CsvHeader {
     /// Whether a name contains a line break.
     pub(super) multiline: bool,
     /// The warning about a first row that contradicts its partition directory.
-    pub(super) folder_warning: Option<String>,
+    #[serde(rename = "folder_warning")]
+    pub(super) partition_warning: Option<String>,
 }
 
 impl CsvHeader {
     fn from_reader(reader: &CsvStringReader) -> Self {
-        let compare = || dialect::partition_mismatch_warning(&reader.pending, &reader.options, &reader.names, &reader.file.path);
-        let folder_warning = reader.options.lenient.then(compare).flatten();
-        Self { names: reader.names.clone(), warnings: reader.warnings.clone(), multiline: reader.multiline, folder_warning }
+        let check_partition =
+            || dialect::partition_mismatch_warning(&reader.pending, &reader.options, &reader.names, &reader.file.path);
+        let partition_warning = reader.options.lenient.then(check_partition).flatten();
+        Self { names: reader.names.clone(), warnings: reader.warnings.clone(), multiline: reader.multiline, partition_warning }
     }
 }
 
@@ -84,14 +86,14 @@ impl CsvPass {
         }
         let mut summary = CsvRecordSummary::with_columns(reader.names.len());
         loop {
-            let read = reader.next().await;
+            let result = reader.next().await;
             if reader.has_escaped_quotes {
                 return Ok(None);
             }
-            let Some(batch) = read? else { break };
+            let Some(batch) = result? else { break };
             summary.rows += batch.num_rows() as u64;
-            summary.empty += blocks::count_empty_rows(&batch);
-            let columns = (&mut summary.guesses, &mut summary.nulls, batch.columns()).into_par_iter();
+            summary.empty_rows += blocks::count_empty_rows(&batch);
+            let columns = (&mut summary.inferences, &mut summary.nulls, batch.columns()).into_par_iter();
             columns.for_each(|(inference, nulls, column)| {
                 let column = value::apply_null_markers(column, &options.null);
                 inference.observe_batch(column.as_string(), options);
@@ -130,8 +132,8 @@ impl FilePass for CsvPass {
             _ => CsvHeader::default(),
         };
         let names: Vec<String> = (0..self.columns).map(|column| column.to_string()).collect();
-        let read = blocks::summarize_range(stores, file, &self.options, &names, range).await?;
-        Ok(read.map(|(bytes, records)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(records)) } }))
+        let result = blocks::summarize_range(stores, file, &self.options, &names, range).await?;
+        Ok(result.map(|(bytes, records)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(records)) } }))
     }
 
     fn merge(&self, mut summary: CsvSummary, next: CsvSummary) -> Option<CsvSummary> {
@@ -179,8 +181,8 @@ impl SchemaTask for TypeCheckTask {
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<(), DataError> {
-        let mut rows = CsvTypedReader::open(stores, &self.file, &self.options, types::schema(&self.columns)).await?;
-        while rows.next().await?.is_some() {}
+        let mut reader = CsvTypedReader::open(stores, &self.file, &self.options, types::schema(&self.columns)).await?;
+        while reader.next().await?.is_some() {}
         Ok(())
     }
 }

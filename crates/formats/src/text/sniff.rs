@@ -38,8 +38,8 @@ impl DetectedDecoding {
     /// Returns the decoding, or `None` for plain UTF-8 text.
     pub(crate) fn to_decoding(&self) -> Option<FileDecoding> {
         let (compression, encoding, skip) = (self.compression, self.encoding.clone(), self.skip);
-        Some(FileDecoding { compression, encoding, skip, ..FileDecoding::default() })
-            .filter(|packing| *packing != FileDecoding::default())
+        Some(FileDecoding { compression, encoding, skip_lines: skip, ..FileDecoding::default() })
+            .filter(|decoding| *decoding != FileDecoding::default())
     }
 }
 
@@ -49,13 +49,15 @@ pub(crate) struct SniffTask {
     file: PinnedFile,
     options: CsvOptions,
     /// The table's path in the job file, for errors.
-    at: String,
+    #[serde(rename = "at")]
+    job_path: String,
 }
 
 /// The result of a [`SniffTask`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FileDialect {
-    packing: DetectedDecoding,
+    #[serde(rename = "packing")]
+    decoding: DetectedDecoding,
     delimiter: char,
     /// The quote that the options give or that the file needs.
     quote: Option<char>,
@@ -76,18 +78,18 @@ impl SchemaTask for SniffTask {
     }
 
     async fn run(&self, stores: &StoreRegistry) -> Result<FileDialect, DataError> {
-        let Self { file, options, at } = self;
+        let Self { file, options, job_path } = self;
         let has_tabs = file.path.to_ascii_lowercase().split('.').any(|part| part == "tsv" || part == "tab");
         let (FileDecoding { compression, encoding, .. }, head) =
-            decode::detect_decoding(&file.open(stores)?, options, at).await?;
-        let layout = dialect::detect_dialect(&head, options, if has_tabs { b'\t' } else { b',' });
-        let (delimiter, quote) = (char::from(layout.delimiter), options.quote.or(layout.quote.map(char::from)));
+            decode::detect_decoding(&file.open(stores)?, options, job_path).await?;
+        let detected = dialect::detect_dialect(&head, options, if has_tabs { b'\t' } else { b',' });
+        let (delimiter, quote) = (char::from(detected.delimiter), options.quote.or(detected.quote.map(char::from)));
         let read_header = |quote: Option<char>| {
             let options = CsvOptions { lenient: true, delimiter: Some(delimiter), quote, ..options.clone() };
-            read_header(dialect::skip_lines(&head.text, layout.skip), &options).ok()
+            read_header(dialect::skip_lines(&head.text, detected.skip), &options).ok()
         };
         Ok(FileDialect {
-            packing: DetectedDecoding { compression, encoding, skip: layout.skip },
+            decoding: DetectedDecoding { compression, encoding, skip: detected.skip },
             delimiter,
             quote,
             is_empty: head.text.is_empty(),
@@ -105,14 +107,14 @@ pub(crate) async fn detect_csv_options(
     job_path: &str,
 ) -> Result<CsvOptions, DataError> {
     let key = inference_cache::cache_key(files, options);
-    let found = match DIALECTS.get(key.as_deref()) {
-        Some(found) => found,
+    let detected = match DIALECTS.get(key.as_deref()) {
+        Some(detected) => detected,
         None => DIALECTS.put(key, sniff_files(stores, files, options, job_path).await?),
     };
-    for (file, packing) in files.iter_mut().zip(&found.0) {
-        file.packing.clone_from(packing);
+    for (file, decoding) in files.iter_mut().zip(&detected.0) {
+        file.decoding.clone_from(decoding);
     }
-    Ok(found.1.clone())
+    Ok(detected.1.clone())
 }
 
 async fn sniff_files(
@@ -121,12 +123,14 @@ async fn sniff_files(
     options: &CsvOptions,
     job_path: &str,
 ) -> Result<(Vec<Option<FileDecoding>>, CsvOptions), DataError> {
-    let tasks: Vec<SniffTask> =
-        files.iter().map(|file| SniffTask { file: file.clone(), options: options.clone(), at: job_path.to_owned() }).collect();
+    let tasks: Vec<SniffTask> = files
+        .iter()
+        .map(|file| SniffTask { file: file.clone(), options: options.clone(), job_path: job_path.to_owned() })
+        .collect();
     let mut dialects = TaskRunner::for_contents(stores, files).await.run_all(tasks);
-    let mut out = CsvOptions { lenient: true, ..options.clone() };
+    let mut resolved_options = CsvOptions { lenient: true, ..options.clone() };
     // The distinct headers, and the index of each file's header among them.
-    let (mut headers, mut header_of) = (Vec::<ParsedHeader>::new(), Vec::new());
+    let (mut headers, mut header_index_by_file) = (Vec::<ParsedHeader>::new(), Vec::new());
     let (mut delimiter, mut decodings) = (None, Vec::new());
     while let Some(dialect) = dialects.try_next().await? {
         let file_delimiter = dialect.delimiter;
@@ -138,23 +142,23 @@ async fn sniff_files(
             );
             return Err(DataError::input(&files[decodings.len()].location, format!("{message}; {SEPARATE_TABLES_HINT}")));
         }
-        out.quote = out.quote.or(dialect.quote);
-        let header = if out.quote == dialect.quote { dialect.header } else { dialect.single_quoted_header };
-        header_of.push(header.map(|header| {
-            let index = headers.iter().position(|known| *known == header).unwrap_or(headers.len());
+        resolved_options.quote = resolved_options.quote.or(dialect.quote);
+        let header = if resolved_options.quote == dialect.quote { dialect.header } else { dialect.single_quoted_header };
+        header_index_by_file.push(header.map(|header| {
+            let index = headers.iter().position(|existing| *existing == header).unwrap_or(headers.len());
             if index == headers.len() {
                 headers.push(header);
             }
             index
         }));
-        decodings.push(dialect.packing.to_decoding());
+        decodings.push(dialect.decoding.to_decoding());
     }
-    out.delimiter = options.delimiter.or(delimiter).or(Some(','));
-    let alignments = column_alignment::align_headers(&headers, &out);
-    for (packing, header) in decodings.iter_mut().zip(header_of) {
-        if let Some(order) = header.and_then(|header| alignments[header].clone()) {
-            packing.get_or_insert_default().order = Some(order);
+    resolved_options.delimiter = options.delimiter.or(delimiter).or(Some(','));
+    let alignments = column_alignment::align_headers(&headers, &resolved_options);
+    for (decoding, header) in decodings.iter_mut().zip(header_index_by_file) {
+        if let Some(alignment) = header.and_then(|header| alignments[header].clone()) {
+            decoding.get_or_insert_default().column_alignment = Some(alignment);
         }
     }
-    Ok((decodings, out))
+    Ok((decodings, resolved_options))
 }

@@ -35,58 +35,79 @@ const MAX_EXAMPLE_CHARS: usize = 40;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct TypeInference {
     /// Whether any value has been seen.
-    seen: bool,
+    #[serde(rename = "seen")]
+    has_values: bool,
     bool: bool,
     int: bool,
     /// Whether all values are integers, possibly with a zero fraction as in `3.0`.
-    pub(super) whole: bool,
+    #[serde(rename = "whole")]
+    pub(super) integral: bool,
     float: bool,
     /// Whether any number has a fraction or an exponent, or is NaN or infinite.
-    fraction: bool,
+    #[serde(rename = "fraction")]
+    has_fraction: bool,
     /// Whether any integer does not fit in 64 bits.
-    long: bool,
+    #[serde(rename = "long")]
+    exceeds_i64: bool,
     date: bool,
     timestamp: bool,
     /// Whether any date or timestamp is outside the range of nanosecond timestamps.
-    far: bool,
+    #[serde(rename = "far")]
+    exceeds_nanoseconds: bool,
     /// The evidence that commas are thousands separators.
-    groups: CommaEvidence,
+    #[serde(rename = "groups")]
+    thousands_commas: CommaEvidence,
     /// The evidence that commas are decimal separators.
-    decimals: CommaEvidence,
+    #[serde(rename = "decimals")]
+    decimal_commas: CommaEvidence,
     /// The first number with a point that may be a thousands separator.
-    pointed: Option<String>,
+    #[serde(rename = "pointed")]
+    point_example: Option<String>,
     /// Whether any number has both such a point and a decimal comma.
-    both: bool,
-    days: DateEvidence,
+    #[serde(rename = "both")]
+    has_point_and_comma: bool,
+    #[serde(rename = "days")]
+    dates: DateEvidence,
     /// The count of values that are numbers.
-    numbers: u64,
+    #[serde(rename = "numbers")]
+    number_count: u64,
     /// The count of values that are not numbers.
-    others: u64,
+    #[serde(rename = "others")]
+    non_number_count: u64,
     /// The first value that is not a number.
-    example: Option<String>,
+    #[serde(rename = "example")]
+    non_number_example: Option<String>,
     /// The count of values that are dates or timestamps.
-    times: u64,
+    #[serde(rename = "times")]
+    datetime_count: u64,
     /// The first value that is neither a number nor a date or timestamp.
-    neither: Option<String>,
+    #[serde(rename = "neither")]
+    unparsed_example: Option<String>,
     /// The values that are formatted amounts, such as `(1,200.50)`.
     amounts: FormattedAmounts,
     /// The count of missing-value markers, such as `NA`.
-    pub(super) missing: u64,
+    #[serde(rename = "missing")]
+    pub(super) missing_count: u64,
     /// Whether every value begins with a space.
-    padded: bool,
+    #[serde(rename = "padded")]
+    all_space_prefixed: bool,
     /// `None` until a value has been seen. After that, it holds the last value if that is a label such as `Total`.
-    sum: Option<Option<String>>,
+    #[serde(rename = "sum")]
+    totals_label: Option<Option<String>>,
 }
 
 /// The evidence for one interpretation of the commas in a column's numbers.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct CommaEvidence {
     /// Whether all values are valid numbers under this interpretation.
-    all: bool,
+    #[serde(rename = "all")]
+    all_valid: bool,
     /// Whether some value rules out the other interpretation.
-    is_sure: bool,
+    #[serde(rename = "is_sure")]
+    is_unambiguous: bool,
     /// Whether some value also cannot be a comma-separated list of integers.
-    is_single: bool,
+    #[serde(rename = "is_single")]
+    is_not_list: bool,
 }
 
 /// The evidence for a column of dates in any supported format.
@@ -97,39 +118,41 @@ struct DateEvidence {
     /// Whether all values can be read with the month first.
     mdy: bool,
     /// Whether any date does not begin with its year.
-    turned: bool,
+    #[serde(rename = "turned")]
+    has_year_last: bool,
     /// Whether any date has a time of day.
-    timed: bool,
+    #[serde(rename = "timed")]
+    has_time: bool,
 }
 
 impl Default for TypeInference {
     fn default() -> Self {
-        let commas = CommaEvidence { all: true, is_sure: false, is_single: false };
+        let commas = CommaEvidence { all_valid: true, is_unambiguous: false, is_not_list: false };
         Self {
-            seen: false,
+            has_values: false,
             bool: true,
             int: true,
-            whole: true,
+            integral: true,
             float: true,
-            fraction: false,
-            long: false,
+            has_fraction: false,
+            exceeds_i64: false,
             date: true,
             timestamp: true,
-            far: false,
-            groups: commas,
-            decimals: commas,
-            pointed: None,
-            both: false,
-            days: DateEvidence { dmy: true, mdy: true, turned: false, timed: false },
-            numbers: 0,
-            others: 0,
-            example: None,
-            times: 0,
-            neither: None,
+            exceeds_nanoseconds: false,
+            thousands_commas: commas,
+            decimal_commas: commas,
+            point_example: None,
+            has_point_and_comma: false,
+            dates: DateEvidence { dmy: true, mdy: true, has_year_last: false, has_time: false },
+            number_count: 0,
+            non_number_count: 0,
+            non_number_example: None,
+            datetime_count: 0,
+            unparsed_example: None,
             amounts: FormattedAmounts::default(),
-            missing: 0,
-            padded: true,
-            sum: None,
+            missing_count: 0,
+            all_space_prefixed: true,
+            totals_label: None,
         }
     }
 }
@@ -137,88 +160,89 @@ impl Default for TypeInference {
 impl TypeInference {
     /// Updates the state with the values of a batch. Nulls are ignored.
     pub(crate) fn observe_batch(&mut self, values: &StringArray, options: &CsvOptions) {
-        self.padded = self.padded && values.iter().flatten().all(|value| value.starts_with(' '));
+        self.all_space_prefixed = self.all_space_prefixed && values.iter().flatten().all(|value| value.starts_with(' '));
         if let Some(last) = values.iter().flatten().next_back() {
-            self.sum = Some(is_totals_label(last).then(|| last.to_owned()));
+            self.totals_label = Some(is_totals_label(last).then(|| last.to_owned()));
         }
-        let mut only_fractions = options.lenient && self.is_float_only();
+        let mut is_float_only = options.lenient && self.is_float_only();
         for value in values.iter().flatten() {
             // Fast path: once only the float type remains, a plain decimal number just needs to be counted.
-            if only_fractions && is_plain_decimal(value) {
-                self.numbers += 1;
+            if is_float_only && is_plain_decimal(value) {
+                self.number_count += 1;
                 continue;
             }
             match options.lenient {
                 false => self.observe_value(value, false),
                 true => match normalize_value(value) {
                     Some(value) => self.observe_lenient(&value),
-                    None => self.missing += 1,
+                    None => self.missing_count += 1,
                 },
             }
-            only_fractions = options.lenient && self.is_float_only();
+            is_float_only = options.lenient && self.is_float_only();
         }
     }
 
     /// Returns whether a plain decimal number can no longer change anything but the count of numbers.
     fn is_float_only(&self) -> bool {
-        let others = self.bool || self.int || self.whole || self.date || self.timestamp || self.days.dmy || self.days.mdy;
-        self.float && self.fraction && !others && !self.decimals.all
+        let other_type_possible =
+            self.bool || self.int || self.integral || self.date || self.timestamp || self.dates.dmy || self.dates.mdy;
+        self.float && self.has_fraction && !other_type_possible && !self.decimal_commas.all_valid
     }
 
     /// Merges the state of the values that follow. The result is the same as if they had been observed here.
     pub(crate) fn merge(&mut self, next: Self) {
-        let commas = |own: CommaEvidence, next: CommaEvidence| CommaEvidence {
-            all: own.all && next.all,
-            is_sure: own.is_sure || next.is_sure,
-            is_single: own.is_single || next.is_single,
+        let merge_evidence = |current: CommaEvidence, next: CommaEvidence| CommaEvidence {
+            all_valid: current.all_valid && next.all_valid,
+            is_unambiguous: current.is_unambiguous || next.is_unambiguous,
+            is_not_list: current.is_not_list || next.is_not_list,
         };
         *self = Self {
-            seen: self.seen || next.seen,
+            has_values: self.has_values || next.has_values,
             bool: self.bool && next.bool,
             int: self.int && next.int,
-            whole: self.whole && next.whole,
+            integral: self.integral && next.integral,
             float: self.float && next.float,
-            fraction: self.fraction || next.fraction,
-            long: self.long || next.long,
+            has_fraction: self.has_fraction || next.has_fraction,
+            exceeds_i64: self.exceeds_i64 || next.exceeds_i64,
             date: self.date && next.date,
             timestamp: self.timestamp && next.timestamp,
-            far: self.far || next.far,
-            groups: commas(self.groups, next.groups),
-            decimals: commas(self.decimals, next.decimals),
-            pointed: self.pointed.take().or(next.pointed),
-            both: self.both || next.both,
-            days: DateEvidence {
-                dmy: self.days.dmy && next.days.dmy,
-                mdy: self.days.mdy && next.days.mdy,
-                turned: self.days.turned || next.days.turned,
-                timed: self.days.timed || next.days.timed,
+            exceeds_nanoseconds: self.exceeds_nanoseconds || next.exceeds_nanoseconds,
+            thousands_commas: merge_evidence(self.thousands_commas, next.thousands_commas),
+            decimal_commas: merge_evidence(self.decimal_commas, next.decimal_commas),
+            point_example: self.point_example.take().or(next.point_example),
+            has_point_and_comma: self.has_point_and_comma || next.has_point_and_comma,
+            dates: DateEvidence {
+                dmy: self.dates.dmy && next.dates.dmy,
+                mdy: self.dates.mdy && next.dates.mdy,
+                has_year_last: self.dates.has_year_last || next.dates.has_year_last,
+                has_time: self.dates.has_time || next.dates.has_time,
             },
-            numbers: self.numbers + next.numbers,
-            others: self.others + next.others,
-            example: self.example.take().or(next.example),
-            times: self.times + next.times,
-            neither: self.neither.take().or(next.neither),
+            number_count: self.number_count + next.number_count,
+            non_number_count: self.non_number_count + next.non_number_count,
+            non_number_example: self.non_number_example.take().or(next.non_number_example),
+            datetime_count: self.datetime_count + next.datetime_count,
+            unparsed_example: self.unparsed_example.take().or(next.unparsed_example),
             amounts: std::mem::take(&mut self.amounts).merge(next.amounts),
-            missing: self.missing + next.missing,
-            padded: self.padded && next.padded,
-            sum: next.sum.or(self.sum.take()),
+            missing_count: self.missing_count + next.missing_count,
+            all_space_prefixed: self.all_space_prefixed && next.all_space_prefixed,
+            totals_label: next.totals_label.or(self.totals_label.take()),
         };
     }
 
     /// Updates the type flags with one value. `is_code` marks an identifier that only looks like a number.
     fn observe_value(&mut self, value: &str, is_code: bool) {
-        self.seen = true;
+        self.has_values = true;
         self.bool = self.bool && (value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false"));
         self.int = self.int && !is_code && is_plain_int(value);
-        self.whole = self.int || (self.whole && !is_code && is_plain_int(strip_zero_fraction(value)));
+        self.integral = self.int || (self.integral && !is_code && is_plain_int(strip_zero_fraction(value)));
         self.float = self.float && !is_code && is_plain_float(value);
         self.date = self.date && is_iso_date(value);
         self.timestamp = self.timestamp && (is_iso_date(value) || is_iso_timestamp(value));
         if self.float || (!is_code && is_plain_float(value.trim())) {
-            self.numbers += 1;
+            self.number_count += 1;
         } else {
-            self.others += 1;
-            self.example.get_or_insert_with(|| value.chars().take(MAX_EXAMPLE_CHARS).collect());
+            self.non_number_count += 1;
+            self.non_number_example.get_or_insert_with(|| value.chars().take(MAX_EXAMPLE_CHARS).collect());
         }
     }
 
@@ -226,36 +250,37 @@ impl TypeInference {
     fn observe_lenient(&mut self, value: &str) {
         let (was_timestamp, is_code) = (self.timestamp, is_code(value));
         self.observe_value(value, is_code);
+        // Such a value is still a valid timestamp at microsecond precision.
         if exceeds_nanosecond_range(value) {
-            self.far = true;
+            self.exceeds_nanoseconds = true;
             self.timestamp = was_timestamp && (is_iso_date(value) || string_to_datetime(&Utc, value).is_ok());
         }
         if self.float && !self.int {
             let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
             match digits.bytes().all(|b| b.is_ascii_digit()) {
-                true => self.long |= value.parse::<i64>().is_err(),
-                false => self.fraction = true,
+                true => self.exceeds_i64 |= value.parse::<i64>().is_err(),
+                false => self.has_fraction = true,
             }
         }
         if !self.float && !is_plain_float(value) {
             self.amounts.observe_value(value);
             match value.starts_with(|c: char| c.is_ascii_digit()) && parse_date(value).is_some() {
-                true => self.times += 1,
-                false => drop(self.neither.get_or_insert_with(|| value.chars().take(MAX_EXAMPLE_CHARS).collect())),
+                true => self.datetime_count += 1,
+                false => drop(self.unparsed_example.get_or_insert_with(|| value.chars().take(MAX_EXAMPLE_CHARS).collect())),
             }
         }
         match is_code {
-            true => (self.groups.all, self.decimals.all) = (false, false),
+            true => (self.thousands_commas.all_valid, self.decimal_commas.all_valid) = (false, false),
             false => self.observe_separators(value),
         }
-        if self.days.dmy || self.days.mdy {
-            self.days = match parse_date(value) {
-                None => DateEvidence { dmy: false, mdy: false, ..self.days },
-                Some(moment) => DateEvidence {
-                    dmy: self.days.dmy && moment.dmy,
-                    mdy: self.days.mdy && moment.mdy,
-                    turned: self.days.turned || !moment.is_year_first,
-                    timed: self.days.timed || moment.time.is_some(),
+        if self.dates.dmy || self.dates.mdy {
+            self.dates = match parse_date(value) {
+                None => DateEvidence { dmy: false, mdy: false, ..self.dates },
+                Some(candidate) => DateEvidence {
+                    dmy: self.dates.dmy && candidate.dmy,
+                    mdy: self.dates.mdy && candidate.mdy,
+                    has_year_last: self.dates.has_year_last || !candidate.is_year_first,
+                    has_time: self.dates.has_time || candidate.time.is_some(),
                 },
             };
         }
@@ -268,36 +293,36 @@ impl TypeInference {
         // A plain number always fits commas as thousands separators. It fits decimal commas if it also has no point.
         let is_number = self.float && !has_comma && value.bytes().all(is_plain);
         for (commas, group, point, is_known) in
-            [(&mut self.groups, ',', '.', is_number), (&mut self.decimals, '.', ',', is_number && !has_point)]
+            [(&mut self.thousands_commas, ',', '.', is_number), (&mut self.decimal_commas, '.', ',', is_number && !has_point)]
         {
-            if commas.all && !is_known {
-                let signs = match_separators(value, group, point);
+            if commas.all_valid && !is_known {
+                let separators = match_separators(value, group, point);
                 *commas = CommaEvidence {
-                    all: signs.fits,
-                    is_sure: commas.is_sure || (signs.is_unambiguous && has_comma),
-                    is_single: commas.is_single || (signs.is_not_list && has_comma),
+                    all_valid: separators.is_valid,
+                    is_unambiguous: commas.is_unambiguous || (separators.is_unambiguous && has_comma),
+                    is_not_list: commas.is_not_list || (separators.is_not_list && has_comma),
                 };
             }
         }
-        if has_point && self.decimals.all {
-            self.both |= has_comma;
-            self.pointed.get_or_insert_with(|| value.chars().take(MAX_EXAMPLE_CHARS).collect());
+        if has_point && self.decimal_commas.all_valid {
+            self.has_point_and_comma |= has_comma;
+            self.point_example.get_or_insert_with(|| value.chars().take(MAX_EXAMPLE_CHARS).collect());
         }
     }
 
     /// Returns the inferred type of the column under the given options.
     pub(super) fn data_type(&self, options: &CsvOptions) -> DataType {
         match self {
-            TypeInference { seen: false, .. } => DataType::Utf8,
+            TypeInference { has_values: false, .. } => DataType::Utf8,
             TypeInference { bool: true, .. } => DataType::Boolean,
             TypeInference { int: true, .. } => DataType::Int64,
             // Integers beyond 64 bits stay strings, because different ones could become the same float.
-            TypeInference { float: true, long: true, fraction: false, .. } => DataType::Utf8,
+            TypeInference { float: true, exceeds_i64: true, has_fraction: false, .. } => DataType::Utf8,
             TypeInference { float: true, .. } => DataType::Float64,
             TypeInference { date: true, .. } => DataType::Date32,
             TypeInference { timestamp: true, .. } => self.timestamp_type(),
             _ if self.matches_separators(options) => DataType::Float64,
-            _ if self.matches_date_order(options) => match self.days.timed {
+            _ if self.matches_date_order(options) => match self.dates.has_time {
                 false => DataType::Date32,
                 true => self.timestamp_type(),
             },
@@ -307,7 +332,7 @@ impl TypeInference {
 
     /// Returns the timestamp type: nanoseconds, or microseconds if any value is outside the nanosecond range.
     fn timestamp_type(&self) -> DataType {
-        match self.far {
+        match self.exceeds_nanoseconds {
             false => types::timestamp_utc(),
             true => DataType::Timestamp(TimeUnit::Microsecond, Some(types::UTC.into())),
         }
@@ -315,12 +340,13 @@ impl TypeInference {
 
     /// Returns whether all values are numbers with the table's decimal or thousands comma.
     fn matches_separators(&self, options: &CsvOptions) -> bool {
-        (options.decimal == Some(',') && self.decimals.all) || (options.thousands == Some(',') && self.groups.all)
+        (options.decimal == Some(',') && self.decimal_commas.all_valid)
+            || (options.thousands == Some(',') && self.thousands_commas.all_valid)
     }
 
     /// Returns whether all values are dates in the table's order of day and month.
     fn matches_date_order(&self, options: &CsvOptions) -> bool {
-        let DateEvidence { dmy, mdy, turned, .. } = self.days;
+        let DateEvidence { dmy, mdy, has_year_last: turned, .. } = self.dates;
         match options.dates {
             _ if !options.lenient => false,
             Some(DateOrder::Dmy) => dmy,
@@ -333,81 +359,85 @@ impl TypeInference {
     /// as that type. A column without values fits every such type.
     pub(super) fn compatible_type(&self, preferred: &DataType, options: &CsvOptions) -> Option<DataType> {
         let has_separators = self.matches_separators(options);
-        let (fits, to) = match preferred {
+        let (fits, data_type) = match preferred {
             DataType::Utf8 => (true, DataType::Utf8),
             DataType::Boolean => (self.bool, DataType::Boolean),
-            kind if kind.is_integer() => (self.whole, DataType::Int64),
+            kind if kind.is_integer() => (self.integral, DataType::Int64),
             kind if kind.is_floating() => (self.float || has_separators, DataType::Float64),
-            DataType::Date32 => (self.date || (self.matches_date_order(options) && !self.days.timed), DataType::Date32),
+            DataType::Date32 => (self.date || (self.matches_date_order(options) && !self.dates.has_time), DataType::Date32),
             DataType::Timestamp(_, _) => (self.timestamp || self.matches_date_order(options), self.timestamp_type()),
             _ => (false, DataType::Utf8),
         };
-        fits.then_some(to)
+        fits.then_some(data_type)
     }
 
     /// Returns a warning for a string column that was probably meant to be read differently.
     pub(super) fn warning(&self, column: &str) -> Option<String> {
-        let sum = self.sum.as_ref().and_then(Option::as_ref).map(|word| {
+        let totals_warning = self.totals_label.as_ref().and_then(Option::as_ref).map(|label| {
             format!(
-                "the last value of column `{column}` is `{word}`; if that is a totals row, add WHERE \"{column}\" IS \
-                 DISTINCT FROM '{word}' to the query"
+                "the last value of column `{column}` is `{label}`; if that is a totals row, add WHERE \"{column}\" IS \
+                 DISTINCT FROM '{label}' to the query"
             )
         });
-        let padded = (self.seen && self.padded).then(|| {
+        let padding_warning = (self.has_values && self.all_space_prefixed).then(|| {
             format!("every value of column `{column}` begins with a space; use trim(\"{column}\") in the query to remove it")
         });
-        self.type_warning(column).or(sum).or(padded)
+        self.type_warning(column).or(totals_warning).or(padding_warning)
     }
 
     /// Returns a warning that explains why a column that looks like numbers or dates is read as strings.
     fn type_warning(&self, column: &str) -> Option<String> {
-        let example = self.example.as_deref().unwrap_or_default();
-        let subject = format!("column `{column}` is read as text");
-        if self.float && self.long && !self.fraction {
-            return Some(format!("{subject}: its integers are too large for 64 bits and would lose precision as floats"));
+        let example = self.non_number_example.as_deref().unwrap_or_default();
+        let prefix = format!("column `{column}` is read as text");
+        if self.float && self.exceeds_i64 && !self.has_fraction {
+            return Some(format!("{prefix}: its integers are too large for 64 bits and would lose precision as floats"));
         }
-        if self.seen && self.groups.all && self.decimals.all && example.contains(',') {
-            let both = "set `csv: {thousands: \",\"}` or `csv: {decimal: \",\"}` for the table";
+        if self.has_values && self.thousands_commas.all_valid && self.decimal_commas.all_valid && example.contains(',') {
+            let choices = "set `csv: {thousands: \",\"}` or `csv: {decimal: \",\"}` for the table";
             return Some(format!(
-                "{subject}: the comma in `{example}` could be a thousands separator or a decimal separator; {both}"
+                "{prefix}: the comma in `{example}` could be a thousands separator or a decimal separator; {choices}"
             ));
         }
-        if self.seen && example.contains(',') && (self.groups.all || self.decimals.all) {
-            let option = if self.groups.all { "thousands" } else { "decimal" };
+        if self.has_values && example.contains(',') && (self.thousands_commas.all_valid || self.decimal_commas.all_valid) {
+            let option = if self.thousands_commas.all_valid { "thousands" } else { "decimal" };
             return Some(format!(
-                "{subject}: `{example}` may be a list; if it is a number, set `csv: {{{option}: \",\"}}` for the table"
+                "{prefix}: `{example}` may be a list; if it is a number, set `csv: {{{option}: \",\"}}` for the table"
             ));
         }
-        if self.days.dmy && self.days.mdy && self.days.turned {
+        if self.dates.dmy && self.dates.mdy && self.dates.has_year_last {
             return Some(format!(
-                "{subject}: the date `{example}` could be day-first or month-first; set `csv: {{dates: dmy}}` or `csv: \
+                "{prefix}: the date `{example}` could be day-first or month-first; set `csv: {{dates: dmy}}` or `csv: \
                  {{dates: mdy}}` for the table"
             ));
         }
-        if let Some(warning) = self.amounts.warning(column, self.numbers, self.numbers + self.others) {
+        if let Some(warning) = self.amounts.warning(column, self.number_count, self.number_count + self.non_number_count) {
             return Some(warning);
         }
         if let Some(remedy) = conversion_hint(example, column) {
-            return Some(format!("{subject} because of values such as `{example}`; {remedy}"));
+            return Some(format!("{prefix} because of values such as `{example}`; {remedy}"));
         }
         let remedy =
             |example: &str| format!("if it represents a missing value, set `csv: {{null: \"{example}\"}}` for the table");
         if let Some((percent, example)) = self.mostly_numeric() {
             let remedy = remedy(example);
             return Some(format!(
-                "{subject} because `{example}` is not a number, although {percent}% of its values are numbers; {remedy}"
+                "{prefix} because `{example}` is not a number, although {percent}% of its values are numbers; {remedy}"
             ));
         }
-        let (percent, example) = nearly_all(self.times, self.numbers + self.others - self.times, self.neither.as_deref())?;
+        let (percent, example) = nearly_all(
+            self.datetime_count,
+            self.number_count + self.non_number_count - self.datetime_count,
+            self.unparsed_example.as_deref(),
+        )?;
         Some(format!(
-            "{subject} because `{example}` is not a date or timestamp, although {percent}% of its values are; {}",
+            "{prefix} because `{example}` is not a date or timestamp, although {percent}% of its values are; {}",
             remedy(example)
         ))
     }
 
     /// Returns the percentage of numeric values and an example of the others, if nearly all values are numbers.
     pub(crate) fn mostly_numeric(&self) -> Option<(f64, &str)> {
-        nearly_all(self.numbers, self.others, self.example.as_deref())
+        nearly_all(self.number_count, self.non_number_count, self.non_number_example.as_deref())
     }
 }
 
@@ -429,13 +459,13 @@ mod tests {
     #[test]
     fn totals_row_causes_a_type_warning() {
         let times = ["2026-01-01", "2026-01-02", "2026-01-03", "2026-01-04", "2026-01-05", "Total"];
-        let (guess, _) = observe(&times, true);
-        let warning = guess.warning("day").unwrap();
+        let (inference, _) = observe(&times, true);
+        let warning = inference.warning("day").unwrap();
         assert!(warning.contains("`Total` is not a date or timestamp, although 83.3% of its values are"), "{warning}");
-        let (guess, _) = observe(&["1", "2", "3", "4", "5", "Total"], true);
-        assert!(guess.warning("id").unwrap().contains("`Total` is not a number"));
-        let (guess, _) = observe(&["2026-01-01", "2026-01-02", "soon", "later"], true);
-        assert_eq!(guess.warning("day"), None, "a column of words");
+        let (inference, _) = observe(&["1", "2", "3", "4", "5", "Total"], true);
+        assert!(inference.warning("id").unwrap().contains("`Total` is not a number"));
+        let (inference, _) = observe(&["2026-01-01", "2026-01-02", "soon", "later"], true);
+        assert_eq!(inference.warning("day"), None, "a column of words");
     }
 
     #[test]
@@ -478,14 +508,16 @@ mod tests {
             "1 234,5",
             "0.5",
         ];
-        let results = |guess: &TypeInference, options: &CsvOptions| {
-            let found = [DataType::Boolean, DataType::Int64, DataType::Float64, DataType::Date32, types::timestamp_utc()];
-            let remembered: Vec<_> = found.iter().map(|kind| guess.compatible_type(kind, options)).collect();
-            let odd = guess.mostly_numeric().map(|(percent, example)| (percent, example.to_owned()));
-            (guess.data_type(options), remembered, guess.warning("c"), odd, guess.missing)
+        let results = |inference: &TypeInference, options: &CsvOptions| {
+            let training_types =
+                [DataType::Boolean, DataType::Int64, DataType::Float64, DataType::Date32, types::timestamp_utc()];
+            let compatible_types: Vec<_> = training_types.iter().map(|kind| inference.compatible_type(kind, options)).collect();
+            let outlier = inference.mostly_numeric().map(|(percent, example)| (percent, example.to_owned()));
+            (inference.data_type(options), compatible_types, inference.warning("c"), outlier, inference.missing_count)
         };
         let mut rng_state = 7_u64;
         let mut random_below = |below: usize| {
+            // A linear congruential generator, with Knuth's MMIX constants.
             rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (rng_state >> 33) as usize % below
         };
@@ -493,18 +525,18 @@ mod tests {
             // Use few distinct values per round, because a mix of all of them is always inferred as a string.
             let kinds: Vec<&str> = (0..1 + round % 4).map(|_| VALUES[random_below(VALUES.len())]).collect();
             let values: Vec<&str> = (0..12).map(|_| kinds[random_below(kinds.len())]).collect();
-            let (whole, options) = observe(&values, true);
+            let (single_pass, options) = observe(&values, true);
             let cuts = [random_below(13), random_below(13)];
             let (first, last) = (cuts[0].min(cuts[1]), cuts[0].max(cuts[1]));
-            let mut parts = observe(&values[..first], true).0;
-            parts.merge(observe(&values[first..last], true).0);
-            parts.merge(observe(&values[last..], true).0);
+            let mut merged = observe(&values[..first], true).0;
+            merged.merge(observe(&values[first..last], true).0);
+            merged.merge(observe(&values[last..], true).0);
             assert_eq!(
-                infer_locale(&CsvOptions { lenient: true, ..CsvOptions::default() }, &names(), &[parts.clone()]),
+                infer_locale(&CsvOptions { lenient: true, ..CsvOptions::default() }, &names(), &[merged.clone()]),
                 options,
                 "{values:?}"
             );
-            assert_eq!(results(&parts, &options), results(&whole, &options), "{values:?} in parts at {first} and {last}");
+            assert_eq!(results(&merged, &options), results(&single_pass, &options), "{values:?} in parts at {first} and {last}");
         }
     }
 
@@ -514,21 +546,21 @@ mod tests {
 
     fn observe(values: &[&str], lenient: bool) -> (TypeInference, CsvOptions) {
         let options = CsvOptions { lenient, ..CsvOptions::default() };
-        let mut guess = TypeInference::default();
+        let mut inference = TypeInference::default();
         let column: StringArray = values.iter().map(|value| Some(*value)).chain([None]).collect();
-        guess.observe_batch(&column, &options);
-        let options = infer_locale(&options, &names(), std::slice::from_ref(&guess));
-        (guess, options)
+        inference.observe_batch(&column, &options);
+        let options = infer_locale(&options, &names(), std::slice::from_ref(&inference));
+        (inference, options)
     }
 
     fn infer_strict(values: &[&str]) -> DataType {
-        let (guess, options) = observe(values, false);
-        guess.data_type(&options)
+        let (inference, options) = observe(values, false);
+        inference.data_type(&options)
     }
 
     fn infer_lenient(values: &[&str]) -> DataType {
-        let (guess, options) = observe(values, true);
-        guess.data_type(&options)
+        let (inference, options) = observe(values, true);
+        inference.data_type(&options)
     }
 
     #[test]
@@ -621,10 +653,10 @@ mod tests {
             (&["2026-01-31T10:00:00Z"], DataType::Date32, None),
             (&["1.5"], DataType::Decimal128(10, 2), None),
         ];
-        for (values, found, expected) in cases {
+        for (values, training_type, expected) in cases {
             for lenient in [false, true] {
-                let (guess, options) = observe(values, lenient);
-                assert_eq!(guess.compatible_type(&found, &options), expected, "{values:?} for {found}");
+                let (inference, options) = observe(values, lenient);
+                assert_eq!(inference.compatible_type(&training_type, &options), expected, "{values:?} for {training_type}");
             }
         }
     }

@@ -22,6 +22,8 @@ const MISSING_MARKERS: [&str; 16] =
 pub(super) fn normalize_value(value: &str) -> Option<Cow<'_, str>> {
     let value = value.trim();
     // Fast path: no marker begins with a digit, and most values do.
+    //
+    // The longest marker is shorter than 10 bytes.
     let may_be_marker = value.len() <= 9 && !value.starts_with(|c: char| c.is_ascii_digit());
     let is_missing = may_be_marker && MISSING_MARKERS.iter().any(|word| word.eq_ignore_ascii_case(value));
     (!value.is_empty() && !is_missing).then(|| if value.is_ascii() { remove_group_spaces(value) } else { to_ascii_number(value) })
@@ -30,13 +32,14 @@ pub(super) fn normalize_value(value: &str) -> Option<Cow<'_, str>> {
 /// Converts full-width digits and punctuation, the Unicode minus sign and special spaces to ASCII, if the result looks
 /// like a number or a date.
 fn to_ascii_number(value: &str) -> Cow<'_, str> {
-    let plain = |c: char| match c {
+    let to_ascii = |c: char| match c {
+        // Full-width forms are offset from ASCII by 0xfee0.
         '\u{ff0b}'..='\u{ff0f}' | '\u{ff10}'..='\u{ff19}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
         '\u{2212}' => '-',
         '\u{a0}' | '\u{202f}' | '\u{2009}' | '\u{2019}' => ' ',
         other => other,
     };
-    let text: String = value.chars().map(plain).collect();
+    let text: String = value.chars().map(to_ascii).collect();
     match text.is_ascii() && text.bytes().all(|b| b.is_ascii_digit() || b" .,-+/:".contains(&b)) {
         true => Cow::Owned(remove_group_spaces(&text).into_owned()),
         false => Cow::Borrowed(value),
@@ -53,9 +56,10 @@ fn remove_group_spaces(value: &str) -> Cow<'_, str> {
     let digits = integer_part.strip_prefix(['-', '+']).unwrap_or(integer_part);
     let mut groups = digits.split([' ', '\'']);
     let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let first = groups.next().is_some_and(|first| (1..=3).contains(&first.len()) && is_digits(first));
-    let fits = first && !fraction.is_empty() && is_digits(fraction) && groups.all(|group| group.len() == 3 && is_digits(group));
-    if fits { Cow::Owned(value.replace([' ', '\''], "")) } else { Cow::Borrowed(value) }
+    let first_group = groups.next().is_some_and(|first_group| (1..=3).contains(&first_group.len()) && is_digits(first_group));
+    let is_grouped_number =
+        first_group && !fraction.is_empty() && is_digits(fraction) && groups.all(|group| group.len() == 3 && is_digits(group));
+    if is_grouped_number { Cow::Owned(value.replace([' ', '\''], "")) } else { Cow::Borrowed(value) }
 }
 
 /// Strips a fraction of zeros, so `3.0` becomes `3`.
@@ -70,7 +74,7 @@ pub(super) fn strip_zero_fraction(value: &str) -> &str {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SeparatorMatch {
     /// Whether the value is a valid number with these separators.
-    pub(super) fits: bool,
+    pub(super) is_valid: bool,
     /// Whether it would be invalid with the two separators swapped.
     pub(super) is_unambiguous: bool,
     /// Whether it also cannot be a comma-separated list of integers.
@@ -79,7 +83,7 @@ pub(super) struct SeparatorMatch {
 
 /// Matches a value against the thousands separator `group` and the decimal separator `point`.
 pub(super) fn match_separators(value: &str, group: char, point: char) -> SeparatorMatch {
-    let mismatch = SeparatorMatch { fits: false, is_unambiguous: false, is_not_list: false };
+    let mismatch = SeparatorMatch { is_valid: false, is_unambiguous: false, is_not_list: false };
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     let (integer_part, fraction) = match digits.split_once(point) {
         Some((integer_part, fraction)) => (integer_part, Some(fraction)),
@@ -88,11 +92,11 @@ pub(super) fn match_separators(value: &str, group: char, point: char) -> Separat
     let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
     let mut groups = integer_part.split(group);
     let first = groups.next().unwrap_or_default();
-    let (mut count, mut groups_are_valid) = (0, true);
+    let (mut separator_count, mut groups_are_valid) = (0, true);
     for other in groups {
-        (count, groups_are_valid) = (count + 1, groups_are_valid && other.len() == 3 && is_digits(other));
+        (separator_count, groups_are_valid) = (separator_count + 1, groups_are_valid && other.len() == 3 && is_digits(other));
     }
-    let first_fits = is_digits(first) && if count > 0 { (1..=3).contains(&first.len()) && first != "0" } else { true };
+    let first_fits = is_digits(first) && if separator_count > 0 { (1..=3).contains(&first.len()) && first != "0" } else { true };
     let fits = groups_are_valid
         && first_fits
         && fraction.is_none_or(is_digits)
@@ -101,13 +105,13 @@ pub(super) fn match_separators(value: &str, group: char, point: char) -> Separat
         return mismatch;
     }
     // The comma in `1,200` may be either separator. `1,2`, `1,200,300` and `1.200,5` are unambiguous.
-    let is_sure = count > 1
-        || (count > 0 && fraction.is_some())
-        || (count == 0 && fraction.is_some_and(|f| f.len() != 3 || first.len() > 3 || first == "0"));
+    let is_unambiguous = separator_count > 1
+        || (separator_count > 0 && fraction.is_some())
+        || (separator_count == 0 && fraction.is_some_and(|f| f.len() != 3 || first.len() > 3 || first == "0"));
     // `1,200.5` is not a list, and `1,234,567` is unlikely to be one, because the first item of a list of three-digit
     // numbers would have three digits too.
-    let is_single = count > 0 && (fraction.is_some() || (count > 1 && first.len() < 3));
-    SeparatorMatch { fits, is_unambiguous: is_sure, is_not_list: is_single }
+    let is_not_list = separator_count > 0 && (fraction.is_some() || (separator_count > 1 && first.len() < 3));
+    SeparatorMatch { is_valid: fits, is_unambiguous, is_not_list }
 }
 
 /// Rewrites a number with a decimal point and without thousands separators.
@@ -118,7 +122,7 @@ fn normalize_number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
         return Cow::Borrowed(value);
     }
     match group {
-        Some(group) if match_separators(value, group, point).fits => Cow::Owned(value.replace(group, "").replace(point, ".")),
+        Some(group) if match_separators(value, group, point).is_valid => Cow::Owned(value.replace(group, "").replace(point, ".")),
         _ => Cow::Borrowed(value),
     }
 }
@@ -144,7 +148,7 @@ pub(super) fn parse_date(value: &str) -> Option<DateCandidate<'_>> {
         return None;
     }
     let (day, time) = match value.find([' ', 'T']) {
-        Some(at) => (&value[..at], Some(value[at + 1..].trim_start())),
+        Some(index) => (&value[..index], Some(value[index + 1..].trim_start())),
         None => (value, None),
     };
     let separator = day.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
@@ -158,12 +162,13 @@ pub(super) fn parse_date(value: &str) -> Option<DateCandidate<'_>> {
     if texts.next().is_some() || time.is_some_and(|time| normalize_time(time).is_none()) {
         return None;
     }
-    let is = |year: u32, month: u32, day: u32| chrono::NaiveDate::from_ymd_opt(year as i32, month, day).is_some() && year > 0;
+    let is_valid_date =
+        |year: u32, month: u32, day: u32| chrono::NaiveDate::from_ymd_opt(year as i32, month, day).is_some() && year > 0;
     let [a, b, c] = parts;
     let (is_year_first, dmy, mdy) = match widths {
-        [4, 1..=2, 1..=2] => (is(a, b, c), is(a, b, c), is(a, b, c)),
+        [4, 1..=2, 1..=2] => (is_valid_date(a, b, c), is_valid_date(a, b, c), is_valid_date(a, b, c)),
         // Dates with dots are never written month-first.
-        [1..=2, 1..=2, 4] => (false, is(c, b, a), separator != '.' && is(c, a, b)),
+        [1..=2, 1..=2, 4] => (false, is_valid_date(c, b, a), separator != '.' && is_valid_date(c, a, b)),
         _ => return None,
     };
     (dmy || mdy).then_some(DateCandidate { parts, is_year_first, dmy, mdy, time })
@@ -171,7 +176,7 @@ pub(super) fn parse_date(value: &str) -> Option<DateCandidate<'_>> {
 
 impl DateCandidate<'_> {
     /// Formats the value as ISO 8601. Returns `None` if it is ambiguous without an order, or invalid in the given one.
-    pub(super) fn to_iso(&self, order: Option<DateOrder>) -> Option<String> {
+    pub(super) fn format_iso(&self, order: Option<DateOrder>) -> Option<String> {
         let [a, b, c] = self.parts;
         let [year, month, day] = match order {
             _ if self.is_year_first => [a, b, c],
@@ -223,14 +228,14 @@ fn normalize_time(time: &str) -> Option<String> {
 fn normalize_offset(offset: &str) -> Option<String> {
     let (sign, digits) = offset.split_at_checked(1).filter(|(sign, _)| matches!(*sign, "+" | "-"))?;
     let digits = digits.replace(':', "");
-    let fits = matches!(digits.len(), 2 | 4) && digits.bytes().all(|b| b.is_ascii_digit());
-    fits.then(|| format!("{sign}{}:{}", &digits[..2], digits.get(2..).filter(|m| !m.is_empty()).unwrap_or("00")))
+    let is_valid = matches!(digits.len(), 2 | 4) && digits.bytes().all(|b| b.is_ascii_digit());
+    is_valid.then(|| format!("{sign}{}:{}", &digits[..2], digits.get(2..).filter(|m| !m.is_empty()).unwrap_or("00")))
 }
 
 /// Rewrites a value in the form that Arrow's cast accepts for the type `to`. Returns `None` if the value is missing.
 fn normalize_for_cast<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
     let value = if options.lenient { normalize_value(value)? } else { Cow::Borrowed(value) };
-    let new = match to {
+    let rewritten = match to {
         kind if kind.is_integer() => match normalize_number(&value, options) {
             Cow::Borrowed(number) => {
                 (number.len() != strip_zero_fraction(number).len()).then(|| strip_zero_fraction(number).to_owned())
@@ -242,11 +247,11 @@ fn normalize_for_cast<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -
             Cow::Owned(number) => Some(number),
         },
         DataType::Date32 | DataType::Timestamp(_, _) if options.lenient => {
-            parse_date(&value).and_then(|m| m.to_iso(options.dates))
+            parse_date(&value).and_then(|m| m.format_iso(options.dates))
         }
         _ => None,
     };
-    Some(new.map_or(value, Cow::Owned))
+    Some(rewritten.map_or(value, Cow::Owned))
 }
 
 /// A value that cannot be parsed as its column's type.
@@ -274,13 +279,14 @@ pub(super) fn parse_strings(
     if !has_separators && typed.null_count() == strings.null_count() && !(options.lenient && has_nan(&typed)) {
         return Ok(Ok(typed));
     }
-    let plain: StringArray = strings.as_string::<i32>().iter().map(|value| normalize_for_cast(value?, to, options)).collect();
-    let plain: ArrayRef = Arc::new(plain);
-    let typed = cast_or_null(&plain, to)?;
-    if typed.null_count() == plain.null_count() {
+    let normalized: StringArray =
+        strings.as_string::<i32>().iter().map(|value| normalize_for_cast(value?, to, options)).collect();
+    let normalized: ArrayRef = Arc::new(normalized);
+    let typed = cast_or_null(&normalized, to)?;
+    if typed.null_count() == normalized.null_count() {
         return Ok(Ok(typed));
     }
-    let row = (0..plain.len()).find(|i| typed.is_null(*i) && plain.is_valid(*i)).unwrap_or_default();
+    let row = (0..normalized.len()).find(|i| typed.is_null(*i) && normalized.is_valid(*i)).unwrap_or_default();
     Ok(Err(InvalidValue { row, value: strings.as_string::<i32>().value(row).to_owned() }))
 }
 
@@ -294,11 +300,11 @@ fn has_nan(values: &ArrayRef) -> bool {
 }
 
 /// Replaces the strings that equal one of the null markers with nulls.
-pub(super) fn apply_null_markers(strings: &ArrayRef, null: &[String]) -> ArrayRef {
-    if null.is_empty() {
+pub(super) fn apply_null_markers(strings: &ArrayRef, null_markers: &[String]) -> ArrayRef {
+    if null_markers.is_empty() {
         return Arc::clone(strings);
     }
-    let is_value = |value: &&str| !null.iter().any(|null| null == value);
+    let is_value = |value: &&str| !null_markers.iter().any(|null_markers| null_markers == value);
     Arc::new(strings.as_string::<i32>().iter().map(|value| value.filter(is_value)).collect::<StringArray>())
 }
 
@@ -308,8 +314,8 @@ fn cast_or_null(strings: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowErro
     match to {
         // A timestamp without an offset is UTC.
         DataType::Timestamp(unit, Some(_)) => {
-            let plain = cast_with_options(strings, &DataType::Timestamp(*unit, None), &options)?;
-            cast_with_options(&plain, to, &options)
+            let naive = cast_with_options(strings, &DataType::Timestamp(*unit, None), &options)?;
+            cast_with_options(&naive, to, &options)
         }
         DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), to, &options),
         _ => cast_with_options(strings, to, &options),
@@ -380,7 +386,7 @@ mod tests {
     #[test]
     fn separator_matches_report_ambiguity() {
         let classify = |value: &str, group, point| {
-            let SeparatorMatch { fits, is_unambiguous: is_sure, .. } = match_separators(value, group, point);
+            let SeparatorMatch { is_valid: fits, is_unambiguous: is_sure, .. } = match_separators(value, group, point);
             (fits, is_sure)
         };
         for (value, english, german) in [
@@ -407,6 +413,6 @@ mod tests {
             assert_eq!(parse_date(value), None, "{value}");
         }
         let (both, iso) = (parse_date("1/5/2026").unwrap(), parse_date("2026-01-05").unwrap());
-        assert!(both.dmy && both.mdy && !both.is_year_first && iso.is_year_first && both.to_iso(None).is_none());
+        assert!(both.dmy && both.mdy && !both.is_year_first && iso.is_year_first && both.format_iso(None).is_none());
     }
 }

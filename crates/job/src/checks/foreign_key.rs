@@ -66,18 +66,19 @@ impl ForeignKey {
 }
 
 impl CheckArguments for ForeignKey {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
+        // `pairs` stops at the shorter list, so this detects any difference in length.
         if self.pairs().count() != self.key.as_ref().unwrap_or(&self.columns).len() || self.pairs().count() != self.columns.len()
         {
-            scope.error(
+            planner.error(
                 "`columns` and `key` have different lengths",
                 "list one column of the referenced table in `key` for each entry in `columns`",
             );
         }
         let names = self.columns.iter().map(|column| format!("`{column}`")).collect::<Vec<_>>().join(", ");
-        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counted| CheckVerdict {
-            violations: counted.rows,
-            message: format!("rows whose {names} is not in `{}`: {}", self.to, counted.rows),
+        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counts| CheckVerdict {
+            violations: counts.rows,
+            message: format!("rows whose {names} is not in `{}`: {}", self.to, counts.rows),
         })
     }
 }

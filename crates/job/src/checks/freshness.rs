@@ -51,10 +51,10 @@ struct Freshness {
 impl Freshness {
     /// Returns a query that produces one row if the latest timestamp is too old or missing, and no rows otherwise.
     fn query(&self, table: &str) -> String {
-        let (newest, within) = (format!("max({})", quote_identifier(&self.column)), JobDuration::parse(&self.within));
+        let (latest_sql, within) = (format!("max({})", quote_identifier(&self.column)), JobDuration::parse(&self.within));
         let within = within.map(|length| length.sql).unwrap_or_default();
         format!(
-            "SELECT newest FROM (SELECT {newest} AS newest FROM {}) WHERE newest IS NULL OR newest < now() - INTERVAL '{within}'",
+            "SELECT newest FROM (SELECT {latest_sql} AS newest FROM {}) WHERE newest IS NULL OR newest < now() - INTERVAL '{within}'",
             quote_identifier(table)
         )
     }
@@ -62,8 +62,8 @@ impl Freshness {
 
 impl CheckArguments for Freshness {
     fn plan(self, _: &mut CheckPlanner<'_>) -> CheckPlan {
-        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counted| CheckVerdict {
-            violations: counted.rows,
+        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counts| CheckVerdict {
+            violations: counts.rows,
             message: format!("the latest `{}` is more than {} old", self.column, self.within),
         })
     }

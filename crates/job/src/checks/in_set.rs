@@ -11,7 +11,7 @@ use super::{
 use crate::features::FeatureType;
 use crate::features::step::store_unchanged;
 
-const LIST: ParameterRange = ParameterRange::Other(
+const VALUE_LIST: ParameterRange = ParameterRange::Other(
     "a list of values",
     r#"{"type": "array", "items": {"type": ["string", "number", "boolean"]}, "minItems": 1, "uniqueItems": true}"#,
 );
@@ -21,7 +21,7 @@ pub const KIND: CheckDefinition = CheckDefinition {
     doc: "every value is in a list of accepted values; nulls are ignored",
     keys: &[
         COLUMNS,
-        parameter_row("values", LIST, ParameterDefault::Required, "the accepted values").with_aliases(&[
+        parameter_row("values", VALUE_LIST, ParameterDefault::Required, "the accepted values").with_aliases(&[
             "value_set",
             "accepted_values",
             "set",
@@ -41,29 +41,29 @@ struct InSet {
 }
 
 impl CheckArguments for InSet {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
-        let columns = scope.resolve_columns(&self.columns, |_| true, "columns of a supported type");
-        let mut tests = Vec::new();
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = planner.resolve_columns(&self.columns, |_| true, "columns of a supported type");
+        let mut predicates = Vec::new();
         for column in &columns {
-            let ty = scope.frame.get(column).and_then(|col| col.ty()).unwrap_or(FeatureType::Text);
+            let ty = planner.schema.get(column).and_then(|col| col.ty()).unwrap_or(FeatureType::Text);
             let allowed: Option<Vec<String>> = self.values.iter().map(|value| to_sql_literal(value, ty)).collect();
             match allowed {
-                Some(allowed) => tests.push(format!("{} NOT IN ({})", quote_identifier(column), allowed.join(", "))),
+                Some(allowed) => predicates.push(format!("{} NOT IN ({})", quote_identifier(column), allowed.join(", "))),
                 None => {
                     let message =
                         format!("column `{column}` is {}, but some of the accepted values have a different type", ty.name());
-                    scope.error(message, "use values of the column's type");
-                    tests.push("false".to_owned());
+                    planner.error(message, "use values of the column's type");
+                    predicates.push("false".to_owned());
                 }
             }
         }
-        let shown: Vec<String> = self.values.iter().take(5).map(ToString::to_string).collect();
-        let more = if self.values.len() > shown.len() { ", …" } else { "" };
-        let allowed = format!("{}{more}", shown.join(", "));
+        let listed_values: Vec<String> = self.values.iter().take(5).map(ToString::to_string).collect();
+        let ellipsis = if self.values.len() > listed_values.len() { ", …" } else { "" };
+        let allowed = format!("{}{ellipsis}", listed_values.join(", "));
         let describe =
             move |column: &str, violations, rows| format!("`{column}` is not one of {allowed} in {violations} of {rows} rows");
         let index_of = |column: &String| columns.iter().position(|other| other == column).unwrap_or_default();
-        CheckPlan::per_column(&columns, |column| RowPredicate::True(tests[index_of(column)].clone()), describe)
+        CheckPlan::per_column(&columns, |column| RowPredicate::True(predicates[index_of(column)].clone()), describe)
     }
 }
 

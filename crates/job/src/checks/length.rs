@@ -42,12 +42,15 @@ struct LengthArgs {
 }
 
 impl CheckArguments for LengthArgs {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
         let LengthArgs { columns, min, max } = self;
-        let columns = scope.resolve_columns(&columns, |ty| ty == FeatureType::Text, "string columns");
-        let (least, most) = (min.unwrap_or(0), max.unwrap_or(i64::MAX as u64));
+        let columns = planner.resolve_columns(&columns, |ty| ty == FeatureType::Text, "string columns");
+        let (min_length, max_length) = (min.unwrap_or(0), max.unwrap_or(i64::MAX as u64));
         let test = |column: &String| {
-            RowPredicate::True(format!("character_length({}) NOT BETWEEN {least} AND {most}", quote_identifier(column)))
+            RowPredicate::True(format!(
+                "character_length({}) NOT BETWEEN {min_length} AND {max_length}",
+                quote_identifier(column)
+            ))
         };
         let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
         CheckPlan::per_column(&columns, test, move |column, violations, rows| {

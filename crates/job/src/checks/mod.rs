@@ -159,8 +159,8 @@ pub struct CheckPlan {
 
 impl CheckPlan {
     /// Creates a plan from the counts to compute and a function that evaluates them.
-    pub fn new(asks: CheckCounts, judge: impl Fn(&ViolationCounts) -> CheckVerdict + Send + Sync + 'static) -> Self {
-        Self { counts: asks, verdict_fn: Arc::new(judge) }
+    pub fn new(counts: CheckCounts, verdict_fn: impl Fn(&ViolationCounts) -> CheckVerdict + Send + Sync + 'static) -> Self {
+        Self { counts, verdict_fn: Arc::new(verdict_fn) }
     }
 
     /// Creates a plan that applies a predicate to each column. `describe` formats the message for a failing column from
@@ -171,24 +171,24 @@ impl CheckPlan {
         describe: impl Fn(&str, u64, u64) -> String + Send + Sync + 'static,
     ) -> Self {
         let names = columns.to_vec();
-        Self::new(CheckCounts::Rows(columns.iter().map(|column| (column.clone(), test(column))).collect()), move |counted| {
-            let failing = names.iter().zip(&counted.violations).filter(|(_, rows)| **rows > 0);
+        Self::new(CheckCounts::Rows(columns.iter().map(|column| (column.clone(), test(column))).collect()), move |counts| {
+            let failing = names.iter().zip(&counts.violations).filter(|(_, rows)| **rows > 0);
             let (violations, messages): (Vec<u64>, Vec<String>) =
-                failing.map(|(column, rows)| (*rows, describe(column, *rows, counted.rows))).unzip();
+                failing.map(|(column, rows)| (*rows, describe(column, *rows, counts.rows))).unzip();
             CheckVerdict { violations: violations.iter().sum(), message: messages.join("; ") }
         })
     }
 
     /// Evaluates the counts.
-    pub fn evaluate(&self, counted: &ViolationCounts) -> CheckVerdict {
-        (self.verdict_fn)(counted)
+    pub fn evaluate(&self, counts: &ViolationCounts) -> CheckVerdict {
+        (self.verdict_fn)(counts)
     }
 }
 
 /// The context for planning a check: the available columns and the errors found so far.
 pub struct CheckPlanner<'a> {
     /// Columns of the table.
-    pub frame: &'a FeatureSchema,
+    pub schema: &'a FeatureSchema,
     /// Planner for SQL predicates.
     pub sql: &'a dyn SqlExpressionPlanner,
     /// Job parameters, which predicates may use.
@@ -206,13 +206,13 @@ impl CheckPlanner<'_> {
     /// `expected` describes the supported types.
     pub fn resolve_columns(&mut self, patterns: &[String], fits: impl Fn(FeatureType) -> bool, expected: &str) -> Vec<String> {
         let fits = |col: &FeatureColumn| col.ty().is_some_and(&fits);
-        let mut selected = self.frame.select(&self.path, patterns, fits, expected);
-        self.errors.append(&mut selected.errors);
-        for col in selected.picked.iter().filter_map(|name| self.frame.get(name)).filter(|col| !fits(col)) {
+        let mut selection = self.schema.select(&self.path, patterns, fits, expected);
+        self.errors.append(&mut selection.errors);
+        for col in selection.names.iter().filter_map(|name| self.schema.get(name)).filter(|col| !fits(col)) {
             let message = format!("column `{}` is {}, but this check requires {expected}", col.name, col.kind.name());
             self.errors.push(JobError::at(&self.path, message).hint("cast it in `prepare`, or remove it from the check"));
         }
-        selected.picked
+        selection.names
     }
 
     /// Records an error.
@@ -222,7 +222,7 @@ impl CheckPlanner<'_> {
 
     /// Records an error unless `text` is a row-wise SQL predicate over the available columns.
     pub fn validate_predicate(&mut self, text: &str) {
-        match self.sql.plan(&self.path, text, &self.frame.inputs(), self.params) {
+        match self.sql.plan(&self.path, text, &self.schema.inputs(), self.params) {
             Ok(planned) if planned.ty == FeatureType::Bool => {}
             Ok(planned) => {
                 let message = format!("`{text}` has type {}, but a boolean condition is required", planned.ty.name());
@@ -235,7 +235,7 @@ impl CheckPlanner<'_> {
 
 /// The typed arguments of a check.
 trait CheckArguments: DeserializeOwned {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan;
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan;
 }
 
 /// Returns [`CheckInput::Rows`], which is the input of most checks.
@@ -244,8 +244,8 @@ fn table_rows(_: &Value, _: Option<&str>) -> CheckInput {
 }
 
 /// Deserializes the arguments as `A` and plans the check.
-fn plan_check<A: CheckArguments>(args: &Value, scope: &mut CheckPlanner<'_>) -> Result<CheckPlan, serde_json::Error> {
-    Ok(A::deserialize(args)?.plan(scope))
+fn plan_check<A: CheckArguments>(args: &Value, planner: &mut CheckPlanner<'_>) -> Result<CheckPlan, serde_json::Error> {
+    Ok(A::deserialize(args)?.plan(planner))
 }
 
 /// Arguments of checks whose only parameter is `columns`.

@@ -64,16 +64,16 @@ impl LookAheadCheck {
     pub fn time_column<'a>(&'a self, job: &'a Job, columns: &[(String, FeatureType)]) -> Result<&'a str, JobError> {
         let exists = |name: &str| columns.iter().any(|(column, _)| column == name);
         let configured = self.time.as_ref().or(job.columns.time.as_ref());
-        let mut found: Vec<&String> = match configured {
+        let mut candidates: Vec<&String> = match configured {
             Some(name) => vec![name],
             None => job.tables.iter().filter_map(|table| table.time.as_ref()).collect(),
         };
-        found.retain(|name| exists(name));
-        found.dedup();
+        candidates.retain(|name| exists(name));
+        candidates.dedup();
         let is_time = |name: &str| {
             columns.iter().any(|(column, ty)| column == name && matches!(ty, FeatureType::Date | FeatureType::Timestamp))
         };
-        match found.as_slice() {
+        match candidates.as_slice() {
             [name] if is_time(name) => Ok(name),
             [name] => {
                 let message = format!("time column `{name}` is not a date or timestamp");
@@ -124,67 +124,76 @@ impl LookAheadCheck {
         };
         let features: Vec<String> =
             columns.iter().map(|(name, _)| name).filter(|name| is_feature(name)).map(|name| quote_identifier(name)).collect();
-        let mut by: Vec<String> = roles.key.iter().map(|name| quote_identifier(name)).collect();
+        let mut group_by: Vec<String> = roles.key.iter().map(|name| quote_identifier(name)).collect();
         if !roles.key.iter().any(|name| name == time) {
-            by.push(quote_identifier(time));
+            group_by.push(quote_identifier(time));
         }
         // In a `history` section, a date means the start of that day in the section's time zone.
         let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == FeatureType::Date);
         let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
         let spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
-        let (by, time) = (by.join(", "), format!("CAST({} AS TIMESTAMP)", quote_identifier(time)));
-        let rows = |view: &str, condition: String, is_as_of: bool| {
+        let (group_by, time) = (group_by.join(", "), format!("CAST({} AS TIMESTAMP)", quote_identifier(time)));
+        let select_rows = |view: &str, condition: String, is_as_of: bool| {
             let columns = features.iter().map(|name| format!(", {name}")).collect::<String>();
-            format!("SELECT {by}{columns}, {is_as_of} AS {AS_OF_FLAG} FROM {view} WHERE {condition}")
+            format!("SELECT {group_by}{columns}, {is_as_of} AS {AS_OF_FLAG} FROM {view} WHERE {condition}")
         };
 
-        let last = job.tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
-        let prepare = job.prepare.clone().or(last).unwrap_or_default();
+        let select_last_table = job.tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
+        let prepare = job.prepare.clone().or(select_last_table).unwrap_or_default();
         let mut tables = job.tables.clone();
         tables.push(TableSpec::view(PREPARED, &prepare));
         let mut dates = dates.to_vec();
         dates.sort_unstable_by(|a, b| b.cmp(a));
         dates.dedup();
-        let newest = dates.first().map_or("false".to_owned(), |date| format!("{time} <= {}", timestamp_sql(*date)));
-        let mut parts = vec![rows(PREPARED, newest, false)];
+        let up_to_newest_cutoff = dates.first().map_or("false".to_owned(), |date| format!("{time} <= {}", timestamp_sql(*date)));
+        let mut union_branches = vec![select_rows(PREPARED, up_to_newest_cutoff, false)];
         // Go from the newest date to the oldest, because each cutoff filters the tables of the previous one.
-        for (at, date) in dates.iter().enumerate() {
+        for (index, date) in dates.iter().enumerate() {
             let cutoff = timestamp_sql(spec.as_ref().map_or(*date, |spec| spec.find_cutoff(*date)));
             for table in &job.tables {
-                let shadow = |sql: String| TableSpec { again: true, ..TableSpec::view(&table.name, sql) };
+                let shadow = |sql: String| TableSpec { replaces_existing: true, ..TableSpec::view(&table.name, sql) };
                 tables.extend(table.sql.clone().map(shadow));
-                let known = table.time.as_ref().map(|known| {
-                    let (name, known) = (quote_identifier(&table.name), history::check_time(&table.name, known));
+                let known_at = table.time.as_ref().map(|known_at| {
+                    let (name, known_at) = (quote_identifier(&table.name), history::check_time(&table.name, known_at));
                     // A time beyond the range of nanoseconds, such as 9999-12-31, lies before or after every date.
-                    let (within, beyond) = (
-                        format!("TRY_CAST({known} AS TIMESTAMP) <= {cutoff}"),
-                        format!("CAST(CAST({known} AS TIMESTAMP(0)) AS BIGINT) < 0"),
+                    let (before_cutoff, is_distant_past) = (
+                        format!("TRY_CAST({known_at} AS TIMESTAMP) <= {cutoff}"),
+                        format!("CAST(CAST({known_at} AS TIMESTAMP(0)) AS BIGINT) < 0"),
                     );
-                    shadow(format!("SELECT * FROM {name} WHERE {known} IS NULL OR coalesce({within}, {beyond})"))
+                    shadow(format!(
+                        "SELECT * FROM {name} WHERE {known_at} IS NULL OR coalesce({before_cutoff}, {is_distant_past})"
+                    ))
                 });
-                tables.extend(known);
+                tables.extend(known_at);
             }
-            let view = format!("{AS_OF_FLAG}_{at}");
+            let view = format!("{AS_OF_FLAG}_{index}");
             tables.push(TableSpec::view(&view, &prepare));
-            let older = dates.get(at + 1).map(|older| format!(" AND {time} > {}", timestamp_sql(*older))).unwrap_or_default();
-            parts.push(rows(&view, format!("{time} <= {}{older}", timestamp_sql(*date)), true));
+            let lower_bound = dates
+                .get(index + 1)
+                .map(|lower_bound| format!(" AND {time} > {}", timestamp_sql(*lower_bound)))
+                .unwrap_or_default();
+            union_branches.push(select_rows(&view, format!("{time} <= {}{lower_bound}", timestamp_sql(*date)), true));
         }
         // Group the two versions of each row, and show both values of every feature that differs.
-        let changed = features.iter().map(|name| {
-            let (is_as_of, now) =
+        let diff_columns = features.iter().map(|name| {
+            let (is_as_of, full_value) =
                 (format!("max({name}) FILTER (WHERE {AS_OF_FLAG})"), format!("max({name}) FILTER (WHERE NOT {AS_OF_FLAG})"));
             let text = |value: &str| format!("coalesce(CAST({value} AS VARCHAR), 'null')");
             format!(
-                ",\n  CASE WHEN {is_as_of} IS DISTINCT FROM {now} THEN {} || ' → ' || {} END AS {name}",
+                ",\n  CASE WHEN {is_as_of} IS DISTINCT FROM {full_value} THEN {} || ' → ' || {} END AS {name}",
                 text(&is_as_of),
-                text(&now)
+                text(&full_value)
             )
         });
-        let changed: String = changed.collect();
-        let both = format!("count(*) FILTER (WHERE {AS_OF_FLAG}) > 0 AND count(*) FILTER (WHERE NOT {AS_OF_FLAG}) > 0");
+        let diff_columns: String = diff_columns.collect();
+        let has_both_versions =
+            format!("count(*) FILTER (WHERE {AS_OF_FLAG}) > 0 AND count(*) FILTER (WHERE NOT {AS_OF_FLAG}) > 0");
         Ok((
             tables,
-            format!("SELECT {by}{changed}\nFROM (\n  {}\n) GROUP BY {by} HAVING {both}", parts.join("\n  UNION ALL\n  ")),
+            format!(
+                "SELECT {group_by}{diff_columns}\nFROM (\n  {}\n) GROUP BY {group_by} HAVING {has_both_versions}",
+                union_branches.join("\n  UNION ALL\n  ")
+            ),
         ))
     }
 }
@@ -194,24 +203,24 @@ fn timestamp_sql(ns: i64) -> String {
 }
 
 impl CheckArguments for LookAheadCheck {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
         // The comparison query returns each feature as a string column. Key and time columns may be strings too, so
         // exclude them.
         let is_feature = |col: &&FeatureColumn| {
             col.ty() == Some(FeatureType::Text)
-                && !scope.role_columns.contains(&col.name)
+                && !planner.role_columns.contains(&col.name)
                 && self.time.as_ref() != Some(&col.name)
         };
-        let features: Vec<String> = scope.frame.cols.iter().filter(is_feature).map(|col| col.name.clone()).collect();
+        let features: Vec<String> = planner.schema.cols.iter().filter(is_feature).map(|col| col.name.clone()).collect();
         let predicates = features
             .iter()
             .map(|name| (name.clone(), RowPredicate::True(format!("{} IS NOT NULL", quote_identifier(name)))))
             .collect();
-        CheckPlan::new(CheckCounts::Rows(predicates), move |counted| {
-            let leaking = features.iter().zip(&counted.violations).filter(|(_, rows)| **rows > 0);
+        CheckPlan::new(CheckCounts::Rows(predicates), move |counts| {
+            let leaking = features.iter().zip(&counts.violations).filter(|(_, rows)| **rows > 0);
             let messages = leaking.clone().map(|(name, rows)| {
-                let share = 100.0 * *rows as f64 / counted.rows.max(1) as f64;
-                format!("`{name}` depends on future data in {rows} of {} rows ({share:.2} %)", counted.rows)
+                let percent = 100.0 * *rows as f64 / counts.rows.max(1) as f64;
+                format!("`{name}` depends on future data in {rows} of {} rows ({percent:.2} %)", counts.rows)
             });
             CheckVerdict {
                 violations: leaking.clone().map(|(_, rows)| rows).sum(),

@@ -16,8 +16,8 @@ pub const KIND: CheckDefinition = CheckDefinition {
 };
 
 impl CheckArguments for ColumnsArgs {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
-        let columns = scope.resolve_columns(&self.columns, |_| true, "columns of a supported type");
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = planner.resolve_columns(&self.columns, |_| true, "columns of a supported type");
         let describe = |column: &str, nulls, rows| format!("`{column}` has {nulls} nulls in {rows} rows");
         CheckPlan::per_column(&columns, |column| RowPredicate::Null(column.clone()), describe)
     }

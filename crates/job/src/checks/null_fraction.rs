@@ -27,15 +27,15 @@ struct NullFraction {
 }
 
 impl CheckArguments for NullFraction {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
-        let (columns, max) = (scope.resolve_columns(&self.columns, |_| true, "columns of a supported type"), self.max);
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
+        let (columns, max) = (planner.resolve_columns(&self.columns, |_| true, "columns of a supported type"), self.max);
         let predicates = columns.iter().map(|column| (column.clone(), RowPredicate::Null(column.clone()))).collect();
-        CheckPlan::new(CheckCounts::Rows(predicates), move |counted| {
-            let fraction = |nulls: u64| nulls as f64 / counted.rows.max(1) as f64;
-            let failing = || columns.iter().zip(&counted.violations).filter(|(_, nulls)| fraction(**nulls) > max);
+        CheckPlan::new(CheckCounts::Rows(predicates), move |counts| {
+            let fraction = |nulls: u64| nulls as f64 / counts.rows.max(1) as f64;
+            let failing = || columns.iter().zip(&counts.violations).filter(|(_, nulls)| fraction(**nulls) > max);
             let describe = |(column, nulls): (&String, &u64)| {
-                let found = 100.0 * fraction(*nulls);
-                format!("`{column}` is null in {found:.3} % of {} rows, more than {} %", counted.rows, 100.0 * max)
+                let percent = 100.0 * fraction(*nulls);
+                format!("`{column}` is null in {percent:.3} % of {} rows, more than {} %", counts.rows, 100.0 * max)
             };
             CheckVerdict {
                 violations: failing().map(|(_, nulls)| nulls).sum(),

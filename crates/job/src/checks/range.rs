@@ -27,9 +27,9 @@ struct RangeArgs {
 }
 
 impl CheckArguments for RangeArgs {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
         let RangeArgs { columns, min, max } = self;
-        let columns = scope.resolve_columns(&columns, FeatureType::is_number, "numeric columns");
+        let columns = planner.resolve_columns(&columns, FeatureType::is_number, "numeric columns");
         let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
         let describe =
             move |column: &str, violations, rows| format!("`{column}` is not {allowed} in {violations} of {rows} rows");

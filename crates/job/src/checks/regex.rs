@@ -38,22 +38,22 @@ struct RegexArgs {
 }
 
 impl CheckArguments for RegexArgs {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
-        let columns = scope.resolve_columns(&self.columns, |ty| ty == FeatureType::Text, "string columns");
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = planner.resolve_columns(&self.columns, |ty| ty == FeatureType::Text, "string columns");
         if let Err(error) = Regex::new(&self.pattern) {
             // The last line of the error describes the problem. The lines before it show the position.
             let reason = error.to_string();
             let reason = reason.lines().last().unwrap_or_default().trim().trim_start_matches("error: ");
-            scope.error(
+            planner.error(
                 format!("`{}` is not a valid regular expression: {reason}", self.pattern),
                 "escape special characters with a backslash to match them literally",
             );
         }
         let pattern = quote_literal(&self.pattern);
         let test = |column: &String| RowPredicate::True(format!("NOT regexp_like({}, {pattern})", quote_identifier(column)));
-        let RegexArgs { pattern: shown, .. } = self;
+        let RegexArgs { pattern: raw_pattern, .. } = self;
         CheckPlan::per_column(&columns, test, move |column, violations, rows| {
-            format!("`{column}` does not match `{shown}` in {violations} of {rows} rows")
+            format!("`{column}` does not match `{raw_pattern}` in {violations} of {rows} rows")
         })
     }
 }

@@ -33,11 +33,11 @@ struct RowCount {
 impl CheckArguments for RowCount {
     fn plan(self, _: &mut CheckPlanner<'_>) -> CheckPlan {
         let RowCount { min, max } = self;
-        CheckPlan::new(CheckCounts::Rows(Vec::new()), move |counted| {
-            let rows = counted.rows;
-            let outside = min.is_some_and(|min| rows < min) || max.is_some_and(|max| rows > max);
+        CheckPlan::new(CheckCounts::Rows(Vec::new()), move |counts| {
+            let rows = counts.rows;
+            let is_out_of_bounds = min.is_some_and(|min| rows < min) || max.is_some_and(|max| rows > max);
             let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
-            CheckVerdict { violations: u64::from(outside), message: format!("{rows} rows, which is not {allowed}") }
+            CheckVerdict { violations: u64::from(is_out_of_bounds), message: format!("{rows} rows, which is not {allowed}") }
         })
     }
 }

@@ -44,15 +44,15 @@ struct SqlCheckArgs {
 
 /// Returns whether `text` is a query rather than a predicate.
 fn is_query(text: &str) -> bool {
-    let first = text.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
-    let word = first.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    let trimmed = text.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
+    let word = trimmed.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
     ["select", "with", "values"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
 }
 
 fn reject_bounds_on_predicate(args: ParsedArguments) -> Result<Value, ArgumentError> {
-    let query = args.get("text").and_then(Value::as_str).is_some_and(is_query);
-    let bounded = ["min", "max"].iter().any(|key| args.get(*key).is_some_and(Value::is_number));
-    match !query && bounded {
+    let has_query = args.get("text").and_then(Value::as_str).is_some_and(is_query);
+    let has_bounds = ["min", "max"].iter().any(|key| args.get(*key).is_some_and(Value::is_number));
+    match !has_query && has_bounds {
         true => Err((
             "min",
             "`min` and `max` cannot be used with a condition",
@@ -63,26 +63,28 @@ fn reject_bounds_on_predicate(args: ParsedArguments) -> Result<Value, ArgumentEr
 }
 
 impl CheckArguments for SqlCheckArgs {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
         let SqlCheckArgs { text, min, max } = self;
         if !is_query(&text) {
-            scope.validate_predicate(&text);
+            planner.validate_predicate(&text);
             let condition = RowPredicate::True(format!("NOT ({text})"));
-            return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counted| {
-                let violations = counted.violations.iter().sum();
-                CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counted.rows) }
+            return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counts| {
+                let violations = counts.violations.iter().sum();
+                CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counts.rows) }
             });
         }
+        // A query without bounds must return no rows.
         if min.is_none() && max.is_none() {
-            return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), |counted| CheckVerdict {
-                violations: counted.rows,
-                message: format!("the query returned {} rows", counted.rows),
+            return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), |counts| CheckVerdict {
+                violations: counts.rows,
+                message: format!("the query returned {} rows", counts.rows),
             });
         }
+        // A query with bounds must return one number. A null counts as a violation.
         let value =
-            scope.frame.cols.first().filter(|col| scope.frame.cols.len() == 1 && col.ty().is_some_and(|ty| ty.is_number()));
+            planner.schema.cols.first().filter(|col| planner.schema.cols.len() == 1 && col.ty().is_some_and(|ty| ty.is_number()));
         let Some(value) = value.map(|col| col.name.clone()) else {
-            scope.error(
+            planner.error(
                 "the query must return a single numeric column",
                 "select one column: SELECT count(*) FROM prepared WHERE …",
             );
@@ -90,8 +92,8 @@ impl CheckArguments for SqlCheckArgs {
         };
         let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
         let tests = [RowPredicate::Outside { column: value.clone(), min, max }, RowPredicate::Null(value.clone())];
-        CheckPlan::new(CheckCounts::Rows(tests.map(|test| (value.clone(), test)).into()), move |counted| match counted.rows {
-            1 => CheckVerdict { violations: counted.violations.iter().sum(), message: format!("`{value}` is not {allowed}") },
+        CheckPlan::new(CheckCounts::Rows(tests.map(|test| (value.clone(), test)).into()), move |counts| match counts.rows {
+            1 => CheckVerdict { violations: counts.violations.iter().sum(), message: format!("`{value}` is not {allowed}") },
             rows => CheckVerdict { violations: 1, message: format!("the query returned {rows} rows instead of a single value") },
         })
     }

@@ -20,12 +20,12 @@ struct Unique {
 }
 
 impl CheckArguments for Unique {
-    fn plan(self, scope: &mut CheckPlanner<'_>) -> CheckPlan {
-        let columns = scope.resolve_columns(&self.columns, |_| true, "columns of a supported type");
+    fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
+        let columns = planner.resolve_columns(&self.columns, |_| true, "columns of a supported type");
         let names = columns.iter().map(|column| format!("`{column}`")).collect::<Vec<_>>().join(", ");
-        CheckPlan::new(CheckCounts::Duplicates(columns), move |counted| {
-            let violations = counted.violations.iter().sum();
-            CheckVerdict { violations, message: format!("duplicate values of {names} in {violations} of {} rows", counted.rows) }
+        CheckPlan::new(CheckCounts::Duplicates(columns), move |counts| {
+            let violations = counts.violations.iter().sum();
+            CheckVerdict { violations, message: format!("duplicate values of {names} in {violations} of {} rows", counts.rows) }
         })
     }
 }

@@ -54,7 +54,8 @@ pub struct FeatureColumn {
     /// Whether the column is listed in `columns.categorical`.
     pub categorical: bool,
     /// Key path of the step that removed the column, such as `features[3].drop`.
-    pub gone: Option<String>,
+    #[serde(rename = "gone")]
+    pub removed_by: Option<String>,
     /// Whether the column is a missing-value indicator created by `impute`.
     pub indicator: bool,
 }
@@ -63,7 +64,7 @@ impl FeatureColumn {
     /// Creates an unencoded feature column.
     pub fn plain(name: &str, ty: FeatureType) -> FeatureColumn {
         let (name, kind) = (name.to_string(), FeatureColumnKind::Plain(ty));
-        FeatureColumn { name, kind, role: None, feature: true, categorical: false, gone: None, indicator: false }
+        FeatureColumn { name, kind, role: None, feature: true, categorical: false, removed_by: None, indicator: false }
     }
 
     /// Returns the type of the values, or `None` if steps cannot read them.
@@ -83,7 +84,7 @@ pub struct FeatureSchema {
     /// Cached position of each name, which makes lookups in a wide schema fast. Steps rename and remove columns in
     /// `cols` directly, so an entry is only a hint and is checked before it is used.
     #[serde(skip)]
-    hints: HashMap<String, usize>,
+    position_cache: HashMap<String, usize>,
 }
 
 impl PartialEq for FeatureSchema {
@@ -95,65 +96,65 @@ impl PartialEq for FeatureSchema {
 impl FromIterator<FeatureColumn> for FeatureSchema {
     /// Has the effect of [`FeatureSchema::put`] for each column, in linear time.
     fn from_iter<I: IntoIterator<Item = FeatureColumn>>(cols: I) -> Self {
-        let mut frame = Self::default();
+        let mut schema = Self::default();
         for col in cols {
-            if frame.hints.contains_key(&col.name) {
-                frame.put(col);
+            if schema.position_cache.contains_key(&col.name) {
+                schema.put(col);
             } else {
-                frame.push(col);
+                schema.push(col);
             }
         }
-        frame
+        schema
     }
 }
 
 impl FeatureSchema {
     /// Returns the column with this name, unless it has been removed.
     pub fn get(&self, name: &str) -> Option<&FeatureColumn> {
-        self.position(name).map(|at| &self.cols[at])
+        self.position(name).map(|index| &self.cols[index])
     }
 
     /// Returns a mutable reference to the column with this name, unless it has been removed.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut FeatureColumn> {
-        self.position(name).map(|at| &mut self.cols[at])
+        self.position(name).map(|index| &mut self.cols[index])
     }
 
     /// Returns the names and types of the columns that steps can read.
     pub fn inputs(&self) -> Vec<(String, FeatureType)> {
-        self.cols.iter().filter(|c| c.gone.is_none()).filter_map(|c| Some((c.name.clone(), c.ty()?))).collect()
+        self.cols.iter().filter(|c| c.removed_by.is_none()).filter_map(|c| Some((c.name.clone(), c.ty()?))).collect()
     }
 
     /// Returns the feature columns in order.
     pub fn features(&self) -> impl Iterator<Item = &FeatureColumn> {
-        self.cols.iter().filter(|c| c.feature && c.gone.is_none())
+        self.cols.iter().filter(|c| c.feature && c.removed_by.is_none())
     }
 
     /// Returns the index of a column in `cols`.
     pub fn position(&self, name: &str) -> Option<usize> {
-        let is_match = |c: &FeatureColumn| c.name == name && c.gone.is_none();
-        let hint = self.hints.get(name).copied().filter(|at| self.cols.get(*at).is_some_and(is_match));
+        let is_match = |c: &FeatureColumn| c.name == name && c.removed_by.is_none();
+        let hint = self.position_cache.get(name).copied().filter(|index| self.cols.get(*index).is_some_and(is_match));
         hint.or_else(|| self.cols.iter().position(is_match))
     }
 
     /// Appends a column, or replaces the existing column of the same name.
     pub fn put(&mut self, col: FeatureColumn) {
         match self.position(&col.name) {
-            Some(at) => self.cols[at] = col,
+            Some(index) => self.cols[index] = col,
             None => self.push(col),
         }
     }
 
     fn push(&mut self, col: FeatureColumn) {
-        self.hints.insert(col.name.clone(), self.cols.len());
+        self.position_cache.insert(col.name.clone(), self.cols.len());
         self.cols.push(col);
     }
 
     /// Returns the error for an unknown or removed column.
     pub fn unknown_column_error(&self, path: &str, name: &str) -> JobError {
-        if let Some(by) = self.cols.iter().find(|c| c.name == name).and_then(|c| c.gone.as_deref()) {
-            return JobError::at(path, format!("column `{name}` was removed by {by}")).hint("move this step before it");
+        if let Some(step_path) = self.cols.iter().find(|c| c.name == name).and_then(|c| c.removed_by.as_deref()) {
+            return JobError::at(path, format!("column `{name}` was removed by {step_path}")).hint("move this step before it");
         }
-        let available = self.cols.iter().filter(|c| c.gone.is_none()).map(|c| c.name.as_str());
+        let available = self.cols.iter().filter(|c| c.removed_by.is_none()).map(|c| c.name.as_str());
         JobError::at(path, format!("column `{name}` not found")).hint(suggest_name(name, available, "available columns:"))
     }
 
@@ -168,54 +169,56 @@ impl FeatureSchema {
         accept: impl Fn(&FeatureColumn) -> bool,
         expected: &str,
     ) -> ColumnSelection {
-        let mut picked: Vec<String> = Vec::new();
+        let mut selected: Vec<String> = Vec::new();
         let mut errors = Vec::new();
         for (i, pattern) in patterns.iter().enumerate() {
-            let place = if patterns.len() == 1 { path.to_string() } else { format!("{path}[{i}]") };
-            let exact = self.get(pattern).is_some();
+            let pattern_path = if patterns.len() == 1 { path.to_string() } else { format!("{path}[{i}]") };
+            // An existing column name wins over pattern syntax, so names may contain `-` or `*`.
+            let is_exact_name = self.get(pattern).is_some();
             match pattern.strip_prefix('-') {
-                Some(removed) if !exact => self.apply_exclusion(&place, removed, &mut picked, &mut errors),
-                _ if pattern.ends_with('*') && !exact => {
-                    let found = self.matching(&pattern[..pattern.len() - 1], &accept);
-                    if found.is_empty() {
+                Some(excluded) if !is_exact_name => self.apply_exclusion(&pattern_path, excluded, &mut selected, &mut errors),
+                _ if pattern.ends_with('*') && !is_exact_name => {
+                    let matches = self.matching(&pattern[..pattern.len() - 1], &accept);
+                    if matches.is_empty() {
                         let message = format!("`{pattern}` matches no feature column; expected {expected}");
-                        errors.push(JobError::at(&place, message).hint("remove the pattern, or list the columns by name"));
+                        errors.push(JobError::at(&pattern_path, message).hint("remove the pattern, or list the columns by name"));
                     }
-                    picked.extend(found);
+                    selected.extend(matches);
                 }
-                _ if exact => picked.push(pattern.clone()),
-                _ => errors.push(self.unknown_column_error(&place, pattern)),
+                _ if is_exact_name => selected.push(pattern.clone()),
+                _ => errors.push(self.unknown_column_error(&pattern_path, pattern)),
             }
         }
         let mut seen = HashSet::new();
-        picked.retain(|name| seen.insert(name.clone()));
-        if picked.is_empty() && errors.is_empty() {
+        selected.retain(|name| seen.insert(name.clone()));
+        if selected.is_empty() && errors.is_empty() {
             errors.push(
                 JobError::at(path, "no columns are selected")
                     .hint(format!("list columns by name, or use \"*\" for all {expected}")),
             );
         }
-        ColumnSelection { picked, errors }
+        ColumnSelection { names: selected, errors }
     }
 
     fn matching(&self, prefix: &str, accept: impl Fn(&FeatureColumn) -> bool) -> Vec<String> {
         self.features().filter(|c| c.name.starts_with(prefix) && accept(c)).map(|c| c.name.clone()).collect()
     }
 
-    fn apply_exclusion(&self, place: &str, removed: &str, picked: &mut Vec<String>, errors: &mut Vec<JobError>) {
-        let exists = match removed.strip_suffix('*') {
-            Some(prefix) => self.cols.iter().any(|c| c.gone.is_none() && c.name.starts_with(prefix)),
-            None => self.get(removed).is_some(),
+    /// Removes the columns that match `-excluded` from the selection.
+    fn apply_exclusion(&self, path: &str, excluded: &str, selected: &mut Vec<String>, errors: &mut Vec<JobError>) {
+        let exists = match excluded.strip_suffix('*') {
+            Some(prefix) => self.cols.iter().any(|c| c.removed_by.is_none() && c.name.starts_with(prefix)),
+            None => self.get(excluded).is_some(),
         };
         if !exists {
-            errors.push(self.unknown_column_error(place, removed));
-        } else if picked.is_empty() {
-            let message = format!("`-{removed}` excludes a column, but no columns are selected before it");
-            errors.push(JobError::at(place, message).hint(format!("add \"*\" before it: [\"*\", -{removed}]")));
+            errors.push(self.unknown_column_error(path, excluded));
+        } else if selected.is_empty() {
+            let message = format!("`-{excluded}` excludes a column, but no columns are selected before it");
+            errors.push(JobError::at(path, message).hint(format!("add \"*\" before it: [\"*\", -{excluded}]")));
         }
-        match removed.strip_suffix('*') {
-            Some(prefix) => picked.retain(|name| !name.starts_with(prefix)),
-            None => picked.retain(|name| name != removed),
+        match excluded.strip_suffix('*') {
+            Some(prefix) => selected.retain(|name| !name.starts_with(prefix)),
+            None => selected.retain(|name| name != excluded),
         }
     }
 }
@@ -223,7 +226,7 @@ impl FeatureSchema {
 /// The result of resolving column patterns.
 pub struct ColumnSelection {
     /// The selected column names, without duplicates.
-    pub picked: Vec<String>,
+    pub names: Vec<String>,
     /// Errors in the patterns.
     pub errors: Vec<JobError>,
 }
@@ -231,16 +234,16 @@ pub struct ColumnSelection {
 /// Formats up to twelve names as a comma-separated list, followed by the number of remaining names.
 pub fn format_name_list<'a>(names: impl Iterator<Item = &'a str> + Clone) -> String {
     let total = names.clone().count();
-    let shown: Vec<String> = names.take(12).map(|n| format!("`{n}`")).collect();
-    let more = if total > shown.len() { format!(" and {} more", total - shown.len()) } else { String::new() };
-    format!("{}{more}", shown.join(", "))
+    let listed_names: Vec<String> = names.take(12).map(|n| format!("`{n}`")).collect();
+    let remainder = if total > listed_names.len() { format!(" and {} more", total - listed_names.len()) } else { String::new() };
+    format!("{}{remainder}", listed_names.join(", "))
 }
 
 /// Returns a hint for an unknown name: the closest match if there is one, and otherwise `intro` followed by the
 /// available names.
 pub fn suggest_name<'a>(name: &str, available: impl Iterator<Item = &'a str> + Clone, intro: &str) -> String {
     match closest_name(name, available.clone()) {
-        Some(near) => format!("did you mean `{near}`?"),
+        Some(closest) => format!("did you mean `{closest}`?"),
         None => format!("{intro} {}", format_name_list(available)),
     }
 }
@@ -270,7 +273,7 @@ mod tests {
     fn check(patterns: &[&str], expected: &[&str], errors: &[&str]) {
         let patterns: Vec<String> = patterns.iter().map(|p| p.to_string()).collect();
         let out = frame().select("p", &patterns, |c| c.ty().is_some_and(FeatureType::is_number), "numeric columns");
-        assert_eq!(out.picked, expected);
+        assert_eq!(out.names, expected);
         let messages: Vec<String> = out.errors.iter().map(|e| e.to_string()).collect();
         assert_eq!(messages, errors);
     }

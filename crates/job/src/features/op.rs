@@ -53,7 +53,8 @@ pub enum FeatureOp {
         /// Input column of vectors.
         column: String,
         /// Zero-based index of the element.
-        at: u32,
+        #[serde(rename = "at")]
+        index: u32,
         /// Length of each vector.
         size: u32,
         /// Output column.
@@ -232,7 +233,8 @@ pub struct CategoryLookupOp {
     pub output: Option<String>,
     /// Out-of-fold encodings for the training rows, if the encoding was fitted on the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub crossed: Option<CrossFitting>,
+    #[serde(rename = "crossed")]
+    pub cross_fitting: Option<CrossFitting>,
 }
 
 impl CategoryLookupOp {
@@ -246,7 +248,7 @@ impl CategoryLookupOp {
             strict: false,
             missing: None,
             output: None,
-            crossed: None,
+            cross_fitting: None,
         }
     }
 }
@@ -275,7 +277,8 @@ pub struct CrossFitting {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FoldEncoding {
     /// The value of each category, in the order of the table's `names`.
-    pub of: Vec<f64>,
+    #[serde(rename = "of")]
+    pub values: Vec<f64>,
     /// The value of an unseen category.
     pub unseen: Option<f64>,
     /// The value of a missing category.
@@ -424,7 +427,7 @@ impl FeatureOp {
     pub fn reads(&self) -> Vec<&str> {
         match self {
             FeatureOp::Sql(sql) => names(&sql.reads),
-            FeatureOp::Hash(hashed) => names(&hashed.columns),
+            FeatureOp::Hash(hash) => names(&hash.columns),
             FeatureOp::Unit(unit) => names(&unit.columns),
             FeatureOp::Product(product) => product.factors.iter().map(|(column, _)| column.as_str()).collect(),
             FeatureOp::Indicate { column, .. } | FeatureOp::Part { column, .. } | FeatureOp::Element { column, .. } => {
@@ -433,7 +436,7 @@ impl FeatureOp {
             FeatureOp::SparseVector { column, .. } => vec![column],
             FeatureOp::Fill(fill) => vec![&fill.column],
             FeatureOp::Affine(affine) => vec![&affine.column],
-            FeatureOp::Slots(slots) => vec![&slots.column],
+            FeatureOp::Slots(one_hot) => vec![&one_hot.column],
             FeatureOp::Words(words) => vec![&words.column],
             FeatureOp::Embed(embed) => vec![&embed.column],
             FeatureOp::Table(table) => vec![&table.column],
@@ -441,7 +444,7 @@ impl FeatureOp {
             FeatureOp::Power(power) => vec![&power.column],
             FeatureOp::Quantiles(quantiles) => vec![&quantiles.column],
             FeatureOp::Project(project) => names(&project.columns),
-            FeatureOp::Rename(renamed) => renamed.iter().map(|(old, _)| old.as_str()).collect(),
+            FeatureOp::Rename(renames) => renames.iter().map(|(old, _)| old.as_str()).collect(),
         }
     }
 
@@ -456,7 +459,7 @@ impl FeatureOp {
             FeatureOp::Embed(embed) => names(&embed.outputs),
             FeatureOp::Product(product) => vec![&product.output],
             FeatureOp::Project(project) => project.outputs.iter().map(|(output, _)| output.as_str()).collect(),
-            FeatureOp::Rename(renamed) => renamed.iter().map(|(_, new)| new.as_str()).collect(),
+            FeatureOp::Rename(renames) => renames.iter().map(|(_, new)| new.as_str()).collect(),
             FeatureOp::Table(table) => vec![table.output.as_ref().unwrap_or(&table.column)],
             FeatureOp::Fill(_)
             | FeatureOp::Affine(_)

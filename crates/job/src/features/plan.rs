@@ -33,7 +33,7 @@ pub struct FeaturePlan {
     /// The columns before the first step, with their roles.
     pub roles: Vec<FeatureColumn>,
     /// The columns after the last step.
-    pub frame: FeatureSchema,
+    pub schema: FeatureSchema,
     /// Warnings raised during planning.
     pub warnings: Vec<String>,
     /// A description of the last change to each column, by column name, for display in plans.
@@ -46,8 +46,8 @@ pub struct FeaturePlan {
 impl FeaturePlan {
     /// Returns whether the column is passed to the learner as a native categorical feature.
     pub fn is_native_categorical(&self, column: &str) -> bool {
-        let last = self.steps.iter().find(|step| step.id == CATEGORIES && step.path == CATEGORIES);
-        last.is_some_and(|step| step.action.ops().iter().any(|op| op.writes().contains(&column)))
+        let native_step = self.steps.iter().find(|step| step.id == CATEGORIES_STEP && step.path == CATEGORIES_STEP);
+        native_step.is_some_and(|step| step.action.ops().iter().any(|op| op.writes().contains(&column)))
     }
 }
 
@@ -83,7 +83,7 @@ pub struct FeaturePlanner<'a> {
     /// Plans expressions.
     pub sql: &'a dyn SqlExpressionPlanner,
     /// The schema at the current step.
-    pub frame: FeatureSchema,
+    pub schema: FeatureSchema,
     /// Key path of the current step, such as `features[2].one_hot`.
     pub step_path: String,
     /// Errors found so far.
@@ -96,22 +96,22 @@ pub struct FeaturePlanner<'a> {
     pub(super) transform_target: Option<TargetType>,
 }
 
-/// Validates and plans a job's feature steps. `frame` is the schema before the first step, and `errors` are the errors
+/// Validates and plans a job's feature steps. `schema` is the schema before the first step, and `errors` are the errors
 /// already found in it.
 ///
 /// # Errors
 /// Returns all errors, each with its key path in the job file.
 pub fn plan_features(
     job: &Job,
-    frame: FeatureSchema,
+    schema: FeatureSchema,
     errors: Vec<JobError>,
     sql: &dyn SqlExpressionPlanner,
 ) -> Result<FeaturePlan, Vec<JobError>> {
-    let (inputs, roles) = (frame.inputs(), frame.cols.clone());
+    let (inputs, roles) = (schema.inputs(), schema.cols.clone());
     let mut planner = FeaturePlanner {
         job,
         sql,
-        frame,
+        schema,
         step_path: String::new(),
         errors,
         warnings: Vec::new(),
@@ -133,7 +133,7 @@ pub fn plan_features(
         inputs,
         steps,
         roles,
-        frame: planner.frame,
+        schema: planner.schema,
         warnings: planner.warnings,
         notes: planner.notes,
         transform_target: planner.transform_target,
@@ -141,16 +141,16 @@ pub fn plan_features(
 }
 
 impl FeaturePlanner<'_> {
-    fn plan_step(&mut self, index: usize, step: &FeatureStep, out: &mut Vec<PlannedStep>) {
+    fn plan_step(&mut self, index: usize, step: &FeatureStep, planned_steps: &mut Vec<PlannedStep>) {
         self.step_path = format!("features[{index}].{}", step.name);
-        let planned = match steps::STEPS.iter().find(|row| row.name == step.name) {
-            Some(row) => (row.plan)(&step.args, self).map_err(|e| e.to_string()),
+        let actions = match steps::STEPS.iter().find(|definition| definition.name == step.name) {
+            Some(definition) => (definition.plan)(&step.args, self).map_err(|e| e.to_string()),
             None => Err(format!("unknown feature step `{}`", step.name)),
         };
-        match planned {
-            Ok(planned) => {
-                let step = |what| PlannedStep { id: step.id.clone(), path: self.step_path.clone(), action: what };
-                out.extend(planned.into_iter().map(step));
+        match actions {
+            Ok(actions) => {
+                let step = |action| PlannedStep { id: step.id.clone(), path: self.step_path.clone(), action };
+                planned_steps.extend(actions.into_iter().map(step));
             }
             Err(message) => {
                 self.errors.push(JobError::at(&self.step_path, message).hint("run `sheaf steps` to list the available steps"));
@@ -196,12 +196,12 @@ impl FeaturePlanner<'_> {
         allow_roles: bool,
     ) -> Vec<String> {
         let path = format!("{}.columns", self.step_path);
-        let mut selected = self.frame.select(&path, patterns, matches_wildcard, expected);
+        let mut selection = self.schema.select(&path, patterns, matches_wildcard, expected);
         if !self.schema_unknown {
-            self.errors.append(&mut selected.errors);
+            self.errors.append(&mut selection.errors);
         }
-        selected.picked.retain(|name| self.validate_column(&path, name, is_supported, expected, allow_roles));
-        selected.picked
+        selection.names.retain(|name| self.validate_column(&path, name, is_supported, expected, allow_roles));
+        selection.names
     }
 
     /// Returns whether a column exists and is valid input for the step. Records an error otherwise.
@@ -213,9 +213,9 @@ impl FeaturePlanner<'_> {
         expected: &str,
         allow_roles: bool,
     ) -> bool {
-        let Some(col) = self.frame.get(name) else {
+        let Some(col) = self.schema.get(name) else {
             if !self.schema_unknown {
-                self.errors.push(self.frame.unknown_column_error(path, name));
+                self.errors.push(self.schema.unknown_column_error(path, name));
             }
             return false;
         };
@@ -238,17 +238,17 @@ impl FeaturePlanner<'_> {
 
     /// Adds a new output column. Records an error if the name is taken.
     pub fn add(&mut self, col: FeatureColumn) {
-        if self.frame.get(&col.name).is_some() {
+        if self.schema.get(&col.name).is_some() {
             let error = JobError::at(&self.step_path, format!("output column `{}` already exists", col.name));
             self.errors.push(error.hint("rename or drop the existing column first"));
         } else {
-            self.frame.put(col);
+            self.schema.put(col);
         }
     }
 
     /// Records that a column is transformed in place into `kind`, and marks it as a feature.
     pub fn replace(&mut self, name: &str, kind: FeatureColumnKind) {
-        if let Some(col) = self.frame.get_mut(name) {
+        if let Some(col) = self.schema.get_mut(name) {
             col.kind = kind;
             col.feature = true;
         }
@@ -257,14 +257,14 @@ impl FeaturePlanner<'_> {
     /// Like [`Self::replace`], but also clears the column's `categorical` flag, because the categories are now encoded.
     pub fn encode(&mut self, name: &str, kind: FeatureColumnKind) {
         self.replace(name, kind);
-        if let Some(col) = self.frame.get_mut(name) {
+        if let Some(col) = self.schema.get_mut(name) {
             col.categorical = false;
         }
     }
 
     /// Removes a step's input column from the feature set. Later steps can still read it.
     pub fn consume(&mut self, name: &str) {
-        if let Some(col) = self.frame.get_mut(name)
+        if let Some(col) = self.schema.get_mut(name)
             && col.role.is_none()
         {
             col.feature = false;
@@ -278,30 +278,31 @@ impl FeaturePlanner<'_> {
     }
 
     /// Expands each remaining vector feature into one column per element.
-    fn expand_vectors(&mut self, out: &mut Vec<PlannedStep>) {
-        let remaining = self.frame.features().filter(|col| col.ty() == Some(FeatureType::Vector)).map(|col| col.name.clone());
-        for column in remaining.collect::<Vec<_>>() {
-            let step = |what| PlannedStep { id: VECTORS.into(), path: VECTORS.into(), action: what };
-            out.extend(plan_expansion(&column).map(step));
+    fn expand_vectors(&mut self, planned_steps: &mut Vec<PlannedStep>) {
+        let vector_columns =
+            self.schema.features().filter(|col| col.ty() == Some(FeatureType::Vector)).map(|col| col.name.clone());
+        for column in vector_columns.collect::<Vec<_>>() {
+            let step = |action| PlannedStep { id: VECTORS_STEP.into(), path: VECTORS_STEP.into(), action };
+            planned_steps.extend(plan_expansion(&column).map(step));
         }
     }
 
     /// Encodes the remaining string and categorical features as category indices, if the learner supports categorical
     /// features natively.
-    fn encode_native_categories(&mut self, out: &mut Vec<PlannedStep>) {
+    fn encode_native_categories(&mut self, planned_steps: &mut Vec<PlannedStep>) {
         let supported = self.job.train.as_ref().is_some_and(|train| supports_string_features(&train.algorithm));
         let is_categorical = |c: &&FeatureColumn| c.categorical || c.ty() == Some(FeatureType::Text);
-        let columns: Vec<String> = self.frame.features().filter(is_categorical).map(|c| c.name.clone()).collect();
+        let columns: Vec<String> = self.schema.features().filter(is_categorical).map(|c| c.name.clone()).collect();
         if !supported || columns.is_empty() {
             return;
         }
         for name in &columns {
             self.encode(name, FeatureColumnKind::Slots);
         }
-        out.push(PlannedStep {
-            id: CATEGORIES.into(),
-            path: CATEGORIES.into(),
-            action: one_hot::plan_native_categories(CATEGORIES, columns),
+        planned_steps.push(PlannedStep {
+            id: CATEGORIES_STEP.into(),
+            path: CATEGORIES_STEP.into(),
+            action: one_hot::plan_native_categories(CATEGORIES_STEP, columns),
         });
     }
 
@@ -312,11 +313,11 @@ impl FeaturePlanner<'_> {
             return;
         }
         let mut errors = Vec::new();
-        for col in self.frame.features() {
+        for col in self.schema.features() {
             errors.extend(unsupported_feature_error(col, &train.algorithm));
             self.warnings.extend(feature_warning(col));
         }
-        if self.frame.features().next().is_none() && self.errors.is_empty() {
+        if self.schema.features().next().is_none() && self.errors.is_empty() {
             let error = JobError::at("features", "no feature column is left");
             errors.push(error.hint(
                 "columns with a role are never features; remove one from `columns.ignore` or `columns.key`, and encode \
@@ -328,10 +329,10 @@ impl FeaturePlanner<'_> {
 }
 
 /// ID and path of the implicit step that encodes native categorical features.
-const CATEGORIES: &str = "categories";
+const CATEGORIES_STEP: &str = "categories";
 
 /// ID and path of the implicit step that expands vectors.
-const VECTORS: &str = "vectors";
+const VECTORS_STEP: &str = "vectors";
 
 /// Returns an error if a column cannot be used as a feature.
 fn unsupported_feature_error(col: &FeatureColumn, algorithm: &str) -> Option<JobError> {
@@ -346,14 +347,18 @@ fn unsupported_feature_error(col: &FeatureColumn, algorithm: &str) -> Option<Job
         FeatureColumnKind::Other(_) => "list it in columns.ignore, or cast it in `prepare`",
         _ => return None,
     };
-    let what = if col.categorical { "categorical".to_string() } else { col.kind.name() };
-    Some(JobError::at("features", format!("column `{}` is {what}, which {algorithm} does not support", col.name)).hint(remedy))
+    let kind_name = if col.categorical { "categorical".to_string() } else { col.kind.name() };
+    Some(
+        JobError::at("features", format!("column `{}` is {kind_name}, which {algorithm} does not support", col.name))
+            .hint(remedy),
+    )
 }
 
 /// Returns a warning if a feature is valid but probably a mistake.
 fn feature_warning(col: &FeatureColumn) -> Option<String> {
     let name = &col.name;
     match col.ty()? {
+        // An `f64` holds 15 significant decimal digits.
         FeatureType::Decimal(digits, _) if digits > 15 => {
             Some(format!("column `{name}` is {}: as a feature it retains only 15 significant digits", col.kind.name()))
         }

@@ -22,10 +22,10 @@ pub(super) fn plan(
     }
     let unfitted = |name: &String| FeatureOp::Affine(AffineOp { column: name.clone(), shift: 0.0, scale: 1.0 });
     let ops = names.iter().map(unfitted).collect();
-    vec![StepAction::fit_constants(label, statistic, names, ops, move |op, facts| {
+    vec![StepAction::fit_constants(label, statistic, names, ops, move |op, statistics| {
         if let FeatureOp::Affine(affine) = op {
-            (affine.shift, affine.scale) = constants(facts, &affine.column)?;
-            facts.ensure_finite(&affine.column, &[affine.shift, affine.scale])?;
+            (affine.shift, affine.scale) = constants(statistics, &affine.column)?;
+            statistics.ensure_finite(&affine.column, &[affine.shift, affine.scale])?;
         }
         Ok(())
     })]
@@ -41,15 +41,15 @@ pub(super) fn plan_from_moments(
     columns: &[String],
     constants: impl Fn(&FiniteMoments) -> (f64, f64) + Send + Sync + 'static,
 ) -> Vec<StepAction> {
-    let indicators: Vec<String> = planner.frame.cols.iter().filter(|c| c.indicator).map(|c| c.name.clone()).collect();
-    plan(planner, label, columns, FeatureStatistic::Moments, move |facts, column| {
-        let m = facts.moments(column)?;
-        if m.min < m.max {
-            return Ok(constants(&m));
+    let indicators: Vec<String> = planner.schema.cols.iter().filter(|c| c.indicator).map(|c| c.name.clone()).collect();
+    plan(planner, label, columns, FeatureStatistic::Moments, move |statistics, column| {
+        let moments = statistics.moments(column)?;
+        if moments.min < moments.max {
+            return Ok(constants(&moments));
         }
         if !indicators.iter().any(|name| name == column) {
-            facts.warn(column, "is constant in the training rows and is scaled to 0");
+            statistics.warn(column, "is constant in the training rows and is scaled to 0");
         }
-        Ok((m.min, 0.0))
+        Ok((moments.min, 0.0))
     })
 }

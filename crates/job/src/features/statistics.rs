@@ -52,14 +52,14 @@ pub enum FeatureStatistic {
         /// Maximum number of categories per column.
         limit: u64,
         /// Columns that are read as categories.
-        texts: Vec<String>,
+        categorical_columns: Vec<String>,
     },
     /// Distinct values as canonical strings, with their row counts.
     Values {
         /// Maximum number of distinct values per column.
         limit: u64,
         /// Hint to show if the limit is exceeded.
-        advice: Option<&'static str>,
+        hint: Option<&'static str>,
     },
     /// Distinct values, but only for columns that have at most this many.
     LowCardinalityValues(u64),
@@ -88,15 +88,15 @@ impl FeatureStatistic {
             FeatureStatistic::Quantiles(probabilities) => {
                 ("quantiles", json!({"probabilities": probabilities, "segment": "train"}))
             }
-            FeatureStatistic::Values { limit, advice: None } => ("vocabulary", json!({"limit": limit, "segment": "train"})),
-            FeatureStatistic::Values { limit, advice } => {
+            FeatureStatistic::Values { limit, hint: None } => ("vocabulary", json!({"limit": limit, "segment": "train"})),
+            FeatureStatistic::Values { limit, hint: advice } => {
                 ("vocabulary", json!({"limit": limit, "segment": "train", "advice": advice}))
             }
             FeatureStatistic::LowCardinalityValues(limit) => {
                 ("vocabulary", json!({"limit": limit, "segment": "train", "only_few": true}))
             }
-            FeatureStatistic::WordVectors(asked) => (word_vectors::NAME, json!(asked)),
-            FeatureStatistic::Words(chosen) => ("words", json!(chosen)),
+            FeatureStatistic::WordVectors(params) => (word_vectors::NAME, json!(params)),
+            FeatureStatistic::Words(selection) => ("words", json!(selection)),
             FeatureStatistic::Power(family) => ("power", json!({"family": family})),
             FeatureStatistic::Covariance => ("covariance", json!({})),
             FeatureStatistic::Relations { limit, .. } => ("relations", json!({"limit": limit})),
@@ -111,7 +111,7 @@ impl FeatureStatistic {
         match self {
             FeatureStatistic::Values { .. } | FeatureStatistic::Words(_) | FeatureStatistic::Targets { .. } => true,
             FeatureStatistic::LowCardinalityValues(_) | FeatureStatistic::WordVectors(_) => true,
-            FeatureStatistic::Relations { texts, .. } => texts.iter().any(|text| text == column),
+            FeatureStatistic::Relations { categorical_columns: texts, .. } => texts.iter().any(|text| text == column),
             _ => false,
         }
     }
@@ -174,29 +174,29 @@ impl<'a> StepStatistics<'a> {
     ///
     /// # Errors
     /// Fails if the result belongs to another algorithm, or if there are no training rows.
-    pub fn read(place: &'a str, statistic: &FeatureStatistic, result: Value) -> Result<Self, FeatureFitError> {
+    pub fn read(step_path: &'a str, statistic: &FeatureStatistic, result: Value) -> Result<Self, FeatureFitError> {
         let decoded = match statistic {
             FeatureStatistic::Moments => {
-                StatisticResult::Moments(moments(place, result)?.into_iter().map(|m| (m.name.clone(), m)).collect())
+                StatisticResult::Moments(moments(step_path, result)?.into_iter().map(|m| (m.name.clone(), m)).collect())
             }
             FeatureStatistic::Quantiles(_) => {
-                StatisticResult::Quantiles(decode_result::<QuantilesOutput>(place, result)?.columns)
+                StatisticResult::Quantiles(decode_result::<QuantilesOutput>(step_path, result)?.columns)
             }
             FeatureStatistic::Values { .. } | FeatureStatistic::LowCardinalityValues(_) => {
-                StatisticResult::Values(vocabulary(place, result)?)
+                StatisticResult::Values(vocabulary(step_path, result)?)
             }
-            FeatureStatistic::Power(_) => StatisticResult::Power(decode_result::<PowerOutput>(place, result)?.columns),
-            FeatureStatistic::Covariance => StatisticResult::Covariance(decode_result(place, result)?),
+            FeatureStatistic::Power(_) => StatisticResult::Power(decode_result::<PowerOutput>(step_path, result)?.columns),
+            FeatureStatistic::Covariance => StatisticResult::Covariance(decode_result(step_path, result)?),
             FeatureStatistic::Relations { .. } => {
-                StatisticResult::Relations(decode_result::<RelationsOutput>(place, result)?.columns)
+                StatisticResult::Relations(decode_result::<RelationsOutput>(step_path, result)?.columns)
             }
-            FeatureStatistic::WordVectors(_) => StatisticResult::WordVectors(decode_result(place, result)?),
-            FeatureStatistic::Words(_) => StatisticResult::Words(decode_result::<WordsOutput>(place, result)?.columns),
+            FeatureStatistic::WordVectors(_) => StatisticResult::WordVectors(decode_result(step_path, result)?),
+            FeatureStatistic::Words(_) => StatisticResult::Words(decode_result::<WordsOutput>(step_path, result)?.columns),
             FeatureStatistic::Targets { .. } => {
-                StatisticResult::Targets(decode_result::<CategoryTargetsOutput>(place, result)?.columns)
+                StatisticResult::Targets(decode_result::<CategoryTargetsOutput>(step_path, result)?.columns)
             }
         };
-        Ok(Self { step_path: place, result: decoded, warnings: Vec::new() })
+        Ok(Self { step_path, result: decoded, warnings: Vec::new() })
     }
 
     /// Returns the moments of a column.
@@ -204,15 +204,15 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the column has no values, or if its values are infinite or too large.
     pub fn moments(&self, column: &str) -> Result<FiniteMoments, FeatureFitError> {
-        let StatisticResult::Moments(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        let m = all.get(column).ok_or_else(|| missing_from_result(self.step_path, column))?;
-        if m.infinite > 0 {
-            return Err(infinite(self.step_path, column, m.infinite));
+        let StatisticResult::Moments(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let column_moments = columns.get(column).ok_or_else(|| missing_from_result(self.step_path, column))?;
+        if column_moments.infinite > 0 {
+            return Err(infinite_values_error(self.step_path, column, column_moments.infinite));
         }
-        match (m.mean, m.variance, m.min, m.max) {
+        match (column_moments.mean, column_moments.variance, column_moments.min, column_moments.max) {
             (Some(mean), Some(variance), Some(min), Some(max)) => Ok(FiniteMoments { mean, variance, min, max }),
-            _ if m.missing == m.rows => Err(all_missing(self.step_path, column)),
-            _ => Err(too_large(self.step_path, column)),
+            _ if column_moments.missing == column_moments.rows => Err(all_missing_error(self.step_path, column)),
+            _ => Err(too_large_error(self.step_path, column)),
         }
     }
 
@@ -221,10 +221,14 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the column has no values, or if a quantile is infinite.
     pub fn quantiles(&self, column: &str) -> Result<Vec<f64>, FeatureFitError> {
-        let StatisticResult::Quantiles(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        let found = all.iter().find(|c| c.name == column).filter(|c| !c.quantiles.is_empty());
-        let values: Vec<f64> =
-            found.ok_or_else(|| all_missing(self.step_path, column))?.quantiles.iter().map(|q| q.value).collect();
+        let StatisticResult::Quantiles(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let column_quantiles = columns.iter().find(|c| c.name == column).filter(|c| !c.quantiles.is_empty());
+        let values: Vec<f64> = column_quantiles
+            .ok_or_else(|| all_missing_error(self.step_path, column))?
+            .quantiles
+            .iter()
+            .map(|q| q.value)
+            .collect();
         self.ensure_finite(column, &values)?;
         Ok(values)
     }
@@ -234,9 +238,9 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the column has no values.
     pub fn values(&self, column: &str) -> Result<&DistinctValueCounts, FeatureFitError> {
-        let StatisticResult::Values(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        let seen = self::find_column(self.step_path, all, column)?;
-        if seen.values.is_empty() { Err(all_missing(self.step_path, column)) } else { Ok(seen) }
+        let StatisticResult::Values(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let counts = self::find_column(self.step_path, columns, column)?;
+        if counts.values.is_empty() { Err(all_missing_error(self.step_path, column)) } else { Ok(counts) }
     }
 
     /// Returns the distinct values of a column in byte order, or an empty list if there are too many.
@@ -244,8 +248,8 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the result does not include the column.
     pub fn low_cardinality_values(&self, column: &str) -> Result<Vec<String>, FeatureFitError> {
-        let StatisticResult::Values(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        Ok(self::find_column(self.step_path, all, column)?.values.iter().map(|(value, _)| value.clone()).collect())
+        let StatisticResult::Values(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        Ok(self::find_column(self.step_path, columns, column)?.values.iter().map(|(value, _)| value.clone()).collect())
     }
 
     /// Returns the fitted power transform of a column.
@@ -253,16 +257,17 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the column has no values, or has values outside the transform's domain.
     pub fn power(&self, column: &str) -> Result<&ColumnPower, FeatureFitError> {
-        let StatisticResult::Power(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        if all.is_empty() {
+        let StatisticResult::Power(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if columns.is_empty() {
             return Err(no_training_rows());
         }
-        let found = all.iter().find(|power| power.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
-        match (found.odd, found.values) {
-            (0, 0) => Err(all_missing(self.step_path, column)),
-            (0, _) => Ok(found),
-            (odd, _) => Err(FeatureFitError::Data(format!(
-                "{}: column `{column}` has {odd} training rows that cannot be transformed: values must be finite, and \
+        let power_fit =
+            columns.iter().find(|power| power.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
+        match (power_fit.invalid_values, power_fit.valid_values) {
+            (0, 0) => Err(all_missing_error(self.step_path, column)),
+            (0, _) => Ok(power_fit),
+            (invalid_rows, _) => Err(FeatureFitError::Data(format!(
+                "{}: column `{column}` has {invalid_rows} training rows that cannot be transformed: values must be finite, and \
                  positive for box-cox (`method: yeo-johnson` also accepts zero and negative values)",
                 self.step_path
             ))),
@@ -275,37 +280,40 @@ impl<'a> StepStatistics<'a> {
     /// Fails if there are missing or infinite values, or fewer than two rows.
     pub fn components(&self, columns: &[String]) -> Result<(Vec<f64>, Vec<PrincipalComponent>), FeatureFitError> {
         let place = |name: &String| match &self.result {
-            StatisticResult::Covariance(found) => found.columns.iter().position(|column| column == name).map(|at| (at, found)),
+            StatisticResult::Covariance(covariance) => {
+                covariance.columns.iter().position(|column| column == name).map(|indices| (indices, covariance))
+            }
             _ => None,
         };
-        let mut at = Vec::with_capacity(columns.len());
+        let mut indices = Vec::with_capacity(columns.len());
         for name in columns {
-            let (place, found) = place(name).ok_or_else(|| missing_from_result(self.step_path, name))?;
-            if found.odd[place] > 0 {
+            let (place, covariance) = place(name).ok_or_else(|| missing_from_result(self.step_path, name))?;
+            if covariance.invalid_values[place] > 0 {
                 return Err(FeatureFitError::Data(format!(
                     "{}: column `{name}` has {} missing or infinite values in the training rows: add an impute step \
                      before this one",
-                    self.step_path, found.odd[place]
+                    self.step_path, covariance.invalid_values[place]
                 )));
             }
-            at.push(place);
+            indices.push(place);
         }
-        let StatisticResult::Covariance(found) = &self.result else { return Err(no_training_rows()) };
-        if found.rows < 2 || found.means.is_empty() {
-            return Err(if found.rows == 0 {
+        let StatisticResult::Covariance(covariance) = &self.result else { return Err(no_training_rows()) };
+        if covariance.rows < 2 || covariance.means.is_empty() {
+            return Err(if covariance.rows == 0 {
                 no_training_rows()
-            } else if found.rows == 1 {
+            } else if covariance.rows == 1 {
                 self.step_error("at least two training rows are required, but there is only one")
             } else {
                 self.step_error("other columns have missing values: add an impute step before this one")
             });
         }
-        if found.products.is_empty() {
-            return Err(too_large(self.step_path, &columns[0]));
+        if covariance.products.is_empty() {
+            return Err(too_large_error(self.step_path, &columns[0]));
         }
-        let mut products = SymmetricMatrix::new(found.columns.len(), found.products.clone()).select(&at);
-        products.scale(1.0 / (found.rows - 1) as f64);
-        Ok((at.iter().map(|at| found.means[*at]).collect(), eigendecompose(&products)))
+        // The sample covariance is the matrix of centered products divided by `rows - 1`.
+        let mut products = SymmetricMatrix::new(covariance.columns.len(), covariance.products.clone()).select(&indices);
+        products.scale(1.0 / (covariance.rows - 1) as f64);
+        Ok((indices.iter().map(|indices| covariance.means[*indices]).collect(), eigendecompose(&products)))
     }
 
     /// Returns the association between a column and the target.
@@ -313,11 +321,12 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if there are no training rows.
     pub fn relation(&self, column: &str) -> Result<&TargetRelation, FeatureFitError> {
-        let StatisticResult::Relations(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        if all.is_empty() {
+        let StatisticResult::Relations(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if columns.is_empty() {
             return Err(no_training_rows());
         }
-        all.iter()
+        columns
+            .iter()
             .find(|(name, _)| name == column)
             .map(|(_, relation)| relation)
             .ok_or_else(|| missing_from_result(self.step_path, column))
@@ -338,16 +347,17 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the vocabulary is empty.
     pub fn words(&self, column: &str) -> Result<&ColumnWords, FeatureFitError> {
-        let StatisticResult::Words(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        if all.is_empty() {
+        let StatisticResult::Words(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if columns.is_empty() {
             return Err(no_training_rows());
         }
-        let words = all.iter().find(|words| words.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
+        let words =
+            columns.iter().find(|words| words.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
         if words.terms.is_empty() {
             return Err(FeatureFitError::Data(format!(
                 "{}: the vocabulary of column `{column}` is empty after reading {} training texts: lower `min_texts`, or \
                  check `pattern` and `stop_words`",
-                self.step_path, words.texts
+                self.step_path, words.documents
             )));
         }
         Ok(words)
@@ -358,13 +368,13 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the vocabulary is empty.
     pub fn word_vectors(&self, column: &str) -> Result<&WordVectorsOutput, FeatureFitError> {
-        let StatisticResult::WordVectors(found) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        if found.vectors.words().is_empty() {
+        let StatisticResult::WordVectors(output) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if output.vectors.words().is_empty() {
             return Err(self.step_error(&format!(
                 "the vocabulary of column `{column}` is empty: lower `min_count`, or check `pattern` and `stop_words`"
             )));
         }
-        Ok(found)
+        Ok(output)
     }
 
     /// Returns the target statistics for each category of a column.
@@ -372,11 +382,11 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if there are no training rows.
     pub fn targets(&self, column: &str) -> Result<&ColumnTargets, FeatureFitError> {
-        let StatisticResult::Targets(all) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
-        if all.is_empty() {
+        let StatisticResult::Targets(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        if columns.is_empty() {
             return Err(no_training_rows());
         }
-        all.iter().find(|targets| targets.name == column).ok_or_else(|| missing_from_result(self.step_path, column))
+        columns.iter().find(|targets| targets.name == column).ok_or_else(|| missing_from_result(self.step_path, column))
     }
 
     /// Checks that fitted constants are finite, so that they can be stored in a pipeline.
@@ -384,7 +394,7 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if a constant is infinite or NaN.
     pub fn ensure_finite(&self, column: &str, constants: &[f64]) -> Result<(), FeatureFitError> {
-        if constants.iter().all(|c| c.is_finite()) { Ok(()) } else { Err(too_large(self.step_path, column)) }
+        if constants.iter().all(|c| c.is_finite()) { Ok(()) } else { Err(too_large_error(self.step_path, column)) }
     }
 
     /// Records a warning about a column.
@@ -404,7 +414,7 @@ pub fn decode_result<T: DeserializeOwned>(label: &str, result: Value) -> Result<
 /// Decodes the moments of the training split.
 fn moments(label: &str, result: Value) -> Result<Vec<ColumnMoments>, FeatureFitError> {
     let mut output: MomentsOutput = decode_result(label, result)?;
-    output.segments.remove(DataSplit::Train.name()).ok_or_else(no_training_rows)
+    output.splits.remove(DataSplit::Train.name()).ok_or_else(no_training_rows)
 }
 
 /// Decodes the distinct values of each column.
@@ -417,13 +427,13 @@ pub fn vocabulary(label: &str, result: Value) -> Result<Vec<DistinctValueCounts>
         return Err(no_training_rows());
     }
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let seen = output.columns.into_iter().map(|c| DistinctValueCounts {
+    let columns = output.columns.into_iter().map(|c| DistinctValueCounts {
         name: c.name,
         rows: c.rows,
         nulls: c.nulls,
         values: c.values.into_iter().map(|e| (text(e.value.0), e.count)).collect(),
     });
-    Ok(seen.collect())
+    Ok(columns.collect())
 }
 
 /// Finds the distinct values of one column.
@@ -431,28 +441,28 @@ pub fn vocabulary(label: &str, result: Value) -> Result<Vec<DistinctValueCounts>
 /// # Errors
 /// Fails if the column is absent, which means that the processes run different versions.
 pub fn find_column<'a>(
-    place: &str,
-    all: &'a [DistinctValueCounts],
+    step_path: &str,
+    columns: &'a [DistinctValueCounts],
     name: &str,
 ) -> Result<&'a DistinctValueCounts, FeatureFitError> {
-    all.iter().find(|s| s.name == name).ok_or_else(|| missing_from_result(place, name))
+    columns.iter().find(|s| s.name == name).ok_or_else(|| missing_from_result(step_path, name))
 }
 
-fn all_missing(place: &str, column: &str) -> FeatureFitError {
+fn all_missing_error(step_path: &str, column: &str) -> FeatureFitError {
     FeatureFitError::Data(format!(
-        "{place}: column `{column}` has no value in any training row; drop it, list it in columns.ignore, or impute a constant"
+        "{step_path}: column `{column}` has no value in any training row; drop it, list it in columns.ignore, or impute a constant"
     ))
 }
 
-fn infinite(place: &str, column: &str, rows: u64) -> FeatureFitError {
+fn infinite_values_error(step_path: &str, column: &str, rows: u64) -> FeatureFitError {
     FeatureFitError::Data(format!(
-        "{place}: column `{column}` is infinite in {rows} training rows; replace these values in a sql step before it"
+        "{step_path}: column `{column}` is infinite in {rows} training rows; replace these values in a sql step before it"
     ))
 }
 
-fn too_large(place: &str, column: &str) -> FeatureFitError {
+fn too_large_error(step_path: &str, column: &str) -> FeatureFitError {
     FeatureFitError::Data(format!(
-        "{place}: the values of column `{column}` are too large or too close together for 64-bit floats; rescale it in a sql step"
+        "{step_path}: the values of column `{column}` are too large or too close together for 64-bit floats; rescale it in a sql step"
     ))
 }
 
@@ -461,8 +471,8 @@ pub fn no_training_rows() -> FeatureFitError {
     FeatureFitError::Data("the training split has no rows; check `split` and the result of `prepare`".into())
 }
 
-fn missing_from_result(place: &str, column: &str) -> FeatureFitError {
+fn missing_from_result(step_path: &str, column: &str) -> FeatureFitError {
     FeatureFitError::Data(format!(
-        "{place}: column `{column}` is missing from the result; the coordinator and the workers run different versions"
+        "{step_path}: column `{column}` is missing from the result; the coordinator and the workers run different versions"
     ))
 }

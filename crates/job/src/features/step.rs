@@ -129,7 +129,7 @@ impl StepAction {
     pub fn ops(&self) -> &[FeatureOp] {
         match self {
             StepAction::Ready(ops) => ops,
-            StepAction::Fit(learn) => &learn.ops,
+            StepAction::Fit(step) => &step.ops,
         }
     }
 }
@@ -173,7 +173,9 @@ pub struct UnfittedStep {
     pub columns: Vec<String>,
     /// The operations, with placeholder constants.
     pub ops: Vec<FeatureOp>,
+    /// Fills in the constants of one operation.
     fit: Arc<FitFn>,
+    /// Computes the change to the feature set, for steps whose output columns depend on the data.
     change: Option<Arc<SchemaChangeFn>>,
 }
 
@@ -188,16 +190,16 @@ impl UnfittedStep {
     ///
     /// # Errors
     /// Fails if a column's values are unsuitable for the step.
-    pub fn fit(&self, place: &str, result: Value) -> Result<StepFitResult, FeatureFitError> {
-        let mut facts = StepStatistics::read(place, &self.statistic, result)?;
+    pub fn fit(&self, step_path: &str, result: Value) -> Result<StepFitResult, FeatureFitError> {
+        let mut statistics = StepStatistics::read(step_path, &self.statistic, result)?;
         let mut ops = self.ops.clone();
-        ops.iter_mut().try_for_each(|op| (self.fit)(op, &mut facts))?;
-        let change = self.change.as_ref().map_or_else(|| Ok(FeatureSetChange::default()), |change| change(&mut facts))?;
-        let column = |op: &FeatureOp| {
+        ops.iter_mut().try_for_each(|op| (self.fit)(op, &mut statistics))?;
+        let change = self.change.as_ref().map_or_else(|| Ok(FeatureSetChange::default()), |change| change(&mut statistics))?;
+        let output_columns = |op: &FeatureOp| {
             op.writes().into_iter().zip(op.output_type()).map(|(name, ty)| FeatureColumn::plain(name, ty)).collect::<Vec<_>>()
         };
-        let made = change.ops.iter().flat_map(column).collect();
+        let added_columns = change.ops.iter().flat_map(output_columns).collect();
         ops.extend(change.ops);
-        Ok(StepFitResult { ops, added: made, excluded: change.excluded, warnings: facts.warnings })
+        Ok(StepFitResult { ops, added: added_columns, excluded: change.excluded, warnings: statistics.warnings })
     }
 }

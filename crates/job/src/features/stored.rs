@@ -13,11 +13,13 @@ pub struct FittedStep {
     /// ID of the step in the job.
     pub id: String,
     /// Key path in the job file, such as `features[2].one_hot`. Used in messages.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub key_path: String,
     /// The step's operations, in order.
     pub ops: Vec<FeatureOp>,
 }
 
+/// A serialized fitted step, in the current model format or in format 1.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
@@ -28,8 +30,8 @@ enum Stored {
 impl From<Stored> for FittedStep {
     fn from(stored: Stored) -> FittedStep {
         match stored {
-            Stored::Now { id, place, ops } => FittedStep { id, place, ops },
-            Stored::Format1 { id, place, fitted } => FittedStep { id, place, ops: fitted.ops() },
+            Stored::Now { id, place, ops } => FittedStep { id, key_path: place, ops },
+            Stored::Format1 { id, place, fitted } => FittedStep { id, key_path: place, ops: fitted.ops() },
         }
     }
 }
@@ -48,6 +50,7 @@ enum Format1Step {
     Rename { names: Vec<(String, String)> },
 }
 
+/// One imputed column in model format 1.
 #[derive(Deserialize)]
 struct Format1Fill {
     column: String,
@@ -58,9 +61,9 @@ struct Format1Fill {
 
 impl Format1Fill {
     fn ops(self) -> impl Iterator<Item = FeatureOp> {
-        let indicate = self.indicator.map(|output| FeatureOp::Indicate { column: self.column.clone(), output });
+        let indicator_op = self.indicator.map(|output| FeatureOp::Indicate { column: self.column.clone(), output });
         let fill = FillOp { column: self.column, value: self.value, data_type: self.data_type };
-        indicate.into_iter().chain([FeatureOp::Fill(fill)])
+        indicator_op.into_iter().chain([FeatureOp::Fill(fill)])
     }
 }
 
@@ -71,7 +74,7 @@ impl Format1Step {
             Format1Step::Impute { fills } => fills.into_iter().flat_map(Format1Fill::ops).collect(),
             Format1Step::Affine { columns } => columns.into_iter().map(FeatureOp::Affine).collect(),
             Format1Step::OneHot { columns } => columns.into_iter().map(FeatureOp::Slots).collect(),
-            Format1Step::Hash(hashed) => vec![FeatureOp::Hash(hashed)],
+            Format1Step::Hash(hash_op) => vec![FeatureOp::Hash(hash_op)],
             Format1Step::DateParts { columns, parts } => date_parts(&columns, &parts, None),
             Format1Step::Drop {} => Vec::new(),
             Format1Step::Rename { names } => vec![FeatureOp::Rename(names)],

@@ -46,7 +46,7 @@ impl FeaturePlanner<'_> {
             };
         }
         // An unknown column is reported with the `columns` section.
-        let column = self.frame.get(name)?;
+        let column = self.schema.get(name)?;
         if !column.ty().is_some_and(|ty| ty.is_numeric_feature() || ty == FeatureType::Text) {
             let message = format!("target `{name}` has type {}; it must be numeric, boolean or string", column.kind.name());
             self.error(key, message, "cast it in `prepare`, or name another column");

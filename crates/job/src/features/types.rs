@@ -100,7 +100,7 @@ impl FeatureType {
 
     /// Parses a type name.
     pub fn parse(name: &str) -> Option<FeatureType> {
-        let fixed = [
+        let simple_types = [
             FeatureType::Bool,
             FeatureType::Float32,
             FeatureType::Float64,
@@ -109,9 +109,9 @@ impl FeatureType {
             FeatureType::Timestamp,
             FeatureType::Vector,
         ];
-        let sized = [8, 16, 32, 64].into_iter().flat_map(|b| [FeatureType::Int(b), FeatureType::UInt(b)]);
-        if let Some(found) = fixed.into_iter().chain(sized).find(|t| t.name() == name) {
-            return Some(found);
+        let integer_types = [8, 16, 32, 64].into_iter().flat_map(|b| [FeatureType::Int(b), FeatureType::UInt(b)]);
+        if let Some(feature_type) = simple_types.into_iter().chain(integer_types).find(|t| t.name() == name) {
+            return Some(feature_type);
         }
         let (p, s) = name.strip_prefix("decimal(")?.strip_suffix(')')?.split_once(',')?;
         Some(FeatureType::Decimal(p.parse().ok()?, s.parse().ok()?))
@@ -171,7 +171,7 @@ impl FeatureType {
             || (self.is_integer() && matches!(other, FeatureType::Float32 | FeatureType::Float64))
             // Booleans are treated as 0 and 1.
             || (matches!(self, FeatureType::Float32 | FeatureType::Float64) && other.is_numeric_feature())
-            || matches!((self, other), (FeatureType::Decimal(_, scale), FeatureType::Decimal(_, theirs)) if theirs <= scale)
+            || matches!((self, other), (FeatureType::Decimal(_, scale), FeatureType::Decimal(_, other_scale)) if other_scale <= scale)
             || matches!((self, other), (FeatureType::Decimal(..), FeatureType::Int(_)))
     }
 }

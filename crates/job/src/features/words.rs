@@ -54,8 +54,8 @@ pub(super) enum OneOrMany<T> {
 impl<T> OneOrMany<T> {
     fn into_vec(self) -> Vec<T> {
         match self {
-            OneOrMany::One(one) => vec![one],
-            OneOrMany::All(all) => all,
+            OneOrMany::One(value) => vec![value],
+            OneOrMany::All(values) => values,
         }
     }
 }
@@ -75,16 +75,21 @@ pub(super) struct TextStepArgs {
     pub sublinear: bool,
     #[serde(default)]
     norm: Option<String>,
+    /// Minimum number of texts that must contain a term.
     #[serde(default)]
     pub min_texts: Option<u64>,
+    /// Maximum fraction of texts that may contain a term.
     #[serde(default)]
     pub max_share: Option<f64>,
     #[serde(default)]
     pub max_terms: Option<u64>,
+    /// The IDF formula: `smooth`, `plain` or `spark`.
     #[serde(default)]
     pub idf: Option<String>,
+    /// Number of hash buckets.
     #[serde(default)]
     pub size: Option<u32>,
+    /// Whether the hash also determines the sign of a term's count.
     #[serde(default)]
     pub signed: bool,
 }
@@ -98,12 +103,13 @@ impl TextStepArgs {
     ) -> (Vec<String>, Vec<FeatureOp>, AnalyzerConfig) {
         let columns = select_text_columns(planner, &self.columns);
         let ngrams = match self.ngrams.clone().into_vec()[..] {
-            [one] => (one, one),
-            [least, most] => (least, most),
+            [n] => (n, n),
+            [min_n, max_n] => (min_n, max_n),
+            // An invalid range, which `build_analysis` reports.
             _ => (0, 0),
         };
         let analysis = build_analysis(planner, self.lowercase, self.pattern.clone(), self.stop_words.clone(), ngrams);
-        let count = match (self.binary, self.sublinear) {
+        let frequency_mode = match (self.binary, self.sublinear) {
             (true, _) => TermFrequencyMode::Once,
             (false, true) => TermFrequencyMode::Sublinear,
             (false, false) => TermFrequencyMode::Times,
@@ -115,7 +121,7 @@ impl TextStepArgs {
         };
         let op = |column: &String| {
             let (column, analysis, terms) = (column.clone(), analysis.clone(), terms.clone());
-            FeatureOp::Words(BagOfWordsOp { column, analysis, terms, count, weights: Vec::new(), norm })
+            FeatureOp::Words(BagOfWordsOp { column, analysis, terms, count: frequency_mode, weights: Vec::new(), norm })
         };
         let ops = columns.iter().map(op).collect();
         (columns, ops, analysis)

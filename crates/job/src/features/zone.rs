@@ -15,7 +15,7 @@ pub(super) const ZONE: ParameterSpec = parameter_row(
 )
 .with_aliases(&["timezone", "tz", "time_zone"]);
 
-const DAY_S: i32 = 86_400;
+const SECONDS_PER_DAY: i32 = 86_400;
 
 /// A time zone.
 #[derive(Debug, Clone, Copy)]
@@ -35,13 +35,14 @@ impl TimeZoneSpec {
     /// Returns the UTC offset in seconds at the given Unix time.
     pub fn utc_offset(self, unix_seconds: i64) -> i32 {
         match self {
-            TimeZoneSpec::FixedOffset(ahead) => ahead,
+            TimeZoneSpec::FixedOffset(offset_seconds) => offset_seconds,
             TimeZoneSpec::Named(zone) => DateTime::from_timestamp(unix_seconds, 0)
-                .map_or(0, |at| zone.offset_from_utc_datetime(&at.naive_utc()).fix().local_minus_utc()),
+                .map_or(0, |time| zone.offset_from_utc_datetime(&time.naive_utc()).fix().local_minus_utc()),
         }
     }
 }
 
+/// Parses `+HH:MM` or `+HHMM`, with either sign, into seconds ahead of UTC.
 fn parse_offset(text: &str) -> Option<i32> {
     let (sign, rest) = match text.split_at_checked(1)? {
         ("+", rest) => (1, rest),
@@ -54,7 +55,7 @@ fn parse_offset(text: &str) -> Option<i32> {
     }
     let (hours, minutes): (i32, i32) = (hours.parse().ok()?, minutes.parse().ok()?);
     let seconds = hours * 3600 + minutes * 60;
-    (minutes < 60 && seconds < DAY_S).then_some(sign * seconds)
+    (minutes < 60 && seconds < SECONDS_PER_DAY).then_some(sign * seconds)
 }
 
 /// Returns the configured zone, or `None` for UTC. Records an error if the zone is unknown.
@@ -67,11 +68,11 @@ pub(super) fn validate_zone(name: Option<String>, planner: &mut FeaturePlanner<'
 }
 
 /// Returns the hint for an unknown time zone.
-pub(crate) fn suggest_zone(written: &str) -> String {
+pub(crate) fn suggest_zone(input: &str) -> String {
     let names = TZ_VARIANTS.iter().map(|zone| zone.name());
     // Users often write only the city: `Berlin`.
-    let city = names.clone().find(|name| name.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(written)));
-    match city.or_else(|| closest_name(written, names)) {
+    let city = names.clone().find(|name| name.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(input)));
+    match city.or_else(|| closest_name(input, names)) {
         Some(name) => format!("did you mean `{name}`?"),
         None => "use an IANA time zone name such as Europe/Berlin, or an offset such as +02:00".into(),
     }

@@ -50,11 +50,11 @@ impl JobSource {
         match std::str::from_utf8(bytes) {
             Ok(text) => Ok(Self { name: name.into(), text: text.to_owned() }),
             Err(e) => {
-                let before = String::from_utf8_lossy(&bytes[..e.valid_up_to()]);
-                let line = before.matches('\n').count() + 1;
-                let column = before.rsplit('\n').next().map_or(0, |l| l.chars().count()) + 1;
+                let valid_prefix = String::from_utf8_lossy(&bytes[..e.valid_up_to()]);
+                let line = valid_prefix.matches('\n').count() + 1;
+                let column = valid_prefix.rsplit('\n').next().map_or(0, |l| l.chars().count()) + 1;
                 let mut diagnostic = JobDiagnostic::new(SourceSpan { line, column, width: 1 }, "", "the file is not UTF-8 text");
-                diagnostic.help("save it as UTF-8");
+                diagnostic.set_hint("save it as UTF-8");
                 Err(diagnostic)
             }
         }
@@ -68,7 +68,7 @@ pub type EnvironmentLookup = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 pub struct JobOverrides {
     /// `--set name=value` overrides, in order. The name is a declared parameter or a key path such as `train.trees`.
     pub set: Vec<(String, String)>,
-    /// `--table name=PATH` overrides, in order. A relative path is resolved against `base`, so the caller must make
+    /// `--table name=PATH` overrides, in order. A relative path is resolved against `base_dir`, so the caller must make
     /// paths that are relative to the working directory absolute first.
     pub tables: Vec<(String, String)>,
     /// `$now`: nanoseconds since 1970-01-01 UTC.
@@ -76,13 +76,13 @@ pub struct JobOverrides {
     /// Looks up an environment variable for `{env: NAME}`.
     pub env: EnvironmentLookup,
     /// Absolute path of the job file's directory.
-    pub base: PathBuf,
+    pub base_dir: PathBuf,
 }
 
 impl Default for JobOverrides {
     /// Returns no overrides, an empty environment, the Unix epoch as the time and `/` as the base directory.
     fn default() -> Self {
-        Self { set: Vec::new(), tables: Vec::new(), now_ns: 0, env: Box::new(|_| None), base: PathBuf::from("/") }
+        Self { set: Vec::new(), tables: Vec::new(), now_ns: 0, env: Box::new(|_| None), base_dir: PathBuf::from("/") }
     }
 }
 
@@ -92,7 +92,7 @@ impl fmt::Debug for JobOverrides {
             .field("set", &self.set)
             .field("tables", &self.tables)
             .field("now_ns", &self.now_ns)
-            .field("base", &self.base)
+            .field("base", &self.base_dir)
             .finish_non_exhaustive()
     }
 }
@@ -123,15 +123,15 @@ impl SpanMap {
     pub fn nearest(&self, path: &str) -> Option<SourceSpan> {
         let mut path = path;
         loop {
-            if let Some(place) = self.get(path) {
-                return Some(place);
+            if let Some(span) = self.get(path) {
+                return Some(span);
             }
             path = &path[..path.rfind(['.', '['])?];
         }
     }
 
-    pub(crate) fn insert(&mut self, path: impl Into<String>, place: SourceSpan) {
-        self.0.insert(path.into(), place);
+    pub(crate) fn insert(&mut self, path: impl Into<String>, span: SourceSpan) {
+        self.0.insert(path.into(), span);
     }
 }
 
@@ -153,19 +153,19 @@ pub struct JobDiagnostic {
 }
 
 impl JobDiagnostic {
-    pub(crate) fn new(place: SourceSpan, path: impl Into<String>, message: impl Into<String>) -> Self {
+    pub(crate) fn new(span: SourceSpan, path: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             path: path.into(),
-            line: place.line,
-            column: place.column,
-            width: place.width.max(1),
+            line: span.line,
+            column: span.column,
+            width: span.width.max(1),
             message: message.into(),
             hint: None,
         }
     }
 
     /// Sets the suggested fix.
-    pub fn help(&mut self, hint: impl Into<String>) {
+    pub fn set_hint(&mut self, hint: impl Into<String>) {
         self.hint = Some(hint.into());
     }
 }
@@ -187,15 +187,15 @@ pub struct JobFile {
 impl JobFile {
     /// Attaches a source location to an error that was found after parsing, by the planner or the coordinator.
     pub fn diagnose(&self, error: &JobError) -> JobDiagnostic {
-        let place = self.locate_in_value(&error.path).or_else(|| self.spans.nearest(&error.path));
+        let span = self.locate_in_value(&error.path).or_else(|| self.spans.nearest(&error.path));
         // If there is no location to show, include the key path in the message instead.
-        let message = match place {
+        let message = match span {
             None if !error.path.is_empty() => format!("{}: {}", error.path, error.message),
             _ => error.message.clone(),
         };
         // Tools match on the plain key path, so strip any `[line:column]` suffix. The span carries that position.
         let path = split_position_suffix(&error.path).map_or(error.path.as_str(), |(path, ..)| path);
-        let mut diagnostic = JobDiagnostic::new(place.unwrap_or_default(), path, message);
+        let mut diagnostic = JobDiagnostic::new(span.unwrap_or_default(), path, message);
         diagnostic.hint.clone_from(&error.hint);
         diagnostic
     }
@@ -205,32 +205,49 @@ impl JobFile {
     fn locate_in_value(&self, path: &str) -> Option<SourceSpan> {
         let (key_path, line, column) = split_position_suffix(path)?;
         let start = self.spans.get(key_path)?;
+        // Skip a byte order mark.
         let lines: Vec<&str> = self.text.strip_prefix('\u{feff}').unwrap_or(&self.text).lines().collect();
-        let first = *lines.get(start.line.checked_sub(1)?)?;
-        let rest: String = first.chars().skip(start.column.checked_sub(1)?).collect();
+        let first_line = *lines.get(start.line.checked_sub(1)?)?;
+        let rest: String = first_line.chars().skip(start.column.checked_sub(1)?).collect();
         // The span may point to either the key or the value.
-        let value =
-            rest.find(": ").filter(|at| rest[..*at].chars().all(|c| c.is_alphanumeric() || c == '_')).map_or(0, |at| at + 2);
-        let begin = value + rest[value..].len() - rest[value..].trim_start().len();
-        let text = &rest[begin..];
-        let at = if text.starts_with('|') {
-            let indent = lines[start.line..].iter().find(|line| !line.trim().is_empty())?;
-            SourceSpan { line: start.line + line, column: indent.len() - indent.trim_start().len() + column, width: 1 }
+        let value_offset = rest
+            .find(": ")
+            .filter(|position| rest[..*position].chars().all(|c| c.is_alphanumeric() || c == '_'))
+            .map_or(0, |position| position + 2);
+        let text_offset = value_offset + rest[value_offset..].len() - rest[value_offset..].trim_start().len();
+        let text = &rest[text_offset..];
+        let position = if text.starts_with('|') {
+            let first_content_line = lines[start.line..].iter().find(|line| !line.trim().is_empty())?;
+            SourceSpan {
+                line: start.line + line,
+                column: first_content_line.len() - first_content_line.trim_start().len() + column,
+                width: 1,
+            }
         } else if line == 1 && !text.starts_with('>') {
-            let quote = usize::from(text.starts_with(['"', '\'']));
-            SourceSpan { line: start.line, column: start.column + rest[..begin].chars().count() + quote + column - 1, width: 1 }
+            let quote_width = usize::from(text.starts_with(['"', '\'']));
+            SourceSpan {
+                line: start.line,
+                column: start.column + rest[..text_offset].chars().count() + quote_width + column - 1,
+                width: 1,
+            }
         } else {
             return None;
         };
-        let word = lines.get(at.line - 1)?.chars().skip(at.column - 1).take_while(|c| c.is_alphanumeric() || *c == '_').count();
-        (word > 0).then_some(SourceSpan { width: word, ..at })
+        // Underline the identifier at that position.
+        let word_width = lines
+            .get(position.line - 1)?
+            .chars()
+            .skip(position.column - 1)
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .count();
+        (word_width > 0).then_some(SourceSpan { width: word_width, ..position })
     }
 }
 
 /// Splits `path[line:column]` into its parts.
 fn split_position_suffix(path: &str) -> Option<(&str, usize, usize)> {
-    let (key_path, at) = path.strip_suffix(']')?.rsplit_once('[')?;
-    let (line, column) = at.split_once(':')?;
+    let (key_path, position) = path.strip_suffix(']')?.rsplit_once('[')?;
+    let (line, column) = position.split_once(':')?;
     Some((key_path, line.parse().ok()?, column.parse().ok()?))
 }
 
@@ -246,14 +263,14 @@ pub fn read(source: &JobSource, overrides: &JobOverrides) -> Result<JobFile, Vec
         None => None,
     };
     let read::JobFileReader { mut diagnostics, mut notes, spans, .. } = reader;
-    for found in [&mut diagnostics, &mut notes] {
-        found.sort_by(|a, b| (a.line, a.column, &a.path, &a.message).cmp(&(b.line, b.column, &b.path, &b.message)));
-        found.dedup();
+    for entries in [&mut diagnostics, &mut notes] {
+        entries.sort_by(|a, b| (a.line, a.column, &a.path, &a.message).cmp(&(b.line, b.column, &b.path, &b.message)));
+        entries.dedup();
     }
     if diagnostics.len() > MAX_DIAGNOSTICS {
-        let more = diagnostics.len() - MAX_DIAGNOSTICS;
+        let omitted_count = diagnostics.len() - MAX_DIAGNOSTICS;
         diagnostics.truncate(MAX_DIAGNOSTICS);
-        diagnostics.push(JobDiagnostic::new(SourceSpan::default(), "", format!("{more} more errors are not shown")));
+        diagnostics.push(JobDiagnostic::new(SourceSpan::default(), "", format!("{omitted_count} more errors are not shown")));
     }
     match job {
         Some(job) if diagnostics.is_empty() => Ok(JobFile { job, spans, notes, text: source.text.clone() }),

@@ -26,7 +26,7 @@ pub fn apply(root: &mut YamlNode, set: &[(String, String)], diagnostics: &mut Ve
         }
         if let Err((message, hint)) = set_at_path(root, "", path, parse_value(text)) {
             let mut diagnostic = JobDiagnostic::new(SourceSpan::default(), path, format!("--set {}: {message}", shorten(path)));
-            diagnostic.help(hint);
+            diagnostic.set_hint(hint);
             diagnostics.push(diagnostic);
         }
     }
@@ -40,8 +40,9 @@ fn declared_params(root: &YamlNode) -> Vec<&str> {
     }
 }
 
+/// Creates a node without a source location.
 fn node(value: YamlValue) -> YamlNode {
-    YamlNode { place: SourceSpan::default(), range: (0, 0), value }
+    YamlNode { span: SourceSpan::default(), range: (0, 0), value }
 }
 
 /// Parses an override value. Lists, maps and quoted strings are parsed as YAML. Anything else is a single plain scalar.
@@ -60,47 +61,48 @@ fn strip_locations(parsed: YamlNode) -> YamlNode {
         YamlValue::List(items) => YamlValue::List(items.into_iter().map(strip_locations).collect()),
         YamlValue::Map(entries) => {
             let entry =
-                |entry: YamlEntry| YamlEntry { place: SourceSpan::default(), value: strip_locations(entry.value), ..entry };
+                |entry: YamlEntry| YamlEntry { span: SourceSpan::default(), value: strip_locations(entry.value), ..entry };
             YamlValue::Map(entries.into_iter().map(entry).collect())
         }
         scalar @ YamlValue::Scalar { .. } => scalar,
     })
 }
 
-/// Sets the value at the relative path `rest` below the node `at`, whose own path is `path`.
-pub fn set_at_path(at: &mut YamlNode, path: &str, rest: &str, new: YamlNode) -> Result<(), MessageAndHint> {
+/// Sets the value at the relative path `rest` below the node `target`, whose own path is `path`.
+pub fn set_at_path(target: &mut YamlNode, path: &str, rest: &str, new_value: YamlNode) -> Result<(), MessageAndHint> {
     if rest.is_empty() {
-        *at = new;
+        *target = new_value;
         return Ok(());
     }
-    if at.is_null() {
-        at.value = YamlValue::Map(Vec::new());
+    if target.is_null() {
+        target.value = YamlValue::Map(Vec::new());
     }
     // Expand a short form, which represents one key of the long form, so that other keys can be added.
-    let short = match path.split(['.', '[']).next() {
+    let shorthand_key = match path.split(['.', '[']).next() {
         Some("features") if path != "features" => Some("columns"),
         Some("tables") if path != "tables" => Some("path"),
         _ => None,
     };
-    if let (Some(key), false, false) = (short, matches!(at.value, YamlValue::Map(_)), rest.starts_with('[')) {
-        let value = std::mem::replace(at, node(YamlValue::Map(Vec::new())));
-        at.place = value.place;
-        at.value = YamlValue::Map(vec![YamlEntry { key: key.to_owned(), place: value.place, value }]);
+    // The node is in short form if it is not a map. A path that indexes into it leaves it as a list.
+    if let (Some(key), false, false) = (shorthand_key, matches!(target.value, YamlValue::Map(_)), rest.starts_with('[')) {
+        let value = std::mem::replace(target, node(YamlValue::Map(Vec::new())));
+        target.span = value.span;
+        target.value = YamlValue::Map(vec![YamlEntry { key: key.to_owned(), span: value.span, value }]);
     }
-    match &mut at.value {
+    match &mut target.value {
         YamlValue::Map(entries) => {
             let (key, rest) = next_key(entries, path, rest)?;
-            let found = entries.iter().position(|entry| entry.key == key);
-            let i = found.unwrap_or_else(|| {
+            let existing_index = entries.iter().position(|entry| entry.key == key);
+            let i = existing_index.unwrap_or_else(|| {
                 let value = node(YamlValue::Scalar { text: String::new(), style: YamlScalarStyle::Plain });
-                entries.push(YamlEntry { key: key.to_owned(), place: SourceSpan::default(), value });
+                entries.push(YamlEntry { key: key.to_owned(), span: SourceSpan::default(), value });
                 entries.len() - 1
             });
-            set_at_path(&mut entries[i].value, &join(path, key), rest, new)
+            set_at_path(&mut entries[i].value, &join(path, key), rest, new_value)
         }
         YamlValue::List(items) => {
             let (item, rest) = next_item(items, path, rest)?;
-            set_at_path(item, &format!("{path}[]"), rest, new)
+            set_at_path(item, &format!("{path}[]"), rest, new_value)
         }
         YamlValue::Scalar { text, .. } => {
             let message = format!("`{path}` is the single value `{}` and has no nested keys", shorten(text));
@@ -123,16 +125,16 @@ fn strip_key<'p>(rest: &'p str, key: &str) -> Option<&'p str> {
 /// next dot.
 fn next_key<'p>(entries: &[YamlEntry], path: &str, rest: &'p str) -> Result<(&'p str, &'p str), MessageAndHint> {
     let existing = entries.iter().filter_map(|entry| Some((entry.key.len(), strip_key(rest, &entry.key)?)));
-    if let Some((length, rest_of)) = existing.max_by_key(|(length, _)| *length) {
-        return Ok((&rest[..length], rest_of));
+    if let Some((length, remainder)) = existing.max_by_key(|(length, _)| *length) {
+        return Ok((&rest[..length], remainder));
     }
     // The key of a search space entry is a full path.
     if path == "tune.space" {
         return Ok((rest, ""));
     }
     // The key of a metric threshold is `split.metric`.
-    let dots = if path == "evaluate.limits" { 2 } else { 1 };
-    let end = rest.match_indices(['.', '[']).map(|(at, _)| at).nth(dots - 1).unwrap_or(rest.len());
+    let key_segments = if path == "evaluate.limits" { 2 } else { 1 };
+    let end = rest.match_indices(['.', '[']).map(|(offset, _)| offset).nth(key_segments - 1).unwrap_or(rest.len());
     let key = &rest[..end];
     match strip_key(rest, key).filter(|_| !key.is_empty()) {
         Some(rest) => Ok((key, rest)),
@@ -150,18 +152,19 @@ fn next_item<'n, 'p>(
     rest: &'p str,
 ) -> Result<(&'n mut YamlNode, &'p str), MessageAndHint> {
     let count = items.len();
-    if let Some((number, behind)) = rest.strip_prefix('[').and_then(|inner| inner.split_once(']')) {
-        let missing = || {
+    if let Some((index_text, remainder)) = rest.strip_prefix('[').and_then(|inner| inner.split_once(']')) {
+        let missing_item_error = || {
             (
-                format!("`{path}` has no item [{}]", shorten(number)),
+                format!("`{path}` has no item [{}]", shorten(index_text)),
                 format!("the number of items is {count}, and indices start at [0]"),
             )
         };
-        let item = number.parse::<usize>().ok().filter(|i| *i < count).ok_or_else(missing)?;
-        return Ok((&mut items[item], behind.strip_prefix('.').unwrap_or(behind)));
+        let item = index_text.parse::<usize>().ok().filter(|i| *i < count).ok_or_else(missing_item_error)?;
+        return Ok((&mut items[item], remainder.strip_prefix('.').unwrap_or(remainder)));
     }
-    let (name, behind) = rest.split_once('.').unwrap_or((rest, ""));
-    let mut found = Vec::new();
+    let (name, remainder) = rest.split_once('.').unwrap_or((rest, ""));
+    // Each match is a pair of the item's index and the index of the step's entry within the item.
+    let mut matching_steps = Vec::new();
     let mut names = Vec::new();
     for (i, item) in items.iter().enumerate() {
         let YamlValue::Map(entries) = &item.value else { continue };
@@ -174,24 +177,24 @@ fn next_item<'n, 'p>(
             if id == name {
                 // An `id` key is a sibling of the step that it names.
                 let step = if entry.key == "id" { entries.iter().position(|other| other.key != "id") } else { Some(j) };
-                found.extend(step.map(|step| (i, step)));
+                matching_steps.extend(step.map(|step| (i, step)));
             }
         }
     }
-    match found.as_slice() {
+    match matching_steps.as_slice() {
         [(i, j)] => match &mut items[*i].value {
-            YamlValue::Map(entries) => Ok((&mut entries[*j].value, behind)),
+            YamlValue::Map(entries) => Ok((&mut entries[*j].value, remainder)),
             _ => unreachable!("the item was matched as a map above"),
         },
         [] => {
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
             Err((format!("`{path}` has no item named `{}`", shorten(name)), did_you_mean(name, &names)))
         }
-        several => {
-            let places: Vec<String> = several.iter().map(|(i, _)| format!("{path}[{i}]")).collect();
+        candidates => {
+            let item_paths: Vec<String> = candidates.iter().map(|(i, _)| format!("{path}[{i}]")).collect();
             Err((
                 format!("`{path}` has several items named `{}`", shorten(name)),
-                format!("select one by index: {}", places.join(", ")),
+                format!("select one by index: {}", item_paths.join(", ")),
             ))
         }
     }

@@ -35,7 +35,8 @@ const NOW: &str = "now";
 pub struct ParamScope {
     pub declared: BTreeMap<String, JobParam>,
     /// Parameters whose declaration had an error. Using them does not cause another error.
-    invalid: Vec<String>,
+    invalid_names: Vec<String>,
+    /// The value of `$now`, in RFC 3339 format.
     now: String,
 }
 
@@ -47,30 +48,30 @@ impl ParamScope {
     }
 
     fn undeclared_error(&self, name: &str) -> Option<MessageAndHint> {
-        let known = self.names();
-        if known.contains(&name) || self.invalid.iter().any(|b| b == name) {
+        let known_names = self.names();
+        if known_names.contains(&name) || self.invalid_names.iter().any(|invalid_name| invalid_name == name) {
             return None;
         }
-        Some((format!("`${name}` is not a declared parameter"), did_you_mean(name, &known)))
+        Some((format!("`${name}` is not a declared parameter"), did_you_mean(name, &known_names)))
     }
 
     /// Finds undeclared or malformed placeholders in SQL. Returns the text of each, with a message and a hint.
     pub fn undeclared(&self, sql: &str) -> Vec<(String, String, String)> {
-        let mut found = Vec::new();
+        let mut errors = Vec::new();
         for name in placeholders(sql) {
-            if let Some(bare) = name.strip_prefix('{') {
-                let message = format!("`${{{bare}}}` is not valid in SQL");
-                found.push((
-                    format!("${{{bare}"),
+            if let Some(identifier) = name.strip_prefix('{') {
+                let message = format!("`${{{identifier}}}` is not valid in SQL");
+                errors.push((
+                    format!("${{{identifier}"),
                     message,
-                    format!("write `${bare}` in SQL; the value is bound as a parameter, not substituted as text"),
+                    format!("write `${identifier}` in SQL; the value is bound as a parameter, not substituted as text"),
                 ));
             } else if let Some((message, hint)) = self.undeclared_error(&name) {
-                found.push((format!("${name}"), message, hint));
+                errors.push((format!("${name}"), message, hint));
             }
         }
-        found.dedup();
-        found
+        errors.dedup();
+        errors
     }
 
     /// Substitutes `$name` and `${name}`. `$$` is a literal dollar sign. A string that consists of a single placeholder
@@ -88,15 +89,15 @@ impl ParamScope {
     fn expand(&self, text: &str, is_path: bool) -> Result<YamlScalar, MessageAndHint> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
-        while let Some(at) = rest.find('$') {
-            out.push_str(&rest[..at]);
-            let after = &rest[at + 1..];
-            if let Some(tail) = after.strip_prefix('$') {
+        while let Some(dollar_offset) = rest.find('$') {
+            out.push_str(&rest[..dollar_offset]);
+            let after_dollar = &rest[dollar_offset + 1..];
+            if let Some(tail) = after_dollar.strip_prefix('$') {
                 out.push('$');
                 rest = tail;
                 continue;
             }
-            let (name, tail) = match after.strip_prefix('{') {
+            let (name, tail) = match after_dollar.strip_prefix('{') {
                 Some(inner) => inner
                     .split_once('}')
                     .filter(|(name, _)| identifier_len(name) == name.len() && !name.is_empty())
@@ -106,22 +107,24 @@ impl ParamScope {
                         "write `${name}`, or `$${` for a literal `${`".to_owned(),
                     )
                 })?,
-                None => after.split_at(identifier_len(after)),
+                None => after_dollar.split_at(identifier_len(after_dollar)),
             };
+            // A `$` that is not followed by a name is literal.
             if name.is_empty() {
                 out.push('$');
-                rest = after;
+                rest = after_dollar;
                 continue;
             }
             if let Some(error) = self.undeclared_error(name) {
                 return Err(error);
             }
             let value = self.value(name);
-            if at == 0 && tail.is_empty() && rest.len() == text.len() {
+            // The placeholder is the entire string, so the value keeps its type.
+            if dollar_offset == 0 && tail.is_empty() && rest.len() == text.len() {
                 return Ok(value);
             }
-            let before = &text[..text.len() - rest.len() + at];
-            let in_partition = is_path && before.rsplit('/').next().is_some_and(|folder| folder.contains('='));
+            let prefix = &text[..text.len() - rest.len() + dollar_offset];
+            let in_partition = is_path && prefix.rsplit('/').next().is_some_and(|directory| directory.contains('='));
             let value = if in_partition { escape_partition_value(&as_text(&value), is_url(&out)) } else { as_text(&value) };
             out.push_str(&value);
             rest = tail;
@@ -157,9 +160,9 @@ fn as_text(value: &YamlScalar) -> String {
 /// colons of a timestamp, are unchanged.
 fn escape_partition_value(value: &str, in_url: bool) -> String {
     let mut out = String::with_capacity(value.len());
-    for (at, c) in value.char_indices() {
-        let starts_escape =
-            c == '%' && value.as_bytes().get(at + 1..at + 3).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+    for (offset, c) in value.char_indices() {
+        let starts_escape = c == '%'
+            && value.as_bytes().get(offset + 1..offset + 3).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         if starts_escape || c.is_ascii_control() || matches!(c, '/' | '*' | '?') {
             out.push_str(&format!("%{:02X}", u32::from(c)));
         } else {
@@ -183,30 +186,33 @@ fn identifier_len(text: &str) -> usize {
 fn placeholders(sql: &str) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = sql;
-    while let Some(at) = rest.find(['\'', '"', '-', '/', '$']) {
-        let here = &rest[at..];
-        let skip = |open: usize, close: &str| here[open..].find(close).map_or(here.len(), |end| open + end + close.len());
-        let step = match here.as_bytes() {
+    while let Some(offset) = rest.find(['\'', '"', '-', '/', '$']) {
+        let token_start = &rest[offset..];
+        let skip = |opener_len: usize, terminator: &str| {
+            token_start[opener_len..].find(terminator).map_or(token_start.len(), |end| opener_len + end + terminator.len())
+        };
+        let token_len = match token_start.as_bytes() {
             [b'\'', ..] => skip(1, "'"),
             [b'"', ..] => skip(1, "\""),
             [b'-', b'-', ..] => skip(2, "\n"),
             [b'/', b'*', ..] => skip(2, "*/"),
             [b'$', b'$', ..] => skip(2, "$$"),
             [b'$', b'{', ..] => {
-                let length = identifier_len(&here[2..]);
-                names.push(format!("{{{}", &here[2..2 + length]));
+                let length = identifier_len(&token_start[2..]);
+                names.push(format!("{{{}", &token_start[2..2 + length]));
                 2 + length
             }
             [b'$', ..] => {
-                let length = here[1..].find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(here.len() - 1);
+                let length =
+                    token_start[1..].find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(token_start.len() - 1);
                 if length > 0 {
-                    names.push(here[1..=length].to_owned());
+                    names.push(token_start[1..=length].to_owned());
                 }
                 1 + length
             }
             _ => 1,
         };
-        rest = &here[step..];
+        rest = &token_start[token_len..];
     }
     names
 }
@@ -217,43 +223,44 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>) {
         DateTime::<Utc>::from_timestamp_nanos(reader.overrides.now_ns).to_rfc3339_opts(SecondsFormat::AutoSi, true);
     if let Some(entries) = node.and_then(|n| reader.entries(n, "params")) {
         for entry in entries.iter().filter(|e| !e.value.is_null()) {
-            match declare(reader, entry) {
+            match read_declaration(reader, entry) {
                 Some(param) => {
                     reader.params.declared.insert(entry.key.clone(), param);
                 }
-                None => reader.params.invalid.push(entry.key.clone()),
+                None => reader.params.invalid_names.push(entry.key.clone()),
             }
         }
     }
     reject_undeclared_overrides(reader);
 }
 
-fn declare(reader: &mut JobFileReader<'_>, entry: &YamlEntry) -> Option<JobParam> {
+/// Parses one parameter declaration and applies any `--set` override.
+fn read_declaration(reader: &mut JobFileReader<'_>, entry: &YamlEntry) -> Option<JobParam> {
     let path = join("params", &entry.key);
     let key = shorten(&entry.key);
     if identifier_len(&entry.key) != entry.key.len() || entry.key.is_empty() {
         reader
-            .error(entry.place, &path, format!("`{key}` is not a valid parameter name"))
-            .help("use letters, digits and underscores, not starting with a digit");
+            .error(entry.span, &path, format!("`{key}` is not a valid parameter name"))
+            .set_hint("use letters, digits and underscores, not starting with a digit");
         return None;
     }
     if entry.key == NOW {
         reader
-            .error(entry.place, &path, "`now` is a built-in parameter that holds the submission time")
-            .help("choose another name");
+            .error(entry.span, &path, "`now` is a built-in parameter that holds the submission time")
+            .set_hint("choose another name");
         return None;
     }
     if looks_secret(&entry.key) {
         reader
-            .error(entry.place, &path, format!("`{key}` looks like a secret, but parameters are stored with the job"))
-            .help("the operator configures credentials per URL prefix; do not put them in a job file");
+            .error(entry.span, &path, format!("`{key}` looks like a secret, but parameters are stored with the job"))
+            .set_hint("the operator configures credentials per URL prefix; do not put them in a job file");
         return None;
     }
     let declared = match &entry.value.value {
         YamlValue::Map(_) => from_environment(reader, &entry.value, &path)?,
-        YamlValue::Scalar { .. } => Some(literal(reader, &entry.value, &path)?),
+        YamlValue::Scalar { .. } => Some(read_literal(reader, &entry.value, &path)?),
         YamlValue::List(_) => {
-            reader.expected(&entry.value, &path, "a single value or {env: NAME, default: value}");
+            reader.report_expected(&entry.value, &path, "a single value or {env: NAME, default: value}");
             return None;
         }
     };
@@ -267,10 +274,10 @@ fn apply_override(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str,
         reader.overrides.set.iter().rev().find(|(name, _)| name.strip_prefix("params.").unwrap_or(name) == entry.key)
     else {
         if declared.is_none() {
-            let place = reader.place(path, &entry.value);
+            let span = reader.span_of(path, &entry.value);
             reader
-                .error(place, path, format!("`{path}` has no default, and its environment variable is not set"))
-                .help(format!("set the variable, add `default:`, or pass --set {}=…", entry.key));
+                .error(span, path, format!("`{path}` has no default, and its environment variable is not set"))
+                .set_hint(format!("set the variable, add `default:`, or pass --set {}=…", entry.key));
         }
         return declared;
     };
@@ -286,23 +293,23 @@ fn apply_override(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str,
             let message = format!("--set {}={}: {reason}", entry.key, shorten(text));
             reader
                 .error(SourceSpan::default(), path, message)
-                .help("a --set value must have the same type as the declared value");
+                .set_hint("a --set value must have the same type as the declared value");
             None
         }
     }
 }
 
-fn literal(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<JobParam> {
+fn read_literal(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<JobParam> {
     let YamlValue::Scalar { text, style } = &node.value else {
-        reader.expected(node, path, "a single value");
+        reader.report_expected(node, path, "a single value");
         return None;
     };
     let value = if *style == YamlScalarStyle::Plain { resolve_scalar(text) } else { YamlScalar::Text(text.clone()) };
     match infer_param(value, text) {
         Ok(param) => Some(param),
         Err(message) => {
-            let place = reader.place(path, node);
-            reader.error(place, path, message);
+            let span = reader.span_of(path, node);
+            reader.error(span, path, message);
             None
         }
     }
@@ -316,15 +323,15 @@ fn from_environment(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str)
         return None;
     }
     let Some(env) = fields.get("env") else {
-        reader.missing(&fields, "env");
+        reader.report_missing(&fields, "env");
         return None;
     };
     let YamlValue::Scalar { text: variable, .. } = &env.value else {
-        reader.expected(env, &fields.path_of("env"), "the name of an environment variable");
+        reader.report_expected(env, &fields.path_of("env"), "the name of an environment variable");
         return None;
     };
     let default = match fields.get("default") {
-        Some(node) => Some(literal(reader, node, &fields.path_of("default"))?),
+        Some(node) => Some(read_literal(reader, node, &fields.path_of("default"))?),
         None => None,
     };
     let Some(text) = (reader.overrides.env)(variable) else { return Some(default) };
@@ -335,24 +342,25 @@ fn from_environment(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str)
     match value {
         Ok(param) => Some(Some(param)),
         Err(reason) => {
-            let place = reader.place(&fields.path_of("env"), env);
+            let span = reader.span_of(&fields.path_of("env"), env);
             // Do not show the value, because environment variables may contain secrets.
-            reader.error(place, path, format!("invalid value in environment variable {variable}: {reason}"));
+            reader.error(span, path, format!("invalid value in environment variable {variable}: {reason}"));
             None
         }
     }
 }
 
 fn reject_undeclared_overrides(reader: &mut JobFileReader<'_>) {
-    let known: Vec<String> = reader.params.declared.keys().chain(&reader.params.invalid).cloned().collect();
-    let known: Vec<&str> = known.iter().map(String::as_str).collect();
+    let known_names: Vec<String> = reader.params.declared.keys().chain(&reader.params.invalid_names).cloned().collect();
+    let known_names: Vec<&str> = known_names.iter().map(String::as_str).collect();
     for (name, _) in &reader.overrides.set {
         let name = name.strip_prefix("params.").unwrap_or(name);
-        if !known.contains(&name) && !is_key_path(name, &known) {
-            let hint = if known.is_empty() { "the job declares no `params`".into() } else { did_you_mean(name, &known) };
+        if !known_names.contains(&name) && !is_key_path(name, &known_names) {
+            let hint =
+                if known_names.is_empty() { "the job declares no `params`".into() } else { did_you_mean(name, &known_names) };
             reader
                 .error(SourceSpan::default(), "params", format!("--set {name}: `{name}` is not a declared parameter"))
-                .help(hint);
+                .set_hint(hint);
         }
     }
 }
@@ -386,6 +394,7 @@ fn infer_param(value: YamlScalar, text: &str) -> Result<JobParam, String> {
 /// Parses a date or timestamp. Returns `None` if the string does not look like one.
 fn parse_temporal(text: &str) -> Option<Result<JobParam, String>> {
     let bytes = text.as_bytes();
+    // Match the first 10 bytes against `YYYY-MM-DD`.
     let looks_like_date = bytes.len() >= 10
         && bytes[..10].iter().enumerate().all(|(i, b)| match i {
             4 | 7 => *b == b'-',
@@ -414,8 +423,8 @@ pub fn parse_instant(text: &str) -> Option<i64> {
 fn parse_timestamp(text: &str) -> Option<DateTime<Utc>> {
     let text = text.replacen(['t', ' '], "T", 1).replace('z', "Z");
     for format in ["%Y-%m-%dT%H:%M:%S%.f%:z", "%Y-%m-%dT%H:%M%:z"] {
-        let zoned = text.strip_suffix('Z').map_or_else(|| text.clone(), |t| format!("{t}+00:00"));
-        if let Ok(t) = DateTime::<FixedOffset>::parse_from_str(&zoned, format) {
+        let with_offset = text.strip_suffix('Z').map_or_else(|| text.clone(), |t| format!("{t}+00:00"));
+        if let Ok(t) = DateTime::<FixedOffset>::parse_from_str(&with_offset, format) {
             return Some(t.with_timezone(&Utc));
         }
     }
@@ -453,9 +462,9 @@ fn describe_type(param: &JobParam) -> &'static str {
 
 fn looks_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    let part =
+    let is_secret_word =
         |p: &str| matches!(p, "password" | "passwd" | "secret" | "secrets" | "credential" | "credentials" | "token" | "apikey");
-    name.split('_').any(part) || ["api_key", "access_key", "private_key"].iter().any(|k| name.ends_with(k))
+    name.split('_').any(is_secret_word) || ["api_key", "access_key", "private_key"].iter().any(|k| name.ends_with(k))
 }
 
 /// Returns the JSON Schema of the section.

@@ -33,7 +33,7 @@ pub struct MapFields<'n> {
     /// Key path of the map.
     pub path: String,
     /// The location to report if a key is missing.
-    pub place: SourceSpan,
+    pub span: SourceSpan,
     /// Whether a key was rejected. If so, callers should not also report missing keys, since it may be a misspelling of
     /// one.
     pub has_rejected_key: bool,
@@ -63,14 +63,14 @@ pub fn join(path: &str, key: &str) -> String {
 }
 
 /// Returns the location for errors about an entry: the value if it is on the key's line, and otherwise the key.
-fn entry_place(entry: &YamlEntry) -> SourceSpan {
-    let block = match &entry.value.value {
+fn entry_span(entry: &YamlEntry) -> SourceSpan {
+    let prefer_key = match &entry.value.value {
         YamlValue::Scalar { style, text } => {
             *style == YamlScalarStyle::Block || (text.is_empty() && *style == YamlScalarStyle::Plain)
         }
         YamlValue::List(_) | YamlValue::Map(_) => false,
     };
-    if block || entry.value.place.line != entry.place.line { entry.place } else { entry.value.place }
+    if prefer_key || entry.value.span.line != entry.span.line { entry.span } else { entry.value.span }
 }
 
 /// The parser state for one job file, including the diagnostics collected so far.
@@ -101,13 +101,13 @@ impl<'s> JobFileReader<'s> {
     }
 
     /// Records a note, such as the use of an alias.
-    pub fn note(&mut self, place: SourceSpan, path: &str, message: impl Into<String>) {
-        self.notes.push(JobDiagnostic::new(place, path, message));
+    pub fn note(&mut self, span: SourceSpan, path: &str, message: impl Into<String>) {
+        self.notes.push(JobDiagnostic::new(span, path, message));
     }
 
     /// Records an error and returns it, so that the caller can add a hint.
-    pub fn error(&mut self, place: SourceSpan, path: &str, message: impl Into<String>) -> &mut JobDiagnostic {
-        self.diagnostics.push(JobDiagnostic::new(place, path, message));
+    pub fn error(&mut self, span: SourceSpan, path: &str, message: impl Into<String>) -> &mut JobDiagnostic {
+        self.diagnostics.push(JobDiagnostic::new(span, path, message));
         self.diagnostics.last_mut().expect("pushed on the line above")
     }
 
@@ -117,50 +117,50 @@ impl<'s> JobFileReader<'s> {
     }
 
     /// Returns the location for errors about a path.
-    pub fn place(&self, path: &str, node: &YamlNode) -> SourceSpan {
-        self.spans.get(path).unwrap_or(node.place)
+    pub fn span_of(&self, path: &str, node: &YamlNode) -> SourceSpan {
+        self.spans.get(path).unwrap_or(node.span)
     }
 
     /// Records that a value has the wrong shape or type.
-    pub fn expected(&mut self, node: &YamlNode, path: &str, expectation: &str) -> &mut JobDiagnostic {
-        let place = self.place(path, node);
+    pub fn report_expected(&mut self, node: &YamlNode, path: &str, expectation: &str) -> &mut JobDiagnostic {
+        let span = self.span_of(path, node);
         let subject = if path.is_empty() { "the job".to_owned() } else { format!("`{path}`") };
         let message = format!("{subject} must be {expectation}, found {}", node.describe());
-        self.error(place, path, message)
+        self.error(span, path, message)
     }
 
     /// Records that a required key is missing.
-    pub fn missing(&mut self, fields: &MapFields<'_>, key: &str) -> &mut JobDiagnostic {
+    pub fn report_missing(&mut self, fields: &MapFields<'_>, key: &str) -> &mut JobDiagnostic {
         let path = fields.path_of(key);
-        self.error(fields.place, &path, format!("`{path}` is missing"))
+        self.error(fields.span, &path, format!("`{path}` is missing"))
     }
 
     /// Records that a reserved feature is not supported yet.
-    pub fn not_supported_yet(&mut self, place: SourceSpan, path: &str, what: &str) -> &mut JobDiagnostic {
-        self.error(place, path, format!("{what} is not supported yet"))
+    pub fn not_supported_yet(&mut self, span: SourceSpan, path: &str, feature: &str) -> &mut JobDiagnostic {
+        self.error(span, path, format!("{feature} is not supported yet"))
     }
 
     /// Validates a map against a grammar. Unknown keys and keys without a value are reported and omitted from the
     /// result.
     pub fn fields<'n>(&mut self, node: &'n YamlNode, path: &str, grammar: &MapGrammar) -> Option<MapFields<'n>> {
         let YamlValue::Map(entries) = &node.value else {
-            self.expected(node, path, "a map (`key: value`)");
+            self.report_expected(node, path, "a map (`key: value`)");
             return None;
         };
-        let place = self.place(path, node);
-        let mut fields = MapFields { path: path.to_owned(), place, has_rejected_key: false, entries: BTreeMap::new() };
+        let span = self.span_of(path, node);
+        let mut fields = MapFields { path: path.to_owned(), span, has_rejected_key: false, entries: BTreeMap::new() };
         for (i, entry) in entries.iter().enumerate() {
-            let at = join(path, &entry.key);
-            self.spans.insert(&at, entry_place(entry));
+            let key_path = join(path, &entry.key);
+            self.spans.insert(&key_path, entry_span(entry));
             if path.is_empty() && entry.key.starts_with("x-") {
                 continue;
             }
             if !grammar.keys.contains(&entry.key.as_str()) && !grammar.hidden.contains(&entry.key.as_str()) {
                 fields.has_rejected_key = true;
-                self.reject_key(entries, i, &at, grammar);
+                self.reject_key(entries, i, &key_path, grammar);
             } else if entry.value.is_null() {
                 fields.has_rejected_key = true;
-                self.no_value(entries, i, &at);
+                self.report_missing_value(entries, i, &key_path);
             } else {
                 fields.entries.insert(&entry.key, entry);
             }
@@ -168,49 +168,53 @@ impl<'s> JobFileReader<'s> {
         Some(fields)
     }
 
-    fn reject_key(&mut self, entries: &[YamlEntry], i: usize, at: &str, grammar: &MapGrammar) {
+    /// Records an error for the reserved or unknown key of entry `i`.
+    fn reject_key(&mut self, entries: &[YamlEntry], i: usize, key_path: &str, grammar: &MapGrammar) {
         let entry = &entries[i];
         let key = shorten(&entry.key);
         if grammar.reserved.contains(&entry.key.as_str()) {
-            self.not_supported_yet(entry.place, at, &format!("`{key}`"));
+            self.not_supported_yet(entry.span, key_path, &format!("`{key}`"));
             return;
         }
-        if entry.value.is_null() && self.report_split_expression(entries, i, at) {
+        if entry.value.is_null() && self.report_split_expression(entries, i, key_path) {
             return;
         }
-        let foreign = grammar.migration_hints.iter().find(|(name, _)| normalize_name(name) == normalize_name(&entry.key));
-        let known: Vec<&str> = grammar.keys.iter().chain(grammar.reserved).copied().collect();
-        let hint = match foreign {
+        let migration_hint = grammar.migration_hints.iter().find(|(name, _)| normalize_name(name) == normalize_name(&entry.key));
+        let known_keys: Vec<&str> = grammar.keys.iter().chain(grammar.reserved).copied().collect();
+        let hint = match migration_hint {
             Some((_, advice)) => (*advice).to_owned(),
-            None => match closest_name(&entry.key, known) {
+            None => match closest_name(&entry.key, known_keys) {
                 Some(candidate) => format!("did you mean `{candidate}`?"),
                 None => format!("valid keys for {}: {}", grammar.description, grammar.keys.join(", ")),
             },
         };
-        self.error(entry.place, at, format!("unknown key `{key}`")).help(hint);
+        self.error(entry.span, key_path, format!("unknown key `{key}`")).set_hint(hint);
     }
 
     /// Records that a key has no value.
-    pub fn no_value(&mut self, entries: &[YamlEntry], i: usize, at: &str) {
-        if self.report_split_expression(entries, i, at) {
+    pub fn report_missing_value(&mut self, entries: &[YamlEntry], i: usize, key_path: &str) {
+        if self.report_split_expression(entries, i, key_path) {
             return;
         }
-        let place = entries[i].place;
-        self.error(place, at, format!("`{}` has no value", shorten(&entries[i].key))).help("add a value, or remove the key");
+        let span = entries[i].span;
+        self.error(span, key_path, format!("`{}` has no value", shorten(&entries[i].key)))
+            .set_hint("add a value, or remove the key");
     }
 
     /// Detects an unquoted expression that YAML split at a comma, and returns whether entry `i` is a piece of one.
     ///
     /// YAML parses `{x: ln(1 + a, 2)}` as the value `ln(1 + a` and the key `2)`, and splits `{sql: SELECT a, b}` in the
     /// same way. The error is reported once, at the first piece after the comma.
-    fn report_split_expression(&mut self, entries: &[YamlEntry], i: usize, at: &str) -> bool {
+    fn report_split_expression(&mut self, entries: &[YamlEntry], i: usize, key_path: &str) -> bool {
         let Some(start) = entries[..i].iter().rposition(|e| !e.value.is_null()) else { return false };
         let YamlValue::Scalar { text, style: YamlScalarStyle::Plain } = &entries[start].value.value else { return false };
-        let open = |s: &str| s.matches('(').count() as i64 - s.matches(')').count() as i64;
+        let paren_balance = |s: &str| s.matches('(').count() as i64 - s.matches(')').count() as i64;
         let is_sql = matches!(entries[start].key.as_str(), "sql" | "where" | "prepare");
-        if !is_sql && open(text) <= 0 && open(&entries[i].key) >= 0 {
+        // Outside SQL keys, only unbalanced parentheses indicate a split expression.
+        if !is_sql && paren_balance(text) <= 0 && paren_balance(&entries[i].key) >= 0 {
             return false;
         }
+        // The error was already reported at an earlier piece.
         if start + 1 < i {
             return true;
         }
@@ -218,21 +222,22 @@ impl<'s> JobFileReader<'s> {
         let pieces: Vec<String> = rest.map(|e| shorten(&e.key)).collect();
         let hint = format!("quote the whole expression: {}: \"{text}, {}\"", shorten(&entries[start].key), pieces.join(", "));
         let key = shorten(&entries[i].key);
-        self.error(entries[i].place, at, format!("`{key}` looks like the rest of a value that was cut at a comma")).help(hint);
+        self.error(entries[i].span, key_path, format!("`{key}` looks like the rest of a value that was cut at a comma"))
+            .set_hint(hint);
         true
     }
 
     /// Returns the entries of a map with user-defined keys, such as table, column or parameter names.
     pub fn entries<'n>(&mut self, node: &'n YamlNode, path: &str) -> Option<&'n [YamlEntry]> {
         let YamlValue::Map(entries) = &node.value else {
-            self.expected(node, path, "a map (`name: value`)");
+            self.report_expected(node, path, "a map (`name: value`)");
             return None;
         };
         for (i, entry) in entries.iter().enumerate() {
-            let at = join(path, &entry.key);
-            self.spans.insert(&at, entry_place(entry));
+            let key_path = join(path, &entry.key);
+            self.spans.insert(&key_path, entry_span(entry));
             if entry.value.is_null() {
-                self.no_value(entries, i, &at);
+                self.report_missing_value(entries, i, &key_path);
             }
         }
         Some(entries)
@@ -242,20 +247,20 @@ impl<'s> JobFileReader<'s> {
     pub fn scalar(&mut self, node: &YamlNode, path: &str) -> Option<YamlScalar> {
         match &node.value {
             YamlValue::Scalar { text, style } => {
-                let written =
+                let literal =
                     if *style == YamlScalarStyle::Plain { resolve_scalar(text) } else { YamlScalar::Text(text.clone()) };
-                let YamlScalar::Text(text) = written else { return Some(written) };
+                let YamlScalar::Text(text) = literal else { return Some(literal) };
                 match self.params.substitute(&text) {
                     Ok(value) => Some(value),
                     Err((message, hint)) => {
-                        let place = self.place(path, node);
-                        self.error(place, path, message).help(hint);
+                        let span = self.span_of(path, node);
+                        self.error(span, path, message).set_hint(hint);
                         None
                     }
                 }
             }
             YamlValue::List(_) | YamlValue::Map(_) => {
-                self.expected(node, path, "a single value");
+                self.report_expected(node, path, "a single value");
                 None
             }
         }
@@ -264,13 +269,13 @@ impl<'s> JobFileReader<'s> {
     /// Reads a string. Numbers and booleans must be quoted or come from a parameter.
     pub fn text(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         let YamlValue::Scalar { text, style } = &node.value else {
-            self.expected(node, path, "a string");
+            self.report_expected(node, path, "a string");
             return None;
         };
         if *style == YamlScalarStyle::Plain && !matches!(resolve_scalar(text), YamlScalar::Text(_)) {
-            let error = self.expected(node, path, "a string");
+            let error = self.report_expected(node, path, "a string");
             if !node.is_null() {
-                error.help(format!("quote it: \"{text}\""));
+                error.set_hint(format!("quote it: \"{text}\""));
             }
             return None;
         }
@@ -287,8 +292,8 @@ impl<'s> JobFileReader<'s> {
     pub fn name(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         let text = self.text(node, path)?;
         if text.trim().is_empty() {
-            let place = self.place(path, node);
-            self.error(place, path, format!("`{path}` is empty"));
+            let span = self.span_of(path, node);
+            self.error(span, path, format!("`{path}` is empty"));
             return None;
         }
         Some(text)
@@ -297,50 +302,51 @@ impl<'s> JobFileReader<'s> {
     /// Reads the path of an output directory, escaping parameters that are the value of a partition directory.
     pub fn output_path(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         // This records every error that the substitution can have.
-        let plain = self.name(node, path)?;
-        let YamlValue::Scalar { text, .. } = &node.value else { return Some(plain) };
+        let unescaped = self.name(node, path)?;
+        let YamlValue::Scalar { text, .. } = &node.value else { return Some(unescaped) };
         match self.params.substitute_in_path(text) {
             Ok(YamlScalar::Text(escaped)) => Some(escaped),
-            _ => Some(plain),
+            _ => Some(unescaped),
         }
     }
 
     /// Reads SQL without substituting parameters, and checks that each `$name` is declared.
     pub fn sql(&mut self, node: &YamlNode, path: &str) -> Option<String> {
         let YamlValue::Scalar { text, style } = &node.value else {
-            self.expected(node, path, "a SQL string");
+            self.report_expected(node, path, "a SQL string");
             return None;
         };
         // `1` and `true` are valid expressions, so unquoted numbers and booleans are accepted here.
         if text.trim().is_empty() {
-            let place = self.place(path, node);
-            self.error(place, path, format!("`{path}` is empty"));
+            let span = self.span_of(path, node);
+            self.error(span, path, format!("`{path}` is empty"));
             return None;
         }
         if *style == YamlScalarStyle::Plain && matches!(resolve_scalar(text), YamlScalar::Null) {
-            self.expected(node, path, "a SQL string");
+            self.report_expected(node, path, "a SQL string");
             return None;
         }
         for (name, message, hint) in self.params.undeclared(text) {
-            let place = self.locate(node, &name).unwrap_or_else(|| self.place(path, node));
-            self.error(place, path, message).help(hint);
+            let span = self.locate(node, &name).unwrap_or_else(|| self.span_of(path, node));
+            self.error(span, path, message).set_hint(hint);
         }
         Some(text.trim().to_owned())
     }
 
     /// Finds the source location of a substring of a scalar.
     fn locate(&self, node: &YamlNode, needle: &str) -> Option<SourceSpan> {
-        let byte = |index: usize| self.text.char_indices().nth(index).map_or(self.text.len(), |(b, _)| b);
-        let start = byte(node.range.0);
-        let end = byte(node.range.1).max(start);
-        let ends_there = |at: usize| {
-            let next = self.text[at + needle.len()..].chars().next();
+        let byte_offset = |index: usize| self.text.char_indices().nth(index).map_or(self.text.len(), |(b, _)| b);
+        let start = byte_offset(node.range.0);
+        let end = byte_offset(node.range.1).max(start);
+        let ends_at_word_boundary = |offset: usize| {
+            let next = self.text[offset + needle.len()..].chars().next();
             !next.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_')
         };
-        let at = self.text[start..end].match_indices(needle).map(|(i, _)| start + i).find(|at| ends_there(*at))?;
-        let before = &self.text[..at];
-        let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-        Some(SourceSpan { line: before.matches('\n').count() + 1, column, width: needle.chars().count() })
+        let offset =
+            self.text[start..end].match_indices(needle).map(|(i, _)| start + i).find(|offset| ends_at_word_boundary(*offset))?;
+        let prefix = &self.text[..offset];
+        let column = prefix.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+        Some(SourceSpan { line: prefix.matches('\n').count() + 1, column, width: needle.chars().count() })
     }
 
     /// Reads a boolean.
@@ -348,8 +354,9 @@ impl<'s> JobFileReader<'s> {
         match self.scalar(node, path)? {
             YamlScalar::Bool(b) => Some(b),
             YamlScalar::Text(t) if matches!(t.to_lowercase().as_str(), "yes" | "on" | "no" | "off") => {
-                let word = if matches!(t.to_lowercase().as_str(), "yes" | "on") { "true" } else { "false" };
-                self.expected(node, path, "true or false").help(format!("`{t}` is a string in YAML 1.2: write `{word}`"));
+                let replacement = if matches!(t.to_lowercase().as_str(), "yes" | "on") { "true" } else { "false" };
+                self.report_expected(node, path, "true or false")
+                    .set_hint(format!("`{t}` is a string in YAML 1.2: write `{replacement}`"));
                 None
             }
             other => {
@@ -361,11 +368,11 @@ impl<'s> JobFileReader<'s> {
 
     /// Reads an integer within inclusive bounds.
     pub fn integer(&mut self, node: &YamlNode, path: &str, min: i128, max: i128) -> Option<i128> {
-        let what = format!("an integer from {min} to {max}");
+        let expectation = format!("an integer from {min} to {max}");
         match self.scalar(node, path)? {
             YamlScalar::Int(i) if (min..=max).contains(&i) => Some(i),
             other => {
-                self.invalid_value(node, path, &what, &other);
+                self.invalid_value(node, path, &expectation, &other);
                 None
             }
         }
@@ -385,24 +392,24 @@ impl<'s> JobFileReader<'s> {
 
     /// Records that a scalar is invalid, showing its value after substitution.
     pub fn invalid_value(&mut self, node: &YamlNode, path: &str, expectation: &str, value: &YamlScalar) -> &mut JobDiagnostic {
-        let place = self.place(path, node);
-        self.error(place, path, format!("`{path}` must be {expectation}, found {}", describe_scalar(value)))
+        let span = self.span_of(path, node);
+        self.error(span, path, format!("`{path}` must be {expectation}, found {}", describe_scalar(value)))
     }
 
     /// Reads one of the `known` keywords. The `reserved` keywords are rejected as not supported yet.
     pub fn keyword(&mut self, node: &YamlNode, path: &str, known: &[&'static str], reserved: &[&str]) -> Option<&'static str> {
         let word = self.text(node, path)?;
-        let found = known.iter().find(|k| **k == word).copied();
-        if found.is_none() {
-            let place = self.place(path, node);
+        let keyword = known.iter().find(|k| **k == word).copied();
+        if keyword.is_none() {
+            let span = self.span_of(path, node);
             if reserved.contains(&word.as_str()) {
-                self.not_supported_yet(place, path, &format!("`{word}`"));
+                self.not_supported_yet(span, path, &format!("`{word}`"));
             } else {
                 let hint = did_you_mean(&word, known);
-                self.error(place, path, format!("`{path}` cannot be `{}`", shorten(&word))).help(hint);
+                self.error(span, path, format!("`{path}` cannot be `{}`", shorten(&word))).set_hint(hint);
             }
         }
-        found
+        keyword
     }
 
     /// Returns the items of a list with their paths. Any other node is treated as a single item.
@@ -410,8 +417,8 @@ impl<'s> JobFileReader<'s> {
         match &node.value {
             YamlValue::List(items) => {
                 let items: Vec<_> = items.iter().enumerate().map(|(i, n)| (format!("{path}[{i}]"), n)).collect();
-                for (at, item) in &items {
-                    self.spans.insert(at, item.place);
+                for (key_path, item) in &items {
+                    self.spans.insert(key_path, item.span);
                 }
                 items
             }
@@ -423,17 +430,17 @@ impl<'s> JobFileReader<'s> {
     pub fn names(&mut self, node: &YamlNode, path: &str) -> Option<Vec<String>> {
         let items = self.items(node, path);
         if items.is_empty() {
-            let place = self.place(path, node);
-            self.error(place, path, format!("`{path}` is empty")).help("list at least one, or remove the key");
+            let span = self.span_of(path, node);
+            self.error(span, path, format!("`{path}` is empty")).set_hint("list at least one, or remove the key");
             return None;
         }
         let mut names: Vec<String> = Vec::new();
         let mut valid = true;
-        for (at, item) in items {
-            match self.name(item, &at) {
+        for (key_path, item) in items {
+            match self.name(item, &key_path) {
                 Some(name) if names.contains(&name) => {
-                    let place = self.place(&at, item);
-                    self.error(place, &at, format!("`{name}` is listed twice"));
+                    let span = self.span_of(&key_path, item);
+                    self.error(span, &key_path, format!("`{name}` is listed twice"));
                     valid = false;
                 }
                 Some(name) => names.push(name),
@@ -452,7 +459,7 @@ impl<'s> JobFileReader<'s> {
             }
             YamlValue::List(_) => {
                 let items = self.items(node, path);
-                let values: Vec<_> = items.into_iter().map(|(at, n)| self.json(n, &at)).collect();
+                let values: Vec<_> = items.into_iter().map(|(key_path, n)| self.json(n, &key_path)).collect();
                 values.into_iter().collect::<Option<Vec<_>>>().map(Value::Array)
             }
             YamlValue::Map(_) => {
@@ -465,17 +472,17 @@ impl<'s> JobFileReader<'s> {
     }
 
     fn json_scalar(&mut self, node: &YamlNode, path: &str, value: &YamlScalar) -> Option<Value> {
-        let number = match value {
+        let json_value = match value {
             YamlScalar::Null => None,
             YamlScalar::Bool(b) => Some(Value::Bool(*b)),
             YamlScalar::Text(t) => Some(Value::String(t.clone())),
             YamlScalar::Int(i) => i64::try_from(*i).map(Value::from).or_else(|_| u64::try_from(*i).map(Value::from)).ok(),
             YamlScalar::Float(f) => serde_json::Number::from_f64(*f).map(Value::Number),
         };
-        if number.is_none() {
+        if json_value.is_none() {
             self.invalid_value(node, path, "a string, a boolean or a finite 64-bit number", value);
         }
-        number
+        json_value
     }
 
     /// Makes a path absolute and resolves `..` lexically. URLs are unchanged. Access control is applied to the result
@@ -485,7 +492,7 @@ impl<'s> JobFileReader<'s> {
             return path.to_owned();
         }
         let relative = path.strip_prefix("./").unwrap_or(path);
-        resolve_parent_components(&self.overrides.base.join(relative).to_string_lossy())
+        resolve_parent_components(&self.overrides.base_dir.join(relative).to_string_lossy())
     }
 }
 
@@ -501,8 +508,8 @@ fn resolve_parent_components(path: &str) -> String {
             name => components.push(name),
         }
     }
-    let end = if path.ends_with('/') && !components.is_empty() { "/" } else { "" };
-    format!("/{}{end}", components.join("/"))
+    let trailing_slash = if path.ends_with('/') && !components.is_empty() { "/" } else { "" };
+    format!("/{}{trailing_slash}", components.join("/"))
 }
 
 /// Returns whether the path starts with `scheme://`.

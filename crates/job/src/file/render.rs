@@ -7,15 +7,16 @@ use super::{JobDiagnostic, JobSource};
 /// Maximum number of characters shown from a source line.
 const MAX_EXCERPT_CHARS: usize = 120;
 
+/// ANSI escape sequences for the parts of a diagnostic.
 struct Style {
     error: &'static str,
     frame: &'static str,
     bold: &'static str,
-    off: &'static str,
+    reset: &'static str,
 }
 
-const PLAIN: Style = Style { error: "", frame: "", bold: "", off: "" };
-const COLOR: Style = Style { error: "\x1b[1;31m", frame: "\x1b[1;34m", bold: "\x1b[1m", off: "\x1b[0m" };
+const PLAIN: Style = Style { error: "", frame: "", bold: "", reset: "" };
+const COLOR: Style = Style { error: "\x1b[1;31m", frame: "\x1b[1;34m", bold: "\x1b[1m", reset: "\x1b[0m" };
 
 /// Renders diagnostics, separated by blank lines and ending with a newline. Control characters from the file never
 /// reach the terminal.
@@ -33,53 +34,54 @@ pub fn render(source: &JobSource, diagnostics: &[JobDiagnostic], color: bool) ->
 }
 
 fn render_diagnostic(out: &mut String, name: &str, lines: &[&str], diagnostic: &JobDiagnostic, style: &Style) {
-    let Style { error, frame, bold, off } = style;
+    let Style { error, frame, bold, reset } = style;
     // Writing to a string cannot fail.
-    let _ = writeln!(out, "{error}error{off}{bold}: {}{off}", sanitize(&diagnostic.message, 0));
+    let _ = writeln!(out, "{error}error{reset}{bold}: {}{reset}", sanitize(&diagnostic.message, 0));
     let line = diagnostic.line.checked_sub(1).and_then(|l| lines.get(l));
     let margin = " ".repeat(diagnostic.line.to_string().len());
     if let Some(line) = line {
-        let (text, before, width) = excerpt(line, diagnostic.column, diagnostic.width);
-        let _ = writeln!(out, "{margin}{frame}-->{off} {}:{}:{}", sanitize(name, 0), diagnostic.line, diagnostic.column);
-        let _ = writeln!(out, "{margin} {frame}|{off}");
-        let _ = writeln!(out, "{frame}{} |{off} {text}", diagnostic.line);
-        let _ = writeln!(out, "{margin} {frame}|{off} {}{error}{}{off}", " ".repeat(before), "^".repeat(width));
+        let (text, caret_offset, width) = excerpt(line, diagnostic.column, diagnostic.width);
+        let _ = writeln!(out, "{margin}{frame}-->{reset} {}:{}:{}", sanitize(name, 0), diagnostic.line, diagnostic.column);
+        let _ = writeln!(out, "{margin} {frame}|{reset}");
+        let _ = writeln!(out, "{frame}{} |{reset} {text}", diagnostic.line);
+        let _ = writeln!(out, "{margin} {frame}|{reset} {}{error}{}{reset}", " ".repeat(caret_offset), "^".repeat(width));
     } else {
-        let _ = writeln!(out, "{margin}{frame}-->{off} {}", sanitize(name, 0));
+        let _ = writeln!(out, "{margin}{frame}-->{reset} {}", sanitize(name, 0));
     }
     if let Some(hint) = &diagnostic.hint {
-        let _ = writeln!(out, "{margin} {frame}={off} {bold}help{off}: {}", sanitize(hint, margin.len() + 3));
+        let _ = writeln!(out, "{margin} {frame}={reset} {bold}help{reset}: {}", sanitize(hint, margin.len() + 3));
     }
 }
 
 /// Returns an excerpt of the line around a span, the span's offset within the excerpt, and the width to underline.
 fn excerpt(line: &str, column: usize, width: usize) -> (String, usize, usize) {
     let characters: Vec<char> = line.chars().collect();
-    let at = column.saturating_sub(1).min(characters.len());
+    let span_start = column.saturating_sub(1).min(characters.len());
+    // In a long line, show the span about one third of the way into the excerpt.
     let start = if characters.len() <= MAX_EXCERPT_CHARS {
         0
     } else {
-        at.saturating_sub(MAX_EXCERPT_CHARS / 3).min(characters.len() - MAX_EXCERPT_CHARS)
+        span_start.saturating_sub(MAX_EXCERPT_CHARS / 3).min(characters.len() - MAX_EXCERPT_CHARS)
     };
     let end = characters.len().min(start + MAX_EXCERPT_CHARS);
     let mut text: String = characters[start..end].iter().copied().map(printable).collect();
-    let mut before = at - start;
+    let mut caret_offset = span_start - start;
     if start > 0 {
         text.insert(0, '…');
-        before += 1;
+        caret_offset += 1;
     }
     if end < characters.len() {
         text.push('…');
     }
-    (text, before, width.clamp(1, (end - at).max(1)))
+    (text, caret_offset, width.clamp(1, (end - span_start).max(1)))
 }
 
 fn printable(c: char) -> char {
     // Unicode bidirectional overrides can disguise the contents of a line.
-    let direction = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let is_bidi_control = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     if c == '\t' {
         ' '
-    } else if c.is_control() || direction {
+    } else if c.is_control() || is_bidi_control {
         '\u{fffd}'
     } else {
         c

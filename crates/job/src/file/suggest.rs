@@ -5,11 +5,11 @@ use sheaf_learn::suggest::closest_name;
 pub use sheaf_learn::suggest::normalize_name;
 
 /// Returns a hint with the closest known name, or with all known names if none is close.
-pub fn did_you_mean(name: &str, known: &[&str]) -> String {
-    match closest_name(name, known.iter().copied()) {
+pub fn did_you_mean(name: &str, candidates: &[&str]) -> String {
+    match closest_name(name, candidates.iter().copied()) {
         Some(candidate) => format!("did you mean `{candidate}`?"),
-        None if known.is_empty() => "there are none".into(),
-        None => format!("expected one of: {}", known.join(", ")),
+        None if candidates.is_empty() => "there are none".into(),
+        None => format!("expected one of: {}", candidates.join(", ")),
     }
 }
 

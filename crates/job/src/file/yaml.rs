@@ -14,12 +14,12 @@ pub const MAX_DEPTH: usize = 64;
 /// Maximum number of nodes after expanding aliases.
 pub const MAX_NODES: usize = 100_000;
 /// Maximum total size of scalars in bytes after expanding aliases.
-const MAX_TEXT: usize = 4 * MAX_BYTES;
+const MAX_TEXT_BYTES: usize = 4 * MAX_BYTES;
 
 /// A YAML value with its source location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct YamlNode {
-    pub place: SourceSpan,
+    pub span: SourceSpan,
     /// The half-open range of character indices that the value occupies in the source.
     pub range: (usize, usize),
     pub value: YamlValue,
@@ -45,7 +45,7 @@ pub enum YamlScalarStyle {
 #[derive(Debug, Clone, PartialEq)]
 pub struct YamlEntry {
     pub key: String,
-    pub place: SourceSpan,
+    pub span: SourceSpan,
     pub value: YamlNode,
 }
 
@@ -97,7 +97,7 @@ pub fn describe_scalar(value: &YamlScalar) -> String {
 pub fn shorten(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     match line.char_indices().nth(40) {
-        Some((at, _)) => format!("{}…", &line[..at]),
+        Some((offset, _)) => format!("{}…", &line[..offset]),
         None if line.len() < text.trim_end().len() => format!("{line}…"),
         None => line.to_owned(),
     }
@@ -112,15 +112,15 @@ pub fn resolve_scalar(text: &str) -> YamlScalar {
         ".nan" | ".NaN" | ".NAN" => return YamlScalar::Float(f64::NAN),
         _ => {}
     }
-    number(text).unwrap_or_else(|| YamlScalar::Text(text.to_owned()))
+    parse_number(text).unwrap_or_else(|| YamlScalar::Text(text.to_owned()))
 }
 
-fn number(text: &str) -> Option<YamlScalar> {
-    if let Some(digits) = text.strip_prefix("0x") {
-        return radix(digits, 16);
+fn parse_number(text: &str) -> Option<YamlScalar> {
+    if let Some(leading_digits) = text.strip_prefix("0x") {
+        return parse_radix(leading_digits, 16);
     }
-    if let Some(digits) = text.strip_prefix("0o") {
-        return radix(digits, 8);
+    if let Some(leading_digits) = text.strip_prefix("0o") {
+        return parse_radix(leading_digits, 8);
     }
     let (negative, unsigned) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -130,24 +130,24 @@ fn number(text: &str) -> Option<YamlScalar> {
     if matches!(unsigned, ".inf" | ".Inf" | ".INF") {
         return Some(YamlScalar::Float(if negative { f64::NEG_INFINITY } else { f64::INFINITY }));
     }
-    let digits = |s: &str| s.len() - s.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let integer_digits = digits(unsigned);
+    let leading_digits = |s: &str| s.len() - s.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+    let integer_digits = leading_digits(unsigned);
     let mut rest = &unsigned[integer_digits..];
     if rest.is_empty() && integer_digits > 0 {
         // An integer that overflows 128 bits becomes a float, which callers that require an integer reject.
         return text.parse().map(YamlScalar::Int).or_else(|_| text.parse().map(YamlScalar::Float)).ok();
     }
-    let mut fraction = 0;
-    if let Some(after) = rest.strip_prefix('.') {
-        fraction = digits(after);
-        rest = &after[fraction..];
+    let mut fraction_digits = 0;
+    if let Some(after_point) = rest.strip_prefix('.') {
+        fraction_digits = leading_digits(after_point);
+        rest = &after_point[fraction_digits..];
     }
-    if integer_digits + fraction == 0 {
+    if integer_digits + fraction_digits == 0 {
         return None;
     }
     if let Some(exponent) = rest.strip_prefix(['e', 'E']) {
         let exponent = exponent.strip_prefix(['-', '+']).unwrap_or(exponent);
-        if exponent.is_empty() || digits(exponent) != exponent.len() {
+        if exponent.is_empty() || leading_digits(exponent) != exponent.len() {
             return None;
         }
         rest = "";
@@ -155,7 +155,7 @@ fn number(text: &str) -> Option<YamlScalar> {
     if rest.is_empty() { text.parse().map(YamlScalar::Float).ok() } else { None }
 }
 
-fn radix(digits: &str, radix: u32) -> Option<YamlScalar> {
+fn parse_radix(digits: &str, radix: u32) -> Option<YamlScalar> {
     if digits.is_empty() || !digits.chars().all(|c| c.is_digit(radix)) {
         return None;
     }
@@ -165,7 +165,8 @@ fn radix(digits: &str, radix: u32) -> Option<YamlScalar> {
 /// Parses a single YAML document. Returns `None` after a fatal error. Other errors, such as a duplicate key, are
 /// recorded, and the first value is retained.
 pub fn parse(text: &str, diagnostics: &mut Vec<JobDiagnostic>) -> Option<YamlNode> {
-    let mut builder = TreeBuilder { diagnostics, frames: Vec::new(), anchors: BTreeMap::new(), nodes: 0, text: 0, root: None };
+    let mut builder =
+        TreeBuilder { diagnostics, frames: Vec::new(), anchors: BTreeMap::new(), node_count: 0, text_bytes: 0, root: None };
     match builder.run(text) {
         Ok(()) => builder.root,
         Err(fatal) => {
@@ -175,6 +176,7 @@ pub fn parse(text: &str, diagnostics: &mut Vec<JobDiagnostic>) -> Option<YamlNod
     }
 }
 
+/// A list or map whose end has not been parsed yet.
 enum OpenCollection {
     List {
         start: (Marker, SourceSpan),
@@ -185,17 +187,18 @@ enum OpenCollection {
         start: (Marker, SourceSpan),
         anchor: usize,
         entries: Vec<YamlEntry>,
-        seen: BTreeMap<String, SourceSpan>,
-        key: Option<(String, SourceSpan)>,
+        key_spans: BTreeMap<String, SourceSpan>,
+        pending_key: Option<(String, SourceSpan)>,
     },
 }
 
 struct TreeBuilder<'d> {
     diagnostics: &'d mut Vec<JobDiagnostic>,
+    /// The stack of open collections, innermost last.
     frames: Vec<OpenCollection>,
     anchors: BTreeMap<usize, YamlNode>,
-    nodes: usize,
-    text: usize,
+    node_count: usize,
+    text_bytes: usize,
     root: Option<YamlNode>,
 }
 
@@ -215,25 +218,25 @@ impl TreeBuilder<'_> {
                 documents += 1;
                 if documents > 1 {
                     return Err(JobDiagnostic::new(
-                        place(&span),
+                        to_source_span(&span),
                         "",
                         "found a second YAML document; a job file must contain only one",
                     ));
                 }
             }
-            self.event(event, &span)?;
+            self.handle_event(event, &span)?;
         }
         match &self.root {
             Some(root) if !root.is_null() => Ok(()),
             _ => {
-                let mut empty = JobDiagnostic::new(start, "", "the file is empty");
-                empty.help("a job starts with `version: 1`, `name:` and `tables:`");
-                Err(empty)
+                let mut error = JobDiagnostic::new(start, "", "the file is empty");
+                error.set_hint("a job starts with `version: 1`, `name:` and `tables:`");
+                Err(error)
             }
         }
     }
 
-    fn event(&mut self, event: Event<'_>, span: &Span) -> Result<(), JobDiagnostic> {
+    fn handle_event(&mut self, event: Event<'_>, span: &Span) -> Result<(), JobDiagnostic> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 let mut style = match style {
@@ -247,38 +250,45 @@ impl TreeBuilder<'_> {
                     }
                     style = YamlScalarStyle::Quoted;
                 }
-                self.scalar(text.into_owned(), style, anchor, span)
+                self.handle_scalar(text.into_owned(), style, anchor, span)
             }
             Event::SequenceStart(anchor, tag) => {
-                self.open(tag.is_some(), span)?;
-                self.frames.push(OpenCollection::List { start: (span.start, place(span)), anchor, items: Vec::new() });
+                self.begin_collection(tag.is_some(), span)?;
+                self.frames.push(OpenCollection::List { start: (span.start, to_source_span(span)), anchor, items: Vec::new() });
                 Ok(())
             }
             Event::MappingStart(anchor, tag) => {
-                self.open(tag.is_some(), span)?;
-                let start = (span.start, place(span));
-                self.frames.push(OpenCollection::Map { start, anchor, entries: Vec::new(), seen: BTreeMap::new(), key: None });
+                self.begin_collection(tag.is_some(), span)?;
+                let start = (span.start, to_source_span(span));
+                self.frames.push(OpenCollection::Map {
+                    start,
+                    anchor,
+                    entries: Vec::new(),
+                    key_spans: BTreeMap::new(),
+                    pending_key: None,
+                });
                 Ok(())
             }
-            Event::SequenceEnd | Event::MappingEnd => self.close(span),
-            Event::Alias(anchor) => self.alias(anchor, span),
+            Event::SequenceEnd | Event::MappingEnd => self.end_collection(span),
+            Event::Alias(anchor) => self.expand_alias(anchor, span),
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) | Event::DocumentEnd => Ok(()),
         }
     }
 
-    fn scalar(&mut self, text: String, style: YamlScalarStyle, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
-        if let Some(OpenCollection::Map { key: key @ None, .. }) = self.frames.last_mut() {
+    fn handle_scalar(&mut self, text: String, style: YamlScalarStyle, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
+        // In a map without a pending key, the scalar is the next key.
+        if let Some(OpenCollection::Map { pending_key: key @ None, .. }) = self.frames.last_mut() {
             if style == YamlScalarStyle::Plain && text == "<<" {
-                let mut error = JobDiagnostic::new(place(span), "", "merge keys (`<<`) are not supported");
-                error.help("list the keys explicitly, or use an alias (`*name`) for an entire value");
+                let mut error = JobDiagnostic::new(to_source_span(span), "", "merge keys (`<<`) are not supported");
+                error.set_hint("list the keys explicitly, or use an alias (`*name`) for an entire value");
                 return Err(error);
             }
-            *key = Some((text, place(span)));
+            *key = Some((text, to_source_span(span)));
             return Ok(());
         }
         self.count_toward_limits(1, text.len(), span)?;
         let node = YamlNode {
-            place: place(span),
+            span: to_source_span(span),
             range: (span.start.index(), span.end.index()),
             value: YamlValue::Scalar { text, style },
         };
@@ -287,49 +297,51 @@ impl TreeBuilder<'_> {
         Ok(())
     }
 
-    fn open(&mut self, tagged: bool, span: &Span) -> Result<(), JobDiagnostic> {
+    fn begin_collection(&mut self, tagged: bool, span: &Span) -> Result<(), JobDiagnostic> {
         if tagged {
             return Err(tag_error(span));
         }
-        if matches!(self.frames.last(), Some(OpenCollection::Map { key: None, .. })) {
-            return Err(JobDiagnostic::new(place(span), "", "a key must be a string, not a list or a map"));
+        if matches!(self.frames.last(), Some(OpenCollection::Map { pending_key: None, .. })) {
+            return Err(JobDiagnostic::new(to_source_span(span), "", "a key must be a string, not a list or a map"));
         }
         if self.frames.len() >= MAX_DEPTH {
-            return Err(JobDiagnostic::new(place(span), "", format!("nested deeper than {MAX_DEPTH} levels")));
+            return Err(JobDiagnostic::new(to_source_span(span), "", format!("nested deeper than {MAX_DEPTH} levels")));
         }
         self.count_toward_limits(1, 0, span)
     }
 
-    fn close(&mut self, span: &Span) -> Result<(), JobDiagnostic> {
-        let (start, place, anchor, value) = match self.frames.pop() {
-            Some(OpenCollection::List { start: (start, place), anchor, items }) => (start, place, anchor, YamlValue::List(items)),
-            Some(OpenCollection::Map { start: (start, place), anchor, entries, .. }) => {
-                (start, place, anchor, YamlValue::Map(entries))
+    fn end_collection(&mut self, span: &Span) -> Result<(), JobDiagnostic> {
+        let (start, location, anchor, value) = match self.frames.pop() {
+            Some(OpenCollection::List { start: (start, location), anchor, items }) => {
+                (start, location, anchor, YamlValue::List(items))
             }
-            None => return Err(JobDiagnostic::new(self::place(span), "", "unexpected end of a list or map")),
+            Some(OpenCollection::Map { start: (start, location), anchor, entries, .. }) => {
+                (start, location, anchor, YamlValue::Map(entries))
+            }
+            None => return Err(JobDiagnostic::new(self::to_source_span(span), "", "unexpected end of a list or map")),
         };
-        let node = YamlNode { place, range: (start.index(), span.end.index()), value };
+        let node = YamlNode { span: location, range: (start.index(), span.end.index()), value };
         self.store_anchor(anchor, &node, span)?;
         self.attach(node);
         Ok(())
     }
 
-    fn alias(&mut self, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
-        if matches!(self.frames.last(), Some(OpenCollection::Map { key: None, .. })) {
-            return Err(JobDiagnostic::new(place(span), "", "a key must be a string, not an alias"));
+    fn expand_alias(&mut self, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
+        if matches!(self.frames.last(), Some(OpenCollection::Map { pending_key: None, .. })) {
+            return Err(JobDiagnostic::new(to_source_span(span), "", "a key must be a string, not an alias"));
         }
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(JobDiagnostic::new(place(span), "", "the alias is inside the value that it refers to"));
+            return Err(JobDiagnostic::new(to_source_span(span), "", "the alias is inside the value that it refers to"));
         };
-        let (nodes, text, height) = measure(&node);
+        let (nodes, text_bytes, height) = measure(&node);
         if self.frames.len() + height > MAX_DEPTH {
             return Err(JobDiagnostic::new(
-                place(span),
+                to_source_span(span),
                 "",
                 format!("expanding this alias nests values deeper than {MAX_DEPTH} levels"),
             ));
         }
-        self.count_toward_limits(nodes, text, span)?;
+        self.count_toward_limits(nodes, text_bytes, span)?;
         self.attach(node);
         Ok(())
     }
@@ -337,41 +349,45 @@ impl TreeBuilder<'_> {
     /// Stores a copy of an anchored node for later aliases. The copy counts toward the limits, so nested anchors cannot
     /// multiply memory use.
     fn store_anchor(&mut self, anchor: usize, node: &YamlNode, span: &Span) -> Result<(), JobDiagnostic> {
+        // The parser uses ID 0 for a node without an anchor.
         if anchor > 0 {
-            let (nodes, text, _) = measure(node);
-            self.count_toward_limits(nodes, text, span)?;
+            let (nodes, text_bytes, _) = measure(node);
+            self.count_toward_limits(nodes, text_bytes, span)?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(())
     }
 
-    fn count_toward_limits(&mut self, nodes: usize, text: usize, span: &Span) -> Result<(), JobDiagnostic> {
-        self.nodes += nodes;
-        self.text += text;
-        if self.nodes > MAX_NODES || self.text > MAX_TEXT {
-            let message = format!("more than {MAX_NODES} values or {MAX_TEXT} bytes of text (aliases expanded)");
-            return Err(JobDiagnostic::new(place(span), "", message));
+    fn count_toward_limits(&mut self, nodes: usize, text_bytes: usize, span: &Span) -> Result<(), JobDiagnostic> {
+        self.node_count += nodes;
+        self.text_bytes += text_bytes;
+        if self.node_count > MAX_NODES || self.text_bytes > MAX_TEXT_BYTES {
+            let message = format!("more than {MAX_NODES} values or {MAX_TEXT_BYTES} bytes of text (aliases expanded)");
+            return Err(JobDiagnostic::new(to_source_span(span), "", message));
         }
         Ok(())
     }
 
+    /// Adds a finished node to the innermost open collection, or makes it the root.
     fn attach(&mut self, node: YamlNode) {
         match self.frames.last_mut() {
             None => self.root = Some(node),
             Some(OpenCollection::List { items, .. }) => items.push(node),
-            Some(OpenCollection::Map { entries, seen, key, .. }) => {
-                let (key, place) = key.take().expect("a value follows its key: a frame without key takes scalars as keys");
-                match seen.get(&key) {
-                    Some(first) => {
-                        let message =
-                            format!("duplicate key `{key}`; it first appears on line {}, column {}", first.line, first.column);
-                        let mut error = JobDiagnostic::new(place, key, message);
-                        error.help("keep one of them");
+            Some(OpenCollection::Map { entries, key_spans, pending_key: key, .. }) => {
+                let (key, key_span) = key.take().expect("a value follows its key: a frame without key takes scalars as keys");
+                match key_spans.get(&key) {
+                    Some(first_span) => {
+                        let message = format!(
+                            "duplicate key `{key}`; it first appears on line {}, column {}",
+                            first_span.line, first_span.column
+                        );
+                        let mut error = JobDiagnostic::new(key_span, key, message);
+                        error.set_hint("keep one of them");
                         self.diagnostics.push(error);
                     }
                     None => {
-                        seen.insert(key.clone(), place);
-                        entries.push(YamlEntry { key, place, value: node });
+                        key_spans.insert(key.clone(), key_span);
+                        entries.push(YamlEntry { key, span: key_span, value: node });
                     }
                 }
             }
@@ -381,44 +397,44 @@ impl TreeBuilder<'_> {
 
 /// Returns the node count, the total size of scalars and keys in bytes, and the height of a tree.
 fn measure(node: &YamlNode) -> (usize, usize, usize) {
-    let join = |(nodes, text, height): (usize, usize, usize), child: &YamlNode, key: usize| {
+    let add_child = |(nodes, text, height): (usize, usize, usize), child: &YamlNode, key: usize| {
         let (n, t, h) = measure(child);
         (nodes + n, text + t + key, height.max(h + 1))
     };
     match &node.value {
         YamlValue::Scalar { text, .. } => (1, text.len(), 0),
-        YamlValue::List(items) => items.iter().fold((1, 0, 1), |sum, item| join(sum, item, 0)),
-        YamlValue::Map(entries) => entries.iter().fold((1, 0, 1), |sum, entry| join(sum, &entry.value, entry.key.len())),
+        YamlValue::List(items) => items.iter().fold((1, 0, 1), |sum, item| add_child(sum, item, 0)),
+        YamlValue::Map(entries) => entries.iter().fold((1, 0, 1), |sum, entry| add_child(sum, &entry.value, entry.key.len())),
     }
 }
 
-fn place(span: &Span) -> SourceSpan {
+fn to_source_span(span: &Span) -> SourceSpan {
     let width = if span.start.line() == span.end.line() { span.len().max(1) } else { 1 };
     SourceSpan { line: span.start.line(), column: span.start.col() + 1, width }
 }
 
 fn tag_error(span: &Span) -> JobDiagnostic {
-    let mut error = JobDiagnostic::new(place(span), "", "tags (`!…`) are not supported");
-    error.help("quote the value if it is a string");
+    let mut error = JobDiagnostic::new(to_source_span(span), "", "tags (`!…`) are not supported");
+    error.set_hint("quote the value if it is a string");
     error
 }
 
 fn scan_error(error: &ScanError, text: &str) -> JobDiagnostic {
     let marker = error.marker();
     let lines = text.lines().count().max(1);
-    let place = SourceSpan { line: marker.line().clamp(1, lines), column: marker.col() + 1, width: 1 };
-    let mut diagnostic = JobDiagnostic::new(place, "", format!("not valid YAML: {}", error.info()));
-    let line = text.lines().nth(place.line - 1).unwrap_or_default();
+    let span = SourceSpan { line: marker.line().clamp(1, lines), column: marker.col() + 1, width: 1 };
+    let mut diagnostic = JobDiagnostic::new(span, "", format!("not valid YAML: {}", error.info()));
+    let line = text.lines().nth(span.line - 1).unwrap_or_default();
     if error.info().contains("unknown anchor") {
-        diagnostic.help("`*name` refers to a value that was marked with `&name` earlier; quote it if it is a string");
+        diagnostic.set_hint("`*name` refers to a value that was marked with `&name` earlier; quote it if it is a string");
     } else if error.info().contains("anchor") || error.info().contains("alias") {
-        diagnostic.help("`*` and `&` have a special meaning at the start of a value: quote it, as in \"*\"");
+        diagnostic.set_hint("`*` and `&` have a special meaning at the start of a value: quote it, as in \"*\"");
     } else if error.info().contains("while parsing a flow") {
-        diagnostic.help("a `{` or `[` is not closed, or a comma is missing");
+        diagnostic.set_hint("a `{` or `[` is not closed, or a comma is missing");
     } else if error.info().contains("mapping values") || line.matches(": ").count() > 1 {
-        diagnostic.help("quote values that contain `: `");
+        diagnostic.set_hint("quote values that contain `: `");
     } else if line.contains('\t') {
-        diagnostic.help("indent with spaces, not tabs");
+        diagnostic.set_hint("indent with spaces, not tabs");
     }
     diagnostic
 }

@@ -25,8 +25,8 @@ impl WeeklyOffsets {
         let mut shifts = BTreeSet::new();
         for (week, offset) in self.0.iter().enumerate() {
             // Each end of a window lies between two samples, so include the neighboring samples.
-            let earlier = &self.0[week.saturating_sub(weeks + 2)..=week.saturating_sub(weeks.saturating_sub(1))];
-            shifts.extend(earlier.iter().map(|before| offset - before).filter(|shift| *shift != 0));
+            let earlier_offsets = &self.0[week.saturating_sub(weeks + 2)..=week.saturating_sub(weeks.saturating_sub(1))];
+            shifts.extend(earlier_offsets.iter().map(|earlier_offset| offset - earlier_offset).filter(|shift| *shift != 0));
         }
         // A few zones have skipped a whole day. A window cannot shrink to nothing.
         shifts.retain(|shift| i64::from(*shift) < i64::from(days) * DAY_SECONDS);
@@ -78,8 +78,9 @@ pub(super) fn midnight_warnings(spec: &HistorySpec, stored: ColumnTypes<'_>, bou
     if has_only_midnights(&spec.rows) != Some(false) {
         return Vec::new();
     }
-    let daily = spec.sources.iter().map(|source| &source.table).filter(|table| has_only_midnights(table) == Some(true));
-    daily.map(|table| describe_same_day_leak(table, "seems to hold dates as timestamps at midnight")).collect()
+    let date_like_tables =
+        spec.sources.iter().map(|source| &source.table).filter(|table| has_only_midnights(table) == Some(true));
+    date_like_tables.map(|table| describe_same_day_leak(table, "seems to hold dates as timestamps at midnight")).collect()
 }
 
 /// Returns the warning for events whose dates are not of type DATE. `evidence` describes what the column holds instead.

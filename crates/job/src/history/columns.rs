@@ -29,17 +29,17 @@ impl ColumnReader<'_> {
     }
 
     /// Returns the time as a nanosecond timestamp. A date becomes its midnight in UTC, and numbers are seconds since 1970.
-    pub(super) fn time(&self, of_events: bool) -> String {
+    pub(super) fn time_sql(&self, is_event_table: bool) -> String {
         let (column, label) = (quote_name(&self.table.time), self.label(&self.table.time));
         match self.type_of(&self.table.time) {
-            Some(DataType::Date32 | DataType::Timestamp(..)) => format!("history_time({column}, {label}, {of_events})"),
+            Some(DataType::Date32 | DataType::Timestamp(..)) => format!("history_time({column}, {label}, {is_event_table})"),
             Some(other) if other.is_numeric() => format!("CAST(history_seconds({column}, {label}) AS TIMESTAMP)"),
             _ => format!("CAST({column} AS TIMESTAMP)"),
         }
     }
 
     /// Returns a value, with NaN as null.
-    pub(super) fn value(&self, column: &str) -> String {
+    pub(super) fn value_sql(&self, column: &str) -> String {
         let value = quote_name(column);
         match self.type_of(column) {
             Some(data_type) if data_type.is_floating() => format!("CASE WHEN NOT isnan({value}) THEN {value} END"),
@@ -50,29 +50,32 @@ impl ColumnReader<'_> {
     /// Returns a key of the events in the type of the rows' key, or null where that type has no such value.
     ///
     /// The rows' key is never converted: the common type of the two might round it.
-    pub(super) fn key(&self, column: &str, rows: &ColumnReader<'_>, rows_column: &str) -> Result<String, JobError> {
-        let (key, label) = (self.value(column), self.label(column));
-        let (Some(from), Some(to)) = (self.type_of(column), rows.type_of(rows_column)) else { return Ok(key) };
-        if from == to || (from.is_string() && to.is_string()) || (from.is_temporal() && to.is_temporal()) {
+    pub(super) fn key_sql(&self, column: &str, rows: &ColumnReader<'_>, rows_column: &str) -> Result<String, JobError> {
+        let (key, label) = (self.value_sql(column), self.label(column));
+        let (Some(event_type), Some(row_type)) = (self.type_of(column), rows.type_of(rows_column)) else { return Ok(key) };
+        if event_type == row_type
+            || (event_type.is_string() && row_type.is_string())
+            || (event_type.is_temporal() && row_type.is_temporal())
+        {
             return Ok(key);
         }
-        let is_comparable = from.is_string() || to.is_string() || (from.is_numeric() && to.is_numeric());
-        let Some(target) = sql_type(&from).and(sql_type(&to)).filter(|_| is_comparable) else {
+        let is_comparable = event_type.is_string() || row_type.is_string() || (event_type.is_numeric() && row_type.is_numeric());
+        let Some(target) = sql_type(&event_type).and(sql_type(&row_type)).filter(|_| is_comparable) else {
             let message = format!(
-                "key `{column}` of `{}` is {from}, which cannot be matched with key `{rows_column}` of `{}`, which is {to}",
+                "key `{column}` of `{}` is {event_type}, which cannot be matched with key `{rows_column}` of `{}`, which is {row_type}",
                 self.table.name, rows.table.name
             );
             return Err(JobError::at(format!("{NAME}.by"), message).hint("CAST one of them in a table with `sql`"));
         };
-        if to.is_floating() && !from.is_floating() {
+        if row_type.is_floating() && !event_type.is_floating() {
             return Ok(format!("history_key(TRY_CAST({key} AS {target}), {label})"));
         }
-        if !from.is_numeric() || from.is_integer() {
+        if !event_type.is_numeric() || event_type.is_integer() {
             return Ok(format!("TRY_CAST({key} AS {target})"));
         }
         // A cast would round a fraction to another entity's key.
-        let key = if from.is_floating() && !to.is_floating() { format!("history_key({key}, {label})") } else { key };
-        Ok(if to.is_string() {
+        let key = if event_type.is_floating() && !row_type.is_floating() { format!("history_key({key}, {label})") } else { key };
+        Ok(if row_type.is_string() {
             let integer = format!("TRY_CAST({key} AS BIGINT)");
             format!("CASE WHEN {integer} = {key} THEN CAST({integer} AS VARCHAR) ELSE CAST({key} AS VARCHAR) END")
         } else {
@@ -132,24 +135,24 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
             }
         }
         // A row at midnight UTC does not see an event at that same time.
-        let is_exposed = spec.zone.is_some() || !rows.has_dates();
-        if is_exposed && events.type_of(&source.table.time).is_some_and(|data_type| data_type.is_string()) {
+        let can_leak_same_day = spec.zone.is_some() || !rows.has_dates();
+        if can_leak_same_day && events.type_of(&source.table.time).is_some_and(|data_type| data_type.is_string()) {
             warnings.push(describe_same_day_leak(&source.table, "holds strings, and one with only a date is read as midnight"));
         }
         let mut lookbacks = source.features.iter().filter_map(EventFeature::lookback);
-        let partial =
-            lookbacks.find(|one| one.length.as_ref().is_some_and(|(_, seconds)| !seconds.is_multiple_of(DAY_SECONDS as u64)));
-        if let Some(partial) = partial.filter(|_| events.has_dates()) {
+        let partial_day_window = lookbacks
+            .find(|window| window.length.as_ref().is_some_and(|(_, seconds)| !seconds.is_multiple_of(DAY_SECONDS as u64)));
+        if let Some(partial_day_window) = partial_day_window.filter(|_| events.has_dates()) {
             warnings.push(format!(
                 "{NAME}.{name}: column `{}` holds dates, so events count in whole days only, and `{}` is not a whole number \
                  of days; write the duration in days",
-                source.table.time, partial.name
+                source.table.time, partial_day_window.name
             ));
         }
     }
-    let has_instants =
+    let has_zoned_timestamps =
         spec.tables().any(|table| matches!(types(&table.name, &table.time), Some(DataType::Timestamp(_, Some(_)))));
-    if spec.zone.is_none() && has_instants && has_calendar_lag(spec) {
+    if spec.zone.is_none() && has_zoned_timestamps && has_calendar_lag(spec) {
         warnings.push(format!(
             "{NAME}: a day of `lag` is 24 hours, so it misses local times across a change to or from daylight saving time; \
              add the time zone to `history`, such as `zone: Europe/Berlin`, or `zone: UTC` to keep this"

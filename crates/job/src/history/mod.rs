@@ -36,7 +36,9 @@ pub struct HistorySpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TimedTable {
     pub(crate) name: String,
+    /// The time column.
     pub(crate) time: String,
+    /// The columns that identify the entity.
     pub(crate) by: Vec<String>,
 }
 
@@ -129,9 +131,12 @@ impl HistorySpec {
     /// Returns the view that a job stores.
     pub(crate) fn to_view(&self) -> Result<TableSpec, JobError> {
         let spec = serde_json::to_string(self).map_err(|e| JobError::at(NAME, e.to_string()))?;
-        let generic = self.to_sql(&|_, _| None)?.sql;
+        let generic_sql = self.to_sql(&|_, _| None)?.sql;
         let names = self.sources.iter().flat_map(|source| source.features.iter().map(|f| f.column_name(&source.table.name)));
-        Ok(TableSpec { made: names.collect(), ..TableSpec::view(NAME, format!("{SPEC_COMMENT}{spec}\n{generic}")) })
+        Ok(TableSpec {
+            generated_columns: names.collect(),
+            ..TableSpec::view(NAME, format!("{SPEC_COMMENT}{spec}\n{generic_sql}"))
+        })
     }
 
     /// Returns the specification in a view's SQL, or `None` for any other view.
@@ -155,11 +160,15 @@ impl HistorySpec {
         Ok(TypedHistory { sql, warnings: columns::type_warnings(self, types) })
     }
 
-    /// Returns the warnings that follow from the metadata of files: about time zones, and about dates stored as timestamps.
+    /// Returns the warnings that follow from the metadata of files: about time zones, and about dates stored as
+    /// timestamps.
     ///
-    /// `stored` returns the types in the files; SQL sees every timestamp in UTC.
-    pub fn file_warnings(&self, stored: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
-        calendar::stored_zone_warning(self, stored).into_iter().chain(calendar::midnight_warnings(self, stored, bounds)).collect()
+    /// `stored_types` returns the types in the files; SQL sees every timestamp in UTC.
+    pub fn file_warnings(&self, stored_types: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
+        calendar::stored_zone_warning(self, stored_types)
+            .into_iter()
+            .chain(calendar::midnight_warnings(self, stored_types, bounds))
+            .collect()
     }
 
     /// Returns the time up to which tables must be known to compute the rows of a date. Both are in nanoseconds since 1970.
@@ -169,7 +178,7 @@ impl HistorySpec {
         const SECOND_NS: i64 = 1_000_000_000;
         let Some(zone) = self.zone.as_deref().and_then(TimeZoneSpec::parse) else { return date };
         // The clocks may change between the two midnights.
-        let offsets = [0, calendar::DAY_SECONDS].map(|later| zone.utc_offset(date.div_euclid(SECOND_NS) + later));
+        let offsets = [0, calendar::DAY_SECONDS].map(|seconds_later| zone.utc_offset(date.div_euclid(SECOND_NS) + seconds_later));
         date.saturating_sub(i64::from(offsets[0].min(offsets[1]).min(0)) * SECOND_NS)
     }
 
@@ -180,7 +189,7 @@ impl HistorySpec {
 
 /// Returns a view's SQL without the comment that holds the specification.
 pub fn without_spec(sql: &str) -> &str {
-    split_comment(sql).map_or(sql, |(_, generic)| generic)
+    split_comment(sql).map_or(sql, |(_, generic_sql)| generic_sql)
 }
 
 /// Returns the SQL that reads a time column of any type, and fails on numbers that cannot be seconds since 1970.

@@ -30,7 +30,8 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
         branches: String::new(),
         uses_days: false,
     };
-    let time = timeline.rows.time(false);
+    // The argument is false because this is the table of rows, not of events.
+    let time = timeline.rows.time_sql(false);
     for source in &spec.sources {
         timeline.add_source(source)?;
     }
@@ -40,21 +41,21 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
         true => (time.clone(), time),
         false => (time.clone(), format!("history_day({time}, {zone})")),
     };
-    let (mut helpers, mut axes) = (vec![TIME.to_owned()], format!("{instant} AS {TIME}"));
+    let (mut helper_columns, mut ordering_columns) = (vec![TIME.to_owned()], format!("{instant} AS {TIME}"));
     if uses_days {
-        helpers.push(DAY.to_owned());
-        axes.push_str(&format!(", {day} AS {DAY}"));
+        helper_columns.push(DAY.to_owned());
+        ordering_columns.push_str(&format!(", {day} AS {DAY}"));
     }
-    helpers.extend(arguments);
+    helper_columns.extend(arguments);
     Ok(format!(
         "SELECT * EXCLUDE ({IS_ROW}) FROM (
   SELECT * EXCLUDE ({}),
     {}
   FROM (
-    SELECT *, {axes}, true AS {IS_ROW} FROM {}{branches}
+    SELECT *, {ordering_columns}, true AS {IS_ROW} FROM {}{branches}
   )
 ) WHERE {IS_ROW}",
-        helpers.join(", "),
+        helper_columns.join(", "),
         features.join(",\n    "),
         quote_name(&spec.rows.name),
     ))
@@ -84,31 +85,31 @@ impl Timeline<'_> {
         // If the rows are dates in UTC as well, the two axes are the same, and one sort serves both.
         let by_day = events.has_dates() && (self.offsets.is_some() || !self.rows.has_dates());
         self.uses_days |= by_day;
-        let (axis, time) = (if by_day { DAY } else { TIME }, events.time(true));
+        let (axis, time) = (if by_day { DAY } else { TIME }, events.time_sql(true));
 
         let (mut columns, mut predicates) = (Vec::new(), Vec::new());
         for (column, rows_column) in source.table.by.iter().zip(&self.rows.table.by) {
-            let key = events.key(column, &self.rows, rows_column)?;
+            let key = events.key_sql(column, &self.rows, rows_column)?;
             columns.push(format!("{key} AS {}", quote_name(rows_column)));
             predicates.push(format!("{key} IS NOT NULL"));
         }
         columns.push(format!("{time} + INTERVAL '1 nanosecond' AS {axis}"));
         columns.push(format!("false AS {IS_ROW}"));
-        predicates.push(format!("{} IS NOT NULL", events.value(&source.table.time)));
+        predicates.push(format!("{} IS NOT NULL", events.value_sql(&source.table.time)));
         predicates.extend(source.filter.as_ref().map(|filter| format!("({filter})")));
 
         // Features with the same argument share a helper column.
-        let (first, mut expressions) = (self.arguments.len(), Vec::new());
+        let (first_argument_index, mut expressions) = (self.arguments.len(), Vec::new());
         for feature in &source.features {
             let expression = argument_of(feature, &events, &time);
-            let at = expressions.iter().position(|known| *known == expression).unwrap_or(expressions.len());
-            let argument = format!("{ARGUMENT}{}", first + at);
-            if at == expressions.len() {
+            let index = expressions.iter().position(|existing| *existing == expression).unwrap_or(expressions.len());
+            let argument = format!("{ARGUMENT}{}", first_argument_index + index);
+            if index == expressions.len() {
                 columns.push(format!("{expression} AS {argument}"));
                 self.arguments.push(argument.clone());
                 expressions.push(expression);
             }
-            let value = self.feature(feature, &argument, axis);
+            let value = self.feature_sql(feature, &argument, axis);
             self.features.push(format!("{value} AS {}", quote_name(&feature.column_name(&source.table.name))));
         }
         let (columns, table, predicates) = (columns.join(", "), quote_name(&source.table.name), predicates.join(" AND "));
@@ -117,7 +118,7 @@ impl Timeline<'_> {
     }
 
     /// Returns the expression of a feature over its helper column.
-    fn feature(&self, feature: &EventFeature, argument: &str, axis: &str) -> String {
+    fn feature_sql(&self, feature: &EventFeature, argument: &str, axis: &str) -> String {
         match feature {
             EventFeature::Count(window) => self.aggregate("count", argument, window, axis),
             EventFeature::Aggregate { function, window, .. } => match function.as_str() {
@@ -127,47 +128,51 @@ impl Timeline<'_> {
             },
             // The CASE goes around the field access: DataFusion reads the field of a null struct as if it were not null.
             EventFeature::Last(_) => {
-                null_without_time(&format!("({})['value']", self.over("max", argument, axis, "UNBOUNDED", "CURRENT ROW")))
+                null_without_time(&format!("({})['value']", self.window_call("max", argument, axis, "UNBOUNDED", "CURRENT ROW")))
             }
             EventFeature::Since => {
+                // Convert nanoseconds to days.
                 format!("(CAST({axis} AS BIGINT) - {}) / 86400e9", self.aggregate("max", argument, &LookbackWindow::all(), axis))
             }
             EventFeature::Lag { by, .. } => self.for_each_length(by, axis, |interval| {
-                let at = format!("INTERVAL '{interval} -1 nanoseconds'");
-                self.over("max", argument, axis, &at, &format!("{at} PRECEDING"))
+                // Events are placed one nanosecond late, so the single-instant frame is one nanosecond closer than the
+                // lag.
+                let frame_offset = format!("INTERVAL '{interval} -1 nanoseconds'");
+                self.window_call("max", argument, axis, &frame_offset, &format!("{frame_offset} PRECEDING"))
             }),
         }
     }
 
     fn aggregate(&self, function: &str, argument: &str, window: &LookbackWindow, axis: &str) -> String {
         if window.length.is_none() {
-            return null_without_time(&self.over(function, argument, axis, "UNBOUNDED", "CURRENT ROW"));
+            return null_without_time(&self.window_call(function, argument, axis, "UNBOUNDED", "CURRENT ROW"));
         }
         let value = self.for_each_length(window, axis, |interval| {
-            self.over(function, argument, axis, &format!("INTERVAL '{interval}'"), "CURRENT ROW")
+            self.window_call(function, argument, axis, &format!("INTERVAL '{interval}'"), "CURRENT ROW")
         });
         // The bounded frame of a row without a time holds no event, so only a count has to be made null.
         if function == "count" { null_without_time(&value) } else { value }
     }
 
-    /// Returns `windowed` for the duration of a lookback.
+    /// Returns the SQL that `window_sql` builds for the duration of a lookback.
     ///
-    /// A frame has a fixed length, but calendar days do not. So there is a frame for each length that they can have in the
-    /// time zone, and every row picks its own. Ordering by local time instead would show later events to a row in the hour
-    /// that is repeated in autumn.
-    fn for_each_length(&self, lookback: &LookbackWindow, axis: &str, windowed: impl Fn(&str) -> String) -> String {
+    /// A frame has a fixed length, but calendar days do not. So there is a frame for each length that they can have in
+    /// the time zone, and every row picks its own. Ordering by local time instead would show later events to a row in
+    /// the hour that is repeated in the fall.
+    fn for_each_length(&self, lookback: &LookbackWindow, axis: &str, window_sql: impl Fn(&str) -> String) -> String {
         let interval = lookback.length.as_ref().map_or("", |(interval, _)| interval.as_str());
         let calendar = self.offsets.as_ref().filter(|_| axis == TIME).zip(lookback.calendar_days());
-        let Some((offsets, days)) = calendar else { return windowed(interval) };
-        let case = |shift: i32| format!(" WHEN {shift} THEN {}", windowed(&format!("{interval} {} seconds", -shift)));
+        let Some((offsets, days)) = calendar else { return window_sql(interval) };
+        let case = |shift: i32| format!(" WHEN {shift} THEN {}", window_sql(&format!("{interval} {} seconds", -shift)));
         let cases: String = offsets.possible_shifts(days).into_iter().map(case).collect();
         if cases.is_empty() {
-            return windowed(interval);
+            return window_sql(interval);
         }
-        format!("CASE history_shift({TIME}, {}, {days}){cases} ELSE {} END", self.zone, windowed(interval))
+        format!("CASE history_shift({TIME}, {}, {days}){cases} ELSE {} END", self.zone, window_sql(interval))
     }
 
-    fn over(&self, function: &str, argument: &str, axis: &str, from: &str, to: &str) -> String {
+    /// Returns a window function call over the entity's timeline, with the frame `from PRECEDING` to `to`.
+    fn window_call(&self, function: &str, argument: &str, axis: &str, from: &str, to: &str) -> String {
         let keys = self.rows.table.by.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(", ");
         format!("{function}({argument}) OVER (PARTITION BY {keys} ORDER BY {axis} RANGE BETWEEN {from} PRECEDING AND {to})")
     }
@@ -177,10 +182,10 @@ impl Timeline<'_> {
 fn argument_of(feature: &EventFeature, events: &ColumnReader<'_>, time: &str) -> String {
     match feature {
         EventFeature::Count(_) => "true".to_owned(),
-        EventFeature::Aggregate { column, .. } | EventFeature::Lag { column, .. } => events.value(column),
+        EventFeature::Aggregate { column, .. } | EventFeature::Lag { column, .. } => events.value_sql(column),
         // The maximum of these structs is the latest value, and the largest of simultaneous ones.
         EventFeature::Last(column) => {
-            let value = events.value(column);
+            let value = events.value_sql(column);
             format!("CASE WHEN {value} IS NOT NULL THEN named_struct('at', {time}, 'value', {value}) END")
         }
         EventFeature::Since => format!("CAST({time} AS BIGINT)"),

@@ -1,7 +1,6 @@
-# Files that must be refused, with what the user sees. A case is `=== name`, then options
-# (`--- set name=value`, `--- table name=path`), then the file; a first line `...` stands for a small
-# good job that the rest is added to. After `>>>` come the rendered errors.
-# To write the file anew after a change: SHEAF_BLESS=crates/job/tests/file/bad.yaml cargo test -p sheaf-job bad_files
+# Invalid job files with their expected errors. A case has a line `=== name`, options (`--- set name=value`,
+# `--- table name=path`), and the job file. A first line `...` inserts a minimal valid job. The errors follow `>>>`.
+# To regenerate the errors: SHEAF_BLESS=tests/file/bad.yaml cargo test -p sheaf-job bad_files
 
 === empty file
 # nothing

@@ -81,6 +81,7 @@ const COLSAMPLE_BYNODE: ParameterSpec = parameter_row(
 pub(super) const SINGLE_TREE_PARAMS: &[ParameterSpec] = &COMMON_PARAMS;
 /// The parameters of an ensemble of trees.
 pub(super) const ENSEMBLE_PARAMS: &[ParameterSpec] = &{
+    // Arrays cannot be concatenated in a constant expression, so destructure and rebuild.
     let [a, b, c, d, e, f, g, h, i, j, k, l] = COMMON_PARAMS;
     [a, b, c, d, e, f, g, h, i, j, k, l, TREE_COUNT, COLSAMPLE_BYNODE, SEED]
 };
@@ -97,14 +98,14 @@ pub(super) struct ForestEntry {
 }
 
 /// Builds the registry entry of a forest learner.
-pub(super) const fn forest_entry(line: ForestEntry) -> RegistryEntry {
-    let ForestEntry { name, summary, aliases: same, external_estimators: answers, params, build, check } = line;
+pub(super) const fn forest_entry(entry: ForestEntry) -> RegistryEntry {
+    let ForestEntry { name, summary, aliases: entry_aliases, external_estimators: estimators, params, build, check } = entry;
     RegistryEntry {
         name,
         summary,
         kind: ProgramKind::Learner,
-        aliases: same,
-        external_estimators: answers,
+        aliases: entry_aliases,
+        external_estimators: estimators,
         params,
         external_param_hints: MIGRATION_HINTS,
         tasks: &[PredictionTask::Regression, PredictionTask::Binary, PredictionTask::Multiclass],
@@ -125,8 +126,12 @@ fn task(values: &BTreeMap<String, Value>) -> Option<PredictionTask> {
 }
 
 /// Builds the distributed program that trains a forest.
-pub(super) fn build(forest: ForestKind, spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(create_program(from_params(forest, &to_parameter_map(&spec.params)?, &spec.schema, level)?))
+pub(super) fn build(
+    forest: ForestKind,
+    spec: &ProgramSpec,
+    simd_level: SimdLevel,
+) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(create_program(from_params(forest, &to_parameter_map(&spec.params)?, &spec.schema, simd_level)?))
 }
 
 /// Creates a forest learner from its parameters.
@@ -176,8 +181,8 @@ pub(super) fn from_params(
     // Averaging over the trees already regularizes categorical splits.
     settings.regularization.cat_l2 = 0.0;
     if params.get("colsample_bynode").is_none() && task != PredictionTask::Regression && forest != ForestKind::Single {
-        let features = schema.count_inputs().max(1) as f64;
-        settings.colsample_bynode = features.sqrt() / features;
+        let feature_count = schema.count_inputs().max(1) as f64;
+        settings.colsample_bynode = feature_count.sqrt() / feature_count;
     }
     let (classes, columns) = (schema.classes.len(), schema.features.len());
     // A monotonic constraint applies to the score of one class, so it rules out splitting on all classes at once.
@@ -193,5 +198,5 @@ pub(super) fn from_params(
             TreeObjective::SquaredError(SquaredError)
         }
     };
-    Ok(TreeBoosting { settings, objective, class_weight, level, schema: schema.clone() })
+    Ok(TreeBoosting { settings, objective, class_weight, simd_level: level, schema: schema.clone() })
 }

@@ -58,9 +58,9 @@ pub struct GlmLearner {
     /// The number of L-BFGS iterations after which to switch to Newton's method; `None` never switches.
     pub switch_to_newton_after: Option<u32>,
     /// The stopping criteria.
-    pub stop: StoppingCriteria,
+    pub stopping_criteria: StoppingCriteria,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd_level: SimdLevel,
     /// The schema of the shards.
     pub schema: EncodedSchema,
 }
@@ -80,7 +80,8 @@ pub struct FittedLinear {
     pub warnings: Vec<String>,
     /// The mean contribution of each feature to the score.
     #[serde(default)]
-    pub expected: Vec<f64>,
+    #[serde(rename = "expected")]
+    pub expected_contributions: Vec<f64>,
 }
 
 /// The coordinator's training state.
@@ -98,6 +99,7 @@ enum GlmOptimizer {
 }
 
 impl GlmOptimizer {
+    /// Returns the point to evaluate next.
     fn ask(&self) -> &[f64] {
         match self {
             GlmOptimizer::Lbfgs(o) => o.ask(),
@@ -105,6 +107,7 @@ impl GlmOptimizer {
         }
     }
 
+    /// Returns the last accepted point.
     fn point(&self) -> &[f64] {
         match self {
             GlmOptimizer::Lbfgs(o) => o.point(),
@@ -168,26 +171,33 @@ impl DistributedAlgorithm for GlmLearner {
         let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else { return GlmStepInput::Survey };
         let point = self.to_stored_space(scaling, optimizer.ask());
         if optimizer.wants_hessian() {
-            GlmStepInput::SecondOrder { point, centre: scaling.centre.clone(), factor: scaling.factor.clone() }
+            GlmStepInput::SecondOrder { point, center: scaling.center.clone(), factor: scaling.factor.clone() }
         } else {
             GlmStepInput::Gradient(point)
         }
     }
 
-    fn partial(&self, message: &GlmStepInput, _chapters: &[()], shard: &EncodedShard, _local: &()) -> Option<GlmPartial> {
+    fn partial(
+        &self,
+        step_input: &GlmStepInput,
+        _broadcasts: &[()],
+        shard: &EncodedShard,
+        _shard_state: &(),
+    ) -> Option<GlmPartial> {
         let range = shard.range(DataSplit::Train);
         if range.is_empty() {
             return None;
         }
-        Some(self.compute_partial(message, shard, range).unwrap_or_else(|e| GlmPartial::Fault(e.to_string())))
+        Some(self.compute_partial(step_input, shard, range).unwrap_or_else(|e| GlmPartial::Fault(e.to_string())))
     }
 
-    fn estimate_total_bytes(&self, message: &GlmStepInput) -> usize {
-        let side = self.schema.width() + 1;
-        match message {
-            GlmStepInput::Survey => estimate_sum_bytes(2 * side),
-            GlmStepInput::Gradient(_) => estimate_sum_bytes(side),
-            GlmStepInput::SecondOrder { .. } => estimate_sum_bytes(side * (side + 1) / 2),
+    fn estimate_total_bytes(&self, step_input: &GlmStepInput) -> usize {
+        // One coordinate per feature, plus the intercept. The Hessian is sent as a packed triangle.
+        let dimension = self.schema.width() + 1;
+        match step_input {
+            GlmStepInput::Survey => estimate_sum_bytes(2 * dimension),
+            GlmStepInput::Gradient(_) => estimate_sum_bytes(dimension),
+            GlmStepInput::SecondOrder { .. } => estimate_sum_bytes(dimension * (dimension + 1) / 2),
         }
     }
 
@@ -198,7 +208,7 @@ impl DistributedAlgorithm for GlmLearner {
         }
         match total {
             GlmPartial::Fault(fault) => return Err(LearnError::Data(fault)),
-            GlmPartial::Survey(survey) => self.initialize(state, &survey)?,
+            GlmPartial::Survey(statistics) => self.initialize(state, &statistics)?,
             GlmPartial::Gradient { loss, residual, sums } => self.tell_gradient(state, loss, residual, &sums)?,
             GlmPartial::SecondOrder { loss, gradient, hessian } => self.tell_hessian(state, loss, &gradient, hessian)?,
         }
@@ -235,6 +245,7 @@ impl DistributedAlgorithm for GlmLearner {
         if !loss.is_finite() {
             return Err(overflow_error());
         }
+        // Subtracting the penalty can leave a tiny negative value due to rounding.
         let loss = if loss < 0.0 { 0.0 } else { loss };
         let converged = match state.status {
             OptimizerStatus::Converged => true,
@@ -244,23 +255,30 @@ impl DistributedAlgorithm for GlmLearner {
         let warnings = self.warnings(scaling, optimizer, converged, loss);
         let model = Model::Linear(LinearModel { task, intercept, coefficients });
         let expected = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
-        Ok(FittedLinear { model, iterations: optimizer.iterations(), converged, loss, warnings, expected })
+        Ok(FittedLinear {
+            model,
+            iterations: optimizer.iterations(),
+            converged,
+            loss,
+            warnings,
+            expected_contributions: expected,
+        })
     }
 }
 
 impl ElementwisePartial for GlmLearner {
     fn estimate_vector_bytes(&self, state: &GlmState) -> usize {
-        let side = self.schema.width() + 1;
+        let dimension = self.schema.width() + 1;
         match &state.optimizer {
-            None => estimate_sum_bytes(2 * side),
-            Some(optimizer) if optimizer.wants_hessian() => estimate_sum_bytes(side * (side + 1) / 2),
-            Some(_) => estimate_sum_bytes(side),
+            None => estimate_sum_bytes(2 * dimension),
+            Some(optimizer) if optimizer.wants_hessian() => estimate_sum_bytes(dimension * (dimension + 1) / 2),
+            Some(_) => estimate_sum_bytes(dimension),
         }
     }
 
     fn select_vectors(partial: &mut GlmPartial) -> Vec<&mut Vec<f64>> {
         match partial {
-            GlmPartial::Survey(survey) => survey.select_sparse_sums(),
+            GlmPartial::Survey(statistics) => statistics.select_sparse_sums(),
             GlmPartial::Gradient { sums, .. } => vec![sums],
             GlmPartial::SecondOrder { gradient, hessian, .. } => vec![gradient, hessian],
             GlmPartial::Fault(_) => Vec::new(),
@@ -274,52 +292,52 @@ impl GlmLearner {
         if self.fit_intercept { (point[0], &point[1..]) } else { (0.0, point) }
     }
 
-    /// Returns one value per optimizer coordinate: 0 for the intercept, then the values of `each`.
-    fn with_zero_intercept(&self, each: impl Iterator<Item = f64>) -> Vec<f64> {
-        self.fit_intercept.then_some(0.0).into_iter().chain(each).collect()
+    /// Returns one value per optimizer coordinate: 0 for the intercept, followed by `values`.
+    fn with_zero_intercept(&self, values: impl Iterator<Item = f64>) -> Vec<f64> {
+        self.fit_intercept.then_some(0.0).into_iter().chain(values).collect()
     }
 
     /// Returns the penalty factor of each optimizer coordinate. It returns an iterator because every step needs the
     /// factors, and they can take megabytes.
     fn penalty_factors(&self, scaling: &FeatureScaling) -> impl Iterator<Item = f64> {
-        self.fit_intercept.then_some(0.0).into_iter().chain(scaling.penalised.iter().copied())
+        self.fit_intercept.then_some(0.0).into_iter().chain(scaling.penalty_factor.iter().copied())
     }
 
     fn l1_penalties(&self, scaling: &FeatureScaling) -> Vec<f64> {
-        self.with_zero_intercept(scaling.penalised.iter().map(|f| self.l1 * f))
+        self.with_zero_intercept(scaling.penalty_factor.iter().map(|f| self.l1 * f))
     }
 
     fn l2_penalties(&self, scaling: &FeatureScaling) -> Vec<f64> {
-        self.with_zero_intercept(scaling.penalised.iter().map(|f| scaling.l2 * f * f))
+        self.with_zero_intercept(scaling.penalty_factor.iter().map(|f| scaling.l2 * f * f))
     }
 
     fn penalty(&self, scaling: &FeatureScaling, point: &[f64]) -> f64 {
-        let (mut absolute, mut squares) = (0.0, 0.0);
+        let (mut l1_sum, mut l2_sum) = (0.0, 0.0);
         for (x, f) in point.iter().zip(self.penalty_factors(scaling)) {
-            absolute += self.l1 * f * x.abs();
-            squares += scaling.l2 * f * f * (x * x);
+            l1_sum += self.l1 * f * x.abs();
+            l2_sum += scaling.l2 * f * f * (x * x);
         }
-        absolute + 0.5 * squares
+        l1_sum + 0.5 * l2_sum
     }
 
     /// Converts an optimizer point to a linear function of the stored columns.
-    fn to_stored_space(&self, scaling: &FeatureScaling, at: &[f64]) -> LinearFunction {
-        let (intercept, coefficients) = self.split_intercept(at);
+    fn to_stored_space(&self, scaling: &FeatureScaling, point: &[f64]) -> LinearFunction {
+        let (intercept, coefficients) = self.split_intercept(point);
         LinearFunction::from_standardized(&self.schema, scaling, intercept, coefficients)
     }
 
     fn compute_partial(
         &self,
-        message: &GlmStepInput,
+        step_input: &GlmStepInput,
         shard: &EncodedShard,
         range: std::ops::Range<usize>,
     ) -> Result<GlmPartial, LearnError> {
-        let class_weight = match message {
+        let class_weight = match step_input {
             GlmStepInput::Survey => None,
             GlmStepInput::Gradient(point) | GlmStepInput::SecondOrder { point, .. } => point.class_weight,
         };
         let (design, rows) = self.read_rows(shard, range, class_weight)?;
-        self.run_kernel(message, &design, rows)
+        self.run_kernel(step_input, &design, rows)
     }
 
     /// Returns the design matrix and the targets of a range of rows.
@@ -330,15 +348,15 @@ impl GlmLearner {
         class_weight: Option<[f64; 2]>,
     ) -> Result<(DesignMatrix<'s>, RowTargets<'s>), LearnError> {
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
-        let column = |what: &str, values: &'_ Option<SharedSlice<f64>>| match values {
+        let check_length = |role: &str, values: &'_ Option<SharedSlice<f64>>| match values {
             Some(v) if v.len() != shard.rows => {
-                Err(LearnError::Data(format!("shard {} has {} {what}s for {} rows", shard.index, v.len(), shard.rows)))
+                Err(LearnError::Data(format!("shard {} has {} {role}s for {} rows", shard.index, v.len(), shard.rows)))
             }
             _ => Ok(()),
         };
-        column("target", &shard.target)?;
-        column("weight", &shard.weight)?;
-        column("offset", &shard.offset)?;
+        check_length("target", &shard.target)?;
+        check_length("weight", &shard.weight)?;
+        check_length("offset", &shard.offset)?;
         let Some(target) = &shard.target else {
             return Err(LearnError::Data("there is no target: name the column in `columns.target`".into()));
         };
@@ -353,18 +371,18 @@ impl GlmLearner {
 
     fn run_kernel(
         &self,
-        message: &GlmStepInput,
+        step_input: &GlmStepInput,
         design: &DesignMatrix<'_>,
         rows: RowTargets<'_>,
     ) -> Result<GlmPartial, LearnError> {
-        let (point, affine) = match message {
+        let (point, affine) = match step_input {
             GlmStepInput::Survey => {
                 let classes = if self.loss == GlmLoss::Logistic { 2 } else { 1 };
                 let per_class = classes == 2 && self.class_weight != ClassWeight::None;
-                return Ok(GlmPartial::Survey(kernels::compute_statistics(self.level, classes, per_class, design, rows)));
+                return Ok(GlmPartial::Survey(kernels::compute_statistics(self.simd_level, classes, per_class, design, rows)));
             }
             GlmStepInput::Gradient(point) => (point, None),
-            GlmStepInput::SecondOrder { point, centre, factor } => {
+            GlmStepInput::SecondOrder { point, center: centre, factor } => {
                 (point, Some(AffineTransform { shift: centre, scale: factor }))
             }
         };
@@ -380,30 +398,35 @@ impl GlmLearner {
         let linear = LinearPredictor { intercept: point.intercept, shift: &shift, weight: &point.weight };
         Ok(match affine {
             None => {
-                let g = kernels::gradient(self.level, self.loss, design, linear, rows);
-                GlmPartial::Gradient { loss: g.loss, residual: g.residual, sums: g.sums }
+                let first_order = kernels::gradient(self.simd_level, self.loss, design, linear, rows);
+                GlmPartial::Gradient { loss: first_order.loss, residual: first_order.intercept_gradient, sums: first_order.sums }
             }
             Some(affine) => {
-                let s = kernels::second_order(self.level, self.loss, design, linear, affine, rows);
-                GlmPartial::SecondOrder { loss: s.loss, gradient: s.gradient, hessian: s.hessian }
+                let second_order = kernels::second_order(self.simd_level, self.loss, design, linear, affine, rows);
+                GlmPartial::SecondOrder {
+                    loss: second_order.loss,
+                    gradient: second_order.gradient,
+                    hessian: second_order.hessian,
+                }
             }
         })
     }
 
     /// Derives the feature scaling from the dataset statistics, and initializes the optimizer.
-    fn initialize(&self, state: &mut GlmState, survey: &DesignStatistics) -> Result<(), LearnError> {
-        check_training_data(&self.schema, survey)?;
-        let choices = ScalingOptions {
+    fn initialize(&self, state: &mut GlmState, statistics: &DesignStatistics) -> Result<(), LearnError> {
+        check_training_data(&self.schema, statistics)?;
+        let options = ScalingOptions {
             fit_intercept: self.fit_intercept,
             standardization: self.standardization,
             class_weight: &self.class_weight,
             l2: self.l2,
         };
-        let scaling = FeatureScaling::new(&self.schema, survey, choices)?;
-        if scaling.factor.iter().chain(&scaling.centre).any(|x| !x.is_finite()) || !scaling.weight.is_finite() {
+        let scaling = FeatureScaling::new(&self.schema, statistics, options)?;
+        if scaling.factor.iter().chain(&scaling.center).any(|x| !x.is_finite()) || !scaling.weight.is_finite() {
             return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
         let mut start = self.with_zero_intercept(std::iter::repeat_n(0.0, scaling.factor.len()));
+        // Start from the intercept-only model: the mean target, or the log-odds of the positive class.
         if self.fit_intercept {
             start[0] = match self.loss {
                 GlmLoss::Squared => scaling.target_mean,
@@ -413,9 +436,9 @@ impl GlmLearner {
         let (l1, l2) = (self.l1_penalties(&scaling), self.l2_penalties(&scaling));
         state.optimizer = Some(match self.solver {
             GlmSolver::Newton => {
-                GlmOptimizer::Newton(NewtonOptimizer::new(start, l1, l2, self.loss == GlmLoss::Squared, self.stop))
+                GlmOptimizer::Newton(NewtonOptimizer::new(start, l1, l2, self.loss == GlmLoss::Squared, self.stopping_criteria))
             }
-            GlmSolver::Lbfgs => GlmOptimizer::Lbfgs(LbfgsOptimizer::new(start, l1, self.stop)),
+            GlmSolver::Lbfgs => GlmOptimizer::Lbfgs(LbfgsOptimizer::new(start, l1, self.stopping_criteria)),
         });
         state.scaling = Some(scaling);
         Ok(())
@@ -424,11 +447,12 @@ impl GlmLearner {
     /// Returns the gradient of the mean loss in optimizer coordinates, given the sums over the stored columns.
     fn mean_gradient(&self, scaling: &FeatureScaling, residual: f64, sums: &[f64]) -> Vec<f64> {
         let numeric = numeric_feature_mask(&self.schema);
-        let slots = (0..sums.len()).map(|j| {
-            let sum = if numeric[j] { sums[j] } else { sums[j] - scaling.centre[j] * residual };
+        let feature_gradients = (0..sums.len()).map(|j| {
+            // The kernel centers only numeric features, so center the sums of the others here.
+            let sum = if numeric[j] { sums[j] } else { sums[j] - scaling.center[j] * residual };
             scaling.factor[j] * sum / scaling.weight
         });
-        let mut gradient = self.with_zero_intercept(slots);
+        let mut gradient = self.with_zero_intercept(feature_gradients);
         if self.fit_intercept {
             gradient[0] = residual / scaling.weight;
         }
@@ -442,13 +466,13 @@ impl GlmLearner {
         gradient: &[f64],
         hessian: Vec<f64>,
     ) -> (Vec<f64>, SymmetricMatrix) {
-        let first = usize::from(!self.fit_intercept);
+        let first_coordinate = usize::from(!self.fit_intercept);
         let mut matrix = SymmetricMatrix::new(scaling.factor.len() + 1, hessian);
         if !self.fit_intercept {
             matrix = matrix.without_first();
         }
         matrix.scale(1.0 / scaling.weight);
-        (gradient[first..].iter().map(|g| g / scaling.weight).collect(), matrix)
+        (gradient[first_coordinate..].iter().map(|g| g / scaling.weight).collect(), matrix)
     }
 
     fn tell_gradient(&self, state: &mut GlmState, loss: f64, residual: f64, sums: &[f64]) -> Result<(), LearnError> {
@@ -457,12 +481,13 @@ impl GlmLearner {
         let value = self.add_l2_penalty(scaling, optimizer.ask(), loss / scaling.weight, &mut gradient);
         let status = optimizer.tell(value, &gradient, None)?;
         // Switch to Newton's method if L-BFGS has stalled or is converging slowly.
-        if let (Some(patience), GlmOptimizer::Lbfgs(lbfgs)) = (self.switch_to_newton_after, &*optimizer)
+        if let (Some(max_lbfgs_iterations), GlmOptimizer::Lbfgs(lbfgs)) = (self.switch_to_newton_after, &*optimizer)
             && status != OptimizerStatus::Converged
-            && (status != OptimizerStatus::Continue || lbfgs.iterations() >= patience)
+            && (status != OptimizerStatus::Continue || lbfgs.iterations() >= max_lbfgs_iterations)
         {
             let (l1, l2) = (self.l1_penalties(scaling), self.l2_penalties(scaling));
-            let newton = NewtonOptimizer::new(lbfgs.point().to_vec(), l1, l2, self.loss == GlmLoss::Squared, self.stop);
+            let newton =
+                NewtonOptimizer::new(lbfgs.point().to_vec(), l1, l2, self.loss == GlmLoss::Squared, self.stopping_criteria);
             *optimizer = GlmOptimizer::Newton(newton.resume_from(lbfgs.iterations(), lbfgs.initial_gradient_norm()));
             return Ok(());
         }
@@ -472,8 +497,8 @@ impl GlmLearner {
 
     fn tell_hessian(&self, state: &mut GlmState, loss: f64, gradient: &[f64], hessian: Vec<f64>) -> Result<(), LearnError> {
         let (scaling, _) = initialized_state(state)?;
-        let (mean, (gradient, matrix)) = (loss / scaling.weight, self.mean_gradient_and_hessian(scaling, gradient, hessian));
-        self.tell_mean_loss(state, mean, gradient, matrix)
+        let (mean_loss, (gradient, matrix)) = (loss / scaling.weight, self.mean_gradient_and_hessian(scaling, gradient, hessian));
+        self.tell_mean_loss(state, mean_loss, gradient, matrix)
     }
 
     /// Passes the unpenalized mean loss, gradient and Hessian to the optimizer, after adding the L2 penalty.
@@ -494,9 +519,9 @@ impl GlmLearner {
     }
 
     /// Adds the L2 penalty to a gradient, and returns the penalized loss.
-    fn add_l2_penalty(&self, scaling: &FeatureScaling, at: &[f64], loss: f64, gradient: &mut [f64]) -> f64 {
+    fn add_l2_penalty(&self, scaling: &FeatureScaling, point: &[f64], loss: f64, gradient: &mut [f64]) -> f64 {
         let mut squares = 0.0;
-        for ((g, x), f) in gradient.iter_mut().zip(at).zip(self.penalty_factors(scaling)) {
+        for ((g, x), f) in gradient.iter_mut().zip(point).zip(self.penalty_factors(scaling)) {
             let l2 = scaling.l2 * f * f;
             *g += l2 * x;
             squares += l2 * (x * x);
@@ -506,35 +531,35 @@ impl GlmLearner {
 
     fn warnings(&self, scaling: &FeatureScaling, optimizer: &GlmOptimizer, converged: bool, loss: f64) -> Vec<String> {
         let names = self.schema.dense_feature_names();
-        let mut out = Vec::new();
-        let constant = names.iter().filter(|(j, _)| scaling.factor[*j] == 0.0);
-        if let Some(list) = format_name_list(constant.map(|(_, name)| name.as_str())) {
-            out.push(format!("these features are constant in the training rows and get a coefficient of 0: {list}"));
+        let mut warnings = Vec::new();
+        let constant_features = names.iter().filter(|(j, _)| scaling.factor[*j] == 0.0);
+        if let Some(list) = format_name_list(constant_features.map(|(_, name)| name.as_str())) {
+            warnings.push(format!("these features are constant in the training rows and get a coefficient of 0: {list}"));
         }
         if let GlmOptimizer::Newton(newton) = optimizer {
             let (_, dependent) = newton.dependent().split_at(usize::from(self.fit_intercept));
-            let collinear = names.iter().filter(|(j, _)| dependent[*j] && scaling.factor[*j] != 0.0);
-            if let Some(list) = format_name_list(collinear.map(|(_, name)| name.as_str())) {
-                out.push(format!("these features are collinear with earlier features and get a coefficient of 0: {list}"));
+            let collinear_features = names.iter().filter(|(j, _)| dependent[*j] && scaling.factor[*j] != 0.0);
+            if let Some(list) = format_name_list(collinear_features.map(|(_, name)| name.as_str())) {
+                warnings.push(format!("these features are collinear with earlier features and get a coefficient of 0: {list}"));
             }
         }
         let gradient = optimizer.relative_gradient();
         if self.loss == GlmLoss::Logistic && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATION_LOSS {
-            out.push("the classes are perfectly separated, so the coefficients grow without bound; set `l2` above 0".into());
+            warnings.push("the classes are perfectly separated, so the coefficients grow without bound; set `l2` above 0".into());
         } else if !converged {
             let steps = optimizer.iterations();
-            let solver = match (optimizer, self.loss) {
+            let solver_hint = match (optimizer, self.loss) {
                 (GlmOptimizer::Lbfgs(_), _) if is_too_wide(self.schema.width()) => "",
                 (GlmOptimizer::Lbfgs(_), GlmLoss::Squared) => "set `solver: gram`, or ",
                 (GlmOptimizer::Lbfgs(_), GlmLoss::Logistic) => "set `solver: newton`, or ",
                 (GlmOptimizer::Newton(_), _) => "",
             };
-            out.push(format!(
+            warnings.push(format!(
                 "the solver did not converge after {steps} iterations (relative gradient norm {gradient:e}); \
-                 {solver}increase `max_iterations` or `l2`"
+                 {solver_hint}increase `max_iterations` or `l2`"
             ));
         }
-        out
+        warnings
     }
 }
 
@@ -566,11 +591,11 @@ pub(super) fn l2_penalty(x: &[f64], l2: &[f64]) -> f64 {
 /// Formats names as `a, b and 7 more`, or returns `None` if there are none.
 pub(super) fn format_name_list<'n>(names: impl Iterator<Item = &'n str>) -> Option<String> {
     let names: Vec<&str> = names.collect();
-    let more = names.len().saturating_sub(MAX_LISTED_NAMES);
-    let list = names[..names.len() - more].join(", ");
-    match (names.is_empty(), more) {
+    let omitted_count = names.len().saturating_sub(MAX_LISTED_NAMES);
+    let list = names[..names.len() - omitted_count].join(", ");
+    match (names.is_empty(), omitted_count) {
         (true, _) => None,
         (false, 0) => Some(list),
-        (false, more) => Some(format!("{list} and {more} more")),
+        (false, omitted_count) => Some(format!("{list} and {omitted_count} more")),
     }
 }

@@ -21,7 +21,7 @@ use crate::registry::{ProgramKind, RegistryEntry};
 use crate::shard::EncodedSchema;
 use crate::trees::boosting::TreeBoosting;
 use crate::trees::objective::{
-    AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MeanPrecision, PairwiseParams,
+    AbsoluteObjective, BinaryObjective, GammaObjective, HuberObjective, LambdarankObjective, MapObjective, PairwiseParams,
     PoissonObjective, QuantileObjective, SoftmaxObjective, SquaredError, TreeObjective, TweedieObjective,
 };
 use crate::trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, settings};
@@ -194,26 +194,26 @@ pub fn from_params(
     }
     let is_set = |name: &&str| params.get(name).is_some_and(|threshold| !threshold.is_null());
     if let Some(name) = [trial_pruning::NAME, trial_pruning::OLDER_NAME].into_iter().find(is_set) {
-        settings.give_up_above = Some(params.number(name)?);
+        settings.prune_above = Some(params.number(name)?);
     }
     settings.warm_start = warm_start::parse_initial_model(&params, objective, schema)?.map(Arc::new);
-    Ok(TreeBoosting { settings, objective, class_weight, level, schema: schema.clone() })
+    Ok(TreeBoosting { settings, objective, class_weight, simd_level: level, schema: schema.clone() })
 }
 
 /// Converts a metric value to the equivalent validation loss. Returns `None` unless the metric determines the loss and
 /// the loss falls steadily, which rules out DART.
 pub fn metric_to_validation_loss(algorithm: &str, params: &BTreeMap<String, Value>, metric: &str, value: f64) -> Option<f64> {
-    let is_steady = algorithm == ENTRY.name && params.get("boosting").is_none_or(|kind| kind == "gbdt");
+    let loss_falls_steadily = algorithm == ENTRY.name && params.get("boosting").is_none_or(|kind| kind == "gbdt");
     crate::metrics::as_loss(
         metric,
         value,
-        parse_objective(&ParameterReader::new(params, PARAMS).ok().filter(|_| is_steady)?, 0).ok()?,
+        parse_objective(&ParameterReader::new(params, PARAMS).ok().filter(|_| loss_falls_steadily)?, 0).ok()?,
     )
 }
 
 /// Checks that trees with these parameters can read the sparse features of the schema, if it has any.
 pub(super) fn check_sparse_features(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<(), LearnError> {
-    schema.check_unmixed("trees")?;
+    schema.check_all_sparse_or_all_dense("trees")?;
     let is_set = |name: &&str| params.get(name).is_some_and(|value| !value.is_null());
     match ["monotone", "interactions"].into_iter().find(is_set) {
         Some(name) if schema.is_sparse() => {
@@ -245,7 +245,7 @@ enum ObjectiveName {
 
 /// Parses the objective from the `objective` and `task` parameters.
 pub(super) fn parse_objective(params: &ParameterReader<'_>, classes: usize) -> Result<TreeObjective, LearnError> {
-    let named = match params.get("objective") {
+    let explicit_objective = match params.get("objective") {
         None | Some(Value::Null) => ObjectiveName::Unspecified,
         Some(_) => params.choice(
             "objective",
@@ -270,7 +270,7 @@ pub(super) fn parse_objective(params: &ParameterReader<'_>, classes: usize) -> R
         None | Some(Value::Null) => None,
         Some(_) => Some(params.choice("task", &[TASKS, &[("ranking", PredictionTask::Ranking)]].concat())?),
     };
-    let name = match (named, task) {
+    let name = match (explicit_objective, task) {
         (ObjectiveName::Unspecified, Some(PredictionTask::Regression)) => ObjectiveName::SquaredError,
         (ObjectiveName::Unspecified, Some(PredictionTask::Binary)) => ObjectiveName::Binary,
         (ObjectiveName::Unspecified, Some(PredictionTask::Multiclass)) => ObjectiveName::Multiclass,
@@ -291,11 +291,12 @@ pub(super) fn parse_objective(params: &ParameterReader<'_>, classes: usize) -> R
         ObjectiveName::Absolute => TreeObjective::Absolute(AbsoluteObjective),
         ObjectiveName::Huber => TreeObjective::Huber(HuberObjective { delta: params.number("delta")? }),
         ObjectiveName::Quantile => TreeObjective::Quantile(QuantileObjective { probability: params.number("probability")? }),
-        ObjectiveName::Poisson => TreeObjective::Poisson(PoissonObjective { caution: 0.7 }),
+        // 0.7 is LightGBM's default for `poisson_max_delta_step`.
+        ObjectiveName::Poisson => TreeObjective::Poisson(PoissonObjective { max_delta_step: 0.7 }),
         ObjectiveName::Tweedie => TreeObjective::Tweedie(TweedieObjective { power: params.number("power")? }),
         ObjectiveName::Gamma => TreeObjective::Gamma(GammaObjective),
         ObjectiveName::Lambdarank => TreeObjective::Lambdarank(LambdarankObjective { pairs: parse_pairwise_params(params)? }),
-        ObjectiveName::Map => TreeObjective::Map(MeanPrecision { pairs: parse_pairwise_params(params)? }),
+        ObjectiveName::Map => TreeObjective::Map(MapObjective { pairs: parse_pairwise_params(params)? }),
     };
     match task {
         Some(task) if task != objective.task() => {
@@ -316,11 +317,12 @@ fn parse_pairwise_params(params: &ParameterReader<'_>) -> Result<PairwiseParams,
 
 fn task(params: &BTreeMap<String, Value>) -> Option<PredictionTask> {
     let params = ParameterReader::new(params, PARAMS).ok()?;
+    // The task does not depend on the number of classes, so pass 0.
     parse_objective(&params, 0).ok().map(|objective| objective.task())
 }
 
-fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(create_program(from_params(&to_parameter_map(&spec.params)?, &spec.schema, level)?))
+fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(create_program(from_params(&to_parameter_map(&spec.params)?, &spec.schema, simd_level)?))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {
@@ -342,7 +344,7 @@ mod tests {
             (json!({"task": "binary", "prune_above": 0.5, "give_up_above": 0.25}), Some(0.5)),
         ] {
             let boosting = from_params(&to_parameter_map(&params)?, &EncodedSchema::default(), SimdLevel::detect())?;
-            assert_eq!(boosting.settings.give_up_above, expected, "{params}");
+            assert_eq!(boosting.settings.prune_above, expected, "{params}");
         }
         Ok(())
     }

@@ -55,7 +55,7 @@ const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
 
 fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema) -> Result<IsolationForest, LearnError> {
     let params = ParameterReader::new(values, PARAMS)?;
-    schema.check_unmixed("isolation forests")?;
+    schema.check_all_sparse_or_all_dense("isolation forests")?;
     let forest = IsolationForest {
         seed: seed(&params)?,
         trees: params.integer("trees")?,
@@ -71,7 +71,7 @@ fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema) -> Resu
 fn parse_contamination(params: &ParameterReader<'_>) -> Result<Option<f64>, LearnError> {
     let value = match params.get("contamination") {
         None | Some(Value::Null) => return Ok(None),
-        Some(Value::String(none)) if none == "none" => return Ok(None),
+        Some(Value::String(text)) if text == "none" => return Ok(None),
         Some(value) => value,
     };
     let fraction = value.as_f64().filter(|fraction| *fraction > 0.0 && *fraction <= 0.5);

@@ -52,10 +52,11 @@ const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("metric", "remove it: distances are Euclidean; for cosine distance, `normalize` the features"),
 ];
 
-fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema, level: SimdLevel) -> Result<KMeans, LearnError> {
+fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema, simd_level: SimdLevel) -> Result<KMeans, LearnError> {
     let params = ParameterReader::new(values, PARAMS)?;
-    let missing = || LearnError::param("k", "the number of clusters is required").hint("for example, use `kmeans` with `k: 5`");
-    let k = params.optional_integer("k")?.ok_or_else(missing)?;
+    let missing_k_error =
+        || LearnError::param("k", "the number of clusters is required").hint("for example, use `kmeans` with `k: 5`");
+    let k = params.optional_integer("k")?.ok_or_else(missing_k_error)?;
     let kmeans = KMeans {
         k: k as usize,
         starts: params.integer("starts")? as usize,
@@ -63,15 +64,15 @@ fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema, level: 
         tolerance: params.number("tolerance")?,
         initial_centers: None,
         seed: seed(&params)?,
-        level,
+        simd_level,
         schema: schema.clone(),
     };
     kmeans.check()?;
     Ok(kmeans)
 }
 
-fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema, level)?)))
+fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema, simd_level)?)))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {

@@ -19,7 +19,8 @@ pub enum GlmStepInput {
         /// The point.
         point: LinearFunction,
         /// The value subtracted from each feature.
-        centre: Vec<f64>,
+        #[serde(rename = "centre")]
+        center: Vec<f64>,
         /// The factor applied after centering.
         factor: Vec<f64>,
     },
@@ -44,11 +45,11 @@ impl LinearFunction {
     pub fn from_standardized(schema: &EncodedSchema, scaling: &FeatureScaling, mut intercept: f64, coefficients: &[f64]) -> Self {
         let weight: Vec<f64> = coefficients.iter().zip(&scaling.factor).map(|(b, f)| b * f).collect();
         let mut shift = Vec::new();
-        for (j, numeric) in numeric_feature_mask(schema).into_iter().enumerate() {
-            if numeric {
-                shift.push(scaling.centre[j]);
+        for (j, is_numeric) in numeric_feature_mask(schema).into_iter().enumerate() {
+            if is_numeric {
+                shift.push(scaling.center[j]);
             } else {
-                intercept -= scaling.centre[j] * weight[j];
+                intercept -= scaling.center[j] * weight[j];
             }
         }
         Self { intercept, shift, weight, class_weight: scaling.class_weight }
@@ -96,18 +97,27 @@ pub enum GlmPartial {
 
 impl GlmPartial {
     /// Returns whether the partial matches a schema with this many columns and feature indices.
-    pub fn matches_dimensions(&self, columns: usize, slots: usize) -> bool {
-        let side = slots + 1;
+    pub fn matches_dimensions(&self, columns: usize, width: usize) -> bool {
+        let dimension = width + 1;
         match self {
-            GlmPartial::Survey(s) => {
-                let dense = s.low.len();
-                let moments = s.classes.iter().all(|c| [c.mean.len(), c.deviation.len()] == [dense + 1; 2]);
-                let sparse =
-                    s.sparse.iter().all(|sums| dense + sums.linear.len() == slots && dense + sums.squares.len() == slots);
-                moments && sparse && !s.sparse.is_empty() && [s.high.len(), s.bad_values.len()] == [dense, columns]
+            GlmPartial::Survey(statistics) => {
+                let dense_width = statistics.min.len();
+                // The moments have one entry per dense feature, plus one for the target.
+                let moments_match =
+                    statistics.classes.iter().all(|c| [c.mean.len(), c.squared_deviations.len()] == [dense_width + 1; 2]);
+                let sparse_sums_match = statistics
+                    .sparse
+                    .iter()
+                    .all(|sums| dense_width + sums.linear.len() == width && dense_width + sums.squares.len() == width);
+                moments_match
+                    && sparse_sums_match
+                    && !statistics.sparse.is_empty()
+                    && [statistics.max.len(), statistics.invalid_values.len()] == [dense_width, columns]
             }
-            GlmPartial::Gradient { sums, .. } => sums.len() == slots,
-            GlmPartial::SecondOrder { gradient, hessian, .. } => gradient.len() == side && hessian.len() == side * (side + 1) / 2,
+            GlmPartial::Gradient { sums, .. } => sums.len() == width,
+            GlmPartial::SecondOrder { gradient, hessian, .. } => {
+                gradient.len() == dimension && hessian.len() == dimension * (dimension + 1) / 2
+            }
             GlmPartial::Fault(_) => true,
         }
     }
@@ -116,9 +126,9 @@ impl GlmPartial {
     fn is_compatible_with(&self, other: &Self) -> bool {
         match (self, other) {
             (GlmPartial::Survey(a), GlmPartial::Survey(b)) => {
-                let slots = a.low.len() + a.sparse.first().map_or(0, |sums| sums.linear.len());
-                [a.classes.len(), a.sparse.len(), a.low.len()] == [b.classes.len(), b.sparse.len(), b.low.len()]
-                    && other.matches_dimensions(a.bad_values.len(), slots)
+                let width = a.min.len() + a.sparse.first().map_or(0, |sums| sums.linear.len());
+                [a.classes.len(), a.sparse.len(), a.min.len()] == [b.classes.len(), b.sparse.len(), b.min.len()]
+                    && other.matches_dimensions(a.invalid_values.len(), width)
             }
             (GlmPartial::Gradient { sums, .. }, GlmPartial::Gradient { .. }) => other.matches_dimensions(0, sums.len()),
             (GlmPartial::SecondOrder { gradient, hessian, .. }, GlmPartial::SecondOrder { gradient: g, hessian: h, .. }) => {
@@ -139,7 +149,7 @@ impl MergeablePartial for GlmPartial {
         }
         match (&mut *self, right) {
             (GlmPartial::Fault(_), _) => {}
-            (_, GlmPartial::Fault(fault)) => *self = GlmPartial::Fault(fault),
+            (_, GlmPartial::Fault(message)) => *self = GlmPartial::Fault(message),
             (GlmPartial::Survey(a), GlmPartial::Survey(b)) => a.merge(b),
             (GlmPartial::Gradient { loss, residual, sums }, GlmPartial::Gradient { loss: l, residual: r, sums: s }) => {
                 *loss += l;

@@ -47,7 +47,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
 /// The maximum number of coefficients for which `solver: auto` uses the Gram matrix.
 const AUTO_GRAM_MAX_WIDTH: usize = 512;
 /// The maximum number of coefficients for which a Gram matrix or Hessian is sent between processes.
-const MAX_GRAM: usize = 2048;
+const MAX_GRAM_WIDTH: usize = 2048;
 
 #[rustfmt::skip]
 pub(super) mod rows {
@@ -114,12 +114,16 @@ enum SolverChoice {
 }
 
 /// Creates a linear regression learner from its parameters.
-pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: SimdLevel) -> Result<GlmLearner, LearnError> {
+pub fn from_params(
+    params: &BTreeMap<String, Value>,
+    spec: &ProgramSpec,
+    simd_level: SimdLevel,
+) -> Result<GlmLearner, LearnError> {
     let params = ParameterReader::new(params, PARAMS)?;
     let choices = [("auto", SolverChoice::Auto), ("gram", SolverChoice::Gram), ("lbfgs", SolverChoice::Lbfgs)];
     let width = spec.schema.width();
     let solver = match params.choice("solver", &choices)? {
-        SolverChoice::Gram if width > MAX_GRAM => return Err(too_wide_error("gram", width)),
+        SolverChoice::Gram if width > MAX_GRAM_WIDTH => return Err(too_wide_error("gram", width)),
         SolverChoice::Auto if width > AUTO_GRAM_MAX_WIDTH => GlmSolver::Lbfgs,
         SolverChoice::Auto | SolverChoice::Gram => GlmSolver::Newton,
         SolverChoice::Lbfgs => GlmSolver::Lbfgs,
@@ -133,8 +137,8 @@ pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: 
         standardization: params.optional_flag("standardization")?,
         class_weight: ClassWeight::None,
         solver,
-        stop: parse_stopping_criteria(&params, &spec.schema)?,
-        level,
+        stopping_criteria: parse_stopping_criteria(&params, &spec.schema)?,
+        simd_level,
         schema: spec.schema.clone(),
     })
 }
@@ -153,17 +157,17 @@ pub(super) fn parse_stopping_criteria(
 
 /// Returns the error for a second-order solver with too many coefficients.
 pub(super) fn too_wide_error(solver: &str, width: usize) -> LearnError {
-    let message = format!("`{solver}` supports at most {MAX_GRAM} coefficients, but the features need {width}");
+    let message = format!("`{solver}` supports at most {MAX_GRAM_WIDTH} coefficients, but the features need {width}");
     LearnError::param("solver", message).hint("use `lbfgs`")
 }
 
 /// Returns whether there are too many coefficients for a second-order solver.
 pub(super) fn is_too_wide(width: usize) -> bool {
-    width > MAX_GRAM
+    width > MAX_GRAM_WIDTH
 }
 
-fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, spec, level)?)))
+fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, spec, simd_level)?)))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {

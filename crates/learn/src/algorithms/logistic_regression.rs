@@ -92,7 +92,11 @@ enum SolverChoice {
 }
 
 /// Creates a binary logistic regression learner from its parameters.
-pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: SimdLevel) -> Result<GlmLearner, LearnError> {
+pub fn from_params(
+    params: &BTreeMap<String, Value>,
+    spec: &ProgramSpec,
+    simd_level: SimdLevel,
+) -> Result<GlmLearner, LearnError> {
     let params = ParameterReader::new(params, PARAMS)?;
     let choices = [("auto", SolverChoice::Auto), ("newton", SolverChoice::Newton), ("lbfgs", SolverChoice::Lbfgs)];
     let width = spec.schema.width();
@@ -116,8 +120,8 @@ pub fn from_params(params: &BTreeMap<String, Value>, spec: &ProgramSpec, level: 
         standardization: params.optional_flag("standardization")?,
         class_weight: parse_class_weight(&params, &spec.schema.classes)?,
         solver,
-        stop: parse_stopping_criteria(&params, &spec.schema)?,
-        level,
+        stopping_criteria: parse_stopping_criteria(&params, &spec.schema)?,
+        simd_level,
         schema: spec.schema.clone(),
     })
 }
@@ -143,8 +147,8 @@ fn multiclass_from_params(
         fit_intercept: params.flag("fit_intercept")?,
         standardization: params.optional_flag("standardization")?,
         class_weight,
-        stop: parse_stopping_criteria(&params, schema)?,
-        level,
+        stopping_criteria: parse_stopping_criteria(&params, schema)?,
+        simd_level: level,
         schema: schema.clone(),
     })
 }
@@ -162,12 +166,12 @@ pub(super) fn parse_class_weight(params: &ParameterReader<'_>, classes: &[String
     };
     let mut factors = vec![1.0; classes.len().max(2)];
     for (class, value) in map {
-        let number = value.as_f64().filter(|x| x.is_finite() && *x > 0.0);
-        let number = number.ok_or_else(|| invalid_value_error("class_weight", value, "a number above 0"))?;
+        let weight = value.as_f64().filter(|x| x.is_finite() && *x > 0.0);
+        let weight = weight.ok_or_else(|| invalid_value_error("class_weight", value, "a number above 0"))?;
         let binary_index = || ["0", "1"].iter().position(|c| c == class).filter(|_| classes.len() <= 2);
-        let named = classes.iter().position(|c| c == class).or_else(binary_index);
-        match named {
-            Some(i) => factors[i] = number,
+        let class_index = classes.iter().position(|c| c == class).or_else(binary_index);
+        match class_index {
+            Some(i) => factors[i] = weight,
             // Without a schema the classes are not known yet. The names are checked again once they are.
             _ if classes.is_empty() => {}
             _ => {
@@ -179,11 +183,11 @@ pub(super) fn parse_class_weight(params: &ParameterReader<'_>, classes: &[String
     Ok(ClassWeight::Given(factors))
 }
 
-fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let params = to_parameter_map(&spec.params)?;
     Ok(match task(&ParameterReader::new(&params, PARAMS)?)? {
-        PredictionTask::Multiclass => Box::new(ErasedAlgorithm(multiclass_from_params(&params, &spec.schema, level)?)),
-        _ => Box::new(ErasedAlgorithm(from_params(&params, spec, level)?)),
+        PredictionTask::Multiclass => Box::new(ErasedAlgorithm(multiclass_from_params(&params, &spec.schema, simd_level)?)),
+        _ => Box::new(ErasedAlgorithm(from_params(&params, spec, simd_level)?)),
     })
 }
 

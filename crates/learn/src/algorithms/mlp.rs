@@ -115,15 +115,19 @@ fn parse_hidden_sizes(params: &ParameterReader<'_>) -> Result<Vec<u32>, LearnErr
     let Some(value) = params.get("hidden") else { return Ok(vec![128]) };
     let sizes = match value {
         Value::Array(sizes) if sizes.len() <= MAX_HIDDEN_LAYERS => sizes.iter().map(size).collect(),
-        one => size(one).map(|size| vec![size]),
+        single_size => size(single_size).map(|size| vec![size]),
     };
     sizes.ok_or_else(|| invalid_value_error("hidden", value, &HIDDEN.describe()))
 }
 
-fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema, level: SimdLevel) -> Result<MlpLearner, LearnError> {
+fn from_params(
+    values: &BTreeMap<String, Value>,
+    schema: &EncodedSchema,
+    simd_level: SimdLevel,
+) -> Result<MlpLearner, LearnError> {
     let params = ParameterReader::new(values, PARAMS)?;
     let task = task(&params)?;
-    schema.check_unmixed("networks")?;
+    schema.check_all_sparse_or_all_dense("networks")?;
     let class_weight = match (task, params.get("class_weight")) {
         (PredictionTask::Regression, None | Some(Value::Null)) => ClassWeight::None,
         (PredictionTask::Regression, Some(value)) => {
@@ -167,15 +171,15 @@ fn from_params(values: &BTreeMap<String, Value>, schema: &EncodedSchema, level: 
         early_stopping: early_stopping(&params)?,
         class_weight,
         seed: seed(&params)?,
-        level,
+        simd: simd_level,
         schema: schema.clone(),
     };
     mlp.check()?;
     Ok(mlp)
 }
 
-fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema, level)?)))
+fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema, simd_level)?)))
 }
 
 fn check(params: &BTreeMap<String, Value>) -> Result<(), LearnError> {

@@ -49,9 +49,9 @@ pub struct SoftmaxLearner {
     /// The class weights.
     pub class_weight: ClassWeight,
     /// The stopping criteria.
-    pub stop: StoppingCriteria,
+    pub stopping_criteria: StoppingCriteria,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd_level: SimdLevel,
     /// The schema of the shards.
     pub schema: EncodedSchema,
 }
@@ -59,7 +59,8 @@ pub struct SoftmaxLearner {
 /// The coordinator's training state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SoftmaxState {
-    begun: Option<SoftmaxProgress>,
+    #[serde(rename = "begun")]
+    progress: Option<SoftmaxProgress>,
     status: OptimizerStatus,
 }
 
@@ -68,13 +69,17 @@ pub struct SoftmaxState {
 struct SoftmaxProgress {
     scaling: FeatureScaling,
     /// The weight multiplier of each class.
-    factors: Vec<f64>,
+    #[serde(rename = "factors")]
+    class_weights: Vec<f64>,
     /// The total weight of each class, including class weights.
-    totals: Vec<f64>,
+    #[serde(rename = "totals")]
+    class_totals: Vec<f64>,
     /// The sampling stride: a step reads one in this many blocks of rows.
-    one_of: usize,
+    #[serde(rename = "one_of")]
+    sampling_stride: usize,
     /// Whether the next step computes the Hessian.
-    is_bent: bool,
+    #[serde(rename = "is_bent")]
+    needs_hessian: bool,
     optimizer: LbfgsOptimizer,
 }
 
@@ -110,11 +115,11 @@ impl MergeablePartial for SoftmaxPartial {
         let add = |a: &mut [f64], b: Vec<f64>| a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         match (&mut *self, right) {
             (SoftmaxPartial::Fault(_), _) => {}
-            (_, SoftmaxPartial::Fault(fault)) => *self = SoftmaxPartial::Fault(fault),
-            (SoftmaxPartial::Survey(a, weights, invalid_targets), SoftmaxPartial::Survey(b, w, o)) => {
+            (_, SoftmaxPartial::Fault(message)) => *self = SoftmaxPartial::Fault(message),
+            (SoftmaxPartial::Survey(a, weights, invalid_targets), SoftmaxPartial::Survey(b, w, other_invalid_targets)) => {
                 a.merge(*b);
                 add(weights, w);
-                *invalid_targets += o;
+                *invalid_targets += other_invalid_targets;
             }
             (SoftmaxPartial::Gradient(totals, residuals, sums), SoftmaxPartial::Gradient(t, r, s)) => {
                 add(totals, t.to_vec());
@@ -140,17 +145,17 @@ impl SoftmaxLearner {
         self.schema.width() + usize::from(self.fit_intercept)
     }
 
-    /// Maps the penalty factor of every coordinate of all classes through `each`. Intercepts get 0.
-    fn map_penalty_factors(&self, each: impl Fn(f64) -> f64, scaling: &FeatureScaling) -> Vec<f64> {
-        let slots = scaling.penalised.iter().map(|f| each(*f));
-        let one: Vec<f64> = self.fit_intercept.then_some(0.0).into_iter().chain(slots).collect();
-        one.repeat(self.classes())
+    /// Maps the penalty factor of every coordinate of all classes through `transform`. Intercepts get 0.
+    fn map_penalty_factors(&self, transform: impl Fn(f64) -> f64, scaling: &FeatureScaling) -> Vec<f64> {
+        let feature_penalties = scaling.penalty_factor.iter().map(|f| transform(*f));
+        let class_penalties: Vec<f64> = self.fit_intercept.then_some(0.0).into_iter().chain(feature_penalties).collect();
+        class_penalties.repeat(self.classes())
     }
 
-    fn penalty(&self, begun: &SoftmaxProgress, at: &[f64]) -> f64 {
-        let l1 = self.map_penalty_factors(|f| self.l1 * f, &begun.scaling);
-        let l2 = self.map_penalty_factors(|f| begun.scaling.l2 * f * f, &begun.scaling);
-        l1_norm(at, &l1) + l2_penalty(at, &l2)
+    fn penalty(&self, progress: &SoftmaxProgress, point: &[f64]) -> f64 {
+        let l1 = self.map_penalty_factors(|f| self.l1 * f, &progress.scaling);
+        let l2 = self.map_penalty_factors(|f| progress.scaling.l2 * f * f, &progress.scaling);
+        l1_norm(point, &l1) + l2_penalty(point, &l2)
     }
 
     /// Splits the coordinates of one class into its intercept and coefficients.
@@ -172,8 +177,10 @@ impl SoftmaxLearner {
         let weight = weight.map(|weight| &weight[range]);
         let (points, factors) = match message {
             SoftmaxStepInput::Survey => {
-                let survey = kernels::compute_statistics(
-                    self.level,
+                // Compute the statistics as for a single class, without per-class sums. The class weights are totaled
+                // below.
+                let statistics = kernels::compute_statistics(
+                    self.simd_level,
                     1,
                     false,
                     &design,
@@ -186,7 +193,7 @@ impl SoftmaxLearner {
                         None => invalid_targets += 1,
                     }
                 }
-                return Ok(SoftmaxPartial::Survey(Box::new(survey), weights, invalid_targets));
+                return Ok(SoftmaxPartial::Survey(Box::new(statistics), weights, invalid_targets));
             }
             SoftmaxStepInput::Gradient(points, factors, _) | SoftmaxStepInput::Curvature(points, factors, _) => (points, factors),
         };
@@ -208,56 +215,67 @@ impl SoftmaxLearner {
                 return Err(schema_mismatch());
             }
             let (affine, classes) = (AffineTransform { shift, scale }, ClassTargets { target, weight, factors });
-            let (total, sums) = compute_hessian_sums(self.level, &design, &functions, affine, classes, WARMUP_STRIDE);
+            let (total, sums) = compute_hessian_sums(self.simd_level, &design, &functions, affine, classes, WARMUP_STRIDE);
             return Ok(SoftmaxPartial::Curvature(total, sums));
         }
-        let one_of = if let SoftmaxStepInput::Gradient(_, _, one_of) = message { (*one_of).max(1) } else { 1 };
-        let gradient = kernels::softmax(self.level, &design, &functions, target, weight, factors, one_of);
+        let stride = if let SoftmaxStepInput::Gradient(_, _, stride) = message { (*stride).max(1) } else { 1 };
+        let gradient = kernels::softmax(self.simd_level, &design, &functions, target, weight, factors, stride);
         Ok(SoftmaxPartial::Gradient([gradient.weight, gradient.loss], gradient.residuals, gradient.sums))
     }
 
     fn initialize(
         &self,
-        survey: &DesignStatistics,
+        statistics: &DesignStatistics,
         weights: &[f64],
         invalid_targets: u64,
     ) -> Result<SoftmaxProgress, LearnError> {
-        check_training_data(&self.schema, survey)?;
-        let factors = class_weight_factors(&self.schema, survey.rows, (weights, invalid_targets), &self.class_weight)?;
+        check_training_data(&self.schema, statistics)?;
+        let factors = class_weight_factors(&self.schema, statistics.rows, (weights, invalid_targets), &self.class_weight)?;
         let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
-        let present = present_classes.len() as f64;
+        let present_count = present_classes.len() as f64;
         let totals: Vec<f64> = weights.iter().zip(&factors).map(|(w, f)| w * f).collect();
-        let choices = ScalingOptions {
+        let options = ScalingOptions {
             fit_intercept: self.fit_intercept,
             standardization: self.standardization,
             class_weight: &ClassWeight::None,
             l2: self.l2,
         };
-        let scaling = FeatureScaling::new(&self.schema, survey, choices)?;
+        let scaling = FeatureScaling::new(&self.schema, statistics, options)?;
         let weight: f64 = totals.iter().sum();
-        if scaling.factor.iter().chain(&scaling.centre).any(|x| !x.is_finite()) || !weight.is_finite() {
+        if scaling.factor.iter().chain(&scaling.center).any(|x| !x.is_finite()) || !weight.is_finite() {
             return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
         let mut start = vec![0.0; self.classes() * self.coordinates_per_class()];
         if self.fit_intercept {
-            let log = |total: f64| math::ln(total / weight);
-            let mean = present_classes.iter().map(|class| log(totals[*class])).sum::<f64>() / present;
-            let starts = start.iter_mut().step_by(self.coordinates_per_class()).zip(&totals);
-            starts.for_each(|(start, total)| *start = if *total > 0.0 { log(*total) - mean } else { ABSENT_CLASS_INTERCEPT });
+            // Start the intercepts at the centered log priors of the classes.
+            let log_prior = |total: f64| math::ln(total / weight);
+            let mean = present_classes.iter().map(|class| log_prior(totals[*class])).sum::<f64>() / present_count;
+            let intercepts = start.iter_mut().step_by(self.coordinates_per_class()).zip(&totals);
+            intercepts
+                .for_each(|(start, total)| *start = if *total > 0.0 { log_prior(*total) - mean } else { ABSENT_CLASS_INTERCEPT });
         }
         let l1 = self.map_penalty_factors(|f| self.l1 * f, &scaling);
         let rarest_fraction = present_classes.iter().map(|class| totals[*class] / weight).fold(1.0, f64::min);
-        let sample_rows = survey.rows as f64 / WARMUP_STRIDE as f64;
+        let sample_rows = statistics.rows as f64 / WARMUP_STRIDE as f64;
         let is_sample_large_enough =
             sample_rows * rarest_fraction >= MIN_WARMUP_ROWS && sample_rows >= MIN_WARMUP_ROWS * start.len() as f64;
-        let (one_of, stop) = match is_sample_large_enough
-            && self.stop.max_iterations >= WARMUP_STOP.max_iterations
-            && self.stop.tolerance < WARMUP_STOP.tolerance
+        // Warm up on a sample only if it is large enough, and if the requested stopping criteria are stricter than
+        // those of the warm-up.
+        let (sampling_stride, stopping_criteria) = match is_sample_large_enough
+            && self.stopping_criteria.max_iterations >= WARMUP_STOP.max_iterations
+            && self.stopping_criteria.tolerance < WARMUP_STOP.tolerance
         {
             true => (WARMUP_STRIDE, WARMUP_STOP),
-            false => (1, self.stop),
+            false => (1, self.stopping_criteria),
         };
-        Ok(SoftmaxProgress { scaling, factors, totals, one_of, is_bent: false, optimizer: LbfgsOptimizer::new(start, l1, stop) })
+        Ok(SoftmaxProgress {
+            scaling,
+            class_weights: factors,
+            class_totals: totals,
+            sampling_stride,
+            needs_hessian: false,
+            optimizer: LbfgsOptimizer::new(start, l1, stopping_criteria),
+        })
     }
 
     /// Converts the coordinates of one class to a linear function of the stored columns.
@@ -269,15 +287,16 @@ impl SoftmaxLearner {
     /// Passes the loss and gradient to the optimizer, and ends the warm-up phase once that has stopped.
     fn tell_gradient(
         &self,
-        begun: &mut SoftmaxProgress,
+        progress: &mut SoftmaxProgress,
         [weight, loss]: [f64; 2],
         residuals: &[f64],
         sums: &[f64],
     ) -> Result<OptimizerStatus, LearnError> {
-        let (scaling, numeric) = (&begun.scaling, numeric_feature_mask(&self.schema));
+        let (scaling, numeric) = (&progress.scaling, numeric_feature_mask(&self.schema));
         let mut gradient = Vec::with_capacity(self.classes() * self.coordinates_per_class());
         let width = self.schema.width();
-        for (class, (residual, total)) in residuals.iter().zip(&begun.totals).enumerate() {
+        for (class, (residual, total)) in residuals.iter().zip(&progress.class_totals).enumerate() {
+            // Keep the coordinates of a class without training rows fixed.
             if *total == 0.0 && self.fit_intercept {
                 gradient.resize(gradient.len() + self.coordinates_per_class(), 0.0);
                 continue;
@@ -285,29 +304,29 @@ impl SoftmaxLearner {
             let sums = sums.get(class * width..(class + 1) * width).unwrap_or_default();
             gradient.extend(self.fit_intercept.then_some(residual / weight));
             gradient.extend(sums.iter().enumerate().map(|(j, sum)| {
-                let sum = if numeric[j] { *sum } else { sum - scaling.centre[j] * residual };
+                let sum = if numeric[j] { *sum } else { sum - scaling.center[j] * residual };
                 scaling.factor[j] * sum / weight
             }));
         }
         let l2 = self.map_penalty_factors(|f| scaling.l2 * f * f, scaling);
-        let at = begun.optimizer.ask();
-        if gradient.len() != at.len() {
+        let point = progress.optimizer.ask();
+        if gradient.len() != point.len() {
             return Err(LearnError::Data("partial result does not match the training schema".into()));
         }
-        gradient.iter_mut().zip(at).zip(&l2).for_each(|((g, x), l)| *g += l * x);
-        let value = loss / weight + l2_penalty(at, &l2);
-        let status = begun.optimizer.tell(value, &gradient);
-        if !begun.optimizer.is_finite() {
+        gradient.iter_mut().zip(point).zip(&l2).for_each(|((g, x), l)| *g += l * x);
+        let value = loss / weight + l2_penalty(point, &l2);
+        let status = progress.optimizer.tell(value, &gradient);
+        if !progress.optimizer.is_finite() {
             return Err(overflow_error());
         }
-        if begun.one_of == 1 || status == OptimizerStatus::Continue {
+        if progress.sampling_stride == 1 || status == OptimizerStatus::Continue {
             return Ok(status);
         }
-        begun.one_of = 1;
+        progress.sampling_stride = 1;
         // A dense preconditioner does not account for the kinks of an L1 penalty.
-        begun.is_bent = self.l1 == 0.0 && gradient.len() <= MAX_HESSIAN_COORDINATES;
-        if !begun.is_bent {
-            begun.optimizer = begun.optimizer.clone().warm_restart(self.stop, None);
+        progress.needs_hessian = self.l1 == 0.0 && gradient.len() <= MAX_HESSIAN_COORDINATES;
+        if !progress.needs_hessian {
+            progress.optimizer = progress.optimizer.clone().warm_restart(self.stopping_criteria, None);
         }
         Ok(OptimizerStatus::Continue)
     }
@@ -329,24 +348,26 @@ pub(crate) fn class_weight_factors(
     (weights, invalid_targets): (&[f64], u64),
     choice: &ClassWeight,
 ) -> Result<Vec<f64>, LearnError> {
-    let data = |message: String| Err(LearnError::Data(message));
+    let data_error = |message: String| Err(LearnError::Data(message));
     if invalid_targets > 0 {
-        return data(format!(
+        return data_error(format!(
             "{invalid_targets} of {rows} training rows have a target that is none of the classes: filter them in `prepare`"
         ));
     }
     let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
-    if let [only] = present_classes[..] {
-        let class = &schema.classes[only];
-        return data(format!(
+    if let [only_class] = present_classes[..] {
+        let class = &schema.classes[only_class];
+        return data_error(format!(
             "all {rows} training rows with a positive weight have the target `{class}`: a classifier needs at least two classes"
         ));
     }
-    let (all, present): (f64, f64) = (weights.iter().sum(), present_classes.len() as f64);
+    let (total_weight, present_count): (f64, f64) = (weights.iter().sum(), present_classes.len() as f64);
     Ok(match choice {
         ClassWeight::None => vec![1.0; weights.len()],
         ClassWeight::Given(factors) => factors.clone(),
-        ClassWeight::Balanced => weights.iter().map(|w| if *w > 0.0 { all / (present * w) } else { 1.0 }).collect(),
+        ClassWeight::Balanced => {
+            weights.iter().map(|w| if *w > 0.0 { total_weight / (present_count * w) } else { 1.0 }).collect()
+        }
     })
 }
 
@@ -357,9 +378,9 @@ fn overflow_error() -> LearnError {
 impl ElementwisePartial for SoftmaxLearner {
     fn estimate_vector_bytes(&self, state: &SoftmaxState) -> usize {
         let coordinates = self.classes() * self.coordinates_per_class();
-        match &state.begun {
+        match &state.progress {
             None => estimate_sum_bytes(2 * self.coordinates_per_class()),
-            Some(begun) if begun.is_bent => estimate_sum_bytes(coordinates.pow(2) / 2),
+            Some(begun) if begun.needs_hessian => estimate_sum_bytes(coordinates.pow(2) / 2),
             Some(_) => estimate_sum_bytes(coordinates),
         }
     }
@@ -382,7 +403,7 @@ impl DistributedAlgorithm for SoftmaxLearner {
     type Output = FitResult;
 
     fn start(&self) -> Result<SoftmaxState, LearnError> {
-        Ok(SoftmaxState { begun: None, status: OptimizerStatus::Continue })
+        Ok(SoftmaxState { progress: None, status: OptimizerStatus::Continue })
     }
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
@@ -390,24 +411,26 @@ impl DistributedAlgorithm for SoftmaxLearner {
     }
 
     fn step_input(&self, state: &SoftmaxState) -> SoftmaxStepInput {
-        let Some(begun) = &state.begun else { return SoftmaxStepInput::Survey };
-        let at = if begun.is_bent { begun.optimizer.point() } else { begun.optimizer.ask() };
-        let points =
-            at.chunks(self.coordinates_per_class().max(1)).map(|own| self.to_stored_space(&begun.scaling, own)).collect();
-        if begun.is_bent {
-            let slots = [begun.scaling.centre.clone(), begun.scaling.factor.clone()];
-            return SoftmaxStepInput::Curvature(points, begun.factors.clone(), slots);
+        let Some(progress) = &state.progress else { return SoftmaxStepInput::Survey };
+        let point = if progress.needs_hessian { progress.optimizer.point() } else { progress.optimizer.ask() };
+        let points = point
+            .chunks(self.coordinates_per_class().max(1))
+            .map(|class_point| self.to_stored_space(&progress.scaling, class_point))
+            .collect();
+        if progress.needs_hessian {
+            let centers_and_factors = [progress.scaling.center.clone(), progress.scaling.factor.clone()];
+            return SoftmaxStepInput::Curvature(points, progress.class_weights.clone(), centers_and_factors);
         }
-        SoftmaxStepInput::Gradient(points, begun.factors.clone(), begun.one_of)
+        SoftmaxStepInput::Gradient(points, progress.class_weights.clone(), progress.sampling_stride)
     }
 
-    fn partial(&self, message: &SoftmaxStepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<SoftmaxPartial> {
-        let result = (!shard.range(DataSplit::Train).is_empty()).then(|| self.compute_partial(message, shard));
+    fn partial(&self, step_input: &SoftmaxStepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<SoftmaxPartial> {
+        let result = (!shard.range(DataSplit::Train).is_empty()).then(|| self.compute_partial(step_input, shard));
         result.map(|result| result.unwrap_or_else(|e| SoftmaxPartial::Fault(e.to_string())))
     }
 
-    fn estimate_total_bytes(&self, message: &SoftmaxStepInput) -> usize {
-        match message {
+    fn estimate_total_bytes(&self, step_input: &SoftmaxStepInput) -> usize {
+        match step_input {
             SoftmaxStepInput::Survey => estimate_sum_bytes(2 * self.coordinates_per_class()),
             SoftmaxStepInput::Gradient(points, ..) => estimate_sum_bytes(points.len() * self.coordinates_per_class()),
             SoftmaxStepInput::Curvature(points, ..) => {
@@ -417,11 +440,11 @@ impl DistributedAlgorithm for SoftmaxLearner {
     }
 
     fn update(&self, state: &mut SoftmaxState, total: Option<SoftmaxPartial>) -> Result<AlgorithmProgress, LearnError> {
-        match (total, &mut state.begun) {
+        match (total, &mut state.progress) {
             (None, _) => return Err(LearnError::Data("there are no training rows".into())),
-            (Some(SoftmaxPartial::Fault(fault)), _) => return Err(LearnError::Data(fault)),
-            (Some(SoftmaxPartial::Survey(survey, weights, odd)), begun) => {
-                *begun = Some(self.initialize(&survey, &weights, odd)?)
+            (Some(SoftmaxPartial::Fault(message)), _) => return Err(LearnError::Data(message)),
+            (Some(SoftmaxPartial::Survey(survey, weights, invalid_targets)), begun) => {
+                *begun = Some(self.initialize(&survey, &weights, invalid_targets)?)
             }
             (Some(SoftmaxPartial::Gradient(totals, residuals, sums)), Some(begun)) => {
                 state.status = self.tell_gradient(begun, totals, &residuals, &sums)?;
@@ -430,7 +453,8 @@ impl DistributedAlgorithm for SoftmaxLearner {
                 let l2 = self.map_penalty_factors(|f| begun.scaling.l2 * f * f, &begun.scaling);
                 let matrix = softmax_hessian::assemble_hessian(self.classes(), self.fit_intercept, &l2, (weight, &sums));
                 let preconditioner = Some(matrix).filter(SymmetricMatrix::is_finite);
-                (begun.is_bent, begun.optimizer) = (false, begun.optimizer.clone().warm_restart(self.stop, preconditioner));
+                (begun.needs_hessian, begun.optimizer) =
+                    (false, begun.optimizer.clone().warm_restart(self.stopping_criteria, preconditioner));
             }
             (Some(SoftmaxPartial::Gradient(..) | SoftmaxPartial::Curvature(..)), None) => {
                 return Err(LearnError::Data("training has not started".into()));
@@ -440,48 +464,50 @@ impl DistributedAlgorithm for SoftmaxLearner {
     }
 
     fn report(&self, state: &SoftmaxState) -> Vec<ProgressMetric> {
-        let Some(begun) = state.begun.as_ref().filter(|begun| begun.optimizer.objective().is_finite()) else { return Vec::new() };
-        let objective = begun.optimizer.objective();
+        let Some(progress) = state.progress.as_ref().filter(|progress| progress.optimizer.objective().is_finite()) else {
+            return Vec::new();
+        };
+        let objective = progress.optimizer.objective();
         vec![
-            ProgressMetric { name: "loss".into(), value: objective - self.penalty(begun, begun.optimizer.point()) },
+            ProgressMetric { name: "loss".into(), value: objective - self.penalty(progress, progress.optimizer.point()) },
             ProgressMetric { name: "objective".into(), value: objective },
-            ProgressMetric { name: "relative_gradient".into(), value: begun.optimizer.relative_gradient() },
+            ProgressMetric { name: "relative_gradient".into(), value: progress.optimizer.relative_gradient() },
         ]
     }
 
     fn finish(&self, state: SoftmaxState) -> Result<FitResult, LearnError> {
-        let begun = state.begun.ok_or_else(|| LearnError::Data("training has not started".into()))?;
-        let point = begun.optimizer.point();
-        let class = |own: &[f64]| {
-            let (intercept, coefficients) = self.split_intercept(own);
-            begun.scaling.to_schema_scale(&self.schema, intercept, coefficients)
+        let progress = state.progress.ok_or_else(|| LearnError::Data("training has not started".into()))?;
+        let point = progress.optimizer.point();
+        let class_parameters = |class_point: &[f64]| {
+            let (intercept, coefficients) = self.split_intercept(class_point);
+            progress.scaling.to_schema_scale(&self.schema, intercept, coefficients)
         };
         let (intercepts, coefficients): (Vec<f64>, Vec<Vec<f64>>) =
-            point.chunks(self.coordinates_per_class().max(1)).map(class).unzip();
-        let loss = begun.optimizer.objective() - self.penalty(&begun, point);
+            point.chunks(self.coordinates_per_class().max(1)).map(class_parameters).unzip();
+        let loss = progress.optimizer.objective() - self.penalty(&progress, point);
         if !loss.is_finite() || intercepts.iter().chain(coefficients.iter().flatten()).any(|c| !c.is_finite()) {
             return Err(overflow_error());
         }
         let converged = match state.status {
             OptimizerStatus::Converged => true,
-            OptimizerStatus::Stalled => begun.optimizer.relative_gradient() <= STALLED_TOLERANCE,
+            OptimizerStatus::Stalled => progress.optimizer.relative_gradient() <= STALLED_TOLERANCE,
             OptimizerStatus::Continue | OptimizerStatus::Exhausted => false,
         };
         let names = self.schema.dense_feature_names();
-        let constant =
-            format_name_list(names.iter().filter(|(j, _)| begun.scaling.factor[*j] == 0.0).map(|(_, name)| name.as_str()));
-        let mut warnings: Vec<String> = constant
+        let constant_features =
+            format_name_list(names.iter().filter(|(j, _)| progress.scaling.factor[*j] == 0.0).map(|(_, name)| name.as_str()));
+        let mut warnings: Vec<String> = constant_features
             .map(|list| format!("these features are constant in the training rows and get a coefficient of 0: {list}"))
             .into_iter()
             .collect();
         let absent_classes =
-            self.schema.classes.iter().zip(&begun.totals).filter(|(_, total)| **total == 0.0 && self.fit_intercept);
+            self.schema.classes.iter().zip(&progress.class_totals).filter(|(_, total)| **total == 0.0 && self.fit_intercept);
         warnings.extend(
             absent_classes
                 .map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is always 0")),
         );
         if !converged {
-            let steps = begun.optimizer.iterations();
+            let steps = progress.optimizer.iterations();
             warnings.push(format!(
                 "the solver did not converge after {steps} iterations; increase `max_iterations`, or set `l2` above 0 if \
                  the classes are perfectly separated"
@@ -489,9 +515,9 @@ impl DistributedAlgorithm for SoftmaxLearner {
         }
         let model = Model::Softmax(SoftmaxModel { intercepts, coefficients });
         Ok(FitResult {
-            expected: crate::explain::linear::expected_contributions(&model, &self.schema, &begun.scaling.mean),
+            mean_contributions: crate::explain::linear::expected_contributions(&model, &self.schema, &progress.scaling.mean),
             model,
-            iterations: begun.optimizer.iterations(),
+            iterations: progress.optimizer.iterations(),
             converged,
             loss: Some(loss.max(0.0)),
             warnings,

@@ -29,24 +29,24 @@ pub(super) fn compute_hessian_sums(
     classes: ClassTargets<'_>,
     stride: usize,
 ) -> (f64, Vec<f64>) {
-    let triangle = (design.width + 1) * (design.width + 2) / 2;
-    let mut sums = vec![0.0; functions.len() * (functions.len() + 1) / 2 * triangle];
+    let triangle_len = (design.width + 1) * (design.width + 2) / 2;
+    let mut sums = vec![0.0; functions.len() * (functions.len() + 1) / 2 * triangle_len];
     let (mut total, zeros) = (0.0, vec![0.0; design.width]);
-    for at in (0..design.rows).step_by(stride * CHUNK) {
-        let rows = at..design.rows.min(at + CHUNK);
-        let part = design.slice(rows.clone());
-        let (probabilities, weights) = class_probabilities(level, &part, functions, classes, rows.start);
+    for chunk_start in (0..design.rows).step_by(stride * CHUNK) {
+        let rows = chunk_start..design.rows.min(chunk_start + CHUNK);
+        let chunk = design.slice(rows.clone());
+        let (probabilities, weights) = class_probabilities(level, &chunk, functions, classes, rows.start);
         total += weights.iter().sum::<f64>();
         let pairs = (0..functions.len()).flat_map(|k| (k..functions.len()).map(move |l| (k, l)));
-        for ((k, l), sums) in pairs.zip(sums.chunks_exact_mut(triangle)) {
-            let other = |p: f64| if k == l { 1.0 - p } else { p };
-            let both = probabilities[k].iter().zip(&probabilities[l]).zip(&weights);
-            let weight: Vec<f64> = both.map(|((p, q), w)| w * p * other(*q)).collect();
-            let rows = RowTargets { target: &vec![0.0; part.rows], weight: Some(&weight), offset: None, class_weight: None };
+        for ((k, l), sums) in pairs.zip(sums.chunks_exact_mut(triangle_len)) {
+            let probability_factor = |p: f64| if k == l { 1.0 - p } else { p };
+            let probability_pairs = probabilities[k].iter().zip(&probabilities[l]).zip(&weights);
+            let weight: Vec<f64> = probability_pairs.map(|((p, q), w)| w * p * probability_factor(*q)).collect();
+            let rows = RowTargets { target: &vec![0.0; chunk.rows], weight: Some(&weight), offset: None, class_weight: None };
             let linear = LinearPredictor { intercept: 0.0, shift: &zeros, weight: &zeros };
             // The second derivative of the squared loss is the row weight, so its kernel computes the weighted Gram
             // matrix.
-            let block = kernels::second_order(level, GlmLoss::Squared, &part, linear, affine, rows).hessian;
+            let block = kernels::second_order(level, GlmLoss::Squared, &chunk, linear, affine, rows).hessian;
             let sign = if k == l { 1.0 } else { -1.0 };
             sums.iter_mut().zip(block).for_each(|(sum, x)| *sum += sign * x);
         }
@@ -54,27 +54,27 @@ pub(super) fn compute_hessian_sums(
     (total, sums)
 }
 
-/// Returns the probabilities of each class for a chunk of rows that starts at row `first`, and the weights of those
+/// Returns the probabilities of each class for a chunk of rows that starts at `first_row`, and the weights of those
 /// rows.
 fn class_probabilities(
     level: SimdLevel,
-    part: &DesignMatrix<'_>,
+    chunk: &DesignMatrix<'_>,
     functions: &[LinearPredictor<'_>],
     classes: ClassTargets<'_>,
-    first: usize,
+    first_row: usize,
 ) -> (Vec<Vec<f64>>, Vec<f64>) {
-    let mut margins = vec![vec![0.0; part.rows]; functions.len()];
+    let mut margins = vec![vec![0.0; chunk.rows]; functions.len()];
     for (function, out) in functions.iter().zip(&mut margins) {
-        kernels::margins(level, part, *function, None, out);
+        kernels::margins(level, chunk, *function, None, out);
     }
-    for row in 0..part.rows {
+    for row in 0..chunk.rows {
         let max_margin = margins.iter().map(|margins| margins[row]).fold(f64::NEG_INFINITY, f64::max);
         margins.iter_mut().for_each(|margins| margins[row] = math::exp(margins[row] - max_margin));
         let sum: f64 = margins.iter().map(|margins| margins[row]).sum();
         margins.iter_mut().for_each(|margins| margins[row] /= sum);
     }
     let weight = |row: usize| classes.weight.map_or(1.0, |w| w[row]) * classes.factors[classes.target[row] as usize];
-    (margins, (first..first + part.rows).map(weight).collect())
+    (margins, (first_row..first_row + chunk.rows).map(weight).collect())
 }
 
 /// Assembles the Hessian of all coordinates, ordered by class, and adds `l2` to its diagonal. Each class has an
@@ -85,20 +85,25 @@ pub(super) fn assemble_hessian(
     l2: &[f64],
     (weight, sums): (f64, &[f64]),
 ) -> SymmetricMatrix {
-    let side = l2.len() / classes;
-    let (columns, skipped) = (side + usize::from(!has_intercept), usize::from(!has_intercept));
+    let coordinates_per_class = l2.len() / classes;
+    // The blocks always include the intercept column, so skip it if the model has no intercept.
+    let (columns, intercept_offset) = (coordinates_per_class + usize::from(!has_intercept), usize::from(!has_intercept));
     let blocks: Vec<SymmetricMatrix> =
         sums.chunks_exact(columns * (columns + 1) / 2).map(|packed| SymmetricMatrix::new(columns, packed.to_vec())).collect();
     // The blocks are stored for each class k and each class l ≥ k.
     let block = |k: usize, l: usize| &blocks[k * classes - k * (k + 1) / 2 + l];
-    let value = |i: usize, j: usize| block(i / side, j / side).at(i % side + skipped, j % side + skipped) / weight;
-    let mut out = SymmetricMatrix::new(
+    let value = |i: usize, j: usize| {
+        block(i / coordinates_per_class, j / coordinates_per_class)
+            .get(i % coordinates_per_class + intercept_offset, j % coordinates_per_class + intercept_offset)
+            / weight
+    };
+    let mut hessian = SymmetricMatrix::new(
         l2.len(),
         (0..l2.len()).flat_map(|i| (i..l2.len()).map(move |j| (i, j))).map(|(i, j)| value(i, j)).collect(),
     );
-    let mean = (0..l2.len()).map(|i| out.at(i, i)).sum::<f64>() / l2.len() as f64;
-    l2.iter().enumerate().for_each(|(i, l2)| out.add_diagonal(i, l2 + RIDGE * mean));
-    out
+    let mean = (0..l2.len()).map(|i| hessian.get(i, i)).sum::<f64>() / l2.len() as f64;
+    l2.iter().enumerate().for_each(|(i, l2)| hessian.add_diagonal(i, l2 + RIDGE * mean));
+    hessian
 }
 
 #[cfg(test)]
@@ -148,7 +153,7 @@ mod tests {
             let (up, down) = (gradient(&moved(1e-5)), gradient(&moved(-1e-5)));
             for j in 0..9 {
                 let want = (up[j] - down[j]) / 2e-5;
-                assert!((matrix.at(i, j) - want).abs() < 1e-5, "{i} {j}: {} and {want}", matrix.at(i, j));
+                assert!((matrix.get(i, j) - want).abs() < 1e-5, "{i} {j}: {} and {want}", matrix.get(i, j));
             }
         }
     }

@@ -53,14 +53,17 @@ pub(super) fn parse_initial_model(
     Ok(Some(model))
 }
 
-/// Checks that boosting with `params` can continue from a model that was trained with `before`.
+/// Checks that boosting with `params` can continue from a model that was trained with `previous_params`.
 ///
 /// # Errors
 /// Returns an error if the objective or one of its parameters differs.
-pub fn check_same_objective(params: &BTreeMap<String, Value>, before: &BTreeMap<String, Value>) -> Result<(), LearnError> {
+pub fn check_same_objective(
+    params: &BTreeMap<String, Value>,
+    previous_params: &BTreeMap<String, Value>,
+) -> Result<(), LearnError> {
     // The number of classes is not compared here. It comes from the data, and the model's schema records it.
     let objective_of = |values| parse_objective(&ParameterReader::new(values, PARAMS)?, 0);
-    if objective_of(params)? == objective_of(before)? {
+    if objective_of(params)? == objective_of(previous_params)? {
         return Ok(());
     }
     Err(warm_start_error("the model was trained with a different objective: the objective and its parameters must stay the same"))

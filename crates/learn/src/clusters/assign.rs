@@ -23,11 +23,13 @@ const CHUNK_VALUES: usize = 1 << 14;
 pub struct ClusterAssignment {
     /// Σ weight · squared distance.
     pub(super) sse: f64,
+    /// The total row weight of each cluster.
     pub(super) weights: Vec<f64>,
     /// The weighted sum of the points of each cluster, concatenated.
     pub(super) sums: Vec<f64>,
     /// The squared distance and coordinates of the rows that are farthest from their centers.
-    pub(super) far: Vec<(f64, Vec<f64>)>,
+    #[serde(rename = "far")]
+    pub(super) farthest_rows: Vec<(f64, Vec<f64>)>,
 }
 
 pub(super) fn add_elementwise(left: &mut [f64], right: &[f64]) {
@@ -39,22 +41,22 @@ impl MergeablePartial for ClusterAssignment {
         self.sse += right.sse;
         add_elementwise(&mut self.weights, &right.weights);
         add_elementwise(&mut self.sums, &right.sums);
-        self.far.extend(right.far);
-        self.far.sort_by(|a, b| b.0.total_cmp(&a.0));
-        self.far.truncate(FARTHEST_ROWS);
+        self.farthest_rows.extend(right.farthest_rows);
+        self.farthest_rows.sort_by(|a, b| b.0.total_cmp(&a.0));
+        self.farthest_rows.truncate(FARTHEST_ROWS);
     }
 }
 
 impl ClusterAssignment {
-    pub(super) fn is_among_farthest(&self, square: f64) -> bool {
-        self.far.len() < FARTHEST_ROWS || self.far.last().is_some_and(|(last, _)| square > *last)
+    pub(super) fn is_among_farthest(&self, squared_distance: f64) -> bool {
+        self.farthest_rows.len() < FARTHEST_ROWS || self.farthest_rows.last().is_some_and(|(last, _)| squared_distance > *last)
     }
 
     #[cold]
-    pub(super) fn insert_farthest(&mut self, square: f64, point: Vec<f64>) {
-        let position = self.far.partition_point(|(other, _)| *other >= square);
-        self.far.insert(position, (square, point));
-        self.far.truncate(FARTHEST_ROWS);
+    pub(super) fn insert_farthest(&mut self, squared_distance: f64, point: Vec<f64>) {
+        let position = self.farthest_rows.partition_point(|(other, _)| *other >= squared_distance);
+        self.farthest_rows.insert(position, (squared_distance, point));
+        self.farthest_rows.truncate(FARTHEST_ROWS);
     }
 }
 
@@ -91,21 +93,36 @@ pub(super) fn assign_rows(
         return super::sparse::assign_sparse_rows(design, weight, centers, origin);
     }
     let shifted: Vec<f64> =
-        centers.chunks_exact(width).flat_map(|centre| centre.iter().zip(origin).map(|(c, o)| c - o)).collect();
-    let count = shifted.len() / width;
+        centers.chunks_exact(width).flat_map(|center| center.iter().zip(origin).map(|(c, o)| c - o)).collect();
+    let center_count = shifted.len() / width;
     if cache.centers.len() != shifted.len() || cache.rows.len() != design.rows {
         *cache = AssignmentCache { centers: Vec::new(), rows: vec![(0, -1.0); design.rows] };
     }
-    let out = ClusterAssignment { sse: 0.0, weights: vec![0.0; count], sums: vec![0.0; count * width], far: Vec::new() };
+    let assignment = ClusterAssignment {
+        sse: 0.0,
+        weights: vec![0.0; center_count],
+        sums: vec![0.0; center_count * width],
+        farthest_rows: Vec::new(),
+    };
     let bounds = CenterBounds::new(&shifted, &cache.centers, (width, design.rows));
     let packed = PackedCenters::new(centers, origin);
-    let mut out =
-        level.run(AssignKernel { space, design, weight, origin, centers: &shifted, packed, bounds, rows: &mut cache.rows, out });
+    let mut assignment = level.run(AssignKernel {
+        space,
+        design,
+        weight,
+        origin,
+        centers: &shifted,
+        packed,
+        bounds,
+        row_bounds: &mut cache.rows,
+        assignment,
+    });
     cache.centers = shifted;
-    for (sums, weight) in out.sums.chunks_exact_mut(width).zip(&out.weights) {
+    // The kernel summed points relative to the origin, so add it back.
+    for (sums, weight) in assignment.sums.chunks_exact_mut(width).zip(&assignment.weights) {
         sums.iter_mut().zip(origin).for_each(|(sum, origin)| *sum += weight * origin);
     }
-    out
+    assignment
 }
 
 /// Distance bounds that follow from the positions of the centers.
@@ -121,31 +138,31 @@ struct CenterBounds {
 }
 
 impl CenterBounds {
-    fn new(centers: &[f64], before: &[f64], (width, rows): (usize, usize)) -> Self {
+    fn new(centers: &[f64], previous_centers: &[f64], (width, rows): (usize, usize)) -> Self {
         // This is well above the rounding error of a dot product of this length.
-        let share = 4.0 * (width + 8) as f64 * f64::EPSILON;
+        let relative_error = 4.0 * (width + 8) as f64 * f64::EPSILON;
         let count = centers.len() / width;
-        let each = || centers.chunks_exact(width);
+        let center_iter = || centers.chunks_exact(width);
         let mut others_moved = vec![0.0; count];
-        for (index, (now, before)) in each().zip(before.chunks_exact(width)).enumerate() {
-            let moved = squared_distance(now, before).sqrt() * (1.0 + share);
+        for (index, (current, previous_centers)) in center_iter().zip(previous_centers.chunks_exact(width)).enumerate() {
+            let displacement = squared_distance(current, previous_centers).sqrt() * (1.0 + relative_error);
             let others = others_moved
                 .iter_mut()
                 .enumerate()
-                .filter(|(other, bound)| *other != index && (moved.is_nan() || moved > **bound));
-            others.for_each(|(_, bound)| *bound = moved);
+                .filter(|(other, bound)| *other != index && (displacement.is_nan() || displacement > **bound));
+            others.for_each(|(_, bound)| *bound = displacement);
         }
         // The pairwise distances between centers pay off only if there are many rows.
-        let mut apart = vec![0.0; count];
+        let mut separation = vec![0.0; count];
         if count * count < rows {
-            for (index, (centre, apart)) in each().zip(&mut apart).enumerate() {
-                let others = each().enumerate().filter(|(other, _)| *other != index);
-                *apart =
-                    others.map(|(_, other)| squared_distance(centre, other)).fold(f64::INFINITY, f64::min).sqrt() * (1.0 - share);
+            for (index, (center, separation)) in center_iter().zip(&mut separation).enumerate() {
+                let others = center_iter().enumerate().filter(|(other, _)| *other != index);
+                *separation = others.map(|(_, other)| squared_distance(center, other)).fold(f64::INFINITY, f64::min).sqrt()
+                    * (1.0 - relative_error);
             }
         }
-        let largest = each().map(|centre| centre.iter().map(|c| c * c).sum()).fold(0.0, f64::max);
-        Self { separation: apart, others_moved, relative_error: share, max_squared_norm: largest }
+        let max_squared_norm = center_iter().map(|center| center.iter().map(|c| c * c).sum()).fold(0.0, f64::max);
+        Self { separation, others_moved, relative_error, max_squared_norm }
     }
 }
 
@@ -159,8 +176,8 @@ struct AssignKernel<'a> {
     centers: &'a [f64],
     packed: PackedCenters,
     bounds: CenterBounds,
-    rows: &'a mut [(u32, f32)],
-    out: ClusterAssignment,
+    row_bounds: &'a mut [(u32, f32)],
+    assignment: ClusterAssignment,
 }
 
 /// Working buffers for one chunk of rows.
@@ -170,7 +187,7 @@ struct ChunkBuffers {
     /// ‖x‖² of each row. The next two fields hold its cluster and its squared distance to that center.
     norms: Vec<f64>,
     clusters: Vec<u32>,
-    squares: Vec<f64>,
+    squared_distances: Vec<f64>,
     /// The rows that must be compared with all centers.
     unresolved: Vec<u32>,
     /// The coordinates of one block of unresolved rows.
@@ -184,32 +201,32 @@ impl SimdKernel for AssignKernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(mut self) -> ClusterAssignment {
-        let (width, all) = (self.design.width, self.design.rows);
+        let (width, total_rows) = (self.design.width, self.design.rows);
         let blocks = (CHUNK_VALUES / LANES / width).clamp(1, 64);
-        let rows = blocks * LANES;
+        let chunk_rows = blocks * LANES;
         let mut chunk = ChunkBuffers {
             points: vec![[0.0; LANES]; width * blocks],
-            norms: vec![0.0; rows],
-            clusters: vec![0; rows],
-            squares: vec![0.0; rows],
-            unresolved: Vec::with_capacity(rows),
+            norms: vec![0.0; chunk_rows],
+            clusters: vec![0; chunk_rows],
+            squared_distances: vec![0.0; chunk_rows],
+            unresolved: Vec::with_capacity(chunk_rows),
             gathered: vec![[0.0; LANES]; width],
             products: vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.packed.half_norms.len()],
         };
-        for first in (0..all).step_by(rows) {
-            let end = all.min(first + rows);
+        for chunk_start in (0..total_rows).step_by(chunk_rows) {
+            let end = total_rows.min(chunk_start + chunk_rows);
             chunk.unresolved.clear();
-            for (block, at) in (first..end).step_by(LANES).enumerate() {
-                self.check_bounds(&mut chunk, block, at, LANES.min(end - at));
+            for (block, block_start) in (chunk_start..end).step_by(LANES).enumerate() {
+                self.check_bounds(&mut chunk, block, block_start, LANES.min(end - block_start));
             }
-            for from in (0..chunk.unresolved.len()).step_by(LANES) {
-                self.search_all_centers::<V>(&mut chunk, from, first);
+            for unresolved_start in (0..chunk.unresolved.len()).step_by(LANES) {
+                self.search_all_centers::<V>(&mut chunk, unresolved_start, chunk_start);
             }
-            for (block, at) in (first..end).step_by(LANES).enumerate() {
-                self.accumulate_block(&chunk, block, at, LANES.min(end - at));
+            for (block, block_start) in (chunk_start..end).step_by(LANES).enumerate() {
+                self.accumulate_block(&chunk, block, block_start, LANES.min(end - block_start));
             }
         }
-        self.out
+        self.assignment
     }
 }
 
@@ -217,39 +234,39 @@ impl AssignKernel<'_> {
     /// Reads a block of rows and computes the distances to their previous centers. Rows whose bounds cannot prove that
     /// this center is still the nearest are marked as unresolved.
     #[inline(always)]
-    fn check_bounds(&mut self, chunk: &mut ChunkBuffers, block: usize, at: usize, rows: usize) {
+    fn check_bounds(&mut self, chunk: &mut ChunkBuffers, block: usize, first_row: usize, rows: usize) {
         let width = self.design.width;
         let points = &mut chunk.points[block * width..][..width];
-        self.space.fill_block(self.design, self.origin, at, rows, points);
+        self.space.fill_block(self.design, self.origin, first_row, rows, points);
         let mut norms = [0.0; LANES];
-        for line in points.iter() {
+        for feature_values in points.iter() {
             for lane in 0..LANES {
-                norms[lane] += line[lane] * line[lane];
+                norms[lane] += feature_values[lane] * feature_values[lane];
             }
         }
         chunk.norms[block * LANES..][..LANES].copy_from_slice(&norms);
-        let cached = &mut self.rows[at..at + rows];
-        let (mut clusters, mut lower) = ([0; LANES], [-1.0; LANES]);
-        for (lane, (cluster, least)) in cached.iter().enumerate() {
-            (clusters[lane], lower[lane]) = (*cluster, f64::from(*least));
+        let cached = &mut self.row_bounds[first_row..first_row + rows];
+        let (mut clusters, mut lower_bounds) = ([0; LANES], [-1.0; LANES]);
+        for (lane, (cluster, cached_bound)) in cached.iter().enumerate() {
+            (clusters[lane], lower_bounds[lane]) = (*cluster, f64::from(*cached_bound));
         }
-        let mut squares = own_center_products(points, self.centers, &self.packed, &clusters);
+        let mut squared_distances = own_center_products(points, self.centers, &self.packed, &clusters);
         let mut is_unresolved = [true; LANES];
         for lane in 0..LANES {
             let (cluster, error_margin) =
                 (clusters[lane] as usize, self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm));
-            squares[lane] = clamp_non_negative(norms[lane] + 2.0 * squares[lane]);
-            let previous_bound = lower[lane] - self.bounds.others_moved[cluster];
-            let separation_bound = self.bounds.separation[cluster] - (squares[lane] + error_margin).sqrt();
+            squared_distances[lane] = clamp_non_negative(norms[lane] + 2.0 * squared_distances[lane]);
+            let previous_bound = lower_bounds[lane] - self.bounds.others_moved[cluster];
+            let separation_bound = self.bounds.separation[cluster] - (squared_distances[lane] + error_margin).sqrt();
             let bound = if previous_bound > separation_bound { previous_bound } else { separation_bound };
-            lower[lane] = bound;
+            lower_bounds[lane] = bound;
             // The negated form also marks the row as unresolved if any value is NaN.
-            is_unresolved[lane] = !(lower[lane] > 0.0 && bound * bound > squares[lane] + 2.0 * error_margin);
+            is_unresolved[lane] = !(lower_bounds[lane] > 0.0 && bound * bound > squared_distances[lane] + 2.0 * error_margin);
         }
         chunk.clusters[block * LANES..][..LANES].copy_from_slice(&clusters);
-        chunk.squares[block * LANES..][..LANES].copy_from_slice(&squares);
+        chunk.squared_distances[block * LANES..][..LANES].copy_from_slice(&squared_distances);
         for (lane, cached) in cached.iter_mut().enumerate() {
-            cached.1 = rounded_down(lower[lane]);
+            cached.1 = rounded_down(lower_bounds[lane]);
             if is_unresolved[lane] {
                 chunk.unresolved.push((block * LANES + lane) as u32);
             }
@@ -258,58 +275,62 @@ impl AssignKernel<'_> {
 
     /// Compares one block of unresolved rows with all centers.
     #[inline(always)]
-    fn search_all_centers<V: SimdVector>(&mut self, chunk: &mut ChunkBuffers, from: usize, first: usize) {
+    fn search_all_centers<V: SimdVector>(&mut self, chunk: &mut ChunkBuffers, unresolved_start: usize, chunk_start: usize) {
         let width = self.design.width;
-        let open = &chunk.unresolved[from..chunk.unresolved.len().min(from + LANES)];
+        let unresolved_rows = &chunk.unresolved[unresolved_start..chunk.unresolved.len().min(unresolved_start + LANES)];
         let mut norms = [0.0; LANES];
-        for (lane, row) in open.iter().enumerate() {
+        for (lane, row) in unresolved_rows.iter().enumerate() {
             let (block, source_lane) = (*row as usize / LANES, *row as usize % LANES);
             norms[lane] = chunk.norms[*row as usize];
-            for (line, points) in chunk.gathered.iter_mut().zip(&chunk.points[block * width..][..width]) {
-                line[lane] = points[source_lane];
+            for (feature_values, points) in chunk.gathered.iter_mut().zip(&chunk.points[block * width..][..width]) {
+                feature_values[lane] = points[source_lane];
             }
         }
         self.packed.compute_products::<V>(&chunk.gathered, &mut chunk.products);
-        let (mut at, mut nearest_square, mut second_square) = ([0; LANES], [f64::INFINITY; LANES], [f64::INFINITY; LANES]);
-        for (centre, products) in (0..self.packed.count as u32).zip(chunk.products.as_flattened()) {
+        let (mut nearest_center, mut nearest_square, mut second_square) =
+            ([0; LANES], [f64::INFINITY; LANES], [f64::INFINITY; LANES]);
+        for (center, products) in (0..self.packed.count as u32).zip(chunk.products.as_flattened()) {
             for lane in 0..LANES {
                 let square = clamp_non_negative(norms[lane] + 2.0 * products[lane]);
-                let nearer = square < nearest_square[lane];
-                let farther = if square < second_square[lane] { square } else { second_square[lane] };
-                second_square[lane] = if nearer { nearest_square[lane] } else { farther };
-                at[lane] = if nearer { centre } else { at[lane] };
-                nearest_square[lane] = if nearer { square } else { nearest_square[lane] };
+                let is_nearer = square < nearest_square[lane];
+                let runner_up = if square < second_square[lane] { square } else { second_square[lane] };
+                second_square[lane] = if is_nearer { nearest_square[lane] } else { runner_up };
+                nearest_center[lane] = if is_nearer { center } else { nearest_center[lane] };
+                nearest_square[lane] = if is_nearer { square } else { nearest_square[lane] };
             }
         }
-        for (lane, row) in open.iter().enumerate() {
+        for (lane, row) in unresolved_rows.iter().enumerate() {
             let row = *row as usize;
-            (chunk.clusters[row], chunk.squares[row]) = (at[lane], nearest_square[lane]);
+            (chunk.clusters[row], chunk.squared_distances[row]) = (nearest_center[lane], nearest_square[lane]);
             let error_margin = self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm);
-            self.rows[first + row] = (at[lane], rounded_down((second_square[lane] - error_margin).sqrt()));
+            self.row_bounds[chunk_start + row] =
+                (nearest_center[lane], rounded_down((second_square[lane] - error_margin).sqrt()));
         }
     }
 
     #[inline(always)]
-    fn accumulate_block(&mut self, chunk: &ChunkBuffers, block: usize, at: usize, rows: usize) {
+    fn accumulate_block(&mut self, chunk: &ChunkBuffers, block: usize, first_row: usize, rows: usize) {
         let width = self.design.width;
         let points = &chunk.points[block * width..][..width];
         for lane in 0..rows {
-            let (cluster, square) = (chunk.clusters[block * LANES + lane] as usize, chunk.squares[block * LANES + lane]);
-            let weight = self.weight.map_or(1.0, |weight| weight[at + lane]);
-            self.out.sse += weight * square;
-            self.out.weights[cluster] += weight;
-            let sums = &mut self.out.sums[cluster * width..][..width];
+            let (cluster, squared_distance) =
+                (chunk.clusters[block * LANES + lane] as usize, chunk.squared_distances[block * LANES + lane]);
+            let weight = self.weight.map_or(1.0, |weight| weight[first_row + lane]);
+            self.assignment.sse += weight * squared_distance;
+            self.assignment.weights[cluster] += weight;
+            let sums = &mut self.assignment.sums[cluster * width..][..width];
+            // Without row weights, skip the multiplication.
             if self.weight.is_none() {
-                for (sum, line) in sums.iter_mut().zip(points) {
-                    *sum += line[lane];
+                for (sum, feature_values) in sums.iter_mut().zip(points) {
+                    *sum += feature_values[lane];
                 }
             } else {
-                for (sum, line) in sums.iter_mut().zip(points) {
-                    *sum += weight * line[lane];
+                for (sum, feature_values) in sums.iter_mut().zip(points) {
+                    *sum += weight * feature_values[lane];
                 }
             }
-            if weight > 0.0 && self.out.is_among_farthest(square) {
-                self.out.insert_farthest(square, PointBlock::Dense(points).point(self.origin, lane));
+            if weight > 0.0 && self.assignment.is_among_farthest(squared_distance) {
+                self.assignment.insert_farthest(squared_distance, PointBlock::Dense(points).point(self.origin, lane));
             }
         }
     }
@@ -319,8 +340,8 @@ impl AssignKernel<'_> {
 /// distance kernel.
 #[inline(always)]
 fn own_center_products(points: &DenseRowBlock, centers: &[f64], packed: &PackedCenters, clusters: &[u32; LANES]) -> [f64; LANES] {
-    let (width, mut out) = (points.len(), [0.0; LANES]);
-    for (part, clusters) in clusters.as_chunks::<INTERLEAVED_ROWS>().0.iter().enumerate() {
+    let (width, mut products) = (points.len(), [0.0; LANES]);
+    for (group, clusters) in clusters.as_chunks::<INTERLEAVED_ROWS>().0.iter().enumerate() {
         let mut sums = [0.0; INTERLEAVED_ROWS];
         for row in 0..INTERLEAVED_ROWS {
             sums[row] = packed.half_norms.as_flattened()[clusters[row] as usize];
@@ -333,24 +354,25 @@ fn own_center_products(points: &DenseRowBlock, centers: &[f64], packed: &PackedC
             &centers[d as usize * width..],
         ];
         let pairs = a[..width].iter().zip(&b[..width]).zip(c[..width].iter().zip(&d[..width]));
-        for (line, ((a, b), (c, d))) in points.iter().zip(pairs) {
-            let own = [*a, *b, *c, *d];
+        for (feature_values, ((a, b), (c, d))) in points.iter().zip(pairs) {
+            let center_values = [*a, *b, *c, *d];
             for row in 0..INTERLEAVED_ROWS {
-                sums[row] -= line[part * INTERLEAVED_ROWS + row] * own[row];
+                sums[row] -= feature_values[group * INTERLEAVED_ROWS + row] * center_values[row];
             }
         }
-        out[part * INTERLEAVED_ROWS..][..INTERLEAVED_ROWS].copy_from_slice(&sums);
+        products[group * INTERLEAVED_ROWS..][..INTERLEAVED_ROWS].copy_from_slice(&sums);
     }
-    out
+    products
 }
 
 /// Rounds a lower bound down to f32. Returns −1 (unknown) if it is NaN or too small.
 #[inline(always)]
 fn rounded_down(bound: f64) -> f32 {
-    let (least, most) = (1e-30, f64::from(f32::MAX));
-    if bound >= most {
+    let (min_bound, max_bound) = (1e-30, f64::from(f32::MAX));
+    if bound >= max_bound {
         f32::MAX
-    } else if bound > least {
+    } else if bound > min_bound {
+        // Shrink the bound slightly, because the cast rounds to the nearest f32, which may be larger.
         (bound * (1.0 - 1e-6)) as f32
     } else {
         -1.0
@@ -390,7 +412,7 @@ mod tests {
                     let find = |known: &mut AssignmentCache| {
                         let found = assign_rows(level, (&space, &design, Some(&weight)), (&centres, &[3.0, -1.0, 0.0]), known);
                         let far: Vec<_> =
-                            found.far.iter().flat_map(|(square, point)| std::iter::once(square).chain(point)).collect();
+                            found.farthest_rows.iter().flat_map(|(square, point)| std::iter::once(square).chain(point)).collect();
                         let all = found.weights.iter().chain(&found.sums).chain([&found.sse]).chain(far);
                         all.map(|x| x.to_bits()).collect::<Vec<_>>()
                     };

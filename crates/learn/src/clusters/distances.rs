@@ -31,7 +31,9 @@ impl PointBlock<'_> {
     #[inline(always)]
     pub(crate) fn for_each_coordinate(self, lane: usize, mut visit: impl FnMut(usize, f64)) {
         match self {
-            Self::Dense(block) => block.iter().enumerate().for_each(|(slot, line)| visit(slot, line[lane])),
+            Self::Dense(block) => {
+                block.iter().enumerate().for_each(|(feature_index, feature_values)| visit(feature_index, feature_values[lane]))
+            }
             Self::Sparse { design, first } => design.for_each_entry(first + lane, visit),
         }
     }
@@ -39,7 +41,7 @@ impl PointBlock<'_> {
     /// Returns the point of a row.
     pub(crate) fn point(self, origin: &[f64], lane: usize) -> Vec<f64> {
         let mut point = origin.to_vec();
-        self.for_each_coordinate(lane, |slot, value| point[slot] += value);
+        self.for_each_coordinate(lane, |feature_index, value| point[feature_index] += value);
         point
     }
 }
@@ -65,8 +67,13 @@ impl FeatureSpace {
     /// Returns the mean of the concatenated centers, with 0 for non-numeric features.
     pub(crate) fn mean_center(&self, centers: &[f64]) -> Vec<f64> {
         let mut origin = vec![0.0; self.width()];
-        for centre in centers.chunks_exact(self.width()) {
-            origin.iter_mut().zip(centre).zip(&self.is_number).filter(|(_, number)| **number).for_each(|((o, c), _)| *o += c);
+        for center in centers.chunks_exact(self.width()) {
+            origin
+                .iter_mut()
+                .zip(center)
+                .zip(&self.is_number)
+                .filter(|(_, is_number)| **is_number)
+                .for_each(|((o, c), _)| *o += c);
         }
         let count = (centers.len() / self.width()).max(1) as f64;
         origin.iter_mut().for_each(|o| *o /= count);
@@ -94,36 +101,51 @@ impl FeatureSpace {
         level.run(DistanceKernel { space: self, design, origin, centers, visit });
     }
 
-    /// Fills `block` with the points of `rows` rows from `at` on, relative to `origin`. The origin must be 0 for
-    /// non-numeric features.
+    /// Fills `block` with the points of `rows` rows starting at `first_row`, relative to `origin`. The origin must be 0
+    /// for non-numeric features.
     #[inline(always)]
     pub(super) fn fill_block(
         &self,
         design: &DesignMatrix<'_>,
         origin: &[f64],
-        at: usize,
+        first_row: usize,
         rows: usize,
         block: &mut DenseRowBlock,
     ) {
-        for &(slot, term) in &design.terms {
-            let transform = |x: f64| (x - self.shift[slot]) * self.scale[slot] - origin[slot];
+        for &(feature_index, term) in &design.columns {
+            let transform = |x: f64| (x - self.shift[feature_index]) * self.scale[feature_index] - origin[feature_index];
             match term {
                 DesignColumn::F32(x) => {
-                    prefetch(x.as_ptr().wrapping_add(at + PREFETCH_ROWS));
-                    block[slot].iter_mut().zip(&x[at..at + rows]).for_each(|(t, x)| *t = transform(f64::from(*x)));
+                    prefetch(x.as_ptr().wrapping_add(first_row + PREFETCH_ROWS));
+                    block[feature_index]
+                        .iter_mut()
+                        .zip(&x[first_row..first_row + rows])
+                        .for_each(|(t, x)| *t = transform(f64::from(*x)));
                 }
-                DesignColumn::F64(x) => block[slot].iter_mut().zip(&x[at..at + rows]).for_each(|(t, x)| *t = transform(*x)),
-                DesignColumn::Code { codes, slots } => {
-                    block[slot..slot + slots].fill([0.0; LANES]);
-                    for (row, code) in codes[at..at + rows].iter().enumerate().filter(|(_, code)| (**code as usize) < slots) {
-                        block[slot + *code as usize][row] = 1.0;
+                DesignColumn::F64(x) => {
+                    block[feature_index].iter_mut().zip(&x[first_row..first_row + rows]).for_each(|(t, x)| *t = transform(*x))
+                }
+                DesignColumn::Code { codes, width: slots } => {
+                    block[feature_index..feature_index + slots].fill([0.0; LANES]);
+                    for (row, code) in
+                        codes[first_row..first_row + rows].iter().enumerate().filter(|(_, code)| (**code as usize) < slots)
+                    {
+                        block[feature_index + *code as usize][row] = 1.0;
                     }
                 }
-                DesignColumn::Sparse { offsets, entries, slots } => {
-                    expand_sparse(&offsets[at..=at + rows], entries, &mut block[slot..slot + slots]);
+                DesignColumn::Sparse { offsets, entries, width: slots } => {
+                    expand_sparse(
+                        &offsets[first_row..=first_row + rows],
+                        entries,
+                        &mut block[feature_index..feature_index + slots],
+                    );
                 }
-                DesignColumn::Packed { offsets, entries, slots } => {
-                    expand_sparse(&offsets[at..=at + rows], entries, &mut block[slot..slot + slots]);
+                DesignColumn::Packed { offsets, entries, width: slots } => {
+                    expand_sparse(
+                        &offsets[first_row..=first_row + rows],
+                        entries,
+                        &mut block[feature_index..feature_index + slots],
+                    );
                 }
             }
         }
@@ -134,9 +156,9 @@ impl FeatureSpace {
 #[inline(always)]
 fn expand_sparse(offsets: &[u32], entries: &[impl SparseEntry], block: &mut [[f64; LANES]]) {
     block.fill([0.0; LANES]);
-    for (row, ends) in offsets.windows(2).enumerate() {
-        for entry in &entries[ends[0] as usize..ends[1] as usize] {
-            block[entry.slot()][row] = entry.value();
+    for (row, bounds) in offsets.windows(2).enumerate() {
+        for entry in &entries[bounds[0] as usize..bounds[1] as usize] {
+            block[entry.feature_index()][row] = entry.value();
         }
     }
 }
@@ -160,27 +182,27 @@ impl PackedCenters {
         let count = centers.len() / width;
         let groups = count.div_ceil(Self::GROUP_SIZE);
         let mut packed = vec![[0.0; Self::GROUP_SIZE]; groups * width];
-        let mut halves = vec![[0.0; Self::GROUP_SIZE]; groups];
-        for (at, centre) in centers.chunks_exact(width).enumerate() {
-            let (group, position) = (at / Self::GROUP_SIZE, at % Self::GROUP_SIZE);
-            for (slot, (c, o)) in centre.iter().zip(origin).enumerate() {
-                packed[group * width + slot][position] = c - o;
-                halves[group][position] += 0.5 * (c - o) * (c - o);
+        let mut half_norms = vec![[0.0; Self::GROUP_SIZE]; groups];
+        for (index, center) in centers.chunks_exact(width).enumerate() {
+            let (group, position) = (index / Self::GROUP_SIZE, index % Self::GROUP_SIZE);
+            for (feature_index, (c, o)) in center.iter().zip(origin).enumerate() {
+                packed[group * width + feature_index][position] = c - o;
+                half_norms[group][position] += 0.5 * (c - o) * (c - o);
             }
         }
-        Self { count, width, packed, half_norms: halves }
+        Self { count, width, packed, half_norms }
     }
 
     /// Returns the coordinates of a group of centers for one feature index.
-    pub(super) fn coordinates(&self, group: usize, slot: usize) -> [f64; Self::GROUP_SIZE] {
-        self.packed[group * self.width + slot]
+    pub(super) fn coordinates(&self, group: usize, feature_index: usize) -> [f64; Self::GROUP_SIZE] {
+        self.packed[group * self.width + feature_index]
     }
 
     /// Computes ‖c‖²/2 − x·c for a block of rows and all centers.
     #[inline(always)]
     pub(super) fn compute_products<V: SimdVector>(&self, block: &DenseRowBlock, out: &mut [[[f64; LANES]; Self::GROUP_SIZE]]) {
-        for ((centres, halves), out) in self.packed.chunks_exact(self.width).zip(&self.half_norms).zip(out) {
-            group_products::<V>(block, centres, halves, out);
+        for ((centres, half_norms), out) in self.packed.chunks_exact(self.width).zip(&self.half_norms).zip(out) {
+            group_products::<V>(block, centres, half_norms, out);
         }
     }
 }
@@ -201,54 +223,55 @@ impl<F: FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]])> SimdKernel for Dis
     fn run<V: SimdVector>(mut self) {
         let width = self.design.width;
         let mut block = vec![[0.0; LANES]; width];
-        let mut squares = vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.centers.half_norms.len()];
-        for at in (0..self.design.rows).step_by(LANES) {
-            let rows = LANES.min(self.design.rows - at);
-            self.space.fill_block(self.design, self.origin, at, rows, &mut block);
-            self.centers.compute_products::<V>(&block, &mut squares);
-            let squares = squares.as_flattened_mut();
+        let mut squared_distances = vec![[[0.0; LANES]; PackedCenters::GROUP_SIZE]; self.centers.half_norms.len()];
+        for first_row in (0..self.design.rows).step_by(LANES) {
+            let rows = LANES.min(self.design.rows - first_row);
+            self.space.fill_block(self.design, self.origin, first_row, rows, &mut block);
+            self.centers.compute_products::<V>(&block, &mut squared_distances);
+            let squared_distances = squared_distances.as_flattened_mut();
             let mut norms = [0.0; LANES];
-            for line in &block {
-                norms.iter_mut().zip(line).for_each(|(norm, x)| *norm += x * x);
+            for feature_values in &block {
+                norms.iter_mut().zip(feature_values).for_each(|(norm, x)| *norm += x * x);
             }
-            for square in squares.iter_mut() {
+            for square in squared_distances.iter_mut() {
                 for lane in 0..LANES {
                     square[lane] = clamp_non_negative(norms[lane] + 2.0 * square[lane]);
                 }
             }
-            (self.visit)(at, rows, PointBlock::Dense(&block), &squares[..self.centers.count]);
+            (self.visit)(first_row, rows, PointBlock::Dense(&block), &squared_distances[..self.centers.count]);
         }
     }
 }
 
 /// Clamps a squared distance that rounding made negative to 0. NaN is preserved.
 #[inline(always)]
-pub(super) fn clamp_non_negative(square: f64) -> f64 {
-    if square < 0.0 { 0.0 } else { square }
+pub(super) fn clamp_non_negative(squared_distance: f64) -> f64 {
+    if squared_distance < 0.0 { 0.0 } else { squared_distance }
 }
 
 /// Computes ‖c‖²/2 − x·c for a block of rows and one group of centers.
 #[inline(always)]
 fn group_products<V: SimdVector>(
     block: &DenseRowBlock,
-    centres: &[[f64; PackedCenters::GROUP_SIZE]],
-    halves: &[f64; PackedCenters::GROUP_SIZE],
+    centers: &[[f64; PackedCenters::GROUP_SIZE]],
+    half_norms: &[f64; PackedCenters::GROUP_SIZE],
     out: &mut [[f64; LANES]; PackedCenters::GROUP_SIZE],
 ) {
+    // Process two vectors of rows at a time, so that each broadcast center coordinate is used twice.
     for part in (0..V::PARTS).step_by(2) {
-        let mut one: [V; PackedCenters::GROUP_SIZE] = std::array::from_fn(|g| V::splat(halves[g]));
-        let mut other = one;
-        for (line, centres) in block.iter().zip(centres) {
-            let (x, y) = (V::load(line, part), V::load(line, part + 1));
+        let mut first_sums: [V; PackedCenters::GROUP_SIZE] = std::array::from_fn(|g| V::splat(half_norms[g]));
+        let mut second_sums = first_sums;
+        for (feature_values, centers) in block.iter().zip(centers) {
+            let (x, y) = (V::load(feature_values, part), V::load(feature_values, part + 1));
             for g in 0..PackedCenters::GROUP_SIZE {
-                let centre = V::splat(centres[g]);
-                one[g] = one[g].minus(x.times(centre));
-                other[g] = other[g].minus(y.times(centre));
+                let center = V::splat(centers[g]);
+                first_sums[g] = first_sums[g].minus(x.times(center));
+                second_sums[g] = second_sums[g].minus(y.times(center));
             }
         }
         for g in 0..PackedCenters::GROUP_SIZE {
-            one[g].store(&mut out[g], part);
-            other[g].store(&mut out[g], part + 1);
+            first_sums[g].store(&mut out[g], part);
+            second_sums[g].store(&mut out[g], part + 1);
         }
     }
 }
@@ -256,16 +279,16 @@ fn group_products<V: SimdVector>(
 /// Returns the nearest center of each row in a block, and its squared distance. Ties go to the first center. A row with
 /// a missing value gets an infinite distance.
 #[inline(always)]
-pub(crate) fn nearest_centers(squares: &[[f64; LANES]]) -> ([u32; LANES], [f64; LANES]) {
-    let (mut at, mut least) = ([0; LANES], [f64::INFINITY; LANES]);
-    for (centre, squares) in (0u32..).zip(squares) {
+pub(crate) fn nearest_centers(squared_distances: &[[f64; LANES]]) -> ([u32; LANES], [f64; LANES]) {
+    let (mut nearest, mut min_distances) = ([0; LANES], [f64::INFINITY; LANES]);
+    for (center, squared_distances) in (0u32..).zip(squared_distances) {
         for lane in 0..LANES {
-            let nearer = squares[lane] < least[lane];
-            at[lane] = if nearer { centre } else { at[lane] };
-            least[lane] = if nearer { squares[lane] } else { least[lane] };
+            let is_nearer = squared_distances[lane] < min_distances[lane];
+            nearest[lane] = if is_nearer { center } else { nearest[lane] };
+            min_distances[lane] = if is_nearer { squared_distances[lane] } else { min_distances[lane] };
         }
     }
-    (at, least)
+    (nearest, min_distances)
 }
 
 /// Returns the squared Euclidean distance between two points.

@@ -24,31 +24,32 @@ const REFINEMENT_ITERATIONS: usize = 10;
 /// partitioned.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct WeightedReservoir {
-    most: u32,
+    #[serde(rename = "most")]
+    capacity: u32,
     /// Key and point, ascending by key.
     points: Vec<(f64, Vec<f64>)>,
 }
 
 impl WeightedReservoir {
     pub(super) fn new(capacity: usize) -> Self {
-        Self { most: capacity as u32, points: Vec::new() }
+        Self { capacity: capacity as u32, points: Vec::new() }
     }
 
     /// Offers a row to the sample, given its weight and a uniform random number in [0, 1).
     pub(super) fn offer(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
-        let full = self.points.len() == self.most as usize;
+        let is_full = self.points.len() == self.capacity as usize;
         // Because −ln(1 − u) ≥ u, most rows can be rejected without computing a logarithm.
-        if full && self.points.last().is_some_and(|(last, _)| *last * weight < uniform * (1.0 - 1e-9)) {
+        if is_full && self.points.last().is_some_and(|(last, _)| *last * weight < uniform * (1.0 - 1e-9)) {
             return;
         }
         // A weight of 0 gives an infinite or NaN key, so the row is never sampled.
         let key = -math::ln(1.0 - uniform) / weight;
-        if !key.is_finite() || full && self.points.last().is_some_and(|(last, _)| *last <= key) {
+        if !key.is_finite() || is_full && self.points.last().is_some_and(|(last, _)| *last <= key) {
             return;
         }
-        let at = self.points.partition_point(|(other, _)| *other <= key);
-        self.points.insert(at, (key, point()));
-        self.points.truncate(self.most as usize);
+        let position = self.points.partition_point(|(other, _)| *other <= key);
+        self.points.insert(position, (key, point()));
+        self.points.truncate(self.capacity as usize);
     }
 
     /// Returns the sampled points, concatenated.
@@ -62,7 +63,7 @@ impl MergeablePartial for WeightedReservoir {
         self.points.extend(right.points);
         // The sort is stable, so the left side wins ties.
         self.points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        self.points.truncate(self.most as usize);
+        self.points.truncate(self.capacity as usize);
     }
 }
 
@@ -88,27 +89,31 @@ pub(super) fn choose_initial_centers(
     }
     // Drop the features that are 0 in all points. They do not affect distances, and in a few sparse rows most features
     // are 0.
-    let is_used = |slot: &usize| *slot == 0 || points[*slot..].iter().step_by(width).any(|x| x.to_bits() != 0);
-    let used: Vec<usize> = (0..width).filter(is_used).collect();
-    let compact: Vec<f64> = points.chunks_exact(width).flat_map(|point| used.iter().map(|slot| point[*slot])).collect();
-    let expand = |centres: Vec<f64>| {
+    //
+    // Feature 0 is always kept, so that the points have at least one dimension.
+    let is_used =
+        |feature_index: &usize| *feature_index == 0 || points[*feature_index..].iter().step_by(width).any(|x| x.to_bits() != 0);
+    let used_features: Vec<usize> = (0..width).filter(is_used).collect();
+    let compact: Vec<f64> =
+        points.chunks_exact(width).flat_map(|point| used_features.iter().map(|feature_index| point[*feature_index])).collect();
+    let expand = |centers: Vec<f64>| {
         let mut out = vec![0.0; k * width];
-        for (out, centre) in out.chunks_exact_mut(width).zip(centres.chunks_exact(used.len())) {
-            used.iter().zip(centre).for_each(|(slot, x)| out[*slot] = *x);
+        for (out, center) in out.chunks_exact_mut(width).zip(centers.chunks_exact(used_features.len())) {
+            used_features.iter().zip(center).for_each(|(feature_index, x)| out[*feature_index] = *x);
         }
         out
     };
-    let points = WeightedPoints { coordinates: &compact, weights, width: used.len() };
-    let tries = (OPERATION_BUDGET / (weights.len() * k * width).max(1)).clamp(starts, MAX_ATTEMPTS.max(starts));
-    let mut results: Vec<(f64, Vec<f64>)> = (0..tries as u64).map(|attempt| points.cluster(k, seed, attempt)).collect();
+    let points = WeightedPoints { coordinates: &compact, weights, width: used_features.len() };
+    let attempts = (OPERATION_BUDGET / (weights.len() * k * width).max(1)).clamp(starts, MAX_ATTEMPTS.max(starts));
+    let mut results: Vec<(f64, Vec<f64>)> = (0..attempts as u64).map(|attempt| points.cluster(k, seed, attempt)).collect();
     results.sort_by(|a, b| a.0.total_cmp(&b.0));
-    Some(results.into_iter().take(starts).map(|(_, centres)| expand(centres)).collect())
+    Some(results.into_iter().take(starts).map(|(_, centers)| expand(centers)).collect())
 }
 
 /// Sets each point that has a positive weight to its weighted sum divided by that weight.
 pub(super) fn move_to_means(points: &mut [f64], sums: &[f64], weights: &[f64], width: usize) {
-    let each = points.chunks_exact_mut(width).zip(sums.chunks_exact(width)).zip(weights);
-    for ((point, sum), weight) in each.filter(|(_, weight)| **weight > 0.0) {
+    let clusters = points.chunks_exact_mut(width).zip(sums.chunks_exact(width)).zip(weights);
+    for ((point, sum), weight) in clusters.filter(|(_, weight)| **weight > 0.0) {
         point.iter_mut().zip(sum).for_each(|(x, sum)| *x = sum / weight);
     }
 }
@@ -120,36 +125,36 @@ impl WeightedPoints<'_> {
 
     /// Runs k-means++ and a few Lloyd iterations. Returns the weighted sum of squared distances, and the centers.
     fn cluster(&self, k: usize, seed: u64, attempt: u64) -> (f64, Vec<f64>) {
-        let mut centres = self.kmeans_plus_plus(k, seed, attempt);
-        let mut best = self.assign(&centres);
+        let mut centers = self.kmeans_plus_plus(k, seed, attempt);
+        let mut best = self.assign(&centers);
         for _ in 0..REFINEMENT_ITERATIONS {
             let (_, sums, weights) = &best;
-            let mut next = centres.clone();
-            move_to_means(&mut next, sums, weights, self.width);
-            let found = self.assign(&next);
-            if found.0 >= best.0 {
+            let mut next_centers = centers.clone();
+            move_to_means(&mut next_centers, sums, weights, self.width);
+            let assignment = self.assign(&next_centers);
+            if assignment.0 >= best.0 {
                 break;
             }
-            (centres, best) = (next, found);
+            (centers, best) = (next_centers, assignment);
         }
-        (best.0, centres)
+        (best.0, centers)
     }
 
     /// Returns the weighted sum of squared distances to the nearest centers, and for each center the weighted sum and
     /// total weight of its points.
-    fn assign(&self, centres: &[f64]) -> (f64, Vec<f64>, Vec<f64>) {
-        let (mut total, mut sums, mut weights) = (0.0, vec![0.0; centres.len()], vec![0.0; centres.len() / self.width]);
+    fn assign(&self, centers: &[f64]) -> (f64, Vec<f64>, Vec<f64>) {
+        let (mut total, mut sums, mut weights) = (0.0, vec![0.0; centers.len()], vec![0.0; centers.len() / self.width]);
         for (point, weight) in self.iter() {
-            let (mut at, mut least) = (0, f64::INFINITY);
-            for (centre, other) in centres.chunks_exact(self.width).enumerate() {
-                let square = squared_distance(point, other);
-                if square < least {
-                    (at, least) = (centre, square);
+            let (mut nearest, mut min_distance) = (0, f64::INFINITY);
+            for (center, other) in centers.chunks_exact(self.width).enumerate() {
+                let distance = squared_distance(point, other);
+                if distance < min_distance {
+                    (nearest, min_distance) = (center, distance);
                 }
             }
-            total += weight * least;
-            weights[at] += weight;
-            sums[at * self.width..(at + 1) * self.width].iter_mut().zip(point).for_each(|(s, x)| *s += weight * x);
+            total += weight * min_distance;
+            weights[nearest] += weight;
+            sums[nearest * self.width..(nearest + 1) * self.width].iter_mut().zip(point).for_each(|(s, x)| *s += weight * x);
         }
         (total, sums, weights)
     }
@@ -157,15 +162,17 @@ impl WeightedPoints<'_> {
     /// Chooses `k` centers with greedy k-means++ (Arthur and Vassilvitskii, 2007). As in scikit-learn, each center is
     /// the best of several sampled points.
     fn kmeans_plus_plus(&self, k: usize, seed: u64, attempt: u64) -> Vec<f64> {
+        // This is scikit-learn's default number of local trials.
         let trials = 2 + math::ln(k as f64) as u32;
-        let mut centres: Vec<f64> = Vec::with_capacity(k * self.width);
+        let mut centers: Vec<f64> = Vec::with_capacity(k * self.width);
         let mut nearest_squares: Vec<f64> = vec![1.0; self.weights.len()];
-        for centre in 0..k as u64 {
-            let stream = RandomStream::new(seed, "first centres", attempt, centre);
+        for center in 0..k as u64 {
+            let stream = RandomStream::new(seed, "first centres", attempt, center);
             let sampling_weight = |i: usize| self.weights[i] * nearest_squares[i];
             let total: f64 = (0..nearest_squares.len()).map(sampling_weight).sum();
-            let mut chosen: Option<(f64, usize, Vec<f64>)> = None;
-            for trial in 0..if centre == 0 { 1 } else { trials } {
+            // The best trial so far: its potential, the index of its point, and the updated squared distances.
+            let mut best_trial: Option<(f64, usize, Vec<f64>)> = None;
+            for trial in 0..if center == 0 { 1 } else { trials } {
                 let mut remaining = stream.uniform(u128::from(trial)) * total;
                 // Rounding can leave a remainder after the last point. Fall back to the point with the largest sampling
                 // weight.
@@ -179,21 +186,21 @@ impl WeightedPoints<'_> {
                 let point = &self.coordinates[index * self.width..(index + 1) * self.width];
                 let updated_square = |(other, nearest_squares): (&[f64], &f64)| {
                     let square = squared_distance(point, other);
-                    if centre == 0 || square < *nearest_squares { square } else { *nearest_squares }
+                    if center == 0 || square < *nearest_squares { square } else { *nearest_squares }
                 };
                 let squares: Vec<f64> =
                     self.coordinates.chunks_exact(self.width).zip(&nearest_squares).map(updated_square).collect();
                 let potential: f64 = squares.iter().zip(self.weights).map(|(s, w)| s * w).sum();
-                if chosen.as_ref().is_none_or(|(best, ..)| potential < *best) {
-                    chosen = Some((potential, index, squares));
+                if best_trial.as_ref().is_none_or(|(best, ..)| potential < *best) {
+                    best_trial = Some((potential, index, squares));
                 }
             }
-            if let Some((_, index, squares)) = chosen {
-                centres.extend_from_slice(&self.coordinates[index * self.width..(index + 1) * self.width]);
+            if let Some((_, index, squares)) = best_trial {
+                centers.extend_from_slice(&self.coordinates[index * self.width..(index + 1) * self.width]);
                 nearest_squares = squares;
             }
         }
-        centres
+        centers
     }
 }
 

@@ -44,7 +44,7 @@ pub struct KMeans {
     /// The random seed.
     pub seed: u64,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd_level: SimdLevel,
     /// The schema of the shards.
     pub schema: EncodedSchema,
 }
@@ -66,14 +66,17 @@ enum KMeansPhase {
 pub struct KMeansState {
     phase: KMeansPhase,
     /// The concatenated candidates of each sampling round.
-    drawn: Vec<Vec<f64>>,
+    #[serde(rename = "drawn")]
+    candidates: Vec<Vec<f64>>,
     /// The sum of the row weights.
-    weight: f64,
+    #[serde(rename = "weight")]
+    total_weight: f64,
     /// The mean variance of the features.
     variance: f64,
     /// The mean of the rows, which is subtracted before distances are computed; 0 for non-numeric features.
     origin: Vec<f64>,
-    starts: Vec<KMeansRun>,
+    #[serde(rename = "starts")]
+    runs: Vec<KMeansRun>,
     iterations: u32,
     converged: bool,
 }
@@ -81,7 +84,8 @@ pub struct KMeansState {
 /// The state of one initialization.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct KMeansRun {
-    centres: Vec<f64>,
+    #[serde(rename = "centres")]
+    centers: Vec<f64>,
     /// The weighted sum of squared distances before the last update.
     sse: f64,
     /// The total row weight of each cluster.
@@ -116,34 +120,39 @@ pub enum KMeansPartial {
 /// The result of a sampling round.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CandidateSample {
-    draw: WeightedReservoir,
+    #[serde(rename = "draw")]
+    reservoir: WeightedReservoir,
     rows: u64,
     weight: f64,
+    /// The weighted sum of each feature index.
     sums: Vec<f64>,
-    squares: f64,
+    #[serde(rename = "squares")]
+    sum_of_squares: f64,
     /// The number of missing or infinite values of each feature index.
-    bad: Vec<u64>,
+    #[serde(rename = "bad")]
+    invalid_values: Vec<u64>,
     /// The number of rows with a missing, infinite or negative weight.
-    bad_weights: u64,
+    #[serde(rename = "bad_weights")]
+    invalid_weights: u64,
 }
 
 impl MergeablePartial for KMeansPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
             (KMeansPartial::Fault(_), _) => {}
-            (_, KMeansPartial::Fault(fault)) => *self = KMeansPartial::Fault(fault),
+            (_, KMeansPartial::Fault(message)) => *self = KMeansPartial::Fault(message),
             (KMeansPartial::Draw(left), KMeansPartial::Draw(right)) => {
-                left.draw.merge(right.draw);
+                left.reservoir.merge(right.reservoir);
                 left.rows += right.rows;
                 left.weight += right.weight;
                 add_elementwise(&mut left.sums, &right.sums);
-                left.squares += right.squares;
-                left.bad.iter_mut().zip(right.bad).for_each(|(l, r)| *l += r);
-                left.bad_weights += right.bad_weights;
+                left.sum_of_squares += right.sum_of_squares;
+                left.invalid_values.iter_mut().zip(right.invalid_values).for_each(|(l, r)| *l += r);
+                left.invalid_weights += right.invalid_weights;
             }
-            (KMeansPartial::Weigh(weights, sums), KMeansPartial::Weigh(more, more_sums)) => {
-                add_elementwise(weights, &more);
-                add_elementwise(sums, &more_sums);
+            (KMeansPartial::Weigh(weights, sums), KMeansPartial::Weigh(other_weights, other_sums)) => {
+                add_elementwise(weights, &other_weights);
+                add_elementwise(sums, &other_sums);
             }
             (KMeansPartial::Assign(left), KMeansPartial::Assign(right)) => {
                 left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r))
@@ -157,11 +166,12 @@ impl MergeablePartial for KMeansPartial {
 /// Afterwards, it holds the distance bounds and the cluster sums of each start.
 #[derive(Debug, Default)]
 pub struct KMeansShardState {
-    rounds: usize,
-    points: u32,
+    applied_rounds: usize,
+    candidate_count: u32,
+    /// For each training row, the index of its nearest candidate and the squared distance to it.
     nearest: Vec<(u32, f64)>,
     caches: Vec<AssignmentCache>,
-    assigned: Vec<ClusterAssignment>,
+    assignments: Vec<ClusterAssignment>,
 }
 
 impl KMeans {
@@ -194,59 +204,64 @@ impl KMeans {
 
     /// Samples candidates with a probability proportional to their weighted squared distance from the earlier
     /// candidates. The first round also computes the dataset statistics.
-    fn sample_candidates(&self, round: u32, shard: &EncodedShard, local: &KMeansShardState) -> Result<KMeansPartial, LearnError> {
+    fn sample_candidates(
+        &self,
+        round: u32,
+        shard: &EncodedShard,
+        shard_state: &KMeansShardState,
+    ) -> Result<KMeansPartial, LearnError> {
         let (design, weight) = self.training_rows(shard)?;
         let space = FeatureSpace::from_schema(&self.schema);
         let stream = RandomStream::new(self.seed, "k-means", u64::from(round), u64::from(shard.index));
         let sample_size = if round == 0 { 1 } else { OVERSAMPLING * self.k };
         let width = space.width();
-        let mut out = CandidateSample {
-            draw: WeightedReservoir::new(sample_size),
+        let mut sample = CandidateSample {
+            reservoir: WeightedReservoir::new(sample_size),
             rows: design.rows as u64,
             weight: 0.0,
             sums: vec![0.0; width],
-            squares: 0.0,
-            bad: vec![0; width],
-            bad_weights: 0,
+            sum_of_squares: 0.0,
+            invalid_values: vec![0; width],
+            invalid_weights: 0,
         };
         let origin = vec![0.0; width];
-        space.for_each_block(self.level, &design, (&[], &origin), |at, rows, block, _| {
+        space.for_each_block(self.simd_level, &design, (&[], &origin), |first_row, rows, block, _| {
             for lane in 0..rows {
-                let row = at + lane;
+                let row = first_row + lane;
                 let weight = weight.map_or(1.0, |weight| weight[row]);
-                let squared_distance = if round == 0 { 1.0 } else { local.nearest[row].1 };
-                out.draw.offer(weight * squared_distance, stream.uniform(row as u128), || block.point(&origin, lane));
+                let squared_distance = if round == 0 { 1.0 } else { shard_state.nearest[row].1 };
+                sample.reservoir.offer(weight * squared_distance, stream.uniform(row as u128), || block.point(&origin, lane));
                 if round > 0 {
                     continue;
                 }
-                out.weight += weight;
-                out.bad_weights += u64::from(!(weight.is_finite() && weight >= 0.0));
-                block.for_each_coordinate(lane, |slot, value| {
-                    out.sums[slot] += weight * value;
-                    out.squares += weight * value * value;
-                    out.bad[slot] += u64::from(!value.is_finite());
+                sample.weight += weight;
+                sample.invalid_weights += u64::from(!(weight.is_finite() && weight >= 0.0));
+                block.for_each_coordinate(lane, |feature_index, value| {
+                    sample.sums[feature_index] += weight * value;
+                    sample.sum_of_squares += weight * value * value;
+                    sample.invalid_values[feature_index] += u64::from(!value.is_finite());
                 });
             }
         });
-        Ok(KMeansPartial::Draw(Box::new(out)))
+        Ok(KMeansPartial::Draw(Box::new(sample)))
     }
 
-    fn weigh_candidates(&self, shard: &EncodedShard, local: &KMeansShardState) -> Result<KMeansPartial, LearnError> {
+    fn weigh_candidates(&self, shard: &EncodedShard, shard_state: &KMeansShardState) -> Result<KMeansPartial, LearnError> {
         let (design, weight) = self.training_rows(shard)?;
-        let (points, width, weight) =
-            (local.points as usize, design.width, |row: usize| weight.map_or(1.0, |weight| weight[row]));
-        let (mut weights, mut sums) = (vec![0.0; points], Vec::new());
-        local.nearest.iter().enumerate().for_each(|(row, (candidate, _))| weights[*candidate as usize] += weight(row));
-        if points * width <= MAX_CANDIDATE_SUMS {
-            sums.resize(points * width, 0.0);
+        let (candidate_count, width, weight) =
+            (shard_state.candidate_count as usize, design.width, |row: usize| weight.map_or(1.0, |weight| weight[row]));
+        let (mut weights, mut sums) = (vec![0.0; candidate_count], Vec::new());
+        shard_state.nearest.iter().enumerate().for_each(|(row, (candidate, _))| weights[*candidate as usize] += weight(row));
+        if candidate_count * width <= MAX_CANDIDATE_SUMS {
+            sums.resize(candidate_count * width, 0.0);
             FeatureSpace::from_schema(&self.schema).for_each_block(
-                self.level,
+                self.simd_level,
                 &design,
                 (&[], &vec![0.0; width]),
-                |at, rows, block, _| {
-                    for (lane, (candidate, _)) in local.nearest[at..at + rows].iter().enumerate() {
-                        let (sums, weight) = (&mut sums[*candidate as usize * width..][..width], weight(at + lane));
-                        block.for_each_coordinate(lane, |slot, value| sums[slot] += weight * value);
+                |first_row, rows, block, _| {
+                    for (lane, (candidate, _)) in shard_state.nearest[first_row..first_row + rows].iter().enumerate() {
+                        let (sums, weight) = (&mut sums[*candidate as usize * width..][..width], weight(first_row + lane));
+                        block.for_each_coordinate(lane, |feature_index, value| sums[feature_index] += weight * value);
                     }
                 },
             );
@@ -254,67 +269,74 @@ impl KMeans {
         Ok(KMeansPartial::Weigh(weights, sums))
     }
 
-    /// Runs the assignment step on a shard for each start, and stores the results in `local`.
-    fn assign_shard(&self, origin: &[f64], starts: &[Vec<f64>], shard: &EncodedShard, local: &mut KMeansShardState) {
-        (local.rounds, local.points, local.nearest) = Default::default();
+    /// Runs the assignment step on a shard for each start, and stores the results in `shard_state`.
+    fn assign_shard(&self, origin: &[f64], starts: &[Vec<f64>], shard: &EncodedShard, shard_state: &mut KMeansShardState) {
+        // Initialization is over, so free its state.
+        (shard_state.applied_rounds, shard_state.candidate_count, shard_state.nearest) = Default::default();
         // An invalid shard is reported later, by `partial`.
         let Ok((design, weight)) = self.training_rows(shard) else { return };
         let space = FeatureSpace::from_schema(&self.schema);
-        local.caches.resize_with(starts.len(), AssignmentCache::default);
-        let each = starts.iter().zip(&mut local.caches);
-        local.assigned =
-            each.map(|(centres, known)| assign_rows(self.level, (&space, &design, weight), (centres, origin), known)).collect();
+        shard_state.caches.resize_with(starts.len(), AssignmentCache::default);
+        let centers_and_caches = starts.iter().zip(&mut shard_state.caches);
+        shard_state.assignments = centers_and_caches
+            .map(|(centers, cache)| assign_rows(self.simd_level, (&space, &design, weight), (centers, origin), cache))
+            .collect();
     }
 
     /// Validates the dataset statistics of the first round, and stores them in the state.
-    fn initialize(&self, state: &mut KMeansState, drawn: &CandidateSample) -> Result<(), LearnError> {
-        let data = |message: String| Err(LearnError::Data(message));
-        let mut slots = drawn.bad.iter();
+    fn initialize(&self, state: &mut KMeansState, sample: &CandidateSample) -> Result<(), LearnError> {
+        let data_error = |message: String| Err(LearnError::Data(message));
+        let mut invalid_counts = sample.invalid_values.iter();
         for feature in &self.schema.features {
-            let bad = slots.by_ref().take(feature.kind.width()).max().copied().unwrap_or_default();
-            if bad > 0 {
-                let (name, rows) = (&feature.name, drawn.rows);
-                return data(format!(
-                    "feature `{name}` has {bad} missing or infinite values in {rows} training rows: add an impute step"
+            let invalid_count = invalid_counts.by_ref().take(feature.kind.width()).max().copied().unwrap_or_default();
+            if invalid_count > 0 {
+                let (name, rows) = (&feature.name, sample.rows);
+                return data_error(format!(
+                    "feature `{name}` has {invalid_count} missing or infinite values in {rows} training rows: add an impute step"
                 ));
             }
         }
-        if drawn.bad_weights > 0 {
-            return data(format!(
+        if sample.invalid_weights > 0 {
+            return data_error(format!(
                 "{} training rows have a missing, infinite or negative weight: correct them in `prepare`",
-                drawn.bad_weights
+                sample.invalid_weights
             ));
         }
-        if drawn.weight == 0.0 {
-            return data(format!("the weights of all {} training rows are 0", drawn.rows));
+        if sample.weight == 0.0 {
+            return data_error(format!("the weights of all {} training rows are 0", sample.rows));
         }
-        if !drawn.weight.is_finite() || !drawn.squares.is_finite() {
-            return data("the sum of the features or weights overflows: scale them down".into());
+        if !sample.weight.is_finite() || !sample.sum_of_squares.is_finite() {
+            return data_error("the sum of the features or weights overflows: scale them down".into());
         }
-        let means: f64 = drawn.sums.iter().map(|sum| (sum / drawn.weight) * (sum / drawn.weight)).sum();
-        state.weight = drawn.weight;
+        let squared_mean_norm: f64 = sample.sums.iter().map(|sum| (sum / sample.weight) * (sum / sample.weight)).sum();
+        state.total_weight = sample.weight;
         let is_number = numeric_feature_mask(&self.schema);
-        state.origin = drawn.sums.iter().zip(is_number).map(|(sum, is)| if is { sum / drawn.weight } else { 0.0 }).collect();
-        state.variance = (drawn.squares / drawn.weight - means).max(0.0) / drawn.sums.len() as f64;
+        state.origin = sample
+            .sums
+            .iter()
+            .zip(is_number)
+            .map(|(sum, is_numeric)| if is_numeric { sum / sample.weight } else { 0.0 })
+            .collect();
+        state.variance = (sample.sum_of_squares / sample.weight - squared_mean_norm).max(0.0) / sample.sums.len() as f64;
         Ok(())
     }
 
     /// Moves the centers of a start to the means of their rows, and returns the sum of the squared shifts.
-    fn update_centers(&self, start: &mut KMeansRun, assigned: ClusterAssignment) -> f64 {
-        let (width, mut moved) = (start.centres.len() / self.k, 0.0);
-        let mut far = assigned.far.into_iter().map(|(_, point)| point);
-        let clusters = start.centres.chunks_exact_mut(width).zip(assigned.sums.chunks_exact(width)).zip(&assigned.weights);
+    fn update_centers(&self, run: &mut KMeansRun, assignment: ClusterAssignment) -> f64 {
+        let (width, mut total_shift) = (run.centers.len() / self.k, 0.0);
+        let mut farthest_points = assignment.farthest_rows.into_iter().map(|(_, point)| point);
+        let clusters = run.centers.chunks_exact_mut(width).zip(assignment.sums.chunks_exact(width)).zip(&assignment.weights);
         for ((centre, sum), weight) in clusters {
-            let next: Vec<f64> = match *weight > 0.0 {
+            let new_center: Vec<f64> = match *weight > 0.0 {
                 true => sum.iter().map(|sum| sum / weight).collect(),
                 // An empty cluster is reinitialized with one of the rows that are farthest from their centers.
-                false => far.next().unwrap_or_else(|| centre.to_vec()),
+                false => farthest_points.next().unwrap_or_else(|| centre.to_vec()),
             };
-            moved += squared_distance(centre, &next);
-            centre.copy_from_slice(&next);
+            total_shift += squared_distance(centre, &new_center);
+            centre.copy_from_slice(&new_center);
         }
-        (start.sse, start.sizes) = (assigned.sse, assigned.weights);
-        moved
+        (run.sse, run.sizes) = (assignment.sse, assignment.weights);
+        total_shift
     }
 }
 
@@ -327,14 +349,14 @@ impl DistributedAlgorithm for KMeans {
     type Output = FitResult;
 
     fn start(&self) -> Result<KMeansState, LearnError> {
-        let (drawn, origin, starts) = (Vec::new(), Vec::new(), Vec::new());
+        let (candidates, origin, runs) = (Vec::new(), Vec::new(), Vec::new());
         Ok(KMeansState {
             phase: KMeansPhase::Draw,
-            drawn,
-            weight: 0.0,
+            candidates,
+            total_weight: 0.0,
             variance: 0.0,
             origin,
-            starts,
+            runs,
             iterations: 0,
             converged: false,
         })
@@ -342,71 +364,74 @@ impl DistributedAlgorithm for KMeans {
 
     fn step_input(&self, state: &KMeansState) -> KMeansStepInput {
         match state.phase {
-            KMeansPhase::Draw => KMeansStepInput::Draw(state.drawn.len() as u32),
+            KMeansPhase::Draw => KMeansStepInput::Draw(state.candidates.len() as u32),
             KMeansPhase::Weigh => KMeansStepInput::Weigh,
             KMeansPhase::Move | KMeansPhase::Measure => {
-                KMeansStepInput::Assign(state.origin.clone(), state.starts.iter().map(|start| start.centres.clone()).collect())
+                KMeansStepInput::Assign(state.origin.clone(), state.runs.iter().map(|start| start.centers.clone()).collect())
             }
         }
     }
 
     fn broadcast_variable(&self, state: &KMeansState, index: usize) -> Option<Vec<f64>> {
-        state.drawn.get(index).cloned()
+        state.candidates.get(index).cloned()
     }
 
     fn advance_shard_state(
         &self,
-        message: &KMeansStepInput,
-        chapters: &[Vec<f64>],
+        step_input: &KMeansStepInput,
+        broadcasts: &[Vec<f64>],
         shard: &EncodedShard,
-        local: &mut KMeansShardState,
+        shard_state: &mut KMeansShardState,
     ) {
-        if let KMeansStepInput::Assign(origin, starts) = message {
-            return self.assign_shard(origin, starts, shard, local);
+        if let KMeansStepInput::Assign(origin, starts) = step_input {
+            return self.assign_shard(origin, starts, shard, shard_state);
         }
-        if !local.caches.is_empty() || local.rounds > chapters.len() {
-            *local = KMeansShardState::default();
+        // The shard state is ahead of this step, as happens after resuming from a checkpoint, so rebuild it.
+        if !shard_state.caches.is_empty() || shard_state.applied_rounds > broadcasts.len() {
+            *shard_state = KMeansShardState::default();
         }
         let Ok((design, _)) = self.training_rows(shard) else { return };
         if design.rows == 0 {
             return;
         }
-        local.nearest.resize(design.rows, (0, f64::INFINITY));
-        for points in &chapters[local.rounds..] {
-            let (first, nearest_candidates) = (local.points, &mut local.nearest);
+        shard_state.nearest.resize(design.rows, (0, f64::INFINITY));
+        for points in &broadcasts[shard_state.applied_rounds..] {
+            let (first_candidate, nearest_candidates) = (shard_state.candidate_count, &mut shard_state.nearest);
             let space = FeatureSpace::from_schema(&self.schema);
             let origin = space.mean_center(points);
-            space.for_each_block(self.level, &design, (points, &origin), |at, rows, _, squares| {
-                let (indices, squares) = nearest_centers(squares);
-                for (lane, nearest_candidates) in nearest_candidates[at..at + rows].iter_mut().enumerate() {
-                    if squares[lane] < nearest_candidates.1 {
-                        *nearest_candidates = (first + indices[lane], squares[lane]);
+            space.for_each_block(self.simd_level, &design, (points, &origin), |first_row, rows, _, squared_distances| {
+                let (indices, squared_distances) = nearest_centers(squared_distances);
+                for (lane, nearest_candidates) in nearest_candidates[first_row..first_row + rows].iter_mut().enumerate() {
+                    if squared_distances[lane] < nearest_candidates.1 {
+                        *nearest_candidates = (first_candidate + indices[lane], squared_distances[lane]);
                     }
                 }
             });
-            local.points += (points.len() / design.width) as u32;
-            local.rounds += 1;
+            shard_state.candidate_count += (points.len() / design.width) as u32;
+            shard_state.applied_rounds += 1;
         }
     }
 
-    fn shard_state_bytes(&self, local: &KMeansShardState) -> usize {
-        size_of_val(local.nearest.as_slice()) + local.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
+    fn shard_state_bytes(&self, shard_state: &KMeansShardState) -> usize {
+        size_of_val(shard_state.nearest.as_slice()) + shard_state.caches.iter().map(AssignmentCache::bytes).sum::<usize>()
     }
 
     fn partial(
         &self,
-        message: &KMeansStepInput,
+        step_input: &KMeansStepInput,
         _: &[Vec<f64>],
         shard: &EncodedShard,
-        local: &KMeansShardState,
+        shard_state: &KMeansShardState,
     ) -> Option<KMeansPartial> {
         if shard.range(DataSplit::Train).is_empty() {
             return None;
         }
-        let result = match message {
-            KMeansStepInput::Draw(round) => self.sample_candidates(*round, shard, local),
-            KMeansStepInput::Weigh => self.weigh_candidates(shard, local),
-            KMeansStepInput::Assign(..) => self.training_rows(shard).map(|_| KMeansPartial::Assign(local.assigned.clone())),
+        let result = match step_input {
+            KMeansStepInput::Draw(round) => self.sample_candidates(*round, shard, shard_state),
+            KMeansStepInput::Weigh => self.weigh_candidates(shard, shard_state),
+            KMeansStepInput::Assign(..) => {
+                self.training_rows(shard).map(|_| KMeansPartial::Assign(shard_state.assignments.clone()))
+            }
         };
         Some(result.unwrap_or_else(|e| KMeansPartial::Fault(e.to_string())))
     }
@@ -414,28 +439,28 @@ impl DistributedAlgorithm for KMeans {
     fn update(&self, state: &mut KMeansState, total: Option<KMeansPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (state.phase, total) {
             (_, None) => return Err(LearnError::Data("there are no training rows".into())),
-            (_, Some(KMeansPartial::Fault(fault))) => return Err(LearnError::Data(fault)),
-            (KMeansPhase::Draw, Some(KMeansPartial::Draw(drawn))) => {
-                if state.drawn.is_empty() {
-                    self.initialize(state, &drawn)?;
+            (_, Some(KMeansPartial::Fault(message))) => return Err(LearnError::Data(message)),
+            (KMeansPhase::Draw, Some(KMeansPartial::Draw(sample))) => {
+                if state.candidates.is_empty() {
+                    self.initialize(state, &sample)?;
                 }
-                if let Some(centres) = self.initial_centers.clone() {
-                    state.starts = vec![KMeansRun { centres, sse: 0.0, sizes: Vec::new() }];
+                if let Some(centers) = self.initial_centers.clone() {
+                    state.runs = vec![KMeansRun { centers, sse: 0.0, sizes: Vec::new() }];
                     state.phase = KMeansPhase::Move;
                     return Ok(AlgorithmProgress::Continue);
                 }
-                state.drawn.push(drawn.draw.into_points());
-                if state.drawn.len() > SAMPLING_ROUNDS {
+                state.candidates.push(sample.reservoir.into_points());
+                if state.candidates.len() > SAMPLING_ROUNDS {
                     state.phase = KMeansPhase::Weigh;
                 }
             }
             (KMeansPhase::Weigh, Some(KMeansPartial::Weigh(weights, sums))) => {
                 // A sampled row is noisy and biased toward outliers, so the mean of the rows nearest to it represents
                 // them better.
-                let (mut points, width) = (state.drawn.concat(), self.schema.width());
+                let (mut points, width) = (state.candidates.concat(), self.schema.width());
                 move_to_means(&mut points, &sums, &weights, width);
-                let initial = choose_initial_centers(&points, &weights, width, self.k, self.starts, self.seed);
-                let initial = initial.ok_or_else(|| {
+                let center_sets = choose_initial_centers(&points, &weights, width, self.k, self.starts, self.seed);
+                let center_sets = center_sets.ok_or_else(|| {
                     let distinct = weights.iter().filter(|weight| **weight > 0.0).count();
                     LearnError::param(
                         "k",
@@ -445,28 +470,28 @@ impl DistributedAlgorithm for KMeans {
                         ),
                     )
                 })?;
-                let start = |centres: Vec<f64>| KMeansRun { centres, sse: 0.0, sizes: Vec::new() };
-                state.starts = initial.into_iter().map(start).collect();
+                let start = |centers: Vec<f64>| KMeansRun { centers, sse: 0.0, sizes: Vec::new() };
+                state.runs = center_sets.into_iter().map(start).collect();
                 state.phase = KMeansPhase::Move;
             }
-            (KMeansPhase::Move, Some(KMeansPartial::Assign(assigned))) => {
-                let starts = state.starts.iter_mut().zip(assigned);
-                let moved = starts.map(|(start, assigned)| self.update_centers(start, assigned)).fold(0.0, f64::max);
+            (KMeansPhase::Move, Some(KMeansPartial::Assign(assignments))) => {
+                let starts = state.runs.iter_mut().zip(assignments);
+                let max_shift = starts.map(|(start, assignments)| self.update_centers(start, assignments)).fold(0.0, f64::max);
                 state.iterations += 1;
                 if state.iterations == SHARED_ITERATIONS {
-                    state.starts.sort_by(|a, b| a.sse.total_cmp(&b.sse));
-                    state.starts.truncate(1);
+                    state.runs.sort_by(|a, b| a.sse.total_cmp(&b.sse));
+                    state.runs.truncate(1);
                 }
-                state.converged = moved <= self.tolerance * state.variance;
+                state.converged = max_shift <= self.tolerance * state.variance;
                 if state.converged || state.iterations >= self.max_iterations {
                     state.phase = KMeansPhase::Measure;
                 }
             }
-            (KMeansPhase::Measure, Some(KMeansPartial::Assign(assigned))) => {
-                for (start, assigned) in state.starts.iter_mut().zip(assigned) {
-                    (start.sse, start.sizes) = (assigned.sse, assigned.weights);
+            (KMeansPhase::Measure, Some(KMeansPartial::Assign(assignments))) => {
+                for (start, assignments) in state.runs.iter_mut().zip(assignments) {
+                    (start.sse, start.sizes) = (assignments.sse, assignments.weights);
                 }
-                state.starts.sort_by(|a, b| a.sse.total_cmp(&b.sse));
+                state.runs.sort_by(|a, b| a.sse.total_cmp(&b.sse));
                 return Ok(AlgorithmProgress::Done);
             }
             _ => return Err(LearnError::Data("partial result does not match the current step".into())),
@@ -475,36 +500,36 @@ impl DistributedAlgorithm for KMeans {
     }
 
     fn report(&self, state: &KMeansState) -> Vec<ProgressMetric> {
-        let best = state.starts.iter().filter(|start| !start.sizes.is_empty()).map(|start| start.sse).min_by(f64::total_cmp);
-        best.map(|sse| ProgressMetric { name: "loss".into(), value: sse / state.weight }).into_iter().collect()
+        let best = state.runs.iter().filter(|start| !start.sizes.is_empty()).map(|start| start.sse).min_by(f64::total_cmp);
+        best.map(|sse| ProgressMetric { name: "loss".into(), value: sse / state.total_weight }).into_iter().collect()
     }
 
     fn finish(&self, mut state: KMeansState) -> Result<FitResult, LearnError> {
-        if state.starts.is_empty() {
+        if state.runs.is_empty() {
             return Err(LearnError::Data("training has not started".into()));
         }
-        let best = state.starts.swap_remove(0);
-        if !best.sse.is_finite() || best.centres.iter().any(|x| !x.is_finite()) {
+        let best = state.runs.swap_remove(0);
+        if !best.sse.is_finite() || best.centers.iter().any(|x| !x.is_finite()) {
             return Err(LearnError::Data("the sum of the distances overflows: scale the features down".into()));
         }
         let mut clusters: Vec<(f64, &[f64])> =
-            best.sizes.iter().copied().zip(best.centres.chunks_exact(self.schema.width())).collect();
+            best.sizes.iter().copied().zip(best.centers.chunks_exact(self.schema.width())).collect();
         clusters.sort_by(|a, b| b.0.total_cmp(&a.0));
         let mut warnings = Vec::new();
         match clusters.iter().filter(|(size, _)| *size == 0.0).count() {
             0 => {}
-            empty => warnings.push(format!("{empty} of {} clusters have no training rows; decrease `k`", self.k)),
+            empty_count => warnings.push(format!("{empty_count} of {} clusters have no training rows; decrease `k`", self.k)),
         }
         if !state.converged {
             warnings.push(format!("k-means did not converge after {} iterations; increase `max_iterations`", state.iterations));
         }
-        let centres = clusters.into_iter().map(|(_, centre)| centre.to_vec()).collect();
+        let centers = clusters.into_iter().map(|(_, center)| center.to_vec()).collect();
         Ok(FitResult {
-            expected: Vec::new(),
-            model: Model::Clusters(ClusterModel { centres }),
+            mean_contributions: Vec::new(),
+            model: Model::Clusters(ClusterModel { centers }),
             iterations: state.iterations,
             converged: state.converged,
-            loss: Some(best.sse / state.weight),
+            loss: Some(best.sse / state.total_weight),
             warnings,
         })
     }

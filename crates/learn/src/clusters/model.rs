@@ -15,11 +15,12 @@ use crate::shard::{EncodedSchema, EncodedShard};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterModel {
     /// The coordinates of each center, ordered by decreasing cluster size.
-    pub centres: Vec<Vec<f64>>,
+    #[serde(rename = "centres")]
+    pub centers: Vec<Vec<f64>>,
 }
 
 struct ClusterScorer {
-    level: SimdLevel,
+    simd_level: SimdLevel,
     schema: EncodedSchema,
     space: FeatureSpace,
     centers: Vec<f64>,
@@ -31,18 +32,23 @@ impl ModelScorer for ClusterScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let design = DesignMatrix::new(&self.schema, shard, rows.clone())
             .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
-        let mut out = Vec::with_capacity(2 * rows.len());
-        self.space.for_each_block(self.level, &design, (&self.centers, &self.origin), |_, rows, _, squares| {
-            let (clusters, squares) = nearest_centers(squares);
-            for (cluster, square) in clusters.iter().zip(squares).take(rows) {
-                out.extend(if square.is_finite() { [f64::from(*cluster), square] } else { [f64::NAN; 2] });
+        let mut outputs = Vec::with_capacity(2 * rows.len());
+        self.space.for_each_block(self.simd_level, &design, (&self.centers, &self.origin), |_, rows, _, squared_distances| {
+            let (clusters, squared_distances) = nearest_centers(squared_distances);
+            for (cluster, squared_distance) in clusters.iter().zip(squared_distances).take(rows) {
+                outputs.extend(if squared_distance.is_finite() {
+                    [f64::from(*cluster), squared_distance]
+                } else {
+                    [f64::NAN; 2]
+                });
             }
         });
-        out
+        outputs
     }
 
     fn link(&self, scores: &mut [f64]) {
-        scores.iter_mut().skip(1).step_by(2).for_each(|square| *square = square.sqrt());
+        // Convert each squared distance, which is every second value, to a distance.
+        scores.iter_mut().skip(1).step_by(2).for_each(|squared_distance| *squared_distance = squared_distance.sqrt());
     }
 }
 
@@ -53,7 +59,7 @@ impl ModelKind for ClusterModel {
 
     fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
         let width = schema.width();
-        if !self.centres.is_empty() && width > 0 && self.centres.iter().all(|centre| centre.len() == width) {
+        if !self.centers.is_empty() && width > 0 && self.centers.iter().all(|center| center.len() == width) {
             return Ok(());
         }
         Err(LearnError::Data(format!("the model's cluster centers do not have the {width} dimensions of its schema")))
@@ -62,14 +68,15 @@ impl ModelKind for ClusterModel {
     fn cluster_centers(&self, schema: &EncodedSchema) -> Option<Vec<BTreeMap<String, f64>>> {
         let ((shift, scale), names) = (feature_shifts_and_scales(schema), schema.expanded_names());
         // A scale of 0 means that the column was constant in the training rows.
-        let raw = |j: usize, t: f64| if scale[j] == 0.0 { shift[j] } else { t / scale[j] + shift[j] };
-        let named = |centre: &Vec<f64>| names.iter().enumerate().map(|(j, name)| (name.clone(), raw(j, centre[j]))).collect();
-        Some(self.centres.iter().map(named).collect())
+        let to_raw_scale = |j: usize, t: f64| if scale[j] == 0.0 { shift[j] } else { t / scale[j] + shift[j] };
+        let to_named_coordinates =
+            |center: &Vec<f64>| names.iter().enumerate().map(|(j, name)| (name.clone(), to_raw_scale(j, center[j]))).collect();
+        Some(self.centers.iter().map(to_named_coordinates).collect())
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+    fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };
-        let (space, centres) = (FeatureSpace::from_schema(&schema), self.centres.concat());
-        Box::new(ClusterScorer { level, origin: space.mean_center(&centres), space, schema, centers: centres })
+        let (space, centers) = (FeatureSpace::from_schema(&schema), self.centers.concat());
+        Box::new(ClusterScorer { simd_level, origin: space.mean_center(&centers), space, schema, centers })
     }
 }

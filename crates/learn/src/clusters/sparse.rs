@@ -13,24 +13,27 @@ pub(super) fn for_each_block(
     centers: &PackedCenters,
     mut visit: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
 ) {
-    let mut squares = vec![[0.0; LANES]; centers.count];
+    let mut squared_distances = vec![[0.0; LANES]; centers.count];
     let mut products = centers.half_norms.clone();
     for first in (0..design.rows).step_by(LANES) {
         let rows = LANES.min(design.rows - first);
         for lane in 0..rows {
             let mut norm = 0.0;
             products.copy_from_slice(&centers.half_norms);
-            design.for_each_entry(first + lane, |slot, value| {
+            design.for_each_entry(first + lane, |feature_index, value| {
                 norm += value * value;
                 for (group, products) in products.iter_mut().enumerate() {
-                    products.iter_mut().zip(centers.coordinates(group, slot)).for_each(|(sum, centre)| *sum -= value * centre);
+                    products
+                        .iter_mut()
+                        .zip(centers.coordinates(group, feature_index))
+                        .for_each(|(sum, center)| *sum -= value * center);
                 }
             });
-            for (square, product) in squares.iter_mut().zip(products.as_flattened()) {
-                square[lane] = clamp_non_negative(norm + 2.0 * product);
+            for (squared_distance, product) in squared_distances.iter_mut().zip(products.as_flattened()) {
+                squared_distance[lane] = clamp_non_negative(norm + 2.0 * product);
             }
         }
-        visit(first, rows, PointBlock::Sparse { design, first }, &squares);
+        visit(first, rows, PointBlock::Sparse { design, first }, &squared_distances);
     }
 }
 
@@ -38,24 +41,30 @@ pub(super) fn for_each_block(
 pub(super) fn assign_sparse_rows(
     design: &DesignMatrix<'_>,
     weights: Option<&[f64]>,
-    centres: &[f64],
+    centers: &[f64],
     origin: &[f64],
 ) -> ClusterAssignment {
-    let (width, packed) = (design.width, PackedCenters::new(centres, origin));
-    let mut out =
-        ClusterAssignment { sse: 0.0, weights: vec![0.0; packed.count], sums: vec![0.0; centres.len()], far: Vec::new() };
-    for_each_block(design, &packed, |first, rows, block, squares| {
-        let (clusters, squares) = nearest_centers(squares);
+    let (width, packed) = (design.width, PackedCenters::new(centers, origin));
+    let mut assignment = ClusterAssignment {
+        sse: 0.0,
+        weights: vec![0.0; packed.count],
+        sums: vec![0.0; centers.len()],
+        farthest_rows: Vec::new(),
+    };
+    for_each_block(design, &packed, |first, rows, block, squared_distances| {
+        let (clusters, squared_distances) = nearest_centers(squared_distances);
         for lane in 0..rows {
-            let (cluster, square) = (clusters[lane] as usize, squares[lane]);
+            let (cluster, squared_distance) = (clusters[lane] as usize, squared_distances[lane]);
             let weight = weights.map_or(1.0, |weights| weights[first + lane]);
-            out.sse += weight * square;
-            out.weights[cluster] += weight;
-            block.for_each_coordinate(lane, |slot, value| out.sums[cluster * width + slot] += weight * value);
-            if weight > 0.0 && out.is_among_farthest(square) {
-                out.insert_farthest(square, block.point(origin, lane));
+            assignment.sse += weight * squared_distance;
+            assignment.weights[cluster] += weight;
+            block.for_each_coordinate(lane, |feature_index, value| {
+                assignment.sums[cluster * width + feature_index] += weight * value
+            });
+            if weight > 0.0 && assignment.is_among_farthest(squared_distance) {
+                assignment.insert_farthest(squared_distance, block.point(origin, lane));
             }
         }
     });
-    out
+    assignment
 }

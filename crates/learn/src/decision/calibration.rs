@@ -60,7 +60,7 @@ impl ProbabilityCalibration {
             _ if probability.is_nan() => probability,
             Self::Platt { slope, intercept } => sigmoid(intercept + slope * log_odds(probability)),
             Self::Isotonic(knots) => {
-                let next = knots.partition_point(|(before, _)| *before <= probability);
+                let next = knots.partition_point(|(raw_probability, _)| *raw_probability <= probability);
                 let ((x0, y0), (x1, y1)) = (knots[next.saturating_sub(1)], knots[next.min(knots.len() - 1)]);
                 if x1 > x0 { (y0 + (y1 - y0) * ((probability - x0) / (x1 - x0))).min(y1) } else { y0 }
             }
@@ -75,17 +75,17 @@ impl ProbabilityCalibration {
 
 /// Fits an isotonic regression with the pool-adjacent-violators algorithm (Ayer et al. 1955).
 fn fit_isotonic(scores: &ScoreDistribution) -> ProbabilityCalibration {
-    let positive_rate = |cell: &ProbabilityBin| cell.positive / (cell.positive + cell.negative);
+    let positive_rate = |bin: &ProbabilityBin| bin.positive / (bin.positive + bin.negative);
     let mut pools: Vec<ProbabilityBin> = Vec::new();
-    for cell in scores.bins().filter(|cell| cell.positive + cell.negative > 0.0) {
-        let mut pool = cell.clone();
-        while let Some(before) = pools.pop_if(|before| positive_rate(before) >= positive_rate(&pool)) {
-            pool += before;
+    for bin in scores.bins().filter(|bin| bin.positive + bin.negative > 0.0) {
+        let mut pool = bin.clone();
+        while let Some(previous) = pools.pop_if(|previous| positive_rate(previous) >= positive_rate(&pool)) {
+            pool += previous;
         }
         pools.push(pool);
     }
     let mut knots: Vec<(f64, f64)> =
-        pools.iter().flat_map(|pool| [(pool.least, positive_rate(pool)), (pool.most, positive_rate(pool))]).collect();
+        pools.iter().flat_map(|pool| [(pool.min_score, positive_rate(pool)), (pool.max_score, positive_rate(pool))]).collect();
     knots.dedup();
     ProbabilityCalibration::Isotonic(knots)
 }
@@ -93,8 +93,10 @@ fn fit_isotonic(scores: &ScoreDistribution) -> ProbabilityCalibration {
 /// Fits Platt scaling by logistic regression. The targets are smoothed away from 0 and 1, so that an optimum exists
 /// even if the classes are separable.
 fn fit_platt(scores: &ScoreDistribution, (positive, negative): (f64, f64)) -> ProbabilityCalibration {
-    let (high, low, all) = ((positive + 1.0) / (positive + 2.0), 1.0 / (negative + 2.0), positive + negative);
+    let (positive_target, negative_target, total_weight) =
+        ((positive + 1.0) / (positive + 2.0), 1.0 / (negative + 2.0), positive + negative);
     let start = vec![ln((positive + 1.0) / (negative + 1.0)), 0.0];
+    // The problem has no L1 or L2 penalty, and its loss is not quadratic.
     let mut newton = NewtonOptimizer::new(
         start,
         vec![0.0; 2],
@@ -104,13 +106,16 @@ fn fit_platt(scores: &ScoreDistribution, (positive, negative): (f64, f64)) -> Pr
     );
     loop {
         let (mut loss, mut gradient, mut hessian) = (0.0, [0.0; 2], [0.0; 3]);
-        for cell in scores.bins() {
-            let x = log_odds(cell.least.midpoint(cell.most));
-            let (weight, hits) = ((cell.positive + cell.negative) / all, (cell.positive * high + cell.negative * low) / all);
+        for bin in scores.bins() {
+            let x = log_odds(bin.min_score.midpoint(bin.max_score));
+            let (weight, target_weight) = (
+                (bin.positive + bin.negative) / total_weight,
+                (bin.positive * positive_target + bin.negative * negative_target) / total_weight,
+            );
             let margin = newton.ask()[0] + newton.ask()[1] * x;
             let p = sigmoid(margin);
-            let (residual, second_derivative) = (weight * p - hits, weight * p * (1.0 - p));
-            loss += weight * log1pexp(margin) - hits * margin;
+            let (residual, second_derivative) = (weight * p - target_weight, weight * p * (1.0 - p));
+            loss += weight * log1pexp(margin) - target_weight * margin;
             gradient = [gradient[0] + residual, gradient[1] + residual * x];
             hessian =
                 [hessian[0] + second_derivative, hessian[1] + second_derivative * x, hessian[2] + second_derivative * x * x];

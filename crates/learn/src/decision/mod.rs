@@ -73,11 +73,11 @@ impl ModelKind for DecidedModel {
         self.model.check(schema)
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        let opened = self.model.kind().create_scorer(level, schema);
+    fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        let base_scorer = self.model.kind().create_scorer(simd_level, schema);
         match &self.calibration {
-            Some(calibration) => Box::new(CalibratedScorer(opened, calibration.clone())),
-            None => opened,
+            Some(calibration) => Box::new(CalibratedScorer(base_scorer, calibration.clone())),
+            None => base_scorer,
         }
     }
 

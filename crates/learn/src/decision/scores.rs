@@ -24,8 +24,10 @@ const MAX_BINS: usize = 1 << 14;
 /// The rows with equal or adjacent probabilities: their smallest and largest probability, and the weight of each class.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct ProbabilityBin {
-    pub least: f64,
-    pub most: f64,
+    #[serde(rename = "least")]
+    pub min_score: f64,
+    #[serde(rename = "most")]
+    pub max_score: f64,
     pub positive: f64,
     pub negative: f64,
     /// For each term of a custom metric, its total if these rows are predicted negative and if they are predicted
@@ -35,7 +37,7 @@ pub(super) struct ProbabilityBin {
 
 impl AddAssign for ProbabilityBin {
     fn add_assign(&mut self, other: Self) {
-        (self.least, self.most) = (self.least.min(other.least), self.most.max(other.most));
+        (self.min_score, self.max_score) = (self.min_score.min(other.min_score), self.max_score.max(other.max_score));
         self.positive += other.positive;
         self.negative += other.negative;
         self.terms.iter_mut().flatten().zip(other.terms.into_iter().flatten()).for_each(|(left, right)| left.merge(right));
@@ -48,22 +50,27 @@ pub struct ScoreDistribution {
     /// The number of rows seen.
     pub rows: u64,
     /// The number of rows without a valid probability, class or weight.
-    unfit: u64,
+    #[serde(rename = "unfit")]
+    invalid_rows: u64,
     /// The number of low bits dropped from the bin keys. Keys are derived from the odds, which have the same resolution
     /// near 1 as near 0.
-    dropped: u32,
-    cells: SortedRuns<u64, ProbabilityBin>,
+    #[serde(rename = "dropped")]
+    dropped_bits: u32,
+    #[serde(rename = "cells")]
+    bins: SortedRuns<u64, ProbabilityBin>,
 }
 
 impl ScoreDistribution {
     /// Returns the bins in ascending order of probability.
     pub(super) fn bins(&self) -> impl DoubleEndedIterator<Item = &ProbabilityBin> {
-        self.cells.iter().map(|(_, cell)| cell)
+        self.bins.iter().map(|(_, bin)| bin)
     }
 
     /// Returns the total weights of the positive and the negative rows, or an error if either is zero.
     pub(super) fn class_weights(&self) -> Result<(f64, f64), LearnError> {
-        let (positive, negative) = self.bins().fold((0.0, 0.0), |(yes, no), cell| (yes + cell.positive, no + cell.negative));
+        let (positive, negative) = self
+            .bins()
+            .fold((0.0, 0.0), |(positive_sum, negative_sum), cell| (positive_sum + cell.positive, negative_sum + cell.negative));
         if positive > 0.0 && negative > 0.0 {
             return Ok((positive, negative));
         }
@@ -76,26 +83,26 @@ impl ScoreDistribution {
     /// Drops `bits` more low bits from the keys and merges the bins whose keys become equal.
     fn drop_bits(&mut self, bits: u32) {
         if bits > 0 {
-            self.dropped += bits;
-            self.cells = runs_from_sorted(std::mem::take(&mut self.cells).into_iter().map(|(key, cell)| (key >> bits, cell)));
+            self.dropped_bits += bits;
+            self.bins = runs_from_sorted(std::mem::take(&mut self.bins).into_iter().map(|(key, bin)| (key >> bits, bin)));
         }
     }
 
     /// Drops as few key bits as are needed to leave at most `MAX_BINS` bins.
     fn limit_bin_count(&mut self) {
-        let is_enough = |bits: &u32| self.cells.chunk_by(|a, b| a.0 >> bits == b.0 >> bits).count() <= MAX_BINS;
-        self.drop_bits((0..u64::BITS).find(is_enough).unwrap_or(0));
+        let fits_limit = |bits: &u32| self.bins.chunk_by(|a, b| a.0 >> bits == b.0 >> bits).count() <= MAX_BINS;
+        self.drop_bits((0..u64::BITS).find(fits_limit).unwrap_or(0));
     }
 }
 
 impl MergeablePartial for ScoreDistribution {
     fn merge(&mut self, mut right: Self) {
         // Bring both sides to the same resolution first.
-        self.drop_bits(right.dropped.saturating_sub(self.dropped));
-        right.drop_bits(self.dropped - right.dropped);
+        self.drop_bits(right.dropped_bits.saturating_sub(self.dropped_bits));
+        right.drop_bits(self.dropped_bits - right.dropped_bits);
         self.rows += right.rows;
-        self.unfit += right.unfit;
-        merge_runs(&mut self.cells, right.cells);
+        self.invalid_rows += right.invalid_rows;
+        merge_runs(&mut self.bins, right.bins);
         self.limit_bin_count();
     }
 }
@@ -104,13 +111,15 @@ impl MergeablePartial for ScoreDistribution {
 #[serde(deny_unknown_fields)]
 struct Params {
     model: Model,
+    /// The number of leading columns that are features.
     features: usize,
+    /// For each custom metric term, its columns for a negative and for a positive prediction.
     terms: Vec<[usize; 2]>,
 }
 
 struct ScoresPass {
-    model: Box<dyn ModelScorer>,
-    features: EncodedSchema,
+    scorer: Box<dyn ModelScorer>,
+    feature_schema: EncodedSchema,
     terms: Vec<[usize; 2]>,
 }
 
@@ -118,14 +127,16 @@ impl SinglePass for ScoresPass {
     type Partial = ScoreDistribution;
     type Output = ScoreDistribution;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<ScoreDistribution> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<ScoreDistribution> {
         let rows = Some(shard.range(DataSplit::Validation)).filter(|rows| !rows.is_empty())?;
-        let mut out = ScoreDistribution { rows: rows.len() as u64, unfit: rows.len() as u64, ..ScoreDistribution::default() };
-        let features = shard.with_columns(shard.columns.iter().take(self.features.features.len()).cloned().collect());
-        let (Some(target), Ok(_)) = (&shard.target, DesignMatrix::new(&self.features, &features, rows.clone())) else {
-            return Some(out);
+        // Count all rows as invalid at first, and subtract the valid ones below.
+        let mut distribution =
+            ScoreDistribution { rows: rows.len() as u64, invalid_rows: rows.len() as u64, ..ScoreDistribution::default() };
+        let features = shard.with_columns(shard.columns.iter().take(self.feature_schema.features.len()).cloned().collect());
+        let (Some(target), Ok(_)) = (&shard.target, DesignMatrix::new(&self.feature_schema, &features, rows.clone())) else {
+            return Some(distribution);
         };
-        let cell = |(row, score): (usize, f64)| {
+        let bin = |(row, score): (usize, f64)| {
             let (class, weight) = (target[row], shard.weight.as_ref().map_or(1.0, |weights| weights[row]));
             let term = |column: usize| {
                 let mut total = TermTotal::default();
@@ -133,30 +144,35 @@ impl SinglePass for ScoresPass {
                 total
             };
             let terms = self.terms.iter().map(|columns| columns.map(term)).collect();
-            let cell =
-                ProbabilityBin { least: score, most: score, positive: class * weight, negative: (1.0 - class) * weight, terms };
+            let bin = ProbabilityBin {
+                min_score: score,
+                max_score: score,
+                positive: class * weight,
+                negative: (1.0 - class) * weight,
+                terms,
+            };
             let is_valid = (0.0..=1.0).contains(&score) && (class == 0.0 || class == 1.0) && weight >= 0.0;
-            is_valid.then(|| (to_sort_key(score / (1.0 - score)), cell))
+            is_valid.then(|| (to_sort_key(score / (1.0 - score)), bin))
         };
-        let mut cells: Vec<(u64, ProbabilityBin)> =
-            rows.clone().zip(self.model.predict(&features, rows)).filter_map(cell).collect();
-        out.unfit -= cells.len() as u64;
-        cells.sort_by_key(|(key, _)| *key);
-        out.cells = runs_from_sorted(cells);
-        out.limit_bin_count();
-        Some(out)
+        let mut bins: Vec<(u64, ProbabilityBin)> =
+            rows.clone().zip(self.scorer.predict(&features, rows)).filter_map(bin).collect();
+        distribution.invalid_rows -= bins.len() as u64;
+        bins.sort_by_key(|(key, _)| *key);
+        distribution.bins = runs_from_sorted(bins);
+        distribution.limit_bin_count();
+        Some(distribution)
     }
 
-    fn result(&self, total: Option<ScoreDistribution>) -> Result<ScoreDistribution, LearnError> {
+    fn finalize(&self, total: Option<ScoreDistribution>) -> Result<ScoreDistribution, LearnError> {
         let total = total.unwrap_or_default();
-        if total.unfit > 0 {
-            let rows = total.unfit;
+        if total.invalid_rows > 0 {
+            let rows = total.invalid_rows;
             return Err(LearnError::Data(format!(
                 "{rows} validation rows have no probability, class or weight: impute missing features"
             )));
         }
-        let is_finite = |cell: &ProbabilityBin| {
-            (cell.positive + cell.negative).is_finite() && cell.terms.iter().flatten().all(TermTotal::is_finite)
+        let is_finite = |bin: &ProbabilityBin| {
+            (bin.positive + bin.negative).is_finite() && bin.terms.iter().flatten().all(TermTotal::is_finite)
         };
         if !total.bins().all(is_finite) {
             return Err(LearnError::Data(
@@ -182,5 +198,9 @@ pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnErr
     if model.task() != PredictionTask::Binary {
         return Err(LearnError::param(NAME, "the model must be a binary classifier"));
     }
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(ScoresPass { model: model.create_scorer(&features), features, terms }))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(ScoresPass {
+        scorer: model.create_scorer(&features),
+        feature_schema: features,
+        terms,
+    }))))
 }

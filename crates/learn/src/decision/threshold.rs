@@ -57,8 +57,8 @@ impl ThresholdCriterion {
             Self::At(_) => "as specified in the job".to_owned(),
             Self::Maximize(name) => format!("the highest {name}"),
             Self::Minimize(name) => format!("the lowest {name}"),
-            Self::Precision(least) => format!("the highest recall at a precision of {least}"),
-            Self::Recall(least) => format!("the highest precision at a recall of {least}"),
+            Self::Precision(minimum) => format!("the highest recall at a precision of {minimum}"),
+            Self::Recall(minimum) => format!("the highest precision at a recall of {minimum}"),
             Self::Costs { false_positive, false_negative } => {
                 format!("the lowest cost, at {false_positive} per false positive and {false_negative} per false negative")
             }
@@ -84,22 +84,26 @@ impl ThresholdCriterion {
                 Self::At(_) => None,
                 Self::Maximize(_) => value(),
                 Self::Minimize(_) => value().map(|value| -value),
-                Self::Precision(least) => recall.filter(|_| precision >= Some(*least)),
-                Self::Recall(least) => precision.filter(|_| recall >= Some(*least)),
+                Self::Precision(minimum) => recall.filter(|_| precision >= Some(*minimum)),
+                Self::Recall(minimum) => precision.filter(|_| recall >= Some(*minimum)),
                 Self::Costs { false_positive, false_negative } => {
+                    // The total cost differs from the negation of this by a constant, the cost of missing all positive
+                    // rows.
                     Some(false_negative * decisions.true_positive - false_positive * decisions.false_positive)
                 }
             };
             max_precision = max_precision.max(precision.unwrap_or(0.0));
-            if let Some(objective) = objective.filter(|objective| best.as_ref().is_none_or(|(most, _)| objective > most)) {
+            if let Some(objective) =
+                objective.filter(|objective| best.as_ref().is_none_or(|(best_objective, _)| objective > best_objective))
+            {
                 best = Some((objective, ChosenThreshold { threshold, precision, recall }));
             }
         })?;
         best.map(|(_, chosen)| chosen).ok_or_else(|| {
             LearnError::Data(match self {
-                Self::Precision(least) => {
+                Self::Precision(minimum) => {
                     format!(
-                        "no threshold reaches a precision of {least}: the highest is {max_precision:.4}; lower the \
+                        "no threshold reaches a precision of {minimum}: the highest is {max_precision:.4}; lower the \
                          required precision"
                     )
                 }
@@ -116,32 +120,37 @@ fn for_each_threshold(
     mut visit: impl FnMut(f64, &BinaryConfusion, &[TermTotal]),
 ) -> Result<(), LearnError> {
     scores.class_weights()?;
-    let cells: Vec<&ProbabilityBin> = scores.bins().rev().collect();
+    let bins: Vec<&ProbabilityBin> = scores.bins().rev().collect();
     // Sum in the same order as the loop below, so that the final recall is exactly 1.
-    let (positive, negative) = cells.iter().fold((0.0, 0.0), |(yes, no), cell| (yes + cell.positive, no + cell.negative));
-    let add = |totals: &mut [TermTotal], cell: &ProbabilityBin, side: usize| {
-        totals.iter_mut().zip(&cell.terms).for_each(|(all, own)| all.merge(own[side]))
+    let (positive, negative) = bins
+        .iter()
+        .fold((0.0, 0.0), |(positive_sum, negative_sum), bin| (positive_sum + bin.positive, negative_sum + bin.negative));
+    let add = |totals: &mut [TermTotal], bin: &ProbabilityBin, predicted_class: usize| {
+        totals.iter_mut().zip(&bin.terms).for_each(|(total, bin_totals)| total.merge(bin_totals[predicted_class]))
     };
-    let mut above = vec![TermTotal::default(); cells[0].terms.len()];
+    let mut above = vec![TermTotal::default(); bins[0].terms.len()];
     // `below[i]` holds the term totals of the `i` lowest bins, predicted negative.
     let mut below = vec![above.clone()];
-    for (at, cell) in cells.iter().rev().enumerate() {
-        below.push(below[at].clone());
-        add(&mut below[at + 1], cell, 0);
+    for (index, bin) in bins.iter().rev().enumerate() {
+        below.push(below[index].clone());
+        add(&mut below[index + 1], bin, 0);
     }
-    let (mut true_positive, mut false_positive, mut lowest) = (0.0, 0.0, 1.0_f64);
-    for (at, mut totals) in below.into_iter().rev().enumerate() {
-        totals.iter_mut().zip(&above).for_each(|(all, more)| all.merge(*more));
-        let threshold = cells.get(at).map_or(0.0, |next| lowest.midpoint(next.most).max(next.most.next_up()));
+    let (mut true_positive, mut false_positive, mut lowest_positive_score) = (0.0, 0.0, 1.0_f64);
+    for (index, mut totals) in below.into_iter().rev().enumerate() {
+        totals.iter_mut().zip(&above).for_each(|(total, above_total)| total.merge(*above_total));
+        let threshold = bins
+            .get(index)
+            .map_or(0.0, |next_bin| lowest_positive_score.midpoint(next_bin.max_score).max(next_bin.max_score.next_up()));
         let correct = true_positive + (negative - false_positive);
         visit(
             threshold,
             &BinaryConfusion { weight: positive + negative, positive, true_positive, false_positive, correct },
             &totals,
         );
-        if let Some(cell) = cells.get(at) {
-            (true_positive, false_positive, lowest) = (true_positive + cell.positive, false_positive + cell.negative, cell.least);
-            add(&mut above, cell, 1);
+        if let Some(bin) = bins.get(index) {
+            (true_positive, false_positive, lowest_positive_score) =
+                (true_positive + bin.positive, false_positive + bin.negative, bin.min_score);
+            add(&mut above, bin, 1);
         }
     }
     Ok(())

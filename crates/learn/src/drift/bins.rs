@@ -14,35 +14,37 @@ const MAX_UNPOOLED_NUMBERS: usize = 20;
 const MAX_UNPOOLED_STRINGS: usize = 50;
 
 /// Returns the bins that are not empty. The reference must have at least one value.
-pub(super) fn bin_counts(reference: &DriftReference, new: &CellCounts) -> Vec<[u64; 2]> {
-    let spread = &reference.spread;
-    let cells: Vec<[u64; 2]> = spread.cells.rows.iter().zip(&new.rows).map(|(training, current)| [*training, *current]).collect();
-    let (total, is_complete) = (spread.cells.total(), spread.grid.count_unlisted(&spread.cells) == 0);
+pub(super) fn bin_counts(reference: &DriftReference, new_counts: &CellCounts) -> Vec<[u64; 2]> {
+    let distribution = &reference.distribution;
+    let cells: Vec<[u64; 2]> =
+        distribution.cells.rows.iter().zip(&new_counts.rows).map(|(training, current)| [*training, *current]).collect();
+    let (total, is_complete) = (distribution.cells.total(), distribution.grid.count_unlisted(&distribution.cells) == 0);
     // The training rows that correspond to the share of unseen categories in the new rows.
-    let observed =
-        (u128::from(spread.grid.count_unlisted(new)) * u128::from(total)).div_ceil(u128::from(new.total().max(1))) as u64;
-    let mut bins = match &spread.grid {
+    let observed = (u128::from(distribution.grid.count_unlisted(new_counts)) * u128::from(total))
+        .div_ceil(u128::from(new_counts.total().max(1))) as u64;
+    let mut bins = match &distribution.grid {
         HistogramGrid::Edges(edges) if is_complete && edges.len() <= MAX_UNPOOLED_NUMBERS => cells,
         HistogramGrid::Texts(texts) if is_complete && texts.len() <= MAX_UNPOOLED_STRINGS => cells,
         // Integer categories: every value between two known codes is unseen.
-        HistogramGrid::Edges(_) if reference.knows_all => {
-            let mut known: Vec<[u64; 2]> = cells.into_iter().skip(1).step_by(2).collect();
-            let unseen = [take_expected_unseen(&mut known, 0, observed), spread.grid.count_unlisted(new)];
-            let mut bins = pool_rare_cells(&known, total, |at| known[at][0] * MAX_POOLED_BINS >= total, true);
+        HistogramGrid::Edges(_) if reference.lists_all_categories => {
+            let mut listed_cells: Vec<[u64; 2]> = cells.into_iter().skip(1).step_by(2).collect();
+            let unseen = [take_expected_unseen(&mut listed_cells, 0, observed), distribution.grid.count_unlisted(new_counts)];
+            let mut bins = pool_rare_cells(&listed_cells, total, |index| listed_cells[index][0] * MAX_POOLED_BINS >= total, true);
             bins.push(unseen);
             bins
         }
         // Odd cells hold one value each. Even cells are the gaps between them.
         HistogramGrid::Edges(_) => {
-            pool_rare_cells(&cells, total, |at| at % 2 == 1 && cells[at][0] * MAX_POOLED_BINS >= total, true)
+            pool_rare_cells(&cells, total, |index| index % 2 == 1 && cells[index][0] * MAX_POOLED_BINS >= total, true)
         }
         // Rare strings are pooled in byte order. Pooling by frequency would put those that were rare in training by
         // chance into one bin, which would then grow in every new sample.
         HistogramGrid::Texts(_) => {
-            let mut known = cells;
-            let [unlisted, unseen] = known.pop().unwrap_or_default();
-            let expected = unlisted + take_expected_unseen(&mut known, unlisted, observed);
-            let mut bins = pool_rare_cells(&known, total, |at| known[at][0] * 100 >= total, false);
+            let mut listed_cells = cells;
+            let [unlisted, unseen] = listed_cells.pop().unwrap_or_default();
+            let expected = unlisted + take_expected_unseen(&mut listed_cells, unlisted, observed);
+            // A string is frequent if it has at least 1% of the training rows.
+            let mut bins = pool_rare_cells(&listed_cells, total, |index| listed_cells[index][0] * 100 >= total, false);
             bins.push([expected, unseen]);
             bins
         }
@@ -51,30 +53,33 @@ pub(super) fn bin_counts(reference: &DriftReference, new: &CellCounts) -> Vec<[u
     bins
 }
 
-/// Removes the training rows whose category would not be listed if that one row were left out, and returns their number.
+/// Moves training rows out of the stored categories to account for the unseen categories expected in new data, and
+/// returns the number of moved rows. Each cell is `[training rows, new rows]`.
 ///
-/// This is the Good-Turing estimate of how many new rows from the same source have an unlisted category. Without it, a
-/// column with a long tail would always seem to drift. `unlisted` counts the training rows outside the list, which keeps
-/// the most frequent categories and, among equally frequent ones, the first in byte order.
+/// This is the Good-Turing (leave-one-out) estimate. The profile stores only the most frequent categories, with ties
+/// broken by byte order, and `unlisted` counts the training rows of all others. A stored category is a candidate if it
+/// would drop out of that list with one row fewer. Without this correction, a column with a long tail would always seem
+/// to drift.
 ///
-/// The estimate assumes independent samples. The training rows themselves, or one row for each of the same shops, have fewer
-/// unseen categories, and that is no drift. So the expected count is raised to at most the `observed` one, and the rows are
-/// taken evenly from the candidates.
-fn take_expected_unseen(known: &mut [[u64; 2]], unlisted: u64, observed: u64) -> u64 {
-    let least = if unlisted == 0 { 0 } else { known.iter().map(|cell| cell[0]).min().unwrap_or(0) };
-    let last_listed = known.iter().rposition(|cell| cell[0] == least);
-    let is_candidate = |at: usize, rows: u64| rows == least || (rows == least + 1 && last_listed.is_none_or(|last| at > last));
-    let candidates: Vec<usize> = (0..known.len()).filter(|at| is_candidate(*at, known[*at][0])).collect();
-    let available: u64 = candidates.iter().map(|at| known[*at][0]).sum();
-    let wanted = observed.saturating_sub(unlisted).min(available);
-    let (mut passed, mut taken) = (0, 0);
-    for at in candidates {
-        passed += u128::from(known[at][0]);
-        let due = (passed * u128::from(wanted) / u128::from(available.max(1))) as u64;
-        known[at][0] -= due - taken;
-        taken = due;
+/// The estimate assumes independent samples. New data that repeats the entities of the training data has fewer unseen
+/// categories, which is not drift. The correction is therefore capped at `observed`, the number of unseen rows in the
+/// new data scaled to the size of the training data. The rows are taken evenly from the candidates.
+fn take_expected_unseen(listed_cells: &mut [[u64; 2]], unlisted: u64, observed: u64) -> u64 {
+    let min_count = if unlisted == 0 { 0 } else { listed_cells.iter().map(|cell| cell[0]).min().unwrap_or(0) };
+    let last_listed = listed_cells.iter().rposition(|cell| cell[0] == min_count);
+    let is_candidate =
+        |index: usize, rows: u64| rows == min_count || (rows == min_count + 1 && last_listed.is_none_or(|last| index > last));
+    let candidates: Vec<usize> = (0..listed_cells.len()).filter(|index| is_candidate(*index, listed_cells[*index][0])).collect();
+    let available: u64 = candidates.iter().map(|index| listed_cells[*index][0]).sum();
+    let rows_to_remove = observed.saturating_sub(unlisted).min(available);
+    let (mut cumulative_rows, mut removed_rows) = (0, 0);
+    for index in candidates {
+        cumulative_rows += u128::from(listed_cells[index][0]);
+        let target_removed = (cumulative_rows * u128::from(rows_to_remove) / u128::from(available.max(1))) as u64;
+        listed_cells[index][0] -= target_removed - removed_rows;
+        removed_rows = target_removed;
     }
-    taken
+    removed_rows
 }
 
 /// Gives each frequent cell its own bin, and cuts the others at quantiles of their own training rows.
@@ -82,23 +87,24 @@ fn take_expected_unseen(known: &mut [[u64; 2]], unlisted: u64, observed: u64) ->
 /// There is at most one quantile per percent of the `total` training rows. If the cells are `ordered`, no pool spans a
 /// frequent cell.
 fn pool_rare_cells(cells: &[[u64; 2]], total: u64, is_frequent: impl Fn(usize) -> bool, ordered: bool) -> Vec<[u64; 2]> {
-    let rare: u64 = cells.iter().enumerate().filter(|(at, _)| !is_frequent(*at)).map(|(_, cell)| cell[0]).sum();
-    let pools = (rare * 100 / total).clamp(1, MAX_POOLED_BINS);
-    let (mut bins, mut open, mut below) = (Vec::new(), [0, 0], 0);
-    for (at, &[training, current]) in cells.iter().enumerate() {
-        let closes = if is_frequent(at) {
+    let rare_rows: u64 = cells.iter().enumerate().filter(|(index, _)| !is_frequent(*index)).map(|(_, cell)| cell[0]).sum();
+    let pools = (rare_rows * 100 / total).clamp(1, MAX_POOLED_BINS);
+    let (mut bins, mut current_pool, mut cumulative_rows) = (Vec::new(), [0, 0], 0);
+    for (index, &[training, current]) in cells.iter().enumerate() {
+        let closes_pool = if is_frequent(index) {
             bins.push([training, current]);
             ordered
         } else {
-            open = [open[0] + training, open[1] + current];
-            below += training;
-            below < rare && below * pools / rare > (below - training) * pools / rare
+            current_pool = [current_pool[0] + training, current_pool[1] + current];
+            cumulative_rows += training;
+            // Close the pool if this cell crosses a quantile boundary, except at the end.
+            cumulative_rows < rare_rows && cumulative_rows * pools / rare_rows > (cumulative_rows - training) * pools / rare_rows
         };
-        if closes {
-            bins.push(std::mem::take(&mut open));
+        if closes_pool {
+            bins.push(std::mem::take(&mut current_pool));
         }
     }
-    bins.push(open);
+    bins.push(current_pool);
     bins
 }
 

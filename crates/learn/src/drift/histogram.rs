@@ -79,8 +79,8 @@ impl CellCounts {
     }
 
     /// Counts `rows` occurrences of a string.
-    pub fn add_string(&mut self, texts: &[String], value: &[u8], rows: u64) {
-        self.rows[texts.binary_search_by(|text| text.as_bytes().cmp(value)).unwrap_or(texts.len())] += rows;
+    pub fn add_string(&mut self, strings: &[String], value: &[u8], rows: u64) {
+        self.rows[strings.binary_search_by(|text| text.as_bytes().cmp(value)).unwrap_or(strings.len())] += rows;
     }
 
     /// Returns the total number of rows in all cells.
@@ -109,13 +109,18 @@ impl ColumnDistribution {
     /// If there are at most `max_edges` distinct values, each becomes an edge. Otherwise the edges are the minimum and
     /// `max_edges` quantiles.
     pub fn from_numbers(runs: &[(f64, u64)], max_edges: u64) -> Self {
-        let (total, mut below) = (runs.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
+        let (total, mut cumulative_rows) = (runs.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
         let mut edges = Vec::new();
         for (value, rows) in runs {
-            if runs.len() as u64 <= max_edges || below == 0 || (below + rows) * max_edges / total > below * max_edges / total {
+            // A value becomes an edge if all values fit, if it is the minimum, or if its rows cross a quantile
+            // boundary.
+            if runs.len() as u64 <= max_edges
+                || cumulative_rows == 0
+                || (cumulative_rows + rows) * max_edges / total > cumulative_rows * max_edges / total
+            {
                 edges.push(*value);
             }
-            below += rows;
+            cumulative_rows += rows;
         }
         edges.dedup();
         Self::from_edges(edges, runs)
@@ -125,12 +130,12 @@ impl ColumnDistribution {
     pub fn from_strings(runs: &[(Vec<u8>, u64)], max_strings: u64) -> Self {
         let mut frequent: Vec<_> = runs.iter().collect();
         frequent.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
-        let mut texts: Vec<String> =
+        let mut strings: Vec<String> =
             frequent.iter().take(max_strings as usize).filter_map(|(text, _)| String::from_utf8(text.clone()).ok()).collect();
-        texts.sort();
-        let mut cells = HistogramGrid::Texts(texts.clone()).empty_counts();
-        runs.iter().for_each(|(text, rows)| cells.add_string(&texts, text, *rows));
-        Self { grid: HistogramGrid::Texts(texts), cells }
+        strings.sort();
+        let mut cells = HistogramGrid::Texts(strings.clone()).empty_counts();
+        runs.iter().for_each(|(text, rows)| cells.add_string(&strings, text, *rows));
+        Self { grid: HistogramGrid::Texts(strings), cells }
     }
 
     fn from_edges(edges: Vec<f64>, runs: &[(f64, u64)]) -> Self {
@@ -142,18 +147,18 @@ impl ColumnDistribution {
     /// Approximates the histogram from the frequent values and quantiles of a profile that stores no histogram. If the
     /// profile does not list all values, the proportions are accurate to 5%.
     pub(super) fn from_summary(column: &ColumnProfile) -> Self {
-        let (mut numbers, mut texts) = (Vec::new(), Vec::new());
+        let (mut numbers, mut strings) = (Vec::new(), Vec::new());
         for frequent in &column.top {
             match &frequent.value {
                 ProfileValue::Number(value) => numbers.push((*value, frequent.rows)),
-                ProfileValue::Text(text) => texts.push((text.0.clone(), frequent.rows)),
+                ProfileValue::Text(text) => strings.push((text.0.clone(), frequent.rows)),
             }
         }
         let unlisted = column.sampled.saturating_sub(column.top.iter().map(|frequent| frequent.rows).sum());
         let Some(summary) = &column.numbers else {
-            let mut spread = Self::from_strings(&texts, texts.len() as u64);
-            spread.cells.rows.last_mut().into_iter().for_each(|others| *others += unlisted);
-            return spread;
+            let mut distribution = Self::from_strings(&strings, strings.len() as u64);
+            distribution.cells.rows.last_mut().into_iter().for_each(|other_rows| *other_rows += unlisted);
+            return distribution;
         };
         if unlisted == 0 {
             numbers.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -161,18 +166,18 @@ impl ColumnDistribution {
         }
         let mut edges = summary.quantiles.clone();
         edges.dedup();
-        let mut spread = Self::from_edges(edges.clone(), &numbers);
+        let mut distribution = Self::from_edges(edges.clone(), &numbers);
         // Assign the unlisted rows to the gap below each quantile, until the cumulative count matches the quantile's
         // probability.
         let mut remaining = unlisted;
         for (quantile, probability) in summary.quantiles.iter().zip(PROBABILITIES) {
             let gap = edges.partition_point(|edge| edge < quantile);
-            let cumulative: u64 = spread.cells.rows[..2 * gap + 2].iter().sum();
+            let cumulative: u64 = distribution.cells.rows[..2 * gap + 2].iter().sum();
             let shortfall = ((probability * column.sampled as f64) as u64).saturating_sub(cumulative).min(remaining);
-            spread.cells.add_number(&edges, edges[gap.saturating_sub(1)].midpoint(*quantile), shortfall);
+            distribution.cells.add_number(&edges, edges[gap.saturating_sub(1)].midpoint(*quantile), shortfall);
             remaining -= shortfall;
         }
-        edges.last().into_iter().for_each(|last| spread.cells.add_number(&edges, last.next_up(), remaining));
-        spread
+        edges.last().into_iter().for_each(|last| distribution.cells.add_number(&edges, last.next_up(), remaining));
+        distribution
     }
 }

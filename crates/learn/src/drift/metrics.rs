@@ -43,7 +43,7 @@ pub const DRIFT_METRICS: &[DriftMetric] = &[
 
 /// Looks up a drift metric by its name or an alias.
 pub fn find_drift_metric(name: &str) -> Option<&'static DriftMetric> {
-    DRIFT_METRICS.iter().find(|figure| figure.name == name || figure.aliases.contains(&name))
+    DRIFT_METRICS.iter().find(|metric| metric.name == name || metric.aliases.contains(&name))
 }
 
 /// The training distribution and the current distribution of one column.
@@ -59,18 +59,18 @@ pub struct DriftComparison<'a> {
 impl DriftComparison<'_> {
     /// Returns the numbers of training rows and new rows that have a value, or `None` if either is zero.
     fn totals(&self) -> Option<[f64; 2]> {
-        let totals = [self.reference.spread.cells.total(), self.current.total()];
+        let totals = [self.reference.distribution.cells.total(), self.current.total()];
         (!totals.contains(&0)).then(|| totals.map(|rows| rows as f64))
     }
 
     fn edges(&self) -> Option<&[f64]> {
-        let HistogramGrid::Edges(edges) = &self.reference.spread.grid else { return None };
+        let HistogramGrid::Edges(edges) = &self.reference.distribution.grid else { return None };
         Some(edges)
     }
 
     /// Returns the (training, new) row counts of each cell.
     fn cells(&self) -> impl Iterator<Item = [u64; 2]> {
-        self.reference.spread.cells.rows.iter().zip(&self.current.rows).map(|(then, now)| [*then, *now])
+        self.reference.distribution.cells.rows.iter().zip(&self.current.rows).map(|(training, current)| [*training, *current])
     }
 
     /// Sums `term(p, q)` over the bins, where `p` and `q` are a bin's proportions of the training rows and the new
@@ -87,7 +87,7 @@ impl DriftComparison<'_> {
     /// Returns the population stability index: Σ (q − p) ln(q / p).
     fn psi(&self) -> Option<f64> {
         self.sum_over_bins(|p, q| {
-            let [p, q] = [p, q].map(|share| if share > 0.0 { share } else { EMPTY_BIN_PROPORTION });
+            let [p, q] = [p, q].map(|proportion| if proportion > 0.0 { proportion } else { EMPTY_BIN_PROPORTION });
             (q - p) * ln(q / p)
         })
     }
@@ -105,10 +105,10 @@ impl DriftComparison<'_> {
     /// Returns the Kolmogorov-Smirnov statistic, as in `scipy.stats.ks_2samp`. Binning underestimates it by at most the
     /// proportion of training rows in one gap between edges.
     fn ks(&self) -> Option<f64> {
-        let ([n, m], mut below) = (self.edges().and(self.totals())?, [0, 0]);
+        let ([n, m], mut cumulative_counts) = (self.edges().and(self.totals())?, [0, 0]);
         Some(self.cells().fold(0.0, |max_distance: f64, [then, now]| {
-            below = [below[0] + then, below[1] + now];
-            max_distance.max((below[0] as f64 / n - below[1] as f64 / m).abs())
+            cumulative_counts = [cumulative_counts[0] + then, cumulative_counts[1] + now];
+            max_distance.max((cumulative_counts[0] as f64 / n - cumulative_counts[1] as f64 / m).abs())
         }))
     }
 
@@ -118,30 +118,33 @@ impl DriftComparison<'_> {
     /// The area under a distribution function within a gap follows from the count and the sum of the gap's values. The
     /// result is therefore exact, except for gaps in which the two distribution functions cross.
     fn wasserstein(&self) -> Option<f64> {
-        let (edges, [n, m], then) = (self.edges()?, self.totals()?, &self.reference.spread.cells);
+        let (edges, [n, m], then) = (self.edges()?, self.totals()?, &self.reference.distribution.cells);
         let proportion_difference = |cell: usize| then.rows[cell] as f64 / n - self.current.rows[cell] as f64 / m;
         let area_to =
             |edge: f64, gap: usize| edge * proportion_difference(2 * gap) - (then.sums[gap] / n - self.current.sums[gap] / m);
-        let (mut area, mut cdf_difference, mut last) = (0.0, 0.0, *edges.first()?);
+        let (mut area, mut cdf_difference, mut previous_edge) = (0.0, 0.0, *edges.first()?);
         for (gap, edge) in edges.iter().copied().enumerate() {
-            area += (cdf_difference * (edge - last) + area_to(edge, gap)).abs();
-            (cdf_difference, last) = (cdf_difference + proportion_difference(2 * gap) + proportion_difference(2 * gap + 1), edge);
+            area += (cdf_difference * (edge - previous_edge) + area_to(edge, gap)).abs();
+            (cdf_difference, previous_edge) =
+                (cdf_difference + proportion_difference(2 * gap) + proportion_difference(2 * gap + 1), edge);
         }
         // A constant column has a standard deviation of 0, so its distance is not scaled.
         Some(
-            (area + area_to(last, edges.len()).abs())
+            (area + area_to(previous_edge, edges.len()).abs())
                 / self.reference.deviation.filter(|deviation| *deviation > 0.0).unwrap_or(1.0),
         )
     }
 
     /// Returns the fraction of new rows whose category was not seen in training.
     fn unseen_fraction(&self) -> Option<f64> {
-        self.reference.knows_all.then(|| self.reference.spread.grid.count_unlisted(self.current) as f64 / self.rows as f64)
+        self.reference
+            .lists_all_categories
+            .then(|| self.reference.distribution.grid.count_unlisted(self.current) as f64 / self.rows as f64)
     }
 
     fn mean(&self) -> Option<f64> {
-        let on_edges = self.edges()?.iter().enumerate().map(|(at, edge)| edge * self.current.rows[2 * at + 1] as f64);
-        let sum = on_edges.chain(self.current.sums.iter().copied()).fold(0.0, |sum, more| sum + more);
+        let edge_sums = self.edges()?.iter().enumerate().map(|(index, edge)| edge * self.current.rows[2 * index + 1] as f64);
+        let sum = edge_sums.chain(self.current.sums.iter().copied()).fold(0.0, |sum, term| sum + term);
         self.current.range.map(|_| sum / self.current.total() as f64)
     }
 
@@ -163,8 +166,8 @@ impl DriftComparison<'_> {
     fn distribution_p_value(&self) -> f64 {
         let Some([n, m]) = self.totals() else { return self.null_shift_p_value() };
         let bins = bin_counts(self.reference, self.current);
-        let bins_p_value =
-            bins.iter().fold(1.0, |least: f64, bin| least.min(two_proportion_p_value(*bin, [n, m]))) * bins.len() as f64;
+        let bins_p_value = bins.iter().fold(1.0, |min_p_value: f64, bin| min_p_value.min(two_proportion_p_value(*bin, [n, m])))
+            * bins.len() as f64;
         self.ks().map_or(bins_p_value, |ks| 2.0 * bins_p_value.min(kolmogorov_survival(ks * (n * m / (n + m)).sqrt()))).min(1.0)
     }
 }
@@ -179,11 +182,12 @@ fn relative_entropy(p: f64, q: f64) -> f64 {
 ///
 /// This is the Chernoff-type bound 2 exp(−G / 2), where G is the G-test statistic of the 2-by-2 table. Unlike the χ²
 /// test, it does not raise false alarms for a rare category in a small sample.
-fn two_proportion_p_value(hits: [u64; 2], rows: [f64; 2]) -> f64 {
-    let share = (hits[0] + hits[1]) as f64 / (rows[0] + rows[1]);
-    let divergence =
-        |hits: f64, rows: f64| relative_entropy(hits, rows * share) + relative_entropy(rows - hits, rows * (1.0 - share));
-    (2.0 * exp(-divergence(hits[0] as f64, rows[0]) - divergence(hits[1] as f64, rows[1]))).min(1.0)
+fn two_proportion_p_value(counts: [u64; 2], rows: [f64; 2]) -> f64 {
+    let pooled_proportion = (counts[0] + counts[1]) as f64 / (rows[0] + rows[1]);
+    let divergence = |counts: f64, rows: f64| {
+        relative_entropy(counts, rows * pooled_proportion) + relative_entropy(rows - counts, rows * (1.0 - pooled_proportion))
+    };
+    (2.0 * exp(-divergence(counts[0] as f64, rows[0]) - divergence(counts[1] as f64, rows[1]))).min(1.0)
 }
 
 #[cfg(test)]
@@ -198,10 +202,10 @@ mod tests {
         let then = &DriftReference {
             name: String::new(),
             rows: spread.cells.total(),
-            spread,
+            distribution: spread,
             missing: 0,
             deviation: None,
-            knows_all: true,
+            lists_all_categories: true,
         };
         (find_drift_metric(name)?.compute)(&DriftComparison { reference: then, current: &cells, rows: now.len() as u64 })
             .map(|value| (value * 1e6).round() / 1e6)

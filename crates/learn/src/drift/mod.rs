@@ -26,7 +26,8 @@ pub struct DriftReference {
     /// The name of the prepared column or scoring output column.
     pub name: String,
     /// The histogram of the training values.
-    pub spread: ColumnDistribution,
+    #[serde(rename = "spread")]
+    pub distribution: ColumnDistribution,
     /// The number of training rows.
     pub rows: u64,
     /// The number of training rows without a finite value.
@@ -34,21 +35,24 @@ pub struct DriftReference {
     /// The standard deviation (ddof 0), for numeric columns.
     pub deviation: Option<f64>,
     /// True if the column is categorical and the grid lists every category seen in training.
-    pub knows_all: bool,
+    #[serde(rename = "knows_all")]
+    pub lists_all_categories: bool,
 }
 
 impl DriftReference {
     /// Builds the reference from a column profile. `is_code` is true if the column's numbers are category codes.
     pub fn from_profile(column: &ColumnProfile, is_code: bool) -> Self {
-        let (spread, numbers) =
-            (column.spread.clone().unwrap_or_else(|| ColumnDistribution::from_summary(column)), column.numbers.as_ref());
+        let (distribution, numbers) =
+            (column.histogram.clone().unwrap_or_else(|| ColumnDistribution::from_summary(column)), column.numbers.as_ref());
         Self {
             name: column.name.clone(),
             rows: column.rows,
             missing: column.missing + numbers.map_or(0, |numbers| numbers.infinite),
             deviation: numbers.and_then(|numbers| numbers.variance).map(f64::sqrt),
-            knows_all: (is_code || numbers.is_none()) && column.exact && spread.grid.count_unlisted(&spread.cells) == 0,
-            spread,
+            lists_all_categories: (is_code || numbers.is_none())
+                && column.exact
+                && distribution.grid.count_unlisted(&distribution.cells) == 0,
+            distribution,
         }
     }
 }
@@ -74,7 +78,7 @@ impl DriftSpec {
     pub fn empty_counts(&self) -> DriftCounts {
         DriftCounts {
             rows: 0,
-            columns: self.columns().map(|column| column.spread.grid.empty_counts()).collect(),
+            columns: self.columns().map(|column| column.distribution.grid.empty_counts()).collect(),
             slices: BTreeMap::new(),
         }
     }
@@ -103,15 +107,16 @@ pub struct SlicePredictions {
 }
 
 impl DriftCounts {
-    /// Adds `more` to the slice in which `column` equals `value`.
-    pub fn add_to_slice(&mut self, column: &str, value: String, more: SlicePredictions) {
+    /// Adds `predictions` to the slice in which `column` equals `value`.
+    pub fn add_to_slice(&mut self, column: &str, value: String, predictions: SlicePredictions) {
         let slices = self.slices.entry(column.to_owned()).or_default();
         let slice = slices.entry(value).or_default();
         *slice = SlicePredictions {
-            rows: slice.rows + more.rows,
-            selected: slice.selected + more.selected,
-            sum: histogram::clamp_to_finite(slice.sum + more.sum),
+            rows: slice.rows + predictions.rows,
+            selected: slice.selected + predictions.selected,
+            sum: histogram::clamp_to_finite(slice.sum + predictions.sum),
         };
+        // Keep one entry beyond the limit, which marks the column as having too many values.
         if slices.len() > MAX_DRIFT_SLICES + 1 {
             slices.pop_last();
         }

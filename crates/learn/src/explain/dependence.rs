@@ -46,40 +46,40 @@ pub fn partial_dependence(
         }
         _ => return None,
     };
-    let mut out = PartialDependence {
+    let mut dependence = PartialDependence {
         feature: schema.features[feature].name.clone(),
         values: Vec::new(),
         means: vec![Vec::new(); outputs],
     };
-    let mut changed = rows.clone();
+    let mut modified_rows = rows.clone();
     for (value, column) in grid {
-        changed.columns[feature] = column;
-        let predictions = model.predict(&changed, 0..rows.rows);
-        out.values.push(value);
-        for (output, means) in out.means.iter_mut().enumerate() {
+        modified_rows.columns[feature] = column;
+        let predictions = model.predict(&modified_rows, 0..rows.rows);
+        dependence.values.push(value);
+        for (output, means) in dependence.means.iter_mut().enumerate() {
             let sum = CompensatedSum::from_terms(predictions.iter().skip(output).step_by(outputs).copied());
             means.push(Some(sum.value() / rows.rows as f64).filter(|mean| mean.is_finite()));
         }
     }
-    Some(out)
+    Some(dependence)
 }
 
 /// Returns the distinct finite values of a column, or evenly spaced quantiles if there are too many.
 fn numeric_grid(column: &EncodedColumn, rows: usize) -> Vec<f64> {
-    let mut all: Vec<f64> = (0..rows).filter_map(|row| column.number(row)).filter(|x| x.is_finite()).collect();
-    all.sort_by(f64::total_cmp);
-    if all.chunk_by(|a, b| a == b).count() > MAX_GRID_POINTS {
-        all = (1..=MAX_GRID_POINTS).map(|point| all[point * all.len() / (MAX_GRID_POINTS + 1)]).collect();
+    let mut values: Vec<f64> = (0..rows).filter_map(|row| column.number(row)).filter(|x| x.is_finite()).collect();
+    values.sort_by(f64::total_cmp);
+    if values.chunk_by(|a, b| a == b).count() > MAX_GRID_POINTS {
+        values = (1..=MAX_GRID_POINTS).map(|point| values[point * values.len() / (MAX_GRID_POINTS + 1)]).collect();
     }
-    all.dedup();
-    all
+    values.dedup();
+    values
 }
 
 /// Returns the distinct category codes, most frequent first.
 fn codes_by_frequency(codes: &[u32]) -> Vec<u32> {
-    let mut all = codes.to_vec();
-    all.sort_unstable();
-    let mut runs: Vec<&[u32]> = all.chunk_by(|a, b| a == b).collect();
+    let mut sorted_codes = codes.to_vec();
+    sorted_codes.sort_unstable();
+    let mut runs: Vec<&[u32]> = sorted_codes.chunk_by(|a, b| a == b).collect();
     runs.sort_by_key(|run| std::cmp::Reverse(run.len()));
     runs.into_iter().map(|run| run[0]).collect()
 }

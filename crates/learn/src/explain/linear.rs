@@ -23,15 +23,15 @@ pub fn is_linear(model: &Model) -> bool {
 /// before shifting and scaling.
 pub fn expected_contributions(model: &Model, schema: &EncodedSchema, means: &[f64]) -> Vec<f64> {
     let (shift, scale) = feature_shifts_and_scales(schema);
-    let mut out = Vec::new();
+    let mut contributions = Vec::new();
     for (_, coefficients) in linear_functions(model) {
-        let mut slots = 0..coefficients.len();
+        let mut feature_indices = 0..coefficients.len();
         for feature in &schema.features {
-            let indices = slots.by_ref().take(feature.kind.width()).filter(|j| coefficients[*j] != 0.0);
-            out.push(indices.fold(0.0, |sum, j| sum + coefficients[j] * scale[j] * (means[j] - shift[j])));
+            let indices = feature_indices.by_ref().take(feature.kind.width()).filter(|j| coefficients[*j] != 0.0);
+            contributions.push(indices.fold(0.0, |sum, j| sum + coefficients[j] * scale[j] * (means[j] - shift[j])));
         }
     }
-    out
+    contributions
 }
 
 /// Returns, for each row and output, the contribution of every feature followed by the base value, which includes the
@@ -43,15 +43,15 @@ pub fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], sh
     let stride = functions.len() * (features + 1);
     let mut out = vec![0.0; shard.rows * stride];
     for (output, (mut base, mut rest)) in functions.into_iter().enumerate() {
-        let first = output * (features + 1);
-        for (at, (feature, column)) in schema.features.iter().zip(&shard.columns).enumerate() {
+        let output_start = output * (features + 1);
+        for (column_index, (feature, column)) in schema.features.iter().zip(&shard.columns).enumerate() {
             let coefficients;
             (coefficients, rest) = rest.split_at(feature.kind.width());
-            let mean = expected.get(output * features + at).copied().unwrap_or(0.0);
+            let mean = expected.get(output * features + column_index).copied().unwrap_or(0.0);
             base += mean;
-            let coefficient_at = |slot: u32| coefficients.get(slot as usize).copied().unwrap_or(0.0);
+            let coefficient_at = |feature_index: u32| coefficients.get(feature_index as usize).copied().unwrap_or(0.0);
             for (row, out) in out.chunks_exact_mut(stride).enumerate() {
-                let added = match (&feature.kind, column) {
+                let contribution = match (&feature.kind, column) {
                     (FeatureKind::Numeric { shift, scale }, _) => {
                         coefficients[0] * scale * (column.number(row).unwrap_or(f64::NAN) - shift)
                     }
@@ -59,13 +59,13 @@ pub fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], sh
                     _ => column
                         .entries(row)
                         .into_iter()
-                        .fold(0.0, |sum, (slot, value)| sum + coefficient_at(slot) * f64::from(value)),
+                        .fold(0.0, |sum, (feature_index, value)| sum + coefficient_at(feature_index) * f64::from(value)),
                 };
-                out[first + at] = added - mean;
+                out[output_start + column_index] = contribution - mean;
             }
         }
         for (row, out) in out.chunks_exact_mut(stride).enumerate() {
-            out[first + features] = base + shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
+            out[output_start + features] = base + shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
         }
     }
     out

@@ -18,7 +18,9 @@ pub const NAME: &str = "sample";
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct SampledRow {
     /// The row's pseudorandom priority.
-    drawn: u64,
+    #[serde(rename = "drawn")]
+    priority: u64,
+    /// The bits of the row's offset, or 0 if it has none.
     offset: u64,
     /// For each feature: a number, a category code, or sparse entries with the feature index in the high 32 bits.
     values: Vec<Vec<u64>>,
@@ -28,27 +30,28 @@ struct SampledRow {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct RowSample {
     /// The maximum number of rows.
-    most: usize,
+    #[serde(rename = "most")]
+    max_rows: usize,
     rows: Vec<SampledRow>,
 }
 
 impl MergeablePartial for RowSample {
     fn merge(&mut self, right: Self) {
         self.rows.extend(right.rows);
-        self.rows.sort_by_key(|row| row.drawn);
-        self.rows.truncate(self.most);
+        self.rows.sort_by_key(|row| row.priority);
+        self.rows.truncate(self.max_rows);
     }
 }
 
 impl RowSample {
     /// Converts the sample to a shard with the given features, in which all rows are training rows.
     pub fn to_shard(&self, schema: &EncodedSchema) -> EncodedShard {
-        let column = |at: usize| {
-            let values = self.rows.iter().map(|row| row.values.get(at).map_or(&[][..], Vec::as_slice));
-            let firsts = values.clone().map(|words| words.first().copied().unwrap_or(u64::MAX));
-            match schema.features[at].kind {
-                FeatureKind::Numeric { .. } => EncodedColumn::F64(firsts.map(f64::from_bits).collect()),
-                FeatureKind::Slots { .. } => EncodedColumn::Code(firsts.map(|code| code as u32).collect()),
+        let column = |column_index: usize| {
+            let values = self.rows.iter().map(|row| row.values.get(column_index).map_or(&[][..], Vec::as_slice));
+            let scalar_bits = values.clone().map(|words| words.first().copied().unwrap_or(u64::MAX));
+            match schema.features[column_index].kind {
+                FeatureKind::Numeric { .. } => EncodedColumn::F64(scalar_bits.map(f64::from_bits).collect()),
+                FeatureKind::Slots { .. } => EncodedColumn::Code(scalar_bits.map(|code| code as u32).collect()),
                 FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => {
                     let (mut offsets, mut entries) = (vec![0], Vec::new());
                     for words in values {
@@ -74,38 +77,43 @@ impl RowSample {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SamplePass {
-    segment: DataSplit,
+    #[serde(rename = "segment")]
+    data_split: DataSplit,
     seed: u64,
-    most: usize,
+    #[serde(rename = "most")]
+    max_rows: usize,
 }
 
 impl SinglePass for SamplePass {
     type Partial = RowSample;
     type Output = RowSample;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<RowSample> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<RowSample> {
         let (sampling_keys, features) = shard.columns.split_last()?;
         let stream = RandomStream::new(self.seed, "sample of rows", 0, 0);
         let prioritize = |row: usize| (stream.bits(u128::from(sampling_keys.number(row).unwrap_or_default() as u64)), row);
-        let mut drawn: Vec<(u64, usize)> = shard.range(self.segment).map(prioritize).collect();
-        drawn.sort_unstable();
-        let to_sampled_row = |(drawn, row): (u64, usize)| {
+        let mut priorities: Vec<(u64, usize)> = shard.range(self.data_split).map(prioritize).collect();
+        priorities.sort_unstable();
+        let to_sampled_row = |(priorities, row): (u64, usize)| {
             let value = |column: &EncodedColumn| match (column, column.number(row)) {
                 (_, Some(number)) => vec![number.to_bits()],
                 (EncodedColumn::Code(codes), _) => vec![u64::from(codes[row])],
                 _ => column
                     .entries(row)
                     .into_iter()
-                    .map(|(slot, value)| u64::from(slot) << 32 | u64::from(value.to_bits()))
+                    .map(|(feature_index, value)| u64::from(feature_index) << 32 | u64::from(value.to_bits()))
                     .collect(),
             };
             let offset = shard.offset.as_ref().map_or(0, |offsets| offsets[row].to_bits());
-            SampledRow { drawn, offset, values: features.iter().map(value).collect() }
+            SampledRow { priority: priorities, offset, values: features.iter().map(value).collect() }
         };
-        Some(RowSample { most: self.most, rows: drawn.into_iter().take(self.most).map(to_sampled_row).collect() })
+        Some(RowSample {
+            max_rows: self.max_rows,
+            rows: priorities.into_iter().take(self.max_rows).map(to_sampled_row).collect(),
+        })
     }
 
-    fn result(&self, total: Option<RowSample>) -> Result<RowSample, LearnError> {
+    fn finalize(&self, total: Option<RowSample>) -> Result<RowSample, LearnError> {
         Ok(total.unwrap_or_default())
     }
 }

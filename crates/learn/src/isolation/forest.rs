@@ -52,7 +52,8 @@ pub struct IsolationState {
     /// The number of training rows, known after the first sampling step.
     rows: Option<u64>,
     trees: Vec<DecisionTree>,
-    search: Option<ScoreRadixSelect>,
+    #[serde(rename = "search")]
+    threshold_search: Option<ScoreRadixSelect>,
     threshold: Option<f64>,
 }
 
@@ -103,7 +104,7 @@ impl MergeablePartial for IsolationPartial {
         match (&mut *self, right) {
             (IsolationPartial::Fault(a), IsolationPartial::Fault(b)) => keep_smallest_error(a, b),
             (IsolationPartial::Fault(_), _) => {}
-            (_, IsolationPartial::Fault(fault)) => *self = IsolationPartial::Fault(fault),
+            (_, IsolationPartial::Fault(message)) => *self = IsolationPartial::Fault(message),
             (IsolationPartial::Drawn(a), IsolationPartial::Drawn(b)) if a.has_same_shape(&b) => a.merge(b),
             (IsolationPartial::Counts(a), IsolationPartial::Counts(b)) => {
                 b.into_iter().for_each(|(digit, count)| *a.entry(digit).or_default() += count);
@@ -116,15 +117,16 @@ impl MergeablePartial for IsolationPartial {
 impl IsolationForest {
     /// Estimates the serialized size in bytes of the sample for one tree.
     fn estimate_sample_bytes(&self) -> usize {
-        let values =
+        let values_per_row =
             if self.schema.is_sparse() { 2 * self.schema.width().min(ASSUMED_ENTRIES) } else { self.schema.features.len() };
-        self.max_samples as usize * (24 + 5 * values)
+        // Allow about 24 bytes per row for its key, position and length, and up to 5 bytes per varint-encoded value.
+        self.max_samples as usize * (24 + 5 * values_per_row)
     }
 
     /// Returns the number of trees to sample in one step.
     fn trees_per_step(&self) -> u32 {
-        let fit = (STEP_BYTES / self.estimate_sample_bytes()).clamp(1, u32::MAX as usize) as u32;
-        fit.next_multiple_of(TREES_PER_RANDOM_BLOCK)
+        let tree_count = (STEP_BYTES / self.estimate_sample_bytes()).clamp(1, u32::MAX as usize) as u32;
+        tree_count.next_multiple_of(TREES_PER_RANDOM_BLOCK)
     }
 
     /// Checks that the samples are small enough to collect on the coordinator.
@@ -151,19 +153,19 @@ impl IsolationForest {
             link: LinkFunction::Identity,
             base: vec![0.0],
             trees: trees(),
-            single: false,
+            single_precision: false,
         })
     }
 
     /// Adds one shard's contribution to `total`.
     fn add_shard(
         &self,
-        message: &IsolationStepInput,
+        step_input: &IsolationStepInput,
         shard: &EncodedShard,
-        local: &ShardAnomalyScores,
+        shard_state: &ShardAnomalyScores,
         total: &mut Option<IsolationPartial>,
     ) -> Result<(), LearnError> {
-        match *message {
+        match *step_input {
             IsolationStepInput::Draw { first, count } => {
                 check_shape(&self.schema, shard)?;
                 let sample = total.get_or_insert_with(|| IsolationPartial::Drawn(IsolationSample::new(self.max_samples, count)));
@@ -172,7 +174,7 @@ impl IsolationForest {
                 }
             }
             IsolationStepInput::Rank(search) => {
-                let Some(scores) = &local.0 else {
+                let Some(scores) = &shard_state.0 else {
                     return Err(LearnError::Data("the shard has not been scored because the forest is missing".into()));
                 };
                 let counts = total.get_or_insert_with(|| IsolationPartial::Counts(ScoreDigitCounts::new()));
@@ -194,13 +196,14 @@ impl IsolationForest {
             return Err(LearnError::Data("partial result does not match the schema or the current step".into()));
         }
         state.rows = Some(sample.rows);
-        let size = sample.rows.min(u64::from(self.max_samples));
+        // The depth limit below is ceil(log2(sample size)), as in the paper.
+        let sample_size = sample.rows.min(u64::from(self.max_samples));
         let params = IsolationTreeParams {
             schema: &self.schema,
             seed: self.seed,
             max_features: self.max_features,
-            depth: size.next_power_of_two().trailing_zeros(),
-            path_normalizer: average_path_length(size) * f64::from(self.trees),
+            max_depth: sample_size.next_power_of_two().trailing_zeros(),
+            path_normalizer: average_path_length(sample_size) * f64::from(self.trees),
         };
         for rows in &sample.trees {
             state.trees.push(grow(params, state.trees.len() as u32, rows));
@@ -210,15 +213,15 @@ impl IsolationForest {
         }
         let Some(contamination) = self.contamination else { return Ok(AlgorithmProgress::Done) };
         // Select the threshold so that `floor(contamination * rows)` rows rank above it.
-        let above = (contamination * sample.rows as f64) as u64;
-        state.search = Some(ScoreRadixSelect::new(sample.rows - above.min(sample.rows - 1) - 1));
+        let anomaly_count = (contamination * sample.rows as f64) as u64;
+        state.threshold_search = Some(ScoreRadixSelect::new(sample.rows - anomaly_count.min(sample.rows - 1) - 1));
         Ok(AlgorithmProgress::Continue)
     }
 
     /// Returns whether the sample has the shape that the current step requested.
     fn is_expected_sample(&self, state: &IsolationState, sample: &IsolationSample) -> bool {
-        let first = state.trees.len() as u32;
-        let expected_trees = self.trees_per_step().min(self.trees.saturating_sub(first)) as usize;
+        let first_tree = state.trees.len() as u32;
+        let expected_trees = self.trees_per_step().min(self.trees.saturating_sub(first_tree)) as usize;
         let size = sample.rows.min(u64::from(self.max_samples)) as usize;
         let (features, is_sparse) = (self.schema.features.len(), self.schema.is_sparse());
         let is_complete =
@@ -232,10 +235,10 @@ impl IsolationForest {
         state: &mut IsolationState,
         counts: &ScoreDigitCounts,
     ) -> Result<AlgorithmProgress, LearnError> {
-        let search = state.search.as_mut().and_then(|search| search.advance(counts));
-        let Some(found) = search else { return Err(LearnError::Data("there are fewer scores than training rows".into())) };
-        state.threshold = found;
-        Ok(if found.is_some() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
+        let search = state.threshold_search.as_mut().and_then(|search| search.advance(counts));
+        let Some(threshold) = search else { return Err(LearnError::Data("there are fewer scores than training rows".into())) };
+        state.threshold = threshold;
+        Ok(if threshold.is_some() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 }
 
@@ -256,7 +259,7 @@ impl DistributedAlgorithm for IsolationForest {
     }
 
     fn step_input(&self, state: &IsolationState) -> IsolationStepInput {
-        if let Some(search) = state.search {
+        if let Some(search) = state.threshold_search {
             return IsolationStepInput::Rank(search);
         }
         let first = state.trees.len() as u32;
@@ -269,26 +272,26 @@ impl DistributedAlgorithm for IsolationForest {
 
     fn advance_shard_state(
         &self,
-        message: &IsolationStepInput,
-        chapters: &[TreeModel],
+        step_input: &IsolationStepInput,
+        broadcasts: &[TreeModel],
         shard: &EncodedShard,
-        local: &mut ShardAnomalyScores,
+        shard_state: &mut ShardAnomalyScores,
     ) {
-        if let (IsolationStepInput::Rank(_), None, Some(forest)) = (message, &local.0, chapters.first()) {
-            local.0 = Some(anomaly_scores(forest, &self.schema, shard, shard.range(DataSplit::Train)));
+        if let (IsolationStepInput::Rank(_), None, Some(forest)) = (step_input, &shard_state.0, broadcasts.first()) {
+            shard_state.0 = Some(anomaly_scores(forest, &self.schema, shard, shard.range(DataSplit::Train)));
         }
     }
 
-    fn reads_columns(&self, message: &IsolationStepInput, local: &ShardAnomalyScores) -> bool {
-        matches!(message, IsolationStepInput::Draw { .. }) || local.0.is_none()
+    fn reads_columns(&self, step_input: &IsolationStepInput, shard_state: &ShardAnomalyScores) -> bool {
+        matches!(step_input, IsolationStepInput::Draw { .. }) || shard_state.0.is_none()
     }
 
-    fn shard_state_bytes(&self, local: &ShardAnomalyScores) -> usize {
-        local.0.as_ref().map_or(0, |scores| scores.len() * size_of::<f64>())
+    fn shard_state_bytes(&self, shard_state: &ShardAnomalyScores) -> usize {
+        shard_state.0.as_ref().map_or(0, |scores| scores.len() * size_of::<f64>())
     }
 
-    fn save_shard_state<'l>(&self, local: &'l ShardAnomalyScores) -> Option<Vec<StateSection<'l>>> {
-        Some(vec![StateSection::constant(local.0.as_deref()?)])
+    fn save_shard_state<'l>(&self, shard_state: &'l ShardAnomalyScores) -> Option<Vec<StateSection<'l>>> {
+        Some(vec![StateSection::constant(shard_state.0.as_deref()?)])
     }
 
     fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<ShardAnomalyScores, LearnError> {
@@ -297,28 +300,28 @@ impl DistributedAlgorithm for IsolationForest {
 
     fn partial(
         &self,
-        message: &IsolationStepInput,
-        chapters: &[TreeModel],
+        step_input: &IsolationStepInput,
+        broadcasts: &[TreeModel],
         shard: &EncodedShard,
-        local: &ShardAnomalyScores,
+        shard_state: &ShardAnomalyScores,
     ) -> Option<IsolationPartial> {
         let mut total = None;
-        self.accumulate(message, chapters, shard, local, &mut total);
+        self.accumulate(step_input, broadcasts, shard, shard_state, &mut total);
         total
     }
 
     fn accumulate(
         &self,
-        message: &IsolationStepInput,
-        _chapters: &[TreeModel],
+        step_input: &IsolationStepInput,
+        _broadcasts: &[TreeModel],
         shard: &EncodedShard,
-        local: &ShardAnomalyScores,
+        shard_state: &ShardAnomalyScores,
         total: &mut Option<IsolationPartial>,
     ) {
         if shard.range(DataSplit::Train).is_empty() {
             return;
         }
-        if let Err(error) = self.add_shard(message, shard, local, total) {
+        if let Err(error) = self.add_shard(step_input, shard, shard_state, total) {
             merge_into(total, IsolationPartial::Fault(error.to_string()));
         }
     }
@@ -326,9 +329,11 @@ impl DistributedAlgorithm for IsolationForest {
     fn update(&self, state: &mut IsolationState, total: Option<IsolationPartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
-            Some(IsolationPartial::Fault(fault)) => Err(LearnError::Data(fault)),
-            Some(IsolationPartial::Drawn(sample)) if state.search.is_none() => self.grow_batch(state, &sample),
-            Some(IsolationPartial::Counts(counts)) if state.search.is_some() => self.advance_threshold_search(state, &counts),
+            Some(IsolationPartial::Fault(message)) => Err(LearnError::Data(message)),
+            Some(IsolationPartial::Drawn(sample)) if state.threshold_search.is_none() => self.grow_batch(state, &sample),
+            Some(IsolationPartial::Counts(counts)) if state.threshold_search.is_some() => {
+                self.advance_threshold_search(state, &counts)
+            }
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }

@@ -34,7 +34,7 @@ pub struct IsolationTreeParams<'a> {
     /// The fraction of features sampled for each tree.
     pub max_features: f64,
     /// The maximum tree depth.
-    pub depth: u32,
+    pub max_depth: u32,
     /// The divisor that normalizes path lengths.
     pub path_normalizer: f64,
 }
@@ -53,39 +53,39 @@ pub fn average_path_length(n: u64) -> f64 {
     }
 }
 
-/// Builds tree `number` from its sampled rows. Each leaf's value is its normalized path length.
-pub fn grow(rules: IsolationTreeParams<'_>, number: u32, rows: &[SampledRow]) -> DecisionTree {
-    let stream = |purpose| RandomStream::new(rules.seed, purpose, u64::from(number), 0);
+/// Builds the tree at `tree_index` from its sampled rows. Each leaf's value is its normalized path length.
+pub fn grow(params: IsolationTreeParams<'_>, tree_index: u32, rows: &[SampledRow]) -> DecisionTree {
+    let stream = |purpose| RandomStream::new(params.seed, purpose, u64::from(tree_index), 0);
     let mut builder = IsolationTreeBuilder {
-        rules,
-        is_sparse: rules.schema.is_sparse(),
-        features: sample_features(rules, stream("isolation features")),
+        params,
+        is_sparse: params.schema.is_sparse(),
+        features: sample_features(params, stream("isolation features")),
         node_rng: stream("isolation nodes"),
         category_rng: stream("isolation categories"),
         rows,
         tree: DecisionTree::default(),
     };
-    let mut all: Vec<u32> = (0..rows.len() as u32).collect();
-    builder.build_node(&mut all, 0, 1);
+    let mut row_indices: Vec<u32> = (0..rows.len() as u32).collect();
+    builder.build_node(&mut row_indices, 0, 1);
     builder.tree
 }
 
 /// Samples the features that a tree may split on, in ascending order.
-fn sample_features(rules: IsolationTreeParams<'_>, stream: RandomStream) -> Vec<u32> {
-    let count = rules.schema.count_inputs();
-    let wanted = ((count as f64 * rules.max_features) as usize).clamp(1.min(count), count);
-    if wanted == count {
+fn sample_features(params: IsolationTreeParams<'_>, stream: RandomStream) -> Vec<u32> {
+    let count = params.schema.count_inputs();
+    let sample_size = ((count as f64 * params.max_features) as usize).clamp(1.min(count), count);
+    if sample_size == count {
         return (0..count as u32).collect();
     }
-    let mut order: Vec<(u64, u32)> = (0..count as u32).map(|j| (stream.bits(u128::from(j)), j)).collect();
-    order.sort_unstable();
-    let mut out: Vec<u32> = order[..wanted].iter().map(|(_, j)| *j).collect();
-    out.sort_unstable();
-    out
+    let mut keyed_features: Vec<(u64, u32)> = (0..count as u32).map(|j| (stream.bits(u128::from(j)), j)).collect();
+    keyed_features.sort_unstable();
+    let mut features: Vec<u32> = keyed_features[..sample_size].iter().map(|(_, j)| *j).collect();
+    features.sort_unstable();
+    features
 }
 
 struct IsolationTreeBuilder<'a> {
-    rules: IsolationTreeParams<'a>,
+    params: IsolationTreeParams<'a>,
     /// Whether the features are the components of sparse vectors.
     is_sparse: bool,
     features: Vec<u32>,
@@ -105,17 +105,17 @@ enum SplitCondition {
 
 struct Split {
     feature: u32,
-    cut: SplitCondition,
+    condition: SplitCondition,
     missing_left: bool,
 }
 
 impl Split {
     fn goes_left(&self, value: u32) -> bool {
-        match &self.cut {
+        match &self.condition {
             SplitCondition::Threshold(_) if f32::from_bits(value).is_nan() => self.missing_left,
             SplitCondition::Threshold(threshold) => f32::from_bits(value) <= *threshold,
             SplitCondition::Categories(_) if value == NO_CATEGORY => self.missing_left,
-            SplitCondition::Categories(slots) => slots.binary_search(&value).is_ok(),
+            SplitCondition::Categories(categories) => categories.binary_search(&value).is_ok(),
         }
     }
 }
@@ -126,28 +126,28 @@ impl IsolationTreeBuilder<'_> {
     ///
     /// The root has `id` 1, and the children of node `i` are `2i` and `2i + 1`.
     fn build_node(&mut self, rows: &mut [u32], depth: u32, id: u64) -> i32 {
-        let split = if depth < self.rules.depth { self.choose_split(rows, id) } else { None };
+        let split = if depth < self.params.max_depth { self.choose_split(rows, id) } else { None };
         let Some(split) = split else { return self.push_leaf(rows.len() as u64, depth) };
         // The sort is stable, so the row order is deterministic.
         rows.sort_by_key(|&row| !split.goes_left(self.value(row, split.feature)));
-        let left = rows.partition_point(|&row| split.goes_left(self.value(row, split.feature)));
-        let at = self.push_split(split, rows.len());
-        let (lower, upper) = rows.split_at_mut(left);
-        self.tree.left[at] = self.build_node(lower, depth + 1, 2 * id);
-        self.tree.right[at] = self.build_node(upper, depth + 1, 2 * id + 1);
-        at as i32
+        let left_count = rows.partition_point(|&row| split.goes_left(self.value(row, split.feature)));
+        let split_index = self.push_split(split, rows.len());
+        let (left_rows, right_rows) = rows.split_at_mut(left_count);
+        self.tree.left[split_index] = self.build_node(left_rows, depth + 1, 2 * id);
+        self.tree.right[split_index] = self.build_node(right_rows, depth + 1, 2 * id + 1);
+        split_index as i32
     }
 
     fn push_split(&mut self, split: Split, rows: usize) -> usize {
         let tree = &mut self.tree;
-        let (threshold, slots, categorical) = match split.cut {
+        let (threshold, categories, categorical) = match split.condition {
             SplitCondition::Threshold(threshold) => (threshold, Vec::new(), false),
-            SplitCondition::Categories(slots) => (0.0, slots, true),
+            SplitCondition::Categories(categories) => (0.0, categories, true),
         };
         tree.feature.push(split.feature);
         tree.threshold.push(f64::from(threshold));
         tree.missing_left.push(split.missing_left);
-        tree.slots.push(slots);
+        tree.left_categories.push(categories);
         tree.categorical.push(categorical);
         tree.left.push(0);
         tree.right.push(0);
@@ -157,7 +157,7 @@ impl IsolationTreeBuilder<'_> {
     }
 
     fn push_leaf(&mut self, rows: u64, depth: u32) -> i32 {
-        self.tree.value.push((f64::from(depth) + average_path_length(rows)) / self.rules.path_normalizer);
+        self.tree.value.push((f64::from(depth) + average_path_length(rows)) / self.params.path_normalizer);
         self.tree.leaf_cover.push(rows as f64);
         self.tree.leaf_rows.push(rows);
         !(self.tree.value.len() as i32 - 1)
@@ -175,6 +175,7 @@ impl IsolationTreeBuilder<'_> {
 
     /// Returns a random split on a non-constant feature, or `None` if all features are constant in `rows`.
     fn choose_split(&self, rows: &[u32], id: u64) -> Option<Split> {
+        // Identical rows cannot be split, so skip the search over features.
         if rows.windows(2).all(|pair| self.rows[pair[0] as usize].values == self.rows[pair[1] as usize].values) {
             return None;
         }
@@ -184,7 +185,7 @@ impl IsolationTreeBuilder<'_> {
             let feature = remaining.swap_remove(uniform_index(self.random_bits(id, attempt), remaining.len()));
             attempt += 1;
             let is_numeric =
-                self.is_sparse || matches!(self.rules.schema.features[feature as usize].kind, FeatureKind::Numeric { .. });
+                self.is_sparse || matches!(self.params.schema.features[feature as usize].kind, FeatureKind::Numeric { .. });
             let split =
                 if is_numeric { self.split_numeric(rows, id, feature) } else { self.split_categorical(rows, id, feature) };
             if split.is_some() {
@@ -207,32 +208,33 @@ impl IsolationTreeBuilder<'_> {
         if low < high {
             let (from, to) = (f64::from(low), f64::from(high));
             let sampled = (from + uniform(self.random_bits(id, THRESHOLD_RANDOM_INDEX)) * (to - from)) as f32;
+            // Rounding to f32 can reach the maximum, which would leave the right child empty.
             let threshold = if sampled < high { sampled } else { low };
             return Some(self.with_default_direction(rows, id, feature, SplitCondition::Threshold(threshold), non_missing));
         }
         let is_partly_missing = non_missing > 0 && non_missing < rows.len();
-        is_partly_missing.then_some(Split { feature, cut: SplitCondition::Threshold(f32::MAX), missing_left: false })
+        is_partly_missing.then_some(Split { feature, condition: SplitCondition::Threshold(f32::MAX), missing_left: false })
     }
 
     fn split_categorical(&self, rows: &[u32], id: u64, feature: u32) -> Option<Split> {
-        let present = || rows.iter().map(|&row| self.value(row, feature)).filter(|&slot| slot != NO_CATEGORY);
-        let (non_missing, categories): (usize, BTreeSet<u32>) = (present().count(), present().collect());
+        let present_categories = || rows.iter().map(|&row| self.value(row, feature)).filter(|&category| category != NO_CATEGORY);
+        let (non_missing, categories): (usize, BTreeSet<u32>) = (present_categories().count(), present_categories().collect());
         let categories: Vec<u32> = categories.into_iter().collect();
         if categories.len() > 1 {
             let left = self.choose_left_categories(&categories, id, feature);
             return Some(self.with_default_direction(rows, id, feature, SplitCondition::Categories(left), non_missing));
         }
         let is_partly_missing = non_missing > 0 && non_missing < rows.len();
-        is_partly_missing.then_some(Split { feature, cut: SplitCondition::Categories(categories), missing_left: false })
+        is_partly_missing.then_some(Split { feature, condition: SplitCondition::Categories(categories), missing_left: false })
     }
 
     /// Picks a random subset of the categories to go left. The subset is never empty and never contains all of them.
     fn choose_left_categories(&self, categories: &[u32], id: u64, feature: u32) -> Vec<u32> {
-        let coin = |slot: u32| {
-            let index = u128::from(id) << 64 | u128::from(feature) << 32 | u128::from(slot);
+        let goes_left = |category: u32| {
+            let index = u128::from(id) << 64 | u128::from(feature) << 32 | u128::from(category);
             self.category_rng.bits(index) & 1 == 0
         };
-        let mut left: Vec<u32> = categories.iter().copied().filter(|&slot| coin(slot)).collect();
+        let mut left: Vec<u32> = categories.iter().copied().filter(|&category| goes_left(category)).collect();
         let flipped = uniform_index(self.random_bits(id, FLIP_RANDOM_INDEX), categories.len());
         if left.is_empty() {
             left.push(categories[flipped]);
@@ -243,13 +245,20 @@ impl IsolationTreeBuilder<'_> {
     }
 
     /// Completes a split by choosing the default direction for missing values.
-    fn with_default_direction(&self, rows: &[u32], id: u64, feature: u32, cut: SplitCondition, non_missing: usize) -> Split {
-        let mut split = Split { feature, cut, missing_left: false };
+    fn with_default_direction(
+        &self,
+        rows: &[u32],
+        id: u64,
+        feature: u32,
+        condition: SplitCondition,
+        non_missing: usize,
+    ) -> Split {
+        let mut split = Split { feature, condition, missing_left: false };
         split.missing_left = if non_missing < rows.len() {
             self.random_bits(id, MISSING_RANDOM_INDEX) & 1 == 0
         } else {
-            let left = rows.iter().filter(|&&row| split.goes_left(self.value(row, feature))).count();
-            2 * left > rows.len()
+            let left_count = rows.iter().filter(|&&row| split.goes_left(self.value(row, feature))).count();
+            2 * left_count > rows.len()
         };
         split
     }
@@ -278,12 +287,12 @@ mod tests {
     fn rows(count: u32) -> Vec<SampledRow> {
         let x = |i: u32| if i.is_multiple_of(9) { f32::NAN } else { (i * 7 % count) as f32 };
         let k = |i: u32| if i.is_multiple_of(8) { NO_CATEGORY } else { i % 3 };
-        let row = |i: u32| SampledRow { number: 0, shard: 0, row: i, values: vec![x(i).to_bits(), k(i), 1.5f32.to_bits()] };
+        let row = |i: u32| SampledRow { sampling_key: 0, shard: 0, row: i, values: vec![x(i).to_bits(), k(i), 1.5f32.to_bits()] };
         (0..count).map(row).collect()
     }
 
     fn rules(schema: &EncodedSchema) -> IsolationTreeParams<'_> {
-        IsolationTreeParams { schema, seed: 3, max_features: 1.0, depth: 6, path_normalizer: 1.0 }
+        IsolationTreeParams { schema, seed: 3, max_features: 1.0, max_depth: 6, path_normalizer: 1.0 }
     }
 
     #[test]
@@ -302,7 +311,7 @@ mod tests {
                 tree.leaf_rows.iter().all(|&n| n > 0) && !tree.feature.contains(&2),
                 "a constant feature must not be split on"
             );
-            assert!(tree.slots.iter().zip(&tree.categorical).all(|(s, c)| *c != s.is_empty()));
+            assert!(tree.left_categories.iter().zip(&tree.categorical).all(|(s, c)| *c != s.is_empty()));
             assert_eq!(grow(rules(&schema), number, &rows), tree);
         }
         assert_ne!(grow(rules(&schema), 0, &rows), grow(rules(&schema), 1, &rows));
@@ -311,7 +320,8 @@ mod tests {
     #[test]
     fn missing_values_are_split_from_constant_values() {
         let schema = schema();
-        let row = |i: u32, x: f32| SampledRow { number: 0, shard: 0, row: i, values: vec![x.to_bits(), 0, 1.5f32.to_bits()] };
+        let row =
+            |i: u32, x: f32| SampledRow { sampling_key: 0, shard: 0, row: i, values: vec![x.to_bits(), 0, 1.5f32.to_bits()] };
         let tree = grow(rules(&schema), 0, &[row(0, 4.0), row(1, f32::NAN), row(2, 4.0)]);
         assert_eq!((tree.splits(), tree.leaf_rows, tree.missing_left), (1, vec![2, 1], vec![false]));
         assert_eq!(tree.threshold, [f64::from(f32::MAX)]);

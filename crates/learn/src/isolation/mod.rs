@@ -6,7 +6,7 @@
 //! * [`grow`]: builds a tree from its sample, on the coordinator
 //! * [`model`]: the fitted model, which converts path lengths to anomaly scores
 //! * [`radix_select`]: finds the score threshold that corresponds to `contamination`
-//! * [`forest`]: implements [`crate::algorithm::Algorithm`] using the modules above
+//! * [`forest`]: implements [`crate::algorithm::DistributedAlgorithm`] using the modules above
 
 pub mod forest;
 pub mod grow;

@@ -50,8 +50,8 @@ impl ModelKind for IsolationModel {
         self.forest.check(schema)
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        Box::new(IsolationScorer(self.forest.create_scorer(level, schema)))
+    fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        Box::new(IsolationScorer(self.forest.create_scorer(simd_level, schema)))
     }
 
     fn anomaly_threshold(&self) -> Option<f64> {
@@ -64,7 +64,7 @@ impl ModelKind for IsolationModel {
 /// # Panics
 /// Panics if the shard does not match the schema.
 pub fn anomaly_scores(forest: &TreeModel, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-    let mut out = forest.scores(schema, shard, rows, forest.trees.len());
-    out.iter_mut().for_each(|x| *x = anomaly_score(*x));
-    out
+    let mut scores = forest.scores(schema, shard, rows, forest.trees.len());
+    scores.iter_mut().for_each(|x| *x = anomaly_score(*x));
+    scores
 }

@@ -16,7 +16,8 @@ const DIGITS: u32 = u64::BITS / DIGIT_BITS;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScoreRadixSelect {
     /// The number of leading digits found so far.
-    pub known: u32,
+    #[serde(rename = "known")]
+    pub digits_found: u32,
     /// The digits found so far, stored in the low bits.
     pub prefix: u64,
     /// The zero-based rank of the target among the scores that start with `prefix`.
@@ -29,16 +30,16 @@ pub type ScoreDigitCounts = BTreeMap<u16, u64>;
 impl ScoreRadixSelect {
     /// Starts a search for the score with the zero-based ascending rank `rank`.
     pub fn new(rank: u64) -> Self {
-        Self { known: 0, prefix: 0, rank }
+        Self { digits_found: 0, prefix: 0, rank }
     }
 
     /// Adds the next digit of each score that matches the prefix to `counts`. Scores must be non-negative.
     pub fn count(self, scores: &[f64], counts: &mut ScoreDigitCounts) {
         for score in scores {
             let bits = score.to_bits();
-            let matches_prefix = self.known == 0 || bits >> (u64::BITS - self.known * DIGIT_BITS) == self.prefix;
+            let matches_prefix = self.digits_found == 0 || bits >> (u64::BITS - self.digits_found * DIGIT_BITS) == self.prefix;
             if matches_prefix {
-                let digit = (bits >> (u64::BITS - (self.known + 1) * DIGIT_BITS)) as u16;
+                let digit = (bits >> (u64::BITS - (self.digits_found + 1) * DIGIT_BITS)) as u16;
                 *counts.entry(digit).or_default() += 1;
             }
         }
@@ -49,15 +50,15 @@ impl ScoreRadixSelect {
     /// Returns `Some(Some(score))` after the last digit, `Some(None)` if more steps are needed, and `None` if `counts`
     /// has too few rows for the rank.
     pub fn advance(&mut self, counts: &ScoreDigitCounts) -> Option<Option<f64>> {
-        let mut before = 0;
+        let mut cumulative_count = 0;
         let (digit, _) = counts.iter().find(|(_, count)| {
-            before += **count;
-            before > self.rank
+            cumulative_count += **count;
+            cumulative_count > self.rank
         })?;
-        self.rank -= before - counts[digit];
+        self.rank -= cumulative_count - counts[digit];
         self.prefix = self.prefix << DIGIT_BITS | u64::from(*digit);
-        self.known += 1;
-        Some((self.known == DIGITS).then(|| f64::from_bits(self.prefix)))
+        self.digits_found += 1;
+        Some((self.digits_found == DIGITS).then(|| f64::from_bits(self.prefix)))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::trees::bins::round_up;
 /// Marks a missing or unknown category.
 pub const NO_CATEGORY: u32 = u32::MAX;
 /// The canonical NaN bit pattern that represents a missing number.
-const MISSING: u32 = 0x7fc0_0000;
+const MISSING_BITS: u32 = 0x7fc0_0000;
 /// The number of trees that share one 128-bit random block per row. Each tree uses 64 bits.
 pub const TREES_PER_RANDOM_BLOCK: u32 = 2;
 
@@ -23,7 +23,8 @@ pub const TREES_PER_RANDOM_BLOCK: u32 = 2;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SampledRow {
     /// The random sampling key.
-    pub number: u64,
+    #[serde(rename = "number")]
+    pub sampling_key: u64,
     /// The index of the row's shard.
     pub shard: u32,
     /// The row's index within the shard.
@@ -35,13 +36,13 @@ pub struct SampledRow {
 
 impl SampledRow {
     fn key(&self) -> (u64, u32, u32) {
-        (self.number, self.shard, self.row)
+        (self.sampling_key, self.shard, self.row)
     }
 
-    /// Returns the bits of the value at feature index `slot` of a sparse row.
-    pub(super) fn sparse_value(&self, slot: u32) -> u32 {
+    /// Returns the bits of the value at `feature_index` in a sparse row.
+    pub(super) fn sparse_value(&self, feature_index: u32) -> u32 {
         let (entries, _) = self.values.as_chunks::<2>();
-        entries.binary_search_by_key(&slot, |entry| entry[0]).map_or(0.0_f32.to_bits(), |at| entries[at][1])
+        entries.binary_search_by_key(&feature_index, |entry| entry[0]).map_or(0.0_f32.to_bits(), |position| entries[position][1])
     }
 }
 
@@ -70,29 +71,29 @@ impl IsolationSample {
     /// Merges `other` into this sample, keeping the rows with the smallest keys.
     pub fn merge(&mut self, other: Self) {
         self.rows += other.rows;
-        for (own, other) in self.trees.iter_mut().zip(other.trees) {
-            own.extend(other);
-            keep_smallest(own, self.size as usize);
+        for (rows, other) in self.trees.iter_mut().zip(other.trees) {
+            rows.extend(other);
+            keep_smallest(rows, self.size as usize);
         }
     }
 
-    /// Samples the training rows of a shard for the trees numbered from `first`, which must be a multiple of
+    /// Samples the training rows of a shard for the trees numbered from `first_tree`, which must be a multiple of
     /// [`TREES_PER_RANDOM_BLOCK`].
     ///
     /// # Panics
     /// Panics if the shard does not match the schema.
-    pub fn add_shard(&mut self, seed: u64, first: u32, schema: &EncodedSchema, shard: &EncodedShard) {
+    pub fn add_shard(&mut self, seed: u64, first_tree: u32, schema: &EncodedSchema, shard: &EncodedShard) {
         let rows = shard.range(DataSplit::Train);
         self.rows += rows.len() as u64;
         let size = self.size as usize;
         for (pair, samples) in self.trees.chunks_mut(TREES_PER_RANDOM_BLOCK as usize).enumerate() {
-            let step = u64::from(first / TREES_PER_RANDOM_BLOCK) + pair as u64;
-            let stream = RandomStream::new(seed, "isolation rows", step, u64::from(shard.index));
+            let pair_index = u64::from(first_tree / TREES_PER_RANDOM_BLOCK) + pair as u64;
+            let stream = RandomStream::new(seed, "isolation rows", pair_index, u64::from(shard.index));
             let candidates = find_candidates(stream, rows.clone(), samples, size);
             for (samples, candidates) in samples.iter_mut().zip(candidates) {
-                samples.extend(candidates.into_iter().map(|(number, row)| {
+                samples.extend(candidates.into_iter().map(|(sampling_key, row)| {
                     let values = encode_row(schema, shard, row as usize);
-                    SampledRow { number, shard: shard.index, row, values }
+                    SampledRow { sampling_key, shard: shard.index, row, values }
                 }));
                 keep_smallest(samples, size);
             }
@@ -108,25 +109,26 @@ fn find_candidates(
     size: usize,
 ) -> [Vec<(u64, u32)>; TREES_PER_RANDOM_BLOCK as usize] {
     // Once a sample is full, rows with a key above its largest key can be skipped.
-    let max_key = |tree: usize| samples.get(tree).and_then(|samples| samples.get(size - 1)).map_or(u64::MAX, |last| last.number);
+    let max_key =
+        |tree: usize| samples.get(tree).and_then(|samples| samples.get(size - 1)).map_or(u64::MAX, |last| last.sampling_key);
     let max_key = [max_key(0), max_key(1)];
-    let mut out = [Vec::new(), Vec::new()];
+    let mut candidates = [Vec::new(), Vec::new()];
     for row in rows {
         let block = stream.block(row as u128);
-        for (tree, (found, max_key)) in out.iter_mut().zip(max_key).enumerate().take(samples.len()) {
-            let number = u64::from(block[2 * tree]) | u64::from(block[2 * tree + 1]) << 32;
-            if number <= max_key {
-                found.push((number, row as u32));
+        for (tree, (tree_candidates, max_key)) in candidates.iter_mut().zip(max_key).enumerate().take(samples.len()) {
+            let sampling_key = u64::from(block[2 * tree]) | u64::from(block[2 * tree + 1]) << 32;
+            if sampling_key <= max_key {
+                tree_candidates.push((sampling_key, row as u32));
             }
         }
     }
-    for found in &mut out {
-        if found.len() > size {
-            found.select_nth_unstable(size - 1);
-            found.truncate(size);
+    for tree_candidates in &mut candidates {
+        if tree_candidates.len() > size {
+            tree_candidates.select_nth_unstable(size - 1);
+            tree_candidates.truncate(size);
         }
     }
-    out
+    candidates
 }
 
 fn keep_smallest(rows: &mut Vec<SampledRow>, size: usize) {
@@ -134,17 +136,20 @@ fn keep_smallest(rows: &mut Vec<SampledRow>, size: usize) {
     rows.truncate(size);
 }
 
-/// Returns the feature values of a row, encoded as in [`SampledRow::encode_row`].
+/// Returns the feature values of a row, encoded as in [`SampledRow::values`].
 fn encode_row(schema: &EncodedSchema, shard: &EncodedShard, row: usize) -> Vec<u32> {
     if schema.is_sparse() {
-        let (mut out, mut first) = (Vec::new(), 0);
+        let (mut values, mut column_start) = (Vec::new(), 0);
         for (column, feature) in shard.columns.iter().zip(&schema.features) {
-            out.extend(
-                column.entries(row).into_iter().flat_map(|(slot, value)| [first + slot, canonical_bits(f64::from(value))]),
+            values.extend(
+                column
+                    .entries(row)
+                    .into_iter()
+                    .flat_map(|(index, value)| [column_start + index, canonical_bits(f64::from(value))]),
             );
-            first += feature.kind.width() as u32;
+            column_start += feature.kind.width() as u32;
         }
-        return out;
+        return values;
     }
     let encode_value = |(column, kind): (&EncodedColumn, &FeatureKind)| match (column, kind) {
         (EncodedColumn::F32(x), _) => canonical_bits(f64::from(x[row])),
@@ -158,7 +163,8 @@ fn encode_row(schema: &EncodedSchema, shard: &EncodedShard, row: usize) -> Vec<u
 /// Rounds `x` up to `f32` and returns its bits, using a single bit pattern for NaN and a single one for zero.
 fn canonical_bits(x: f64) -> u32 {
     let x = round_up(x);
-    if x.is_nan() { MISSING } else { (x + 0.0).to_bits() }
+    // Adding 0.0 turns −0.0 into 0.0.
+    if x.is_nan() { MISSING_BITS } else { (x + 0.0).to_bits() }
 }
 
 #[cfg(test)]

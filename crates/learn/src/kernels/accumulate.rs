@@ -19,49 +19,49 @@ pub(super) struct FeatureAccumulators {
     /// Lane sums for each column. Only numeric columns use them.
     pub(super) lanes: Vec<[f64; LANES]>,
     /// One sum per feature. Those of numeric columns are only filled in by `finish`.
-    pub(super) slots: Vec<f64>,
+    pub(super) feature_sums: Vec<f64>,
 }
 
 impl FeatureAccumulators {
     pub(super) fn new(design: &DesignMatrix<'_>) -> Self {
-        Self { lanes: vec![[0.0; LANES]; design.terms.len()], slots: vec![0.0; design.width] }
+        Self { lanes: vec![[0.0; LANES]; design.columns.len()], feature_sums: vec![0.0; design.width] }
     }
 
     /// Returns empty accumulators, for a sweep that only computes margins.
     pub(super) fn empty() -> Self {
-        Self { lanes: Vec::new(), slots: Vec::new() }
+        Self { lanes: Vec::new(), feature_sums: Vec::new() }
     }
 
     /// Reduces the lanes and returns one sum per feature.
     pub(super) fn finish(mut self, design: &DesignMatrix<'_>) -> Vec<f64> {
-        for ((slot, term), lanes) in design.terms.iter().zip(&self.lanes) {
-            if matches!(term, DesignColumn::F32(_) | DesignColumn::F64(_)) {
-                self.slots[*slot] = lane_sum(lanes);
+        for ((feature_index, column), lanes) in design.columns.iter().zip(&self.lanes) {
+            if matches!(column, DesignColumn::F32(_) | DesignColumn::F64(_)) {
+                self.feature_sums[*feature_index] = lane_sum(lanes);
             }
         }
-        self.slots
+        self.feature_sums
     }
 }
 
-/// Adds each residual in `r` to the sum of its row's category, starting at row `at`.
+/// Adds each residual in `r` to the sum of its row's category, starting at `first_row`.
 #[inline(always)]
-pub(super) fn accumulate_categorical(codes: &[u32], at: usize, r: &[f64], sums: &mut [f64]) {
-    for (r, &code) in r.iter().zip(&codes[at..]) {
+pub(super) fn accumulate_categorical(codes: &[u32], first_row: usize, r: &[f64], sums: &mut [f64]) {
+    for (r, &code) in r.iter().zip(&codes[first_row..]) {
         if let Some(sum) = sums.get_mut(code as usize) {
             *sum += r;
         }
     }
 }
 
-/// Adds `residual * value` to the feature sum of each sparse entry, starting at row `at`.
+/// Adds `residual * value` to the feature sum of each sparse entry, starting at `first_row`.
 #[inline(always)]
-pub(super) fn accumulate_sparse(offsets: &[u32], entries: &[impl SparseEntry], at: usize, r: &[f64], sums: &mut [f64]) {
-    let later = prefetch_window(entries, sums.len());
-    for (&r, ends) in r.iter().zip(offsets[at..].windows(2)) {
-        let first = ends[0] as usize;
-        for (i, entry) in entries[first..ends[1] as usize].iter().enumerate() {
-            prefetch_entry(later, first + i, sums);
-            sums[entry.slot()] += r * entry.value();
+pub(super) fn accumulate_sparse(offsets: &[u32], entries: &[impl SparseEntry], first_row: usize, r: &[f64], sums: &mut [f64]) {
+    let prefetch_entries = prefetch_window(entries, sums.len());
+    for (&r, bounds) in r.iter().zip(offsets[first_row..].windows(2)) {
+        let first_entry = bounds[0] as usize;
+        for (i, entry) in entries[first_entry..bounds[1] as usize].iter().enumerate() {
+            prefetch_entry(prefetch_entries, first_entry + i, sums);
+            sums[entry.feature_index()] += r * entry.value();
         }
     }
 }
@@ -69,15 +69,15 @@ pub(super) fn accumulate_sparse(offsets: &[u32], entries: &[impl SparseEntry], a
 /// Returns `entries` shifted by the prefetch distance, or an empty slice if there are too few features to need
 /// prefetching.
 #[inline(always)]
-pub(super) fn prefetch_window<E>(entries: &[E], slots: usize) -> &[E] {
-    if slots > MAX_CACHED_FEATURES { &entries[PREFETCH_DISTANCE.min(entries.len())..] } else { &[] }
+pub(super) fn prefetch_window<E>(entries: &[E], feature_count: usize) -> &[E] {
+    if feature_count > MAX_CACHED_FEATURES { &entries[PREFETCH_DISTANCE.min(entries.len())..] } else { &[] }
 }
 
-/// Prefetches the element of `slots` that entry `at` refers to, if that entry exists. The access pattern is too
-/// irregular for the hardware prefetcher.
+/// Prefetches the element of `values` that the entry at `entry_index` refers to, if that entry exists. The access
+/// pattern is too irregular for the hardware prefetcher.
 #[inline(always)]
-pub(super) fn prefetch_entry(entries: &[impl SparseEntry], at: usize, slots: &[f64]) {
-    if let Some(entry) = entries.get(at) {
-        prefetch(slots.as_ptr().wrapping_add(entry.slot()));
+pub(super) fn prefetch_entry(entries: &[impl SparseEntry], entry_index: usize, values: &[f64]) {
+    if let Some(entry) = entries.get(entry_index) {
+        prefetch(values.as_ptr().wrapping_add(entry.feature_index()));
     }
 }

@@ -16,12 +16,12 @@ pub enum DesignColumn<'a> {
     F32(&'a [f32]),
     /// Numbers stored as f64.
     F64(&'a [f64]),
-    /// Category indices. A value of `slots` or above means that the row has no category.
+    /// Category indices. A value of `width` or above means that the row has no category.
     Code {
         /// One category index per row.
         codes: &'a [u32],
         /// The number of categories.
-        slots: usize,
+        width: usize,
     },
     /// Sparse rows in CSR format: row `i` has `entries[offsets[i]..offsets[i + 1]]`.
     Sparse {
@@ -30,7 +30,7 @@ pub enum DesignColumn<'a> {
         /// The (feature index, value) pairs of the whole shard.
         entries: &'a [(u32, f32)],
         /// The number of features.
-        slots: usize,
+        width: usize,
     },
     /// Like `Sparse`, but with each entry packed into 32 bits.
     Packed {
@@ -39,7 +39,7 @@ pub enum DesignColumn<'a> {
         /// The packed entries of the whole shard.
         entries: &'a [u32],
         /// The number of features.
-        slots: usize,
+        width: usize,
     },
 }
 
@@ -54,7 +54,7 @@ impl DesignColumn<'_> {
 #[derive(Debug, Clone)]
 pub struct DesignMatrix<'a> {
     /// Each column with the index of its first feature, in schema order.
-    pub terms: Vec<(usize, DesignColumn<'a>)>,
+    pub columns: Vec<(usize, DesignColumn<'a>)>,
     /// Number of rows.
     pub rows: usize,
     /// The total number of features in all columns.
@@ -65,8 +65,11 @@ impl<'a> DesignMatrix<'a> {
     /// Creates a view of `rows` of a shard. Returns an error if the shard does not match the schema.
     pub fn new(schema: &EncodedSchema, shard: &'a EncodedShard, rows: Range<usize>) -> Result<Self, LearnError> {
         if shard.columns.len() != schema.features.len() {
-            let (have, want) = (shard.columns.len(), schema.features.len());
-            return Err(LearnError::Data(format!("shard {} has {have} feature columns, the schema has {want}", shard.index)));
+            let (shard_columns, schema_columns) = (shard.columns.len(), schema.features.len());
+            return Err(LearnError::Data(format!(
+                "shard {} has {shard_columns} feature columns, the schema has {schema_columns}",
+                shard.index
+            )));
         }
         if rows.end > shard.rows || rows.start > rows.end {
             return Err(LearnError::Data(format!(
@@ -74,20 +77,20 @@ impl<'a> DesignMatrix<'a> {
                 shard.index, shard.rows
             )));
         }
-        let mut terms = Vec::with_capacity(shard.columns.len());
-        let mut slot = 0;
+        let mut columns = Vec::with_capacity(shard.columns.len());
+        let mut first_feature = 0;
         for (column, feature) in shard.columns.iter().zip(&schema.features) {
-            let term = view_column(column, &feature.kind, shard.rows, &rows)
+            let design_column = view_column(column, &feature.kind, shard.rows, &rows)
                 .map_err(|problem| LearnError::Data(format!("column `{}` of shard {}: {problem}", feature.name, shard.index)))?;
-            terms.push((slot, term));
-            slot += feature.kind.width();
+            columns.push((first_feature, design_column));
+            first_feature += feature.kind.width();
         }
-        Ok(Self { terms, rows: rows.len(), width: slot })
+        Ok(Self { columns, rows: rows.len(), width: first_feature })
     }
 
     /// Returns whether there is at least one column and all columns are sparse.
     pub(crate) fn is_all_sparse(&self) -> bool {
-        !self.terms.is_empty() && self.terms.iter().all(|(_, term)| term.is_sparse())
+        !self.columns.is_empty() && self.columns.iter().all(|(_, column)| column.is_sparse())
     }
 
     /// Calls `visit` with the feature index and value of each stored entry in the sparse columns of a row, in index
@@ -95,13 +98,17 @@ impl<'a> DesignMatrix<'a> {
     #[inline]
     pub(crate) fn for_each_entry(&self, row: usize, mut visit: impl FnMut(usize, f64)) {
         let entry_range = |offsets: &[u32]| offsets[row] as usize..offsets[row + 1] as usize;
-        for &(first, term) in &self.terms {
-            match term {
+        for &(first_feature, column) in &self.columns {
+            match column {
                 DesignColumn::Sparse { offsets, entries, .. } => {
-                    entries[entry_range(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
+                    entries[entry_range(offsets)]
+                        .iter()
+                        .for_each(|entry| visit(first_feature + entry.feature_index(), entry.value()));
                 }
                 DesignColumn::Packed { offsets, entries, .. } => {
-                    entries[entry_range(offsets)].iter().for_each(|entry| visit(first + entry.slot(), entry.value()));
+                    entries[entry_range(offsets)]
+                        .iter()
+                        .for_each(|entry| visit(first_feature + entry.feature_index(), entry.value()));
                 }
                 DesignColumn::F32(_) | DesignColumn::F64(_) | DesignColumn::Code { .. } => {}
             }
@@ -110,53 +117,56 @@ impl<'a> DesignMatrix<'a> {
 
     /// Returns a view of a subrange of the rows.
     pub fn slice(&self, rows: Range<usize>) -> DesignMatrix<'a> {
-        let terms = self.terms.iter().map(|(slot, term)| (*slot, slice_column(term, &rows))).collect();
-        DesignMatrix { terms, rows: rows.len(), width: self.width }
+        let terms = self.columns.iter().map(|(first_feature, column)| (*first_feature, slice_column(column, &rows))).collect();
+        DesignMatrix { columns: terms, rows: rows.len(), width: self.width }
     }
 }
 
-fn slice_column<'a>(term: &DesignColumn<'a>, rows: &Range<usize>) -> DesignColumn<'a> {
-    match *term {
+fn slice_column<'a>(column: &DesignColumn<'a>, rows: &Range<usize>) -> DesignColumn<'a> {
+    match *column {
         DesignColumn::F32(x) => DesignColumn::F32(&x[rows.clone()]),
         DesignColumn::F64(x) => DesignColumn::F64(&x[rows.clone()]),
-        DesignColumn::Code { codes, slots } => DesignColumn::Code { codes: &codes[rows.clone()], slots },
-        DesignColumn::Sparse { offsets, entries, slots } => {
-            DesignColumn::Sparse { offsets: &offsets[rows.start..=rows.end], entries, slots }
+        DesignColumn::Code { codes, width: slots } => DesignColumn::Code { codes: &codes[rows.clone()], width: slots },
+        DesignColumn::Sparse { offsets, entries, width: slots } => {
+            DesignColumn::Sparse { offsets: &offsets[rows.start..=rows.end], entries, width: slots }
         }
-        DesignColumn::Packed { offsets, entries, slots } => {
-            DesignColumn::Packed { offsets: &offsets[rows.start..=rows.end], entries, slots }
+        DesignColumn::Packed { offsets, entries, width: slots } => {
+            DesignColumn::Packed { offsets: &offsets[rows.start..=rows.end], entries, width: slots }
         }
     }
 }
 
+/// Returns a view of `range` of a stored column, after checking that the column matches `kind` and has `shard_rows`
+/// rows.
 fn view_column<'a>(
     column: &'a EncodedColumn,
     kind: &FeatureKind,
-    rows: usize,
+    shard_rows: usize,
     range: &Range<usize>,
 ) -> Result<DesignColumn<'a>, String> {
-    let full = match (column, kind) {
-        (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == rows => DesignColumn::F32(x),
-        (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if x.len() == rows => DesignColumn::F64(x),
-        (EncodedColumn::Code(codes), FeatureKind::Slots { names }) if codes.len() == rows => {
-            DesignColumn::Code { codes, slots: names.len() }
+    let full_column = match (column, kind) {
+        (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == shard_rows => DesignColumn::F32(x),
+        (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if x.len() == shard_rows => DesignColumn::F64(x),
+        (EncodedColumn::Code(codes), FeatureKind::Slots { names }) if codes.len() == shard_rows => {
+            DesignColumn::Code { codes, width: names.len() }
         }
-        (EncodedColumn::Sparse { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == rows + 1 => {
+        (EncodedColumn::Sparse { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == shard_rows + 1 => {
             check_sparse(offsets, entries, kind.width())?;
-            DesignColumn::Sparse { offsets, entries, slots: kind.width() }
+            DesignColumn::Sparse { offsets, entries, width: kind.width() }
         }
-        (EncodedColumn::Packed { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == rows + 1 => {
+        (EncodedColumn::Packed { offsets, entries }, kind) if kind.is_sparse() && offsets.len() == shard_rows + 1 => {
             check_sparse(offsets, entries, kind.width())?;
-            DesignColumn::Packed { offsets, entries, slots: kind.width() }
+            DesignColumn::Packed { offsets, entries, width: kind.width() }
         }
         (EncodedColumn::Bytes { .. }, _) => {
             return Err("a string column cannot be used as a feature; encode it (one_hot, hash) or drop it".into());
         }
         _ => return Err("the encoding does not match the schema".into()),
     };
-    Ok(slice_column(&full, range))
+    Ok(slice_column(&full_column, range))
 }
 
+/// Checks that the row offsets are sorted and within `entries`, and that every feature index is below `width`.
 fn check_sparse(offsets: &[u32], entries: &[impl SparseEntry], width: usize) -> Result<(), String> {
     let ascending = offsets.is_sorted();
     if !ascending || offsets.last().is_some_and(|&end| end as usize > entries.len()) {
@@ -164,7 +174,7 @@ fn check_sparse(offsets: &[u32], entries: &[impl SparseEntry], width: usize) -> 
     }
     // This runs in every step. A fold without early exit lets the compiler vectorize the comparison.
     let limit = u32::try_from(width).unwrap_or(u32::MAX);
-    if entries.iter().fold(0_u32, |outside, entry| outside | u32::from(entry.slot() as u32 >= limit)) != 0 {
+    if entries.iter().fold(0_u32, |out_of_bounds, entry| out_of_bounds | u32::from(entry.feature_index() as u32 >= limit)) != 0 {
         return Err(format!("a sparse index is out of bounds for {width} features"));
     }
     Ok(())

@@ -18,6 +18,7 @@ impl ElementwiseFunction {
     }
 }
 
+/// The function to apply and the values to apply it to.
 struct ElementwiseKernel<'a>(ElementwiseFunction, &'a mut [f64]);
 
 impl SimdKernel for ElementwiseKernel<'_> {
@@ -25,6 +26,7 @@ impl SimdKernel for ElementwiseKernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) {
+        // Expand one loop per function, so that the `match` stays outside the loop and the loop can be vectorized.
         macro_rules! each {
             ($function:path) => {
                 for x in self.1 {

@@ -45,7 +45,8 @@ impl<'a> MatrixView<'a> {
 /// are contiguous.
 #[derive(Debug, Clone)]
 pub struct PackedMatrix {
-    level: SimdLevel,
+    simd: SimdLevel,
+    /// The number of rows, which is the inner dimension `k` of the product.
     depth: usize,
     columns: usize,
     values: Vec<f32>,
@@ -56,10 +57,10 @@ impl PackedMatrix {
     ///
     /// # Panics
     /// Panics if `b` has too few elements.
-    pub fn new(level: SimdLevel, b: MatrixView<'_>, depth: usize, columns: usize) -> Self {
+    pub fn new(simd: SimdLevel, b: MatrixView<'_>, depth: usize, columns: usize) -> Self {
         assert!(b.fits_shape(depth, columns), "the matrix has too few elements for its shape");
-        let values = level.run(PackKernel { b, depth, columns });
-        Self { level, depth, columns, values }
+        let values = simd.run(PackKernel { b, depth, columns });
+        Self { simd, depth, columns, values }
     }
 }
 
@@ -75,16 +76,20 @@ impl SimdKernel for PackKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Vec<f32> {
         let PackKernel { b, depth, columns } = self;
-        let width = 2 * <V::Single as F32Vector>::WIDTH;
-        let mut out = vec![0.0; columns.div_ceil(width) * depth * width];
-        for (panel, out) in out.chunks_exact_mut((depth * width).max(1)).enumerate() {
-            let first = panel * width;
-            let valid_columns = width.min(columns - first);
-            for (k, line) in out.chunks_exact_mut(width).enumerate() {
-                let from = k * b.row_stride + first * b.column_stride;
+        // A panel is two registers wide, to match the two accumulators per row in `microkernel`.
+        let panel_width = 2 * <V::F32 as F32Vector>::WIDTH;
+        let mut out = vec![0.0; columns.div_ceil(panel_width) * depth * panel_width];
+        for (panel, out) in out.chunks_exact_mut((depth * panel_width).max(1)).enumerate() {
+            let first_column = panel * panel_width;
+            let valid_columns = panel_width.min(columns - first_column);
+            for (k, panel_row) in out.chunks_exact_mut(panel_width).enumerate() {
+                let source_offset = k * b.row_stride + first_column * b.column_stride;
                 match b.column_stride {
-                    1 => line[..valid_columns].copy_from_slice(&b.values[from..from + valid_columns]),
-                    step => line[..valid_columns].iter_mut().enumerate().for_each(|(j, x)| *x = b.values[from + j * step]),
+                    1 => panel_row[..valid_columns].copy_from_slice(&b.values[source_offset..source_offset + valid_columns]),
+                    step => panel_row[..valid_columns]
+                        .iter_mut()
+                        .enumerate()
+                        .for_each(|(j, x)| *x = b.values[source_offset + j * step]),
                 }
             }
         }
@@ -98,7 +103,7 @@ impl SimdKernel for PackKernel<'_> {
 /// Panics if `a` or `c` has too few elements.
 pub fn gemm(a: MatrixView<'_>, b: &PackedMatrix, rows: usize, c: &mut [f32]) {
     assert!(a.fits_shape(rows, b.depth) && c.len() >= rows * b.columns, "a matrix has too few elements for its shape");
-    b.level.run(GemmKernel { a, b, rows, c });
+    b.simd.run(GemmKernel { a, b, rows, c });
 }
 
 struct GemmKernel<'a> {
@@ -111,13 +116,14 @@ struct GemmKernel<'a> {
 /// The operand pointers and strides of one register tile.
 #[derive(Clone, Copy)]
 struct Tile {
+    /// The number of steps along `k`.
     depth: usize,
     a: *const f32,
-    row: usize,
-    column: usize,
+    a_row_stride: usize,
+    a_column_stride: usize,
     b: *const f32,
     c: *mut f32,
-    stride: usize,
+    c_row_stride: usize,
 }
 
 impl SimdKernel for GemmKernel<'_> {
@@ -126,47 +132,49 @@ impl SimdKernel for GemmKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) {
         let GemmKernel { a, b, rows, c } = self;
-        let width = 2 * <V::Single as F32Vector>::WIDTH;
-        for from in (0..b.depth).step_by(DEPTH_BLOCK) {
-            let depth = DEPTH_BLOCK.min(b.depth - from);
-            for panel in 0..b.columns.div_ceil(width) {
-                let first = panel * width;
-                let valid_columns = width.min(b.columns - first);
-                let packed = &b.values[(panel * b.depth + from) * width..][..depth * width];
+        let panel_width = 2 * <V::F32 as F32Vector>::WIDTH;
+        for block_start in (0..b.depth).step_by(DEPTH_BLOCK) {
+            let depth = DEPTH_BLOCK.min(b.depth - block_start);
+            for panel in 0..b.columns.div_ceil(panel_width) {
+                let first_column = panel * panel_width;
+                let valid_columns = panel_width.min(b.columns - first_column);
+                let packed = &b.values[(panel * b.depth + block_start) * panel_width..][..depth * panel_width];
                 let mut i = 0;
                 while i < rows {
-                    let n = <V::Single as F32Vector>::ROWS.min(rows - i);
-                    let at = i * b.columns + first;
+                    let tile_rows = <V::F32 as F32Vector>::ROWS.min(rows - i);
+                    let c_offset = i * b.columns + first_column;
                     // The assertion in `gemm` guarantees that every element accessed here is in bounds.
-                    let from = &a.values[i * a.row_stride + from * a.column_stride..];
+                    let block_start = &a.values[i * a.row_stride + block_start * a.column_stride..];
                     let tile = Tile {
                         depth,
-                        a: from.as_ptr(),
-                        row: a.row_stride,
-                        column: a.column_stride,
+                        a: block_start.as_ptr(),
+                        a_row_stride: a.row_stride,
+                        a_column_stride: a.column_stride,
                         b: packed.as_ptr(),
                         c: std::ptr::null_mut(),
-                        stride: b.columns,
+                        c_row_stride: b.columns,
                     };
-                    if valid_columns == width {
-                        let c = &mut c[at..];
-                        // SAFETY: `n` rows of `width` elements, `stride` apart, are within `c`, and `depth` steps are
-                        // within `a` and `b`.
-                        unsafe { dispatch_tile::<V::Single>(n, Tile { c: c.as_mut_ptr(), ..tile }) };
+                    if valid_columns == panel_width {
+                        let c = &mut c[c_offset..];
+                        // SAFETY: `tile_rows` rows of `panel_width` elements, `c_row_stride` apart, are within `c`, and
+                        // `depth` steps are within `a` and `b`.
+                        unsafe { dispatch_tile::<V::F32>(tile_rows, Tile { c: c.as_mut_ptr(), ..tile }) };
                     } else {
                         // The last panel is incomplete, so compute it in a zero-padded buffer.
                         let mut padded = [[0.0_f32; MAX_TILE_COLUMNS]; MAX_TILE_ROWS];
-                        for (r, padded) in padded.iter_mut().enumerate().take(n) {
-                            padded[..valid_columns].copy_from_slice(&c[at + r * b.columns..][..valid_columns]);
+                        for (r, padded) in padded.iter_mut().enumerate().take(tile_rows) {
+                            padded[..valid_columns].copy_from_slice(&c[c_offset + r * b.columns..][..valid_columns]);
                         }
                         let padded_ptr = padded.as_flattened_mut().as_mut_ptr();
                         // SAFETY: as above, and `padded` is large enough for any tile.
-                        unsafe { dispatch_tile::<V::Single>(n, Tile { c: padded_ptr, stride: MAX_TILE_COLUMNS, ..tile }) };
-                        for (r, padded) in padded.iter().enumerate().take(n) {
-                            c[at + r * b.columns..][..valid_columns].copy_from_slice(&padded[..valid_columns]);
+                        unsafe {
+                            dispatch_tile::<V::F32>(tile_rows, Tile { c: padded_ptr, c_row_stride: MAX_TILE_COLUMNS, ..tile })
+                        };
+                        for (r, padded) in padded.iter().enumerate().take(tile_rows) {
+                            c[c_offset + r * b.columns..][..valid_columns].copy_from_slice(&padded[..valid_columns]);
                         }
                     }
-                    i += n;
+                    i += tile_rows;
                 }
             }
         }
@@ -191,22 +199,23 @@ unsafe fn dispatch_tile<S: F32Vector>(rows: usize, tile: Tile) {
 /// Multiplies one tile, keeping its accumulators in registers for the whole loop over `k`.
 #[inline(always)]
 unsafe fn microkernel<S: F32Vector, const ROWS: usize>(tile: Tile) {
-    let Tile { depth, a, row, column, b, c, stride } = tile;
+    let Tile { depth, a, a_row_stride: row, a_column_stride: column, b, c, c_row_stride: stride } = tile;
     // SAFETY: the caller guarantees that all accesses below are in bounds.
     unsafe {
+        // Each row of the tile is two registers wide and starts from the current contents of `c`.
         let mut sums = [[S::splat(0.0); 2]; ROWS];
         for (r, sums) in sums.iter_mut().enumerate() {
             sums[0] = S::load(c.add(r * stride));
             sums[1] = S::load(c.add(r * stride + S::WIDTH));
         }
         for k in 0..depth {
-            let left = S::load(b.add(2 * k * S::WIDTH));
-            let right = S::load(b.add((2 * k + 1) * S::WIDTH));
+            let b_low = S::load(b.add(2 * k * S::WIDTH));
+            let b_high = S::load(b.add((2 * k + 1) * S::WIDTH));
             let a = a.add(k * column);
             for (r, sums) in sums.iter_mut().enumerate() {
                 let x = S::splat(*a.add(r * row));
-                sums[0] = x.fused(left, sums[0]);
-                sums[1] = x.fused(right, sums[1]);
+                sums[0] = x.mul_add(b_low, sums[0]);
+                sums[1] = x.mul_add(b_high, sums[1]);
             }
         }
         for (r, sums) in sums.iter().enumerate() {

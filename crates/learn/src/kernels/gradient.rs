@@ -19,7 +19,7 @@ pub struct LossGradient {
     /// Σ weight · loss.
     pub loss: f64,
     /// The gradient of the intercept: Σ r, where r is the sample weight times the derivative of the loss.
-    pub residual: f64,
+    pub intercept_gradient: f64,
     /// Σ r · (x_j − shift_j) for each numeric feature, and Σ r · x_j for all other features.
     pub sums: Vec<f64>,
 }
@@ -29,7 +29,7 @@ pub struct LossGradient {
 /// # Panics
 /// Panics if the dimensions of `rows`, `design` and `linear` do not match.
 pub fn gradient(
-    level: SimdLevel,
+    simd: SimdLevel,
     loss: GlmLoss,
     design: &DesignMatrix<'_>,
     linear: LinearPredictor<'_>,
@@ -38,7 +38,7 @@ pub fn gradient(
     rows.assert_lengths(design);
     assert_eq!(linear.weight.len(), design.width, "expected one weight per feature");
     assert_eq!(linear.shift.len(), design.width, "expected one shift per feature");
-    level.run(GradientKernel { loss, design, linear, rows })
+    simd.run(GradientKernel { loss, design, linear, rows })
 }
 
 struct GradientKernel<'a> {
@@ -54,31 +54,37 @@ impl SimdKernel for GradientKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> LossGradient {
         let Self { loss, design, linear, rows } = self;
-        let (mut one, mut other) = (Chunk::ZERO, Chunk::ZERO);
-        let (mut margin, mut residual) = (&mut one, &mut other);
-        let (mut loss_lanes, mut total) = ([0.0; LANES], [0.0; LANES]);
+        // Two buffers alternate roles: `evaluate_loss` turns a chunk's margins into residuals in place, and the next
+        // sweep reads them.
+        let (mut buffer_a, mut buffer_b) = (Chunk::ZERO, Chunk::ZERO);
+        let (mut margin, mut residual) = (&mut buffer_a, &mut buffer_b);
+        let (mut loss_lanes, mut residual_lanes) = ([0.0; LANES], [0.0; LANES]);
         let (mut sums, mut prefetcher) = (FeatureAccumulators::new(design), ColumnPrefetcher::partial_chunks(design));
         // One sweep computes the margins of the current chunk and the gradient sums of the previous chunk.
-        let (mut at, mut previous_len) = (0, 0);
-        while at < design.rows {
-            let n = CHUNK.min(design.rows - at);
-            let out = &mut margin.as_flattened_mut()[..n];
-            init_margins(&linear, rows.offset, at, out);
-            let sweep = ColumnSweep { design, linear: &linear, margin_start: at, residual_start: at - previous_len };
-            if n == previous_len {
-                sweep.run::<V, true, true>(out, &residual.as_flattened()[..n], &mut sums);
+        let (mut first_row, mut previous_len) = (0, 0);
+        while first_row < design.rows {
+            let chunk_len = CHUNK.min(design.rows - first_row);
+            let out = &mut margin.as_flattened_mut()[..chunk_len];
+            init_margins(&linear, rows.offset, first_row, out);
+            let sweep =
+                ColumnSweep { design, linear: &linear, margin_start: first_row, residual_start: first_row - previous_len };
+            // The two const flags select the margin pass and the gradient pass. They can be fused only for chunks of
+            // equal length.
+            if chunk_len == previous_len {
+                sweep.run::<V, true, true>(out, &residual.as_flattened()[..chunk_len], &mut sums);
             } else {
                 sweep.run::<V, true, false>(out, &[], &mut sums);
                 sweep.run::<V, false, true>(&mut [], &residual.as_flattened()[..previous_len], &mut sums);
             }
-            prefetcher.seek(at + n);
-            let linked = LossBuffers { margin: out, hessian: &mut [], loss: &mut loss_lanes, total: &mut total };
-            evaluate_loss::<false>(loss, &rows, at, &mut prefetcher, linked);
+            prefetcher.seek(first_row + chunk_len);
+            let buffers = LossBuffers { margin: out, hessian: &mut [], loss: &mut loss_lanes, residual_sum: &mut residual_lanes };
+            evaluate_loss::<false>(loss, &rows, first_row, &mut prefetcher, buffers);
             swap(&mut margin, &mut residual);
-            (at, previous_len) = (at + n, n);
+            (first_row, previous_len) = (first_row + chunk_len, chunk_len);
         }
-        let sweep = ColumnSweep { design, linear: &linear, margin_start: 0, residual_start: at - previous_len };
+        // Accumulate the gradient of the last chunk.
+        let sweep = ColumnSweep { design, linear: &linear, margin_start: 0, residual_start: first_row - previous_len };
         sweep.run::<V, false, true>(&mut [], &residual.as_flattened()[..previous_len], &mut sums);
-        LossGradient { loss: lane_sum(&loss_lanes), residual: lane_sum(&total), sums: sums.finish(design) }
+        LossGradient { loss: lane_sum(&loss_lanes), intercept_gradient: lane_sum(&residual_lanes), sums: sums.finish(design) }
     }
 }

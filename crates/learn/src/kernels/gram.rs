@@ -40,7 +40,7 @@ pub struct AffineTransform<'a> {
 /// # Panics
 /// Panics if the dimensions of `rows`, `design`, `linear` and `affine` do not match.
 pub fn second_order(
-    level: SimdLevel,
+    simd: SimdLevel,
     loss: GlmLoss,
     design: &DesignMatrix<'_>,
     linear: LinearPredictor<'_>,
@@ -50,7 +50,7 @@ pub fn second_order(
     rows.assert_lengths(design);
     let lengths = [linear.weight.len(), linear.shift.len(), affine.shift.len(), affine.scale.len()];
     assert_eq!(lengths, [design.width; 4], "expected one value per feature");
-    level.run(HessianKernel { loss, design, linear, affine, rows })
+    simd.run(HessianKernel { loss, design, linear, affine, rows })
 }
 
 struct HessianKernel<'a> {
@@ -65,7 +65,7 @@ struct HessianKernel<'a> {
 type DenseColumn = Chunk;
 
 /// The number of rows of the Hessian that are computed together.
-const BAND: usize = 4;
+const BAND_ROWS: usize = 4;
 
 impl SimdKernel for HessianKernel<'_> {
     type Output = SecondOrder;
@@ -73,77 +73,94 @@ impl SimdKernel for HessianKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> SecondOrder {
         let Self { loss, design, linear, affine, rows } = self;
+        // The extra column is the intercept.
         let width = design.width + 1;
         let mut dense: Vec<DenseColumn> = vec![DenseColumn::ZERO; width];
         let (mut residual, mut sqrt_hessian) = (Chunk::ZERO, Chunk::ZERO);
-        let (mut loss_lanes, mut total) = ([0.0; LANES], [0.0; LANES]);
+        let (mut loss_lanes, mut residual_lanes) = ([0.0; LANES], [0.0; LANES]);
         let mut gradient = vec![0.0; width];
         let mut hessian = vec![0.0; width * (width + 1) / 2];
         let mut prefetcher = ColumnPrefetcher::full_chunks(design);
-        let mut at = 0;
-        while at < design.rows {
-            let n = CHUNK.min(design.rows - at);
-            let (margin, residual_padding) = residual.as_flattened_mut().split_at_mut(n);
-            let (row_hessian, hessian_padding) = sqrt_hessian.as_flattened_mut().split_at_mut(n);
-            chunk_margins::<V>(design, &linear, rows.offset, at, margin);
-            let linked = LossBuffers { margin, hessian: row_hessian, loss: &mut loss_lanes, total: &mut total };
-            evaluate_loss::<true>(loss, &rows, at, &mut ColumnPrefetcher::disabled(), linked);
-            for c in row_hessian {
-                *c = c.sqrt();
+        let mut first_row = 0;
+        while first_row < design.rows {
+            let chunk_len = CHUNK.min(design.rows - first_row);
+            let (margin, residual_padding) = residual.as_flattened_mut().split_at_mut(chunk_len);
+            let (row_hessian, hessian_padding) = sqrt_hessian.as_flattened_mut().split_at_mut(chunk_len);
+            chunk_margins::<V>(design, &linear, rows.offset, first_row, margin);
+            let buffers = LossBuffers { margin, hessian: row_hessian, loss: &mut loss_lanes, residual_sum: &mut residual_lanes };
+            evaluate_loss::<true>(loss, &rows, first_row, &mut ColumnPrefetcher::disabled(), buffers);
+            for value in row_hessian {
+                *value = value.sqrt();
             }
+            // Zero the padding of an incomplete chunk, so that it adds nothing to the sums.
             residual_padding.fill(0.0);
             hessian_padding.fill(0.0);
-            prefetcher.seek(at + n);
+            prefetcher.seek(first_row + chunk_len);
             let weights = ChunkWeights { residual: &residual, sqrt_hessian: &sqrt_hessian };
-            fill_dense_columns::<V>(design, affine, at, n, &weights, &mut dense, &mut gradient);
+            fill_dense_columns::<V>(design, affine, first_row, chunk_len, &weights, &mut dense, &mut gradient);
             accumulate_triangle::<V>(&dense, &mut hessian, &mut prefetcher);
-            at += n;
+            first_row += chunk_len;
         }
         SecondOrder { loss: lane_sum(&loss_lanes), gradient, hessian }
     }
 }
 
-/// Fills `dense` with the transformed and weighted columns of rows `at..at + n`, and adds their dot products with the
-/// residual to `gradient`. Column 0 is the intercept.
+/// Fills `dense` with the transformed and weighted columns of rows `first_row..first_row + chunk_len`, and adds their
+/// dot products with the residual to `gradient`. Column 0 is the intercept.
 #[inline(always)]
 fn fill_dense_columns<V: SimdVector>(
     design: &DesignMatrix<'_>,
     affine: AffineTransform<'_>,
-    at: usize,
-    n: usize,
+    first_row: usize,
+    chunk_len: usize,
     weights: &ChunkWeights<'_>,
     dense: &mut [DenseColumn],
     gradient: &mut [f64],
 ) {
     dense[0].as_flattened_mut().fill(1.0);
     weights.weight_columns::<V>(&mut dense[..1], &mut gradient[..1]);
-    for &(slot, term) in &design.terms {
-        let map = |j: usize| (affine.shift[slot + j], affine.scale[slot + j]);
-        let first = slot + 1;
-        match term {
-            DesignColumn::F32(x) => gradient[first] += weights.weight_numeric::<V, _>(&x[at..at + n], map(0), &mut dense[first]),
-            DesignColumn::F64(x) => gradient[first] += weights.weight_numeric::<V, _>(&x[at..at + n], map(0), &mut dense[first]),
-            DesignColumn::Code { codes, slots } => {
-                let (dense, gradient) = (&mut dense[first..first + slots], &mut gradient[first..first + slots]);
-                fill_implicit_zeros(map, dense);
-                for (i, &code) in codes[at..at + n].iter().enumerate() {
+    for &(first_feature, column) in &design.columns {
+        let shift_and_scale = |j: usize| (affine.shift[first_feature + j], affine.scale[first_feature + j]);
+        let first_dense = first_feature + 1;
+        match column {
+            DesignColumn::F32(x) => {
+                gradient[first_dense] += weights.weight_numeric::<V, _>(
+                    &x[first_row..first_row + chunk_len],
+                    shift_and_scale(0),
+                    &mut dense[first_dense],
+                )
+            }
+            DesignColumn::F64(x) => {
+                gradient[first_dense] += weights.weight_numeric::<V, _>(
+                    &x[first_row..first_row + chunk_len],
+                    shift_and_scale(0),
+                    &mut dense[first_dense],
+                )
+            }
+            DesignColumn::Code { codes, width: slots } => {
+                let (dense, gradient) =
+                    (&mut dense[first_dense..first_dense + slots], &mut gradient[first_dense..first_dense + slots]);
+                fill_implicit_zeros(shift_and_scale, dense);
+                for (i, &code) in codes[first_row..first_row + chunk_len].iter().enumerate() {
                     if (code as usize) < slots {
-                        let (shift, scale) = map(code as usize);
+                        let (shift, scale) = shift_and_scale(code as usize);
                         dense[code as usize].as_flattened_mut()[i] = (1.0 - shift) * scale;
                     }
                 }
                 weights.weight_columns::<V>(dense, gradient);
             }
-            DesignColumn::Sparse { offsets, entries, slots } => {
-                let (dense, gradient) = (&mut dense[first..first + slots], &mut gradient[first..first + slots]);
-                fill_implicit_zeros(map, dense);
-                scatter_entries(map, &offsets[at..=at + n], entries, dense);
+            DesignColumn::Sparse { offsets, entries, width: slots } => {
+                let (dense, gradient) =
+                    (&mut dense[first_dense..first_dense + slots], &mut gradient[first_dense..first_dense + slots]);
+                fill_implicit_zeros(shift_and_scale, dense);
+                scatter_entries(shift_and_scale, &offsets[first_row..=first_row + chunk_len], entries, dense);
                 weights.weight_columns::<V>(dense, gradient);
             }
-            DesignColumn::Packed { offsets, entries, slots } => {
-                let (dense, gradient) = (&mut dense[first..first + slots], &mut gradient[first..first + slots]);
-                fill_implicit_zeros(map, dense);
-                scatter_entries(map, &offsets[at..=at + n], entries, dense);
+            DesignColumn::Packed { offsets, entries, width: slots } => {
+                let (dense, gradient) =
+                    (&mut dense[first_dense..first_dense + slots], &mut gradient[first_dense..first_dense + slots]);
+                fill_implicit_zeros(shift_and_scale, dense);
+                scatter_entries(shift_and_scale, &offsets[first_row..=first_row + chunk_len], entries, dense);
                 weights.weight_columns::<V>(dense, gradient);
             }
         }
@@ -152,20 +169,25 @@ fn fill_dense_columns<V: SimdVector>(
 
 /// Fills each column with the transformed value of 0, which applies to rows without an entry.
 #[inline(always)]
-fn fill_implicit_zeros(map: impl Fn(usize) -> (f64, f64), dense: &mut [DenseColumn]) {
+fn fill_implicit_zeros(shift_and_scale: impl Fn(usize) -> (f64, f64), dense: &mut [DenseColumn]) {
     for (j, column) in dense.iter_mut().enumerate() {
-        let (shift, scale) = map(j);
+        let (shift, scale) = shift_and_scale(j);
         column.as_flattened_mut().fill((0.0 - shift) * scale);
     }
 }
 
 /// Adds the scaled sparse entries to columns prepared by `fill_implicit_zeros`.
 #[inline(always)]
-fn scatter_entries(map: impl Fn(usize) -> (f64, f64), offsets: &[u32], entries: &[impl SparseEntry], dense: &mut [DenseColumn]) {
-    for (i, ends) in offsets.windows(2).enumerate() {
-        for entry in &entries[ends[0] as usize..ends[1] as usize] {
+fn scatter_entries(
+    shift_and_scale: impl Fn(usize) -> (f64, f64),
+    offsets: &[u32],
+    entries: &[impl SparseEntry],
+    dense: &mut [DenseColumn],
+) {
+    for (i, row_bounds) in offsets.windows(2).enumerate() {
+        for entry in &entries[row_bounds[0] as usize..row_bounds[1] as usize] {
             // Add instead of assigning, because a feature index may occur twice in one row.
-            dense[entry.slot()].as_flattened_mut()[i] += entry.value() * map(entry.slot()).1;
+            dense[entry.feature_index()].as_flattened_mut()[i] += entry.value() * shift_and_scale(entry.feature_index()).1;
         }
     }
 }
@@ -214,6 +236,7 @@ impl ChunkWeights<'_> {
         for part in 0..V::PARTS {
             sums[part].store(&mut lanes, part);
         }
+        // For an incomplete chunk, zero the padding and process the rows that do not fill a block.
         if blocks.len() < CHUNK / LANES {
             out[blocks.len()..].as_flattened_mut().fill(0.0);
             for (l, x) in tail.iter().enumerate() {
@@ -229,23 +252,23 @@ impl ChunkWeights<'_> {
 /// Adds the chunk's column products to the packed upper triangle, while prefetching the next chunk.
 #[inline(always)]
 fn accumulate_triangle<V: SimdVector>(dense: &[DenseColumn], out: &mut [f64], prefetcher: &mut ColumnPrefetcher) {
-    let mut rest = out;
-    let mut first = 0;
-    while first < dense.len() {
-        let columns = &dense[first..];
+    let mut remaining = out;
+    let mut first_row = 0;
+    while first_row < dense.len() {
+        let columns = &dense[first_row..];
         // Row r of a band begins at its diagonal.
-        let (a, after) = rest.split_at_mut(columns.len());
-        rest = after;
-        if columns.len() < BAND {
-            accumulate_band::<V, 1>(columns, [a], prefetcher);
-            first += 1;
+        let (row0, tail) = remaining.split_at_mut(columns.len());
+        remaining = tail;
+        if columns.len() < BAND_ROWS {
+            accumulate_band::<V, 1>(columns, [row0], prefetcher);
+            first_row += 1;
         } else {
-            let (b, after) = rest.split_at_mut(columns.len() - 1);
-            let (c, after) = after.split_at_mut(columns.len() - 2);
-            let (d, after) = after.split_at_mut(columns.len() - 3);
-            rest = after;
-            accumulate_band::<V, BAND>(columns, [a, b, c, d], prefetcher);
-            first += BAND;
+            let (row1, tail) = remaining.split_at_mut(columns.len() - 1);
+            let (row2, tail) = tail.split_at_mut(columns.len() - 2);
+            let (row3, tail) = tail.split_at_mut(columns.len() - 3);
+            remaining = tail;
+            accumulate_band::<V, BAND_ROWS>(columns, [row0, row1, row2, row3], prefetcher);
+            first_row += BAND_ROWS;
         }
     }
 }
@@ -263,7 +286,7 @@ fn accumulate_band<V: SimdVector, const R: usize>(
         // Use fewer rows at the corner, where half of a tile would be below the diagonal. Elsewhere, use as many
         // columns as there are registers for their accumulators.
         c += match columns.len() - c {
-            2.. if R == BAND && c == 0 => {
+            2.. if R == BAND_ROWS && c == 0 => {
                 add_tile(multiply_tile::<V, 2, 2>(columns, columns), c, &mut out);
                 2
             }
@@ -418,7 +441,7 @@ mod tests {
                 let g = gradient(level, GlmLoss::Logistic, &design, linear, targets);
                 let s = second_order(level, GlmLoss::Logistic, &design, linear, affine, targets);
                 assert_close(g.loss, loss, &what);
-                assert_close(g.residual, expected_gradient[0], &what);
+                assert_close(g.intercept_gradient, expected_gradient[0], &what);
                 for (j, sum) in g.sums.iter().enumerate() {
                     assert_close(sum * scale[j], expected_gradient[j + 1], &what);
                 }

@@ -27,20 +27,21 @@ pub struct LogisticRequest {
     pub hessian_stride: Option<usize>,
 }
 
-/// Estimates each model's loss, gradient and Hessian over all rows of a design matrix, reading one in `every` rows.
+/// Estimates each model's loss, gradient and Hessian over all rows of a design matrix, reading one in `sample_stride`
+/// tiles of rows.
 ///
 /// # Panics
 /// Panics if a column is not numeric or the dimensions do not match.
 pub fn logistic(
-    level: SimdLevel,
+    simd: SimdLevel,
     design: &DesignMatrix<'_>,
     affine: AffineTransform<'_>,
     rows: RowTargets<'_>,
-    every: usize,
+    sample_stride: usize,
     requests: &[LogisticRequest],
 ) -> Vec<SecondOrder> {
     rows.assert_lengths(design);
-    level.run(LogisticF32Kernel { design, affine, rows, stride: TILE_ROWS * every.max(1), requests })
+    simd.run(LogisticF32Kernel { design, affine, rows, stride: TILE_ROWS * sample_stride.max(1), requests })
 }
 
 struct LogisticF32Kernel<'a> {
@@ -55,7 +56,8 @@ struct LogisticF32Kernel<'a> {
 /// The accumulators of one model. Both vectors hold the loss, then the gradient, then the Hessian.
 struct ModelAccumulators {
     coefficients: Vec<f32>,
-    recent: Vec<[f32; LANES]>,
+    /// The `f32` lane sums since the last flush.
+    pending_sums: Vec<[f32; LANES]>,
     totals: Vec<f64>,
     /// The number of rows included in the Hessian.
     hessian_rows: usize,
@@ -63,26 +65,29 @@ struct ModelAccumulators {
 
 impl ModelAccumulators {
     fn new(request: &LogisticRequest) -> Self {
-        let side = request.coefficients.len();
-        let count = 1 + side + request.hessian_stride.map_or(0, |_| side * (side + 1) / 2);
+        let dimension = request.coefficients.len();
+        // One sum for the loss, one per coefficient for the gradient, and an upper triangle if the Hessian is
+        // requested.
+        let count = 1 + dimension + request.hessian_stride.map_or(0, |_| dimension * (dimension + 1) / 2);
         let coefficients = request.coefficients.iter().map(|c| *c as f32).collect();
-        Self { coefficients, recent: vec![[0.0; LANES]; count], totals: vec![0.0; count], hessian_rows: 0 }
+        Self { coefficients, pending_sums: vec![[0.0; LANES]; count], totals: vec![0.0; count], hessian_rows: 0 }
     }
 
+    /// Adds the pending `f32` sums to the `f64` totals and resets them.
     #[inline(always)]
     fn flush(&mut self) {
-        for (long, short) in self.totals.iter_mut().zip(&mut self.recent) {
-            *long += lane_sum(&std::mem::take(short).map(f64::from));
+        for (total, lanes) in self.totals.iter_mut().zip(&mut self.pending_sums) {
+            *total += lane_sum(&std::mem::take(lanes).map(f64::from));
         }
     }
 
-    /// Scales the sums from the `read` sampled rows up to all `rows`.
-    fn finish(self, read: usize, rows: usize) -> SecondOrder {
+    /// Scales the sums from `sampled_rows` rows up to all `rows`.
+    fn finish(self, sampled_rows: usize, rows: usize) -> SecondOrder {
         let (gradient, hessian) = self.totals[1..].split_at(self.coefficients.len());
-        let scale_up = |seen: usize| move |sum: &f64| sum * (rows as f64 / seen.max(1) as f64);
+        let scale_up = |sample_size: usize| move |sum: &f64| sum * (rows as f64 / sample_size.max(1) as f64);
         let (gradient, hessian) =
-            (gradient.iter().map(scale_up(read)).collect(), hessian.iter().map(scale_up(self.hessian_rows)).collect());
-        SecondOrder { loss: scale_up(read)(&self.totals[0]), gradient, hessian }
+            (gradient.iter().map(scale_up(sampled_rows)).collect(), hessian.iter().map(scale_up(self.hessian_rows)).collect());
+        SecondOrder { loss: scale_up(sampled_rows)(&self.totals[0]), gradient, hessian }
     }
 }
 
@@ -91,59 +96,63 @@ impl SimdKernel for LogisticF32Kernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Self::Output {
-        let mut all: Vec<ModelAccumulators> = self.requests.iter().map(ModelAccumulators::new).collect();
+        let mut accumulators: Vec<ModelAccumulators> = self.requests.iter().map(ModelAccumulators::new).collect();
+        // Column 0 is the intercept and keeps the value 1.
         let mut columns = vec![Tile([1.0; TILE_ROWS]); self.design.width + 1];
         let [mut margin, mut loss, mut residual, mut hessian, mut weighted_column] = [Tile([0.0; TILE_ROWS]); 5];
-        let mut read = 0;
-        for (number, at) in (0..self.design.rows).step_by(self.stride).enumerate() {
-            let n = TILE_ROWS.min(self.design.rows - at);
-            read += n;
-            self.standardize(at, n, &mut columns[1..]);
-            let [sign, weight, offset] = self.load_targets(at, n);
-            for (request, sums) in self.requests.iter().zip(&mut all) {
+        let mut sampled_rows = 0;
+        for (tile_index, first_row) in (0..self.design.rows).step_by(self.stride).enumerate() {
+            let tile_len = TILE_ROWS.min(self.design.rows - first_row);
+            sampled_rows += tile_len;
+            self.standardize(first_row, tile_len, &mut columns[1..]);
+            let [sign, weight, offset] = self.load_targets(first_row, tile_len);
+            for (request, sums) in self.requests.iter().zip(&mut accumulators) {
                 margins(&columns, &sums.coefficients, &offset, &mut margin);
                 for i in 0..TILE_ROWS {
                     let (value, gradient, row_hessian) = softplus(sign.0[i] * margin.0[i]);
                     (loss.0[i], residual.0[i], hessian.0[i]) =
                         (value, weight.0[i] * sign.0[i] * gradient, weight.0[i] * row_hessian);
                 }
-                add_dot_products(&loss, std::slice::from_ref(&weight), &mut sums.recent);
-                add_dot_products(&residual, &columns, &mut sums.recent[1..]);
-                if request.hessian_stride.is_some_and(|every| number % every == 0) {
-                    let mut first = 1 + columns.len();
+                add_dot_products(&loss, std::slice::from_ref(&weight), &mut sums.pending_sums);
+                add_dot_products(&residual, &columns, &mut sums.pending_sums[1..]);
+                if request.hessian_stride.is_some_and(|hessian_stride| tile_index % hessian_stride == 0) {
+                    // The Hessian's sums follow those of the loss and the gradient.
+                    let mut triangle_offset = 1 + columns.len();
                     for (j, column) in columns.iter().enumerate() {
                         for i in 0..TILE_ROWS {
                             weighted_column.0[i] = hessian.0[i] * column.0[i];
                         }
-                        add_dot_products(&weighted_column, &columns[j..], &mut sums.recent[first..]);
-                        first += columns.len() - j;
+                        add_dot_products(&weighted_column, &columns[j..], &mut sums.pending_sums[triangle_offset..]);
+                        triangle_offset += columns.len() - j;
                     }
-                    sums.hessian_rows += n;
+                    sums.hessian_rows += tile_len;
                 }
-                if number % TILES_PER_FLUSH == TILES_PER_FLUSH - 1 || at + self.stride >= self.design.rows {
+                // Flush periodically to bound the `f32` rounding error, and after the last tile.
+                if tile_index % TILES_PER_FLUSH == TILES_PER_FLUSH - 1 || first_row + self.stride >= self.design.rows {
                     sums.flush();
                 }
             }
         }
-        all.into_iter().map(|sums| sums.finish(read, self.design.rows)).collect()
+        accumulators.into_iter().map(|sums| sums.finish(sampled_rows, self.design.rows)).collect()
     }
 }
 
 impl LogisticF32Kernel<'_> {
+    /// Writes the shifted and scaled values of `tile_len` rows, starting at `first_row`, to `columns`.
     #[inline(always)]
-    fn standardize(&self, at: usize, n: usize, columns: &mut [Tile]) {
-        for ((slot, term), out) in self.design.terms.iter().zip(columns) {
-            let (shift, scale) = (self.affine.shift[*slot], self.affine.scale[*slot]);
-            match term {
+    fn standardize(&self, first_row: usize, tile_len: usize, columns: &mut [Tile]) {
+        for ((feature_index, column), out) in self.design.columns.iter().zip(columns) {
+            let (shift, scale) = (self.affine.shift[*feature_index], self.affine.scale[*feature_index]);
+            match column {
                 DesignColumn::F32(x) => {
                     // Split the shift into its nearest `f32` and the remainder, and subtract them in turn.
-                    let (near, rest) = (shift as f32, (shift - f64::from(shift as f32)) as f32);
-                    for (t, x) in out.0.iter_mut().zip(self.with_prefetch(&x[at..at + n])) {
-                        *t = (x - near - rest) * scale as f32;
+                    let (shift_high, shift_low) = (shift as f32, (shift - f64::from(shift as f32)) as f32);
+                    for (t, x) in out.0.iter_mut().zip(self.with_prefetch(&x[first_row..first_row + tile_len])) {
+                        *t = (x - shift_high - shift_low) * scale as f32;
                     }
                 }
                 DesignColumn::F64(x) => {
-                    for (t, x) in out.0.iter_mut().zip(self.with_prefetch(&x[at..at + n])) {
+                    for (t, x) in out.0.iter_mut().zip(self.with_prefetch(&x[first_row..first_row + tile_len])) {
                         *t = ((x - shift) * scale) as f32;
                     }
                 }
@@ -155,16 +164,22 @@ impl LogisticF32Kernel<'_> {
     /// Returns the signs, weights and offsets of a tile. The sign turns a margin into that of the wrong class. Padding
     /// rows have weight 0.
     #[inline(always)]
-    fn load_targets(&self, at: usize, n: usize) -> [Tile; 3] {
+    fn load_targets(&self, first_row: usize, tile_len: usize) -> [Tile; 3] {
         let [mut sign, mut weight, mut offset] = [Tile([0.0; TILE_ROWS]); 3];
         let [negative, positive] = self.rows.class_weight.unwrap_or([1.0; 2]);
-        for ((sign, weight), y) in sign.0.iter_mut().zip(&mut weight.0).zip(self.with_prefetch(&self.rows.target[at..at + n])) {
+        for ((sign, weight), y) in
+            sign.0.iter_mut().zip(&mut weight.0).zip(self.with_prefetch(&self.rows.target[first_row..first_row + tile_len]))
+        {
             (*sign, *weight) = if *y > 0.5 { (-1.0, positive as f32) } else { (1.0, negative as f32) };
         }
-        for (weight, value) in weight.0.iter_mut().zip(self.rows.weight.map_or(&[][..], |all| &all[at..at + n])) {
+        for (weight, value) in
+            weight.0.iter_mut().zip(self.rows.weight.map_or(&[][..], |values| &values[first_row..first_row + tile_len]))
+        {
             *weight *= *value as f32;
         }
-        for (offset, value) in offset.0.iter_mut().zip(self.rows.offset.map_or(&[][..], |all| &all[at..at + n])) {
+        for (offset, value) in
+            offset.0.iter_mut().zip(self.rows.offset.map_or(&[][..], |values| &values[first_row..first_row + tile_len]))
+        {
             *offset = *value as f32;
         }
         [sign, weight, offset]
@@ -173,6 +188,7 @@ impl LogisticF32Kernel<'_> {
     /// Prefetches two tiles ahead, because the next tile would not arrive in time. Returns `rows` unchanged.
     #[inline(always)]
     fn with_prefetch<'r, T>(&self, rows: &'r [T]) -> &'r [T] {
+        // Issue one prefetch per 64-byte cache line.
         for line in (0..TILE_ROWS * size_of::<T>()).step_by(64) {
             prefetch_l2(rows.as_ptr().wrapping_add(2 * self.stride).wrapping_byte_add(line));
         }
@@ -180,12 +196,13 @@ impl LogisticF32Kernel<'_> {
     }
 }
 
+/// Computes the margins of a tile: `offset` plus the dot product of each row with `coefficients`.
 #[inline(always)]
 fn margins(columns: &[Tile], coefficients: &[f32], offset: &Tile, out: &mut Tile) {
-    for (part, out) in out.0.as_chunks_mut::<STRIP_ROWS>().0.iter_mut().enumerate() {
-        let mut sums = offset.0.as_chunks::<STRIP_ROWS>().0[part];
+    for (strip, out) in out.0.as_chunks_mut::<STRIP_ROWS>().0.iter_mut().enumerate() {
+        let mut sums = offset.0.as_chunks::<STRIP_ROWS>().0[strip];
         for (column, coefficient) in columns.iter().zip(coefficients) {
-            let column = &column.0.as_chunks::<STRIP_ROWS>().0[part];
+            let column = &column.0.as_chunks::<STRIP_ROWS>().0[strip];
             for i in 0..STRIP_ROWS {
                 sums[i] += coefficient * column[i];
             }
@@ -215,16 +232,20 @@ fn add_dot_products(left: &Tile, columns: &[Tile], sums: &mut [[f32; LANES]]) {
 /// It computes e = e^−|s| with Cody-Waite range reduction and a Taylor series, then ln(1 + e) = 2 artanh(e / (2 + e)).
 #[inline(always)]
 fn softplus(s: f32) -> (f32, f32, f32) {
+    // Adding 1.5 * 2^23 rounds a small `f32` to an integer and leaves that integer in the low mantissa bits.
     const ROUND: f32 = 12_582_912.0;
+    // ln 2, split into a high part that multiplies exactly and a low correction.
     const LN_2: [f32; 2] = [355.0 / 512.0, (std::f64::consts::LN_2 - 355.0 / 512.0) as f32];
+    // Clamp the argument so that the power of two below stays a normal number. e^-40 is already negligible.
     let x = if s.abs() > 40.0 { -40.0 } else { -s.abs() };
     let shifted = x * std::f32::consts::LOG2_E + ROUND;
     let r = x - (shifted - ROUND) * LN_2[0] - (shifted - ROUND) * LN_2[1];
+    // Build 2^k by adding the exponent bias (127) to k and shifting it past the 23 mantissa bits.
     let power = f32::from_bits(shifted.to_bits().wrapping_add(127) << 23);
     let e = power * polynomial(r, [1.0, 1.0, 0.5, 1.0 / 6.0, 1.0 / 24.0, 1.0 / 120.0, 1.0 / 720.0, 1.0 / 5040.0]);
-    let (large, z) = (1.0 / (1.0 + e), e / (2.0 + e));
+    let (sigmoid_abs, z) = (1.0 / (1.0 + e), e / (2.0 + e));
     let log = z * polynomial(z * z, [2.0, 2.0 / 3.0, 0.4, 2.0 / 7.0, 2.0 / 9.0, 2.0 / 11.0, 2.0 / 13.0, 2.0 / 15.0]);
-    (log + if s > 0.0 { s } else { 0.0 }, if s > 0.0 { large } else { e * large }, e * large * large)
+    (log + if s > 0.0 { s } else { 0.0 }, if s > 0.0 { sigmoid_abs } else { e * sigmoid_abs }, e * sigmoid_abs * sigmoid_abs)
 }
 
 /// Evaluates a polynomial with Estrin's scheme. The coefficients are in ascending order of power.
@@ -247,7 +268,7 @@ mod tests {
         let [wide, weight, offset] = [1, 2, 3].map(|column| sample(column).collect::<Vec<f64>>());
         let target: Vec<f64> = sample(4).map(f64::round).collect();
         let design =
-            DesignMatrix { terms: vec![(0, DesignColumn::F32(&narrow)), (1, DesignColumn::F64(&wide))], rows: 5_001, width: 2 };
+            DesignMatrix { columns: vec![(0, DesignColumn::F32(&narrow)), (1, DesignColumn::F64(&wide))], rows: 5_001, width: 2 };
         let rows = RowTargets { target: &target, weight: Some(&weight), offset: Some(&offset), class_weight: Some([0.5, 3.0]) };
         let affine = AffineTransform { shift: &[100_000.497, 0.5], scale: &[3.0, 4.0] };
         for b in [0.0, 1.0, 70.0] {

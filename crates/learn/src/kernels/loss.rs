@@ -26,22 +26,22 @@ pub(super) struct LossBuffers<'a> {
     /// Lane sums of the weighted loss.
     pub loss: &'a mut [f64; LANES],
     /// Lane sums of the residuals.
-    pub total: &'a mut [f64; LANES],
+    pub residual_sum: &'a mut [f64; LANES],
 }
 
-/// Replaces the margins of the rows starting at `at` with residuals, while prefetching the next rows. Also writes the
-/// Hessians if `CURVATURE` is set.
+/// Replaces the margins of the rows starting at `first_row` with residuals, while prefetching the next rows. Also
+/// writes the Hessians if `CURVATURE` is set.
 #[inline(always)]
 pub(super) fn evaluate_loss<const CURVATURE: bool>(
     loss: GlmLoss,
     rows: &RowTargets<'_>,
-    at: usize,
+    first_row: usize,
     prefetcher: &mut ColumnPrefetcher,
     out: LossBuffers<'_>,
 ) {
     match loss {
-        GlmLoss::Squared => evaluate_chunk::<Squared, CURVATURE>(rows, at, prefetcher, out),
-        GlmLoss::Logistic => evaluate_chunk::<Logistic, CURVATURE>(rows, at, prefetcher, out),
+        GlmLoss::Squared => evaluate_chunk::<Squared, CURVATURE>(rows, first_row, prefetcher, out),
+        GlmLoss::Logistic => evaluate_chunk::<Logistic, CURVATURE>(rows, first_row, prefetcher, out),
     }
 }
 
@@ -56,8 +56,8 @@ struct Squared;
 impl PointwiseLoss for Squared {
     #[inline(always)]
     fn evaluate(margin: f64, y: f64) -> (f64, f64, f64) {
-        let d = margin - y;
-        (d, 1.0, 0.5 * (d * d))
+        let error = margin - y;
+        (error, 1.0, 0.5 * (error * error))
     }
 }
 
@@ -69,29 +69,30 @@ impl PointwiseLoss for Logistic {
         // With s as the margin of the wrong class, loss = ln(1 + e^s) and |gradient| = sigmoid(s), which avoids
         // cancellation. Flipping the sign bit avoids a branch.
         let sign = if y > 0.5 { math::SIGN } else { 0 };
-        let l = math::logistic(f64::from_bits(margin.to_bits() ^ sign));
-        (f64::from_bits(l.sigmoid.to_bits() ^ sign), l.derivative, l.softplus)
+        let logistic = math::logistic(f64::from_bits(margin.to_bits() ^ sign));
+        (f64::from_bits(logistic.sigmoid.to_bits() ^ sign), logistic.derivative, logistic.softplus)
     }
 }
 
+/// Implements [`evaluate_loss`] for the loss function `R`, one block of `LANES` rows at a time.
 #[inline(always)]
 fn evaluate_chunk<R: PointwiseLoss, const CURVATURE: bool>(
     rows: &RowTargets<'_>,
-    at: usize,
+    first_row: usize,
     prefetcher: &mut ColumnPrefetcher,
     out: LossBuffers<'_>,
 ) {
     let n = out.margin.len();
-    let (y, y_tail) = rows.target[at..at + n].as_chunks::<LANES>();
-    let weight = rows.weight.map(|w| w[at..at + n].as_chunks::<LANES>());
+    let (y, y_tail) = rows.target[first_row..first_row + n].as_chunks::<LANES>();
+    let weight = rows.weight.map(|w| w[first_row..first_row + n].as_chunks::<LANES>());
     let (margin, margin_tail) = out.margin.as_chunks_mut::<LANES>();
-    let (curvature, hessian_tail) = out.hessian.as_chunks_mut::<LANES>();
+    let (hessian, hessian_tail) = out.hessian.as_chunks_mut::<LANES>();
     for (b, (y, margin)) in y.iter().zip(margin).enumerate() {
         let mut weights = weight.map_or([1.0; LANES], |(blocks, _)| blocks[b]);
         apply_class_weights(rows, y, &mut weights);
-        let c = evaluate_block::<R>(y, &weights, margin, out.loss, out.total);
+        let block_hessian = evaluate_block::<R>(y, &weights, margin, out.loss, out.residual_sum);
         if CURVATURE {
-            curvature[b] = c;
+            hessian[b] = block_hessian;
         }
         prefetcher.prefetch_next();
     }
@@ -106,10 +107,10 @@ fn evaluate_chunk<R: PointwiseLoss, const CURVATURE: bool>(
         }
         apply_class_weights(rows, &y, &mut weights);
         margin[..n].copy_from_slice(margin_tail);
-        let c = evaluate_block::<R>(&y, &weights, &mut margin, out.loss, out.total);
+        let block_hessian = evaluate_block::<R>(&y, &weights, &mut margin, out.loss, out.residual_sum);
         margin_tail.copy_from_slice(&margin[..n]);
         if CURVATURE {
-            hessian_tail.copy_from_slice(&c[..n]);
+            hessian_tail.copy_from_slice(&block_hessian[..n]);
         }
     }
 }
@@ -130,7 +131,7 @@ fn evaluate_block<R: PointwiseLoss>(
     weight: &[f64; LANES],
     margin: &mut [f64; LANES],
     loss: &mut [f64; LANES],
-    total: &mut [f64; LANES],
+    residual_sum: &mut [f64; LANES],
 ) -> [f64; LANES] {
     let (mut residual, mut hessian, mut value) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
     for l in 0..LANES {
@@ -144,7 +145,7 @@ fn evaluate_block<R: PointwiseLoss>(
         loss[l] += value[l];
     }
     for l in 0..LANES {
-        total[l] += residual[l];
+        residual_sum[l] += residual[l];
     }
     hessian
 }

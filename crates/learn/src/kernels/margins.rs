@@ -27,17 +27,11 @@ pub struct LinearPredictor<'a> {
 ///
 /// # Panics
 /// Panics if the dimensions of `out`, `offset` or `linear` do not match `design`.
-pub fn margins(
-    level: SimdLevel,
-    design: &DesignMatrix<'_>,
-    linear: LinearPredictor<'_>,
-    offset: Option<&[f64]>,
-    out: &mut [f64],
-) {
+pub fn margins(simd: SimdLevel, design: &DesignMatrix<'_>, linear: LinearPredictor<'_>, offset: Option<&[f64]>, out: &mut [f64]) {
     assert_eq!(out.len(), design.rows, "expected one margin per row");
     assert_eq!(linear.weight.len(), design.width, "expected one weight per feature");
     assert_eq!(linear.shift.len(), design.width, "expected one shift per feature");
-    level.run(MarginKernel { design, linear, offset, out });
+    simd.run(MarginKernel { design, linear, offset, out });
 }
 
 struct MarginKernel<'a> {
@@ -53,26 +47,27 @@ impl SimdKernel for MarginKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) {
         let rows = self.out.len();
-        let mut at = 0;
-        while at < rows {
-            let end = rows.min(at + CHUNK);
-            chunk_margins::<V>(self.design, &self.linear, self.offset, at, &mut self.out[at..end]);
-            at = end;
+        let mut first_row = 0;
+        while first_row < rows {
+            let end = rows.min(first_row + CHUNK);
+            chunk_margins::<V>(self.design, &self.linear, self.offset, first_row, &mut self.out[first_row..end]);
+            first_row = end;
         }
     }
 }
 
-/// Computes the margins of rows `at..at + out.len()`.
+/// Computes the margins of rows `first_row..first_row + out.len()`.
 #[inline(always)]
 pub(super) fn chunk_margins<V: SimdVector>(
     design: &DesignMatrix<'_>,
     linear: &LinearPredictor<'_>,
     offset: Option<&[f64]>,
-    at: usize,
+    first_row: usize,
     out: &mut [f64],
 ) {
-    init_margins(linear, offset, at, out);
-    ColumnSweep { design, linear, margin_start: at, residual_start: 0 }.run::<V, true, false>(
+    init_margins(linear, offset, first_row, out);
+    // Run only the margin pass. The gradient pass is disabled, so it needs no residuals or accumulators.
+    ColumnSweep { design, linear, margin_start: first_row, residual_start: 0 }.run::<V, true, false>(
         out,
         &[],
         &mut FeatureAccumulators::empty(),
@@ -81,35 +76,35 @@ pub(super) fn chunk_margins<V: SimdVector>(
 
 /// Initializes the margins to the intercept plus the offset.
 #[inline(always)]
-pub(super) fn init_margins(linear: &LinearPredictor<'_>, offset: Option<&[f64]>, at: usize, out: &mut [f64]) {
+pub(super) fn init_margins(linear: &LinearPredictor<'_>, offset: Option<&[f64]>, first_row: usize, out: &mut [f64]) {
     match offset {
         Some(offset) => {
-            for (o, f) in out.iter_mut().zip(&offset[at..]) {
-                *o = f + linear.intercept;
+            for (margin, row_offset) in out.iter_mut().zip(&offset[first_row..]) {
+                *margin = row_offset + linear.intercept;
             }
         }
         None => out.fill(linear.intercept),
     }
 }
 
-/// Adds the weight of each row's category to its margin, starting at row `at`.
+/// Adds the weight of each row's category to its margin, starting at `first_row`.
 #[inline(always)]
-pub(super) fn add_categorical(codes: &[u32], weights: &[f64], at: usize, out: &mut [f64]) {
-    for (o, &code) in out.iter_mut().zip(&codes[at..]) {
-        *o += weights.get(code as usize).copied().unwrap_or(0.0);
+pub(super) fn add_categorical(codes: &[u32], weights: &[f64], first_row: usize, out: &mut [f64]) {
+    for (margin, &code) in out.iter_mut().zip(&codes[first_row..]) {
+        *margin += weights.get(code as usize).copied().unwrap_or(0.0);
     }
 }
 
-/// Adds the dot product of each sparse row with `weights` to its margin, starting at row `at`.
+/// Adds the dot product of each sparse row with `weights` to its margin, starting at `first_row`.
 #[inline(always)]
-pub(super) fn add_sparse(offsets: &[u32], entries: &[impl SparseEntry], weights: &[f64], at: usize, out: &mut [f64]) {
-    let later = prefetch_window(entries, weights.len());
-    for (o, ends) in out.iter_mut().zip(offsets[at..].windows(2)) {
-        let (first, mut margin) = (ends[0] as usize, *o);
-        for (i, entry) in entries[first..ends[1] as usize].iter().enumerate() {
-            prefetch_entry(later, first + i, weights);
-            margin += entry.value() * weights[entry.slot()];
+pub(super) fn add_sparse(offsets: &[u32], entries: &[impl SparseEntry], weights: &[f64], first_row: usize, out: &mut [f64]) {
+    let upcoming_entries = prefetch_window(entries, weights.len());
+    for (output, row_bounds) in out.iter_mut().zip(offsets[first_row..].windows(2)) {
+        let (first_entry, mut margin) = (row_bounds[0] as usize, *output);
+        for (i, entry) in entries[first_entry..row_bounds[1] as usize].iter().enumerate() {
+            prefetch_entry(upcoming_entries, first_entry + i, weights);
+            margin += entry.value() * weights[entry.feature_index()];
         }
-        *o = margin;
+        *output = margin;
     }
 }

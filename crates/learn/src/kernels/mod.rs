@@ -95,7 +95,7 @@ pub(crate) trait ColumnFloat: Copy {
     /// Loads register `part` of a block of lanes.
     fn load<V: SimdVector>(block: &[Self; LANES], part: usize) -> V;
     /// Returns the column's values if it has this element type.
-    fn column_values<'a>(term: &DesignColumn<'a>) -> Option<&'a [Self]>;
+    fn column_values<'a>(column: &DesignColumn<'a>) -> Option<&'a [Self]>;
 }
 
 impl ColumnFloat for f32 {
@@ -105,8 +105,8 @@ impl ColumnFloat for f32 {
     }
 
     #[inline(always)]
-    fn column_values<'a>(term: &DesignColumn<'a>) -> Option<&'a [Self]> {
-        if let DesignColumn::F32(x) = *term { Some(x) } else { None }
+    fn column_values<'a>(column: &DesignColumn<'a>) -> Option<&'a [Self]> {
+        if let DesignColumn::F32(x) = *column { Some(x) } else { None }
     }
 
     #[inline(always)]
@@ -122,8 +122,8 @@ impl ColumnFloat for f64 {
     }
 
     #[inline(always)]
-    fn column_values<'a>(term: &DesignColumn<'a>) -> Option<&'a [Self]> {
-        if let DesignColumn::F64(x) = *term { Some(x) } else { None }
+    fn column_values<'a>(column: &DesignColumn<'a>) -> Option<&'a [Self]> {
+        if let DesignColumn::F64(x) = *column { Some(x) } else { None }
     }
 
     #[inline(always)]

@@ -37,7 +37,7 @@ pub fn self_test_at(level: SimdLevel) -> String {
     margins(level, &design, linear, Some(&offset), &mut out);
     for loss in [GlmLoss::Squared, GlmLoss::Logistic] {
         let g = gradient(level, loss, &design, linear, rows);
-        out.extend([g.loss, g.residual]);
+        out.extend([g.loss, g.intercept_gradient]);
         out.extend(g.sums);
         let s = second_order(level, loss, &design, linear, affine, rows);
         out.push(s.loss);
@@ -48,7 +48,7 @@ pub fn self_test_at(level: SimdLevel) -> String {
     for class in stats.classes {
         out.push(class.weight);
         out.extend(class.mean);
-        out.extend(class.deviation);
+        out.extend(class.squared_deviations);
     }
     for sums in stats.sparse {
         out.extend(sums.linear);

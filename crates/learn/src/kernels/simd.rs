@@ -51,28 +51,28 @@ impl SimdLevel {
     /// Returns all instruction sets that this CPU supports, narrowest first.
     pub fn available() -> Vec<SimdLevel> {
         #[cfg_attr(not(target_arch = "x86_64"), expect(unused_mut, reason = "only x86-64 has more than one instruction set"))]
-        let mut levels = vec![SimdLevel(InstructionSet::Baseline)];
+        let mut instruction_sets = vec![SimdLevel(InstructionSet::Baseline)];
         #[cfg(target_arch = "x86_64")]
         {
             if std::arch::is_x86_feature_detected!("avx2") && std::arch::is_x86_feature_detected!("fma") {
-                levels.push(SimdLevel(InstructionSet::Avx2));
+                instruction_sets.push(SimdLevel(InstructionSet::Avx2));
             }
             if std::arch::is_x86_feature_detected!("avx512f")
                 && std::arch::is_x86_feature_detected!("avx512vl")
                 && std::arch::is_x86_feature_detected!("avx512dq")
                 && std::arch::is_x86_feature_detected!("avx512bw")
             {
-                levels.push(SimdLevel(InstructionSet::Avx512));
+                instruction_sets.push(SimdLevel(InstructionSet::Avx512));
             }
         }
-        levels
+        instruction_sets
     }
 
     /// Returns the instruction set with this name, or an error if this CPU does not support it.
     pub fn from_name(name: &str) -> Result<SimdLevel, LearnError> {
-        let levels = SimdLevel::available();
-        levels.iter().find(|l| l.name() == name).copied().ok_or_else(|| {
-            let names: Vec<&str> = levels.iter().map(|l| l.name()).collect();
+        let instruction_sets = SimdLevel::available();
+        instruction_sets.iter().find(|l| l.name() == name).copied().ok_or_else(|| {
+            let names: Vec<&str> = instruction_sets.iter().map(|l| l.name()).collect();
             LearnError::param("level", format!("this CPU does not support the instruction set `{name}`"))
                 .hint(format!("supported instruction sets: {}", names.join(", ")))
         })

@@ -44,7 +44,7 @@ pub struct SoftmaxGradient {
 /// # Panics
 /// Panics if the dimensions do not match or the functions have different shifts.
 pub fn softmax(
-    level: SimdLevel,
+    simd: SimdLevel,
     design: &DesignMatrix<'_>,
     functions: &[LinearPredictor<'_>],
     target: &[f64],
@@ -59,7 +59,7 @@ pub fn softmax(
     );
     assert!(functions.windows(2).all(|pair| pair[0].shift == pair[1].shift), "all classes must use the same shifts");
     assert_eq!(functions.len(), class_weight.len(), "expected one class weight per class");
-    level.run(SoftmaxKernel { design, functions, target, weight, class_weight, tile_stride })
+    simd.run(SoftmaxKernel { design, functions, target, weight, class_weight, tile_stride })
 }
 
 struct SoftmaxKernel<'a> {
@@ -91,135 +91,176 @@ impl SoftmaxKernel<'_> {
     fn run_grouped<V: SimdVector, const G: usize>(self) -> SoftmaxGradient {
         let Self { design, functions, target, weight, class_weight, tile_stride } = self;
         let (classes, groups) = (functions.len(), functions.len().div_ceil(G));
-        let is_number = |term: &DesignColumn<'_>| matches!(term, DesignColumn::F32(_) | DesignColumn::F64(_));
-        let numeric: Vec<_> = design.terms.iter().filter(|(_, term)| is_number(term)).collect();
-        let others: Vec<_> = design.terms.iter().filter(|(_, term)| !is_number(term)).collect();
+        let is_numeric = |design_column: &DesignColumn<'_>| matches!(design_column, DesignColumn::F32(_) | DesignColumn::F64(_));
+        let numeric_columns: Vec<_> = design.columns.iter().filter(|(_, design_column)| is_numeric(design_column)).collect();
+        let other_columns: Vec<_> = design.columns.iter().filter(|(_, design_column)| !is_numeric(design_column)).collect();
         // Arrange the coefficients by class group and feature. Padding classes get a coefficient of 0.
-        let coefficient = |class: usize, slot: usize| functions.get(class).map_or(0.0, |f| f.weight[slot]);
-        let group_coefficients =
-            |group: usize| numeric.iter().map(move |(slot, _)| std::array::from_fn(|g| coefficient(group * G + g, *slot)));
+        let coefficient = |class: usize, feature_index: usize| functions.get(class).map_or(0.0, |f| f.weight[feature_index]);
+        let group_coefficients = |group: usize| {
+            numeric_columns
+                .iter()
+                .map(move |(feature_index, _)| std::array::from_fn(|g| coefficient(group * G + g, *feature_index)))
+        };
         let weights: Vec<[f64; G]> = (0..groups).flat_map(group_coefficients).collect();
-        let mut x = vec![RowTile::ZERO; numeric.len()];
+        let mut x = vec![RowTile::ZERO; numeric_columns.len()];
         let mut margin = vec![RowTile::ZERO; groups * G];
-        let mut sums = vec![[[0.0; LANES]; G]; groups * numeric.len()];
+        let mut sums = vec![[[0.0; LANES]; G]; groups * numeric_columns.len()];
+        // Categorical and sparse columns add directly to these per-class sums; numeric columns use the lane sums above.
         let mut slots = vec![vec![0.0; design.width]; classes];
-        let (mut total_weight, mut loss, mut totals) = ([0.0; LANES], [0.0; LANES], vec![[0.0; LANES]; classes]);
-        for at in (0..design.rows).step_by(tile_stride * TILE_BLOCKS * LANES) {
-            let n = (TILE_BLOCKS * LANES).min(design.rows - at);
-            let blocks = n.div_ceil(LANES);
-            for ((slot, term), x) in numeric.iter().zip(&mut x) {
-                let (x, shift) = (&mut x.0.as_flattened_mut()[..n], functions.first().map_or(0.0, |f| f.shift[*slot]));
-                match term {
-                    DesignColumn::F32(column) => widen_and_shift(x, &column[at..], shift),
-                    DesignColumn::F64(column) => widen_and_shift(x, &column[at..], shift),
+        let (mut total_weight, mut loss, mut residual_sums) = ([0.0; LANES], [0.0; LANES], vec![[0.0; LANES]; classes]);
+        for first_row in (0..design.rows).step_by(tile_stride * TILE_BLOCKS * LANES) {
+            let tile_len = (TILE_BLOCKS * LANES).min(design.rows - first_row);
+            let blocks = tile_len.div_ceil(LANES);
+            // Convert the tile's numeric columns to `f64` once for all classes.
+            for ((feature_index, design_column), x) in numeric_columns.iter().zip(&mut x) {
+                let (x, shift) =
+                    (&mut x.0.as_flattened_mut()[..tile_len], functions.first().map_or(0.0, |f| f.shift[*feature_index]));
+                match design_column {
+                    DesignColumn::F32(column) => widen_and_shift(x, &column[first_row..], shift),
+                    DesignColumn::F64(column) => widen_and_shift(x, &column[first_row..], shift),
                     _ => {}
                 }
             }
+            // Forward pass: compute the margins from the numeric columns, then add the other columns.
             for (group, margin) in margin.chunks_exact_mut(G).enumerate() {
-                let start = std::array::from_fn(|g| functions.get(group * G + g).map_or(0.0, |f| f.intercept));
-                forward::<V, G>(&x, &weights[group * numeric.len()..], start, blocks, margin);
+                let intercepts = std::array::from_fn(|g| functions.get(group * G + g).map_or(0.0, |f| f.intercept));
+                forward::<V, G>(&x, &weights[group * numeric_columns.len()..], intercepts, blocks, margin);
             }
             for (function, margin) in functions.iter().zip(&mut margin) {
-                let out = &mut margin.0.as_flattened_mut()[..n];
-                for (slot, term) in &others {
-                    match *term {
-                        DesignColumn::Code { codes, slots } => {
-                            margins::add_categorical(codes, &function.weight[*slot..slot + slots], at, out)
+                let out = &mut margin.0.as_flattened_mut()[..tile_len];
+                for (feature_index, design_column) in &other_columns {
+                    match *design_column {
+                        DesignColumn::Code { codes, width: slots } => margins::add_categorical(
+                            codes,
+                            &function.weight[*feature_index..feature_index + slots],
+                            first_row,
+                            out,
+                        ),
+                        DesignColumn::Sparse { offsets, entries, width: slots } => {
+                            margins::add_sparse(
+                                offsets,
+                                entries,
+                                &function.weight[*feature_index..feature_index + slots],
+                                first_row,
+                                out,
+                            );
                         }
-                        DesignColumn::Sparse { offsets, entries, slots } => {
-                            margins::add_sparse(offsets, entries, &function.weight[*slot..slot + slots], at, out);
-                        }
-                        DesignColumn::Packed { offsets, entries, slots } => {
-                            margins::add_sparse(offsets, entries, &function.weight[*slot..slot + slots], at, out);
+                        DesignColumn::Packed { offsets, entries, width: slots } => {
+                            margins::add_sparse(
+                                offsets,
+                                entries,
+                                &function.weight[*feature_index..feature_index + slots],
+                                first_row,
+                                out,
+                            );
                         }
                         _ => {}
                     }
                 }
             }
+            // Replace the margins with residuals, and accumulate the loss.
             for block in 0..blocks {
-                let first = at + block * LANES;
-                let rows = LANES.min(at + n - first);
+                let block_start = first_row + block * LANES;
+                let rows = LANES.min(first_row + tile_len - block_start);
                 let (mut class, mut weights) = ([0.0; LANES], [0.0; LANES]);
-                class[..rows].copy_from_slice(&target[first..first + rows]);
+                class[..rows].copy_from_slice(&target[block_start..block_start + rows]);
                 // Padding rows keep a weight of 0.
                 for lane in 0..rows {
-                    weights[lane] = weight.map_or(1.0, |weight| weight[first + lane]) * class_weight[class[lane] as usize];
+                    weights[lane] = weight.map_or(1.0, |weight| weight[block_start + lane]) * class_weight[class[lane] as usize];
                     total_weight[lane] += weights[lane];
                 }
-                softmax_residuals(&mut margin[..classes], block, &class, &weights, &mut loss, &mut totals);
+                softmax_residuals(&mut margin[..classes], block, &class, &weights, &mut loss, &mut residual_sums);
             }
-            for (residuals, sums) in margin.chunks_exact(G).zip(sums.chunks_exact_mut(numeric.len().max(1))) {
+            // Backward pass: accumulate the gradient of the numeric columns, then of the other columns.
+            for (residuals, sums) in margin.chunks_exact(G).zip(sums.chunks_exact_mut(numeric_columns.len().max(1))) {
                 // Use a loop, because a closure would be compiled for the baseline instruction set.
                 for (x, sums) in x.iter().zip(sums) {
                     backward::<V, G>(x, residuals, blocks, sums);
                 }
             }
             for (margin, sums) in margin.iter().zip(&mut slots) {
-                let residual = &margin.0.as_flattened()[..n];
-                for (slot, term) in &others {
-                    match *term {
-                        DesignColumn::Code { codes, slots } => {
-                            accumulate::accumulate_categorical(codes, at, residual, &mut sums[*slot..slot + slots])
+                let residual = &margin.0.as_flattened()[..tile_len];
+                for (feature_index, design_column) in &other_columns {
+                    match *design_column {
+                        DesignColumn::Code { codes, width: slots } => accumulate::accumulate_categorical(
+                            codes,
+                            first_row,
+                            residual,
+                            &mut sums[*feature_index..feature_index + slots],
+                        ),
+                        DesignColumn::Sparse { offsets, entries, width: slots } => {
+                            accumulate::accumulate_sparse(
+                                offsets,
+                                entries,
+                                first_row,
+                                residual,
+                                &mut sums[*feature_index..feature_index + slots],
+                            );
                         }
-                        DesignColumn::Sparse { offsets, entries, slots } => {
-                            accumulate::accumulate_sparse(offsets, entries, at, residual, &mut sums[*slot..slot + slots]);
-                        }
-                        DesignColumn::Packed { offsets, entries, slots } => {
-                            accumulate::accumulate_sparse(offsets, entries, at, residual, &mut sums[*slot..slot + slots]);
+                        DesignColumn::Packed { offsets, entries, width: slots } => {
+                            accumulate::accumulate_sparse(
+                                offsets,
+                                entries,
+                                first_row,
+                                residual,
+                                &mut sums[*feature_index..feature_index + slots],
+                            );
                         }
                         _ => {}
                     }
                 }
             }
         }
+        // Reduce the lane sums of the numeric columns, which are stored by class group, into the per-class sums.
         for (class, slots) in slots.iter_mut().enumerate() {
-            for (number, (slot, _)) in numeric.iter().enumerate() {
-                slots[*slot] = lane_sum(&sums[class / G * numeric.len() + number][class % G]);
+            for (numeric_index, (feature_index, _)) in numeric_columns.iter().enumerate() {
+                slots[*feature_index] = lane_sum(&sums[class / G * numeric_columns.len() + numeric_index][class % G]);
             }
         }
         SoftmaxGradient {
             weight: lane_sum(&total_weight),
             loss: lane_sum(&loss),
-            residuals: totals.iter().map(lane_sum).collect(),
+            residuals: residual_sums.iter().map(lane_sum).collect(),
             sums: slots.concat(),
         }
     }
 }
 
 #[inline(always)]
-fn widen_and_shift<T: ColumnFloat>(to: &mut [f64], column: &[T], shift: f64) {
-    for (x, value) in to.iter_mut().zip(column) {
+fn widen_and_shift<T: ColumnFloat>(out: &mut [f64], column: &[T], shift: f64) {
+    for (x, value) in out.iter_mut().zip(column) {
         *x = value.as_f64() - shift;
     }
 }
 
-/// Computes the margins of a group of classes: `start` + Σ weight · x, in feature order.
+/// Computes the margins of a group of classes: `intercepts` + Σ weight · x, in feature order.
 #[inline(always)]
 fn forward<V: SimdVector, const G: usize>(
     x: &[RowTile],
     weights: &[[f64; G]],
-    start: [f64; G],
+    intercepts: [f64; G],
     blocks: usize,
     margins: &mut [RowTile],
 ) {
     for block in 0..blocks {
+        // Process two registers at a time, so that each broadcast weight is used twice.
         for part in (0..V::PARTS).step_by(2) {
-            let mut one = [V::splat(0.0); G];
+            let mut sums_a = [V::splat(0.0); G];
             for g in 0..G {
-                one[g] = V::splat(start[g]);
+                sums_a[g] = V::splat(intercepts[g]);
             }
-            let mut other = one;
+            let mut sums_b = sums_a;
             for (x, weights) in x.iter().zip(weights) {
                 let (a, b) = (V::load(&x.0[block], part), V::load(&x.0[block], part + 1));
                 for g in 0..G {
                     let weight = V::splat(weights[g]);
-                    one[g] = one[g].plus(a.times(weight));
-                    other[g] = other[g].plus(b.times(weight));
+                    sums_a[g] = sums_a[g].plus(a.times(weight));
+                    sums_b[g] = sums_b[g].plus(b.times(weight));
                 }
             }
             for g in 0..G {
-                one[g].store(&mut margins[g].0[block], part);
-                other[g].store(&mut margins[g].0[block], part + 1);
+                sums_a[g].store(&mut margins[g].0[block], part);
+                sums_b[g].store(&mut margins[g].0[block], part + 1);
             }
         }
     }
@@ -229,20 +270,20 @@ fn forward<V: SimdVector, const G: usize>(
 #[inline(always)]
 fn backward<V: SimdVector, const G: usize>(x: &RowTile, residuals: &[RowTile], blocks: usize, sums: &mut [[f64; LANES]; G]) {
     for part in (0..V::PARTS).step_by(2) {
-        let (mut one, mut other) = ([V::splat(0.0); G], [V::splat(0.0); G]);
+        let (mut sums_a, mut sums_b) = ([V::splat(0.0); G], [V::splat(0.0); G]);
         for g in 0..G {
-            (one[g], other[g]) = (V::load(&sums[g], part), V::load(&sums[g], part + 1));
+            (sums_a[g], sums_b[g]) = (V::load(&sums[g], part), V::load(&sums[g], part + 1));
         }
         for (block, x) in x.0.iter().enumerate().take(blocks) {
             let (a, b) = (V::load(x, part), V::load(x, part + 1));
             for g in 0..G {
-                one[g] = one[g].plus(V::load(&residuals[g].0[block], part).times(a));
-                other[g] = other[g].plus(V::load(&residuals[g].0[block], part + 1).times(b));
+                sums_a[g] = sums_a[g].plus(V::load(&residuals[g].0[block], part).times(a));
+                sums_b[g] = sums_b[g].plus(V::load(&residuals[g].0[block], part + 1).times(b));
             }
         }
         for g in 0..G {
-            one[g].store(&mut sums[g], part);
-            other[g].store(&mut sums[g], part + 1);
+            sums_a[g].store(&mut sums[g], part);
+            sums_b[g].store(&mut sums[g], part + 1);
         }
     }
 }
@@ -255,7 +296,7 @@ fn softmax_residuals(
     class: &[f64; LANES],
     weight: &[f64; LANES],
     loss: &mut [f64; LANES],
-    totals: &mut [[f64; LANES]],
+    residual_sums: &mut [[f64; LANES]],
 ) {
     let (mut max_margin, mut target_margin, mut sum) = ([f64::NEG_INFINITY; LANES], [0.0; LANES], [0.0; LANES]);
     for (k, margin) in margins.iter().enumerate() {
@@ -265,6 +306,7 @@ fn softmax_residuals(
             target_margin[l] = if class[l] == k { margin[l] } else { target_margin[l] };
         }
     }
+    // Subtract the largest margin before exponentiating, to avoid overflow.
     for margin in margins.iter_mut() {
         let margin = &mut margin.0[block];
         for l in 0..LANES {
@@ -275,7 +317,7 @@ fn softmax_residuals(
     for l in 0..LANES {
         loss[l] += weight[l] * (math::ln(sum[l]) + (max_margin[l] - target_margin[l]));
     }
-    for (k, (margin, total)) in margins.iter_mut().zip(totals).enumerate() {
+    for (k, (margin, total)) in margins.iter_mut().zip(residual_sums).enumerate() {
         let (k, margin) = (k as f64, &mut margin.0[block]);
         for l in 0..LANES {
             margin[l] = weight[l] * (margin[l] / sum[l] - if class[l] == k { 1.0 } else { 0.0 });

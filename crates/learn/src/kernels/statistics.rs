@@ -24,7 +24,8 @@ pub struct FeatureMoments {
     /// Weighted mean.
     pub mean: Vec<f64>,
     /// Σ w (x − mean)².
-    pub deviation: Vec<f64>,
+    #[serde(rename = "deviation")]
+    pub squared_deviations: Vec<f64>,
 }
 
 /// Sums over rows for each feature of the sparse columns, in column order.
@@ -44,21 +45,28 @@ pub struct DesignStatistics {
     /// The moments of all rows, or of each class (negative, then positive).
     pub classes: Vec<FeatureMoments>,
     /// The minimum of each non-sparse feature, over the rows with positive weight.
-    pub low: Vec<f64>,
+    #[serde(rename = "low")]
+    pub min: Vec<f64>,
     /// The maximum of each non-sparse feature, over the rows with positive weight.
-    pub high: Vec<f64>,
+    #[serde(rename = "high")]
+    pub max: Vec<f64>,
     /// The sums of sparse features: over all rows, or per class if classes are weighted.
     pub sparse: Vec<SparseSums>,
     /// The number of missing or infinite values in each column of the schema.
-    pub bad_values: Vec<u64>,
+    #[serde(rename = "bad_values")]
+    pub invalid_values: Vec<u64>,
     /// Missing or infinite targets.
-    pub bad_targets: u64,
+    #[serde(rename = "bad_targets")]
+    pub invalid_targets: u64,
     /// The number of targets other than 0 and 1, for classification.
-    pub odd_targets: u64,
+    #[serde(rename = "odd_targets")]
+    pub non_binary_targets: u64,
     /// Missing, infinite or negative weights.
-    pub bad_weights: u64,
+    #[serde(rename = "bad_weights")]
+    pub invalid_weights: u64,
     /// Missing or infinite offsets.
-    pub bad_offsets: u64,
+    #[serde(rename = "bad_offsets")]
+    pub invalid_offsets: u64,
 }
 
 /// Computes the statistics of all rows of a design matrix. `classes` is 1 or 2. If `sparse_by_class` is set, the sums
@@ -67,14 +75,14 @@ pub struct DesignStatistics {
 /// # Panics
 /// Panics if the lengths of `rows` and `design` differ.
 pub fn compute_statistics(
-    level: SimdLevel,
+    simd: SimdLevel,
     classes: usize,
     sparse_by_class: bool,
     design: &DesignMatrix<'_>,
     rows: RowTargets<'_>,
 ) -> DesignStatistics {
     rows.assert_lengths(design);
-    level.run(StatisticsKernel { classes, sparse_by_class, design, rows })
+    simd.run(StatisticsKernel { classes, sparse_by_class, design, rows })
 }
 
 impl DesignStatistics {
@@ -103,12 +111,12 @@ impl MergeablePartial for FeatureMoments {
             return;
         }
         let total = self.weight + right.weight;
-        let share = right.weight / total;
-        let cross = self.weight * share;
+        let right_fraction = right.weight / total;
+        let cross_weight = self.weight * right_fraction;
         for j in 0..self.mean.len() {
             let delta = right.mean[j] - self.mean[j];
-            self.mean[j] += delta * share;
-            self.deviation[j] += right.deviation[j] + delta * delta * cross;
+            self.mean[j] += delta * right_fraction;
+            self.squared_deviations[j] += right.squared_deviations[j] + delta * delta * cross_weight;
         }
         self.weight = total;
     }
@@ -123,19 +131,19 @@ impl MergeablePartial for DesignStatistics {
         for (a, b) in self.sparse.iter_mut().zip(right.sparse) {
             a.merge(b);
         }
-        for (a, b) in self.low.iter_mut().zip(right.low) {
+        for (a, b) in self.min.iter_mut().zip(right.min) {
             *a = stable_min(*a, b);
         }
-        for (a, b) in self.high.iter_mut().zip(right.high) {
+        for (a, b) in self.max.iter_mut().zip(right.max) {
             *a = stable_max(*a, b);
         }
-        for (a, b) in self.bad_values.iter_mut().zip(right.bad_values) {
+        for (a, b) in self.invalid_values.iter_mut().zip(right.invalid_values) {
             *a += b;
         }
-        self.bad_targets += right.bad_targets;
-        self.odd_targets += right.odd_targets;
-        self.bad_weights += right.bad_weights;
-        self.bad_offsets += right.bad_offsets;
+        self.invalid_targets += right.invalid_targets;
+        self.non_binary_targets += right.non_binary_targets;
+        self.invalid_weights += right.invalid_weights;
+        self.invalid_offsets += right.invalid_offsets;
     }
 }
 
@@ -170,14 +178,18 @@ impl SimdKernel for StatisticsKernel<'_> {
         DesignStatistics {
             rows: design.rows as u64,
             classes: stats.classes,
-            low: stats.low,
-            high: stats.high,
+            min: stats.min,
+            max: stats.max,
             sparse: stats.sparse,
-            bad_values: stats.bad_values,
-            bad_targets: count_where(rows.target, |y| !y.is_finite()),
-            odd_targets: if classes == 1 { 0 } else { count_where(rows.target, |y| y.is_finite() && y != 0.0 && y != 1.0) },
-            bad_weights: count_where(&weight, |w| !w.is_finite() || w < 0.0),
-            bad_offsets: rows.offset.map_or(0, |o| count_where(o, |o| !o.is_finite())),
+            invalid_values: stats.invalid_values,
+            invalid_targets: count_where(rows.target, |y| !y.is_finite()),
+            non_binary_targets: if classes == 1 {
+                0
+            } else {
+                count_where(rows.target, |y| y.is_finite() && y != 0.0 && y != 1.0)
+            },
+            invalid_weights: count_where(&weight, |w| !w.is_finite() || w < 0.0),
+            invalid_offsets: rows.offset.map_or(0, |o| count_where(o, |o| !o.is_finite())),
         }
     }
 }
@@ -185,10 +197,10 @@ impl SimdKernel for StatisticsKernel<'_> {
 /// The part of the statistics that describes the features.
 struct FeatureStatistics {
     classes: Vec<FeatureMoments>,
-    low: Vec<f64>,
-    high: Vec<f64>,
+    min: Vec<f64>,
+    max: Vec<f64>,
     sparse: Vec<SparseSums>,
-    bad_values: Vec<u64>,
+    invalid_values: Vec<u64>,
 }
 
 /// Returns the weights of the rows of one class, with 0 for all other rows.
@@ -208,72 +220,86 @@ fn feature_statistics<V: SimdVector, const C: usize>(
     sparse_by_class: bool,
     weight: &[f64],
     net_target: &[f64],
-    class: [Vec<f64>; C],
+    class_weights: [Vec<f64>; C],
 ) -> FeatureStatistics {
-    let slots = |term: &DesignColumn<'_>| match term {
+    let slots = |design_column: &DesignColumn<'_>| match design_column {
         DesignColumn::F32(_) | DesignColumn::F64(_) => 1,
-        DesignColumn::Code { slots, .. } | DesignColumn::Sparse { slots, .. } | DesignColumn::Packed { slots, .. } => *slots,
+        DesignColumn::Code { width: slots, .. }
+        | DesignColumn::Sparse { width: slots, .. }
+        | DesignColumn::Packed { width: slots, .. } => *slots,
     };
+    // Count the sparse features first. They get only sums, not moments or ranges.
     let mut sparse_offset = 0;
-    for (_, term) in &design.terms {
-        sparse_offset += if term.is_sparse() { slots(term) } else { 0 };
+    for (_, design_column) in &design.columns {
+        sparse_offset += if design_column.is_sparse() { slots(design_column) } else { 0 };
     }
+    // One entry per non-sparse feature, plus one for the target.
     let width = design.width - sparse_offset + 1;
     let sums = SparseSums { linear: vec![0.0; sparse_offset], squares: vec![0.0; sparse_offset] };
     let mut sparse = vec![sums; if sparse_by_class { C } else { 1 }];
-    let (mut low, mut high) = (vec![f64::INFINITY; width], vec![f64::NEG_INFINITY; width]);
-    let mut bad_values = Vec::with_capacity(design.terms.len());
+    let (mut min, mut max) = (vec![f64::INFINITY; width], vec![f64::NEG_INFINITY; width]);
+    let mut invalid_values = Vec::with_capacity(design.columns.len());
     let mut moments = Vec::with_capacity(C);
     let mut totals = [0.0; C];
-    for (total, class) in totals.iter_mut().zip(&class) {
-        *total = lane_total(class);
-        moments.push(FeatureMoments { weight: canonicalize_nan(*total), mean: vec![0.0; width], deviation: vec![0.0; width] });
+    for (total, class_weights) in totals.iter_mut().zip(&class_weights) {
+        *total = lane_total(class_weights);
+        moments.push(FeatureMoments {
+            weight: canonicalize_nan(*total),
+            mean: vec![0.0; width],
+            squared_deviations: vec![0.0; width],
+        });
     }
     let mut weights = [&[][..]; C];
     for c in 0..C {
-        weights[c] = &class[c];
+        weights[c] = &class_weights[c];
     }
-    let scanner =
-        ColumnScanner { weights, totals, has_masked_rows: count_where(weight, |w| w > 0.0) < weight.len() as u64, weight };
-    let mut numeric = Vec::with_capacity(design.terms.len() + 1);
+    let scanner = ColumnScanner {
+        class_weights: weights,
+        class_totals: totals,
+        has_masked_rows: count_where(weight, |w| w > 0.0) < weight.len() as u64,
+        weight,
+    };
+    // Numeric columns are only collected in the loop below, and scanned together afterwards.
+    let mut numeric_columns = Vec::with_capacity(design.columns.len() + 1);
     // The index of the column's first feature among the sparse features, and among the non-sparse ones.
-    let (mut sparse_offset, mut slot) = (0, 0);
-    for &(_, term) in &design.terms {
-        bad_values.push(match term {
+    let (mut sparse_offset, mut dense_offset) = (0, 0);
+    for &(_, design_column) in &design.columns {
+        invalid_values.push(match design_column {
             DesignColumn::F32(_) | DesignColumn::F64(_) => {
-                numeric.push((slot, bad_values.len(), term));
+                numeric_columns.push((dense_offset, invalid_values.len(), design_column));
                 0
             }
-            DesignColumn::Code { codes, slots } => {
+            DesignColumn::Code { codes, width: slots } => {
                 let entries = codes.iter().enumerate().map(|(i, &code)| (i, code as usize, 1.0));
                 let entries = entries.filter(|&(_, code, _)| code < slots);
-                scanner.scan_entries(entries, slot..slot + slots, (&mut low, &mut high), &mut moments)
+                scanner.scan_entries(entries, dense_offset..dense_offset + slots, (&mut min, &mut max), &mut moments)
             }
             DesignColumn::Sparse { offsets, entries, .. } => scanner.sum_sparse(offsets, entries, sparse_offset, &mut sparse),
             DesignColumn::Packed { offsets, entries, .. } => scanner.sum_sparse(offsets, entries, sparse_offset, &mut sparse),
         });
-        *if term.is_sparse() { &mut sparse_offset } else { &mut slot } += slots(&term);
+        *if design_column.is_sparse() { &mut sparse_offset } else { &mut dense_offset } += slots(&design_column);
     }
     // Treat the target as one more numeric column. Only its moments are retained.
-    bad_values.push(0);
-    numeric.push((width - 1, design.terms.len(), DesignColumn::F64(net_target)));
-    for column in scanner.scan_numeric::<V>(&numeric) {
-        (low[column.slot], high[column.slot]) = (column.low, column.high);
-        bad_values[column.term] = column.bad_values;
+    invalid_values.push(0);
+    numeric_columns.push((width - 1, design.columns.len(), DesignColumn::F64(net_target)));
+    for column in scanner.scan_numeric::<V>(&numeric_columns) {
+        (min[column.feature_index], max[column.feature_index]) = (column.min, column.max);
+        invalid_values[column.column_index] = column.invalid_values;
         for (out, (mean, deviation)) in moments.iter_mut().zip(column.moments) {
-            (out.mean[column.slot], out.deviation[column.slot]) = (mean, deviation);
+            (out.mean[column.feature_index], out.squared_deviations[column.feature_index]) = (mean, deviation);
         }
     }
-    bad_values.pop();
-    low.pop();
-    high.pop();
-    for x in moments.iter_mut().flat_map(|m| m.mean.iter_mut().chain(&mut m.deviation)) {
+    // Remove the target's entries.
+    invalid_values.pop();
+    min.pop();
+    max.pop();
+    for x in moments.iter_mut().flat_map(|m| m.mean.iter_mut().chain(&mut m.squared_deviations)) {
         *x = canonicalize_nan(*x);
     }
     for x in sparse.iter_mut().flat_map(|sums| sums.linear.iter_mut().chain(&mut sums.squares)) {
         *x = canonicalize_nan(*x);
     }
-    FeatureStatistics { classes: moments, low, high, sparse, bad_values }
+    FeatureStatistics { classes: moments, min, max, sparse, invalid_values }
 }
 
 /// Returns the minimum, or `a` on a tie. For −0 and 0, `f64::min` may return either, depending on the instruction set.
@@ -305,34 +331,34 @@ fn canonicalize_nan(x: f64) -> f64 {
 #[inline(always)]
 pub(crate) fn count_where<T: ColumnFloat>(values: &[T], predicate: impl Fn(f64) -> bool) -> u64 {
     // Use a loop, because the closures of an iterator chain would be compiled for the baseline instruction set.
-    let mut found = 0;
+    let mut count = 0;
     for x in values {
-        found += u64::from(predicate(x.as_f64()));
+        count += u64::from(predicate(x.as_f64()));
     }
-    found
+    count
 }
 
 /// Updates the range of each feature, treating rows without an entry as 0. Returns the number of non-finite values.
 #[inline(always)]
-fn sparse_range(entries: impl Iterator<Item = (usize, usize, f64)>, weight: &[f64], low: &mut [f64], high: &mut [f64]) -> u64 {
-    let mut bad = 0;
-    let mut seen = vec![0_u64; low.len()];
-    for (row, slot, value) in entries {
-        bad += u64::from(!value.is_finite());
+fn sparse_range(entries: impl Iterator<Item = (usize, usize, f64)>, weight: &[f64], min: &mut [f64], max: &mut [f64]) -> u64 {
+    let mut non_finite = 0;
+    let mut entry_counts = vec![0_u64; min.len()];
+    for (row, feature, value) in entries {
+        non_finite += u64::from(!value.is_finite());
         if weight[row] > 0.0 {
-            seen[slot] += 1;
-            low[slot] = stable_min(low[slot], value);
-            high[slot] = stable_max(high[slot], value);
+            entry_counts[feature] += 1;
+            min[feature] = stable_min(min[feature], value);
+            max[feature] = stable_max(max[feature], value);
         }
     }
     let rows = count_where(weight, |w| w > 0.0);
-    for (slot, seen) in seen.into_iter().enumerate() {
-        if seen < rows {
-            low[slot] = stable_min(low[slot], 0.0);
-            high[slot] = stable_max(high[slot], 0.0);
+    for (feature, entry_counts) in entry_counts.into_iter().enumerate() {
+        if entry_counts < rows {
+            min[feature] = stable_min(min[feature], 0.0);
+            max[feature] = stable_max(max[feature], 0.0);
         }
     }
-    bad
+    non_finite
 }
 
 /// Σ w.
@@ -351,24 +377,26 @@ fn lane_total(weight: &[f64]) -> f64 {
     lane_sum(&sums)
 }
 
+/// Computes the mean and sum of squared deviations of `width` features from (row, feature, value) entries, and stores
+/// them in `out` starting at `first_feature`. Those elements must be 0 on entry.
 #[inline(always)]
 fn sparse_moments(
     entries: impl Iterator<Item = (usize, usize, f64)>,
     weight: &[f64],
-    first: usize,
-    slots: usize,
+    first_feature: usize,
+    width: usize,
     out: &mut FeatureMoments,
 ) {
-    let mut squares = vec![0.0; slots];
-    for (row, slot, value) in entries {
-        let part = weight[row] * value;
-        out.mean[first + slot] += part;
-        squares[slot] += part * value;
+    let mut squares = vec![0.0; width];
+    for (row, feature, value) in entries {
+        let weighted_value = weight[row] * value;
+        out.mean[first_feature + feature] += weighted_value;
+        squares[feature] += weighted_value * value;
     }
-    for (slot, squares) in squares.into_iter().enumerate() {
-        let sum = out.mean[first + slot];
-        out.mean[first + slot] = sum / out.weight;
-        out.deviation[first + slot] = clamp_non_negative(squares - sum * (sum / out.weight));
+    for (feature, squares) in squares.into_iter().enumerate() {
+        let sum = out.mean[first_feature + feature];
+        out.mean[first_feature + feature] = sum / out.weight;
+        out.squared_deviations[first_feature + feature] = clamp_non_negative(squares - sum * (sum / out.weight));
     }
 }
 

@@ -54,30 +54,42 @@ impl ColumnSweep<'_, '_> {
         residual: &[f64],
         sums: &mut FeatureAccumulators,
     ) {
-        let terms = &self.design.terms;
-        let mut t = 0;
-        while t < terms.len() {
-            let (slot, term) = terms[t];
-            t += match term {
-                DesignColumn::F32(_) => self.run_numeric::<V, f32, MARGINS, SUMS>(t, out, residual, sums),
-                DesignColumn::F64(_) => self.run_numeric::<V, f64, MARGINS, SUMS>(t, out, residual, sums),
-                DesignColumn::Code { codes, slots } => {
+        let columns = &self.design.columns;
+        let mut column_index = 0;
+        while column_index < columns.len() {
+            let (first_feature, column) = columns[column_index];
+            // Each arm evaluates to the number of columns that it processed.
+            column_index += match column {
+                DesignColumn::F32(_) => self.run_numeric::<V, f32, MARGINS, SUMS>(column_index, out, residual, sums),
+                DesignColumn::F64(_) => self.run_numeric::<V, f64, MARGINS, SUMS>(column_index, out, residual, sums),
+                DesignColumn::Code { codes, width: slots } => {
                     if MARGINS {
-                        margins::add_categorical(codes, &self.linear.weight[slot..slot + slots], self.margin_start, out);
+                        margins::add_categorical(
+                            codes,
+                            &self.linear.weight[first_feature..first_feature + slots],
+                            self.margin_start,
+                            out,
+                        );
                     }
                     if SUMS {
                         accumulate::accumulate_categorical(
                             codes,
                             self.residual_start,
                             residual,
-                            &mut sums.slots[slot..slot + slots],
+                            &mut sums.feature_sums[first_feature..first_feature + slots],
                         );
                     }
                     1
                 }
-                DesignColumn::Sparse { offsets, entries, slots } => {
+                DesignColumn::Sparse { offsets, entries, width: slots } => {
                     if MARGINS {
-                        margins::add_sparse(offsets, entries, &self.linear.weight[slot..slot + slots], self.margin_start, out);
+                        margins::add_sparse(
+                            offsets,
+                            entries,
+                            &self.linear.weight[first_feature..first_feature + slots],
+                            self.margin_start,
+                            out,
+                        );
                     }
                     if SUMS {
                         accumulate::accumulate_sparse(
@@ -85,14 +97,20 @@ impl ColumnSweep<'_, '_> {
                             entries,
                             self.residual_start,
                             residual,
-                            &mut sums.slots[slot..slot + slots],
+                            &mut sums.feature_sums[first_feature..first_feature + slots],
                         );
                     }
                     1
                 }
-                DesignColumn::Packed { offsets, entries, slots } => {
+                DesignColumn::Packed { offsets, entries, width: slots } => {
                     if MARGINS {
-                        margins::add_sparse(offsets, entries, &self.linear.weight[slot..slot + slots], self.margin_start, out);
+                        margins::add_sparse(
+                            offsets,
+                            entries,
+                            &self.linear.weight[first_feature..first_feature + slots],
+                            self.margin_start,
+                            out,
+                        );
                     }
                     if SUMS {
                         accumulate::accumulate_sparse(
@@ -100,7 +118,7 @@ impl ColumnSweep<'_, '_> {
                             entries,
                             self.residual_start,
                             residual,
-                            &mut sums.slots[slot..slot + slots],
+                            &mut sums.feature_sums[first_feature..first_feature + slots],
                         );
                     }
                     1
@@ -109,54 +127,55 @@ impl ColumnSweep<'_, '_> {
         }
     }
 
-    /// Processes as many adjacent numeric columns as possible, starting at column `first`, and returns how many.
+    /// Processes as many adjacent numeric columns as possible, starting at `first_column`, and returns how many.
     #[inline(always)]
     fn run_numeric<V: SimdVector, T: ColumnFloat, const MARGINS: bool, const SUMS: bool>(
         &self,
-        first: usize,
+        first_column: usize,
         out: &mut [f64],
         residual: &[f64],
         sums: &mut FeatureAccumulators,
     ) -> usize {
-        let lanes = if SUMS { &mut sums.lanes[first..] } else { &mut [] };
+        let lanes = if SUMS { &mut sums.lanes[first_column..] } else { &mut [] };
         // Take as many columns as there are registers for their accumulators.
         if V::PARTS <= 2
-            && let Some(strip) = self.column_group::<T, 4>(first, out.len(), residual.len())
+            && let Some(group) = self.column_group::<T, 4>(first_column, out.len(), residual.len())
         {
-            strip.run::<V, MARGINS, SUMS>(out, residual, lanes);
+            group.run::<V, MARGINS, SUMS>(out, residual, lanes);
             return 4;
         }
-        if let Some(strip) = self.column_group::<T, 2>(first, out.len(), residual.len()) {
-            strip.run::<V, MARGINS, SUMS>(out, residual, lanes);
+        if let Some(group) = self.column_group::<T, 2>(first_column, out.len(), residual.len()) {
+            group.run::<V, MARGINS, SUMS>(out, residual, lanes);
             return 2;
         }
-        if let Some(strip) = self.column_group::<T, 1>(first, out.len(), residual.len()) {
-            strip.run::<V, MARGINS, SUMS>(out, residual, lanes);
+        if let Some(group) = self.column_group::<T, 1>(first_column, out.len(), residual.len()) {
+            group.run::<V, MARGINS, SUMS>(out, residual, lanes);
         }
         1
     }
 
-    /// Returns the `G` columns starting at `first`, or `None` unless they all exist and have element type `T`.
+    /// Returns the `G` columns starting at `first_column`, or `None` unless they all exist and have element type `T`.
     #[inline(always)]
     fn column_group<'s, T: ColumnFloat, const G: usize>(
         &'s self,
-        first: usize,
+        first_column: usize,
         margin_len: usize,
         residual_len: usize,
     ) -> Option<ColumnGroup<'s, T, G>> {
-        let terms = self.design.terms.get(first..first + G)?;
-        let mut strip = ColumnGroup { margin_rows: [&[]; G], gradient_rows: [&[]; G], shift: [0.0; G], weight: [0.0; G] };
-        for (g, (slot, term)) in terms.iter().enumerate() {
-            let x = T::column_values(term)?;
-            strip.margin_rows[g] = &x[self.margin_start..self.margin_start + margin_len];
-            strip.gradient_rows[g] = &x[self.residual_start..self.residual_start + residual_len];
-            (strip.shift[g], strip.weight[g]) = (self.linear.shift[*slot], self.linear.weight[*slot]);
+        let columns = self.design.columns.get(first_column..first_column + G)?;
+        let mut group = ColumnGroup { margin_rows: [&[]; G], gradient_rows: [&[]; G], shift: [0.0; G], weight: [0.0; G] };
+        for (g, (feature_index, column)) in columns.iter().enumerate() {
+            let x = T::column_values(column)?;
+            group.margin_rows[g] = &x[self.margin_start..self.margin_start + margin_len];
+            group.gradient_rows[g] = &x[self.residual_start..self.residual_start + residual_len];
+            (group.shift[g], group.weight[g]) = (self.linear.shift[*feature_index], self.linear.weight[*feature_index]);
         }
-        Some(strip)
+        Some(group)
     }
 }
 
 impl<T: ColumnFloat, const G: usize> ColumnGroup<'_, T, G> {
+    /// Processes the complete blocks with SIMD instructions, and the remaining rows one at a time.
     #[inline(always)]
     fn run<V: SimdVector, const MARGINS: bool, const SUMS: bool>(
         &self,
@@ -168,22 +187,24 @@ impl<T: ColumnFloat, const G: usize> ColumnGroup<'_, T, G> {
         let (residual, residual_tail) = residual.as_chunks::<LANES>();
         let blocks = if MARGINS { out.len() } else { residual.len() };
         self.run_blocks::<V, MARGINS, SUMS>(&mut out[..], residual, lanes);
-        let at = blocks * LANES;
+        let tail_start = blocks * LANES;
         for g in 0..G {
             let (shift, weight) = (self.shift[g], self.weight[g]);
             if MARGINS {
-                for (o, x) in out_tail.iter_mut().zip(&self.margin_rows[g][at..]) {
+                for (o, x) in out_tail.iter_mut().zip(&self.margin_rows[g][tail_start..]) {
                     *o += (x.as_f64() - shift) * weight;
                 }
             }
             if SUMS {
-                for (l, (r, x)) in residual_tail.iter().zip(&self.gradient_rows[g][at..]).enumerate() {
+                for (l, (r, x)) in residual_tail.iter().zip(&self.gradient_rows[g][tail_start..]).enumerate() {
                     lanes[g][l] += r * (x.as_f64() - shift);
                 }
             }
         }
     }
 
+    /// Adds the group's contributions to the margins in `out` and to the gradient sums in `lanes`, for complete blocks
+    /// only.
     #[inline(always)]
     fn run_blocks<V: SimdVector, const MARGINS: bool, const SUMS: bool>(
         &self,
@@ -191,25 +212,25 @@ impl<T: ColumnFloat, const G: usize> ColumnGroup<'_, T, G> {
         residual: &[[f64; LANES]],
         lanes: &mut [[f64; LANES]],
     ) {
-        let n = if MARGINS { out.len() } else { residual.len() };
-        let (mut next, mut last): ([Blocks<'_, T>; G], [Blocks<'_, T>; G]) = ([&[]; G], [&[]; G]);
+        let block_count = if MARGINS { out.len() } else { residual.len() };
+        let (mut margin_blocks, mut gradient_blocks): ([Blocks<'_, T>; G], [Blocks<'_, T>; G]) = ([&[]; G], [&[]; G]);
         let (mut shift, mut weight) = ([V::splat(0.0); G], [V::splat(0.0); G]);
         let mut sums = [[V::splat(0.0); MAX_PARTS]; G];
         for g in 0..G {
             (shift[g], weight[g]) = (V::splat(self.shift[g]), V::splat(self.weight[g]));
             if MARGINS {
-                next[g] = &self.margin_rows[g].as_chunks().0[..n];
+                margin_blocks[g] = &self.margin_rows[g].as_chunks().0[..block_count];
             }
             if SUMS {
-                last[g] = &self.gradient_rows[g].as_chunks().0[..n];
+                gradient_blocks[g] = &self.gradient_rows[g].as_chunks().0[..block_count];
                 for part in 0..V::PARTS {
                     sums[g][part] = V::load(&lanes[g], part);
                 }
             }
         }
-        for b in 0..n {
+        for b in 0..block_count {
             if MARGINS {
-                for x in next {
+                for x in margin_blocks {
                     prefetch_block(&x[b]);
                 }
             }
@@ -217,14 +238,14 @@ impl<T: ColumnFloat, const G: usize> ColumnGroup<'_, T, G> {
                 if MARGINS {
                     let mut sum = V::load(&out[b], part);
                     for g in 0..G {
-                        sum = sum.plus(T::load::<V>(&next[g][b], part).minus(shift[g]).times(weight[g]));
+                        sum = sum.plus(T::load::<V>(&margin_blocks[g][b], part).minus(shift[g]).times(weight[g]));
                     }
                     sum.store(&mut out[b], part);
                 }
                 if SUMS {
                     let r = V::load(&residual[b], part);
                     for g in 0..G {
-                        let product = r.times(T::load::<V>(&last[g][b], part).minus(shift[g]));
+                        let product = r.times(T::load::<V>(&gradient_blocks[g][b], part).minus(shift[g]));
                         sums[g][part] = sums[g][part].plus(product);
                     }
                 }
@@ -256,9 +277,9 @@ pub(super) struct ColumnPrefetcher {
     /// The number of rows to prefetch per column and chunk.
     rows: usize,
     /// The first row to prefetch.
-    first: usize,
+    first_row: usize,
     /// The index of the next column.
-    next: usize,
+    next_column: usize,
     /// The next cache line of the current column, and the number of lines that remain.
     line: *const u8,
     lines_left: usize,
@@ -266,7 +287,7 @@ pub(super) struct ColumnPrefetcher {
 
 impl ColumnPrefetcher {
     fn new(columns: Vec<(*const u8, usize)>, rows: usize) -> Self {
-        Self { columns, rows, first: 0, next: 0, line: std::ptr::null(), lines_left: 0 }
+        Self { columns, rows, first_row: 0, next_column: 0, line: std::ptr::null(), lines_left: 0 }
     }
 
     /// Creates a prefetcher for a kernel that calls it once per block of rows. It covers part of every column, or only
@@ -288,18 +309,20 @@ impl ColumnPrefetcher {
         Self::new(Vec::new(), 0)
     }
 
-    /// Targets the chunk that starts at row `next`, skipping its first rows, which the sweep has already prefetched.
-    pub(super) fn seek(&mut self, next: usize) {
-        (self.first, self.next, self.lines_left) = (next + PREFETCH_DISTANCE, 0, 0);
+    /// Targets the chunk that starts at row `chunk_start`, skipping its first rows, which the sweep has already
+    /// prefetched.
+    pub(super) fn seek(&mut self, chunk_start: usize) {
+        (self.first_row, self.next_column, self.lines_left) = (chunk_start + PREFETCH_DISTANCE, 0, 0);
     }
 
     /// Prefetches the next few cache lines of one column.
     #[inline(always)]
     pub(super) fn prefetch_next(&mut self) {
         if self.lines_left == 0 {
-            let Some(&(start, row)) = self.columns.get(self.next) else { return };
-            self.next += 1;
-            (self.line, self.lines_left) = (start.wrapping_add(self.first * row), self.rows * row / CACHE_LINE_BYTES);
+            let Some(&(start, element_size)) = self.columns.get(self.next_column) else { return };
+            self.next_column += 1;
+            (self.line, self.lines_left) =
+                (start.wrapping_add(self.first_row * element_size), self.rows * element_size / CACHE_LINE_BYTES);
         }
         let lines = self.lines_left.min(2 * LINES_PER_BLOCK);
         for _ in 0..lines {
@@ -312,9 +335,9 @@ impl ColumnPrefetcher {
 
 /// Returns the start address and element size of each numeric column.
 fn numeric_column_pointers(design: &DesignMatrix<'_>) -> Vec<(*const u8, usize)> {
-    let mut columns = Vec::with_capacity(design.terms.len());
-    for (_, term) in &design.terms {
-        match *term {
+    let mut columns = Vec::with_capacity(design.columns.len());
+    for (_, column) in &design.columns {
+        match *column {
             DesignColumn::F32(x) => columns.push((x.as_ptr().cast(), size_of::<f32>())),
             DesignColumn::F64(x) => columns.push((x.as_ptr().cast(), size_of::<f64>())),
             DesignColumn::Code { .. } | DesignColumn::Sparse { .. } | DesignColumn::Packed { .. } => {}

@@ -7,7 +7,7 @@ use super::double_double::DoubleDouble;
 use super::{MANTISSA, ONE_BITS, TWO54, exp2_int};
 
 /// Adding this to a third of a number's bit pattern estimates its cube root to five bits.
-const GUESS: u64 = 0x2a9f_7893_0000_0000;
+const INITIAL_ESTIMATE_BITS: u64 = 0x2a9f_7893_0000_0000;
 
 /// Returns the cube root. `x` may be negative.
 pub fn cbrt(x: f64) -> f64 {
@@ -15,20 +15,21 @@ pub fn cbrt(x: f64) -> f64 {
     if a == 0.0 || !x.is_finite() {
         return x;
     }
-    let tiny = a < f64::MIN_POSITIVE;
-    let bits = if tiny { a * TWO54 } else { a }.to_bits();
+    let is_subnormal = a < f64::MIN_POSITIVE;
+    let bits = if is_subnormal { a * TWO54 } else { a }.to_bits();
     let exponent = (bits >> 52) as i32 - 1023;
-    // a = m · 2^(3 third) with m in [1, 8).
-    let third = exponent.div_euclid(3);
+    // a = m · 2^(3 root_exponent) with m in [1, 8).
+    let root_exponent = exponent.div_euclid(3);
     let m = f64::from_bits((bits & MANTISSA) | ONE_BITS) * exp2_int(f64::from(exponent.rem_euclid(3)));
-    let scale = exp2_int(f64::from(third - if tiny { 18 } else { 0 }));
+    // A subnormal argument was scaled by 2^54, so its root is too large by 2^18.
+    let scale = exp2_int(f64::from(root_exponent - if is_subnormal { 18 } else { 0 }));
     (cbrt_reduced(m) * scale).copysign(x)
 }
 
 /// Returns the cube root of a number in [1, 8).
 #[inline(always)]
 fn cbrt_reduced(m: f64) -> f64 {
-    let mut t = f64::from_bits(m.to_bits() / 3 + GUESS);
+    let mut t = f64::from_bits(m.to_bits() / 3 + INITIAL_ESTIMATE_BITS);
     for _ in 0..2 {
         let cube = t * t * t;
         t = t * (cube + 2.0 * m) / (2.0 * cube + m);

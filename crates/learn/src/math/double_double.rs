@@ -114,8 +114,8 @@ impl Div for DoubleDouble {
     fn div(self, other: Self) -> Self {
         let quotient = self.hi / other.hi;
         let product = Self::product(quotient, other.hi);
-        let rest = ((self.hi - product.hi) - product.lo + self.lo) - quotient * other.lo;
-        Self::fast_two_sum(quotient, rest / other.hi)
+        let remainder = ((self.hi - product.hi) - product.lo + self.lo) - quotient * other.lo;
+        Self::fast_two_sum(quotient, remainder / other.hi)
     }
 }
 

@@ -16,10 +16,10 @@ pub fn sinh(x: f64) -> f64 {
     if a < TINY || !x.is_finite() {
         return x;
     }
-    let parts = ReducedArgument::new(a);
-    match parts.n == 0.0 {
-        true => parts.odd.value().copysign(x),
-        false => parts.rescale(parts.scaled_exp() - parts.scaled_exp_neg()).copysign(x),
+    let argument = ReducedArgument::new(a);
+    match argument.n == 0.0 {
+        true => argument.sinh_r.value().copysign(x),
+        false => argument.rescale(argument.scaled_exp() - argument.scaled_exp_neg()).copysign(x),
     }
 }
 
@@ -28,10 +28,10 @@ pub fn cosh(x: f64) -> f64 {
     if !x.is_finite() {
         return x.abs();
     }
-    let parts = ReducedArgument::new(x.abs());
-    match parts.n == 0.0 {
-        true => parts.even.value(),
-        false => parts.rescale(parts.scaled_exp() + parts.scaled_exp_neg()),
+    let argument = ReducedArgument::new(x.abs());
+    match argument.n == 0.0 {
+        true => argument.cosh_r.value(),
+        false => argument.rescale(argument.scaled_exp() + argument.scaled_exp_neg()),
     }
 }
 
@@ -41,22 +41,23 @@ pub fn tanh(x: f64) -> f64 {
     if a < TINY || x.is_nan() {
         return x;
     }
+    // Beyond 22, the result rounds to ±1.
     if a > 22.0 {
         return 1.0_f64.copysign(x);
     }
-    let parts = ReducedArgument::new(a);
-    let quotient = match parts.n == 0.0 {
-        true => parts.odd / parts.even,
-        false => (parts.scaled_exp() - parts.scaled_exp_neg()) / (parts.scaled_exp() + parts.scaled_exp_neg()),
+    let argument = ReducedArgument::new(a);
+    let quotient = match argument.n == 0.0 {
+        true => argument.sinh_r / argument.cosh_r,
+        false => (argument.scaled_exp() - argument.scaled_exp_neg()) / (argument.scaled_exp() + argument.scaled_exp_neg()),
     };
     quotient.value().copysign(x)
 }
 
-/// An argument reduced to a = n ln 2 + r, with cosh r in `even` and sinh r in `odd`.
+/// An argument reduced to a = n ln 2 + r.
 struct ReducedArgument {
     n: f64,
-    even: DoubleDouble,
-    odd: DoubleDouble,
+    cosh_r: DoubleDouble,
+    sinh_r: DoubleDouble,
 }
 
 impl ReducedArgument {
@@ -65,20 +66,20 @@ impl ReducedArgument {
         // Beyond 711 both functions are infinite.
         let (n, hi, lo) = reduce_ln2(if a > 711.0 { 711.0 } else { a });
         let r = DoubleDouble::sum(hi, -lo);
-        Self { n, even: Hyperbolic.even(r), odd: Hyperbolic.odd(r) }
+        Self { n, cosh_r: Hyperbolic.cosine(r), sinh_r: Hyperbolic.sine(r) }
     }
 
     /// Returns e^a / 2^n.
     #[inline(always)]
     fn scaled_exp(&self) -> DoubleDouble {
-        self.even + self.odd
+        self.cosh_r + self.sinh_r
     }
 
     /// Returns e^−a / 2^n. The scale factor is clamped at 2^-1000, where this term is negligible.
     #[inline(always)]
     fn scaled_exp_neg(&self) -> DoubleDouble {
-        let twice = 2.0 * self.n;
-        (self.even - self.odd).scale(exp2_int(-(if twice > 1000.0 { 1000.0 } else { twice })))
+        let exponent = 2.0 * self.n;
+        (self.cosh_r - self.sinh_r).scale(exp2_int(-(if exponent > 1000.0 { 1000.0 } else { exponent })))
     }
 
     /// Returns 2^(n − 1) · `sum`. It multiplies in two steps, because the power alone may overflow.

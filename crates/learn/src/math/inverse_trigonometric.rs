@@ -83,10 +83,11 @@ pub fn atan2(y: f64, x: f64) -> f64 {
     if smaller <= larger * (1.0 / HUGE) && smaller < larger || larger == 0.0 {
         return atan2_near_axis(y, x);
     }
+    // Scale both arguments by the same power of two, so that the double-double arithmetic cannot overflow or underflow.
     let factor = normalizing_factor(larger);
-    let lift = if larger < f64::MIN_POSITIVE { TWO54 } else { 1.0 };
-    let leg = |v: f64| DoubleDouble::new(v * lift * factor, 0.0);
-    reflect_if_negative(atan_ratio(leg(a), leg(b)), x).value().copysign(y)
+    let subnormal_scale = if larger < f64::MIN_POSITIVE { TWO54 } else { 1.0 };
+    let normalize = |v: f64| DoubleDouble::new(v * subnormal_scale * factor, 0.0);
+    reflect_if_negative(atan_ratio(normalize(a), normalize(b)), x).value().copysign(y)
 }
 
 /// Maps ±infinity to ±1, and any other value to ±0.
@@ -136,8 +137,8 @@ fn atan_ratio(a: DoubleDouble, b: DoubleDouble) -> DoubleDouble {
 /// atan(a / b) for 0 <= a <= b.
 #[inline(always)]
 fn atan_first_octant(a: DoubleDouble, b: DoubleDouble) -> DoubleDouble {
-    let nearest = (a.hi / b.hi * 16.0 + 0.5) as usize;
-    let c = nearest as f64 * 0.0625;
+    let table_index = (a.hi / b.hi * 16.0 + 0.5) as usize;
+    let c = table_index as f64 * 0.0625;
     let times_c = |v: DoubleDouble| {
         let product = DoubleDouble::product(v.hi, c);
         DoubleDouble::new(product.hi, product.lo + v.lo * c)
@@ -145,7 +146,7 @@ fn atan_first_octant(a: DoubleDouble, b: DoubleDouble) -> DoubleDouble {
     let t = (a - times_c(b)) / (b + times_c(a));
     let z = t.hi * t.hi;
     let series = (1.0 / 3.0 - z * (1.0 / 5.0)) + (z * z) * ((1.0 / 7.0 - z * (1.0 / 9.0)) + (z * z) * (1.0 / 11.0));
-    ATAN_TABLE[nearest.min(16)] + DoubleDouble::fast_two_sum(t.hi, t.lo - (t.hi * z) * series)
+    ATAN_TABLE[table_index.min(16)] + DoubleDouble::fast_two_sum(t.hi, t.lo - (t.hi * z) * series)
 }
 
 #[cfg(test)]

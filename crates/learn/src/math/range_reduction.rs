@@ -52,15 +52,16 @@ pub(super) fn reduce(x: f64) -> (u64, DoubleDouble) {
     }
 }
 
+/// Reduces `x` for |x| < 2^20 by subtracting the nearest multiple of π/2 piece by piece.
 #[inline(always)]
 fn reduce_cody_waite(x: f64) -> (u64, DoubleDouble) {
     let n = (x * std::f64::consts::FRAC_2_PI + ROUND) - ROUND;
     // The first subtraction is exact, because its operands are within a factor of two. The others retain their rounding
     // errors.
-    let first = DoubleDouble::sum(x - n * HALF_PI_PIECES[0], -(n * HALF_PI_PIECES[1]));
-    let second = DoubleDouble::sum(first.hi, -(n * HALF_PI_PIECES[2]));
-    let rest = DoubleDouble::sum(second.hi, (first.lo + second.lo) - n * HALF_PI_TAIL);
-    ((n as i64 as u64) & 3, rest)
+    let first_difference = DoubleDouble::sum(x - n * HALF_PI_PIECES[0], -(n * HALF_PI_PIECES[1]));
+    let second_difference = DoubleDouble::sum(first_difference.hi, -(n * HALF_PI_PIECES[2]));
+    let remainder = DoubleDouble::sum(second_difference.hi, (first_difference.lo + second_difference.lo) - n * HALF_PI_TAIL);
+    ((n as i64 as u64) & 3, remainder)
 }
 
 /// Reduces x = m · 2^e for |x| >= 2^20.
@@ -70,13 +71,15 @@ fn reduce_cody_waite(x: f64) -> (u64, DoubleDouble) {
 #[cold]
 fn reduce_payne_hanek(x: f64) -> (u64, DoubleDouble) {
     let bits = x.to_bits();
+    // Decode |x| = m · 2^e with an integer m. 1075 is the exponent bias plus the 52 mantissa bits.
     let e = ((bits >> 52) & 0x7ff) as i32 - 1075;
     let m = u128::from((bits & MANTISSA) | (MANTISSA + 1));
     // The first relevant bit of 2/π has weight 2^(1 − e). Here e >= −32.
-    let start = (e + 62) as usize;
+    let first_bit = (e + 62) as usize;
+    // Extracts the i-th 64-bit word of 2/π, counted from `first_bit`.
     let word = |i: usize| {
-        let pair = (u128::from(TWO_OVER_PI[start / 64 + i]) << 64) | u128::from(TWO_OVER_PI[start / 64 + i + 1]);
-        ((pair << (start % 64)) >> 64) as u64
+        let pair = (u128::from(TWO_OVER_PI[first_bit / 64 + i]) << 64) | u128::from(TWO_OVER_PI[first_bit / 64 + i + 1]);
+        ((pair << (first_bit % 64)) >> 64) as u64
     };
     let low = m * u128::from(word(2));
     let middle = m * u128::from(word(1)) + (low >> 64);
@@ -86,8 +89,9 @@ fn reduce_payne_hanek(x: f64) -> (u64, DoubleDouble) {
     let quadrant = high >> 62;
     let top = ((u128::from(high) << 64) | u128::from(middle)) << 2 | u128::from(low >> 62);
     let fraction = signed_fraction(top, low << 2);
-    let (quadrant, rest) = (quadrant.wrapping_add(u64::from(fraction.hi < 0.0)), fraction * HALF_PI);
-    if x < 0.0 { (quadrant.wrapping_neg() & 3, -rest) } else { (quadrant & 3, rest) }
+    // A negative fraction means that x is nearer to the next quadrant.
+    let (quadrant, remainder) = (quadrant.wrapping_add(u64::from(fraction.hi < 0.0)), fraction * HALF_PI);
+    if x < 0.0 { (quadrant.wrapping_neg() & 3, -remainder) } else { (quadrant & 3, remainder) }
 }
 
 /// Converts a 192-bit fraction to a number in [−1/2, 1/2), subtracting 1 if it is at least 1/2.
@@ -102,6 +106,7 @@ fn signed_fraction(top: u128, low: u64) -> DoubleDouble {
     // `top` is never zero, because no `f64` is that close to a multiple of π/2.
     let shifted = if zeros == 0 { top } else { (top << zeros) | ((u128::from(low) << 64) >> (128 - zeros)) };
     let scale = exp2_int(-f64::from(zeros));
+    // Take the leading 53 bits and the next 53 bits, each of which converts to `f64` exactly.
     let hi = (shifted >> 75) as f64 * exp2_int(-53.0) * scale;
     let lo = ((shifted >> 22) & ((1 << 53) - 1)) as f64 * exp2_int(-106.0) * scale;
     let fraction = DoubleDouble::fast_two_sum(hi, lo);

@@ -47,32 +47,32 @@ impl SeriesFamily {
     /// Returns sin r or sinh r for |r| <= 0.79. The cubic term is a double-double, which keeps the relative error below
     /// 2^-58.
     #[inline(always)]
-    pub(super) fn odd(self, r: DoubleDouble) -> DoubleDouble {
+    pub(super) fn sine(self, r: DoubleDouble) -> DoubleDouble {
         let sign = self.sign();
         let square = DoubleDouble::product(r.hi, r.hi);
         // Compute r² / 6 in two parts. Six times the high part is exactly representable as a sum of two terms.
-        let sixth = square.hi * (1.0 / 6.0);
-        let six = DoubleDouble::sum(4.0 * sixth, 2.0 * sixth);
-        let rest = ((square.hi - six.hi) - six.lo + square.lo) * (1.0 / 6.0);
-        let cubic = DoubleDouble::product(r.hi, sign * sixth);
+        let square_over_six = square.hi * (1.0 / 6.0);
+        let reconstructed_square = DoubleDouble::sum(4.0 * square_over_six, 2.0 * square_over_six);
+        let square_over_six_low = ((square.hi - reconstructed_square.hi) - reconstructed_square.lo + square.lo) * (1.0 / 6.0);
+        let cubic = DoubleDouble::product(r.hi, sign * square_over_six);
         let w = sign * square.hi;
         let tail = r.hi * (w * w) * polynomial(w, ODD);
         // The low part of r contributes in proportion to the derivative, 1 + w/2 + …
-        let low = (cubic.lo + sign * (r.hi * rest)) + (tail + r.lo * (1.0 + 0.5 * w));
-        let first = DoubleDouble::fast_two_sum(r.hi, cubic.hi);
-        DoubleDouble::fast_two_sum(first.hi, first.lo + low)
+        let low = (cubic.lo + sign * (r.hi * square_over_six_low)) + (tail + r.lo * (1.0 + 0.5 * w));
+        let leading_terms = DoubleDouble::fast_two_sum(r.hi, cubic.hi);
+        DoubleDouble::fast_two_sum(leading_terms.hi, leading_terms.lo + low)
     }
 
     /// Returns cos r or cosh r for |r| <= 0.79, with a relative error below 2^-56.
     #[inline(always)]
-    pub(super) fn even(self, r: DoubleDouble) -> DoubleDouble {
+    pub(super) fn cosine(self, r: DoubleDouble) -> DoubleDouble {
         let sign = self.sign();
         let square = DoubleDouble::product(r.hi, r.hi);
         let w = sign * square.hi;
-        let first = DoubleDouble::fast_two_sum(1.0, 0.5 * w);
+        let leading_terms = DoubleDouble::fast_two_sum(1.0, 0.5 * w);
         let derivative = sign * r.hi * (1.0 + w * (1.0 / 6.0));
-        let low = first.lo + (0.5 * sign * square.lo + derivative * r.lo);
-        DoubleDouble::fast_two_sum(first.hi, (w * w) * polynomial(w, EVEN) + low)
+        let low = leading_terms.lo + (0.5 * sign * square.lo + derivative * r.lo);
+        DoubleDouble::fast_two_sum(leading_terms.hi, (w * w) * polynomial(w, EVEN) + low)
     }
 }
 

@@ -24,6 +24,7 @@ pub fn sin(x: f64) -> f64 {
 pub fn cos(x: f64) -> f64 {
     if x.abs() < f64::INFINITY {
         let (quadrant, remainder) = reduce(x);
+        // cos x = sin(x + π/2).
         sin_reduced((quadrant + 1, remainder)).value()
     } else {
         f64::NAN
@@ -57,7 +58,8 @@ pub fn cot(x: f64) -> f64 {
 /// Returns sin(quadrant · π/2 + remainder).
 #[inline(always)]
 fn sin_reduced((quadrant, remainder): (u64, DoubleDouble)) -> DoubleDouble {
-    let value = if quadrant & 1 == 0 { Circular.odd(remainder) } else { Circular.even(remainder) };
+    // Odd quadrants use the cosine, and quadrants 2 and 3 negate the result.
+    let value = if quadrant & 1 == 0 { Circular.sine(remainder) } else { Circular.cosine(remainder) };
     value.scale(select(quadrant & 2 == 0, 1.0, -1.0))
 }
 

@@ -49,8 +49,8 @@ impl<T: AddAssign> AddAssign for ClassWeights<T> {
 
 impl<T: Default> ClassWeights<T> {
     fn for_class(positive: bool, amount: T) -> Self {
-        let (yes, no) = if positive { (amount, T::default()) } else { (T::default(), amount) };
-        Self { positive: yes, negative: no }
+        let (positive_amount, negative_amount) = if positive { (amount, T::default()) } else { (T::default(), amount) };
+        Self { positive: positive_amount, negative: negative_amount }
     }
 }
 
@@ -94,7 +94,7 @@ impl SpanEntries {
     /// Returns true if there are no rows in the span.
     pub fn is_empty(&self) -> bool {
         match self {
-            SpanEntries::Unit(counted) => counted.is_empty(),
+            SpanEntries::Unit(counts) => counts.is_empty(),
             SpanEntries::Weighted(runs) => runs.is_empty(),
         }
     }
@@ -122,19 +122,21 @@ pub(super) struct ThresholdScan {
     negative: CompensatedSum,
     area: CompensatedSum,
     /// Σ over thresholds of (positive weight at the threshold) · (precision at the threshold).
-    precision: CompensatedSum,
+    #[serde(rename = "precision")]
+    precision_sum: CompensatedSum,
     /// The state for gains, lift and KS. It is tracked only if one of those metrics is requested.
-    pub tops: Option<GainsScan>,
+    #[serde(rename = "tops")]
+    pub gains: Option<GainsScan>,
 }
 
 impl ThresholdScan {
     /// Returns the scan of a span that has these weights above it. `self` has no rows yet, and the sums of the result will
     /// cover that span alone.
     pub fn skip(self, positive: CompensatedSum, negative: CompensatedSum, is_unweighted: bool) -> Self {
-        let tops = self.tops.map(|tops| tops.skip(positive.value(), negative.value()));
+        let gains = self.gains.map(|gains| gains.skip(positive.value(), negative.value()));
         match is_unweighted {
-            true => Self { counts: (positive.value() as u64, negative.value() as u64), tops, ..self },
-            false => Self { positive, negative, tops, ..self },
+            true => Self { counts: (positive.value() as u64, negative.value() as u64), gains, ..self },
+            false => Self { positive, negative, gains, ..self },
         }
     }
 
@@ -143,49 +145,50 @@ impl ThresholdScan {
         (self.counts, self.positive, self.negative) = (lower.counts, lower.positive, lower.negative);
         self.twice_area += lower.twice_area;
         self.area += lower.area;
-        self.precision += lower.precision;
-        if let (Some(tops), Some(lower)) = (&mut self.tops, &lower.tops) {
-            tops.append(lower);
+        self.precision_sum += lower.precision_sum;
+        if let (Some(gains), Some(lower)) = (&mut self.gains, &lower.gains) {
+            gains.append(lower);
         }
     }
 
     /// Adds the entries of this scan's span.
     pub fn add_entries(&mut self, entries: &SpanEntries) {
         match entries {
-            SpanEntries::Unit(counted) => {
-                counted.descending().for_each(|(positive, negative)| self.add_counts(positive, negative))
-            }
-            SpanEntries::Weighted(runs) => runs.iter().rev().for_each(|(_, c)| self.add_weights(*c)),
+            SpanEntries::Unit(counts) => counts.descending().for_each(|(positive, negative)| self.add_counts(positive, negative)),
+            SpanEntries::Weighted(runs) => runs.iter().rev().for_each(|(_, weights)| self.add_weights(*weights)),
         }
-        match (&mut self.tops, entries) {
+        match (&mut self.gains, entries) {
             (None, _) => {}
-            (Some(tops), SpanEntries::Unit(counted)) => {
-                counted.descending().for_each(|(yes, no)| tops.add_tied_rows(yes as f64, no as f64))
+            (Some(tops), SpanEntries::Unit(counts)) => {
+                counts.descending().for_each(|(positives, negatives)| tops.add_tied_rows(positives as f64, negatives as f64))
             }
             (Some(tops), SpanEntries::Weighted(runs)) => {
-                runs.iter().rev().for_each(|(_, c)| tops.add_tied_rows(c.positive, c.negative))
+                runs.iter().rev().for_each(|(_, weights)| tops.add_tied_rows(weights.positive, weights.negative))
             }
         }
     }
 
+    /// Adds the unweighted rows that are tied at the next lower score.
     fn add_counts(&mut self, positive: u64, negative: u64) {
         let (true_positives, false_positives) = &mut self.counts;
+        // Trapezoidal rule, doubled so that the half credit for ties stays an integer.
         self.twice_area += u128::from(negative) * (2 * u128::from(*true_positives) + u128::from(positive));
         *true_positives += positive;
         *false_positives += negative;
         // Without a positive row the term is 0 and changes nothing.
         if positive > 0 {
-            self.precision.add(positive as f64 * (*true_positives as f64 / (*true_positives + *false_positives) as f64));
+            self.precision_sum.add(positive as f64 * (*true_positives as f64 / (*true_positives + *false_positives) as f64));
         }
     }
 
-    fn add_weights(&mut self, at: ClassWeights<f64>) {
-        self.area.add(at.negative * (self.positive.value() + at.positive * 0.5));
-        self.positive.add(at.positive);
-        self.negative.add(at.negative);
+    /// Adds the weighted rows that are tied at the next lower score.
+    fn add_weights(&mut self, tied: ClassWeights<f64>) {
+        self.area.add(tied.negative * (self.positive.value() + tied.positive * 0.5));
+        self.positive.add(tied.positive);
+        self.negative.add(tied.negative);
         let (true_positives, false_positives) = (self.positive.value(), self.negative.value());
-        if at.positive > 0.0 {
-            self.precision.add(at.positive * (true_positives / (true_positives + false_positives)));
+        if tied.positive > 0.0 {
+            self.precision_sum.add(tied.positive * (true_positives / (true_positives + false_positives)));
         }
     }
 
@@ -193,6 +196,7 @@ impl ThresholdScan {
     pub fn auc(&self) -> Result<f64, &'static str> {
         let (positives, negatives) = self.counts;
         let weights = (self.positive.value(), self.negative.value());
+        // Only unweighted scans fill `counts`, and only weighted scans fill the sums of weights.
         if positives + negatives > 0 {
             let pairs = 2 * u128::from(positives) * u128::from(negatives);
             if pairs == 0 { Err(ONE_CLASS) } else { Ok(self.twice_area as f64 / pairs as f64) }
@@ -206,7 +210,7 @@ impl ThresholdScan {
     /// Returns the average precision.
     pub fn average_precision(&self) -> Result<f64, &'static str> {
         let positive = self.counts.0 as f64 + self.positive.value();
-        if positive > 0.0 { Ok(self.precision.value() / positive) } else { Err("no row is positive") }
+        if positive > 0.0 { Ok(self.precision_sum.value() / positive) } else { Err("no row is positive") }
     }
 }
 

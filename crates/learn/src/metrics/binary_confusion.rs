@@ -22,8 +22,11 @@ impl BinaryConfusion {
     /// Returns the matrix with one row per true class and one column per predicted class, negative first. Cells are
     /// clamped at 0, since rounding could make them negative.
     pub(super) fn counts(&self) -> Vec<Vec<f64>> {
-        let others = |all: f64| (all - self.true_positive).max(0.0);
-        vec![vec![others(self.correct), self.false_positive], vec![others(self.positive), self.true_positive]]
+        let minus_true_positives = |total: f64| (total - self.true_positive).max(0.0);
+        vec![
+            vec![minus_true_positives(self.correct), self.false_positive],
+            vec![minus_true_positives(self.positive), self.true_positive],
+        ]
     }
 
     pub(crate) fn accuracy(&self) -> MetricOutcome {
@@ -40,8 +43,8 @@ impl BinaryConfusion {
 
     /// Returns 2·tp / (2·tp + fp + fn), where 2·tp + fp + fn = (tp + fp) + (tp + fn).
     pub(crate) fn f1(&self) -> MetricOutcome {
-        let all = self.true_positive + self.false_positive + self.positive;
-        ratio(2.0 * self.true_positive, all, "no row is positive or predicted positive")
+        let denominator = self.true_positive + self.false_positive + self.positive;
+        ratio(2.0 * self.true_positive, denominator, "no row is positive or predicted positive")
     }
 
     pub(crate) fn false_positive_rate(&self) -> MetricOutcome {

@@ -54,6 +54,7 @@ impl ScoreCell {
             return None;
         }
         let width = self.keys.last - self.keys.first;
+        // Split the full key range as finely as possible, because its scores occupy only a small part of it.
         let buckets = if width == u64::MAX { u64::MAX } else { self.rows.div_ceil(limit).saturating_mul(BUCKETS_PER_LIMIT) };
         let bits = (buckets.ilog2() + 1).clamp(MIN_BUCKET_BITS, MAX_BUCKET_BITS);
         Some((u64::BITS - width.leading_zeros()).saturating_sub(bits))
@@ -87,8 +88,8 @@ pub(super) fn count_buckets(ranges: &[KeyRange], shifts: &[u32], scored: &Scored
         let cell = &mut histogram[*position as usize - 1].1;
         cell.keys = KeyRange { first: cell.keys.first.min(key), last: cell.keys.last.max(key) };
         cell.rows += 1;
-        let class = if target == scored.positive { &mut cell.positive } else { &mut cell.negative };
-        class.add(weight);
+        let class_weight = if target == scored.positive { &mut cell.positive } else { &mut cell.negative };
+        class_weight.add(weight);
     }
     for histogram in &mut histograms {
         histogram.sort_unstable_by_key(|(bucket, _)| *bucket);

@@ -41,8 +41,8 @@ impl TryFrom<Columns> for ClassCountsByKey {
 impl ClassCountsByKey {
     /// Counts the keys of the positive and of the negative rows.
     pub fn from_keys(positive: Vec<u64>, negative: Vec<u64>) -> Self {
-        let mut out = Self::from_one_class(positive, |counted| &mut counted.positive);
-        out.merge(Self::from_one_class(negative, |counted| &mut counted.negative));
+        let mut out = Self::from_one_class(positive, |counts| &mut counts.positive);
+        out.merge(Self::from_one_class(negative, |counts| &mut counts.negative));
         out
     }
 
@@ -124,8 +124,8 @@ fn read_words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D:
         }
 
         fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Vec<u64>, E> {
-            let (words, rest) = bytes.as_chunks::<8>();
-            match rest.is_empty() {
+            let (words, remainder) = bytes.as_chunks::<8>();
+            match remainder.is_empty() {
                 true => Ok(words.iter().map(|word| u64::from_le_bytes(*word)).collect()),
                 false => Err(E::invalid_length(bytes.len(), &self)),
             }

@@ -16,16 +16,16 @@ use crate::clusters::distances::{FeatureSpace, PointBlock, nearest_centers};
 use crate::clusters::model::ClusterModel;
 use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
-use crate::statistics::PerSegment;
+use crate::statistics::BySplit;
 
 /// The distributed algorithm that evaluates a clustering model.
 pub(super) struct ClusterMetrics {
     centers: Vec<f64>,
     space: FeatureSpace,
     schema: EncodedSchema,
-    level: SimdLevel,
-    segments: SplitSelection,
-    names: Vec<&'static str>,
+    simd: SimdLevel,
+    splits: SplitSelection,
+    metric_names: Vec<&'static str>,
 }
 
 /// Per-cluster sums over the rows of one data split.
@@ -46,7 +46,8 @@ pub(super) struct ClusterSums {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ClusterMetricsState {
-    rows: PerSegment<ClusterSums>,
+    #[serde(rename = "rows")]
+    sums: BySplit<ClusterSums>,
     /// Σ weight · silhouette, for each data split.
     silhouettes: Option<[f64; 3]>,
 }
@@ -61,7 +62,7 @@ pub(super) struct ClusterMoments {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ClusterMetricsPartial {
-    Rows(Box<PerSegment<ClusterSums>>),
+    Rows(Box<BySplit<ClusterSums>>),
     Silhouettes([f64; 3]),
     /// A shard could not be evaluated, for the given reason.
     Unfit(String),
@@ -86,7 +87,7 @@ impl MergeablePartial for ClusterMetricsPartial {
             (ClusterMetricsPartial::Silhouettes(left), ClusterMetricsPartial::Silhouettes(right)) => {
                 left.iter_mut().zip(right).for_each(|(l, r)| *l += r)
             }
-            (_, ClusterMetricsPartial::Unfit(fault)) => *self = ClusterMetricsPartial::Unfit(fault),
+            (_, ClusterMetricsPartial::Unfit(message)) => *self = ClusterMetricsPartial::Unfit(message),
             _ => *self = ClusterMetricsPartial::Unfit("cannot merge partial results from different steps".into()),
         }
     }
@@ -97,17 +98,17 @@ impl ClusterMetrics {
     pub(super) fn new(
         model: &ClusterModel,
         schema: &EncodedSchema,
-        level: SimdLevel,
-        segments: SplitSelection,
-        names: Vec<&'static str>,
+        simd: SimdLevel,
+        splits: SplitSelection,
+        metric_names: Vec<&'static str>,
     ) -> Self {
         Self {
-            centers: model.centres.concat(),
+            centers: model.centers.concat(),
             space: FeatureSpace::from_schema(schema),
             schema: schema.clone(),
-            level,
-            segments,
-            names,
+            simd,
+            splits,
+            metric_names,
         }
     }
 
@@ -116,8 +117,8 @@ impl ClusterMetrics {
     }
 
     /// Assigns the rows of a split to their nearest centers and accumulates the sums of each cluster.
-    fn sum_by_cluster(&self, shard: &EncodedShard, segment: DataSplit) -> Result<ClusterSums, LearnError> {
-        let (range, width, clusters) = (shard.range(segment), self.space.width(), self.cluster_count());
+    fn sum_by_cluster(&self, shard: &EncodedShard, split: DataSplit) -> Result<ClusterSums, LearnError> {
+        let (range, width, clusters) = (shard.range(split), self.space.width(), self.cluster_count());
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         let mut out = ClusterSums {
             rows: range.len() as u64,
@@ -128,100 +129,102 @@ impl ClusterMetrics {
             missing: 0,
         };
         let origin = self.space.mean_center(&self.centers);
-        self.space.for_each_block(self.level, &design, (&self.centers, &origin), |at, rows, block, squares| {
-            let (assignments, squares) = nearest_centers(squares);
+        self.space.for_each_block(self.simd, &design, (&self.centers, &origin), |first_row, rows, block, squared_distances| {
+            let (assignments, squared_distances) = nearest_centers(squared_distances);
             for lane in 0..rows {
-                let (cluster, square) = (assignments[lane] as usize, squares[lane]);
-                if !square.is_finite() {
+                let (cluster, squared_distance) = (assignments[lane] as usize, squared_distances[lane]);
+                if !squared_distance.is_finite() {
                     out.missing += 1;
                     continue;
                 }
-                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + at + lane]);
-                out.sse += square * weight;
+                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
+                out.sse += squared_distance * weight;
                 out.weights[cluster] += weight;
-                out.squares[cluster] += square * weight;
+                out.squares[cluster] += squared_distance * weight;
                 let cluster_range = cluster * width..(cluster + 1) * width;
                 let PointBlock::Dense(block) = block else {
-                    block.for_each_coordinate(lane, |slot, value| out.sums[cluster_range.start + slot] += weight * value);
+                    block.for_each_coordinate(lane, |feature, value| out.sums[cluster_range.start + feature] += weight * value);
                     continue;
                 };
                 let sums = out.sums[cluster_range.clone()].iter_mut().zip(&self.centers[cluster_range]).zip(block).zip(&origin);
-                sums.for_each(|(((sum, centre), line), origin)| *sum += weight * (line[lane] - (centre - origin)));
+                sums.for_each(|(((sum, center), coordinates), origin)| *sum += weight * (coordinates[lane] - (center - origin)));
             }
         });
         if design.is_all_sparse() {
             // The sums are relative to the centers. For sparse data, the centers are subtracted once here instead of
             // once per row.
-            for ((sums, centre), weight) in out.sums.chunks_mut(width).zip(self.centers.chunks(width)).zip(&out.weights) {
-                sums.iter_mut().zip(centre).for_each(|(sum, centre)| *sum -= weight * centre);
+            for ((sums, center), weight) in out.sums.chunks_mut(width).zip(self.centers.chunks(width)).zip(&out.weights) {
+                sums.iter_mut().zip(center).for_each(|(sum, center)| *sum -= weight * center);
             }
         }
         Ok(out)
     }
 
-    fn compute_moments(&self, rows: &ClusterSums) -> ClusterMoments {
+    /// Converts sums relative to the model's centers into the mean and variance of each cluster.
+    fn compute_moments(&self, cluster_sums: &ClusterSums) -> ClusterMoments {
         let (width, mut means) = (self.space.width(), self.centers.clone());
-        let mut variances = Vec::with_capacity(rows.weights.len());
-        for (cluster, weight) in rows.weights.iter().enumerate() {
-            let n = if *weight > 0.0 { *weight } else { 1.0 };
+        let mut variances = Vec::with_capacity(cluster_sums.weights.len());
+        for (cluster, weight) in cluster_sums.weights.iter().enumerate() {
+            let divisor = if *weight > 0.0 { *weight } else { 1.0 };
             let (mut squared_shift, cluster_range) = (0.0, cluster * width..(cluster + 1) * width);
-            for (mean, sum) in means[cluster_range.clone()].iter_mut().zip(&rows.sums[cluster_range]) {
-                *mean += sum / n;
-                squared_shift += (sum / n) * (sum / n);
+            for (mean, sum) in means[cluster_range.clone()].iter_mut().zip(&cluster_sums.sums[cluster_range]) {
+                *mean += sum / divisor;
+                squared_shift += (sum / divisor) * (sum / divisor);
             }
-            variances.push((rows.squares[cluster] / n - squared_shift).max(0.0));
+            variances.push((cluster_sums.squares[cluster] / divisor - squared_shift).max(0.0));
         }
-        ClusterMoments { means, variances, weights: rows.weights.clone() }
+        ClusterMoments { means, variances, weights: cluster_sums.weights.clone() }
     }
 
     /// Returns the weighted sum of the silhouettes of the rows of a split.
-    fn sum_silhouettes(&self, shard: &EncodedShard, segment: DataSplit, means: &ClusterMoments) -> Result<f64, LearnError> {
-        let range = shard.range(segment);
+    fn sum_silhouettes(&self, shard: &EncodedShard, split: DataSplit, moments: &ClusterMoments) -> Result<f64, LearnError> {
+        let range = shard.range(split);
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         let (clusters, mut sum) = (self.cluster_count(), 0.0);
-        let centers_and_means = [&self.centers[..], &means.means].concat();
+        let centers_and_means = [&self.centers[..], &moments.means].concat();
         let origin = self.space.mean_center(&self.centers);
-        self.space.for_each_block(self.level, &design, (&centers_and_means, &origin), |at, rows, _, squares| {
-            let (assignments, least) = nearest_centers(&squares[..clusters]);
+        self.space.for_each_block(self.simd, &design, (&centers_and_means, &origin), |first_row, rows, _, squared_distances| {
+            let (assignments, min_distances) = nearest_centers(&squared_distances[..clusters]);
             for lane in 0..rows {
                 let own_cluster = assignments[lane] as usize;
-                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + at + lane]);
+                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
                 // A row that is alone in its cluster has a silhouette of 0.
-                if !least[lane].is_finite() || means.weights[own_cluster] <= weight {
+                if !min_distances[lane].is_finite() || moments.weights[own_cluster] <= weight {
                     continue;
                 }
-                let distance = |cluster: usize| squares[clusters + cluster][lane] + means.variances[cluster];
-                let n = means.weights[own_cluster];
-                let within = distance(own_cluster) * n / (n - weight);
-                let others = (0..clusters).filter(|cluster| *cluster != own_cluster && means.weights[*cluster] > 0.0);
-                let nearest_other = others.map(distance).fold(f64::INFINITY, f64::min);
-                let denominator = within.max(nearest_other);
+                let distance = |cluster: usize| squared_distances[clusters + cluster][lane] + moments.variances[cluster];
+                let cluster_weight = moments.weights[own_cluster];
+                // Exclude the row itself from the mean distance within its cluster.
+                let within_distance = distance(own_cluster) * cluster_weight / (cluster_weight - weight);
+                let other_clusters = (0..clusters).filter(|cluster| *cluster != own_cluster && moments.weights[*cluster] > 0.0);
+                let nearest_other = other_clusters.map(distance).fold(f64::INFINITY, f64::min);
+                let denominator = within_distance.max(nearest_other);
                 if nearest_other.is_finite() && denominator > 0.0 {
-                    sum += weight * (nearest_other - within) / denominator;
+                    sum += weight * (nearest_other - within_distance) / denominator;
                 }
             }
         });
         Ok(sum)
     }
 
-    /// Returns the cluster sums in the first step, when `means` is `None`, and the silhouette sums in the second.
+    /// Returns the cluster sums in the first step, when `moments` is `None`, and the silhouette sums in the second.
     fn compute_partial(
         &self,
-        means: Option<&PerSegment<ClusterMoments>>,
+        moments: Option<&BySplit<ClusterMoments>>,
         shard: &EncodedShard,
     ) -> Result<ClusterMetricsPartial, LearnError> {
-        let is_evaluated = |segment: &DataSplit| self.segments[*segment as usize] && !shard.range(*segment).is_empty();
-        let Some(means) = means else {
-            let mut all = PerSegment::default();
-            for segment in DataSplit::ALL.into_iter().filter(is_evaluated) {
-                all[segment as usize] = Some(self.sum_by_cluster(shard, segment)?);
+        let is_evaluated = |split: &DataSplit| self.splits[*split as usize] && !shard.range(*split).is_empty();
+        let Some(moments) = moments else {
+            let mut sums_by_split = BySplit::default();
+            for split in DataSplit::ALL.into_iter().filter(is_evaluated) {
+                sums_by_split[split as usize] = Some(self.sum_by_cluster(shard, split)?);
             }
-            return Ok(ClusterMetricsPartial::Rows(Box::new(all)));
+            return Ok(ClusterMetricsPartial::Rows(Box::new(sums_by_split)));
         };
         let mut sums = [0.0; 3];
-        for segment in DataSplit::ALL.into_iter().filter(is_evaluated) {
-            if let Some(means) = &means[segment as usize] {
-                sums[segment as usize] = self.sum_silhouettes(shard, segment, means)?;
+        for split in DataSplit::ALL.into_iter().filter(is_evaluated) {
+            if let Some(moments) = &moments[split as usize] {
+                sums[split as usize] = self.sum_silhouettes(shard, split, moments)?;
             }
         }
         Ok(ClusterMetricsPartial::Silhouettes(sums))
@@ -231,7 +234,7 @@ impl ClusterMetrics {
 impl DistributedAlgorithm for ClusterMetrics {
     type State = ClusterMetricsState;
     /// The cluster means and variances, or `None` in the first step.
-    type StepInput = Option<PerSegment<ClusterMoments>>;
+    type StepInput = Option<BySplit<ClusterMoments>>;
     type BroadcastVariable = ();
     type ShardState = ();
     type Partial = ClusterMetricsPartial;
@@ -242,12 +245,12 @@ impl DistributedAlgorithm for ClusterMetrics {
     }
 
     fn step_input(&self, state: &ClusterMetricsState) -> Self::StepInput {
-        let has_sums = state.rows.iter().any(Option::is_some);
-        has_sums.then(|| std::array::from_fn(|segment| state.rows[segment].as_ref().map(|rows| self.compute_moments(rows))))
+        let has_sums = state.sums.iter().any(Option::is_some);
+        has_sums.then(|| std::array::from_fn(|split| state.sums[split].as_ref().map(|rows| self.compute_moments(rows))))
     }
 
-    fn partial(&self, means: &Self::StepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<ClusterMetricsPartial> {
-        let result = (shard.rows > 0).then(|| self.compute_partial(means.as_ref(), shard));
+    fn partial(&self, moments: &Self::StepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<ClusterMetricsPartial> {
+        let result = (shard.rows > 0).then(|| self.compute_partial(moments.as_ref(), shard));
         result.map(|result| result.unwrap_or_else(|e| ClusterMetricsPartial::Unfit(e.to_string())))
     }
 
@@ -258,20 +261,21 @@ impl DistributedAlgorithm for ClusterMetrics {
     ) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => return Ok(AlgorithmProgress::Done),
-            Some(ClusterMetricsPartial::Unfit(fault)) => return Err(LearnError::Data(fault)),
+            Some(ClusterMetricsPartial::Unfit(message)) => return Err(LearnError::Data(message)),
             Some(ClusterMetricsPartial::Silhouettes(sums)) => state.silhouettes = Some(sums),
             Some(ClusterMetricsPartial::Rows(rows)) => {
-                for (segment, rows) in DataSplit::ALL.into_iter().zip(rows.iter()) {
+                for (split, rows) in DataSplit::ALL.into_iter().zip(rows.iter()) {
                     let missing = rows.as_ref().map_or(0, |rows| rows.missing);
                     if missing > 0 {
-                        let (name, remedy) = (segment.name(), "impute missing features");
+                        let (name, remedy) = (split.name(), "impute missing features");
                         return Err(LearnError::Data(format!(
                             "{missing} rows of the {name} split cannot be assigned to a cluster: {remedy}"
                         )));
                     }
                 }
-                state.rows = *rows;
-                if state.rows.iter().any(Option::is_some) && self.names.contains(&"silhouette") {
+                state.sums = *rows;
+                // Only the silhouette needs a second step.
+                if state.sums.iter().any(Option::is_some) && self.metric_names.contains(&"silhouette") {
                     return Ok(AlgorithmProgress::Continue);
                 }
             }
@@ -281,16 +285,16 @@ impl DistributedAlgorithm for ClusterMetrics {
 
     fn finish(&self, state: ClusterMetricsState) -> Result<MetricsOutput, LearnError> {
         let mut output = MetricsOutput::default();
-        for (segment, rows) in DataSplit::ALL.into_iter().zip(&state.rows) {
+        for (split, rows) in DataSplit::ALL.into_iter().zip(&state.sums) {
             let Some(rows) = rows else { continue };
-            let name = segment.name().to_owned();
+            let name = split.name().to_owned();
             output.rows.insert(name.clone(), rows.rows);
             let has_several_clusters = rows.weights.iter().filter(|weight| **weight > 0.0).count() > 1;
             let weight = rows.weights.iter().fold(0.0, |sum, weight| sum + weight);
-            let silhouette = state.silhouettes.filter(|_| has_several_clusters).map(|sums| sums[segment as usize] / weight);
-            for metric in &self.names {
+            let silhouette = state.silhouettes.filter(|_| has_several_clusters).map(|sums| sums[split as usize] / weight);
+            for metric in &self.metric_names {
                 let value = if *metric == "sse" { Some(rows.sse) } else { silhouette };
-                output.segments.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
+                output.splits.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
                 if value.is_none() {
                     let reason = "all rows are in one cluster".to_owned();
                     output.undefined.entry(name.clone()).or_default().insert((*metric).to_owned(), reason);

@@ -35,7 +35,8 @@ pub struct EvaluationCurve {
 /// The weighted sum of the scores in a bin, and the weight of each class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct ScoreBin {
-    scores: f64,
+    #[serde(rename = "scores")]
+    score_sum: f64,
     positive: f64,
     negative: f64,
 }
@@ -48,7 +49,7 @@ impl ScoreBin {
 
 impl AddAssign for ScoreBin {
     fn add_assign(&mut self, other: Self) {
-        self.scores += other.scores;
+        self.score_sum += other.score_sum;
         self.positive += other.positive;
         self.negative += other.negative;
     }
@@ -57,16 +58,19 @@ impl AddAssign for ScoreBin {
 /// Mergeable state from which the [`EvaluationCurve`] of a split is built.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct CurveAccumulator {
-    cells: SortedRuns<u32, ScoreBin>,
+    #[serde(rename = "cells")]
+    bins: SortedRuns<u32, ScoreBin>,
     /// The sampled rows as (priority, prediction, target), in ascending order of priority.
-    drawn: Vec<(u64, f64, f64)>,
+    #[serde(rename = "drawn")]
+    sample: Vec<(u64, f64, f64)>,
 }
 
 /// Returns the bin of a probability. Bins are logarithmic and equally narrow near 0 and near 1.
 fn probability_bin(p: f64) -> u32 {
-    let from_end = |p: f64| ((if p > MIN_PROBABILITY { p } else { MIN_PROBABILITY }).to_bits() >> BIN_SHIFT) as u32;
-    let (least, half) = (from_end(0.0), from_end(0.5));
-    if p < 0.5 { from_end(p) - least } else { 2 * (half - least) + 1 - (from_end(1.0 - p) - least) }
+    let log_bin = |p: f64| ((if p > MIN_PROBABILITY { p } else { MIN_PROBABILITY }).to_bits() >> BIN_SHIFT) as u32;
+    let (min_bin, middle_bin) = (log_bin(0.0), log_bin(0.5));
+    // Mirror the bins above 0.5, using the distance from 1.
+    if p < 0.5 { log_bin(p) - min_bin } else { 2 * (middle_bin - min_bin) + 1 - (log_bin(1.0 - p) - min_bin) }
 }
 
 impl CurveAccumulator {
@@ -74,12 +78,12 @@ impl CurveAccumulator {
         let mut out = Self::default();
         match task {
             PredictionTask::Binary | PredictionTask::Anomaly => {
-                let mut cells = vec![ScoreBin::default(); probability_bin(1.0) as usize + 1];
+                let mut bins = vec![ScoreBin::default(); probability_bin(1.0) as usize + 1];
                 for (score, target, weight) in scored.rows().filter(|(score, _, _)| (0.0..=1.0).contains(score)) {
                     let (positive, negative) = if target == 1.0 { (weight, 0.0) } else { (0.0, weight) };
-                    cells[probability_bin(score) as usize] += ScoreBin { scores: weight * score, positive, negative };
+                    bins[probability_bin(score) as usize] += ScoreBin { score_sum: weight * score, positive, negative };
                 }
-                out.cells = (0..).zip(cells).filter(|(_, bin)| bin.weight() > 0.0).collect();
+                out.bins = (0..).zip(bins).filter(|(_, bin)| bin.weight() > 0.0).collect();
             }
             PredictionTask::Regression => {
                 let mut sampled: Vec<(u64, f64, f64)> = scored
@@ -88,9 +92,9 @@ impl CurveAccumulator {
                     .map(|(i, (score, target, _))| (sampling_priority(score, target, i), score, target))
                     .collect();
                 if sampled.len() > SAMPLE_ROWS {
-                    sampled.select_nth_unstable_by_key(SAMPLE_ROWS, |(lot, ..)| *lot);
+                    sampled.select_nth_unstable_by_key(SAMPLE_ROWS, |(priority, ..)| *priority);
                 }
-                out.drawn = sampled;
+                out.sample = sampled;
                 out.truncate_sample();
             }
             PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Cluster => {}
@@ -99,25 +103,26 @@ impl CurveAccumulator {
     }
 
     fn truncate_sample(&mut self) {
-        self.drawn.truncate(SAMPLE_ROWS);
-        self.drawn.sort_unstable_by_key(|(lot, ..)| *lot);
+        self.sample.truncate(SAMPLE_ROWS);
+        self.sample.sort_unstable_by_key(|(priority, ..)| *priority);
     }
 
+    /// Builds the curve, merging adjacent bins into about [`CURVE_POINTS`] points.
     pub fn curve(&self) -> EvaluationCurve {
-        let total: f64 = self.cells.iter().map(|(_, bin)| bin.weight()).sum();
-        let positive: f64 = self.cells.iter().map(|(_, bin)| bin.positive).sum();
-        let (mut scores, mut open) = (Vec::new(), ScoreBin::default());
-        for (_, bin) in self.cells.iter().rev() {
-            open += *bin;
+        let total: f64 = self.bins.iter().map(|(_, bin)| bin.weight()).sum();
+        let positive: f64 = self.bins.iter().map(|(_, bin)| bin.positive).sum();
+        let (mut scores, mut current_point) = (Vec::new(), ScoreBin::default());
+        for (_, bin) in self.bins.iter().rev() {
+            current_point += *bin;
             // Also cut by positive weight, because all rows of a rare class may be within the top 1% of the scores.
-            if open.weight() >= total / CURVE_POINTS || open.positive > 4.0 * positive / CURVE_POINTS {
-                scores.push(std::mem::take(&mut open));
+            if current_point.weight() >= total / CURVE_POINTS || current_point.positive > 4.0 * positive / CURVE_POINTS {
+                scores.push(std::mem::take(&mut current_point));
             }
         }
-        scores.extend((open.weight() > 0.0).then_some(open));
-        let rows = self.drawn.iter().filter(|(_, score, target)| score.is_finite() && target.is_finite());
+        scores.extend((current_point.weight() > 0.0).then_some(current_point));
+        let rows = self.sample.iter().filter(|(_, score, target)| score.is_finite() && target.is_finite());
         EvaluationCurve {
-            scores: scores.into_iter().map(|bin| [bin.scores / bin.weight(), bin.positive, bin.negative]).collect(),
+            scores: scores.into_iter().map(|bin| [bin.score_sum / bin.weight(), bin.positive, bin.negative]).collect(),
             rows: rows.map(|(_, score, target)| [*score, *target]).collect(),
         }
     }
@@ -132,10 +137,10 @@ impl EvaluationCurve {
 
 impl MergeablePartial for CurveAccumulator {
     fn merge(&mut self, right: Self) {
-        merge_runs(&mut self.cells, right.cells);
-        self.drawn.extend(right.drawn);
-        self.drawn.sort_by_key(|(lot, ..)| *lot);
-        self.drawn.truncate(SAMPLE_ROWS);
+        merge_runs(&mut self.bins, right.bins);
+        self.sample.extend(right.sample);
+        self.sample.sort_by_key(|(priority, ..)| *priority);
+        self.sample.truncate(SAMPLE_ROWS);
     }
 }
 

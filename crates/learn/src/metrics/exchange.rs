@@ -27,27 +27,28 @@ pub(super) type RankPlan = ExchangePlan<RankRouting, Vec<RankRequest>>;
 /// Assigns the tasks of the next step to partitions, or returns `None` if the coordinator should merge the step itself.
 pub(super) fn plan_owners<'a>(states: impl Iterator<Item = &'a mut EvaluationState>, offer: ExchangeOffer) -> Option<RankPlan> {
     // Decide by the total size of all steps, because workers with little memory take many small steps.
-    let mut all_keys = 0;
+    let mut total_keys = 0;
     let plan_tasks = |state: &mut EvaluationState| {
         let progress = state.ranks.as_mut()?;
         progress.capacity = offer.shuffle;
-        all_keys += progress.count_keys();
+        total_keys += progress.count_keys();
         Some(progress.plan_tasks())
     };
-    let planned: Vec<Vec<PlannedTask>> = states.map(plan_tasks).collect::<Option<_>>()?;
-    let keys: u64 = planned.iter().flatten().map(|task| task.max_keys).sum();
-    let partitions = offer.shuffle.count_partitions(keys).min(planned.iter().map(Vec::len).sum());
-    if offer.shuffle.workers == 0 || partitions == 0 || all_keys * BYTES_PER_KEY < offer.min_bytes {
+    let planned_tasks: Vec<Vec<PlannedTask>> = states.map(plan_tasks).collect::<Option<_>>()?;
+    let keys: u64 = planned_tasks.iter().flatten().map(|task| task.max_keys).sum();
+    let partitions = offer.shuffle.count_partitions(keys).min(planned_tasks.iter().map(Vec::len).sum());
+    // Reduce-scatter needs workers and tasks, and pays off only for enough data.
+    if offer.shuffle.workers == 0 || partitions == 0 || total_keys * BYTES_PER_KEY < offer.min_bytes {
         return None;
     }
     // Each task goes to the partition with the fewest keys so far.
-    let (mut loads, mut requests) = (vec![0; partitions], vec![vec![RankRequest::new(); planned.len()]; partitions]);
-    let mut routing = RankRouting { partitions, tasks: vec![Vec::new(); planned.len()] };
-    for (measurement, tasks) in planned.into_iter().enumerate() {
-        for (number, task) in (0..).zip(tasks) {
+    let (mut loads, mut requests) = (vec![0; partitions], vec![vec![RankRequest::new(); planned_tasks.len()]; partitions]);
+    let mut routing = RankRouting { partitions, tasks: vec![Vec::new(); planned_tasks.len()] };
+    for (measurement, tasks) in planned_tasks.into_iter().enumerate() {
+        for (task_index, task) in (0..).zip(tasks) {
             let partition = (0..partitions).min_by_key(|partition| loads[*partition])?;
             loads[partition] += task.max_keys.max(1);
-            requests[partition][measurement].push((number, task.start));
+            requests[partition][measurement].push((task_index, task.initial_scan));
             routing.tasks[measurement].push(partition as u32);
         }
     }
@@ -65,9 +66,9 @@ impl RankRouting {
         let reject = || (0..self.partitions).map(|_| Some(EvaluationPartial::Unfit)).collect();
         let (EvaluationPartial::Rank(pieces), Some(tasks)) = (partial, self.tasks.get(measurement)) else { return reject() };
         let mut split: Vec<RankPieces> = (0..self.partitions).map(|_| Vec::new()).collect();
-        for (number, piece) in pieces {
-            let Some(partition) = tasks.get(number as usize) else { return reject() };
-            split[*partition as usize].push((number, piece));
+        for (task_index, piece) in pieces {
+            let Some(partition) = tasks.get(task_index as usize) else { return reject() };
+            split[*partition as usize].push((task_index, piece));
         }
         split.into_iter().map(|pieces| (!pieces.is_empty()).then_some(EvaluationPartial::Rank(pieces))).collect()
     }
@@ -90,7 +91,7 @@ pub(super) fn reduce_measurements(
 pub(super) fn group_results(partitions: Vec<Option<Vec<RankResults>>>, measurements: usize) -> Vec<RankResults> {
     let mut grouped: Vec<RankResults> = (0..measurements).map(|_| Vec::new()).collect();
     for partition in partitions.into_iter().flatten() {
-        grouped.iter_mut().zip(partition).for_each(|(all, own)| all.extend(own));
+        grouped.iter_mut().zip(partition).for_each(|(merged, results)| merged.extend(results));
     }
     grouped
 }

@@ -32,7 +32,7 @@ pub const FAIRNESS_METRICS: &[FairnessMetric] = &[
 
 /// Looks up a fairness metric by its name or an alias.
 pub fn find_fairness_metric(name: &str) -> Option<&'static FairnessMetric> {
-    FAIRNESS_METRICS.iter().find(|disparity| disparity.name == name || disparity.aliases.contains(&name))
+    FAIRNESS_METRICS.iter().find(|metric| metric.name == name || metric.aliases.contains(&name))
 }
 
 /// The groups defined by one sensitive column.
@@ -47,24 +47,24 @@ impl FairnessGroups<'_> {
     /// Returns every fairness metric by name. A metric is `None` if fewer than two groups have the value that it
     /// compares.
     pub fn disparities(&self) -> GroupMetrics {
-        FAIRNESS_METRICS.iter().map(|disparity| (disparity.name.to_owned(), (disparity.compute)(self))).collect()
+        FAIRNESS_METRICS.iter().map(|metric| (metric.name.to_owned(), (metric.compute)(self))).collect()
     }
 
     /// Returns the smallest and largest value of a metric, or `None` if fewer than two groups have it.
     fn min_max(&self, metric: &str) -> Option<(f64, f64)> {
         let mut values: Vec<f64> = self.metrics.iter().filter_map(|group| *group.get(metric)?).collect();
         values.sort_by(f64::total_cmp);
-        if let [least, .., most] = values[..] { Some((least, most)) } else { None }
+        if let [min, .., max] = values[..] { Some((min, max)) } else { None }
     }
 
     fn max_difference(&self, metric: &str) -> Option<f64> {
-        self.min_max(metric).map(|(least, most)| most - least)
+        self.min_max(metric).map(|(min, max)| max - min)
     }
 
     /// Returns the ratio of the lowest to the highest rate of favorable outcomes.
     fn disparate_impact(&self) -> Option<f64> {
-        let (least, most) = self.min_max("selection_rate")?;
-        let (least, most) = if self.favors_positive { (least, most) } else { (1.0 - most, 1.0 - least) };
-        (most > 0.0).then(|| least / most)
+        let (min, max) = self.min_max("selection_rate")?;
+        let (min, max) = if self.favors_positive { (min, max) } else { (1.0 - max, 1.0 - min) };
+        (max > 0.0).then(|| min / max)
     }
 }

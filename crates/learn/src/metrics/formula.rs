@@ -54,14 +54,15 @@ pub struct TermTotal {
     sum: CompensatedSum,
     count: u64,
     /// The minimum and maximum.
-    ends: Option<(f64, f64)>,
+    #[serde(rename = "ends")]
+    min_max: Option<(f64, f64)>,
 }
 
 impl TermTotal {
     /// Adds the value of one row. NaN is ignored.
     pub fn add(&mut self, value: f64) {
         if !value.is_nan() {
-            self.merge(Self { sum: CompensatedSum::from_terms([value]), count: 1, ends: Some((value, value)) });
+            self.merge(Self { sum: CompensatedSum::from_terms([value]), count: 1, min_max: Some((value, value)) });
         }
     }
 
@@ -75,9 +76,9 @@ impl MergeablePartial for TermTotal {
     fn merge(&mut self, right: Self) {
         self.sum += right.sum;
         self.count += right.count;
-        self.ends = match (self.ends, right.ends) {
+        self.min_max = match (self.min_max, right.min_max) {
             (Some(a), Some(b)) => Some((if b.0 < a.0 { b.0 } else { a.0 }, if b.1 > a.1 { b.1 } else { a.1 })),
-            (one, other) => one.or(other),
+            (left_range, right_range) => left_range.or(right_range),
         };
     }
 }
@@ -94,18 +95,21 @@ impl MetricFormula {
     }
 
     fn evaluate(&self, totals: &[TermTotal]) -> f64 {
-        let found = match self {
+        let result = match self {
             MetricFormula::Number(value) => Some(*value),
             MetricFormula::Sum(term) => totals.get(*term).map(|total| total.sum.value()),
             MetricFormula::Count(term) => totals.get(*term).map(|total| total.count as f64),
-            MetricFormula::Min(term) => totals.get(*term).and_then(|total| total.ends).map(|ends| ends.0),
-            MetricFormula::Max(term) => totals.get(*term).and_then(|total| total.ends).map(|ends| ends.1),
+            MetricFormula::Min(term) => totals.get(*term).and_then(|total| total.min_max).map(|min_max| min_max.0),
+            MetricFormula::Max(term) => totals.get(*term).and_then(|total| total.min_max).map(|min_max| min_max.1),
             MetricFormula::Call(name, arguments) => {
                 let values: Vec<f64> = arguments.iter().map(|argument| argument.evaluate(totals)).collect();
-                FUNCTIONS.iter().find(|(known, arity, _)| known == name && *arity == values.len()).map(|(.., of)| of(&values))
+                FUNCTIONS
+                    .iter()
+                    .find(|(function_name, arity, _)| function_name == name && *arity == values.len())
+                    .map(|(.., of)| of(&values))
             }
         };
-        found.unwrap_or(f64::NAN)
+        result.unwrap_or(f64::NAN)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::statistics::compensated::CompensatedSum;
 /// Returns the bootstrap percentile interval (Efron and Tibshirani 1993, chapter 13), with linear interpolation.
 ///
 /// Returns `None` if more than 10% of the replicates are undefined, because the rest would not be representative.
-pub fn percentile_interval(replicates: &[Option<f64>], level: f64) -> Option<[f64; 2]> {
+pub fn percentile_interval(replicates: &[Option<f64>], confidence_level: f64) -> Option<[f64; 2]> {
     let mut values: Vec<f64> = replicates.iter().copied().flatten().collect();
     if values.len() < 2 || 10 * values.len() < 9 * replicates.len() {
         return None;
@@ -16,10 +16,10 @@ pub fn percentile_interval(replicates: &[Option<f64>], level: f64) -> Option<[f6
     values.sort_by(f64::total_cmp);
     let quantile = |probability: f64| {
         let position = probability * (values.len() - 1) as f64;
-        let below = (position as usize).min(values.len() - 2);
-        values[below] + (values[below + 1] - values[below]) * (position - below as f64)
+        let lower_index = (position as usize).min(values.len() - 2);
+        values[lower_index] + (values[lower_index + 1] - values[lower_index]) * (position - lower_index as f64)
     };
-    Some([quantile((1.0 - level) / 2.0), quantile((1.0 + level) / 2.0)])
+    Some([quantile((1.0 - confidence_level) / 2.0), quantile((1.0 + confidence_level) / 2.0)])
 }
 
 /// Returns the mean and standard deviation (ddof 0, like scikit-learn's `std_test_score`), or `None` if any value is
@@ -46,17 +46,23 @@ pub struct MetricDifference {
 
 impl MetricDifference {
     /// Runs a paired bootstrap test. The replicates of both models must have sampled the same rows.
-    pub fn paired(difference: f64, first: &[Option<f64>], second: &[Option<f64>], level: f64) -> Option<Self> {
+    pub fn paired(difference: f64, first: &[Option<f64>], second: &[Option<f64>], confidence_level: f64) -> Option<Self> {
         let differences: Vec<Option<f64>> = first.iter().zip(second).map(|(a, b)| Some((*b)? - (*a)?)).collect();
-        let count = |is: fn(f64) -> bool| differences.iter().flatten().filter(|x| is(**x)).count();
-        let against = count(|x| x <= 0.0).min(count(|x| x >= 0.0));
-        let p_value = (2.0 * (against + 1) as f64 / (count(|_| true) + 1) as f64).min(1.0);
-        Some(Self { difference, interval: percentile_interval(&differences, level)?, p_value, test: "bootstrap".into() })
+        let count = |predicate: fn(f64) -> bool| differences.iter().flatten().filter(|x| predicate(**x)).count();
+        let tail_count = count(|x| x <= 0.0).min(count(|x| x >= 0.0));
+        // Double the smaller tail for a two-sided test. Adding 1 to both counts keeps the p-value above 0.
+        let p_value = (2.0 * (tail_count + 1) as f64 / (count(|_| true) + 1) as f64).min(1.0);
+        Some(Self {
+            difference,
+            interval: percentile_interval(&differences, confidence_level)?,
+            p_value,
+            test: "bootstrap".into(),
+        })
     }
 
     /// Runs DeLong's test on the ROC AUCs of two scores (DeLong, DeLong and Clarke-Pearson 1988). Rows must be
     /// independent and unweighted. Returns `None` if a class has fewer than two rows.
-    pub fn delong(first: &[f64], second: &[f64], is_positive: &[bool], level: f64) -> Option<Self> {
+    pub fn delong(first: &[f64], second: &[f64], is_positive: &[bool], confidence_level: f64) -> Option<Self> {
         let (first, second) = (placements(first, is_positive), placements(second, is_positive));
         let mean_and_variance = |class: bool| {
             let differences =
@@ -67,11 +73,15 @@ impl MetricDifference {
             (rows >= 2.0).then(|| (mean, squares / (rows - 1.0) / rows))
         };
         let ((difference, positive_variance), (_, negative_variance)) = (mean_and_variance(true)?, mean_and_variance(false)?);
-        let error = (positive_variance + negative_variance).sqrt();
-        let half = normal_quantile((1.0 + level) / 2.0) * error;
-        let p_value =
-            if error > 0.0 { 2.0 * normal_cdf(-difference.abs() / error) } else { f64::from(u8::from(difference == 0.0)) };
-        Some(Self { difference, interval: [difference - half, difference + half], p_value, test: "delong".into() })
+        let standard_error = (positive_variance + negative_variance).sqrt();
+        let half_width = normal_quantile((1.0 + confidence_level) / 2.0) * standard_error;
+        // With zero variance, the p-value is 1 if the AUCs are equal and 0 otherwise.
+        let p_value = if standard_error > 0.0 {
+            2.0 * normal_cdf(-difference.abs() / standard_error)
+        } else {
+            f64::from(u8::from(difference == 0.0))
+        };
+        Some(Self { difference, interval: [difference - half_width, difference + half_width], p_value, test: "delong".into() })
     }
 
     /// Returns `better` or `worse` for the second model if the interval excludes 0, and `unclear` otherwise.
@@ -89,21 +99,22 @@ impl MetricDifference {
 fn placements(scores: &[f64], is_positive: &[bool]) -> Vec<f64> {
     let mut order: Vec<usize> = (0..scores.len()).collect();
     order.sort_unstable_by(|a, b| scores[*a].total_cmp(&scores[*b]));
-    let classes = |rows: &[usize]| {
+    // All pairs below are (positive, negative) row counts.
+    let count_classes = |rows: &[usize]| {
         let positive = rows.iter().filter(|row| is_positive[**row]).count();
         (positive as f64, (rows.len() - positive) as f64)
     };
-    let (all, mut below, mut out) = (classes(&order), (0.0, 0.0), vec![0.0; scores.len()]);
+    let (total_counts, mut counts_below, mut out) = (count_classes(&order), (0.0, 0.0), vec![0.0; scores.len()]);
     for tied in order.chunk_by(|a, b| scores[*a] == scores[*b]) {
-        let tied_counts = classes(tied);
+        let tied_counts = count_classes(tied);
         for row in tied {
             out[*row] = if is_positive[*row] {
-                (below.1 + 0.5 * tied_counts.1) / all.1
+                (counts_below.1 + 0.5 * tied_counts.1) / total_counts.1
             } else {
-                1.0 - (below.0 + 0.5 * tied_counts.0) / all.0
+                1.0 - (counts_below.0 + 0.5 * tied_counts.0) / total_counts.0
             };
         }
-        below = (below.0 + tied_counts.0, below.1 + tied_counts.1);
+        counts_below = (counts_below.0 + tied_counts.0, counts_below.1 + tied_counts.1);
     }
     out
 }

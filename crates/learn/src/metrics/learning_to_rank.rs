@@ -12,7 +12,7 @@ use super::scoring::SplitSelection;
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::query_group::{self, MAX_RELEVANCE_LABEL, RankedQuery, is_relevance_label, query_ranges};
 use crate::shard::{DataSplit, EncodedShard};
-use crate::statistics::PerSegment;
+use crate::statistics::BySplit;
 use crate::statistics::compensated::CompensatedSum;
 
 /// The kind of a per-query metric.
@@ -70,22 +70,22 @@ pub(super) const QUERY_METRICS: [MetricDefinition; 20] = {
 
 const fn define(
     name: &'static str,
-    measure: QueryMetricKind,
-    at: Option<u32>,
-    usual: bool,
+    kind: QueryMetricKind,
+    cutoff: Option<u32>,
+    is_default: bool,
     doc: &'static str,
 ) -> MetricDefinition {
-    define_query_metric(name, usual, doc, QueryMetric { kind: measure, cutoff: at })
+    define_query_metric(name, is_default, doc, QueryMetric { kind, cutoff })
 }
 
 impl QueryMetric {
-    fn compute(self, ranked: &RankedQuery) -> f64 {
-        let at = self.cutoff.map_or(usize::MAX, |at| at as usize);
+    fn compute(self, query: &RankedQuery) -> f64 {
+        let cutoff = self.cutoff.map_or(usize::MAX, |cutoff| cutoff as usize);
         match self.kind {
-            QueryMetricKind::Ndcg => ranked.ndcg(at),
-            QueryMetricKind::Map => ranked.average_precision(at),
-            QueryMetricKind::Mrr => ranked.reciprocal_rank(),
-            QueryMetricKind::Recall => ranked.recall(at),
+            QueryMetricKind::Ndcg => query.ndcg(cutoff),
+            QueryMetricKind::Map => query.average_precision(cutoff),
+            QueryMetricKind::Mrr => query.reciprocal_rank(),
+            QueryMetricKind::Recall => query.recall(cutoff),
         }
     }
 }
@@ -100,7 +100,7 @@ pub(super) struct QueryMetrics {
     /// The metrics to compute, with their names.
     pub metrics: Vec<(&'static str, QueryMetric)>,
     /// The data splits to evaluate.
-    pub segments: SplitSelection,
+    pub splits: SplitSelection,
 }
 
 /// Sums over the queries of one data split.
@@ -111,7 +111,8 @@ pub(super) struct QuerySums {
     /// Σ weight · value of each metric.
     values: Vec<CompensatedSum>,
     /// The numbers of rows with an invalid label, weight and score.
-    faults: [u64; 3],
+    #[serde(rename = "faults")]
+    invalid_rows: [u64; 3],
 }
 
 impl MergeablePartial for QuerySums {
@@ -119,14 +120,14 @@ impl MergeablePartial for QuerySums {
         self.rows += right.rows;
         self.weight += right.weight;
         self.values.iter_mut().zip(right.values).for_each(|(l, r)| *l += r);
-        self.faults.iter_mut().zip(right.faults).for_each(|(l, r)| *l += r);
+        self.invalid_rows.iter_mut().zip(right.invalid_rows).for_each(|(l, r)| *l += r);
     }
 }
 
 /// The partial result of one or more shards.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum QueryMetricsPartial {
-    Sums(Box<PerSegment<QuerySums>>),
+    Sums(Box<BySplit<QuerySums>>),
     /// The shard has no target, no query column, or non-numeric scores.
     Unfit,
 }
@@ -141,16 +142,10 @@ impl MergeablePartial for QueryMetricsPartial {
 }
 
 impl QueryMetrics {
-    fn sums(
-        &self,
-        shard: &EncodedShard,
-        scores: &[f64],
-        target: &[f64],
-        queries: &[u32],
-        segment: DataSplit,
-    ) -> Option<QuerySums> {
-        let rows = shard.range(segment);
-        if rows.is_empty() || !self.segments[segment as usize] {
+    /// Returns the sums over the queries of one data split, or `None` if the split is empty or is not evaluated.
+    fn sums(&self, shard: &EncodedShard, scores: &[f64], target: &[f64], queries: &[u32], split: DataSplit) -> Option<QuerySums> {
+        let rows = shard.range(split);
+        if rows.is_empty() || !self.splits[split as usize] {
             return None;
         }
         let mut sums = QuerySums {
@@ -158,26 +153,27 @@ impl QueryMetrics {
             values: vec![CompensatedSum::default(); self.metrics.len()],
             ..QuerySums::default()
         };
-        let mut ranked = RankedQuery::default();
-        for run in query_ranges(queries, rows) {
-            let (scores, target) = (&scores[run.clone()], &target[run.clone()]);
-            let weights = shard.weight.as_ref().map(|w| &w[run]);
-            let faults = count_invalid_rows(scores, target, weights);
-            sums.faults.iter_mut().zip(faults).for_each(|(sum, own)| *sum += own);
-            if faults != [0; 3] {
+        let mut query = RankedQuery::default();
+        for query_rows in query_ranges(queries, rows) {
+            let (scores, target) = (&scores[query_rows.clone()], &target[query_rows.clone()]);
+            let weights = shard.weight.as_ref().map(|w| &w[query_rows]);
+            let invalid_rows = count_invalid_rows(scores, target, weights);
+            sums.invalid_rows.iter_mut().zip(invalid_rows).for_each(|(sum, count)| *sum += count);
+            if invalid_rows != [0; 3] {
                 continue;
             }
-            ranked.rank(scores, target);
+            query.rank(scores, target);
             let weight = query_group::query_weight(weights);
             sums.weight.add(weight);
-            self.metrics.iter().zip(&mut sums.values).for_each(|((_, metric), sum)| sum.add(weight * metric.compute(&ranked)));
+            self.metrics.iter().zip(&mut sums.values).for_each(|((_, metric), sum)| sum.add(weight * metric.compute(&query)));
         }
         Some(sums)
     }
 }
 
+/// Returns the numbers of rows with an invalid label, weight and score.
 fn count_invalid_rows(scores: &[f64], target: &[f64], weights: Option<&[f64]>) -> [u64; 3] {
-    let count = |bad: usize| bad as u64;
+    let count = |rows: usize| rows as u64;
     [
         count(target.iter().filter(|y| !is_relevance_label(**y, MAX_RELEVANCE_LABEL)).count()),
         count(weights.map_or(0, |w| w.iter().filter(|w| !(w.is_finite() && **w >= 0.0)).count())),
@@ -186,20 +182,20 @@ fn count_invalid_rows(scores: &[f64], target: &[f64], weights: Option<&[f64]>) -
 }
 
 /// Returns an error if any rows cannot be evaluated. The message gives their count and a fix.
-fn check_invalid_rows(segment: DataSplit, sums: &QuerySums) -> Result<(), LearnError> {
-    let cases = [
+fn check_invalid_rows(split: DataSplit, sums: &QuerySums) -> Result<(), LearnError> {
+    let problems = [
         "a target that is not an integer from 0 to 31: convert it in `prepare`",
         "a missing, infinite or negative weight: correct the weights",
         "no finite prediction: impute missing features and clip extreme values",
     ];
-    match sums.faults.iter().zip(cases).find(|(rows, _)| **rows > 0) {
-        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of the {} split have {what}", segment.name()))),
+    match sums.invalid_rows.iter().zip(problems).find(|(rows, _)| **rows > 0) {
+        Some((rows, problem)) => Err(LearnError::Data(format!("{rows} rows of the {} split have {problem}", split.name()))),
         None => Ok(()),
     }
 }
 
 impl DistributedAlgorithm for QueryMetrics {
-    type State = PerSegment<QuerySums>;
+    type State = BySplit<QuerySums>;
     type StepInput = ();
     type BroadcastVariable = ();
     type ShardState = ();
@@ -218,13 +214,11 @@ impl DistributedAlgorithm for QueryMetrics {
         }
         let (Some(target), Some(queries)) = (&shard.target, &shard.query) else { return Some(QueryMetricsPartial::Unfit) };
         let scores = (self.scores)(shard);
-        let weights = shard.weight.as_ref().map_or(shard.rows, |w| w.len());
-        if [scores.len(), target.len(), queries.len(), weights] != [shard.rows; 4] {
+        let weight_count = shard.weight.as_ref().map_or(shard.rows, |w| w.len());
+        if [scores.len(), target.len(), queries.len(), weight_count] != [shard.rows; 4] {
             return Some(QueryMetricsPartial::Unfit);
         }
-        Some(QueryMetricsPartial::Sums(Box::new(
-            DataSplit::ALL.map(|segment| self.sums(shard, &scores, target, queries, segment)),
-        )))
+        Some(QueryMetricsPartial::Sums(Box::new(DataSplit::ALL.map(|split| self.sums(shard, &scores, target, queries, split)))))
     }
 
     fn update(&self, state: &mut Self::State, total: Option<QueryMetricsPartial>) -> Result<AlgorithmProgress, LearnError> {
@@ -236,8 +230,8 @@ impl DistributedAlgorithm for QueryMetrics {
                 return Err(LearnError::Data(message.into()));
             }
             Some(QueryMetricsPartial::Sums(total)) => {
-                for (segment, sums) in DataSplit::ALL.into_iter().zip(total.iter()) {
-                    sums.as_ref().map_or(Ok(()), |sums| check_invalid_rows(segment, sums))?;
+                for (split, sums) in DataSplit::ALL.into_iter().zip(total.iter()) {
+                    sums.as_ref().map_or(Ok(()), |sums| check_invalid_rows(split, sums))?;
                 }
                 *state = *total;
             }
@@ -247,12 +241,12 @@ impl DistributedAlgorithm for QueryMetrics {
 
     fn finish(&self, state: Self::State) -> Result<MetricsOutput, LearnError> {
         let mut output = MetricsOutput::default();
-        for (segment, sums) in DataSplit::ALL.into_iter().zip(state) {
+        for (split, sums) in DataSplit::ALL.into_iter().zip(state) {
             let Some(sums) = sums else { continue };
-            let name = segment.name().to_owned();
+            let name = split.name().to_owned();
             output.rows.insert(name.clone(), sums.rows);
             let weight = sums.weight.value();
-            let values = output.segments.entry(name.clone()).or_default();
+            let values = output.splits.entry(name.clone()).or_default();
             for ((metric_name, _), sum) in self.metrics.iter().zip(&sums.values) {
                 let reason = match weight {
                     _ if !weight.is_finite() => "the sum of the weights is too large to represent",

@@ -1,10 +1,11 @@
 //! Evaluation metrics, computed exactly over distributed data.
 //!
-//! * `table` is the registry of metrics.
+//! * `registry` lists the metrics.
 //! * `sums` has the metrics that follow from sums over rows.
 //! * `multiclass` has those that follow from a confusion matrix.
-//! * `ranking` has those that need the rows sorted by score, such as AUC. `ranker`, `cells` and `exchange` do that sort
-//!   on the workers.
+//! * `auc` and `lift` have those that need the rows sorted by score. Workers sort the scores together: `cells` cuts
+//!   the scores into ranges, `exchange` shuffles them, and `ranker` computes the ranks.
+//! * `assess` repeats the evaluation for several models, slices, bootstrap replicates and permuted features.
 //! * `scoring` produces the scores, and `program` runs the evaluation over shards.
 
 pub mod assess;
@@ -52,6 +53,7 @@ pub fn as_loss(metric: &str, value: f64, objective: TreeObjective) -> Option<f64
         (TreeObjective::Binary(_) | TreeObjective::Multiclass(_), "log_loss") | (TreeObjective::Absolute(_), "mae") => {
             Some(value)
         }
+        // The squared-error objective is (f − y)² / 2.
         (TreeObjective::SquaredError(_), "mse") => Some(0.5 * value),
         (TreeObjective::SquaredError(_), "rmse") => Some(0.5 * value * value),
         _ => None,
@@ -73,7 +75,8 @@ pub fn imbalance_robust_metrics(task: PredictionTask) -> &'static [&'static str]
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct MetricsOutput {
     /// The metric values by split and metric name. Undefined metrics are null.
-    pub segments: BTreeMap<String, BTreeMap<String, Option<f64>>>,
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, BTreeMap<String, Option<f64>>>,
     /// The number of rows in each split.
     pub rows: BTreeMap<String, u64>,
     /// The reason why a metric is undefined, by split and metric name.

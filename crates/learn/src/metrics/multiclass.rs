@@ -2,7 +2,7 @@
 //!
 //! All metrics except log loss, top-k accuracy and AUC follow from the confusion matrix. The matrix is accumulated
 //! sparsely, so the cost depends on the number of rows even with a thousand classes. Sorting by score for AUC is done
-//! in `ranking`.
+//! in `ranker`.
 
 use std::collections::BTreeMap;
 
@@ -53,13 +53,14 @@ fn write_counts<S: Serializer>(counts: &[Vec<f64>], serializer: S) -> Result<S::
         Part(f64),
     }
     let count = |x: &f64| if *x as u64 as f64 == *x { Count::Whole(*x as u64) } else { Count::Part(*x) };
-    serializer.collect_seq(counts.iter().map(|line| line.iter().map(count).collect::<Vec<_>>()))
+    serializer.collect_seq(counts.iter().map(|row| row.iter().map(count).collect::<Vec<_>>()))
 }
 
 /// Accumulates the multiclass sums of one data split in one shard.
 pub(super) struct MulticlassAccumulator {
     classes: usize,
     sums: MetricSums,
+    /// The weight of each non-empty cell, keyed by `true class * classes + predicted class`.
     confusion: BTreeMap<u32, CompensatedSum>,
 }
 
@@ -73,21 +74,21 @@ impl MulticlassAccumulator {
     pub fn add(&mut self, probabilities: &[f64], target: f64, weight: f64) {
         let sums = &mut self.sums;
         sums.rows += 1;
-        sums.unit &= weight == 1.0;
+        sums.is_unweighted &= weight == 1.0;
         let class = target as usize;
-        let good_target = class as f64 == target && class < self.classes;
-        let good_scores = probabilities.iter().all(|p| p.is_finite());
-        let good_weight = weight >= 0.0 && weight.is_finite();
-        sums.faults.target += u64::from(!good_target);
-        sums.faults.score += u64::from(!good_scores);
-        sums.faults.weight += u64::from(!good_weight);
-        if good_target && good_scores && good_weight {
+        let is_valid_target = class as f64 == target && class < self.classes;
+        let has_valid_scores = probabilities.iter().all(|p| p.is_finite());
+        let is_valid_weight = weight >= 0.0 && weight.is_finite();
+        sums.invalid_rows.target += u64::from(!is_valid_target);
+        sums.invalid_rows.score += u64::from(!has_valid_scores);
+        sums.invalid_rows.weight += u64::from(!is_valid_weight);
+        if is_valid_target && has_valid_scores && is_valid_weight {
             sums.weight.add(weight);
             sums.loss.add(weight * negative_log_likelihood(probabilities[class]));
             // Find the rank of the true class. Among equally probable classes, the lower index ranks first.
             let is_before =
                 |(other, p): &(usize, &f64)| **p > probabilities[class] || (**p == probabilities[class] && *other < class);
-            if let Some(rank_weight) = sums.places.get_mut(probabilities.iter().enumerate().filter(is_before).count()) {
+            if let Some(rank_weight) = sums.rank_weights.get_mut(probabilities.iter().enumerate().filter(is_before).count()) {
                 rank_weight.add(weight);
             }
             let cell = class * self.classes + most_probable_class(probabilities);
@@ -120,16 +121,16 @@ pub(super) struct ConfusionTotals {
 impl ConfusionTotals {
     /// Computes the totals from the sums of a split with `classes` classes.
     pub fn new(sums: &MetricSums, classes: usize) -> Self {
-        let [mut hits, mut actual, mut predicted] = [(); 3].map(|()| vec![CompensatedSum::default(); classes]);
-        for (line, column, weight) in cells(sums, classes) {
-            if line == column {
-                hits[line].merge(weight);
+        let [mut correct, mut actual, mut predicted] = [(); 3].map(|()| vec![CompensatedSum::default(); classes]);
+        for (true_class, predicted_class, weight) in cells(sums, classes) {
+            if true_class == predicted_class {
+                correct[true_class].merge(weight);
             }
-            actual[line].merge(weight);
-            predicted[column].merge(weight);
+            actual[true_class].merge(weight);
+            predicted[predicted_class].merge(weight);
         }
         let values = |sums: Vec<CompensatedSum>| sums.into_iter().map(CompensatedSum::value).collect();
-        Self { weight: sums.weight.value(), correct: values(hits), actual: values(actual), predicted: values(predicted) }
+        Self { weight: sums.weight.value(), correct: values(correct), actual: values(actual), predicted: values(predicted) }
     }
 
     fn classes(&self) -> usize {
@@ -160,12 +161,13 @@ impl ConfusionTotals {
     /// Returns the multiclass Matthews correlation coefficient (Gorodkin 2004), or 0 if the labels or the predictions
     /// are constant.
     pub fn mcc(&self) -> MetricOutcome {
-        let chance = |a: &[f64], b: &[f64]| {
+        let chance_agreement = |a: &[f64], b: &[f64]| {
             CompensatedSum::from_terms(a.iter().zip(b).map(|(a, b)| a / self.weight * (b / self.weight))).value()
         };
-        let variance_product = (1.0 - chance(&self.actual, &self.actual)) * (1.0 - chance(&self.predicted, &self.predicted));
+        let variance_product =
+            (1.0 - chance_agreement(&self.actual, &self.actual)) * (1.0 - chance_agreement(&self.predicted, &self.predicted));
         Ok(if variance_product > 0.0 {
-            (self.accuracy()? - chance(&self.actual, &self.predicted)) / variance_product.sqrt()
+            (self.accuracy()? - chance_agreement(&self.actual, &self.predicted)) / variance_product.sqrt()
         } else {
             0.0
         })
@@ -180,14 +182,14 @@ impl ConfusionTotals {
     ///
     /// This and the weighted average follow scikit-learn's `precision_recall_fscore_support` with `zero_division=0`.
     pub fn macro_average(&self, of: PerClassMetric) -> MetricOutcome {
-        let present = (0..self.classes()).filter(|&c| self.actual[c] > 0.0 || self.predicted[c] > 0.0);
-        average(present.map(|c| (of(self, c).unwrap_or(0.0), 1.0)))
+        let present_classes = (0..self.classes()).filter(|&c| self.actual[c] > 0.0 || self.predicted[c] > 0.0);
+        average(present_classes.map(|c| (of(self, c).unwrap_or(0.0), 1.0)))
     }
 
     /// Returns the mean over the classes that have rows, weighted by support.
     pub fn weighted_average(&self, of: PerClassMetric) -> MetricOutcome {
-        let present = (0..self.classes()).filter(|&c| self.actual[c] > 0.0);
-        average(present.map(|c| (of(self, c).unwrap_or(0.0), self.actual[c])))
+        let present_classes = (0..self.classes()).filter(|&c| self.actual[c] > 0.0);
+        average(present_classes.map(|c| (of(self, c).unwrap_or(0.0), self.actual[c])))
     }
 
     /// Returns the mean one-vs-rest AUC, like scikit-learn's `roc_auc_score(multi_class="ovr")`. `area` returns the AUC
@@ -226,8 +228,8 @@ impl ConfusionTotals {
             return None;
         }
         let mut counts = vec![vec![0.0; classes]; classes];
-        for (line, column, weight) in cells(sums, classes) {
-            counts[line][column] = weight.value();
+        for (true_class, predicted_class, weight) in cells(sums, classes) {
+            counts[true_class][predicted_class] = weight.value();
         }
         Some(ConfusionMatrix { classes: names.to_vec(), counts })
     }
@@ -309,7 +311,7 @@ mod tests {
         tally.add(&[0.5, f64::NAN], 0.0, 1.0);
         tally.add(&[0.5, 0.5], 1.0, -1.0);
         let sums = tally.finish();
-        assert_eq!((sums.faults.target, sums.faults.score, sums.faults.weight), (5, 1, 1));
+        assert_eq!((sums.invalid_rows.target, sums.invalid_rows.score, sums.invalid_rows.weight), (5, 1, 1));
         assert!(sums.confusion.is_empty() && sums.rows == 7);
     }
 }

@@ -19,17 +19,17 @@ use crate::statistics::predictions::{PredictionProfiler, SampledPredictions};
 /// Combines an evaluation algorithm with the profiling of predictions.
 struct WithPredictionProfile<A> {
     evaluator: A,
-    predictions: PredictionProfiler,
+    profiler: PredictionProfiler,
 }
 
-/// Returns the evaluation as a program that also profiles the predictions, if `predictions` is given.
-pub(super) fn with_prediction_profile<A>(evaluator: A, predictions: Option<PredictionProfiler>) -> Box<dyn DistributedProgram>
+/// Returns the evaluation as a program that also profiles the predictions, if `profiler` is given.
+pub(super) fn with_prediction_profile<A>(evaluator: A, profiler: Option<PredictionProfiler>) -> Box<dyn DistributedProgram>
 where
     A: DistributedAlgorithm<Output = MetricsOutput>,
 {
-    match predictions {
+    match profiler {
         None => Box::new(ErasedAlgorithm(evaluator)),
-        Some(predictions) => Box::new(ErasedAlgorithm(WithPredictionProfile { evaluator, predictions })),
+        Some(profiler) => Box::new(ErasedAlgorithm(WithPredictionProfile { evaluator, profiler })),
     }
 }
 
@@ -51,9 +51,12 @@ impl<M: MergeablePartial> MergeablePartial for CombinedPartial<M> {
 /// The state of the evaluation, and the prediction profile once the first step has finished.
 #[derive(Serialize, Deserialize)]
 struct State<S> {
-    measured: S,
-    begun: bool,
-    predicted: Option<SampledPredictions>,
+    #[serde(rename = "measured")]
+    evaluation: S,
+    #[serde(rename = "begun")]
+    is_profiled: bool,
+    #[serde(rename = "predicted")]
+    predictions: Option<SampledPredictions>,
 }
 
 impl<A: DistributedAlgorithm<Output = MetricsOutput>> DistributedAlgorithm for WithPredictionProfile<A> {
@@ -66,42 +69,43 @@ impl<A: DistributedAlgorithm<Output = MetricsOutput>> DistributedAlgorithm for W
     type Output = MetricsOutput;
 
     fn start(&self) -> Result<Self::State, LearnError> {
-        Ok(State { measured: self.evaluator.start()?, begun: false, predicted: None })
+        Ok(State { evaluation: self.evaluator.start()?, is_profiled: false, predictions: None })
     }
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
+        // Only `MetricsEvaluator` supports reduce-scatter, so the downcast fails for other evaluators.
         self.evaluator.as_reduce_scatter()?;
         Some((self as &dyn Any).downcast_ref::<WithPredictionProfile<MetricsEvaluator>>()?)
     }
 
     fn step_input(&self, state: &Self::State) -> Self::StepInput {
-        (self.evaluator.step_input(&state.measured), !state.begun)
+        (self.evaluator.step_input(&state.evaluation), !state.is_profiled)
     }
 
     fn broadcast_variable(&self, state: &Self::State, index: usize) -> Option<A::BroadcastVariable> {
-        self.evaluator.broadcast_variable(&state.measured, index)
+        self.evaluator.broadcast_variable(&state.evaluation, index)
     }
 
     fn advance_shard_state(
         &self,
-        (message, _): &Self::StepInput,
-        chapters: &[A::BroadcastVariable],
+        (input, _): &Self::StepInput,
+        broadcasts: &[A::BroadcastVariable],
         shard: &EncodedShard,
-        local: &mut A::ShardState,
+        shard_state: &mut A::ShardState,
     ) {
-        self.evaluator.advance_shard_state(message, chapters, shard, local);
+        self.evaluator.advance_shard_state(input, broadcasts, shard, shard_state);
     }
 
-    fn reads_columns(&self, (message, first): &Self::StepInput, local: &A::ShardState) -> bool {
-        *first || self.evaluator.reads_columns(message, local)
+    fn reads_columns(&self, (input, is_first_step): &Self::StepInput, shard_state: &A::ShardState) -> bool {
+        *is_first_step || self.evaluator.reads_columns(input, shard_state)
     }
 
-    fn shard_state_bytes(&self, local: &A::ShardState) -> usize {
-        self.evaluator.shard_state_bytes(local)
+    fn shard_state_bytes(&self, shard_state: &A::ShardState) -> usize {
+        self.evaluator.shard_state_bytes(shard_state)
     }
 
-    fn save_shard_state<'l>(&self, local: &'l A::ShardState) -> Option<Vec<StateSection<'l>>> {
-        self.evaluator.save_shard_state(local)
+    fn save_shard_state<'l>(&self, shard_state: &'l A::ShardState) -> Option<Vec<StateSection<'l>>> {
+        self.evaluator.save_shard_state(shard_state)
     }
 
     fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<A::ShardState, LearnError> {
@@ -110,27 +114,27 @@ impl<A: DistributedAlgorithm<Output = MetricsOutput>> DistributedAlgorithm for W
 
     fn partial(
         &self,
-        (message, first): &Self::StepInput,
-        chapters: &[A::BroadcastVariable],
+        (input, is_first_step): &Self::StepInput,
+        broadcasts: &[A::BroadcastVariable],
         shard: &EncodedShard,
-        local: &A::ShardState,
+        shard_state: &A::ShardState,
     ) -> Option<Self::Partial> {
-        let measured = self.evaluator.partial(message, chapters, shard, local);
-        let predicted = if *first { self.predictions.leaf(shard) } else { None };
-        (measured.is_some() || predicted.is_some()).then_some(CombinedPartial(measured, predicted))
+        let evaluation = self.evaluator.partial(input, broadcasts, shard, shard_state);
+        let predictions = if *is_first_step { self.profiler.compute_partial(shard) } else { None };
+        (evaluation.is_some() || predictions.is_some()).then_some(CombinedPartial(evaluation, predictions))
     }
 
     fn update(&self, state: &mut Self::State, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError> {
-        let CombinedPartial(measured, predicted) = total.unwrap_or(CombinedPartial(None, None));
-        if !std::mem::replace(&mut state.begun, true) {
-            state.predicted = predicted;
+        let CombinedPartial(evaluation, predictions) = total.unwrap_or(CombinedPartial(None, None));
+        if !std::mem::replace(&mut state.is_profiled, true) {
+            state.predictions = predictions;
         }
-        self.evaluator.update(&mut state.measured, measured)
+        self.evaluator.update(&mut state.evaluation, evaluation)
     }
 
     fn finish(&self, state: Self::State) -> Result<MetricsOutput, LearnError> {
-        let predictions = Some(self.predictions.result(state.predicted)?);
-        Ok(MetricsOutput { predictions, ..self.evaluator.finish(state.measured)? })
+        let predictions = Some(self.profiler.finalize(state.predictions)?);
+        Ok(MetricsOutput { predictions, ..self.evaluator.finish(state.evaluation)? })
     }
 }
 
@@ -142,25 +146,25 @@ impl ReduceScatter for WithPredictionProfile<MetricsEvaluator> {
     type Reduced = <MetricsEvaluator as ReduceScatter>::Reduced;
 
     fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<RankPlan> {
-        self.evaluator.plan(&mut state.measured, offer)
+        self.evaluator.plan(&mut state.evaluation, offer)
     }
 
     fn split(&self, routing: &RankRouting, partial: Self::Partial) -> Vec<Option<Self::Partial>> {
-        let pieces = partial.0.map(|measured| self.evaluator.split(routing, measured)).unwrap_or_default();
+        let pieces = partial.0.map(|evaluation| self.evaluator.split(routing, evaluation)).unwrap_or_default();
         pieces.into_iter().map(|piece| piece.map(|piece| CombinedPartial(Some(piece), None))).collect()
     }
 
     fn reduce(
         &self,
         request: Self::Request,
-        chapters: &[()],
+        broadcasts: &[()],
         total: Option<Self::Partial>,
         cache: &mut (),
     ) -> Result<Self::Reduced, LearnError> {
-        self.evaluator.reduce(request, chapters, total.and_then(|both| both.0), cache)
+        self.evaluator.reduce(request, broadcasts, total.and_then(|combined| combined.0), cache)
     }
 
     fn gather(&self, state: &mut Self::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
-        self.evaluator.gather(&mut state.measured, results)
+        self.evaluator.gather(&mut state.evaluation, results)
     }
 }

@@ -32,12 +32,13 @@ use crate::spill::{SectionReader, StateSection};
 use crate::statistics::compensated::CompensatedSum;
 use crate::statistics::predictions::PredictionProfiler;
 use crate::statistics::profile::ProfileSampler;
-use crate::statistics::{PerSegment, merge_runs, parse_params};
+use crate::statistics::{BySplit, merge_runs, parse_params};
 
-/// The default of `per_pass`, which keeps a partial at the coordinator below 32 MiB. It determines the boundaries of
-/// the ranking spans, and therefore the rounding of weighted metrics.
+/// The default number of scores collected per pass, which keeps a partial at the coordinator below 32 MiB. It determines
+/// the boundaries of the ranking spans, and therefore the rounding of weighted metrics.
 pub const DEFAULT_PER_PASS: u64 = 1 << 20;
 
+/// The parameters of the `metrics` program. See [`build`].
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
@@ -63,7 +64,7 @@ fn default_per_pass() -> u64 {
 /// The distributed algorithm that evaluates classification, regression and anomaly scores.
 pub(super) struct MetricsEvaluator {
     pub task: PredictionTask,
-    pub scoring: EvaluationScorer,
+    pub scorer: EvaluationScorer,
     pub metrics: Vec<&'static MetricDefinition>,
     pub per_pass: u64,
     /// A row is predicted positive if its probability is at least this value.
@@ -75,9 +76,10 @@ pub(super) struct MetricsEvaluator {
 /// The coordinator's state: the results so far and the progress of the ranking.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct EvaluationState {
-    sums: PerSegment<MetricSums>,
+    sums: BySplit<MetricSums>,
     /// The first class of the group that is being ranked.
-    first: usize,
+    #[serde(rename = "first")]
+    first_class: usize,
     /// The progress of that group's rankings, or `None` until the sums are known.
     pub ranks: Option<RankProgress>,
     /// One scan per ranking, ordered by class and then by data split.
@@ -93,7 +95,7 @@ pub(super) enum EvaluationStep {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum EvaluationPartial {
-    Sum(Box<PerSegment<MetricSums>>),
+    Sum(Box<BySplit<MetricSums>>),
     Rank(RankPieces),
     /// The shard has no target, has non-numeric scores, or does not match the schema.
     Unfit,
@@ -116,94 +118,103 @@ impl MetricsEvaluator {
 
     /// Returns the first class of the group whose cached scores a step reads, or `None` if the step computes all scores
     /// itself.
-    fn first_cached_class(&self, message: &EvaluationStep) -> Option<usize> {
+    fn first_cached_class(&self, step: &EvaluationStep) -> Option<usize> {
+        // A ranking's index is `class * number of splits + split`.
         let group_of = |ranking: usize| ranking / DataSplit::ALL.len() / CLASSES_PER_GROUP * CLASSES_PER_GROUP;
-        match message {
+        match step {
             EvaluationStep::Sum => {
-                (self.scoring.outputs == 1 || (self.needs_ranking() && self.scoring.outputs <= CLASSES_PER_GROUP)).then_some(0)
+                // Scores are cached if there is one per row, or if a single group holds all classes and ranking will
+                // reuse it.
+                (self.scorer.outputs == 1 || (self.needs_ranking() && self.scorer.outputs <= CLASSES_PER_GROUP)).then_some(0)
             }
             EvaluationStep::Rank(tasks) => tasks.first().map(|task| group_of(task.ranking)),
         }
     }
 
     /// Computes the sums of a shard for tasks with one score per row.
-    fn sum_single_output<'a>(&self, shard: &EncodedShard, scored: impl Fn(usize) -> Option<ScoredRows<'a>>) -> EvaluationPartial {
-        let part = |segment: DataSplit| {
-            let is_evaluated = self.scoring.segments[segment as usize] && !shard.range(segment).is_empty();
-            let scored = scored(segment as usize).filter(|_| is_evaluated)?;
-            let total = |metric: &&MetricDefinition| {
+    fn sum_single_output<'a>(
+        &self,
+        shard: &EncodedShard,
+        scored_rows: impl Fn(usize) -> Option<ScoredRows<'a>>,
+    ) -> EvaluationPartial {
+        let split_sums = |split: DataSplit| {
+            let is_evaluated = self.scorer.splits[split as usize] && !shard.range(split).is_empty();
+            let scored_rows = scored_rows(split as usize).filter(|_| is_evaluated)?;
+            let sum_term = |metric: &&MetricDefinition| {
                 let MetricComputation::Term(term, ..) = metric.computation else { return None };
-                Some(CompensatedSum::from_terms(scored.rows().filter(|(.., w)| *w > 0.0).map(|(f, y, w)| w * term(f, y))))
+                Some(CompensatedSum::from_terms(scored_rows.rows().filter(|(.., w)| *w > 0.0).map(|(f, y, w)| w * term(f, y))))
             };
+            // The confusion counts are skipped if only rank-based metrics are requested.
             let threshold = (self.with_curves || !self.metrics.iter().all(|metric| metric.is_ranked())).then_some(self.threshold);
             let needs_errors = self.with_curves
                 || self
                     .metrics
                     .iter()
                     .any(|metric| matches!(metric.computation, MetricComputation::Sums(_) | MetricComputation::Term(..)));
-            let mut sums = MetricSums::from_rows(self.task, threshold, needs_errors, &scored);
+            let mut sums = MetricSums::from_rows(self.task, threshold, needs_errors, &scored_rows);
             if self.with_curves {
-                sums.shape = CurveAccumulator::from_rows(self.task, &scored);
+                sums.curve = CurveAccumulator::from_rows(self.task, &scored_rows);
             }
-            sums.terms = self.metrics.iter().map(total).collect();
+            sums.terms = self.metrics.iter().map(sum_term).collect();
             Some(sums)
         };
-        EvaluationPartial::Sum(Box::new(DataSplit::ALL.map(part)))
+        EvaluationPartial::Sum(Box::new(DataSplit::ALL.map(split_sums)))
     }
 
     /// Computes the multiclass sums of a shard, using the cached scores of all classes if they are available.
     fn sum_classes(&self, shard: &EncodedShard, target: &[f64], cached: Option<&CachedScores>) -> EvaluationPartial {
-        let mut accumulators = DataSplit::ALL.map(|_| MulticlassAccumulator::new(self.scoring.outputs));
+        let mut accumulators = DataSplit::ALL.map(|_| MulticlassAccumulator::new(self.scorer.outputs));
         let mut add = |row: usize, scores: &[f64]| {
             let weight = shard.weight.as_ref().map_or(1.0, |w| w[row]);
             // Rows are ordered by split, so the number of boundaries at or before the row is the index of its split.
-            let segment = shard.bounds[1..3].iter().filter(|bound| **bound <= row).count();
-            accumulators[segment].add(scores, target[row], weight);
+            let split = shard.bounds[1..3].iter().filter(|bound| **bound <= row).count();
+            accumulators[split].add(scores, target[row], weight);
         };
         match cached {
             Some(cached) => {
-                let mut scores = vec![0.0; self.scoring.outputs];
-                let evaluated = DataSplit::ALL.into_iter().filter(|segment| self.scoring.segments[*segment as usize]);
-                for row in evaluated.flat_map(|segment| shard.range(segment)) {
+                let mut scores = vec![0.0; self.scorer.outputs];
+                let evaluated = DataSplit::ALL.into_iter().filter(|split| self.scorer.splits[*split as usize]);
+                for row in evaluated.flat_map(|split| shard.range(split)) {
                     scores.iter_mut().zip(cached.scores.chunks_exact(shard.rows)).for_each(|(s, class)| *s = class[row]);
                     add(row, &scores);
                 }
             }
-            None => match self.scoring.for_each_row(shard, add) {
+            None => match self.scorer.for_each_row(shard, add) {
                 Some(()) => {}
                 None => return EvaluationPartial::Unfit,
             },
         }
-        let sums = accumulators.map(|tally| Some(tally.finish()).filter(|sums| sums.rows > 0));
+        let sums = accumulators.map(|accumulator| Some(accumulator.finish()).filter(|sums| sums.rows > 0));
         EvaluationPartial::Sum(Box::new(sums))
     }
 
     /// Validates and stores the merged sums of the first step.
-    fn store_sums(&self, state: &mut EvaluationState, total: PerSegment<MetricSums>) -> Result<(), LearnError> {
-        for (i, (segment, part)) in DataSplit::ALL.into_iter().zip(total).enumerate() {
-            let Some(sums) = part else { continue };
-            check_invalid_rows(self.task, segment, &sums)?;
+    fn store_sums(&self, state: &mut EvaluationState, total: BySplit<MetricSums>) -> Result<(), LearnError> {
+        for (i, (split, split_sums)) in DataSplit::ALL.into_iter().zip(total).enumerate() {
+            let Some(sums) = split_sums else { continue };
+            check_invalid_rows(self.task, split, &sums)?;
             if self.metrics.iter().any(|metric| matches!(metric.computation, MetricComputation::Gains(_))) {
-                let all = sums.binary_confusion();
-                state.scans[i].tops = Some(GainsScan::new(all.positive, all.weight - all.positive));
+                let confusion = sums.binary_confusion();
+                state.scans[i].gains = Some(GainsScan::new(confusion.positive, confusion.weight - confusion.positive));
             }
             state.sums[i] = Some(sums);
         }
         Ok(())
     }
 
-    /// Starts ranking the group of classes that begins at `first`. Returns `Done` if there is nothing left to rank.
-    fn begin_group(&self, state: &mut EvaluationState, first: usize) -> AlgorithmProgress {
-        let classes = self.scoring.class_group(first);
+    /// Starts ranking the group of classes that begins at `first_class`. Returns `Done` if there is nothing left to
+    /// rank.
+    fn begin_group(&self, state: &mut EvaluationState, first_class: usize) -> AlgorithmProgress {
+        let classes = self.scorer.class_group(first_class);
         let create = |ranking: usize| {
             let sums = state.sums[ranking % DataSplit::ALL.len()].as_ref()?;
             let cells = vec![ScoreCell::cover_all(sums.rows)];
-            Some(RankingCells { ranking, is_unweighted: sums.unit, start: state.scans[ranking], cells })
+            Some(RankingCells { ranking, is_unweighted: sums.is_unweighted, initial_scan: state.scans[ranking], cells })
         };
         let rankings = (classes.start * DataSplit::ALL.len()..classes.end * DataSplit::ALL.len()).filter_map(create);
         let ranks = RankProgress::new(rankings.collect(), self.per_pass);
         let progress = if ranks.is_done() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue };
-        (state.first, state.ranks) = (first, Some(ranks));
+        (state.first_class, state.ranks) = (first_class, Some(ranks));
         progress
     }
 
@@ -215,33 +226,34 @@ impl MetricsEvaluator {
             return Ok(AlgorithmProgress::Continue);
         }
         ranks.append_to(&mut state.scans);
-        let next = self.scoring.class_group(state.first).end;
-        Ok(self.begin_group(state, next))
+        let next_class = self.scorer.class_group(state.first_class).end;
+        Ok(self.begin_group(state, next_class))
     }
 
-    /// Computes the metric at index `at` for one split.
+    /// Computes the metric at `metric_index` for one split.
     fn compute_metric(
         &self,
-        at: usize,
+        metric_index: usize,
         sums: &MetricSums,
-        table: Option<&ConfusionTotals>,
+        confusion_totals: Option<&ConfusionTotals>,
         scans: &[ThresholdScan],
     ) -> MetricOutcome {
         sums.check_total_weight()?;
         let scan = |class: usize| &scans[class * DataSplit::ALL.len()];
-        let value = match (self.metrics[at].computation, table) {
+        let value = match (self.metrics[metric_index].computation, confusion_totals) {
             (MetricComputation::Loss, _) => sums.mean_loss(),
             (MetricComputation::Sums(of), _) => of(sums),
             (MetricComputation::Confusion(of), _) => of(&sums.binary_confusion()),
             (MetricComputation::Term(_, reason, of), _) => {
-                let total = sums.terms.get(at).copied().flatten().map(CompensatedSum::value).filter(|total| !total.is_nan());
+                let total =
+                    sums.terms.get(metric_index).copied().flatten().map(CompensatedSum::value).filter(|total| !total.is_nan());
                 of(sums, total.ok_or(reason)? / sums.weight.value())
             }
-            (MetricComputation::Gains(of), _) => of(&scan(0).tops.unwrap_or_default()),
+            (MetricComputation::Gains(of), _) => of(&scan(0).gains.unwrap_or_default()),
             (MetricComputation::Ranks(of), _) => of(scan(0)),
-            (MetricComputation::Classes(of), Some(table)) => of(table),
-            (MetricComputation::OneVsRestAuc { weighted }, Some(table)) => {
-                table.one_vs_rest_auc(weighted, |class| scan(class).auc())
+            (MetricComputation::Classes(of), Some(confusion_totals)) => of(confusion_totals),
+            (MetricComputation::OneVsRestAuc { weighted }, Some(confusion_totals)) => {
+                confusion_totals.one_vs_rest_auc(weighted, |class| scan(class).auc())
             }
             (MetricComputation::Classes(_) | MetricComputation::OneVsRestAuc { .. }, None)
             | (MetricComputation::Queries(_) | MetricComputation::Clusters, _) => Err("the metric does not apply to this task"),
@@ -250,13 +262,13 @@ impl MetricsEvaluator {
     }
 
     /// Computes all metrics of one split and adds them to `output`.
-    fn add_split_results(&self, segment: DataSplit, sums: &MetricSums, scans: &[ThresholdScan], output: &mut MetricsOutput) {
-        let name = segment.name().to_owned();
+    fn add_split_results(&self, split: DataSplit, sums: &MetricSums, scans: &[ThresholdScan], output: &mut MetricsOutput) {
+        let name = split.name().to_owned();
         output.rows.insert(name.clone(), sums.rows);
-        let table = (self.task == PredictionTask::Multiclass).then(|| ConfusionTotals::new(sums, self.scoring.outputs));
-        let values = output.segments.entry(name.clone()).or_default();
-        for (at, metric) in self.metrics.iter().enumerate() {
-            let value = self.compute_metric(at, sums, table.as_ref(), scans);
+        let confusion_totals = (self.task == PredictionTask::Multiclass).then(|| ConfusionTotals::new(sums, self.scorer.outputs));
+        let values = output.splits.entry(name.clone()).or_default();
+        for (metric_index, metric) in self.metrics.iter().enumerate() {
+            let value = self.compute_metric(metric_index, sums, confusion_totals.as_ref(), scans);
             values.insert(metric.name.to_owned(), value.ok());
             if let Err(reason) = value {
                 let reasons = output.undefined.entry(name.clone()).or_default();
@@ -266,34 +278,34 @@ impl MetricsEvaluator {
         if self.task == PredictionTask::Binary && self.with_curves && sums.check_total_weight().is_ok() {
             output.confusion.insert(
                 name.clone(),
-                ConfusionMatrix { classes: self.scoring.class_names(), counts: sums.binary_confusion().counts() },
+                ConfusionMatrix { classes: self.scorer.class_names(), counts: sums.binary_confusion().counts() },
             );
         }
-        if let Some(table) = table.filter(|_| sums.check_total_weight().is_ok()) {
-            let names = self.scoring.class_names();
-            output.confusion.extend(table.confusion(sums, &names).map(|confusion| (name.clone(), confusion)));
-            output.classes.insert(name, table.per_class_metrics(&names));
+        if let Some(confusion_totals) = confusion_totals.filter(|_| sums.check_total_weight().is_ok()) {
+            let names = self.scorer.class_names();
+            output.confusion.extend(confusion_totals.confusion(sums, &names).map(|confusion| (name.clone(), confusion)));
+            output.classes.insert(name, confusion_totals.per_class_metrics(&names));
         }
     }
 }
 
 /// Returns an error if any rows cannot be evaluated. The message gives their count and a fix.
-fn check_invalid_rows(task: PredictionTask, segment: DataSplit, sums: &MetricSums) -> Result<(), LearnError> {
-    let faults = sums.faults;
-    let name = segment.name();
-    let target = match task {
+fn check_invalid_rows(task: PredictionTask, split: DataSplit, sums: &MetricSums) -> Result<(), LearnError> {
+    let invalid_rows = sums.invalid_rows;
+    let name = split.name();
+    let target_problem = match task {
         PredictionTask::Binary | PredictionTask::Anomaly => "a target other than 0 and 1: remove them or set `columns.positive`",
         PredictionTask::Regression | PredictionTask::Ranking => "a missing or infinite target: remove them",
         PredictionTask::Multiclass => "a target that is not one of the model's classes: correct the labels",
         PredictionTask::Cluster => "a target, but clustering does not use one",
     };
-    let cases = [
-        (faults.target, target),
-        (faults.weight, "a missing, infinite or negative weight: correct the weights"),
-        (faults.score, "no finite prediction: impute missing features and clip extreme values"),
+    let problems = [
+        (invalid_rows.target, target_problem),
+        (invalid_rows.weight, "a missing, infinite or negative weight: correct the weights"),
+        (invalid_rows.score, "no finite prediction: impute missing features and clip extreme values"),
     ];
-    match cases.iter().find(|(rows, _)| *rows > 0) {
-        Some((rows, what)) => Err(LearnError::Data(format!("{rows} rows of the {name} split have {what}"))),
+    match problems.iter().find(|(rows, _)| *rows > 0) {
+        Some((rows, problem)) => Err(LearnError::Data(format!("{rows} rows of the {name} split have {problem}"))),
         None => Ok(()),
     }
 }
@@ -303,9 +315,9 @@ fn check_invalid_rows(task: PredictionTask, segment: DataSplit, sums: &MetricSum
 pub(super) struct ScoreCache(Option<CachedScores>);
 
 impl ScoreCache {
-    /// Returns the cached scores if they belong to the group of classes that begins at `first`.
-    fn for_group(&self, first: usize) -> Option<&CachedScores> {
-        self.0.as_ref().filter(|kept| kept.first == first)
+    /// Returns the cached scores if they belong to the group of classes that begins at `first_class`.
+    fn for_group(&self, first_class: usize) -> Option<&CachedScores> {
+        self.0.as_ref().filter(|cached| cached.first_class == first_class)
     }
 }
 
@@ -318,12 +330,12 @@ impl DistributedAlgorithm for MetricsEvaluator {
     type Output = MetricsOutput;
 
     fn start(&self) -> Result<EvaluationState, LearnError> {
-        let segments = DataSplit::ALL.len();
+        let split_count = DataSplit::ALL.len();
         Ok(EvaluationState {
-            sums: PerSegment::default(),
-            first: 0,
+            sums: BySplit::default(),
+            first_class: 0,
             ranks: None,
-            scans: vec![ThresholdScan::default(); self.scoring.outputs * segments],
+            scans: vec![ThresholdScan::default(); self.scorer.outputs * split_count],
         })
     }
 
@@ -338,57 +350,60 @@ impl DistributedAlgorithm for MetricsEvaluator {
         }
     }
 
-    fn advance_shard_state(&self, message: &EvaluationStep, _: &[()], shard: &EncodedShard, local: &mut ScoreCache) {
-        let first = self.first_cached_class(message).filter(|first| local.for_group(*first).is_none());
-        if let Some(first) = first {
-            local.0 = Some(self.scoring.compute_cached_scores(shard, first));
+    fn advance_shard_state(&self, step: &EvaluationStep, _: &[()], shard: &EncodedShard, cache: &mut ScoreCache) {
+        let first_class = self.first_cached_class(step).filter(|first_class| cache.for_group(*first_class).is_none());
+        if let Some(first_class) = first_class {
+            cache.0 = Some(self.scorer.compute_cached_scores(shard, first_class));
         }
     }
 
-    fn reads_columns(&self, message: &EvaluationStep, local: &ScoreCache) -> bool {
-        self.first_cached_class(message).is_none_or(|first| local.for_group(first).is_none())
+    fn reads_columns(&self, step: &EvaluationStep, cache: &ScoreCache) -> bool {
+        self.first_cached_class(step).is_none_or(|first_class| cache.for_group(first_class).is_none())
     }
 
-    fn shard_state_bytes(&self, local: &ScoreCache) -> usize {
-        local.0.as_ref().map_or(0, |kept| kept.scores.len() * size_of::<f64>())
+    fn shard_state_bytes(&self, cache: &ScoreCache) -> usize {
+        cache.0.as_ref().map_or(0, |cached| cached.scores.len() * size_of::<f64>())
     }
 
-    fn save_shard_state<'l>(&self, local: &'l ScoreCache) -> Option<Vec<StateSection<'l>>> {
-        let kept = local.0.as_ref()?;
-        Some(vec![StateSection::array(&kept.scores), StateSection::header(&kept.first)])
+    fn save_shard_state<'l>(&self, cache: &'l ScoreCache) -> Option<Vec<StateSection<'l>>> {
+        let cached = cache.0.as_ref()?;
+        Some(vec![StateSection::array(&cached.scores), StateSection::header(&cached.first_class)])
     }
 
     fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<ScoreCache, LearnError> {
-        Ok(ScoreCache(Some(CachedScores { first: sections.header()?, scores: sections.array()? })))
+        Ok(ScoreCache(Some(CachedScores { first_class: sections.header()?, scores: sections.array()? })))
     }
 
-    fn partial(&self, message: &EvaluationStep, _: &[()], shard: &EncodedShard, local: &ScoreCache) -> Option<EvaluationPartial> {
+    fn partial(&self, step: &EvaluationStep, _: &[()], shard: &EncodedShard, cache: &ScoreCache) -> Option<EvaluationPartial> {
         if shard.rows == 0 {
             return None;
         }
-        let cached = self.first_cached_class(message).map(|first| (self.scoring.class_group(first), local.for_group(first)));
+        let cached =
+            self.first_cached_class(step).map(|first_class| (self.scorer.class_group(first_class), cache.for_group(first_class)));
         let scores = cached.as_ref().map(|(_, cached)| cached.map_or(&[][..], |cached| &cached.scores));
         let expected_len = cached.as_ref().map_or(0, |(group, _)| group.len() * shard.rows);
-        let others = [shard.target.as_deref(), shard.weight.as_deref()].into_iter().flatten();
-        let fits = scores.is_none_or(|scores| scores.len() == expected_len) && others.into_iter().all(|v| v.len() == shard.rows);
-        let (Some(target), true) = (&shard.target, fits) else { return Some(EvaluationPartial::Unfit) };
-        let scored = |ranking: usize| {
-            let (class, segment) = (ranking / DataSplit::ALL.len(), ranking % DataSplit::ALL.len());
-            let rows = shard.bounds[segment]..shard.bounds[segment + 1];
+        let role_columns = [shard.target.as_deref(), shard.weight.as_deref()].into_iter().flatten();
+        let lengths_match =
+            scores.is_none_or(|scores| scores.len() == expected_len) && role_columns.into_iter().all(|v| v.len() == shard.rows);
+        let (Some(target), true) = (&shard.target, lengths_match) else { return Some(EvaluationPartial::Unfit) };
+        // Returns the cached scores, targets and weights of one (class, split) pair.
+        let scored_rows = |ranking: usize| {
+            let (class, split) = (ranking / DataSplit::ALL.len(), ranking % DataSplit::ALL.len());
+            let rows = shard.bounds[split]..shard.bounds[split + 1];
             let (group, cached) = cached.as_ref()?;
-            let at = class.checked_sub(group.start)? * shard.rows;
-            let scores = cached.as_ref()?.scores.get(at..at + shard.rows)?;
+            let class_offset = class.checked_sub(group.start)? * shard.rows;
+            let scores = cached.as_ref()?.scores.get(class_offset..class_offset + shard.rows)?;
             let weight = shard.weight.as_ref().map(|w| &w[rows.clone()]);
-            let positive = if self.scoring.outputs == 1 { 1.0 } else { class as f64 };
+            let positive = if self.scorer.outputs == 1 { 1.0 } else { class as f64 };
             Some(ScoredRows { scores: &scores[rows.clone()], target: &target[rows], positive, weight })
         };
-        match message {
-            EvaluationStep::Sum if self.scoring.outputs > 1 => {
-                Some(self.sum_classes(shard, target, local.for_group(0).filter(|_| cached.is_some())))
+        match step {
+            EvaluationStep::Sum if self.scorer.outputs > 1 => {
+                Some(self.sum_classes(shard, target, cache.for_group(0).filter(|_| cached.is_some())))
             }
-            EvaluationStep::Sum => Some(self.sum_single_output(shard, scored)),
+            EvaluationStep::Sum => Some(self.sum_single_output(shard, scored_rows)),
             EvaluationStep::Rank(tasks) => {
-                Some(compute_pieces(tasks, scored)).filter(|pieces| !pieces.is_empty()).map(EvaluationPartial::Rank)
+                Some(compute_pieces(tasks, scored_rows)).filter(|pieces| !pieces.is_empty()).map(EvaluationPartial::Rank)
             }
         }
     }
@@ -407,7 +422,7 @@ impl DistributedAlgorithm for MetricsEvaluator {
             }
             Some(EvaluationPartial::Rank(pieces)) => {
                 let tasks = state.ranks.iter().flat_map(RankProgress::plan_tasks);
-                let results = reduce_pieces((0..).zip(tasks.map(|planned| planned.start)).collect(), pieces)?;
+                let results = reduce_pieces((0..).zip(tasks.map(|planned| planned.initial_scan)).collect(), pieces)?;
                 self.apply_ranks(state, results)
             }
         }
@@ -415,13 +430,14 @@ impl DistributedAlgorithm for MetricsEvaluator {
 
     fn finish(&self, state: EvaluationState) -> Result<MetricsOutput, LearnError> {
         let mut output = MetricsOutput::default();
-        for (i, segment) in DataSplit::ALL.into_iter().enumerate() {
+        for (i, split) in DataSplit::ALL.into_iter().enumerate() {
             if let Some(sums) = &state.sums[i] {
-                self.add_split_results(segment, sums, &state.scans[i..], &mut output);
+                self.add_split_results(split, sums, &state.scans[i..], &mut output);
             }
         }
-        let last = DataSplit::ALL.into_iter().rev().find_map(|segment| Some((segment, state.sums[segment as usize].as_ref()?)));
-        let curve_of_split = last.map(|(segment, sums)| (segment.name().to_owned(), sums.shape.curve()));
+        // Report curves for the last split that has rows, which is a held-out split if there is one.
+        let last_split = DataSplit::ALL.into_iter().rev().find_map(|split| Some((split, state.sums[split as usize].as_ref()?)));
+        let curve_of_split = last_split.map(|(split, sums)| (split.name().to_owned(), sums.curve.curve()));
         output.curves.extend(curve_of_split.filter(|(_, curve)| !curve.is_empty()));
         Ok(output)
     }
@@ -435,45 +451,42 @@ impl DistributedAlgorithm for MetricsEvaluator {
 /// * `segments`: the names of the data splits to evaluate. Defaults to all.
 /// * `per_pass`: the maximum number of distinct scores in a span, and in a step that the coordinator merges.
 /// * `draw`: the sample of training rows on which the model's predictions are profiled.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let mut params: Params = parse_params(spec)?;
-    let (model, segments) = (params.model.take(), parse_splits(&params.segments)?);
+    let (model, splits) = (params.model.take(), parse_splits(&params.segments)?);
     if let Some(model) = &model {
         model.check(&spec.schema)?;
     }
-    let describe = |(model, draw): (&Model, ProfileSampler)| PredictionProfiler::new(model, spec.schema.clone(), draw);
-    let predictions = model.as_ref().zip(params.draw).map(describe);
+    let create_profiler =
+        |(model, sampler): (&Model, ProfileSampler)| PredictionProfiler::new(model, spec.schema.clone(), sampler);
+    let profiler = model.as_ref().zip(params.draw).map(create_profiler);
     if params.per_pass == 0 {
         return Err(invalid_param("per_pass", "must be at least 1".into()));
     }
-    let requested: Vec<&str> = params.metrics.iter().map(String::as_str).collect();
-    let requested = if requested.is_empty() { default_metric_names(params.task) } else { requested };
-    let metrics = requested.iter().map(|name| MetricDefinition::parse(params.task, name)).collect::<Result<Vec<_>, _>>()?;
+    let metric_names: Vec<&str> = params.metrics.iter().map(String::as_str).collect();
+    let metric_names = if metric_names.is_empty() { default_metric_names(params.task) } else { metric_names };
+    let metrics = metric_names.iter().map(|name| MetricDefinition::parse(params.task, name)).collect::<Result<Vec<_>, _>>()?;
     let (task, per_pass) = (params.task, params.per_pass);
     if task == PredictionTask::Cluster {
         let Some(Model::Clusters(model)) = model else {
             return Err(invalid_param("model", "clustering metrics require the clustering model".into()));
         };
         let names = metrics.iter().map(|metric| metric.name).collect();
-        return Ok(with_prediction_profile(ClusterMetrics::new(&model, &spec.schema, level, segments, names), predictions));
+        return Ok(with_prediction_profile(ClusterMetrics::new(&model, &spec.schema, simd, splits, names), profiler));
     }
-    let scoring = EvaluationScorer::new(spec, task, model.as_ref(), params.scores.as_ref(), segments)?;
+    let scorer = EvaluationScorer::new(spec, task, model.as_ref(), params.scores.as_ref(), splits)?;
     if task == PredictionTask::Ranking {
-        return Ok(with_prediction_profile(query_evaluator(scoring, &metrics), predictions));
+        return Ok(with_prediction_profile(query_evaluator(scorer, &metrics), profiler));
     }
     let threshold = model.as_ref().map_or(DEFAULT_THRESHOLD, Model::decision_threshold);
-    Ok(with_prediction_profile(MetricsEvaluator { task, scoring, metrics, per_pass, threshold, with_curves: true }, predictions))
+    Ok(with_prediction_profile(MetricsEvaluator { task, scorer, metrics, per_pass, threshold, with_curves: true }, profiler))
 }
 
 /// Creates the evaluator of learning-to-rank metrics for the given scores.
-pub(super) fn query_evaluator(scoring: EvaluationScorer, metrics: &[&'static MetricDefinition]) -> QueryMetrics {
+pub(super) fn query_evaluator(scorer: EvaluationScorer, metrics: &[&'static MetricDefinition]) -> QueryMetrics {
     let as_query_metric = |metric: &&MetricDefinition| {
         if let MetricComputation::Queries(query) = metric.computation { Some((metric.name, query)) } else { None }
     };
-    let (metrics, segments) = (metrics.iter().filter_map(as_query_metric).collect(), scoring.segments);
-    QueryMetrics {
-        scores: Box::new(move |shard: &EncodedShard| scoring.compute_cached_scores(shard, 0).scores),
-        metrics,
-        segments,
-    }
+    let (metrics, splits) = (metrics.iter().filter_map(as_query_metric).collect(), scorer.splits);
+    QueryMetrics { scores: Box::new(move |shard: &EncodedShard| scorer.compute_cached_scores(shard, 0).scores), metrics, splits }
 }

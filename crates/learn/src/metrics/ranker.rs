@@ -63,21 +63,23 @@ pub(super) type RankResults = Vec<(u32, RankResult)>;
 
 /// Computes the pieces of one shard. `scored` returns the shard's rows of a ranking.
 pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> Option<ScoredRows<'a>>) -> RankPieces {
-    let (mut pieces, mut next) = (Vec::new(), 0);
+    let (mut pieces, mut next_task) = (Vec::new(), 0);
     for tasks in tasks.chunk_by(|a, b| a.ranking == b.ranking) {
-        let numbers = next..next + tasks.len() as u32;
-        next = numbers.end;
+        let task_indices = next_task..next_task + tasks.len() as u32;
+        next_task = task_indices.end;
         let Some(scored) = scored(tasks[0].ranking).filter(|scored| !scored.scores.is_empty()) else { continue };
         let ranges: Vec<KeyRange> = tasks.iter().map(|task| task.keys).collect();
+        // The tasks of a ranking in one step are either all histograms or all span collections.
         match tasks.iter().map(|task| task.shift).collect::<Option<Vec<u32>>>() {
             Some(shifts) => {
-                let found = numbers.zip(count_buckets(&ranges, &shifts, &scored)).filter(|(_, cells)| !cells.is_empty());
-                pieces.extend(found.map(|(number, cells)| (number, RankPiece::Histogram(cells))));
+                let task_results =
+                    task_indices.zip(count_buckets(&ranges, &shifts, &scored)).filter(|(_, cells)| !cells.is_empty());
+                pieces.extend(task_results.map(|(task_index, cells)| (task_index, RankPiece::Histogram(cells))));
             }
             None => {
-                let found = numbers.zip(SpanEntries::collect(&ranges, tasks[0].is_unweighted, &scored));
-                let found = found.filter(|(_, entries)| !entries.is_empty());
-                pieces.extend(found.map(|(number, entries)| (number, RankPiece::Entries(entries))));
+                let task_results = task_indices.zip(SpanEntries::collect(&ranges, tasks[0].is_unweighted, &scored));
+                let task_results = task_results.filter(|(_, entries)| !entries.is_empty());
+                pieces.extend(task_results.map(|(task_index, entries)| (task_index, RankPiece::Entries(entries))));
             }
         }
     }
@@ -86,14 +88,17 @@ pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> O
 
 /// Reduces the merged pieces of some tasks, on their owner or on the coordinator.
 pub(super) fn reduce_pieces(request: RankRequest, pieces: RankPieces) -> Result<RankResults, LearnError> {
-    if !request.iter().map(|(number, _)| number).eq(pieces.iter().map(|(number, _)| number)) {
+    // Every requested task must have exactly one piece, in the same order.
+    if !request.iter().map(|(task_index, _)| task_index).eq(pieces.iter().map(|(task_index, _)| task_index)) {
         return Err(create_mismatch_error());
     }
-    let reduce = |((number, start), (_, piece)): ((u32, Option<ThresholdScan>), (u32, RankPiece))| match (start, piece) {
-        (None, RankPiece::Histogram(cells)) => Ok((number, RankResult::Cells(cells.into_iter().map(|(_, cell)| cell).collect()))),
+    let reduce = |((task_index, start), (_, piece)): ((u32, Option<ThresholdScan>), (u32, RankPiece))| match (start, piece) {
+        (None, RankPiece::Histogram(cells)) => {
+            Ok((task_index, RankResult::Cells(cells.into_iter().map(|(_, cell)| cell).collect())))
+        }
         (Some(mut scan), RankPiece::Entries(entries)) => {
             scan.add_entries(&entries);
-            Ok((number, RankResult::Scan(Box::new(scan))))
+            Ok((task_index, RankResult::Scan(Box::new(scan))))
         }
         _ => Err(create_mismatch_error()),
     };
@@ -110,7 +115,8 @@ pub(super) struct RankingCells {
     pub ranking: usize,
     pub is_unweighted: bool,
     /// The scan before the first row.
-    pub start: ThresholdScan,
+    #[serde(rename = "start")]
+    pub initial_scan: ThresholdScan,
     /// In ascending order.
     pub cells: Vec<ScoreCell>,
 }
@@ -129,14 +135,16 @@ pub(super) struct PlannedTask {
     pub task: RankTask,
     /// An upper bound of the keys that it collects, or 0 for a histogram.
     pub max_keys: u64,
-    pub start: Option<ThresholdScan>,
+    /// The scan at the top of the span, or `None` for a histogram.
+    pub initial_scan: Option<ThresholdScan>,
 }
 
 /// The coordinator's state while a set of rankings is being sorted.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RankProgress {
     /// The maximum number of distinct keys in a span, and in a step that the coordinator merges.
-    limit: u64,
+    #[serde(rename = "limit")]
+    max_keys: u64,
     /// Empty once the spans are known.
     rankings: Vec<RankingCells>,
     /// Ordered by ranking and key.
@@ -147,23 +155,24 @@ pub(super) struct RankProgress {
 }
 
 impl RankProgress {
-    pub fn new(rankings: Vec<RankingCells>, limit: u64) -> Self {
-        let mut progress = Self { limit, rankings, spans: Vec::new(), capacity: ShuffleCapacity::default() };
+    pub fn new(rankings: Vec<RankingCells>, max_keys: u64) -> Self {
+        let mut progress = Self { max_keys, rankings, spans: Vec::new(), capacity: ShuffleCapacity::default() };
         progress.cut_spans();
         progress
     }
 
     /// Merges adjacent cells into spans. Does nothing while any cell still needs to be split.
     fn cut_spans(&mut self) {
-        if self.rankings.iter().flat_map(|ranking| &ranking.cells).any(|cell| cell.max_keys() > self.limit) {
+        if self.rankings.iter().flat_map(|ranking| &ranking.cells).any(|cell| cell.max_keys() > self.max_keys) {
             return;
         }
-        for RankingCells { ranking, is_unweighted, start, cells } in std::mem::take(&mut self.rankings) {
+        for RankingCells { ranking, is_unweighted, initial_scan: start, cells } in std::mem::take(&mut self.rankings) {
             let (mut spans, mut positive, mut negative) =
                 (Vec::<RankSpan>::new(), CompensatedSum::default(), CompensatedSum::default());
+            // Walk from the highest scores down, tracking the weight of each class above the current cell.
             for cell in cells.iter().rev() {
                 match spans.last_mut() {
-                    Some(span) if span.max_keys + cell.max_keys() <= self.limit => {
+                    Some(span) if span.max_keys + cell.max_keys() <= self.max_keys => {
                         span.task.keys.first = cell.keys.first;
                         span.max_keys += cell.max_keys();
                     }
@@ -184,7 +193,7 @@ impl RankProgress {
     /// Returns the positions of the spans of the next step: as many as fit, and at least one.
     fn select_spans(&self) -> Vec<usize> {
         let pending = || self.spans.iter().enumerate().filter(|(_, span)| !span.is_done);
-        let max_step_keys = self.capacity.rows_per_step(self.limit).max(1);
+        let max_step_keys = self.capacity.rows_per_step(self.max_keys).max(1);
         // If the table is sorted by score, adjacent spans are on the same worker. Evenly spaced spans use all workers.
         let steps = pending().map(|(_, span)| span.max_keys).sum::<u64>().div_ceil(max_step_keys);
         let stride = if self.capacity.workers > 1 { steps.max(1) as usize } else { 1 };
@@ -202,19 +211,19 @@ impl RankProgress {
         let mut tasks = Vec::new();
         for RankingCells { ranking, is_unweighted, cells, .. } in &self.rankings {
             for cell in cells {
-                let shift = cell.choose_shift(self.limit);
+                let shift = cell.choose_shift(self.max_keys);
                 let task = RankTask { ranking: *ranking, keys: cell.keys, is_unweighted: *is_unweighted, shift };
-                tasks.extend(shift.map(|_| PlannedTask { task, max_keys: 0, start: None }));
+                tasks.extend(shift.map(|_| PlannedTask { task, max_keys: 0, initial_scan: None }));
             }
         }
         let spans = self.select_spans().into_iter().map(|position| &self.spans[position]);
-        tasks.extend(spans.map(|span| PlannedTask { task: span.task, max_keys: span.max_keys, start: Some(span.scan) }));
+        tasks.extend(spans.map(|span| PlannedTask { task: span.task, max_keys: span.max_keys, initial_scan: Some(span.scan) }));
         tasks
     }
 
     /// Applies the outcomes of all tasks of a step, which may come in any order.
     pub fn apply(&mut self, mut results: RankResults) -> Result<(), LearnError> {
-        results.sort_by_key(|(number, _)| *number);
+        results.sort_by_key(|(task_index, _)| *task_index);
         let mut results = results.into_iter().map(|(_, result)| result);
         for position in self.select_spans() {
             let Some(RankResult::Scan(scan)) = results.next() else { return Err(create_mismatch_error()) };
@@ -222,7 +231,7 @@ impl RankProgress {
         }
         for ranking in &mut self.rankings {
             for cell in std::mem::take(&mut ranking.cells) {
-                if cell.max_keys() <= self.limit {
+                if cell.max_keys() <= self.max_keys {
                     ranking.cells.push(cell);
                     continue;
                 }

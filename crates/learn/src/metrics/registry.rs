@@ -62,6 +62,7 @@ pub(super) enum MetricComputation {
     Clusters,
 }
 
+/// Defaults for the entries of [`METRICS`]. Each entry overrides the name, tasks, description and computation.
 const HIGHER_IS_BETTER: MetricDefinition = MetricDefinition {
     name: "",
     tasks: &[],
@@ -77,6 +78,7 @@ const LOWER_IS_BETTER: MetricDefinition = MetricDefinition { higher_is_better: f
 pub(super) const TOO_LARGE: &str = "the value is too large to represent";
 const OUTSIDE_DEVIANCE_DOMAIN: &str = "a target is negative, or a prediction is not positive";
 
+/// Returns the mean of a per-row term unchanged, for metrics that need no further transformation.
 fn mean(_: &MetricSums, mean: f64) -> MetricOutcome {
     Ok(mean)
 }
@@ -199,7 +201,7 @@ pub fn default_metric_names(task: PredictionTask) -> Vec<&'static str> {
 /// `f1_macro` for `f1`) if there are any, and otherwise all metrics of the task.
 pub fn suggest_metrics(task: PredictionTask, name: &str) -> Vec<&'static str> {
     let canonical = canonical_name(name);
-    let is_average = |name: &&str| name.strip_prefix(canonical).is_some_and(|end| end.starts_with('_'));
+    let is_average = |name: &&str| name.strip_prefix(canonical).is_some_and(|suffix| suffix.starts_with('_'));
     let averages: Vec<_> = metric_names(task).into_iter().filter(is_average).collect();
     if averages.is_empty() { metric_names(task) } else { averages }
 }
@@ -218,8 +220,8 @@ pub fn canonical_name(name: &str) -> &str {
 /// Normalizes a metric name for comparison. Case and punctuation are ignored, except for a cutoff such as that of
 /// `ndcg@10`.
 fn normalize_metric_name(name: &str) -> String {
-    let (name, at) = name.split_once('@').map_or((name, None), |(name, at)| (name, Some(at)));
-    crate::suggest::normalize_name(name) + &at.map(|at| format!("@{at}")).unwrap_or_default()
+    let (name, cutoff) = name.split_once('@').map_or((name, None), |(name, cutoff)| (name, Some(cutoff)));
+    crate::suggest::normalize_name(name) + &cutoff.map(|cutoff| format!("@{cutoff}")).unwrap_or_default()
 }
 
 /// Returns the metric whose negation other tools call `name`, such as `log_loss` for `neg_log_loss`.
@@ -248,7 +250,7 @@ impl MetricDefinition {
     /// Returns the function that computes this metric from a binary confusion matrix, if the metric depends on a
     /// threshold.
     pub fn confusion_fn(&self) -> Option<fn(&BinaryConfusion) -> MetricOutcome> {
-        if let MetricComputation::Confusion(of) = self.computation { Some(of) } else { None }
+        if let MetricComputation::Confusion(compute) = self.computation { Some(compute) } else { None }
     }
 
     /// Returns true if this metric needs the rows sorted by score.

@@ -38,8 +38,8 @@ pub(super) type SplitSelection = [bool; DataSplit::ALL.len()];
 pub(super) fn parse_splits(names: &[String]) -> Result<SplitSelection, LearnError> {
     let mut out = [names.is_empty(); DataSplit::ALL.len()];
     for name in names {
-        let unknown = || invalid_param("segments", format!("unknown split `{name}`; use train, validation or test"));
-        out[DataSplit::from_name(name).ok_or_else(unknown)? as usize] = true;
+        let unknown_split_error = || invalid_param("segments", format!("unknown split `{name}`; use train, validation or test"));
+        out[DataSplit::from_name(name).ok_or_else(unknown_split_error)? as usize] = true;
     }
     Ok(out)
 }
@@ -49,14 +49,14 @@ pub(super) struct EvaluationScorer {
     source: ScoreSource,
     schema: EncodedSchema,
     /// The data splits whose rows are scored.
-    pub segments: SplitSelection,
+    pub splits: SplitSelection,
     /// The number of scores per row: one, or one probability per class.
     pub outputs: usize,
 }
 
-/// The cached scores of a shard for the group of classes that begins at `first`, stored class by class.
+/// The cached scores of a shard for the group of classes that begins at `first_class`, stored class by class.
 pub(super) struct CachedScores {
-    pub first: usize,
+    pub first_class: usize,
     pub scores: Vec<f64>,
 }
 
@@ -67,7 +67,7 @@ impl EvaluationScorer {
         task: PredictionTask,
         model: Option<&Model>,
         columns: Option<&ScoreColumnNames>,
-        segments: SplitSelection,
+        splits: SplitSelection,
     ) -> Result<Self, LearnError> {
         let schema = spec.schema.clone();
         let (source, outputs) = match (model, columns) {
@@ -86,7 +86,7 @@ impl EvaluationScorer {
             _ => return Err(invalid_param("model", "specify either `model` or `scores`".into())),
         };
         match (task == PredictionTask::Multiclass, outputs) {
-            (false, 1) | (true, 2..) => Ok(Self { source, schema, segments, outputs }),
+            (false, 1) | (true, 2..) => Ok(Self { source, schema, splits, outputs }),
             (false, _) => Err(invalid_param("scores", format!("task {} requires exactly one score column", task.name()))),
             (true, _) => {
                 Err(invalid_param("scores", "task multiclass requires at least two score columns, one per class".into()))
@@ -97,12 +97,12 @@ impl EvaluationScorer {
     /// Creates a scorer that reads the scores of all splits from the first `outputs` columns.
     pub fn from_leading_columns(outputs: usize) -> Self {
         let source = ScoreSource::Columns((0..outputs).collect());
-        Self { source, schema: EncodedSchema::default(), segments: [true; DataSplit::ALL.len()], outputs }
+        Self { source, schema: EncodedSchema::default(), splits: [true; DataSplit::ALL.len()], outputs }
     }
 
-    /// Returns the group of classes that begins at `first` and is ranked together.
-    pub fn class_group(&self, first: usize) -> Range<usize> {
-        first..self.outputs.min(first + CLASSES_PER_GROUP)
+    /// Returns the group of classes that begins at `first_class` and is ranked together.
+    pub fn class_group(&self, first_class: usize) -> Range<usize> {
+        first_class..self.outputs.min(first_class + CLASSES_PER_GROUP)
     }
 
     /// Returns the class names from the schema, or the class indices if the schema has none that fit.
@@ -118,7 +118,7 @@ impl EvaluationScorer {
     /// Returns the row ranges of a shard to score, with adjacent ranges merged.
     fn scored_ranges(&self, shard: &EncodedShard) -> Vec<Range<usize>> {
         let mut out: Vec<Range<usize>> = Vec::new();
-        for rows in DataSplit::ALL.into_iter().filter(|segment| self.segments[*segment as usize]).map(|s| shard.range(s)) {
+        for rows in DataSplit::ALL.into_iter().filter(|split| self.splits[*split as usize]).map(|s| shard.range(s)) {
             match out.last_mut().filter(|last| last.end == rows.start) {
                 Some(last) => last.end = rows.end,
                 None => out.push(rows),
@@ -130,11 +130,11 @@ impl EvaluationScorer {
     /// Calls `visit` with the index and scores of every scored row of a shard. Returns `None` if a score column is not
     /// numeric or the shard does not match the model's schema.
     pub fn for_each_row(&self, shard: &EncodedShard, mut visit: impl FnMut(usize, &[f64])) -> Option<()> {
-        let size = (SCORES_PER_BATCH / self.outputs).max(1);
+        let batch_rows = (SCORES_PER_BATCH / self.outputs).max(1);
         for rows in self.scored_ranges(shard) {
-            for first in rows.clone().step_by(size) {
-                let scores = self.scores(shard, first..rows.end.min(first + size))?;
-                scores.chunks_exact(self.outputs).enumerate().for_each(|(i, row)| visit(first + i, row));
+            for first_row in rows.clone().step_by(batch_rows) {
+                let scores = self.scores(shard, first_row..rows.end.min(first_row + batch_rows))?;
+                scores.chunks_exact(self.outputs).enumerate().for_each(|(i, row)| visit(first_row + i, row));
             }
         }
         Some(())
@@ -142,26 +142,26 @@ impl EvaluationScorer {
 
     /// Computes the scores that a worker caches for a shard: those of one group of classes, with NaN for rows that are
     /// not evaluated. The scores are empty if the shard cannot be scored.
-    pub fn compute_cached_scores(&self, shard: &EncodedShard, first: usize) -> CachedScores {
+    pub fn compute_cached_scores(&self, shard: &EncodedShard, first_class: usize) -> CachedScores {
         if self.outputs == 1 {
-            return CachedScores { first, scores: self.score_single_output(shard).unwrap_or_default() };
+            return CachedScores { first_class, scores: self.score_single_output(shard).unwrap_or_default() };
         }
-        let group = self.class_group(first);
+        let group = self.class_group(first_class);
         let mut scores = vec![f64::NAN; group.len() * shard.rows];
-        let done = self.for_each_row(shard, |row, all| {
-            all[group.clone()].iter().enumerate().for_each(|(c, score)| scores[c * shard.rows + row] = *score);
+        let outcome = self.for_each_row(shard, |row, row_scores| {
+            row_scores[group.clone()].iter().enumerate().for_each(|(c, score)| scores[c * shard.rows + row] = *score);
         });
-        CachedScores { first, scores: done.map(|()| scores).unwrap_or_default() }
+        CachedScores { first_class, scores: outcome.map(|()| scores).unwrap_or_default() }
     }
 
     /// Computes the scores of a shard with one score per row.
     fn score_single_output(&self, shard: &EncodedShard) -> Option<Vec<f64>> {
-        let spans = self.scored_ranges(shard);
-        if spans.first() == Some(&(0..shard.rows)) {
+        let ranges = self.scored_ranges(shard);
+        if ranges.first() == Some(&(0..shard.rows)) {
             return self.scores(shard, 0..shard.rows);
         }
         let mut out = vec![f64::NAN; shard.rows];
-        for rows in spans {
+        for rows in ranges {
             out[rows.clone()].copy_from_slice(&self.scores(shard, rows)?);
         }
         Some(out)
@@ -174,8 +174,8 @@ impl EvaluationScorer {
             ScoreSource::Columns(indices) => {
                 let column = |index: &usize| shard.columns.get(*index).and_then(|c| numeric_values(c, rows.clone()));
                 let columns = indices.iter().map(column).collect::<Option<Vec<_>>>()?;
-                if let [one] = &columns[..] {
-                    return Some(one.to_vec());
+                if let [only_column] = &columns[..] {
+                    return Some(only_column.to_vec());
                 }
                 Some((0..rows.len()).flat_map(|row| columns.iter().map(move |c| c[row])).collect())
             }
@@ -183,8 +183,8 @@ impl EvaluationScorer {
     }
 
     fn matches_schema(&self, shard: &EncodedShard) -> bool {
-        let offsets = shard.offset.as_ref().is_none_or(|o| o.len() == shard.rows);
-        offsets && DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_ok()
+        let offsets_match = shard.offset.as_ref().is_none_or(|o| o.len() == shard.rows);
+        offsets_match && DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_ok()
     }
 }
 
@@ -195,8 +195,8 @@ fn column_indices(names: &ScoreColumnNames, schema: &EncodedSchema) -> Result<Ve
         ScoreColumnNames::Many(names) => names,
     };
     let index_of = |name: &String| {
-        let found = schema.features.iter().position(|f| f.name == *name);
-        found.ok_or_else(|| invalid_param("scores", format!("there is no column `{name}`")))
+        let index = schema.features.iter().position(|f| f.name == *name);
+        index.ok_or_else(|| invalid_param("scores", format!("there is no column `{name}`")))
     };
     names.iter().map(index_of).collect()
 }

@@ -52,26 +52,35 @@ pub(super) struct InvalidRowCounts {
 pub(super) struct MetricSums {
     pub rows: u64,
     /// True if every weight is 1.
-    pub unit: bool,
-    pub faults: InvalidRowCounts,
+    #[serde(rename = "unit")]
+    pub is_unweighted: bool,
+    #[serde(rename = "faults")]
+    pub invalid_rows: InvalidRowCounts,
     pub weight: CompensatedSum,
+    /// The total weight of the positive rows.
     positive: CompensatedSum,
     pub loss: CompensatedSum,
-    squared: CompensatedSum,
-    absolute: CompensatedSum,
+    #[serde(rename = "squared")]
+    squared_error: CompensatedSum,
+    #[serde(rename = "absolute")]
+    absolute_error: CompensatedSum,
     true_positive: CompensatedSum,
     false_positive: CompensatedSum,
+    /// The total weight of the correctly classified rows.
     correct: CompensatedSum,
     target: TargetMoments,
     /// Σ w·(p − y) in each probability bin, for the calibration error.
-    surplus: [f64; CALIBRATION_BINS],
+    #[serde(rename = "surplus")]
+    calibration_gaps: [f64; CALIBRATION_BINS],
     /// Multiclass only: the weight of the rows whose true class has the highest probability, the second highest, and so
     /// on.
-    pub places: [CompensatedSum; MAX_TOP_K],
+    #[serde(rename = "places")]
+    pub rank_weights: [CompensatedSum; MAX_TOP_K],
     /// For each requested metric, the sum of its per-row term, if it has one.
     pub terms: Vec<Option<CompensatedSum>>,
     /// The data for the evaluation curves.
-    pub shape: CurveAccumulator,
+    #[serde(rename = "shape")]
+    pub curve: CurveAccumulator,
     /// Multiclass only: the weight of each confusion matrix cell, keyed by `true_class * classes + predicted_class`.
     pub confusion: SortedRuns<u32, CompensatedSum>,
 }
@@ -81,6 +90,7 @@ pub(super) struct MetricSums {
 struct TargetMoments {
     weight: f64,
     mean: f64,
+    /// The weighted sum of squared deviations from the mean.
     m2: f64,
     min: f64,
     max: f64,
@@ -95,17 +105,18 @@ impl Default for TargetMoments {
 impl TargetMoments {
     fn from_rows(rows: impl Iterator<Item = (f64, f64)> + Clone) -> Self {
         let mut out = Self::default();
-        let used = rows.filter(|(_, w)| *w > 0.0);
-        for (y, _) in used.clone() {
+        let weighted_rows = rows.filter(|(_, w)| *w > 0.0);
+        for (y, _) in weighted_rows.clone() {
             out.min = if y < out.min { y } else { out.min };
             out.max = if y > out.max { y } else { out.max };
         }
-        out.weight = CompensatedSum::from_terms(used.clone().map(|(_, w)| w)).value();
+        out.weight = CompensatedSum::from_terms(weighted_rows.clone().map(|(_, w)| w)).value();
+        // A constant target gets its exact mean and zero variance, without rounding error.
         if out.min == out.max {
             out.mean = out.min;
         } else if out.weight > 0.0 {
-            out.mean = CompensatedSum::from_terms(used.clone().map(|(y, w)| w * y)).value() / out.weight;
-            out.m2 = CompensatedSum::from_terms(used.map(|(y, w)| w * ((y - out.mean) * (y - out.mean)))).value();
+            out.mean = CompensatedSum::from_terms(weighted_rows.clone().map(|(y, w)| w * y)).value() / out.weight;
+            out.m2 = CompensatedSum::from_terms(weighted_rows.map(|(y, w)| w * ((y - out.mean) * (y - out.mean)))).value();
         }
         out
     }
@@ -155,33 +166,40 @@ impl SimdKernel for BinarySumsKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Option<MetricSums> {
         let (mut losses, mut sums) = (vec![0.0; self.scores.len()], MetricSums::empty());
-        let (mut valid, mut positive, mut predicted, mut both) = (0u64, 0u64, 0u64, 0u64);
+        let (mut valid_rows, mut positive, mut predicted_positives, mut true_positives) = (0u64, 0u64, 0u64, 0u64);
         for ((loss, &p), &y) in losses.iter_mut().zip(self.scores).zip(self.target) {
             *loss = negative_log_likelihood(if y == 1.0 { p } else { 1.0 - p });
-            valid += u64::from(p.is_finite() & ((y == 0.0) | (y == 1.0)));
+            valid_rows += u64::from(p.is_finite() & ((y == 0.0) | (y == 1.0)));
             positive += u64::from(y == 1.0);
-            predicted += u64::from(p >= self.threshold);
-            both += u64::from((y == 1.0) & (p >= self.threshold));
+            predicted_positives += u64::from(p >= self.threshold);
+            true_positives += u64::from((y == 1.0) & (p >= self.threshold));
         }
         let rows = losses.len() as u64;
-        if valid < rows {
+        if valid_rows < rows {
             return None;
         }
         sums.loss = CompensatedSum::from_terms(losses);
         for (p, y) in self.scores.iter().zip(if self.needs_errors { self.target } else { &[] }) {
-            sums.squared.add((y - p) * (y - p));
-            sums.surplus[usize::from((p * CALIBRATION_BINS as f64) as u8).min(CALIBRATION_BINS - 1)] += p - y;
+            sums.squared_error.add((y - p) * (y - p));
+            sums.calibration_gaps[usize::from((p * CALIBRATION_BINS as f64) as u8).min(CALIBRATION_BINS - 1)] += p - y;
         }
-        let counts = [rows, positive, both, predicted - both, rows + 2 * both - positive - predicted];
+        // The last count is the number of correct rows: true positives plus true negatives.
+        let counts = [
+            rows,
+            positive,
+            true_positives,
+            predicted_positives - true_positives,
+            rows + 2 * true_positives - positive - predicted_positives,
+        ];
         let [weight, positive, true_positive, false_positive, correct] = counts.map(|n| CompensatedSum::from_terms([n as f64]));
         Some(MetricSums { rows, weight, positive, true_positive, false_positive, correct, ..sums })
     }
 }
 
 impl MetricSums {
-    /// Returns the sums of no rows. `unit` starts as true.
+    /// Returns the sums of no rows. `is_unweighted` starts as true.
     pub fn empty() -> Self {
-        Self { unit: true, ..Self::default() }
+        Self { is_unweighted: true, ..Self::default() }
     }
 
     /// Computes the sums of one split of a shard with one score per row.
@@ -190,8 +208,9 @@ impl MetricSums {
     /// are summed. If `needs_errors` is false, the sums of the differences between probability and label may be
     /// skipped.
     pub fn from_rows(task: PredictionTask, threshold: Option<f64>, needs_errors: bool, scored: &ScoredRows) -> Self {
-        let unit = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
-        if let (PredictionTask::Binary, Some(threshold), true) = (task, threshold, unit)
+        let is_unweighted = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
+        // Try the SIMD kernel for unweighted binary rows. If a row is invalid, the loop below counts it instead.
+        if let (PredictionTask::Binary, Some(threshold), true) = (task, threshold, is_unweighted)
             && let Some(sums) = SimdLevel::detect().run(BinarySumsKernel {
                 threshold,
                 needs_errors,
@@ -201,7 +220,7 @@ impl MetricSums {
         {
             return sums;
         }
-        let mut sums = Self { unit, ..Self::default() };
+        let mut sums = Self { is_unweighted, ..Self::default() };
         for (score, target, weight) in scored.rows() {
             sums.rows += 1;
             if !sums.validate_row(task, score, target, weight) {
@@ -209,47 +228,47 @@ impl MetricSums {
             }
             sums.weight.add(weight);
             let error = target - score;
-            sums.squared.add(weight * (error * error));
+            sums.squared_error.add(weight * (error * error));
             match task {
                 PredictionTask::Binary | PredictionTask::Anomaly => match threshold {
                     Some(threshold) => sums.add_binary_row(score, score >= threshold, target == 1.0, weight),
                     None => sums.positive.add(weight * target),
                 },
                 PredictionTask::Regression | PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Cluster => {
-                    sums.absolute.add(weight * error.abs())
+                    sums.absolute_error.add(weight * error.abs())
                 }
             }
         }
         if task == PredictionTask::Regression {
-            let usable = scored.rows().filter(|(_, y, w)| y.is_finite() && w.is_finite());
-            sums.target = TargetMoments::from_rows(usable.map(|(_, y, w)| (y, w)));
+            let finite_rows = scored.rows().filter(|(_, y, w)| y.is_finite() && w.is_finite());
+            sums.target = TargetMoments::from_rows(finite_rows.map(|(_, y, w)| (y, w)));
         }
         sums
     }
 
-    /// Returns true if the row is valid. Otherwise counts it in `faults`.
+    /// Returns true if the row is valid. Otherwise counts it in `invalid_rows`.
     fn validate_row(&mut self, task: PredictionTask, score: f64, target: f64, weight: f64) -> bool {
-        let good_target = match task {
+        let is_valid_target = match task {
             PredictionTask::Binary | PredictionTask::Anomaly => target == 0.0 || target == 1.0,
             PredictionTask::Regression | PredictionTask::Multiclass | PredictionTask::Ranking | PredictionTask::Cluster => {
                 target.is_finite()
             }
         };
-        let good_weight = weight >= 0.0 && weight.is_finite();
-        self.faults.target += u64::from(!good_target);
-        self.faults.score += u64::from(!score.is_finite());
-        self.faults.weight += u64::from(!good_weight);
-        good_target && score.is_finite() && good_weight
+        let is_valid_weight = weight >= 0.0 && weight.is_finite();
+        self.invalid_rows.target += u64::from(!is_valid_target);
+        self.invalid_rows.score += u64::from(!score.is_finite());
+        self.invalid_rows.weight += u64::from(!is_valid_weight);
+        is_valid_target && score.is_finite() && is_valid_weight
     }
 
-    fn add_binary_row(&mut self, score: f64, predicted: bool, positive: bool, weight: f64) {
-        self.surplus[((score * CALIBRATION_BINS as f64) as usize).min(CALIBRATION_BINS - 1)] +=
-            weight * (score - f64::from(u8::from(positive)));
-        self.loss.add(weight * negative_log_likelihood(if positive { score } else { 1.0 - score }));
-        self.positive.add(if positive { weight } else { 0.0 });
-        self.true_positive.add(if predicted && positive { weight } else { 0.0 });
-        self.false_positive.add(if predicted && !positive { weight } else { 0.0 });
-        self.correct.add(if predicted == positive { weight } else { 0.0 });
+    fn add_binary_row(&mut self, score: f64, is_predicted_positive: bool, is_positive: bool, weight: f64) {
+        self.calibration_gaps[((score * CALIBRATION_BINS as f64) as usize).min(CALIBRATION_BINS - 1)] +=
+            weight * (score - f64::from(u8::from(is_positive)));
+        self.loss.add(weight * negative_log_likelihood(if is_positive { score } else { 1.0 - score }));
+        self.positive.add(if is_positive { weight } else { 0.0 });
+        self.true_positive.add(if is_predicted_positive && is_positive { weight } else { 0.0 });
+        self.false_positive.add(if is_predicted_positive && !is_positive { weight } else { 0.0 });
+        self.correct.add(if is_predicted_positive == is_positive { weight } else { 0.0 });
     }
 
     /// Checks that the total weight is positive and finite, and returns the reason if it is not.
@@ -271,7 +290,7 @@ impl MetricSums {
     }
 
     pub fn mean_square(&self) -> MetricOutcome {
-        self.mean(self.squared)
+        self.mean(self.squared_error)
     }
 
     pub fn root_mean_square(&self) -> MetricOutcome {
@@ -279,7 +298,7 @@ impl MetricSums {
     }
 
     pub fn mean_absolute(&self) -> MetricOutcome {
-        self.mean(self.absolute)
+        self.mean(self.absolute_error)
     }
 
     /// Returns the binary confusion matrix.
@@ -300,12 +319,12 @@ impl MetricSums {
 
     /// Returns the expected calibration error with equal-width bins (Naeini, Cooper and Hauskrecht 2015).
     pub fn calibration_error(&self) -> MetricOutcome {
-        self.mean(CompensatedSum::from_terms(self.surplus.iter().map(|surplus| surplus.abs())))
+        self.mean(CompensatedSum::from_terms(self.calibration_gaps.iter().map(|gap| gap.abs())))
     }
 
     /// Returns the fraction of rows whose class is among the `k` most probable. `k` is at most [`MAX_TOP_K`].
     pub fn top_k_accuracy(&self, k: usize) -> MetricOutcome {
-        self.mean(CompensatedSum::from_terms(self.places[..k].iter().map(|weight| weight.value())))
+        self.mean(CompensatedSum::from_terms(self.rank_weights[..k].iter().map(|weight| weight.value())))
     }
 
     /// Returns the coefficient of determination, 1 − Σ w·(y − f)² / Σ w·(y − ȳ)².
@@ -317,13 +336,14 @@ impl MetricSums {
         if !self.target.m2.is_finite() {
             return Err("the variance of the target is too large to represent");
         }
-        Ok(1.0 - self.squared.value() / self.target.m2)
+        Ok(1.0 - self.squared_error.value() / self.target.m2)
     }
 }
 
 /// The reason reported for every metric when the total weight overflows.
 const WEIGHTS_OVERFLOW: &str = "the sum of the weights is too large to represent";
 
+/// Returns `part / total`, or `reason` as the error if `total` is not positive.
 pub(super) fn ratio(part: f64, total: f64, reason: &'static str) -> MetricOutcome {
     if total > 0.0 { Ok(part / total) } else { Err(reason) }
 }
@@ -331,23 +351,23 @@ pub(super) fn ratio(part: f64, total: f64, reason: &'static str) -> MetricOutcom
 impl MergeablePartial for MetricSums {
     fn merge(&mut self, right: Self) {
         self.rows += right.rows;
-        self.unit &= right.unit;
-        self.faults.target += right.faults.target;
-        self.faults.score += right.faults.score;
-        self.faults.weight += right.faults.weight;
+        self.is_unweighted &= right.is_unweighted;
+        self.invalid_rows.target += right.invalid_rows.target;
+        self.invalid_rows.score += right.invalid_rows.score;
+        self.invalid_rows.weight += right.invalid_rows.weight;
         self.weight += right.weight;
         self.positive += right.positive;
         self.loss += right.loss;
-        self.squared += right.squared;
-        self.absolute += right.absolute;
+        self.squared_error += right.squared_error;
+        self.absolute_error += right.absolute_error;
         self.true_positive += right.true_positive;
         self.false_positive += right.false_positive;
         self.correct += right.correct;
-        self.surplus.iter_mut().zip(right.surplus).for_each(|(left, right)| *left += right);
-        self.places.iter_mut().zip(right.places).for_each(|(left, right)| *left += right);
+        self.calibration_gaps.iter_mut().zip(right.calibration_gaps).for_each(|(left, right)| *left += right);
+        self.rank_weights.iter_mut().zip(right.rank_weights).for_each(|(left, right)| *left += right);
         self.terms.merge(right.terms);
         self.target.merge(right.target);
-        self.shape.merge(right.shape);
+        self.curve.merge(right.curve);
         merge_runs(&mut self.confusion, right.confusion);
     }
 }

@@ -36,7 +36,7 @@ pub struct SoftmaxModel {
 
 /// Scores rows with linear functions of the stored columns.
 struct LinearScorer {
-    level: SimdLevel,
+    simd: SimdLevel,
     schema: EncodedSchema,
     shift: Vec<f64>,
     /// The intercept and the weights of each score.
@@ -46,15 +46,16 @@ struct LinearScorer {
 
 impl LinearScorer {
     fn new<'a>(
-        level: SimdLevel,
+        simd: SimdLevel,
         schema: &EncodedSchema,
         link: LinkFunction,
         functions: impl Iterator<Item = (f64, &'a Vec<f64>)>,
     ) -> Box<Self> {
         let (shift, scale) = feature_shifts_and_scales(schema);
+        // Fold the feature scales into the coefficients, so that scoring only has to shift the stored values.
         let weights = |coefficients: &Vec<f64>| coefficients.iter().zip(&scale).map(|(c, s)| c * s).collect();
         let functions = functions.map(|(intercept, coefficients)| (intercept, weights(coefficients))).collect();
-        Box::new(Self { level, schema: schema.clone(), shift, functions, link })
+        Box::new(Self { simd, schema: schema.clone(), shift, functions, link })
     }
 }
 
@@ -64,10 +65,11 @@ impl ModelScorer for LinearScorer {
             .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
         let offset = shard.offset.as_deref().map(|offset| &offset[rows.clone()]);
         let (outputs, mut class_margins) = (self.functions.len(), vec![0.0; rows.len()]);
+        // With one output, the margins are returned directly and need no interleaving buffer.
         let mut out = vec![0.0; if outputs == 1 { 0 } else { rows.len() * outputs }];
         for (class, (intercept, weight)) in self.functions.iter().enumerate() {
             margins(
-                self.level,
+                self.simd,
                 &design,
                 LinearPredictor { intercept: *intercept, shift: &self.shift, weight },
                 offset,
@@ -89,38 +91,38 @@ impl ModelScorer for LinearScorer {
 /// Converts an intercept and coefficients to the original scale of the columns.
 fn to_original_scale(schema: &EncodedSchema, intercept: f64, coefficients: &[f64]) -> (f64, Vec<f64>) {
     let (shift, scale) = feature_shifts_and_scales(schema);
-    let raw: Vec<f64> = coefficients.iter().zip(&scale).map(|(c, s)| c * s).collect();
-    let mut start = intercept;
-    raw.iter().zip(&shift).for_each(|(c, s)| start -= c * s);
-    (start, raw)
+    let raw_coefficients: Vec<f64> = coefficients.iter().zip(&scale).map(|(c, s)| c * s).collect();
+    let mut raw_intercept = intercept;
+    raw_coefficients.iter().zip(&shift).for_each(|(c, s)| raw_intercept -= c * s);
+    (raw_intercept, raw_coefficients)
 }
 
 /// The maximum number of coefficients shown for a sparse column, which can have millions. The largest ones are shown.
 const MAX_SHOWN_COEFFICIENTS: usize = 4_096;
 
 /// Returns the coefficients to display, by feature name.
-fn named_coefficients(schema: &EncodedSchema, raw: &[f64]) -> BTreeMap<String, f64> {
+fn named_coefficients(schema: &EncodedSchema, coefficients: &[f64]) -> BTreeMap<String, f64> {
     let mut out = BTreeMap::new();
-    let mut rest = raw;
+    let mut remaining = coefficients;
     for feature in &schema.features {
-        let (feature_coefficients, others) = rest.split_at(feature.kind.width().min(rest.len()));
-        rest = others;
-        let mut slots: Vec<usize> = (0..feature_coefficients.len()).collect();
-        if feature.kind.is_sparse() && slots.len() > MAX_SHOWN_COEFFICIENTS {
-            slots.sort_by(|a, b| feature_coefficients[*b].abs().total_cmp(&feature_coefficients[*a].abs()).then(a.cmp(b)));
-            slots.truncate(MAX_SHOWN_COEFFICIENTS);
+        let (feature_coefficients, tail) = remaining.split_at(feature.kind.width().min(remaining.len()));
+        remaining = tail;
+        let mut indices: Vec<usize> = (0..feature_coefficients.len()).collect();
+        if feature.kind.is_sparse() && indices.len() > MAX_SHOWN_COEFFICIENTS {
+            indices.sort_by(|a, b| feature_coefficients[*b].abs().total_cmp(&feature_coefficients[*a].abs()).then(a.cmp(b)));
+            indices.truncate(MAX_SHOWN_COEFFICIENTS);
         }
-        out.extend(slots.into_iter().map(|slot| (feature.expanded_name(slot), feature_coefficients[slot])));
+        out.extend(indices.into_iter().map(|index| (feature.expanded_name(index), feature_coefficients[index])));
     }
     out
 }
 
 fn check_coefficient_count(coefficients: &[f64], schema: &EncodedSchema) -> Result<(), LearnError> {
-    let (have, want) = (coefficients.len(), schema.width());
-    if have == want {
+    let (actual, expected) = (coefficients.len(), schema.width());
+    if actual == expected {
         return Ok(());
     }
-    Err(LearnError::Data(format!("the model has {have} coefficients, but its schema needs {want}")))
+    Err(LearnError::Data(format!("the model has {actual} coefficients, but its schema needs {expected}")))
 }
 
 impl ModelKind for LinearModel {
@@ -137,9 +139,9 @@ impl ModelKind for LinearModel {
         check_coefficient_count(&self.coefficients, schema)
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+    fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         let link = if self.task == PredictionTask::Binary { LinkFunction::Logistic } else { LinkFunction::Identity };
-        LinearScorer::new(level, schema, link, std::iter::once((self.intercept, &self.coefficients)))
+        LinearScorer::new(simd, schema, link, std::iter::once((self.intercept, &self.coefficients)))
     }
 
     fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
@@ -154,25 +156,29 @@ impl ModelKind for SoftmaxModel {
     }
 
     fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
-        let (have, want) = ([self.intercepts.len(), self.coefficients.len()], schema.classes.len());
-        if have != [want; 2] {
-            return Err(LearnError::Data(format!("the model has {} scores per row, but its schema has {want} classes", have[0])));
+        let (actual, expected) = ([self.intercepts.len(), self.coefficients.len()], schema.classes.len());
+        if actual != [expected; 2] {
+            return Err(LearnError::Data(format!(
+                "the model has {} scores per row, but its schema has {expected} classes",
+                actual[0]
+            )));
         }
         self.coefficients.iter().try_for_each(|coefficients| check_coefficient_count(coefficients, schema))
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        LinearScorer::new(level, schema, LinkFunction::Softmax, self.intercepts.iter().copied().zip(&self.coefficients))
+    fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        LinearScorer::new(simd, schema, LinkFunction::Softmax, self.intercepts.iter().copied().zip(&self.coefficients))
     }
 
     /// The names have the form `feature (class)` and `intercept (class)`.
     fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
-        let mut all = BTreeMap::new();
+        let mut coefficients_by_name = BTreeMap::new();
         for (class, (intercept, coefficients)) in schema.classes.iter().zip(self.intercepts.iter().zip(&self.coefficients)) {
             let (intercept, raw) = to_original_scale(schema, *intercept, coefficients);
-            all.insert(format!("intercept ({class})"), intercept);
-            all.extend(named_coefficients(schema, &raw).into_iter().map(|(slot, c)| (format!("{slot} ({class})"), c)));
+            coefficients_by_name.insert(format!("intercept ({class})"), intercept);
+            coefficients_by_name
+                .extend(named_coefficients(schema, &raw).into_iter().map(|(name, c)| (format!("{name} ({class})"), c)));
         }
-        Some((None, all))
+        Some((None, coefficients_by_name))
     }
 }

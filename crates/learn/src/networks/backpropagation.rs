@@ -12,10 +12,10 @@ pub const BLOCK_ROWS: usize = 256;
 
 /// A network whose weights are packed for matrix multiplication.
 pub struct PackedNetwork {
-    level: SimdLevel,
-    shape: NetworkLayout,
+    simd: SimdLevel,
+    layout: NetworkLayout,
     parameters: Vec<f32>,
-    forward: Vec<PackedMatrix>,
+    packed_weights: Vec<PackedMatrix>,
     /// The transposed weights, for backpropagation. It is empty for inference.
     transposed: Vec<PackedMatrix>,
 }
@@ -38,43 +38,49 @@ impl ForwardTrace {
 
 impl PackedNetwork {
     /// Packs the parameters of a network. If `is_training` is set, it also supports backpropagation.
-    pub fn new(level: SimdLevel, shape: &NetworkLayout, parameters: &[f32], is_training: bool) -> Self {
+    pub fn new(simd: SimdLevel, layout: &NetworkLayout, parameters: &[f32], is_training: bool) -> Self {
         let weights =
             |layer: &super::layout::DenseLayer| MatrixView::row_major(&parameters[layer.weights.clone()], layer.outputs);
         // Sparse inputs read the weights of the first layer in place.
-        let pack = |(number, layer): (usize, &super::layout::DenseLayer)| match number == 0 && shape.is_sparse {
-            true => PackedMatrix::new(level, MatrixView::row_major(&[], 0), 0, 0),
-            false => PackedMatrix::new(level, weights(layer), layer.inputs, layer.outputs),
+        let pack = |(layer_index, layer): (usize, &super::layout::DenseLayer)| match layer_index == 0 && layout.is_sparse {
+            true => PackedMatrix::new(simd, MatrixView::row_major(&[], 0), 0, 0),
+            false => PackedMatrix::new(simd, weights(layer), layer.inputs, layer.outputs),
         };
-        let forward = shape.layers.iter().enumerate().map(pack).collect();
+        let packed_weights = layout.layers.iter().enumerate().map(pack).collect();
         // The gradients of the first layer's inputs are needed only to train embeddings.
-        let first = usize::from(shape.embeddings.is_empty());
-        let pack_transposed = |(number, layer): (usize, &super::layout::DenseLayer)| match number < first {
-            true => PackedMatrix::new(level, MatrixView::row_major(&[], 0), 0, 0),
-            false => PackedMatrix::new(level, weights(layer).transposed(), layer.outputs, layer.inputs),
-        };
-        let back = if is_training { shape.layers.iter().enumerate().map(pack_transposed).collect() } else { Vec::new() };
-        Self { level, shape: shape.clone(), parameters: parameters.to_vec(), forward, transposed: back }
+        let first_transposed_layer = usize::from(layout.embeddings.is_empty());
+        let pack_transposed =
+            |(layer_index, layer): (usize, &super::layout::DenseLayer)| match layer_index < first_transposed_layer {
+                true => PackedMatrix::new(simd, MatrixView::row_major(&[], 0), 0, 0),
+                false => PackedMatrix::new(simd, weights(layer).transposed(), layer.outputs, layer.inputs),
+            };
+        let transposed = if is_training { layout.layers.iter().enumerate().map(pack_transposed).collect() } else { Vec::new() };
+        Self { simd, layout: layout.clone(), parameters: parameters.to_vec(), packed_weights, transposed }
     }
 
     /// Runs the forward pass on a block. `dropout` holds the mask and the positions of the rows in their shard.
     pub fn forward(&self, rows: &NetworkInputs, dropout: Option<(&DropoutMask, &[u32])>, trace: &mut ForwardTrace) {
-        let last = self.shape.layers.len() - 1;
-        trace.values.resize_with(last + 2, Vec::new);
-        trace.saved.resize_with(last, Vec::new);
+        let output_layer = self.layout.layers.len() - 1;
+        trace.values.resize_with(output_layer + 2, Vec::new);
+        trace.saved.resize_with(output_layer, Vec::new);
         self.embed(rows, &mut trace.values[0]);
-        for (number, layer) in self.shape.layers.iter().enumerate() {
-            let (before, after) = trace.values.split_at_mut(number + 1);
-            let out = &mut after[0];
+        for (layer_index, layer) in self.layout.layers.iter().enumerate() {
+            let (earlier_values, later_values) = trace.values.split_at_mut(layer_index + 1);
+            let out = &mut later_values[0];
             fill_with_biases(out, rows.rows, &self.parameters[layer.biases.clone()]);
-            match rows.sparse.as_ref().filter(|_| number == 0) {
+            match rows.sparse.as_ref().filter(|_| layer_index == 0) {
                 Some(sparse) => sparse.multiply(&self.parameters[layer.weights.clone()], layer.outputs, out),
-                None => gemm(MatrixView::row_major(&before[number], layer.inputs), &self.forward[number], rows.rows, out),
+                None => gemm(
+                    MatrixView::row_major(&earlier_values[layer_index], layer.inputs),
+                    &self.packed_weights[layer_index],
+                    rows.rows,
+                    out,
+                ),
             }
-            if number < last {
-                activate(self.shape.activation, out, &mut trace.saved[number]);
+            if layer_index < output_layer {
+                activate(self.layout.activation, out, &mut trace.saved[layer_index]);
                 if let Some((dropout, row_indices)) = dropout {
-                    dropout.apply(number, row_indices, out);
+                    dropout.apply(layer_index, row_indices, out);
                 }
             }
         }
@@ -84,13 +90,13 @@ impl PackedNetwork {
     /// category.
     fn embed(&self, rows: &NetworkInputs, out: &mut Vec<f32>) {
         out.clear();
-        let (numeric, tables) = (self.shape.numeric, &self.shape.embeddings);
+        let (numeric, tables) = (self.layout.numeric_features, &self.layout.embeddings);
         if tables.is_empty() {
-            out.extend_from_slice(&rows.numbers);
+            out.extend_from_slice(&rows.numeric_values);
             return;
         }
         for row in 0..rows.rows {
-            out.extend_from_slice(&rows.numbers[row * numeric..(row + 1) * numeric]);
+            out.extend_from_slice(&rows.numeric_values[row * numeric..(row + 1) * numeric]);
             for (table, code) in tables.iter().zip(&rows.codes[row * tables.len()..]) {
                 match (*code as usize) < table.categories {
                     true => out.extend_from_slice(
@@ -112,44 +118,56 @@ impl PackedNetwork {
         mut gradients: Vec<f32>,
         sums: &mut [f32],
     ) {
-        for (number, layer) in self.shape.layers.iter().enumerate().rev() {
-            if let Some(sparse) = rows.sparse.as_ref().filter(|_| number == 0) {
+        for (layer_index, layer) in self.layout.layers.iter().enumerate().rev() {
+            if let Some(sparse) = rows.sparse.as_ref().filter(|_| layer_index == 0) {
                 sparse.add_gradients(&gradients, layer.outputs, &mut sums[layer.weights.clone()]);
             } else {
-                let layer_input = MatrixView::row_major(&trace.values[number], layer.inputs);
+                let layer_input = MatrixView::row_major(&trace.values[layer_index], layer.inputs);
                 let packed =
-                    PackedMatrix::new(self.level, MatrixView::row_major(&gradients, layer.outputs), rows.rows, layer.outputs);
+                    PackedMatrix::new(self.simd, MatrixView::row_major(&gradients, layer.outputs), rows.rows, layer.outputs);
                 gemm(layer_input.transposed(), &packed, layer.inputs, &mut sums[layer.weights.clone()]);
             }
             for row in gradients.chunks_exact(layer.outputs) {
                 sums[layer.biases.clone()].iter_mut().zip(row).for_each(|(sum, g)| *sum += g);
             }
-            if number == 0 && self.shape.embeddings.is_empty() {
+            // The gradients of the network's inputs are needed only to train embeddings.
+            if layer_index == 0 && self.layout.embeddings.is_empty() {
                 return;
             }
             let mut input_gradients = vec![0.0; rows.rows * layer.inputs];
-            gemm(MatrixView::row_major(&gradients, layer.outputs), &self.transposed[number], rows.rows, &mut input_gradients);
+            gemm(
+                MatrixView::row_major(&gradients, layer.outputs),
+                &self.transposed[layer_index],
+                rows.rows,
+                &mut input_gradients,
+            );
             gradients = input_gradients;
-            if let Some(hidden) = number.checked_sub(1) {
+            if let Some(hidden_layer) = layer_index.checked_sub(1) {
                 if let Some((dropout, row_indices)) = dropout {
-                    dropout.apply(hidden, row_indices, &mut gradients);
+                    dropout.apply(hidden_layer, row_indices, &mut gradients);
                 }
-                backpropagate_activation(self.shape.activation, &mut gradients, &trace.values[number], &trace.saved[hidden]);
+                backpropagate_activation(
+                    self.layout.activation,
+                    &mut gradients,
+                    &trace.values[layer_index],
+                    &trace.saved[hidden_layer],
+                );
             }
         }
         self.add_embedding_gradients(rows, &gradients, sums);
     }
 
+    /// Adds the gradients of the first layer's inputs to the sums of the embeddings that each row used.
     fn add_embedding_gradients(&self, rows: &NetworkInputs, gradients: &[f32], sums: &mut [f32]) {
-        let tables = &self.shape.embeddings;
-        for (row, gradients) in gradients.chunks_exact(self.shape.inputs()).enumerate() {
-            let mut at = self.shape.numeric;
+        let tables = &self.layout.embeddings;
+        for (row, gradients) in gradients.chunks_exact(self.layout.inputs()).enumerate() {
+            let mut input_offset = self.layout.numeric_features;
             for (table, code) in tables.iter().zip(&rows.codes[row * tables.len()..]) {
                 if (*code as usize) < table.categories {
                     let embedding_sums = &mut sums[table.offset + *code as usize * table.dimensions..][..table.dimensions];
-                    embedding_sums.iter_mut().zip(&gradients[at..]).for_each(|(sum, g)| *sum += g);
+                    embedding_sums.iter_mut().zip(&gradients[input_offset..]).for_each(|(sum, g)| *sum += g);
                 }
-                at += table.dimensions;
+                input_offset += table.dimensions;
             }
         }
     }
@@ -174,7 +192,7 @@ mod tests {
             let mut parameters = shape.initial_parameters(7);
             let rows = NetworkInputs {
                 rows: 6,
-                numbers: (0..12).map(|i| (i * 5 % 11) as f32 / 4.0 - 1.2).collect(),
+                numeric_values: (0..12).map(|i| (i * 5 % 11) as f32 / 4.0 - 1.2).collect(),
                 codes: vec![0, 2, u32::MAX, 1, 1, 0],
                 sparse: None,
             };
@@ -185,13 +203,13 @@ mod tests {
                 PackedNetwork::new(level, &shape, parameters, false).forward(&rows, Some((&dropout, &places)), &mut trace);
                 0.5 * trace.outputs().iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>()
             };
-            let (mut trace, mut sums) = (ForwardTrace::default(), vec![0.0; shape.parameters]);
+            let (mut trace, mut sums) = (ForwardTrace::default(), vec![0.0; shape.parameter_count]);
             let network = PackedNetwork::new(level, &shape, &parameters, true);
             network.forward(&rows, Some((&dropout, &places)), &mut trace);
             let outputs = trace.outputs().to_vec();
             network.backward(&rows, Some((&dropout, &places)), &trace, outputs, &mut sums);
             let mut mismatches = 0;
-            for at in 0..shape.parameters {
+            for at in 0..shape.parameter_count {
                 let (own, step) = (parameters[at], 1e-2);
                 let mut moved = |to: f32| {
                     parameters[at] = to;
@@ -202,8 +220,8 @@ mod tests {
                 mismatches += usize::from((found - f64::from(sums[at])).abs() > 2e-2 * (1.0 + found.abs()));
             }
             // A finite difference across the kink of ReLU does not match the derivative.
-            let allowed = if activation == ActivationFunction::Relu { shape.parameters / 10 } else { 0 };
-            assert!(mismatches <= allowed, "{activation:?}: {mismatches} of {}", shape.parameters);
+            let allowed = if activation == ActivationFunction::Relu { shape.parameter_count / 10 } else { 0 };
+            assert!(mismatches <= allowed, "{activation:?}: {mismatches} of {}", shape.parameter_count);
         }
     }
 }

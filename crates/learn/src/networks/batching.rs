@@ -38,9 +38,11 @@ pub struct BatchOrder {
     /// The index and number of training rows of each shard that has any.
     shards: Vec<(u32, u32)>,
     /// The number of rows in a block.
-    pub block: usize,
+    #[serde(rename = "block")]
+    pub block_rows: usize,
     /// The number of blocks in a batch.
-    blocks: usize,
+    #[serde(rename = "blocks")]
+    blocks_per_batch: usize,
 }
 
 /// The batches of one epoch. Creating them takes time in proportion to the data, so it must happen once per epoch.
@@ -57,17 +59,17 @@ impl EpochBatches {
     }
 
     /// Returns the blocks of a batch, each as its shard and its number in that shard.
-    pub fn batch(&self, number: u32) -> &[(u32, u32)] {
-        self.blocks.chunks(self.blocks_per_batch).nth(number as usize).unwrap_or_default()
+    pub fn batch(&self, batch_index: u32) -> &[(u32, u32)] {
+        self.blocks.chunks(self.blocks_per_batch).nth(batch_index as usize).unwrap_or_default()
     }
 }
 
 impl BatchOrder {
-    /// Creates batches of about `batch` rows, or of the default size.
-    pub fn new(seed: u64, batch: Option<u32>, shards: Vec<(u32, u32)>) -> Self {
-        let batch = batch.map_or_else(|| default_batch_size(&shards, 0), u64::from) as usize;
-        let blocks = batch.div_ceil(BLOCK_ROWS);
-        Self { seed, shards, block: batch / blocks, blocks }
+    /// Creates batches of about `batch_size` rows, or of the default size.
+    pub fn new(seed: u64, batch_size: Option<u32>, shards: Vec<(u32, u32)>) -> Self {
+        let batch_size = batch_size.map_or_else(|| default_batch_size(&shards, 0), u64::from) as usize;
+        let blocks_per_batch = batch_size.div_ceil(BLOCK_ROWS);
+        Self { seed, shards, block_rows: batch_size / blocks_per_batch, blocks_per_batch }
     }
 
     /// Returns whether one shard holds all training rows.
@@ -77,9 +79,12 @@ impl BatchOrder {
 
     /// Shuffles the blocks of all shards for an epoch.
     pub fn batches(&self, epoch: u32) -> EpochBatches {
-        let blocks = |&(shard, rows): &(u32, u32)| (0..rows.div_ceil(self.block as u32)).map(move |block| (shard, block));
+        let blocks = |&(shard, rows): &(u32, u32)| (0..rows.div_ceil(self.block_rows as u32)).map(move |block| (shard, block));
         let stream = RandomStream::new(self.seed, "block order", u64::from(epoch), 0);
-        EpochBatches { blocks: shuffled(stream, self.shards.iter().flat_map(blocks).collect()), blocks_per_batch: self.blocks }
+        EpochBatches {
+            blocks: shuffled(stream, self.shards.iter().flat_map(blocks).collect()),
+            blocks_per_batch: self.blocks_per_batch,
+        }
     }
 
     /// Returns the permutation of a shard's training rows for an epoch.
@@ -108,7 +113,7 @@ mod tests {
     fn an_epoch_visits_every_row_once() {
         let order = BatchOrder::new(4, Some(600), vec![(2, 1_000), (5, 3), (9, 700)]);
         let batches = order.batches(1);
-        assert_eq!((order.block, order.blocks, batches.count()), (200, 3, 4));
+        assert_eq!((order.block_rows, order.blocks_per_batch, batches.count()), (200, 3, 4));
         let mut all: Vec<_> = (0..4).flat_map(|number| batches.batch(number)).copied().collect();
         assert_ne!(all, order.batches(2).blocks);
         all.sort_unstable();
@@ -123,7 +128,7 @@ mod tests {
     #[test]
     fn the_default_batch_size_follows_the_number_of_rows() {
         let order = BatchOrder::new(4, None, vec![(7, 100_000)]);
-        assert_eq!((order.block, order.batches(3).count()), (256, 196));
+        assert_eq!((order.block_rows, order.batches(3).count()), (256, 196));
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub struct MlpLearner {
     /// The random seed.
     pub seed: u64,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd: SimdLevel,
     /// The schema of the shards.
     pub schema: EncodedSchema,
 }
@@ -73,11 +73,14 @@ pub struct MlpTrainingPlan {
     /// The standardization of the numeric features.
     pub scales: InputScales,
     /// The mean and standard deviation of a regression target.
-    pub target: [f64; 2],
+    #[serde(rename = "target")]
+    pub target_scale: [f64; 2],
     /// The weight multiplier of each class, or a single one for regression. They normalize the mean row weight to 1.
-    pub factors: Vec<f64>,
+    #[serde(rename = "factors")]
+    pub class_weight_factors: Vec<f64>,
     /// The division of the rows into batches.
-    pub order: BatchOrder,
+    #[serde(rename = "order")]
+    pub batch_order: BatchOrder,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +96,8 @@ enum MlpPhase {
 /// The coordinator's training state.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MlpState {
-    begun: Option<MlpProgress>,
+    #[serde(rename = "begun")]
+    progress: Option<MlpProgress>,
 }
 
 /// The training state after the statistics pass.
@@ -101,17 +105,20 @@ pub struct MlpState {
 struct MlpProgress {
     plan: MlpTrainingPlan,
     phase: MlpPhase,
-    learner: TrainableWeights,
+    #[serde(rename = "learner")]
+    trainable: TrainableWeights,
     /// The number of completed epochs.
     epoch: u32,
     /// The number of completed steps in the current epoch.
     step: u32,
     /// The running sums of weighted loss and of weight in the current epoch.
-    met: [f64; 2],
+    #[serde(rename = "met")]
+    running_loss: [f64; 2],
     /// The training and validation loss of the last epoch.
     losses: [f64; 2],
     /// Whether there are validation rows. It is assumed until the first validation pass finds none.
-    validates: bool,
+    #[serde(rename = "validates")]
+    has_validation_rows: bool,
     best: Option<BestEpoch>,
     warnings: Vec<String>,
     /// Absent unless the mode is local SGD.
@@ -123,7 +130,7 @@ struct MlpProgress {
 
 impl MlpProgress {
     fn batches(&self) -> &EpochBatches {
-        self.batches.get_or_init(|| self.plan.order.batches(self.epoch))
+        self.batches.get_or_init(|| self.plan.batch_order.batches(self.epoch))
     }
 }
 
@@ -144,7 +151,7 @@ fn step_mismatch_error() -> LearnError {
 }
 
 impl MlpLearner {
-    fn shape(&self) -> NetworkLayout {
+    fn layout(&self) -> NetworkLayout {
         let outputs = if self.task == PredictionTask::Multiclass { self.schema.classes.len() } else { 1 };
         NetworkLayout::new(
             &self.schema,
@@ -160,17 +167,18 @@ impl MlpLearner {
     /// # Errors
     /// Returns an error if it has too many parameters.
     pub fn check(&self) -> Result<(), LearnError> {
-        let (shape, hidden) = (self.shape(), self.hidden.len());
-        if shape.parameters <= MAX_PARAMETERS {
+        let (layout, hidden_layers) = (self.layout(), self.hidden.len());
+        if layout.parameter_count <= MAX_PARAMETERS {
             return Ok(());
         }
-        let message = format!("the network has {} parameters, but the limit is {MAX_PARAMETERS}", shape.parameters);
-        let (first, widest) = (&shape.layers[0], shape.embeddings.iter().map(|table| table.categories * table.dimensions).max());
-        let hint = match widest {
-            Some(widest) if widest > first.weights.len() => {
+        let message = format!("the network has {} parameters, but the limit is {MAX_PARAMETERS}", layout.parameter_count);
+        let (first_layer, largest_embedding) =
+            (&layout.layers[0], layout.embeddings.iter().map(|table| table.categories * table.dimensions).max());
+        let hint = match largest_embedding {
+            Some(largest_embedding) if largest_embedding > first_layer.weights.len() => {
                 "decrease `embedding`, or limit the number of categories with a `category` step"
             }
-            _ if hidden > 0 => "use smaller hidden layers or fewer features",
+            _ if hidden_layers > 0 => "use smaller hidden layers or fewer features",
             _ => "use fewer features",
         };
         Err(LearnError::param("hidden", message).hint(hint))
@@ -195,82 +203,93 @@ impl MlpLearner {
             offset: offset.as_ref().map(|offset| &offset[range.clone()]),
             class_weight: None,
         };
-        let survey = kernels::compute_statistics(
-            self.level,
-            if self.task == PredictionTask::Binary { 2 } else { 1 },
-            false,
-            &design,
-            rows,
-        );
-        let (mut weights, mut invalid_targets) = (vec![0.0; if is_multiclass { self.schema.classes.len() } else { 0 }], 0);
+        // Binary targets get statistics per class. The sums of sparse features are not split by class.
+        let statistics =
+            kernels::compute_statistics(self.simd, if self.task == PredictionTask::Binary { 2 } else { 1 }, false, &design, rows);
+        let (mut class_totals, mut invalid_targets) = (vec![0.0; if is_multiclass { self.schema.classes.len() } else { 0 }], 0);
         for row in range.clone().filter(|_| is_multiclass) {
-            match softmax::class_index(target[row], weights.len()) {
-                Some(class) => weights[class] += weight.as_ref().map_or(1.0, |weight| weight[row]),
+            match softmax::class_index(target[row], class_totals.len()) {
+                Some(class) => class_totals[class] += weight.as_ref().map_or(1.0, |weight| weight[row]),
                 None => invalid_targets += 1,
             }
         }
-        Ok(MlpPartial::Survey(Box::new(survey), weights, invalid_targets, vec![(shard.index, range.len() as u32)]))
+        Ok(MlpPartial::Survey(Box::new(statistics), class_totals, invalid_targets, vec![(shard.index, range.len() as u32)]))
     }
 
     /// Validates the dataset statistics, derives the training plan from them, and initializes the weights.
     fn initialize(
         &self,
-        survey: &DesignStatistics,
-        weights: &[f64],
+        statistics: &DesignStatistics,
+        class_totals: &[f64],
         invalid_targets: u64,
         shards: Vec<(u32, u32)>,
     ) -> Result<MlpProgress, LearnError> {
-        check_training_data(&self.schema, survey)?;
+        check_training_data(&self.schema, statistics)?;
         let is_multiclass = self.task == PredictionTask::Multiclass;
-        let (class_weight, rows) = (if is_multiclass { &ClassWeight::None } else { &self.class_weight }, survey.rows as f64);
-        let choices = ScalingOptions { fit_intercept: true, standardization: Some(true), class_weight, l2: Some(0.0) };
+        // `FeatureScaling` handles only binary class weights. Multiclass factors are computed separately below.
+        let (class_weight, rows) = (if is_multiclass { &ClassWeight::None } else { &self.class_weight }, statistics.rows as f64);
+        let scaling_options = ScalingOptions { fit_intercept: true, standardization: Some(true), class_weight, l2: Some(0.0) };
         let (mut factors, mut warnings) = (vec![1.0], Vec::new());
         if is_multiclass {
-            factors = softmax::class_weight_factors(&self.schema, survey.rows, (weights, invalid_targets), &self.class_weight)?;
-            let absent_classes = self.schema.classes.iter().zip(weights).filter(|(_, weight)| **weight == 0.0);
+            factors = softmax::class_weight_factors(
+                &self.schema,
+                statistics.rows,
+                (class_totals, invalid_targets),
+                &self.class_weight,
+            )?;
+            let absent_classes = self.schema.classes.iter().zip(class_totals).filter(|(_, weight)| **weight == 0.0);
             warnings.extend(
                 absent_classes
                     .map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is near 0")),
             );
         }
-        let scaling = FeatureScaling::new(&self.schema, survey, choices)?;
-        let total_weight = if is_multiclass { weights.iter().zip(&factors).map(|(w, f)| w * f).sum() } else { scaling.weight };
+        let scaling = FeatureScaling::new(&self.schema, statistics, scaling_options)?;
+        let total_weight =
+            if is_multiclass { class_totals.iter().zip(&factors).map(|(w, f)| w * f).sum() } else { scaling.weight };
         if self.task == PredictionTask::Binary {
             factors = scaling.class_weight.unwrap_or([1.0; 2]).to_vec();
         }
+        // Normalize the factors so that the mean row weight is 1.
         factors.iter_mut().for_each(|factor| *factor *= rows / total_weight);
-        let numeric = if self.schema.is_sparse() { vec![true; self.schema.width()] } else { numeric_feature_mask(&self.schema) };
+        let is_numeric =
+            if self.schema.is_sparse() { vec![true; self.schema.width()] } else { numeric_feature_mask(&self.schema) };
         let select_numeric =
-            |values: &[f64]| values.iter().zip(&numeric).filter(|(_, numeric)| **numeric).map(|(x, _)| *x).collect();
-        let scales = InputScales { centre: select_numeric(&scaling.centre), factor: select_numeric(&scaling.factor) };
-        let mut target = [0.0, 1.0];
+            |values: &[f64]| values.iter().zip(&is_numeric).filter(|(_, is_numeric)| **is_numeric).map(|(x, _)| *x).collect();
+        let scales = InputScales { center: select_numeric(&scaling.center), factor: select_numeric(&scaling.factor) };
+        let mut target_scale = [0.0, 1.0];
         if self.task == PredictionTask::Regression {
-            let deviation = survey.classes[0].deviation.last().copied().unwrap_or_default();
-            let std_dev = (deviation / survey.classes[0].weight).sqrt();
-            target = [scaling.target_mean, if std_dev > 0.0 { std_dev } else { 1.0 }];
+            // The last entry of the moments is that of the target.
+            let deviation = statistics.classes[0].squared_deviations.last().copied().unwrap_or_default();
+            let std_dev = (deviation / statistics.classes[0].weight).sqrt();
+            target_scale = [scaling.target_mean, if std_dev > 0.0 { std_dev } else { 1.0 }];
         }
-        let numbers = scales.centre.iter().chain(&scales.factor).chain(&target).chain(&factors);
-        if numbers.copied().any(|x| !x.is_finite()) {
+        let plan_values = scales.center.iter().chain(&scales.factor).chain(&target_scale).chain(&factors);
+        if plan_values.copied().any(|x| !x.is_finite()) {
             return Err(LearnError::Data("the sum of the features, targets or weights overflows: scale them down".into()));
         }
-        let learner = TrainableWeights::new(self.shape().initial_parameters(self.seed), self.optimizer.method);
+        let trainable = TrainableWeights::new(self.layout().initial_parameters(self.seed), self.optimizer.method);
         let local_sgd = (self.local_steps > 1 && shards.len() > 1).then(|| {
             let schedule = ReplicaSchedule::new(self.replicas, self.local_steps, self.batch_size, &shards);
-            let (method, parameters) = (self.optimizer.method, learner.weights.len());
+            let (method, parameters) = (self.optimizer.method, trainable.weights.len());
             let outer = OuterOptimizer::new(method, schedule.replicas, schedule.mean_steps(), parameters);
             (schedule, outer)
         });
         warnings.extend(self.unused_replicas_warning(shards.len()));
-        let plan = MlpTrainingPlan { scales, target, factors, order: BatchOrder::new(self.seed, self.batch_size, shards) };
+        let plan = MlpTrainingPlan {
+            scales,
+            target_scale,
+            class_weight_factors: factors,
+            batch_order: BatchOrder::new(self.seed, self.batch_size, shards),
+        };
         Ok(MlpProgress {
             plan,
             phase: MlpPhase::Learn,
-            learner,
+            trainable,
             epoch: 0,
             step: 0,
-            met: [0.0; 2],
+            running_loss: [0.0; 2],
             losses: [f64::INFINITY; 2],
-            validates: true,
+            has_validation_rows: true,
             best: None,
             warnings,
             local_sgd,
@@ -297,61 +316,67 @@ impl MlpLearner {
     /// Returns the loss and the summed gradients of some blocks of a shard's training rows.
     fn gradients<'a>(
         &self,
-        shape: &NetworkLayout,
+        layout: &NetworkLayout,
         weights: &[f32],
         (epoch, shard): (u32, u32),
         rows: &NetworkRows,
         blocks: impl Iterator<Item = &'a [u32]>,
     ) -> ([f64; 2], Vec<f32>) {
-        let network = PackedNetwork::new(self.level, shape, weights, true);
+        let network = PackedNetwork::new(self.simd, layout, weights, true);
         let dropout = DropoutMask { rate: self.dropout, seed: self.seed, epoch, shard };
-        let (mut trace, mut gradients, mut out) = (ForwardTrace::default(), Vec::new(), [0.0; 2]);
-        let mut sums = vec![0.0; shape.parameters];
+        let (mut trace, mut gradients, mut total_loss) = (ForwardTrace::default(), Vec::new(), [0.0; 2]);
+        let mut sums = vec![0.0; layout.parameter_count];
         for row_indices in blocks {
             let inputs = rows.inputs.take_rows(row_indices);
-            let targets: Vec<TrainingTarget> = row_indices.iter().map(|place| rows.targets[*place as usize]).collect();
+            let targets: Vec<TrainingTarget> = row_indices.iter().map(|row| rows.targets[*row as usize]).collect();
             let dropout = (self.dropout > 0.0).then_some((&dropout, row_indices));
             network.forward(&inputs, dropout, &mut trace);
             let (loss, weight) = loss_and_gradients(self.task, trace.outputs(), &targets, &mut gradients);
-            add_loss(&mut out, [loss, weight]);
+            add_loss(&mut total_loss, [loss, weight]);
             network.backward(&inputs, dropout, &trace, std::mem::take(&mut gradients), &mut sums);
         }
-        (out, sums)
+        (total_loss, sums)
     }
 
     /// Trains one replica on its slice of a round.
     fn train_replica(
         &self,
-        shape: &NetworkLayout,
+        layout: &NetworkLayout,
         round: &ReplicaRound,
         slice: &ReplicaSlice,
         rows: &NetworkRows,
-        local: &MlpShardState,
+        shard_state: &MlpShardState,
     ) -> MlpPartial {
         let optimizer = round.scaling.apply(self.optimizer);
-        let (mut learner, mut running_loss) = (round.start.clone(), [0.0; 2]);
+        let (mut trainable, mut running_loss) = (round.initial_state.clone(), [0.0; 2]);
         for step in 0..slice.steps {
-            let blocks = local.row_indices(slice.batch(step)).chunks(BLOCK_ROWS);
-            let (loss, sums) = self.gradients(shape, &learner.weights, (round.epoch, slice.shard), rows, blocks);
+            let blocks = shard_state.row_indices(slice.batch(step)).chunks(BLOCK_ROWS);
+            let (loss, sums) = self.gradients(layout, &trainable.weights, (round.epoch, slice.shard), rows, blocks);
             let rounds_done = f64::from(round.round) + (f64::from(step) + 0.5) / f64::from(slice.steps);
-            optimizer.step(shape, &mut learner, &sums, loss[1], f64::from(round.epoch) + rounds_done / f64::from(round.rounds));
+            optimizer.step(
+                layout,
+                &mut trainable,
+                &sums,
+                loss[1],
+                f64::from(round.epoch) + rounds_done / f64::from(round.rounds),
+            );
             add_loss(&mut running_loss, loss);
         }
-        MlpPartial::Round(running_loss, ReplicaSum::new(&round.start, learner))
+        MlpPartial::Round(running_loss, ReplicaSum::new(&round.initial_state, trainable))
     }
 
     /// Returns the sums of weighted loss and of weight over some rows, without dropout.
     fn evaluate_loss(&self, weights: &[f32], rows: &NetworkRows) -> [f64; 2] {
-        let network = PackedNetwork::new(self.level, &self.shape(), weights, false);
-        let (mut trace, mut out) = (ForwardTrace::default(), [0.0; 2]);
+        let network = PackedNetwork::new(self.simd, &self.layout(), weights, false);
+        let (mut trace, mut total_loss) = (ForwardTrace::default(), [0.0; 2]);
         let row_indices: Vec<u32> = (0..rows.targets.len() as u32).collect();
         for row_indices in row_indices.chunks(BLOCK_ROWS) {
             network.forward(&rows.inputs.take_rows(row_indices), None, &mut trace);
             let targets = &rows.targets[row_indices[0] as usize..][..row_indices.len()];
             let (loss, weight) = loss_and_gradients(self.task, trace.outputs(), targets, &mut Vec::new());
-            add_loss(&mut out, [loss, weight]);
+            add_loss(&mut total_loss, [loss, weight]);
         }
-        out
+        total_loss
     }
 
     fn compute_partial(
@@ -359,19 +384,19 @@ impl MlpLearner {
         request: &MlpRequest,
         plan: &MlpTrainingPlan,
         shard: &EncodedShard,
-        local: &MlpShardState,
+        shard_state: &MlpShardState,
     ) -> Result<Option<MlpPartial>, LearnError> {
-        let index = shard.index;
-        let shape = self.shape();
+        let shard_index = shard.index;
+        let layout = self.layout();
         let check_length =
-            |weights: &[f32]| if weights.len() == shape.parameters { Ok(()) } else { Err(schema_mismatch_error()) };
-        let training_rows = || local.rows(DataSplit::Train).ok_or_else(schema_mismatch_error);
+            |weights: &[f32]| if weights.len() == layout.parameter_count { Ok(()) } else { Err(schema_mismatch_error()) };
+        let training_rows = || shard_state.rows(DataSplit::Train).ok_or_else(schema_mismatch_error);
         let batch_gradients = |epoch: u32, batch: &[(u32, u32)], weights: &[f32]| {
             let blocks = batch
                 .iter()
-                .filter(|(block_shard, _)| *block_shard == index)
-                .map(|(_, block)| local.block(plan.order.block, *block));
-            training_rows().map(|rows| self.gradients(&shape, weights, (epoch, index), rows, blocks))
+                .filter(|(block_shard, _)| *block_shard == shard_index)
+                .map(|(_, block)| shard_state.block(plan.batch_order.block_rows, *block));
+            training_rows().map(|rows| self.gradients(&layout, weights, (epoch, shard_index), rows, blocks))
         };
         match request {
             MlpRequest::Survey => self.compute_statistics(shard).map(Some),
@@ -380,67 +405,69 @@ impl MlpLearner {
                 let (loss, sums) = batch_gradients(*epoch, batch, weights)?;
                 Ok(Some(MlpPartial::Batch(loss, sums)))
             }
-            MlpRequest::Epoch(epoch, learner) => {
-                check_length(&learner.weights)?;
-                let (mut learner, mut running_loss) = (learner.clone(), [0.0; 2]);
-                let batches = plan.order.batches(*epoch);
+            MlpRequest::Epoch(epoch, trainable) => {
+                check_length(&trainable.weights)?;
+                let (mut trainable, mut running_loss) = (trainable.clone(), [0.0; 2]);
+                let batches = plan.batch_order.batches(*epoch);
                 for step in 0..batches.count() {
-                    let (loss, sums) = batch_gradients(*epoch, batches.batch(step), &learner.weights)?;
+                    let (loss, sums) = batch_gradients(*epoch, batches.batch(step), &trainable.weights)?;
                     let epochs_done = f64::from(*epoch) + (f64::from(step) + 0.5) / f64::from(batches.count());
-                    self.optimizer.step(&shape, &mut learner, &sums, loss[1], epochs_done);
+                    self.optimizer.step(&layout, &mut trainable, &sums, loss[1], epochs_done);
                     add_loss(&mut running_loss, loss);
                 }
-                Ok(Some(MlpPartial::Epoch(running_loss, learner)))
+                Ok(Some(MlpPartial::Epoch(running_loss, trainable)))
             }
             MlpRequest::Round(round) => {
-                check_length(&round.start.weights)?;
+                check_length(&round.initial_state.weights)?;
                 // A shard that is larger than a replica's share of the data can serve several replicas in one round.
                 let mut total = None;
-                for slice in round.slices.iter().filter(|slice| slice.shard == index) {
-                    merge_into(&mut total, self.train_replica(&shape, round, slice, training_rows()?, local));
+                for slice in round.slices.iter().filter(|slice| slice.shard == shard_index) {
+                    merge_into(&mut total, self.train_replica(&layout, round, slice, training_rows()?, shard_state));
                 }
                 Ok(total)
             }
-            MlpRequest::Measure(segment, weights) => {
+            MlpRequest::Measure(split, weights) => {
                 check_length(weights)?;
-                let rows = local.rows(*segment).ok_or_else(schema_mismatch_error)?;
+                let rows = shard_state.rows(*split).ok_or_else(schema_mismatch_error)?;
                 Ok(Some(MlpPartial::Measure(self.evaluate_loss(weights, rows))))
             }
         }
     }
 
     /// Applies the total of a training, validation or final evaluation step.
-    fn apply_total(&self, begun: &mut MlpProgress, total: Option<MlpPartial>) -> Result<AlgorithmProgress, LearnError> {
-        match (begun.phase, total) {
+    fn apply_total(&self, progress: &mut MlpProgress, total: Option<MlpPartial>) -> Result<AlgorithmProgress, LearnError> {
+        match (progress.phase, total) {
             (MlpPhase::Learn, Some(MlpPartial::Batch(step_loss, sums))) => {
-                add_loss(&mut begun.met, step_loss);
-                let batches = begun.batches().count();
-                let epoch = f64::from(begun.epoch) + (f64::from(begun.step) + 0.5) / f64::from(batches);
-                self.optimizer.step(&self.shape(), &mut begun.learner, &sums, step_loss[1], epoch);
-                begun.step += 1;
-                if begun.step < batches { Ok(AlgorithmProgress::Continue) } else { self.end_epoch(begun) }
+                add_loss(&mut progress.running_loss, step_loss);
+                let batches = progress.batches().count();
+                // The learning rate schedule is evaluated at the midpoint of the batch.
+                let epoch = f64::from(progress.epoch) + (f64::from(progress.step) + 0.5) / f64::from(batches);
+                self.optimizer.step(&self.layout(), &mut progress.trainable, &sums, step_loss[1], epoch);
+                progress.step += 1;
+                if progress.step < batches { Ok(AlgorithmProgress::Continue) } else { self.end_epoch(progress) }
             }
-            (MlpPhase::Learn, Some(MlpPartial::Epoch(step_loss, learner))) => {
-                (begun.met, begun.learner) = (step_loss, learner);
-                self.end_epoch(begun)
+            (MlpPhase::Learn, Some(MlpPartial::Epoch(step_loss, trainable))) => {
+                (progress.running_loss, progress.trainable) = (step_loss, trainable);
+                self.end_epoch(progress)
             }
             (MlpPhase::Learn, Some(MlpPartial::Round(step_loss, sum))) => {
-                let (schedule, outer) = begun.local_sgd.as_mut().ok_or_else(step_mismatch_error)?;
-                add_loss(&mut begun.met, step_loss);
-                outer.step(&mut begun.learner, &sum);
-                begun.step += 1;
-                if begun.step < schedule.rounds() { Ok(AlgorithmProgress::Continue) } else { self.end_epoch(begun) }
+                let (schedule, outer) = progress.local_sgd.as_mut().ok_or_else(step_mismatch_error)?;
+                add_loss(&mut progress.running_loss, step_loss);
+                outer.step(&mut progress.trainable, &sum);
+                progress.step += 1;
+                if progress.step < schedule.rounds() { Ok(AlgorithmProgress::Continue) } else { self.end_epoch(progress) }
             }
             (MlpPhase::Validate, Some(MlpPartial::Measure([loss, weight]))) if weight > 0.0 => {
-                begun.losses[1] = self.unscale_loss(begun, loss / weight);
-                Ok(self.select_next_phase(begun))
+                progress.losses[1] = self.unscale_loss(progress, loss / weight);
+                Ok(self.select_next_phase(progress))
             }
+            // There are no weighted validation rows, so skip validation from now on.
             (MlpPhase::Validate, None | Some(MlpPartial::Measure(_))) => {
-                begun.validates = false;
-                Ok(self.select_next_phase(begun))
+                progress.has_validation_rows = false;
+                Ok(self.select_next_phase(progress))
             }
             (MlpPhase::Measure, Some(MlpPartial::Measure([loss, weight]))) => {
-                begun.losses[0] = self.unscale_loss(begun, loss / weight);
+                progress.losses[0] = self.unscale_loss(progress, loss / weight);
                 Ok(AlgorithmProgress::Done)
             }
             _ => Err(step_mismatch_error()),
@@ -448,42 +475,42 @@ impl MlpLearner {
     }
 
     /// Converts a loss on standardized targets to the original scale of the target.
-    fn unscale_loss(&self, begun: &MlpProgress, loss: f64) -> f64 {
-        loss * begun.plan.target[1] * begun.plan.target[1]
+    fn unscale_loss(&self, progress: &MlpProgress, loss: f64) -> f64 {
+        loss * progress.plan.target_scale[1] * progress.plan.target_scale[1]
     }
 
-    fn end_epoch(&self, begun: &mut MlpProgress) -> Result<AlgorithmProgress, LearnError> {
-        begun.losses[0] = self.unscale_loss(begun, begun.met[0] / begun.met[1]);
-        (begun.met, begun.step, begun.epoch) = ([0.0; 2], 0, begun.epoch + 1);
-        begun.batches = OnceLock::new();
-        if !begun.losses[0].is_finite() || begun.learner.weights.iter().any(|weight| !weight.is_finite()) {
+    fn end_epoch(&self, progress: &mut MlpProgress) -> Result<AlgorithmProgress, LearnError> {
+        progress.losses[0] = self.unscale_loss(progress, progress.running_loss[0] / progress.running_loss[1]);
+        (progress.running_loss, progress.step, progress.epoch) = ([0.0; 2], 0, progress.epoch + 1);
+        progress.batches = OnceLock::new();
+        if !progress.losses[0].is_finite() || progress.trainable.weights.iter().any(|weight| !weight.is_finite()) {
             let message =
-                format!("training diverged after {} epochs (the loss is not finite): decrease `learning_rate`", begun.epoch);
+                format!("training diverged after {} epochs (the loss is not finite): decrease `learning_rate`", progress.epoch);
             return Err(LearnError::Data(message));
         }
-        if begun.validates {
-            begun.phase = MlpPhase::Validate;
+        if progress.has_validation_rows {
+            progress.phase = MlpPhase::Validate;
             return Ok(AlgorithmProgress::Continue);
         }
-        Ok(self.select_next_phase(begun))
+        Ok(self.select_next_phase(progress))
     }
 
     /// Decides after an epoch whether to train another one or to stop. Early stopping restores the best weights.
-    fn select_next_phase(&self, begun: &mut MlpProgress) -> AlgorithmProgress {
-        begun.phase = MlpPhase::Learn;
-        let mut should_stop = begun.epoch >= self.optimizer.epochs;
-        if let Some(rounds) = self.early_stopping.filter(|_| begun.validates) {
-            let loss = begun.losses[1];
-            if begun.best.as_ref().is_none_or(|best| loss < best.loss) {
-                begun.best = Some(BestEpoch { loss, epoch: begun.epoch, weights: begun.learner.weights.clone() });
+    fn select_next_phase(&self, progress: &mut MlpProgress) -> AlgorithmProgress {
+        progress.phase = MlpPhase::Learn;
+        let mut should_stop = progress.epoch >= self.optimizer.epochs;
+        if let Some(patience) = self.early_stopping.filter(|_| progress.has_validation_rows) {
+            let loss = progress.losses[1];
+            if progress.best.as_ref().is_none_or(|best| loss < best.loss) {
+                progress.best = Some(BestEpoch { loss, epoch: progress.epoch, weights: progress.trainable.weights.clone() });
             }
-            should_stop |= begun.best.as_ref().is_some_and(|best| begun.epoch - best.epoch >= rounds);
+            should_stop |= progress.best.as_ref().is_some_and(|best| progress.epoch - best.epoch >= patience);
         }
         if should_stop {
-            if let Some(best) = begun.best.take() {
-                (begun.epoch, begun.learner.weights, begun.losses[1]) = (best.epoch, best.weights, best.loss);
+            if let Some(best) = progress.best.take() {
+                (progress.epoch, progress.trainable.weights, progress.losses[1]) = (best.epoch, best.weights, best.loss);
             }
-            begun.phase = MlpPhase::Measure;
+            progress.phase = MlpPhase::Measure;
         }
         AlgorithmProgress::Continue
     }
@@ -502,21 +529,23 @@ impl DistributedAlgorithm for MlpLearner {
     }
 
     fn step_input(&self, state: &MlpState) -> MlpStepInput {
-        let Some(begun) = &state.begun else { return MlpStepInput::new(MlpRequest::Survey) };
-        let weights = || begun.learner.weights.clone();
-        MlpStepInput::new(match (begun.phase, &begun.local_sgd) {
+        let Some(progress) = &state.progress else { return MlpStepInput::new(MlpRequest::Survey) };
+        let weights = || progress.trainable.weights.clone();
+        MlpStepInput::new(match (progress.phase, &progress.local_sgd) {
             (MlpPhase::Learn, Some((schedule, outer))) => MlpRequest::Round(ReplicaRound {
-                epoch: begun.epoch,
-                round: begun.step,
+                epoch: progress.epoch,
+                round: progress.step,
                 rounds: schedule.rounds(),
-                slices: schedule.round(begun.step),
+                slices: schedule.round(progress.step),
                 scaling: outer.inner_scaling(self.optimizer.method),
-                start: begun.learner.clone(),
+                initial_state: progress.trainable.clone(),
             }),
-            (MlpPhase::Learn, None) if begun.plan.order.is_single_shard() => {
-                MlpRequest::Epoch(begun.epoch, begun.learner.clone())
+            (MlpPhase::Learn, None) if progress.plan.batch_order.is_single_shard() => {
+                MlpRequest::Epoch(progress.epoch, progress.trainable.clone())
             }
-            (MlpPhase::Learn, None) => MlpRequest::Batch(begun.epoch, begun.batches().batch(begun.step).to_vec(), weights()),
+            (MlpPhase::Learn, None) => {
+                MlpRequest::Batch(progress.epoch, progress.batches().batch(progress.step).to_vec(), weights())
+            }
             (MlpPhase::Validate, _) => MlpRequest::Measure(DataSplit::Validation, weights()),
             (MlpPhase::Measure, _) => MlpRequest::Measure(DataSplit::Train, weights()),
         })
@@ -527,96 +556,101 @@ impl DistributedAlgorithm for MlpLearner {
     }
 
     fn broadcast_variable(&self, state: &MlpState, index: usize) -> Option<MlpTrainingPlan> {
-        state.begun.as_ref().filter(|_| index == 0).map(|begun| begun.plan.clone())
+        state.progress.as_ref().filter(|_| index == 0).map(|progress| progress.plan.clone())
     }
 
     fn advance_shard_state(
         &self,
-        message: &MlpStepInput,
-        chapters: &[MlpTrainingPlan],
+        input: &MlpStepInput,
+        broadcasts: &[MlpTrainingPlan],
         shard: &EncodedShard,
-        local: &mut MlpShardState,
+        shard_state: &mut MlpShardState,
     ) {
-        let Some(plan) = chapters.first() else {
-            *local = MlpShardState::default();
+        // There is no plan before the statistics pass has finished, so nothing can be cached yet.
+        let Some(plan) = broadcasts.first() else {
+            *shard_state = MlpShardState::default();
             return;
         };
-        let (segment, epoch) = match &message.request {
+        let (split, epoch) = match &input.request {
             MlpRequest::Survey => return,
             MlpRequest::Batch(epoch, ..) | MlpRequest::Epoch(epoch, _) => (DataSplit::Train, Some(*epoch)),
             MlpRequest::Round(round) => (DataSplit::Train, Some(round.epoch)),
-            MlpRequest::Measure(segment, _) => (*segment, None),
+            MlpRequest::Measure(split, _) => (*split, None),
         };
-        if !message.is_active(shard.index) || shard.range(segment).is_empty() {
+        if !input.is_active(shard.index) || shard.range(split).is_empty() {
             return;
         }
-        if local.rows(segment).is_none() {
-            local.cache_rows(segment, NetworkRows::read(self.task, &self.schema, plan, shard, segment).ok());
+        if shard_state.rows(split).is_none() {
+            shard_state.cache_rows(split, NetworkRows::read(self.task, &self.schema, plan, shard, split).ok());
         }
         if let Some(epoch) = epoch {
-            local.set_epoch(epoch, || plan.order.row_permutation(epoch, shard.index, shard.range(segment).len()));
+            shard_state.set_epoch(epoch, || plan.batch_order.row_permutation(epoch, shard.index, shard.range(split).len()));
         }
     }
 
-    fn reads_columns(&self, message: &MlpStepInput, local: &MlpShardState) -> bool {
-        match &message.request {
+    fn reads_columns(&self, input: &MlpStepInput, shard_state: &MlpShardState) -> bool {
+        match &input.request {
             MlpRequest::Survey => true,
-            MlpRequest::Batch(..) | MlpRequest::Epoch(..) | MlpRequest::Round(_) => local.rows(DataSplit::Train).is_none(),
-            MlpRequest::Measure(segment, _) => local.rows(*segment).is_none(),
+            MlpRequest::Batch(..) | MlpRequest::Epoch(..) | MlpRequest::Round(_) => shard_state.rows(DataSplit::Train).is_none(),
+            MlpRequest::Measure(split, _) => shard_state.rows(*split).is_none(),
         }
     }
 
-    fn shard_state_bytes(&self, local: &MlpShardState) -> usize {
-        local.bytes()
+    fn shard_state_bytes(&self, shard_state: &MlpShardState) -> usize {
+        shard_state.bytes()
     }
 
     fn partial(
         &self,
-        message: &MlpStepInput,
-        chapters: &[MlpTrainingPlan],
+        input: &MlpStepInput,
+        broadcasts: &[MlpTrainingPlan],
         shard: &EncodedShard,
-        local: &MlpShardState,
+        shard_state: &MlpShardState,
     ) -> Option<MlpPartial> {
-        let segment = if let MlpRequest::Measure(segment, _) = &message.request { *segment } else { DataSplit::Train };
-        if !message.is_active(shard.index) || shard.range(segment).is_empty() {
+        let split = if let MlpRequest::Measure(split, _) = &input.request { *split } else { DataSplit::Train };
+        if !input.is_active(shard.index) || shard.range(split).is_empty() {
             return None;
         }
-        let none = MlpTrainingPlan::default();
-        let answer = self.compute_partial(&message.request, chapters.first().unwrap_or(&none), shard, local);
-        answer.unwrap_or_else(|e| Some(MlpPartial::Fault(e.to_string())))
+        let default_plan = MlpTrainingPlan::default();
+        let result = self.compute_partial(&input.request, broadcasts.first().unwrap_or(&default_plan), shard, shard_state);
+        result.unwrap_or_else(|e| Some(MlpPartial::Fault(e.to_string())))
     }
 
     fn update(&self, state: &mut MlpState, total: Option<MlpPartial>) -> Result<AlgorithmProgress, LearnError> {
-        match (total, &mut state.begun) {
-            (Some(MlpPartial::Fault(fault)), _) => Err(LearnError::Data(fault)),
-            (Some(MlpPartial::Survey(survey, weights, invalid_targets, shards)), begun) => {
-                *begun = Some(self.initialize(&survey, &weights, invalid_targets, shards)?);
+        match (total, &mut state.progress) {
+            (Some(MlpPartial::Fault(message)), _) => Err(LearnError::Data(message)),
+            (Some(MlpPartial::Survey(statistics, class_totals, invalid_targets, shards)), progress) => {
+                *progress = Some(self.initialize(&statistics, &class_totals, invalid_targets, shards)?);
                 Ok(AlgorithmProgress::Continue)
             }
-            (total, Some(begun)) => self.apply_total(begun, total),
+            (total, Some(progress)) => self.apply_total(progress, total),
             (_, None) => Err(LearnError::Data("there are no training rows".into())),
         }
     }
 
     /// Reports metrics only at the end of an epoch.
     fn report(&self, state: &MlpState) -> Vec<ProgressMetric> {
-        let Some(begun) = state.begun.as_ref().filter(|begun| begun.epoch > 0 && begun.step == 0) else { return Vec::new() };
-        if begun.phase == MlpPhase::Validate {
+        let Some(progress) = state.progress.as_ref().filter(|progress| progress.epoch > 0 && progress.step == 0) else {
+            return Vec::new();
+        };
+        if progress.phase == MlpPhase::Validate {
             return Vec::new();
         }
-        let mut out = vec![ProgressMetric { name: "epochs".into(), value: f64::from(begun.epoch) }];
-        out.push(ProgressMetric { name: "loss".into(), value: begun.losses[0] });
-        out.extend(begun.validates.then(|| ProgressMetric { name: "validation_loss".into(), value: begun.losses[1] }));
+        let mut out = vec![ProgressMetric { name: "epochs".into(), value: f64::from(progress.epoch) }];
+        out.push(ProgressMetric { name: "loss".into(), value: progress.losses[0] });
+        out.extend(
+            progress.has_validation_rows.then(|| ProgressMetric { name: "validation_loss".into(), value: progress.losses[1] }),
+        );
         out
     }
 
     fn finish(&self, state: MlpState) -> Result<FitResult, LearnError> {
-        let begun = state.begun.ok_or_else(|| LearnError::Data("training has not started".into()))?;
-        if !begun.losses[0].is_finite() {
+        let progress = state.progress.ok_or_else(|| LearnError::Data("training has not started".into()))?;
+        if !progress.losses[0].is_finite() {
             return Err(LearnError::Data("training diverged (the loss is not finite): decrease `learning_rate`".into()));
         }
-        let mut warnings = begun.warnings;
-        if self.early_stopping.is_some() && !begun.validates {
+        let mut warnings = progress.warnings;
+        if self.early_stopping.is_some() && !progress.has_validation_rows {
             warnings.push("`early_stopping` had no effect because there are no validation rows".into());
         }
         let model = NetworkModel {
@@ -624,16 +658,16 @@ impl DistributedAlgorithm for MlpLearner {
             activation: self.activation,
             embeddings: embedding_dimensions(&self.schema, self.embedding),
             hidden: self.hidden.clone(),
-            scales: begun.plan.scales,
-            target: begun.plan.target,
-            parameters: begun.learner.weights,
+            scales: progress.plan.scales,
+            target: progress.plan.target_scale,
+            parameters: progress.trainable.weights,
         };
         Ok(FitResult {
-            expected: Vec::new(),
+            mean_contributions: Vec::new(),
             model: Model::Network(model),
-            iterations: begun.epoch,
+            iterations: progress.epoch,
             converged: true,
-            loss: Some(begun.losses[0]),
+            loss: Some(progress.losses[0]),
             warnings,
         })
     }

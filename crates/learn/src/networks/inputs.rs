@@ -12,7 +12,8 @@ use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct InputScales {
     /// The value subtracted from each numeric feature.
-    pub centre: Vec<f64>,
+    #[serde(rename = "centre")]
+    pub center: Vec<f64>,
     /// The factor applied after centering; 0 for an uninformative feature.
     pub factor: Vec<f64>,
 }
@@ -23,7 +24,7 @@ pub struct NetworkInputs {
     /// The number of rows.
     pub rows: usize,
     /// The standardized numeric features.
-    pub numbers: Vec<f32>,
+    pub numeric_values: Vec<f32>,
     /// The category indices. An index beyond the last category means missing or unknown.
     pub codes: Vec<u32>,
     /// The entries of sparse features. There are no numbers or categories then.
@@ -38,63 +39,66 @@ impl NetworkInputs {
                 .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
             return Self { rows: design.rows, sparse: Some(SparseInputs::read(&design, scales)), ..Self::default() };
         }
-        let numeric = scales.centre.len();
-        let categories = schema.features.len() - numeric;
+        let numeric_count = scales.center.len();
+        let categorical_count = schema.features.len() - numeric_count;
         let mut out = Self {
             rows: rows.len(),
-            numbers: vec![0.0; rows.len() * numeric],
-            codes: vec![u32::MAX; rows.len() * categories],
+            numeric_values: vec![0.0; rows.len() * numeric_count],
+            codes: vec![u32::MAX; rows.len() * categorical_count],
             sparse: None,
         };
-        let (mut number, mut category) = (0, 0);
+        let (mut numeric_index, mut categorical_index) = (0, 0);
         for (feature, column) in schema.features.iter().zip(&shard.columns) {
             match (&feature.kind, column) {
                 (FeatureKind::Numeric { .. }, column) => {
-                    let (centre, factor) = (scales.centre[number], scales.factor[number]);
-                    let scaled = |x: f64| ((x - centre) * factor) as f32;
-                    let to = out.numbers[number..].iter_mut().step_by(numeric);
+                    let (center, factor) = (scales.center[numeric_index], scales.factor[numeric_index]);
+                    let scaled = |x: f64| ((x - center) * factor) as f32;
+                    let destination = out.numeric_values[numeric_index..].iter_mut().step_by(numeric_count);
                     match column {
-                        EncodedColumn::F32(values) => {
-                            to.zip(&values[rows.clone()]).for_each(|(to, x)| *to = scaled(f64::from(*x)))
+                        EncodedColumn::F32(values) => destination
+                            .zip(&values[rows.clone()])
+                            .for_each(|(destination, x)| *destination = scaled(f64::from(*x))),
+                        EncodedColumn::F64(values) => {
+                            destination.zip(&values[rows.clone()]).for_each(|(destination, x)| *destination = scaled(*x))
                         }
-                        EncodedColumn::F64(values) => to.zip(&values[rows.clone()]).for_each(|(to, x)| *to = scaled(*x)),
                         _ => {}
                     }
-                    number += 1;
+                    numeric_index += 1;
                 }
                 (_, EncodedColumn::Code(codes)) => {
-                    let to = out.codes[category..].iter_mut().step_by(categories);
-                    to.zip(&codes[rows.clone()]).for_each(|(to, code)| *to = *code);
-                    category += 1;
+                    let destination = out.codes[categorical_index..].iter_mut().step_by(categorical_count);
+                    destination.zip(&codes[rows.clone()]).for_each(|(destination, code)| *destination = *code);
+                    categorical_index += 1;
                 }
-                _ => category += 1,
+                _ => categorical_index += 1,
             }
         }
         out
     }
 
     /// Returns the rows with the given indices, in that order.
-    pub fn take_rows(&self, places: &[u32]) -> Self {
-        fn gather<T: Copy>(all: &[T], width: usize, places: &[u32]) -> Vec<T> {
-            let mut out = Vec::with_capacity(width * places.len());
-            places.iter().for_each(|place| out.extend_from_slice(&all[*place as usize * width..][..width]));
+    pub fn take_rows(&self, row_indices: &[u32]) -> Self {
+        fn gather<T: Copy>(values: &[T], width: usize, row_indices: &[u32]) -> Vec<T> {
+            let mut out = Vec::with_capacity(width * row_indices.len());
+            row_indices.iter().for_each(|row| out.extend_from_slice(&values[*row as usize * width..][..width]));
             out
         }
-        let (numbers, codes) = (self.values_per_row(self.numbers.len()), self.values_per_row(self.codes.len()));
+        let (numeric_width, codes) = (self.values_per_row(self.numeric_values.len()), self.values_per_row(self.codes.len()));
         Self {
-            rows: places.len(),
-            numbers: gather(&self.numbers, numbers, places),
-            codes: gather(&self.codes, codes, places),
-            sparse: self.sparse.as_ref().map(|sparse| sparse.take_rows(places)),
+            rows: row_indices.len(),
+            numeric_values: gather(&self.numeric_values, numeric_width, row_indices),
+            codes: gather(&self.codes, codes, row_indices),
+            sparse: self.sparse.as_ref().map(|sparse| sparse.take_rows(row_indices)),
         }
     }
 
-    fn values_per_row(&self, all: usize) -> usize {
-        all.checked_div(self.rows).unwrap_or(0)
+    fn values_per_row(&self, total_values: usize) -> usize {
+        total_values.checked_div(self.rows).unwrap_or(0)
     }
 
     /// Returns the size on the heap.
     pub fn bytes(&self) -> usize {
-        4 * (self.numbers.len() + self.codes.len()) + self.sparse.as_ref().map_or(0, SparseInputs::bytes)
+        // Both `f32` values and `u32` indices take four bytes.
+        4 * (self.numeric_values.len() + self.codes.len()) + self.sparse.as_ref().map_or(0, SparseInputs::bytes)
     }
 }

@@ -36,17 +36,17 @@ pub fn activate(activation: ActivationFunction, values: &mut [f32], saved: &mut 
     }
 }
 
-/// Multiplies gradients by the derivative of the activation, given the layer's outputs (`after`) and the values that
+/// Multiplies gradients by the derivative of the activation, given the layer's `outputs` and the values that
 /// [`activate`] saved.
-pub fn backpropagate_activation(activation: ActivationFunction, gradients: &mut [f32], after: &[f32], saved: &[f32]) {
+pub fn backpropagate_activation(activation: ActivationFunction, gradients: &mut [f32], outputs: &[f32], saved: &[f32]) {
     match activation {
-        ActivationFunction::Relu => gradients.iter_mut().zip(after).for_each(|(g, a)| *g = if *a > 0.0 { *g } else { 0.0 }),
+        ActivationFunction::Relu => gradients.iter_mut().zip(outputs).for_each(|(g, a)| *g = if *a > 0.0 { *g } else { 0.0 }),
         ActivationFunction::Tanh => gradients.iter_mut().zip(saved).for_each(|(g, a)| *g *= 1.0 - a * a),
         ActivationFunction::Gelu => gradients.iter_mut().zip(saved).for_each(|(g, x)| {
             let x = f64::from(*x);
             let t = math::tanh(ActivationFunction::GELU[0] * (x + ActivationFunction::GELU[1] * x * x * x));
-            let inner = ActivationFunction::GELU[0] * (1.0 + 3.0 * ActivationFunction::GELU[1] * x * x);
-            *g = (f64::from(*g) * (0.5 * (1.0 + t) + 0.5 * x * (1.0 - t * t) * inner)) as f32;
+            let inner_derivative = ActivationFunction::GELU[0] * (1.0 + 3.0 * ActivationFunction::GELU[1] * x * x);
+            *g = (f64::from(*g) * (0.5 * (1.0 + t) + 0.5 * x * (1.0 - t * t) * inner_derivative)) as f32;
         }),
     }
 }
@@ -77,10 +77,12 @@ impl DropoutMask {
         let scale = (1.0 / (1.0 - self.rate)) as f32;
         let width = values.len() / row_indices.len().max(1);
         for (row_index, values) in row_indices.iter().zip(values.chunks_exact_mut(width.max(1))) {
-            let row = u128::from(self.shard) << 96 | u128::from(*row_index) << 64;
-            for (number, four) in (0_u128..).zip(values.chunks_mut(4)) {
-                let random = stream.block(row | number);
-                four.iter_mut().zip(random).for_each(|(x, random)| *x = if random < threshold { 0.0 } else { *x * scale });
+            // The 128-bit counter holds the shard, the row and the group of four outputs, so each output gets its own
+            // random value.
+            let row_counter = u128::from(self.shard) << 96 | u128::from(*row_index) << 64;
+            for (group_index, group) in (0_u128..).zip(values.chunks_mut(4)) {
+                let random = stream.block(row_counter | group_index);
+                group.iter_mut().zip(random).for_each(|(x, random)| *x = if random < threshold { 0.0 } else { *x * scale });
             }
         }
     }

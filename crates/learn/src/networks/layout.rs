@@ -57,7 +57,7 @@ pub struct DenseLayer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkLayout {
     /// The number of numeric features, or of feature indices if the features are sparse.
-    pub numeric: usize,
+    pub numeric_features: usize,
     /// Whether the features are sparse.
     pub is_sparse: bool,
     /// The embedding tables of the categorical features, in schema order.
@@ -67,7 +67,7 @@ pub struct NetworkLayout {
     /// The activation function of the hidden layers.
     pub activation: ActivationFunction,
     /// Number of parameters.
-    pub parameters: usize,
+    pub parameter_count: usize,
 }
 
 /// Returns the embedding dimension of each categorical feature. Unless `configured` is set, it is half the number of
@@ -91,27 +91,28 @@ impl NetworkLayout {
         outputs: usize,
         activation: ActivationFunction,
     ) -> Self {
-        let (mut numeric, mut at, mut embeddings) = (0, 0, Vec::new());
+        let (mut numeric_features, mut offset, mut embeddings) = (0, 0, Vec::new());
         let mut dimensions = dimensions.iter().map(|dimensions| *dimensions as usize);
         for feature in &schema.features {
             match &feature.kind {
                 FeatureKind::Slots { names } => {
                     let dimensions = dimensions.next().unwrap_or(1);
-                    embeddings.push(EmbeddingTable { categories: names.len(), dimensions, offset: at });
-                    at += names.len() * dimensions;
+                    embeddings.push(EmbeddingTable { categories: names.len(), dimensions, offset });
+                    offset += names.len() * dimensions;
                 }
-                kind => numeric += kind.width(),
+                kind => numeric_features += kind.width(),
             }
         }
-        let mut inputs = numeric + embeddings.iter().map(|table| table.dimensions).sum::<usize>();
+        let mut inputs = numeric_features + embeddings.iter().map(|table| table.dimensions).sum::<usize>();
         let mut layers = Vec::new();
         for outputs in hidden.iter().map(|size| *size as usize).chain([outputs]) {
-            let (weights, biases) = (at..at + inputs * outputs, at + inputs * outputs..at + (inputs + 1) * outputs);
-            at = biases.end;
+            let (weights, biases) =
+                (offset..offset + inputs * outputs, offset + inputs * outputs..offset + (inputs + 1) * outputs);
+            offset = biases.end;
             layers.push(DenseLayer { inputs, outputs, weights, biases });
             inputs = outputs;
         }
-        Self { numeric, is_sparse: schema.is_sparse(), embeddings, layers, activation, parameters: at }
+        Self { numeric_features, is_sparse: schema.is_sparse(), embeddings, layers, activation, parameter_count: offset }
     }
 
     /// Returns the number of inputs of the first layer.
@@ -127,23 +128,27 @@ impl NetworkLayout {
     /// Returns random initial parameters. Weights are uniform, with the variance of K. He et al. (2015) for layers
     /// followed by `relu` or `gelu`, and that of X. Glorot and Y. Bengio (2010) otherwise. Biases are 0.
     pub fn initial_parameters(&self, seed: u64) -> Vec<f32> {
-        let mut out = vec![0.0; self.parameters];
-        let fill_uniform = |out: &mut [f32], number: u64, limit: f64| {
-            let stream = RandomStream::new(seed, "first weights", number, 0);
+        let mut out = vec![0.0; self.parameter_count];
+        let fill_uniform = |out: &mut [f32], stream_index: u64, limit: f64| {
+            let stream = RandomStream::new(seed, "first weights", stream_index, 0);
             (0..).zip(out).for_each(|(i, x)| *x = ((2.0 * stream.uniform(i) - 1.0) * limit) as f32);
         };
-        for (number, table) in (0..).zip(&self.embeddings) {
+        for (stream_index, table) in (0..).zip(&self.embeddings) {
             // The expected squared norm of an embedding is 1, like that of a standardized numeric feature.
             let limit = (3.0 / table.dimensions as f64).sqrt();
-            fill_uniform(&mut out[table.offset..table.offset + table.categories * table.dimensions], number, limit);
+            fill_uniform(&mut out[table.offset..table.offset + table.categories * table.dimensions], stream_index, limit);
         }
-        let (first, last) = (self.embeddings.len() as u64, self.layers.len() - 1);
-        for (number, layer) in self.layers.iter().enumerate() {
+        let (first_layer_stream, output_layer) = (self.embeddings.len() as u64, self.layers.len() - 1);
+        for (stream_index, layer) in self.layers.iter().enumerate() {
             let fan = match self.activation {
-                ActivationFunction::Relu | ActivationFunction::Gelu if number < last => layer.inputs,
+                ActivationFunction::Relu | ActivationFunction::Gelu if stream_index < output_layer => layer.inputs,
                 _ => layer.inputs + layer.outputs,
             };
-            fill_uniform(&mut out[layer.weights.clone()], first + number as u64, (6.0 / fan.max(1) as f64).sqrt());
+            fill_uniform(
+                &mut out[layer.weights.clone()],
+                first_layer_stream + stream_index as u64,
+                (6.0 / fan.max(1) as f64).sqrt(),
+            );
         }
         out
     }
@@ -161,10 +166,10 @@ mod tests {
         let category = EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } };
         let schema = EncodedSchema { features: vec![number("a"), category, number("b")], classes: Vec::new() };
         let shape = NetworkLayout::new(&schema, &embedding_dimensions(&schema, None), &[5, 3], 2, ActivationFunction::Relu);
-        assert_eq!((shape.numeric, shape.inputs(), shape.outputs()), (2, 2 + 4, 2));
-        assert_eq!(shape.parameters, 7 * 4 + (6 + 1) * 5 + (5 + 1) * 3 + (3 + 1) * 2);
+        assert_eq!((shape.numeric_features, shape.inputs(), shape.outputs()), (2, 2 + 4, 2));
+        assert_eq!(shape.parameter_count, 7 * 4 + (6 + 1) * 5 + (5 + 1) * 3 + (3 + 1) * 2);
         let ranges = shape.layers.iter().flat_map(|layer| [layer.weights.clone(), layer.biases.clone()]);
-        assert_eq!(ranges.fold(28, |at, range| if range.start == at { range.end } else { 0 }), shape.parameters);
+        assert_eq!(ranges.fold(28, |at, range| if range.start == at { range.end } else { 0 }), shape.parameter_count);
         let drawn = shape.initial_parameters(3);
         assert!(drawn[28..58].iter().all(|x| x.abs() <= 1.0 && *x != 0.0) && drawn[58..63] == [0.0; 5]);
         assert_ne!(drawn, shape.initial_parameters(4));

@@ -25,16 +25,17 @@ pub fn loss_and_gradients(
     gradients: &mut Vec<f32>,
 ) -> (f64, f64) {
     gradients.clear();
-    let (mut sum, mut total) = (0.0, 0.0);
+    let (mut loss_sum, mut weight_sum) = (0.0, 0.0);
     for (outputs, row) in outputs.chunks_exact((outputs.len() / targets.len().max(1)).max(1)).zip(targets) {
         let (weight, target) = (f64::from(row.weight), f64::from(row.target));
-        total += weight;
-        sum += weight
+        weight_sum += weight;
+        loss_sum += weight
             * match task {
                 PredictionTask::Multiclass => {
+                    // Subtract the largest output before exponentiating, to avoid overflow.
                     let max_output =
                         outputs.iter().fold(outputs[0], |max_output, f| if *f > max_output { *f } else { max_output });
-                    let first = gradients.len();
+                    let row_start = gradients.len();
                     let mut exp_sum = 0.0;
                     gradients.extend(outputs.iter().map(|f| {
                         let exponential = math::exp(f64::from(*f) - f64::from(max_output));
@@ -42,8 +43,8 @@ pub fn loss_and_gradients(
                         exponential as f32
                     }));
                     let (factor, class) = ((weight / exp_sum) as f32, row.target as usize);
-                    gradients[first..].iter_mut().for_each(|exponential| *exponential *= factor);
-                    gradients[first + class] -= row.weight;
+                    gradients[row_start..].iter_mut().for_each(|exponential| *exponential *= factor);
+                    gradients[row_start + class] -= row.weight;
                     math::ln(exp_sum) + f64::from(max_output) - f64::from(outputs[class])
                 }
                 PredictionTask::Binary => {
@@ -58,7 +59,7 @@ pub fn loss_and_gradients(
                 }
             };
     }
-    (sum, total)
+    (loss_sum, weight_sum)
 }
 
 #[cfg(test)]

@@ -75,7 +75,8 @@ pub struct ReplicaRound {
     /// The adjustment of the job's optimizer.
     pub scaling: InnerScaling,
     /// The model and the optimizer state that every replica starts from.
-    pub start: TrainableWeights,
+    #[serde(rename = "start")]
+    pub initial_state: TrainableWeights,
 }
 
 /// The result of one step on some shards. A loss is the pair of Σ weight · loss and Σ weight.
@@ -104,16 +105,19 @@ impl MergeablePartial for MlpPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
             (MlpPartial::Fault(_), _) => {}
-            (_, MlpPartial::Fault(fault)) => *self = MlpPartial::Fault(fault),
-            (MlpPartial::Survey(a, weights, invalid_targets, shards), MlpPartial::Survey(b, w, o, s)) => {
+            (_, MlpPartial::Fault(message)) => *self = MlpPartial::Fault(message),
+            (
+                MlpPartial::Survey(a, weights, invalid_targets, shards),
+                MlpPartial::Survey(b, right_weights, right_invalid_targets, right_values),
+            ) => {
                 a.merge(*b);
-                weights.iter_mut().zip(w).for_each(|(a, b)| *a += b);
-                *invalid_targets += o;
-                shards.extend(s);
+                weights.iter_mut().zip(right_weights).for_each(|(a, b)| *a += b);
+                *invalid_targets += right_invalid_targets;
+                shards.extend(right_values);
             }
-            (MlpPartial::Batch(a, sums), MlpPartial::Batch(b, s)) => {
+            (MlpPartial::Batch(a, sums), MlpPartial::Batch(b, right_values)) => {
                 add_loss(a, b);
-                sums.iter_mut().zip(s).for_each(|(a, b)| *a += b);
+                sums.iter_mut().zip(right_values).for_each(|(a, b)| *a += b);
             }
             (MlpPartial::Round(a, sum), MlpPartial::Round(b, other)) => {
                 add_loss(a, b);

@@ -26,7 +26,7 @@ pub struct NetworkModel {
     pub hidden: Vec<u32>,
     /// The standardization of the numeric features.
     pub scales: InputScales,
-    /// The mean and scale of the target: a score is `output * target[1] + target[0]`.
+    /// The mean and scale of the target: a score is `output * scale + mean`.
     pub target: [f64; 2],
     /// The embedding tables, then the weights and biases of each layer; see [`NetworkLayout`].
     pub parameters: Vec<f32>,
@@ -34,7 +34,7 @@ pub struct NetworkModel {
 
 impl NetworkModel {
     /// Returns the layout of the parameters.
-    pub fn shape(&self, schema: &EncodedSchema) -> NetworkLayout {
+    pub fn layout(&self, schema: &EncodedSchema) -> NetworkLayout {
         let outputs = if self.task == PredictionTask::Multiclass { schema.classes.len() } else { 1 };
         NetworkLayout::new(schema, &self.embeddings, &self.hidden, outputs, self.activation)
     }
@@ -52,7 +52,7 @@ impl NetworkModel {
 struct NetworkScorer {
     schema: EncodedSchema,
     scales: InputScales,
-    target: [f64; 2],
+    target_scale: [f64; 2],
     network: PackedNetwork,
     outputs: usize,
     link: LinkFunction,
@@ -61,20 +61,22 @@ struct NetworkScorer {
 impl ModelScorer for NetworkScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let (mut trace, mut out) = (ForwardTrace::default(), Vec::with_capacity(rows.len() * self.outputs));
-        let [centre, size] = self.target;
+        let [target_mean, target_std] = self.target_scale;
         // Read sparse rows all at once: they are small, and each read passes over all feature indices.
         let sparse = self.schema.is_sparse().then(|| NetworkInputs::read(&self.schema, &self.scales, shard, rows.clone()));
-        for from in rows.clone().step_by(BLOCK_ROWS) {
-            let block = from..rows.end.min(from + BLOCK_ROWS);
+        for first_row in rows.clone().step_by(BLOCK_ROWS) {
+            let block = first_row..rows.end.min(first_row + BLOCK_ROWS);
             let inputs = match &sparse {
-                Some(all) => all.take_rows(&block.clone().map(|row| (row - rows.start) as u32).collect::<Vec<_>>()),
+                Some(sparse_inputs) => {
+                    sparse_inputs.take_rows(&block.clone().map(|row| (row - rows.start) as u32).collect::<Vec<_>>())
+                }
                 None => NetworkInputs::read(&self.schema, &self.scales, shard, block.clone()),
             };
             self.network.forward(&inputs, None, &mut trace);
             for (row, scores) in block.zip(trace.outputs().chunks_exact(self.outputs)) {
                 let offset = shard.offset.as_ref().map_or(0.0, |offset| offset[row]);
                 out.extend(scores.iter().map(|score| {
-                    let score = f64::from(*score) * size + centre + offset;
+                    let score = f64::from(*score) * target_std + target_mean + offset;
                     // Canonicalize NaN, because the compiler decides which payload an operation propagates.
                     if score.is_nan() { f64::NAN } else { score }
                 }));
@@ -94,26 +96,26 @@ impl ModelKind for NetworkModel {
     }
 
     fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
-        let corrupt = |what: &str| Err(LearnError::Data(format!("the model is corrupt: {what}")));
-        schema.check_unmixed("networks")?;
-        let shape = self.shape(schema);
-        if self.embeddings.len() != shape.embeddings.len() || self.scales.centre.len() != shape.numeric {
+        let corrupt = |problem: &str| Err(LearnError::Data(format!("the model is corrupt: {problem}")));
+        schema.check_all_sparse_or_all_dense("networks")?;
+        let layout = self.layout(schema);
+        if self.embeddings.len() != layout.embeddings.len() || self.scales.center.len() != layout.numeric_features {
             return corrupt("its features do not match its schema");
         }
-        if self.scales.factor.len() != shape.numeric || self.parameters.len() != shape.parameters {
+        if self.scales.factor.len() != layout.numeric_features || self.parameters.len() != layout.parameter_count {
             return corrupt("the number of parameters does not match its layers");
         }
         Ok(())
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        let shape = self.shape(schema);
+    fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+        let layout = self.layout(schema);
         Box::new(NetworkScorer {
             schema: schema.clone(),
             scales: self.scales.clone(),
-            target: self.target,
-            network: PackedNetwork::new(level, &shape, &self.parameters, false),
-            outputs: shape.outputs(),
+            target_scale: self.target,
+            network: PackedNetwork::new(simd, &layout, &self.parameters, false),
+            outputs: layout.outputs(),
             link: self.link(),
         })
     }

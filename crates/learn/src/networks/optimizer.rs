@@ -54,9 +54,11 @@ pub struct TrainableWeights {
     /// Parameters.
     pub weights: Vec<f32>,
     /// The momentum buffer of SGD, or Adam's first moment estimates.
-    pub first: Vec<f32>,
+    #[serde(rename = "first")]
+    pub first_moments: Vec<f32>,
     /// Adam's second moment estimates; empty for SGD.
-    pub second: Vec<f32>,
+    #[serde(rename = "second")]
+    pub second_moments: Vec<f32>,
     /// Steps taken.
     pub steps: u64,
 }
@@ -68,13 +70,13 @@ const EPSILON: f32 = 1e-8;
 impl TrainableWeights {
     /// Creates the state before the first step.
     pub fn new(weights: Vec<f32>, method: OptimizerKind) -> Self {
-        let squares = if method == OptimizerKind::Sgd { 0 } else { weights.len() };
-        Self { first: vec![0.0; weights.len()], second: vec![0.0; squares], weights, steps: 0 }
+        let second_moment_count = if method == OptimizerKind::Sgd { 0 } else { weights.len() };
+        Self { first_moments: vec![0.0; weights.len()], second_moments: vec![0.0; second_moment_count], weights, steps: 0 }
     }
 
     /// Returns all weights and moments, for elementwise operations.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut f32> {
-        self.weights.iter_mut().chain(&mut self.first).chain(&mut self.second)
+        self.weights.iter_mut().chain(&mut self.first_moments).chain(&mut self.second_moments)
     }
 }
 
@@ -93,53 +95,59 @@ impl NetworkOptimizer {
 
     /// Takes one optimizer step. `sums` are the gradient sums of a batch, `weight` is its total row weight, and `epoch`
     /// is the fractional epoch at its midpoint.
-    pub fn step(&self, shape: &NetworkLayout, learner: &mut TrainableWeights, sums: &[f32], weight: f64, epoch: f64) {
+    pub fn step(&self, layout: &NetworkLayout, trainable: &mut TrainableWeights, sums: &[f32], weight: f64, epoch: f64) {
         if weight <= 0.0 {
             return;
         }
-        learner.steps += 1;
+        trainable.steps += 1;
         let (rate, inverse_weight) = (self.learning_rate_at(epoch), (1.0 / weight) as f32);
         let decay = self.weight_decay as f32;
-        let mut next = 0;
+        let mut weights_start = 0;
         // Weights and biases alternate in the parameter vector, and only the weights decay.
-        for biases in
-            shape.layers.iter().map(|layer| layer.biases.clone()).chain(std::iter::once(shape.parameters..shape.parameters))
+        for biases in layout
+            .layers
+            .iter()
+            .map(|layer| layer.biases.clone())
+            .chain(std::iter::once(layout.parameter_count..layout.parameter_count))
         {
-            self.update_range(learner, sums, next..biases.start, [rate, inverse_weight.into(), decay.into()]);
-            self.update_range(learner, sums, biases.clone(), [rate, inverse_weight.into(), 0.0]);
-            next = biases.end;
+            self.update_range(trainable, sums, weights_start..biases.start, [rate, inverse_weight.into(), decay.into()]);
+            self.update_range(trainable, sums, biases.clone(), [rate, inverse_weight.into(), 0.0]);
+            weights_start = biases.end;
         }
     }
 
+    /// Updates the parameters in `range`, given the learning rate, the reciprocal of the batch weight and the weight
+    /// decay.
     fn update_range(
         &self,
-        learner: &mut TrainableWeights,
+        trainable: &mut TrainableWeights,
         sums: &[f32],
         range: std::ops::Range<usize>,
         [rate, inverse_weight, decay]: [f64; 3],
     ) {
         let (inverse_weight, decay) = (inverse_weight as f32, decay as f32);
-        let steps = learner.steps;
-        let (weights, sums) = (&mut learner.weights[range.clone()], &sums[range.clone()]);
-        let first = &mut learner.first[range.clone()];
+        let steps = trainable.steps;
+        let (weights, sums) = (&mut trainable.weights[range.clone()], &sums[range.clone()]);
+        let first_moments = &mut trainable.first_moments[range.clone()];
         if self.method == OptimizerKind::Sgd {
             let (momentum, rate) = (self.momentum as f32, rate as f32);
-            for ((w, m), g) in weights.iter_mut().zip(first).zip(sums) {
+            for ((w, m), g) in weights.iter_mut().zip(first_moments).zip(sums) {
                 *m = momentum * *m + (g * inverse_weight + decay * *w);
                 *w -= rate * *m;
             }
             return;
         }
-        let [first_correction, second_correction] = ADAM_BETAS.map(|mean| 1.0 - power(mean, steps));
-        let (step_size, root) = ((rate / first_correction) as f32, (1.0 / second_correction.sqrt()) as f32);
-        let ([b1, b2], [c1, c2]) = (ADAM_BETAS.map(|mean| mean as f32), ADAM_BETAS.map(|mean| (1.0 - mean) as f32));
+        // Adam's bias corrections, 1 − β^t.
+        let [first_correction, second_correction] = ADAM_BETAS.map(|beta| 1.0 - power(beta, steps));
+        let (step_size, inverse_sqrt_correction) = ((rate / first_correction) as f32, (1.0 / second_correction.sqrt()) as f32);
+        let ([b1, b2], [c1, c2]) = (ADAM_BETAS.map(|beta| beta as f32), ADAM_BETAS.map(|beta| (1.0 - beta) as f32));
         let (coupled_decay, decoupled_decay) =
             if self.method == OptimizerKind::Adam { (decay, 0.0) } else { (0.0, (rate as f32) * decay) };
-        for (((w, m), v), g) in weights.iter_mut().zip(first).zip(&mut learner.second[range]).zip(sums) {
+        for (((w, m), v), g) in weights.iter_mut().zip(first_moments).zip(&mut trainable.second_moments[range]).zip(sums) {
             let g = g * inverse_weight + coupled_decay * *w;
             *m = b1 * *m + c1 * g;
             *v = b2 * *v + c2 * (g * g);
-            *w = *w - decoupled_decay * *w - step_size * *m / (v.sqrt() * root + EPSILON);
+            *w = *w - decoupled_decay * *w - step_size * *m / (v.sqrt() * inverse_sqrt_correction + EPSILON);
         }
     }
 }

@@ -73,20 +73,20 @@ impl OuterOptimizer {
 
     /// Applies the results of a round. A replica that had no rows in the round counts as unchanged, so the last round of an
     /// epoch does not give its rows more weight than the others have.
-    pub fn step(&mut self, learner: &mut TrainableWeights, total: &ReplicaSum) {
+    pub fn step(&mut self, trainable: &mut TrainableWeights, total: &ReplicaSum) {
         let (replicas, momentum) = (self.replicas as f32, self.momentum as f32);
-        for ((weight, velocity), sum) in learner.weights.iter_mut().zip(&mut self.velocity).zip(&total.sums.weights) {
+        for ((weight, velocity), sum) in trainable.weights.iter_mut().zip(&mut self.velocity).zip(&total.sums.weights) {
             let displacement = sum / replicas;
             *velocity = momentum * *velocity + displacement;
             *weight += displacement + momentum * *velocity;
         }
         // All replicas start the next round from the mean of their moments.
-        let idle = replicas - total.replicas as f32;
-        let moments = learner.first.iter_mut().chain(&mut learner.second);
-        for (moment, sum) in moments.zip(total.sums.first.iter().chain(&total.sums.second)) {
-            *moment = (sum + idle * *moment) / replicas;
+        let idle_replicas = replicas - total.replicas as f32;
+        let moments = trainable.first_moments.iter_mut().chain(&mut trainable.second_moments);
+        for (moment, sum) in moments.zip(total.sums.first_moments.iter().chain(&total.sums.second_moments)) {
+            *moment = (sum + idle_replicas * *moment) / replicas;
         }
-        learner.steps += total.sums.steps.div_ceil(self.replicas.into());
+        trainable.steps += total.sums.steps.div_ceil(self.replicas.into());
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     fn learner(weight: f32, moment: f32, steps: u64) -> TrainableWeights {
-        TrainableWeights { weights: vec![weight], first: vec![moment], second: vec![moment], steps }
+        TrainableWeights { weights: vec![weight], first_moments: vec![moment], second_moments: vec![moment], steps }
     }
 
     #[test]

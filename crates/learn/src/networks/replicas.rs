@@ -27,8 +27,8 @@ impl ReplicaSlice {
     /// Returns the positions of the rows of one step. The batches of a slice differ by at most one row.
     pub fn batch(&self, step: u32) -> Range<usize> {
         let part = equal_part(self.rows.len() as u64, self.steps.into(), step.into());
-        let first = self.rows.start as usize;
-        first + part.start as usize..first + part.end as usize
+        let first_position = self.rows.start as usize;
+        first_position + part.start as usize..first_position + part.end as usize
     }
 }
 
@@ -55,8 +55,9 @@ impl ReplicaSchedule {
     /// `batch_size` rows equally, so an epoch has as many sequential steps as in synchronous training.
     pub fn new(replicas: u32, local_steps: u32, batch_size: Option<u32>, shards: &[(u32, u32)]) -> Self {
         let replicas = replicas.min(shards.len() as u32).max(1);
-        let total = batch_size.map_or_else(|| default_batch_size(shards, u64::from(replicas) * BLOCK_ROWS as u64), u64::from);
-        let batch_size = total.div_ceil(replicas.into());
+        let total_batch_size =
+            batch_size.map_or_else(|| default_batch_size(shards, u64::from(replicas) * BLOCK_ROWS as u64), u64::from);
+        let batch_size = total_batch_size.div_ceil(replicas.into());
         let mut end = 0;
         let slice = |&(index, rows): &(u32, u32)| {
             let start = end;
@@ -84,16 +85,16 @@ impl ReplicaSchedule {
     /// Returns the slices of a round in shard order. Some replicas may have none in the last round of an epoch.
     pub fn round(&self, round: u32) -> Vec<ReplicaSlice> {
         let slice_of = |replica: u32| {
-            let owned = equal_part(self.slice_count(), self.replicas.into(), replica.into());
-            let number = owned.start + u64::from(round);
-            owned.contains(&number).then(|| self.slice(number))
+            let replica_slices = equal_part(self.slice_count(), self.replicas.into(), replica.into());
+            let slice_index = replica_slices.start + u64::from(round);
+            replica_slices.contains(&slice_index).then(|| self.slice(slice_index))
         };
         (0..self.replicas).filter_map(slice_of).collect()
     }
 
-    fn slice(&self, number: u64) -> ReplicaSlice {
-        let shard = &self.shards[self.shards.partition_point(|shard| shard.slices.end <= number)];
-        let rows = equal_part(shard.rows.into(), shard.slices.end - shard.slices.start, number - shard.slices.start);
+    fn slice(&self, slice_index: u64) -> ReplicaSlice {
+        let shard = &self.shards[self.shards.partition_point(|shard| shard.slices.end <= slice_index)];
+        let rows = equal_part(shard.rows.into(), shard.slices.end - shard.slices.start, slice_index - shard.slices.start);
         let steps = (rows.end - rows.start).div_ceil(self.batch_size) as u32;
         ReplicaSlice { shard: shard.index, rows: rows.start as u32..rows.end as u32, steps }
     }
@@ -101,8 +102,8 @@ impl ReplicaSchedule {
 
 /// Returns part `index` of `0..total` when it is cut into `parts` ranges whose lengths differ by at most one.
 fn equal_part(total: u64, parts: u64, index: u64) -> Range<u64> {
-    let edge = |index: u64| (u128::from(total) * u128::from(index) / u128::from(parts)) as u64;
-    edge(index)..edge(index + 1)
+    let boundary = |index: u64| (u128::from(total) * u128::from(index) / u128::from(parts)) as u64;
+    boundary(index)..boundary(index + 1)
 }
 
 #[cfg(test)]

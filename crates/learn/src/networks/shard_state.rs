@@ -22,10 +22,10 @@ pub struct NetworkRows {
 /// The cached training and validation rows of a shard, and the current permutation of the training rows.
 #[derive(Debug, Default)]
 pub struct MlpShardState {
-    segments: [Option<NetworkRows>; 2],
-    /// The epoch that `order` belongs to.
+    splits: [Option<NetworkRows>; 2],
+    /// The epoch that `permutation` belongs to.
     epoch: Option<u32>,
-    order: Vec<u32>,
+    permutation: Vec<u32>,
 }
 
 impl NetworkRows {
@@ -38,9 +38,10 @@ impl NetworkRows {
         schema: &EncodedSchema,
         plan: &MlpTrainingPlan,
         shard: &EncodedShard,
-        segment: DataSplit,
+        split: DataSplit,
     ) -> Result<Self, LearnError> {
-        let range = shard.range(segment);
+        let range = shard.range(split);
+        // Only check that the shard matches the schema.
         DesignMatrix::new(schema, shard, range.clone())?;
         let if_complete =
             |values: &Option<crate::shard::SharedSlice<f64>>| values.clone().filter(|values| values.len() == shard.rows);
@@ -51,11 +52,13 @@ impl NetworkRows {
             let (y, offset) = (target[row], offset.as_ref().map_or(0.0, |offset| offset[row]));
             let row_weight = weight.as_ref().map_or(1.0, |weight| weight[row]);
             let class = if task == PredictionTask::Regression { 0 } else { y as usize };
-            let weight = (row_weight * plan.factors.get(class).copied().unwrap_or_default()) as f32;
+            let weight = (row_weight * plan.class_weight_factors.get(class).copied().unwrap_or_default()) as f32;
             match task {
-                PredictionTask::Regression => {
-                    TrainingTarget { target: ((y - offset - plan.target[0]) / plan.target[1]) as f32, weight, offset: 0.0 }
-                }
+                PredictionTask::Regression => TrainingTarget {
+                    target: ((y - offset - plan.target_scale[0]) / plan.target_scale[1]) as f32,
+                    weight,
+                    offset: 0.0,
+                },
                 _ => TrainingTarget { target: y as f32, weight, offset: offset as f32 },
             }
         };
@@ -73,36 +76,36 @@ impl NetworkRows {
 
 impl MlpShardState {
     /// Returns the rows of a data split, if they are cached.
-    pub fn rows(&self, segment: DataSplit) -> Option<&NetworkRows> {
-        self.segments.get(segment as usize)?.as_ref()
+    pub fn rows(&self, split: DataSplit) -> Option<&NetworkRows> {
+        self.splits.get(split as usize)?.as_ref()
     }
 
     /// Caches the rows of a data split.
-    pub fn cache_rows(&mut self, segment: DataSplit, rows: Option<NetworkRows>) {
-        if let Some(place) = self.segments.get_mut(segment as usize) {
-            *place = rows;
+    pub fn cache_rows(&mut self, split: DataSplit, rows: Option<NetworkRows>) {
+        if let Some(entry) = self.splits.get_mut(split as usize) {
+            *entry = rows;
         }
     }
 
     /// Switches to the row permutation of an epoch, calling `shuffle` unless it is already cached.
     pub fn set_epoch(&mut self, epoch: u32, shuffle: impl FnOnce() -> Vec<u32>) {
         if self.epoch != Some(epoch) {
-            (self.epoch, self.order) = (Some(epoch), shuffle());
+            (self.epoch, self.permutation) = (Some(epoch), shuffle());
         }
     }
 
     /// Returns the row indices of a block.
-    pub fn block(&self, size: usize, number: u32) -> &[u32] {
-        self.order.chunks(size).nth(number as usize).unwrap_or_default()
+    pub fn block(&self, block_rows: usize, block_index: u32) -> &[u32] {
+        self.permutation.chunks(block_rows).nth(block_index as usize).unwrap_or_default()
     }
 
     /// Returns the row indices at some positions of the epoch's permutation.
     pub fn row_indices(&self, positions: Range<usize>) -> &[u32] {
-        self.order.get(positions).unwrap_or_default()
+        self.permutation.get(positions).unwrap_or_default()
     }
 
     /// Returns the size on the heap.
     pub fn bytes(&self) -> usize {
-        4 * self.order.len() + self.segments.iter().flatten().map(NetworkRows::bytes).sum::<usize>()
+        4 * self.permutation.len() + self.splits.iter().flatten().map(NetworkRows::bytes).sum::<usize>()
     }
 }

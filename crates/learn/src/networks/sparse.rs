@@ -1,7 +1,7 @@
 //! The first layer of a network whose features are all sparse.
 //!
-//! Inputs are standardized as dense ones are, so an absent entry becomes `-centre * factor` instead of 0. That value is the same
-//! in all rows. The layer applies it once per block, and then adds the differences of the stored entries.
+//! Inputs are standardized as dense ones are, so an absent entry becomes `-center * factor` instead of 0. That value is
+//! the same in all rows. The layer applies it once per block, and then adds the differences of the stored entries.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ fn add_scaled(sums: &mut [f32], factor: f32, values: &[f32]) {
 impl SparseInputs {
     /// Standardizes the rows of a design matrix.
     pub(super) fn read(design: &DesignMatrix<'_>, scales: &InputScales) -> Self {
-        let zeros = scales.centre.iter().zip(&scales.factor).map(|(centre, factor)| (-centre * factor) as f32).collect();
+        let zeros = scales.center.iter().zip(&scales.factor).map(|(center, factor)| (-center * factor) as f32).collect();
         let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(design.rows));
         for row in 0..design.rows {
             let start = entries.len();
-            design.for_each_entry(row, |slot, value| entries.push((slot as u32, (value * scales.factor[slot]) as f32)));
+            design.for_each_entry(row, |feature, value| entries.push((feature as u32, (value * scales.factor[feature]) as f32)));
             rows.push(start..entries.len());
         }
         entries.shrink_to_fit();
@@ -41,9 +41,9 @@ impl SparseInputs {
     /// Returns the rows at some positions, in that order.
     pub(super) fn take_rows(&self, row_indices: &[u32]) -> Self {
         let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(row_indices.len()));
-        for &place in row_indices {
+        for &row in row_indices {
             let start = entries.len();
-            entries.extend_from_slice(&self.entries[self.rows[place as usize].clone()]);
+            entries.extend_from_slice(&self.entries[self.rows[row as usize].clone()]);
             rows.push(start..entries.len());
         }
         Self { zeros: Arc::clone(&self.zeros), entries, rows }
@@ -62,23 +62,24 @@ impl SparseInputs {
         }
         for (row, out) in self.rows.iter().zip(out.chunks_exact_mut(outputs)) {
             add_scaled(out, 1.0, &zero_row_output);
-            for &(slot, value) in &self.entries[row.clone()] {
-                add_scaled(out, value, &weights[slot as usize * outputs..][..outputs]);
+            for &(feature, value) in &self.entries[row.clone()] {
+                add_scaled(out, value, &weights[feature as usize * outputs..][..outputs]);
             }
         }
     }
 
     /// Adds the gradients of the layer's weights to `sums`, given those of its `outputs` outputs for each row.
     pub(super) fn add_gradients(&self, gradients: &[f32], outputs: usize, sums: &mut [f32]) {
-        let mut total = vec![0.0; outputs];
+        let mut gradient_total = vec![0.0; outputs];
         for (row, gradients) in self.rows.iter().zip(gradients.chunks_exact(outputs)) {
-            add_scaled(&mut total, 1.0, gradients);
-            for &(slot, value) in &self.entries[row.clone()] {
-                add_scaled(&mut sums[slot as usize * outputs..][..outputs], value, gradients);
+            add_scaled(&mut gradient_total, 1.0, gradients);
+            for &(feature, value) in &self.entries[row.clone()] {
+                add_scaled(&mut sums[feature as usize * outputs..][..outputs], value, gradients);
             }
         }
+        // The standardized zeros are the same in every row, so their gradient needs only the total over rows.
         for (zero, sums) in self.zeros.iter().zip(sums.chunks_exact_mut(outputs)).filter(|(zero, _)| **zero != 0.0) {
-            add_scaled(sums, *zero, &total);
+            add_scaled(sums, *zero, &gradient_total);
         }
     }
 }

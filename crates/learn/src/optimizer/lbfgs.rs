@@ -10,18 +10,19 @@ use super::{OptimizerStatus, StoppingCriteria, dot, l1_norm, norm, pseudo_gradie
 use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
 
 /// The history size: the number of stored pairs of steps and gradient changes.
-const MEMORY: usize = 10;
+const HISTORY_SIZE: usize = 10;
 /// The sufficient decrease constant of OWL-QN's backtracking line search.
 const ARMIJO: f64 = 1e-4;
 /// The number of step halvings after which OWL-QN abandons a direction.
 const MAX_HALVINGS: u32 = 50;
 /// Relative changes of the objective below this are treated as rounding error.
-const ROUNDING: f64 = 1e-14;
+const ROUNDING_TOLERANCE: f64 = 1e-14;
 
 /// Minimizes f(x) + Σ l1_j · |x_j| for a smooth function f.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LbfgsOptimizer {
-    stop: StoppingCriteria,
+    #[serde(rename = "stop")]
+    stopping: StoppingCriteria,
     /// The L1 penalty of each coordinate. If empty, plain L-BFGS is used.
     l1: Vec<f64>,
     /// Best point so far, its objective (l1 included) and the gradient of f there.
@@ -29,15 +30,18 @@ pub struct LbfgsOptimizer {
     objective: f64,
     gradient: Vec<f64>,
     /// Norm of the gradient of f at the start.
-    reference: f64,
+    #[serde(rename = "reference")]
+    initial_gradient_norm: f64,
     /// The point to evaluate next, which lies along `direction`.
     trial: Vec<f64>,
     direction: Vec<f64>,
     search: Option<ActiveLineSearch>,
     /// (s, y, 1 / s·y), oldest first.
-    pairs: Vec<(Vec<f64>, Vec<f64>, f64)>,
-    /// An optional positive definite Hessian, used as the initial approximation that the pairs update.
-    curvature: Option<SymmetricMatrix>,
+    #[serde(rename = "pairs")]
+    history: Vec<(Vec<f64>, Vec<f64>, f64)>,
+    /// An optional positive definite Hessian, used as the initial approximation that the history updates.
+    #[serde(rename = "curvature")]
+    initial_hessian: Option<SymmetricMatrix>,
     iterations: u32,
 }
 
@@ -51,34 +55,34 @@ enum ActiveLineSearch {
 
 impl LbfgsOptimizer {
     /// Starts at `start`; `l1` has a value per coordinate or is empty.
-    pub fn new(start: Vec<f64>, l1: Vec<f64>, stop: StoppingCriteria) -> Self {
+    pub fn new(start: Vec<f64>, l1: Vec<f64>, stopping: StoppingCriteria) -> Self {
         let l1 = if l1.iter().all(|&l| l == 0.0) { Vec::new() } else { l1 };
         Self {
-            stop,
+            stopping,
             l1,
             point: start.clone(),
             objective: f64::INFINITY,
             gradient: Vec::new(),
-            reference: 0.0,
+            initial_gradient_norm: 0.0,
             trial: start,
             direction: Vec::new(),
             search: None,
-            pairs: Vec::new(),
-            curvature: None,
+            history: Vec::new(),
+            initial_hessian: None,
             iterations: 0,
         }
     }
 
     /// Restarts from the best point on a similar objective. The tolerance stays relative to the original gradient. The
-    /// history is kept, unless `curvature` provides a Hessian to replace it.
+    /// history is kept, unless `hessian` replaces it.
     #[must_use]
-    pub fn warm_restart(mut self, stop: StoppingCriteria, curvature: Option<SymmetricMatrix>) -> Self {
-        if curvature.is_some() {
-            self.pairs.clear();
+    pub fn warm_restart(mut self, stopping: StoppingCriteria, hessian: Option<SymmetricMatrix>) -> Self {
+        if hessian.is_some() {
+            self.history.clear();
         }
-        self.curvature = curvature;
+        self.initial_hessian = hessian;
         (self.trial, self.search) = (self.point.clone(), None);
-        (self.objective, self.iterations, self.stop) = (f64::INFINITY, 0, stop);
+        (self.objective, self.iterations, self.stopping) = (f64::INFINITY, 0, stopping);
         self
     }
 
@@ -110,50 +114,51 @@ impl LbfgsOptimizer {
 
     /// Returns the gradient norm at the start.
     pub fn initial_gradient_norm(&self) -> f64 {
-        self.reference
+        self.initial_gradient_norm
     }
 
     /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
         let norm = norm(&self.subgradient(&self.point, &self.gradient));
-        if norm == 0.0 { 0.0 } else { norm / self.reference }
+        if norm == 0.0 { 0.0 } else { norm / self.initial_gradient_norm }
     }
 
     /// Receives the value and gradient of f at the point that `ask` returned.
     pub fn tell(&mut self, value: f64, gradient: &[f64]) -> OptimizerStatus {
         let objective = value + l1_norm(&self.trial, &self.l1);
+        // Without an active line search, this is the evaluation of the starting point.
         let Some(mut search) = self.search.take() else {
-            if self.reference == 0.0 {
-                self.reference = norm(gradient);
+            if self.initial_gradient_norm == 0.0 {
+                self.initial_gradient_norm = norm(gradient);
             }
             self.accept(objective, gradient);
             return self.choose_direction();
         };
-        let trial = match &mut search {
-            ActiveLineSearch::Smooth(line) => {
-                let trial = line.tell(objective, dot(gradient, &self.direction));
-                self.trial = point_along(take(&mut self.trial), &self.point, line.step, &self.direction);
-                trial
+        let outcome = match &mut search {
+            ActiveLineSearch::Smooth(line_search) => {
+                let outcome = line_search.tell(objective, dot(gradient, &self.direction));
+                self.trial = point_along(take(&mut self.trial), &self.point, line_search.step, &self.direction);
+                outcome
             }
             ActiveLineSearch::Orthant { step, halvings, signs } => {
-                let trial = self.check_orthant_trial(objective, gradient, *halvings);
-                if trial == LineSearchOutcome::Again {
+                let outcome = self.check_orthant_trial(objective, gradient, *halvings);
+                if outcome == LineSearchOutcome::Again {
                     *step *= 0.5;
                     *halvings += 1;
                     self.trial =
                         project_onto_orthant(point_along(take(&mut self.trial), &self.point, *step, &self.direction), signs);
                 }
-                trial
+                outcome
             }
         };
-        match trial {
+        match outcome {
             LineSearchOutcome::Accept => {
                 // The smooth line search changes `trial` only when it continues, so `trial` is still the evaluated
                 // point.
                 self.update_history(gradient);
                 self.accept(objective, gradient);
                 self.iterations += 1;
-                if self.iterations >= self.stop.max_iterations && self.relative_gradient() > self.stop.tolerance {
+                if self.iterations >= self.stopping.max_iterations && self.relative_gradient() > self.stopping.tolerance {
                     return OptimizerStatus::Exhausted;
                 }
                 self.choose_direction()
@@ -162,13 +167,13 @@ impl LbfgsOptimizer {
                 self.search = Some(search);
                 OptimizerStatus::Continue
             }
-            LineSearchOutcome::Fail if self.pairs.is_empty() && self.curvature.is_none() => {
+            LineSearchOutcome::Fail if self.history.is_empty() && self.initial_hessian.is_none() => {
                 self.trial = self.point.clone();
                 OptimizerStatus::Stalled
             }
             LineSearchOutcome::Fail => {
                 // The Hessian approximation may be stale, so retry with steepest descent.
-                (self.pairs, self.curvature) = (Vec::new(), None);
+                (self.history, self.initial_hessian) = (Vec::new(), None);
                 self.choose_direction()
             }
         }
@@ -181,15 +186,16 @@ impl LbfgsOptimizer {
     /// Decides whether OWL-QN's backtracking search accepts the trial point.
     fn check_orthant_trial(&self, objective: f64, gradient: &[f64], halvings: u32) -> LineSearchOutcome {
         let subgradient = self.subgradient(&self.point, &self.gradient);
-        let moved: Vec<f64> = self.trial.iter().zip(&self.point).map(|(a, b)| a - b).collect();
-        let expected = dot(&subgradient, &moved);
-        if moved.iter().all(|&m| m == 0.0) {
+        let displacement: Vec<f64> = self.trial.iter().zip(&self.point).map(|(a, b)| a - b).collect();
+        let expected_change = dot(&subgradient, &displacement);
+        if displacement.iter().all(|&m| m == 0.0) {
             return LineSearchOutcome::Fail;
         }
-        let decreased = objective <= self.objective + ARMIJO * expected;
-        let flat = (objective - self.objective).abs() <= ROUNDING * self.objective.abs();
+        let has_decreased = objective <= self.objective + ARMIJO * expected_change;
+        let is_flat = (objective - self.objective).abs() <= ROUNDING_TOLERANCE * self.objective.abs();
         let has_smaller_gradient = || norm(&self.subgradient(&self.trial, gradient)) < norm(&subgradient);
-        if objective.is_finite() && expected < 0.0 && (decreased && !flat || flat && has_smaller_gradient()) {
+        // Accept a sufficient decrease. If the change is within rounding error, compare the gradient norms instead.
+        if objective.is_finite() && expected_change < 0.0 && (has_decreased && !is_flat || is_flat && has_smaller_gradient()) {
             LineSearchOutcome::Accept
         } else if halvings >= MAX_HALVINGS {
             LineSearchOutcome::Fail
@@ -206,47 +212,51 @@ impl LbfgsOptimizer {
 
     /// Adds the last step and its gradient change to the history, if they show positive curvature.
     fn update_history(&mut self, gradient: &[f64]) {
-        let moved = self.trial.iter().zip(&self.point).map(|(a, b)| a - b);
-        let changed = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b);
-        let (mut curvature, mut squares) = (0.0_f64, 0.0_f64);
-        for (s, y) in moved.clone().zip(changed.clone()) {
+        let displacement = self.trial.iter().zip(&self.point).map(|(a, b)| a - b);
+        let gradient_change = gradient.iter().zip(&self.gradient).map(|(a, b)| a - b);
+        let (mut curvature, mut change_norm_squared) = (0.0_f64, 0.0_f64);
+        for (s, y) in displacement.clone().zip(gradient_change.clone()) {
             curvature += s * y;
-            squares += y * y;
+            change_norm_squared += y * y;
         }
-        if curvature > f64::EPSILON * squares {
-            let (mut s, mut y, _) = if self.pairs.len() == MEMORY { self.pairs.remove(0) } else { (Vec::new(), Vec::new(), 0.0) };
+        if curvature > f64::EPSILON * change_norm_squared {
+            // Reuse the allocations of the oldest pair once the history is full.
+            let (mut s, mut y, _) =
+                if self.history.len() == HISTORY_SIZE { self.history.remove(0) } else { (Vec::new(), Vec::new(), 0.0) };
             s.clear();
-            s.extend(moved);
+            s.extend(displacement);
             y.clear();
-            y.extend(changed);
-            self.pairs.push((s, y, 1.0 / curvature));
+            y.extend(gradient_change);
+            self.history.push((s, y, 1.0 / curvature));
         }
     }
 
     /// Chooses the next search direction from the best point, or stops.
     fn choose_direction(&mut self) -> OptimizerStatus {
         let subgradient = self.subgradient(&self.point, &self.gradient);
-        if norm(&subgradient) <= self.stop.tolerance * self.reference {
+        if norm(&subgradient) <= self.stopping.tolerance * self.initial_gradient_norm {
             self.trial = self.point.clone();
             return OptimizerStatus::Converged;
         }
         if !self.objective.is_finite() || subgradient.iter().any(|g| !g.is_finite()) {
             return OptimizerStatus::Stalled;
         }
-        let last = take(&mut self.direction);
-        let mut direction = self.two_loop_recursion(last, &subgradient);
+        let buffer = take(&mut self.direction);
+        let mut direction = self.two_loop_recursion(buffer, &subgradient);
+        // OWL-QN drops the components of penalized coordinates that do not point downhill.
         if !self.l1.is_empty() {
             for ((d, g), &l) in direction.iter_mut().zip(subgradient.iter()).zip(&self.l1) {
                 *d = if *d * g < 0.0 || l == 0.0 { *d } else { 0.0 };
             }
         }
         let directional_derivative = dot(&direction, &subgradient);
+        // If this is not a descent direction, discard the Hessian approximation and retry with steepest descent.
         if directional_derivative.is_nan() || directional_derivative >= 0.0 {
-            if self.pairs.is_empty() && self.curvature.is_none() {
+            if self.history.is_empty() && self.initial_hessian.is_none() {
                 return OptimizerStatus::Stalled;
             }
             drop(subgradient);
-            (self.pairs, self.curvature) = (Vec::new(), None);
+            (self.history, self.initial_hessian) = (Vec::new(), None);
             return self.choose_direction();
         }
         self.direction = direction;
@@ -282,21 +292,23 @@ impl LbfgsOptimizer {
     fn two_loop_recursion(&self, mut q: Vec<f64>, gradient: &[f64]) -> Vec<f64> {
         q.clear();
         q.extend(gradient.iter().map(|g| -g));
-        let mut alphas = Vec::with_capacity(self.pairs.len());
-        for (s, y, rho) in self.pairs.iter().rev() {
+        let mut alphas = Vec::with_capacity(self.history.len());
+        for (s, y, rho) in self.history.iter().rev() {
             let alpha = rho * dot(s, &q);
             for (q, y) in q.iter_mut().zip(y) {
                 *q -= alpha * y;
             }
             alphas.push(alpha);
         }
-        if let Some(curvature) = &self.curvature {
-            q = CholeskyFactorization::new(curvature.clone(), |_| 0.0).solve(&q);
-        } else if let Some((_, y, rho)) = self.pairs.last() {
+        // Apply the initial inverse Hessian: the given one, or else the identity scaled by s·y / y·y of the newest
+        // pair.
+        if let Some(hessian) = &self.initial_hessian {
+            q = CholeskyFactorization::new(hessian.clone(), |_| 0.0).solve(&q);
+        } else if let Some((_, y, rho)) = self.history.last() {
             let scale = 1.0 / (rho * dot(y, y));
             q.iter_mut().for_each(|q| *q *= scale);
         }
-        for ((s, y, rho), alpha) in self.pairs.iter().zip(alphas.into_iter().rev()) {
+        for ((s, y, rho), alpha) in self.history.iter().zip(alphas.into_iter().rev()) {
             let beta = rho * dot(y, &q);
             for (q, s) in q.iter_mut().zip(s) {
                 *q += (alpha - beta) * s;

@@ -10,7 +10,7 @@ const DELTA: f64 = 0.1;
 /// The constant of the curvature condition.
 const SIGMA: f64 = 0.9;
 /// The relative increase of the value that is still treated as rounding error.
-const ROUNDING: f64 = 1e-13;
+const ROUNDING_TOLERANCE: f64 = 1e-13;
 /// The factor by which a step that is too short is extended.
 const GROWTH: f64 = 4.0;
 /// Trials before giving up.
@@ -32,8 +32,10 @@ pub(super) enum LineSearchOutcome {
 pub(super) struct LineSearch {
     /// Step length to evaluate.
     pub step: f64,
-    value: f64,
-    slope: f64,
+    #[serde(rename = "value")]
+    initial_value: f64,
+    #[serde(rename = "slope")]
+    initial_slope: f64,
     /// The lower end of the bracket: its step length and slope.
     low: (f64, f64),
     /// The upper end of the bracket: its step length, and its slope if that can be used for interpolation.
@@ -44,34 +46,35 @@ pub(super) struct LineSearch {
 impl LineSearch {
     /// Starts a search from a point with this value and (negative) slope.
     pub fn new(value: f64, slope: f64, step: f64) -> Self {
-        Self { step, value, slope, low: (0.0, slope), high: None, trials: 0 }
+        Self { step, initial_value: value, initial_slope: slope, low: (0.0, slope), high: None, trials: 0 }
     }
 
     /// Receives the value and the slope at `step`.
     pub fn tell(&mut self, value: f64, slope: f64) -> LineSearchOutcome {
         self.trials += 1;
-        let finite = value.is_finite() && slope.is_finite();
-        let flat = value <= self.value + ROUNDING * self.value.abs();
-        if finite && self.accepts(value, slope, flat) {
+        let is_finite = value.is_finite() && slope.is_finite();
+        let has_not_increased = value <= self.initial_value + ROUNDING_TOLERANCE * self.initial_value.abs();
+        if is_finite && self.accepts(value, slope, has_not_increased) {
             return LineSearchOutcome::Accept;
         }
-        if finite && flat && slope < 0.0 {
+        if is_finite && has_not_increased && slope < 0.0 {
             self.low = (self.step, slope);
         } else {
             // If the slope is non-negative, interpolate. If only the value rose, or a result is not finite, bisect.
-            self.high = Some((self.step, (finite && slope >= 0.0).then_some(slope)));
+            self.high = Some((self.step, (is_finite && slope >= 0.0).then_some(slope)));
         }
         self.step = self.next_step_length();
         let width = self.high.map_or(f64::INFINITY, |(h, _)| h - self.low.0);
-        let exhausted = self.trials >= MAX_TRIALS || self.step == self.low.0 || width <= f64::EPSILON * self.step;
-        if exhausted { LineSearchOutcome::Fail } else { LineSearchOutcome::Again }
+        let is_exhausted = self.trials >= MAX_TRIALS || self.step == self.low.0 || width <= f64::EPSILON * self.step;
+        if is_exhausted { LineSearchOutcome::Fail } else { LineSearchOutcome::Again }
     }
 
-    fn accepts(&self, value: f64, slope: f64, flat: bool) -> bool {
-        let curved = slope >= SIGMA * self.slope;
-        let wolfe = value <= self.value + DELTA * self.step * self.slope;
-        let approximate = flat && slope <= (2.0 * DELTA - 1.0) * self.slope;
-        curved && (wolfe || approximate)
+    /// Returns whether the current step satisfies the Wolfe conditions or their approximate form.
+    fn accepts(&self, value: f64, slope: f64, has_not_increased: bool) -> bool {
+        let meets_curvature_condition = slope >= SIGMA * self.initial_slope;
+        let has_sufficient_decrease = value <= self.initial_value + DELTA * self.step * self.initial_slope;
+        let has_approximate_decrease = has_not_increased && slope <= (2.0 * DELTA - 1.0) * self.initial_slope;
+        meets_curvature_condition && (has_sufficient_decrease || has_approximate_decrease)
     }
 
     fn next_step_length(&self) -> f64 {

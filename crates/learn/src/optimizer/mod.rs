@@ -59,7 +59,7 @@ pub(crate) fn l1_norm(x: &[f64], l1: &[f64]) -> f64 {
 
 /// Returns the minimum-norm subgradient of loss + Σ l1_j · |x_j|, which is 0 exactly at an optimum.
 pub(crate) fn pseudo_gradient(x: &[f64], gradient: &[f64], l1: &[f64]) -> Vec<f64> {
-    let one = |((&x, &g), &l): ((&f64, &f64), &f64)| {
+    let component = |((&x, &g), &l): ((&f64, &f64), &f64)| {
         if x > 0.0 {
             g + l
         } else if x < 0.0 {
@@ -72,5 +72,5 @@ pub(crate) fn pseudo_gradient(x: &[f64], gradient: &[f64], l1: &[f64]) -> Vec<f6
             0.0
         }
     };
-    x.iter().zip(gradient).zip(l1).map(one).collect()
+    x.iter().zip(gradient).zip(l1).map(component).collect()
 }

@@ -12,7 +12,7 @@ use crate::linalg::SymmetricMatrix;
 /// The constant of the sufficient decrease condition.
 const ARMIJO: f64 = 1e-4;
 /// Relative changes of the objective below this are treated as rounding error.
-const ROUNDING: f64 = 1e-13;
+const ROUNDING_TOLERANCE: f64 = 1e-13;
 const MAX_HALVINGS: u32 = 40;
 /// A quadratic whose smallest relative pivot is above this needs no refinement.
 const WELL_CONDITIONED: f64 = 1e-5;
@@ -22,21 +22,26 @@ const MAX_REFINEMENTS: u32 = 6;
 /// Minimizes f(x) + Σ l1_j · |x_j| for a smooth, convex function f.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NewtonOptimizer {
-    stop: StoppingCriteria,
+    #[serde(rename = "stop")]
+    stopping: StoppingCriteria,
     l1: Vec<f64>,
     l2: Vec<f64>,
     /// Whether f is quadratic, in which case its Hessian is requested only once.
-    quadratic: bool,
+    #[serde(rename = "quadratic")]
+    is_quadratic: bool,
     point: Vec<f64>,
     objective: f64,
     gradient: Vec<f64>,
     hessian: Option<SymmetricMatrix>,
-    reference: f64,
+    #[serde(rename = "reference")]
+    initial_gradient_norm: f64,
     trial: Vec<f64>,
     /// The change of the objective that the model predicts for a full step.
-    expected: f64,
+    #[serde(rename = "expected")]
+    expected_change: f64,
     /// The fraction of the full step that is being tried.
-    share: f64,
+    #[serde(rename = "share")]
+    step_fraction: f64,
     halvings: u32,
     iterations: u32,
     dependent: Vec<bool>,
@@ -45,10 +50,10 @@ pub struct NewtonOptimizer {
 
 impl NewtonOptimizer {
     /// Starts at `start`. `l1` and `l2` have a value per coordinate; f contains the l2 penalties already.
-    pub fn new(start: Vec<f64>, l1: Vec<f64>, l2: Vec<f64>, quadratic: bool, stop: StoppingCriteria) -> Self {
+    pub fn new(start: Vec<f64>, l1: Vec<f64>, l2: Vec<f64>, is_quadratic: bool, stopping: StoppingCriteria) -> Self {
         Self {
-            stop,
-            quadratic,
+            stopping,
+            is_quadratic,
             dependent: vec![false; start.len()],
             l1,
             l2,
@@ -56,10 +61,10 @@ impl NewtonOptimizer {
             objective: f64::INFINITY,
             gradient: Vec::new(),
             hessian: None,
-            reference: 0.0,
+            initial_gradient_norm: 0.0,
             trial: start,
-            expected: 0.0,
-            share: 1.0,
+            expected_change: 0.0,
+            step_fraction: 1.0,
             halvings: 0,
             iterations: 0,
             smallest_pivot: 1.0,
@@ -73,7 +78,7 @@ impl NewtonOptimizer {
 
     /// Returns whether the next `tell` needs a Hessian.
     pub fn wants_hessian(&self) -> bool {
-        !self.quadratic || self.hessian.is_none()
+        !self.is_quadratic || self.hessian.is_none()
     }
 
     /// Returns the best point so far.
@@ -89,8 +94,8 @@ impl NewtonOptimizer {
     /// Returns whether the objective, gradient and Hessian at the best point are finite. Trial points need not be, but
     /// an accepted point must.
     pub fn is_finite(&self) -> bool {
-        let matrix = self.hessian.as_ref().is_none_or(SymmetricMatrix::is_finite);
-        matrix && self.objective.is_finite() && norm(&self.gradient).is_finite()
+        let hessian_is_finite = self.hessian.as_ref().is_none_or(SymmetricMatrix::is_finite);
+        hessian_is_finite && self.objective.is_finite() && norm(&self.gradient).is_finite()
     }
 
     /// Returns the number of accepted steps.
@@ -106,24 +111,24 @@ impl NewtonOptimizer {
     /// Continues from another optimizer, taking over its iteration count and the initial gradient norm that the
     /// tolerance refers to.
     #[must_use]
-    pub fn resume_from(mut self, iterations: u32, reference: f64) -> Self {
-        (self.iterations, self.reference) = (iterations, reference);
+    pub fn resume_from(mut self, iterations: u32, initial_gradient_norm: f64) -> Self {
+        (self.iterations, self.initial_gradient_norm) = (iterations, initial_gradient_norm);
         self
     }
 
     /// Returns the (sub)gradient norm at the best point, relative to the start.
     pub fn relative_gradient(&self) -> f64 {
         let norm = self.subgradient_norm(&self.point, &self.gradient);
-        if norm == 0.0 { 0.0 } else { norm / self.reference }
+        if norm == 0.0 { 0.0 } else { norm / self.initial_gradient_norm }
     }
 
     /// Receives the value, the gradient and, if requested, the Hessian of f at the point that `ask` returned.
     pub fn tell(&mut self, value: f64, gradient: &[f64], hessian: Option<SymmetricMatrix>) -> OptimizerStatus {
         let objective = value + l1_norm(&self.trial, &self.l1);
-        let first = self.gradient.is_empty() && self.objective.is_infinite();
-        if first {
-            if self.reference == 0.0 {
-                self.reference = norm(gradient);
+        let is_first_evaluation = self.gradient.is_empty() && self.objective.is_infinite();
+        if is_first_evaluation {
+            if self.initial_gradient_norm == 0.0 {
+                self.initial_gradient_norm = norm(gradient);
             }
             if let Some(hessian) = &hessian {
                 let (dependent, smallest_pivot) = detect_dependent_columns(hessian, &self.l2);
@@ -153,23 +158,30 @@ impl NewtonOptimizer {
         norm(&subgradient)
     }
 
+    /// Returns whether the trial point decreases the objective sufficiently. If the change is within rounding error,
+    /// compares the gradient norms instead.
     fn improves(&self, objective: f64, gradient: &[f64]) -> bool {
         if !objective.is_finite() {
             return false;
         }
-        let flat = (objective - self.objective).abs() <= ROUNDING * self.objective.abs();
+        let is_flat = (objective - self.objective).abs() <= ROUNDING_TOLERANCE * self.objective.abs();
         let has_smaller_gradient =
             self.subgradient_norm(&self.trial, gradient) < self.subgradient_norm(&self.point, &self.gradient);
-        if flat { has_smaller_gradient } else { objective <= self.objective + ARMIJO * self.share * self.expected }
+        if is_flat {
+            has_smaller_gradient
+        } else {
+            objective <= self.objective + ARMIJO * self.step_fraction * self.expected_change
+        }
     }
 
     fn halve_step(&mut self) -> OptimizerStatus {
         self.halvings += 1;
-        if self.halvings > MAX_HALVINGS || self.quadratic {
+        // The model of a quadratic objective is exact, so a shorter step would not help.
+        if self.halvings > MAX_HALVINGS || self.is_quadratic {
             self.trial = self.point.clone();
             return OptimizerStatus::Stalled;
         }
-        self.share *= 0.5;
+        self.step_fraction *= 0.5;
         for (t, p) in self.trial.iter_mut().zip(&self.point) {
             *t = p + 0.5 * (*t - p);
         }
@@ -179,13 +191,13 @@ impl NewtonOptimizer {
     /// Computes the next step by minimizing the quadratic model at the best point, or stops.
     fn choose_step(&mut self) -> OptimizerStatus {
         let gradient_norm = self.subgradient_norm(&self.point, &self.gradient);
-        if gradient_norm <= self.stop.tolerance * self.reference {
+        if gradient_norm <= self.stopping.tolerance * self.initial_gradient_norm {
             self.trial = self.point.clone();
             return OptimizerStatus::Converged;
         }
-        let limit = if self.quadratic { MAX_REFINEMENTS } else { self.stop.max_iterations };
+        let limit = if self.is_quadratic { MAX_REFINEMENTS } else { self.stopping.max_iterations };
         if self.iterations >= limit {
-            return if self.quadratic { OptimizerStatus::Stalled } else { OptimizerStatus::Exhausted };
+            return if self.is_quadratic { OptimizerStatus::Stalled } else { OptimizerStatus::Exhausted };
         }
         let Some(hessian) = self.hessian.as_ref().filter(|_| gradient_norm.is_finite()) else { return OptimizerStatus::Stalled };
         let model = QuadraticModel {
@@ -196,20 +208,22 @@ impl NewtonOptimizer {
             l2: &self.l2,
             fixed: &self.dependent,
         };
-        let next = model.minimize();
-        let moved: Vec<f64> = next.iter().zip(&self.point).map(|(a, b)| a - b).collect();
-        let (linear_term, quadratic_term) = (dot(&self.gradient, &moved), dot(&moved, &hessian.multiply_vector(&moved)));
-        self.expected = linear_term + (l1_norm(&next, &self.l1) - l1_norm(&self.point, &self.l1));
-        if moved.iter().all(|&m| m == 0.0) || self.expected.is_nan() || self.expected >= 0.0 {
+        let next_point = model.minimize();
+        let displacement: Vec<f64> = next_point.iter().zip(&self.point).map(|(a, b)| a - b).collect();
+        let (linear_term, quadratic_term) =
+            (dot(&self.gradient, &displacement), dot(&displacement, &hessian.multiply_vector(&displacement)));
+        self.expected_change = linear_term + (l1_norm(&next_point, &self.l1) - l1_norm(&self.point, &self.l1));
+        // Stop if the model predicts no decrease.
+        if displacement.iter().all(|&m| m == 0.0) || self.expected_change.is_nan() || self.expected_change >= 0.0 {
             self.trial = self.point.clone();
             return OptimizerStatus::Stalled;
         }
-        (self.share, self.halvings, self.trial) = (1.0, 0, next);
+        (self.step_fraction, self.halvings, self.trial) = (1.0, 0, next_point);
         // A well-conditioned quadratic is solved by this step, so no further evaluation is needed.
-        if self.quadratic && self.smallest_pivot > WELL_CONDITIONED {
+        if self.is_quadratic && self.smallest_pivot > WELL_CONDITIONED {
             self.point.clone_from(&self.trial);
-            self.objective += self.expected + 0.5 * quadratic_term;
-            self.gradient = self.gradient.iter().zip(hessian.multiply_vector(&moved)).map(|(g, h)| g + h).collect();
+            self.objective += self.expected_change + 0.5 * quadratic_term;
+            self.gradient = self.gradient.iter().zip(hessian.multiply_vector(&displacement)).map(|(g, h)| g + h).collect();
             self.iterations += 1;
             return OptimizerStatus::Converged;
         }

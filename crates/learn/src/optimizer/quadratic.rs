@@ -47,9 +47,9 @@ impl QuadraticModel<'_> {
     /// Returns the minimizer.
     pub fn minimize(&self) -> Vec<f64> {
         if self.l1.iter().all(|&l| l == 0.0) {
-            let free: Vec<usize> = (0..self.x.len()).filter(|&j| !self.fixed[j]).collect();
+            let free_coordinates: Vec<usize> = (0..self.x.len()).filter(|&j| !self.fixed[j]).collect();
             let mut z = self.x.to_vec();
-            self.solve_active_set(&free, self.gradient, &mut z, 1.0);
+            self.solve_active_set(&free_coordinates, self.gradient, &mut z, 1.0);
             return z;
         }
         self.minimize_l1()
@@ -59,8 +59,8 @@ impl QuadraticModel<'_> {
     /// those coordinates.
     fn solve_active_set(&self, active: &[usize], gradient: &[f64], z: &mut [f64], fraction: f64) -> Vec<f64> {
         let factor = CholeskyFactorization::new(self.hessian.select(active), |a| tolerance(self.l2[active[a]]));
-        let right: Vec<f64> = active.iter().map(|&j| -gradient[j]).collect();
-        let step = factor.solve(&right);
+        let right_hand_side: Vec<f64> = active.iter().map(|&j| -gradient[j]).collect();
+        let step = factor.solve(&right_hand_side);
         for (&j, s) in active.iter().zip(&step) {
             z[j] += fraction * s;
         }
@@ -69,33 +69,34 @@ impl QuadraticModel<'_> {
 
     /// Returns the gradient of the smooth part at z.
     fn gradient_at(&self, z: &[f64]) -> Vec<f64> {
-        let moved: Vec<f64> = z.iter().zip(self.x).map(|(a, b)| a - b).collect();
-        self.gradient.iter().zip(self.hessian.multiply_vector(&moved)).map(|(g, h)| g + h).collect()
+        let displacement: Vec<f64> = z.iter().zip(self.x).map(|(a, b)| a - b).collect();
+        self.gradient.iter().zip(self.hessian.multiply_vector(&displacement)).map(|(g, h)| g + h).collect()
     }
 
+    /// Returns q(z), given the gradient of the smooth part at z.
     fn value(&self, z: &[f64], gradient: &[f64]) -> f64 {
-        let moved: Vec<f64> = z.iter().zip(self.x).map(|(a, b)| a - b).collect();
-        0.5 * (dot(self.gradient, &moved) + dot(gradient, &moved)) + l1_norm(z, self.l1)
+        let displacement: Vec<f64> = z.iter().zip(self.x).map(|(a, b)| a - b).collect();
+        0.5 * (dot(self.gradient, &displacement) + dot(gradient, &displacement)) + l1_norm(z, self.l1)
     }
 
     fn minimize_l1(&self) -> Vec<f64> {
         let mut z = self.x.to_vec();
         let mut gradient = self.gradient.to_vec();
-        let small = ZERO_TOLERANCE * (norm(self.gradient) + norm(self.l1));
+        let gradient_tolerance = ZERO_TOLERANCE * (norm(self.gradient) + norm(self.l1));
         for _ in 0..MAX_ROUNDS {
             for _ in 0..SWEEPS {
                 self.sweep(&mut z, &mut gradient);
             }
             gradient = self.gradient_at(&z);
-            let before = self.value(&z, &gradient);
+            let current_value = self.value(&z, &gradient);
             let polished = self.polish(&z, &gradient);
             let polished_gradient = self.gradient_at(&polished);
-            if self.value(&polished, &polished_gradient) <= before + ZERO_TOLERANCE * before.abs() {
+            if self.value(&polished, &polished_gradient) <= current_value + ZERO_TOLERANCE * current_value.abs() {
                 (z, gradient) = (polished, polished_gradient);
             }
             let subgradient = pseudo_gradient(&z, &gradient, self.l1);
-            let free = subgradient.iter().zip(self.fixed).map(|(&g, &f)| if f { 0.0 } else { g });
-            if norm(&free.collect::<Vec<_>>()) <= small {
+            let free_subgradient = subgradient.iter().zip(self.fixed).map(|(&g, &f)| if f { 0.0 } else { g });
+            if norm(&free_subgradient.collect::<Vec<_>>()) <= gradient_tolerance {
                 break;
             }
         }
@@ -105,18 +106,19 @@ impl QuadraticModel<'_> {
     /// Runs one pass of coordinate descent, keeping `gradient` up to date.
     fn sweep(&self, z: &mut [f64], gradient: &mut [f64]) {
         for j in 0..z.len() {
-            let curvature = self.hessian.at(j, j);
+            let curvature = self.hessian.get(j, j);
             if self.fixed[j] || curvature <= 0.0 {
                 continue;
             }
-            let free = curvature * z[j] - gradient[j];
-            let shrunk = (free.abs() - self.l1[j]).max(0.0);
-            let next = if free < 0.0 { -shrunk } else { shrunk } / curvature;
+            // Minimize over coordinate j by soft thresholding.
+            let unpenalized = curvature * z[j] - gradient[j];
+            let magnitude = (unpenalized.abs() - self.l1[j]).max(0.0);
+            let next = if unpenalized < 0.0 { -magnitude } else { magnitude } / curvature;
             let delta = next - z[j];
             if delta != 0.0 {
                 z[j] = next;
                 for (i, s) in gradient.iter_mut().enumerate() {
-                    *s += delta * self.hessian.at(i, j);
+                    *s += delta * self.hessian.get(i, j);
                 }
             }
         }
@@ -125,10 +127,10 @@ impl QuadraticModel<'_> {
     /// Solves exactly on the support with the signs fixed, and stops at the first sign change.
     fn polish(&self, z: &[f64], gradient: &[f64]) -> Vec<f64> {
         let active: Vec<usize> = (0..z.len()).filter(|&j| !self.fixed[j] && (self.l1[j] == 0.0 || z[j] != 0.0)).collect();
-        let signed: Vec<f64> =
+        let penalized_gradient: Vec<f64> =
             (0..z.len()).map(|j| gradient[j] + if z[j] == 0.0 { 0.0 } else { self.l1[j] * z[j].signum() }).collect();
         let mut out = z.to_vec();
-        let step = self.solve_active_set(&active, &signed, &mut out, 1.0);
+        let step = self.solve_active_set(&active, &penalized_gradient, &mut out, 1.0);
         let mut fraction = 1.0_f64;
         for (&j, s) in active.iter().zip(&step) {
             if self.l1[j] > 0.0 && out[j] * z[j] <= 0.0 {
@@ -138,9 +140,9 @@ impl QuadraticModel<'_> {
         if fraction < 1.0 {
             out = z.to_vec();
             for (&j, s) in active.iter().zip(&step) {
-                let moved = z[j] + fraction * s;
-                let crossed = self.l1[j] > 0.0 && (moved * z[j] <= 0.0 || -z[j] / s == fraction);
-                out[j] = if crossed { 0.0 } else { moved };
+                let new_value = z[j] + fraction * s;
+                let crosses_zero = self.l1[j] > 0.0 && (new_value * z[j] <= 0.0 || -z[j] / s == fraction);
+                out[j] = if crosses_zero { 0.0 } else { new_value };
             }
         }
         out

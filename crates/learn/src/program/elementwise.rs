@@ -33,14 +33,14 @@ impl<A: ElementwisePartial> ReduceScatter for A {
     fn split(&self, partitions: &u32, mut partial: A::Partial) -> Vec<Option<A::Partial>> {
         let count = *partitions as usize;
         let vectors: Vec<Vec<f64>> = A::select_vectors(&mut partial).into_iter().map(std::mem::take).collect();
-        let cut = |index: usize| {
+        let partition_piece = |index: usize| {
             let mut piece = partial.clone();
-            for (piece_vector, whole) in A::select_vectors(&mut piece).into_iter().zip(&vectors) {
-                *piece_vector = whole[slice_evenly(whole.len(), count, index)].to_vec();
+            for (piece_vector, full_vector) in A::select_vectors(&mut piece).into_iter().zip(&vectors) {
+                *piece_vector = full_vector[slice_evenly(full_vector.len(), count, index)].to_vec();
             }
             Some(piece)
         };
-        (0..count).map(cut).collect()
+        (0..count).map(partition_piece).collect()
     }
 
     fn reduce(
@@ -55,8 +55,8 @@ impl<A: ElementwisePartial> ReduceScatter for A {
 
     fn gather(&self, state: &mut A::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
         let total = results.into_iter().flatten().flatten().reduce(|mut total, mut piece| {
-            for (whole, piece_vector) in A::select_vectors(&mut total).into_iter().zip(A::select_vectors(&mut piece)) {
-                whole.append(piece_vector);
+            for (full_vector, piece_vector) in A::select_vectors(&mut total).into_iter().zip(A::select_vectors(&mut piece)) {
+                full_vector.append(piece_vector);
             }
             total
         });

@@ -83,7 +83,7 @@ pub trait ReduceScatter: DistributedAlgorithm {
     fn reduce(
         &self,
         request: Self::Request,
-        chapters: &[Self::BroadcastVariable],
+        broadcasts: &[Self::BroadcastVariable],
         total: Option<Self::Partial>,
         cache: &mut Self::OwnerCache,
     ) -> Result<Self::Reduced, LearnError>;
@@ -120,7 +120,7 @@ pub trait ErasedReduceScatter: Send + Sync {
     fn reduce_partition(
         &self,
         request: &[u8],
-        chapters: &BroadcastVariables,
+        broadcasts: &BroadcastVariables,
         total: Option<ErasedPartial>,
         cache: &mut ErasedOwnerCache,
     ) -> Result<Vec<u8>, LearnError>;
@@ -147,16 +147,17 @@ impl<A: ReduceScatter> ErasedReduceScatter for A {
     fn reduce_partition(
         &self,
         request: &[u8],
-        chapters: &BroadcastVariables,
+        broadcasts: &BroadcastVariables,
         total: Option<ErasedPartial>,
         cache: &mut ErasedOwnerCache,
     ) -> Result<Vec<u8>, LearnError> {
         // The cache is taken out, so that an error or a panic leaves it empty instead of half updated.
-        let taken = std::mem::take(cache).value.and_then(|value| value.downcast::<A::OwnerCache>().ok());
-        let mut typed = taken.unwrap_or_default();
+        let previous_cache = std::mem::take(cache).value.and_then(|value| value.downcast::<A::OwnerCache>().ok());
+        let mut typed_cache = previous_cache.unwrap_or_default();
         let total = total.map(ErasedPartial::into_typed).transpose()?;
-        let reduced = self.reduce(decode("request", request)?, chapters.typed_prefix(chapters.len())?, total, &mut typed)?;
-        *cache = ErasedOwnerCache { bytes: self.measure_cache(&typed), value: Some(typed) };
+        let reduced =
+            self.reduce(decode("request", request)?, broadcasts.typed_prefix(broadcasts.len())?, total, &mut typed_cache)?;
+        *cache = ErasedOwnerCache { bytes: self.measure_cache(&typed_cache), value: Some(typed_cache) };
         Ok(encode(&reduced))
     }
 

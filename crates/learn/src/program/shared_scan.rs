@@ -56,19 +56,19 @@ struct SharedScan(Vec<ScanMember>);
 ///
 /// # Errors
 /// Returns an error if a program is unknown, its parameters are invalid, or the column counts exceed the schema.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let SharedScanParams { parts } = crate::statistics::parse_params(spec)?;
-    let (mut all, mut start) = (Vec::new(), 0);
+    let (mut members, mut first_column) = (Vec::new(), 0);
     for part in parts {
-        let columns = part.columns.map_or(0..spec.schema.features.len(), |columns| start..start + columns);
+        let columns = part.columns.map_or(0..spec.schema.features.len(), |columns| first_column..first_column + columns);
         let features = spec.schema.features.get(columns.clone());
         let features = features.ok_or_else(|| LearnError::param(NAME, "the programs need more columns than the shards have"))?;
         let schema = EncodedSchema { features: features.to_vec(), classes: spec.schema.classes.clone() };
-        let program = ProgramSpec { name: part.name, params: part.params, schema }.build_with_simd(level)?;
-        start = columns.end;
-        all.push(ScanMember { broadcast_variables: program.new_broadcast_variables(), program, columns });
+        let program = ProgramSpec { name: part.name, params: part.params, schema }.build_with_simd(simd)?;
+        first_column = columns.end;
+        members.push(ScanMember { broadcast_variables: program.new_broadcast_variables(), program, columns });
     }
-    Ok(Box::new(SharedScan(all)))
+    Ok(Box::new(SharedScan(members)))
 }
 
 /// The state of each program, and whether it has finished.
@@ -82,24 +82,24 @@ fn combine_partials(partials: MemberPartials) -> ErasedPartial {
         let partials = value.downcast_ref::<MemberPartials>().expect(TYPE_INVARIANT);
         encode(&partials.iter().map(|partial| partial.as_ref().map(ErasedPartial::encode)).collect::<Vec<_>>())
     };
-    let settle = |value: &mut dyn Any| {
+    let prepare_to_send = |value: &mut dyn Any| {
         let partials = value.downcast_mut::<MemberPartials>().expect(TYPE_INVARIANT);
         partials.iter_mut().flatten().for_each(|partial| (partial.prepare_to_send)(partial.value.as_mut()));
     };
-    ErasedPartial { value: Box::new(partials), encode, prepare_to_send: settle }
+    ErasedPartial { value: Box::new(partials), encode, prepare_to_send }
 }
 
 impl DistributedProgram for SharedScan {
     fn start(&self) -> Result<ProgramState, LearnError> {
         let states: MemberStates =
-            self.0.iter().map(|part| Ok((part.program.start()?, false))).collect::<Result<_, LearnError>>()?;
+            self.0.iter().map(|member| Ok((member.program.start()?, false))).collect::<Result<_, LearnError>>()?;
         Ok(ProgramState(Box::new(states)))
     }
 
     fn save(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {
         let states = self.0.iter().zip(state.downcast_ref::<MemberStates>()?);
         let saved: Vec<(Vec<u8>, bool)> =
-            states.map(|(part, (state, done))| Ok((part.program.save(state)?, *done))).collect::<Result<_, LearnError>>()?;
+            states.map(|(member, (state, done))| Ok((member.program.save(state)?, *done))).collect::<Result<_, LearnError>>()?;
         Ok(encode(&saved))
     }
 
@@ -107,23 +107,23 @@ impl DistributedProgram for SharedScan {
         let saved: Vec<(Vec<u8>, bool)> = decode("state", checkpoint)?;
         let states = self.0.iter().zip(saved);
         let states: MemberStates =
-            states.map(|(part, (state, done))| Ok((part.program.load(&state)?, done))).collect::<Result<_, LearnError>>()?;
+            states.map(|(member, (state, done))| Ok((member.program.load(&state)?, done))).collect::<Result<_, LearnError>>()?;
         Ok(ProgramState(Box::new(states)))
     }
 
     fn merge_strategy(&self) -> MergeStrategy {
         // Partials that can be merged in any order can also be merged along the tree.
-        let sums = self.0.iter().all(|part| part.program.merge_strategy() == MergeStrategy::Sum);
-        if sums { MergeStrategy::Sum } else { MergeStrategy::Tree }
+        let all_are_sums = self.0.iter().all(|member| member.program.merge_strategy() == MergeStrategy::Sum);
+        if all_are_sums { MergeStrategy::Sum } else { MergeStrategy::Tree }
     }
 
     fn step_input(&self, state: &ProgramState) -> Result<Vec<u8>, LearnError> {
         let states = self.0.iter().zip(state.downcast_ref::<MemberStates>()?);
-        let message = |(part, (state, done)): (&ScanMember, &(ProgramState, bool))| match done {
+        let member_input = |(member, (state, done)): (&ScanMember, &(ProgramState, bool))| match done {
             true => Ok(None),
-            false => part.program.step_input(state).map(Some),
+            false => member.program.step_input(state).map(Some),
         };
-        Ok(encode(&states.map(message).collect::<Result<Vec<Option<Vec<u8>>>, LearnError>>()?))
+        Ok(encode(&states.map(member_input).collect::<Result<Vec<Option<Vec<u8>>>, LearnError>>()?))
     }
 
     fn broadcast_variable(&self, _: &ProgramState, _: usize) -> Result<Option<Vec<u8>>, LearnError> {
@@ -142,32 +142,32 @@ impl DistributedProgram for SharedScan {
         &'a self,
         _: &'a BroadcastVariables,
         _: usize,
-        message: &[u8],
+        input: &[u8],
     ) -> Result<Box<dyn ProgramStep + 'a>, LearnError> {
-        let messages: Vec<Option<Vec<u8>>> = decode("message", message)?;
-        let open = |(part, message): (&'a ScanMember, Option<Vec<u8>>)| {
-            let step = message.map(|message| part.program.open_step(&part.broadcast_variables, 0, &message)).transpose()?;
-            Ok(step.map(|step| (part, step)))
+        let member_inputs: Vec<Option<Vec<u8>>> = decode("message", input)?;
+        let open = |(member, input): (&'a ScanMember, Option<Vec<u8>>)| {
+            let step = input.map(|input| member.program.open_step(&member.broadcast_variables, 0, &input)).transpose()?;
+            Ok(step.map(|step| (member, step)))
         };
-        Ok(Box::new(SharedScanStep(self.0.iter().zip(messages).map(open).collect::<Result<_, LearnError>>()?)))
+        Ok(Box::new(SharedScanStep(self.0.iter().zip(member_inputs).map(open).collect::<Result<_, LearnError>>()?)))
     }
 
     fn new_shard_state(&self) -> ErasedShardState {
-        Box::new(self.0.iter().map(|part| part.program.new_shard_state()).collect::<Vec<ErasedShardState>>())
+        Box::new(self.0.iter().map(|member| member.program.new_shard_state()).collect::<Vec<ErasedShardState>>())
     }
 
     fn decode_partial(&self, partial: &[u8]) -> Result<ErasedPartial, LearnError> {
         let partials: Vec<Option<Vec<u8>>> = decode("partial", partial)?;
-        let read = |(part, partial): (&ScanMember, Option<Vec<u8>>)| {
-            partial.map(|bytes| part.program.decode_partial(&bytes)).transpose()
+        let decode_member = |(member, partial): (&ScanMember, Option<Vec<u8>>)| {
+            partial.map(|bytes| member.program.decode_partial(&bytes)).transpose()
         };
-        Ok(combine_partials(self.0.iter().zip(partials).map(read).collect::<Result<_, LearnError>>()?))
+        Ok(combine_partials(self.0.iter().zip(partials).map(decode_member).collect::<Result<_, LearnError>>()?))
     }
 
     fn merge(&self, left: ErasedPartial, right: ErasedPartial) -> Result<ErasedPartial, LearnError> {
         let pairs = left.into_typed::<MemberPartials>()?.into_iter().zip(right.into_typed::<MemberPartials>()?);
-        let merge = |(part, pair): (&ScanMember, (Option<ErasedPartial>, Option<ErasedPartial>))| match pair {
-            (Some(left), Some(right)) => part.program.merge(left, right).map(Some),
+        let merge = |(member, pair): (&ScanMember, (Option<ErasedPartial>, Option<ErasedPartial>))| match pair {
+            (Some(left), Some(right)) => member.program.merge(left, right).map(Some),
             (left, right) => Ok(left.or(right)),
         };
         Ok(combine_partials(self.0.iter().zip(pairs).map(merge).collect::<Result<_, LearnError>>()?))
@@ -179,8 +179,8 @@ impl DistributedProgram for SharedScan {
             None => self.0.iter().map(|_| None).collect(),
         };
         let states: &mut MemberStates = state.0.downcast_mut().ok_or_else(|| program_mismatch_error("state"))?;
-        for ((part, (state, done)), total) in self.0.iter().zip(states.iter_mut()).zip(totals) {
-            *done = *done || part.program.update(state, total)? == AlgorithmProgress::Done;
+        for ((member, (state, done)), total) in self.0.iter().zip(states.iter_mut()).zip(totals) {
+            *done = *done || member.program.update(state, total)? == AlgorithmProgress::Done;
         }
         Ok(if states.iter().all(|(_, done)| *done) { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
@@ -191,7 +191,7 @@ impl DistributedProgram for SharedScan {
 
     fn finish(&self, state: ProgramState) -> Result<Value, LearnError> {
         let states = *state.0.downcast::<MemberStates>().map_err(|_| program_mismatch_error("state"))?;
-        self.0.iter().zip(states).map(|(part, (state, _))| part.program.finish(state)).collect()
+        self.0.iter().zip(states).map(|(member, (state, _))| member.program.finish(state)).collect()
     }
 }
 
@@ -199,23 +199,24 @@ impl DistributedProgram for SharedScan {
 struct SharedScanStep<'a>(Vec<Option<(&'a ScanMember, Box<dyn ProgramStep + 'a>)>>);
 
 impl SharedScanStep<'_> {
-    /// Calls `with` for each active program, with that program's columns and shard state.
+    /// Calls `action` for each active program, with that program's index, columns and shard state.
     fn map_members<T>(
         &self,
         shard: &EncodedShard,
-        local: &mut ErasedShardState,
-        mut with: impl FnMut(usize, &dyn ProgramStep, &EncodedShard, &mut ErasedShardState) -> T,
+        shard_state: &mut ErasedShardState,
+        mut action: impl FnMut(usize, &dyn ProgramStep, &EncodedShard, &mut ErasedShardState) -> T,
     ) -> Vec<Option<T>> {
-        if local.downcast_ref::<Vec<ErasedShardState>>().is_none_or(|locals| locals.len() != self.0.len()) {
-            *local = Box::new(self.0.iter().map(|_| Box::new(()) as ErasedShardState).collect::<Vec<ErasedShardState>>());
+        // Reset a shard state that belongs to a different program.
+        if shard_state.downcast_ref::<Vec<ErasedShardState>>().is_none_or(|member_states| member_states.len() != self.0.len()) {
+            *shard_state = Box::new(self.0.iter().map(|_| Box::new(()) as ErasedShardState).collect::<Vec<ErasedShardState>>());
         }
-        let locals = local.downcast_mut::<Vec<ErasedShardState>>().expect("replaced above");
+        let member_states = shard_state.downcast_mut::<Vec<ErasedShardState>>().expect("replaced above");
         let mut out = Vec::with_capacity(self.0.len());
-        for (at, (step, local)) in self.0.iter().zip(locals).enumerate() {
-            out.push(step.as_ref().map(|(part, step)| {
-                let columns = shard.columns.get(part.columns.clone()).unwrap_or_default().to_vec();
-                let bare = EncodedShard { columns: Vec::new(), ..shard.clone() };
-                with(at, step.as_ref(), &EncodedShard { columns, ..bare }, local)
+        for (index, (step, shard_state)) in self.0.iter().zip(member_states).enumerate() {
+            out.push(step.as_ref().map(|(member, step)| {
+                let columns = shard.columns.get(member.columns.clone()).unwrap_or_default().to_vec();
+                let without_columns = EncodedShard { columns: Vec::new(), ..shard.clone() };
+                action(index, step.as_ref(), &EncodedShard { columns, ..without_columns }, shard_state)
             }));
         }
         out
@@ -223,8 +224,8 @@ impl SharedScanStep<'_> {
 }
 
 impl ProgramStep for SharedScanStep<'_> {
-    fn partial(&self, shard: &EncodedShard, local: &mut ErasedShardState) -> Option<ErasedPartial> {
-        let partials = self.map_members(shard, local, |_, step, shard, local| step.partial(shard, local));
+    fn partial(&self, shard: &EncodedShard, shard_state: &mut ErasedShardState) -> Option<ErasedPartial> {
+        let partials = self.map_members(shard, shard_state, |_, step, shard, shard_state| step.partial(shard, shard_state));
         let partials: MemberPartials = partials.into_iter().map(Option::flatten).collect();
         partials.iter().any(Option::is_some).then(|| combine_partials(partials))
     }
@@ -232,15 +233,17 @@ impl ProgramStep for SharedScanStep<'_> {
     fn accumulate(
         &self,
         shard: &EncodedShard,
-        local: &mut ErasedShardState,
+        shard_state: &mut ErasedShardState,
         total: &mut Option<ErasedPartial>,
     ) -> Result<(), LearnError> {
         let mut totals = match total.take() {
             Some(total) => total.into_typed::<MemberPartials>()?,
             None => self.0.iter().map(|_| None).collect(),
         };
-        let added = self.map_members(shard, local, |at, step, shard, local| step.accumulate(shard, local, &mut totals[at]));
-        added.into_iter().flatten().collect::<Result<(), LearnError>>()?;
+        let results = self.map_members(shard, shard_state, |index, step, shard, shard_state| {
+            step.accumulate(shard, shard_state, &mut totals[index])
+        });
+        results.into_iter().flatten().collect::<Result<(), LearnError>>()?;
         *total = totals.iter().any(Option::is_some).then(|| combine_partials(totals));
         Ok(())
     }

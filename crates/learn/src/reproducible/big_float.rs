@@ -29,19 +29,20 @@ impl BigFloat {
         let Some(last) = limbs.iter().rposition(|l| *l != 0) else {
             return Self { negative: false, limbs: LimbVec::zeros(0), exponent: 0 };
         };
-        let first = limbs.iter().take_while(|l| **l == 0).count();
-        let bit = limbs[first].trailing_zeros();
-        if first > 0 || bit > 0 {
-            for i in first..=last {
-                let above = if bit == 0 || i == last { 0 } else { limbs[i + 1] << (64 - bit) };
-                limbs[i - first] = limbs[i] >> bit | above;
+        // Shift out the trailing zero limbs and bits, and add them to the exponent.
+        let zero_limbs = limbs.iter().take_while(|l| **l == 0).count();
+        let zero_bits = limbs[zero_limbs].trailing_zeros();
+        if zero_limbs > 0 || zero_bits > 0 {
+            for i in zero_limbs..=last {
+                let carried_bits = if zero_bits == 0 || i == last { 0 } else { limbs[i + 1] << (64 - zero_bits) };
+                limbs[i - zero_limbs] = limbs[i] >> zero_bits | carried_bits;
             }
         }
-        limbs.truncate(last - first + 1);
+        limbs.truncate(last - zero_limbs + 1);
         if limbs.last() == Some(&0) {
-            limbs.truncate(last - first);
+            limbs.truncate(last - zero_limbs);
         }
-        Self { negative, limbs, exponent: exponent + 64 * first as i32 + bit as i32 }
+        Self { negative, limbs, exponent: exponent + 64 * zero_limbs as i32 + zero_bits as i32 }
     }
 
     /// Converts an unsigned integer.
@@ -90,17 +91,17 @@ impl BigFloat {
         }
         let exponent = self.exponent.min(other.exponent);
         let length = self.length_at(exponent).max(other.length_at(exponent)) + 1;
-        let (mut ours, mut theirs) = (self.limbs_at(exponent, length), other.limbs_at(exponent, length));
+        let (mut left, mut right) = (self.limbs_at(exponent, length), other.limbs_at(exponent, length));
         if self.negative != other.negative {
-            add(&mut ours, &theirs);
-            return Self::new(self.negative, ours, exponent);
+            add(&mut left, &right);
+            return Self::new(self.negative, left, exponent);
         }
-        if ours.iter().rev().ge(theirs.iter().rev()) {
-            subtract(&mut ours, &theirs);
-            Self::new(self.negative, ours, exponent)
+        if left.iter().rev().ge(right.iter().rev()) {
+            subtract(&mut left, &right);
+            Self::new(self.negative, left, exponent)
         } else {
-            subtract(&mut theirs, &ours);
-            Self::new(!self.negative, theirs, exponent)
+            subtract(&mut right, &left);
+            Self::new(!self.negative, right, exponent)
         }
     }
 
@@ -122,12 +123,13 @@ impl BigFloat {
     fn truncated(&self) -> TruncatedFloat {
         let Some(top) = self.limbs.last() else { return TruncatedFloat::ZERO };
         let zeros = top.leading_zeros();
-        let below = if self.limbs.len() > 1 { self.limbs[self.limbs.len() - 2] } else { 0 };
-        let (bits, rest) = match zeros {
-            0 => (*top, below),
-            _ => (top << zeros | below >> (64 - zeros), below << zeros),
+        let next_limb = if self.limbs.len() > 1 { self.limbs[self.limbs.len() - 2] } else { 0 };
+        let (bits, truncated_bits) = match zeros {
+            0 => (*top, next_limb),
+            _ => (top << zeros | next_limb >> (64 - zeros), next_limb << zeros),
         };
-        let sticky = rest != 0 || self.limbs.len() > 2;
+        // The lowest limb of a normalized number is nonzero, so any further limb sets the sticky bit.
+        let sticky = truncated_bits != 0 || self.limbs.len() > 2;
         let exponent = self.exponent + 64 * (self.limbs.len() as i32 - 1) - zeros as i32;
         TruncatedFloat { negative: self.negative, bits, exponent, sticky }
     }
@@ -145,6 +147,7 @@ impl BigFloat {
         let divisor_limbs = shifted_left(&divisor.limbs, divisor_shift, length);
         let mut digit = estimate_quotient_digit(&remainder, &divisor_limbs);
         let mut is_negative = subtract_times(&mut remainder, &divisor_limbs, digit);
+        // The estimate may be too large. Add the divisor back until the remainder is no longer negative.
         while is_negative {
             digit -= 1;
             is_negative = !add(&mut remainder, &divisor_limbs);
@@ -161,37 +164,37 @@ fn normalizing_shift(limbs: &[u64], length: usize) -> u32 {
     64 * (length - limbs.len()) as u32 + limbs.last().map_or(0, |top| top.leading_zeros())
 }
 
-/// Returns `limbs` times 2^places in `length` limbs, which must be enough to hold it.
-fn shifted_left(limbs: &[u64], places: u32, length: usize) -> LimbVec {
-    let (words, bits) = (places as usize / 64, places % 64);
-    let mut moved = LimbVec::zeros(length);
+/// Returns `limbs` times 2^shift in `length` limbs, which must be enough to hold it.
+fn shifted_left(limbs: &[u64], shift: u32, length: usize) -> LimbVec {
+    let (words, bits) = (shift as usize / 64, shift % 64);
+    let mut shifted = LimbVec::zeros(length);
     let mut carry = 0;
-    for (to, limb) in moved[words..].iter_mut().zip(limbs) {
-        *to = limb << bits | carry;
+    for (destination, limb) in shifted[words..].iter_mut().zip(limbs) {
+        *destination = limb << bits | carry;
         carry = if bits == 0 { 0 } else { limb >> (64 - bits) };
     }
     if carry != 0 {
-        moved[words + limbs.len()] = carry;
+        shifted[words + limbs.len()] = carry;
     }
-    moved
+    shifted
 }
 
 /// Estimates a quotient digit from the top limbs. The estimate is at most 2 too large.
-fn estimate_quotient_digit(rest: &[u64], divisor: &[u64]) -> u64 {
+fn estimate_quotient_digit(remainder: &[u64], divisor: &[u64]) -> u64 {
     let top = divisor[divisor.len() - 1];
-    let [low, high] = [rest[rest.len() - 2], rest[rest.len() - 1]];
+    let [low, high] = [remainder[remainder.len() - 2], remainder[remainder.len() - 1]];
     if high >= top {
         return u64::MAX;
     }
     ((u128::from(high) << 64 | u128::from(low)) / u128::from(top)) as u64
 }
 
-/// Subtracts `digit * divisor` from `rest`, which is one limb longer than `divisor`. Returns `true` if the result
+/// Subtracts `digit * divisor` from `remainder`, which is one limb longer than `divisor`. Returns `true` if the result
 /// wrapped below zero.
-fn subtract_times(rest: &mut [u64], divisor: &[u64], digit: u64) -> bool {
+fn subtract_times(remainder: &mut [u64], divisor: &[u64], digit: u64) -> bool {
     let mut carry = 0;
     let mut borrow = false;
-    for (i, limb) in rest.iter_mut().enumerate() {
+    for (i, limb) in remainder.iter_mut().enumerate() {
         let product = u128::from(divisor.get(i).copied().unwrap_or(0)) * u128::from(digit) + u128::from(carry);
         carry = (product >> 64) as u64;
         (*limb, borrow) = limb.borrowing_sub(product as u64, borrow);
@@ -226,8 +229,8 @@ impl TruncatedFloat {
             return Self::ZERO;
         }
         let zeros = magnitude.leading_zeros();
-        let moved = magnitude << zeros;
-        Self { negative, bits: (moved >> 64) as u64, exponent: exponent + 64 - zeros as i32, sticky: moved as u64 != 0 }
+        let normalized = magnitude << zeros;
+        Self { negative, bits: (normalized >> 64) as u64, exponent: exponent + 64 - zeros as i32, sticky: normalized as u64 != 0 }
     }
 
     /// Returns ± magnitude · 2^exponent / count, to at least 63 bits. `count` must not be zero.
@@ -235,43 +238,45 @@ impl TruncatedFloat {
         if magnitude == 0 {
             return Self::ZERO;
         }
-        let (zeros, places) = (magnitude.leading_zeros(), count.leading_zeros());
-        let (moved, divisor) = (magnitude << zeros, u128::from(count << places));
+        let (zeros, divisor_shift) = (magnitude.leading_zeros(), count.leading_zeros());
+        let (normalized, divisor) = (magnitude << zeros, u128::from(count << divisor_shift));
         // The dividend is in [2^126, 2^127) and the divisor in [2^63, 2^64), so the quotient has 63 or 64 bits.
-        let (digit, rest) = ((moved >> 1) / divisor, (moved >> 1) % divisor);
-        let (digit, sticky) = (digit as u64, rest != 0 || moved & 1 == 1);
-        let normal = digit.leading_zeros();
-        let exponent = exponent + 1 - zeros as i32 + places as i32 - normal as i32;
-        Self { negative, bits: digit << normal, exponent, sticky }
+        let (digit, remainder) = ((normalized >> 1) / divisor, (normalized >> 1) % divisor);
+        let (digit, sticky) = (digit as u64, remainder != 0 || normalized & 1 == 1);
+        let quotient_shift = digit.leading_zeros();
+        let exponent = exponent + 1 - zeros as i32 + divisor_shift as i32 - quotient_shift as i32;
+        Self { negative, bits: digit << quotient_shift, exponent, sticky }
     }
 
     /// Rounds to the nearest `f64` (ties to even), overflowing to infinity.
     #[inline]
     pub fn round_to_f64(self) -> f64 {
         let sign = u64::from(self.negative) << 63;
-        let top = self.exponent + 63;
-        if self.bits == 0 || top < -1075 {
+        let top_exponent = self.exponent + 63;
+        // A magnitude below half of the smallest subnormal rounds to zero.
+        if self.bits == 0 || top_exponent < -1075 {
             return f64::from_bits(sign);
         }
-        if top > 1023 {
+        if top_exponent > 1023 {
             return f64::from_bits(sign | f64::INFINITY.to_bits());
         }
-        let normal = top >= -1022;
-        let dropped = if normal { 11 } else { 11 + (-1022 - top) as u32 };
-        let significand = self.round_bits(dropped);
+        let is_normal = top_exponent >= -1022;
+        // An `f64` keeps 53 of the 64 bits, and fewer if it is subnormal.
+        let dropped_bits = if is_normal { 11 } else { 11 + (-1022 - top_exponent) as u32 };
+        let significand = self.round_bits(dropped_bits);
         // A significand of 2^53 carries into the exponent, as it should.
-        let upper = if normal { ((top + 1022) as u64) << 52 } else { 0 };
-        f64::from_bits(sign | (upper + significand))
+        let exponent_bits = if is_normal { ((top_exponent + 1022) as u64) << 52 } else { 0 };
+        f64::from_bits(sign | (exponent_bits + significand))
     }
 
-    /// Drops the lowest `dropped` bits (1 to 64), rounding to nearest with ties to even.
+    /// Drops the lowest `dropped_bits` bits (1 to 64), rounding to nearest with ties to even.
     #[inline]
-    fn round_bits(self, dropped: u32) -> u64 {
+    fn round_bits(self, dropped_bits: u32) -> u64 {
         let bits = u128::from(self.bits);
-        let (truncated, rest) = ((bits >> dropped) as u64, bits & ((1 << dropped) - 1));
-        let half = 1u128 << (dropped - 1);
-        let up = (rest > half) | (rest == half) & (self.sticky | (truncated & 1 == 1));
-        truncated + u64::from(up)
+        let (truncated, remainder) = ((bits >> dropped_bits) as u64, bits & ((1 << dropped_bits) - 1));
+        let half = 1u128 << (dropped_bits - 1);
+        let round_up = (remainder > half) | (remainder == half) & (self.sticky | (truncated & 1 == 1));
+        truncated + u64::from(round_up)
     }
 
     /// Rounds the number to 53 bits and returns its square root, or NaN if it is negative.
@@ -283,11 +288,12 @@ impl TruncatedFloat {
             return f64::NAN;
         }
         let (significand, exponent) = (self.round_bits(11) as f64, self.exponent + 11);
-        let odd = exponent.rem_euclid(2);
-        let root = (significand * f64::from(1 + odd)).sqrt();
-        let half = (exponent - odd) / 2;
+        // Make the exponent even, so that it can be halved exactly.
+        let parity = exponent.rem_euclid(2);
+        let root = (significand * f64::from(1 + parity)).sqrt();
+        let half_exponent = (exponent - parity) / 2;
         // Scale in two steps, of which only the second can round.
-        root * power_of_two(half / 2) * power_of_two(half - half / 2)
+        root * power_of_two(half_exponent / 2) * power_of_two(half_exponent - half_exponent / 2)
     }
 }
 

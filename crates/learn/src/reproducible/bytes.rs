@@ -19,29 +19,29 @@ pub struct StateError {
 }
 
 /// Appends a count as a LEB128 varint.
-pub(super) fn write_count(to: &mut Vec<u8>, mut n: u64) {
+pub(super) fn write_count(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
-        to.push(n as u8 | 0x80);
+        out.push(n as u8 | 0x80);
         n >>= 7;
     }
-    to.push(n as u8);
+    out.push(n as u8);
 }
 
 /// A cursor over a serialized aggregate state.
 pub(super) struct ExactStateReader<'a> {
     bytes: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
 impl<'a> ExactStateReader<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, position: 0 }
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], StateError> {
-        let taken = self.bytes[self.at..].get(..length).ok_or_else(|| self.corruption_error())?;
-        self.at += length;
-        Ok(taken)
+        let bytes = self.bytes[self.position..].get(..length).ok_or_else(|| self.corruption_error())?;
+        self.position += length;
+        Ok(bytes)
     }
 
     /// Reads a LEB128 varint.
@@ -59,11 +59,11 @@ impl<'a> ExactStateReader<'a> {
 
     /// Returns an error unless all bytes have been read.
     pub fn expect_end(&self) -> Result<(), StateError> {
-        if self.at == self.bytes.len() { Ok(()) } else { Err(self.corruption_error()) }
+        if self.position == self.bytes.len() { Ok(()) } else { Err(self.corruption_error()) }
     }
 
     fn corruption_error(&self) -> StateError {
-        StateError { at: self.at, length: self.bytes.len() }
+        StateError { at: self.position, length: self.bytes.len() }
     }
 }
 
@@ -74,64 +74,65 @@ impl<const N: usize> ExactAccumulator<N> {
     const MAX_BYTES: usize = 34 * 8 * (N / 2);
 
     /// Appends the canonical bytes.
-    pub fn write(&self, to: &mut Vec<u8>) {
+    pub fn write(&self, out: &mut Vec<u8>) {
         let number = self.to_big_float();
-        let specials = self.non_finite_counts();
-        let flags = u64::from(number.negative()) << 1 | u64::from(specials != [0; 3]);
+        let non_finite_counts = self.non_finite_counts();
+        let flags = u64::from(number.negative()) << 1 | u64::from(non_finite_counts != [0; 3]);
         if number.is_zero() {
-            write_count(to, flags);
+            write_count(out, flags);
         } else {
-            write_number(to, &number, flags, Self::LOWEST_BYTE);
+            write_number(out, &number, flags, Self::LOWEST_BYTE);
         }
-        if specials != [0; 3] {
-            specials.into_iter().for_each(|n| write_count(to, n));
+        if non_finite_counts != [0; 3] {
+            non_finite_counts.into_iter().for_each(|n| write_count(out, n));
         }
     }
 
     /// Reads a serialized sum and adds it to this one. Returns the number of newly allocated heap bytes.
-    pub(super) fn read(&mut self, from: &mut ExactStateReader) -> Result<usize, StateError> {
-        let header = from.read_count()?;
+    pub(super) fn read(&mut self, reader: &mut ExactStateReader) -> Result<usize, StateError> {
+        let header = reader.read_count()?;
         let mut allocated = 0;
         let length = (header >> 2) as usize;
         if length > 0 {
-            let position = from.take(2)?;
+            let position = reader.take(2)?;
             let position = usize::from(u16::from_le_bytes([position[0], position[1]]));
             if length > Self::MAX_BYTES || position + length > Self::MAX_BYTES {
-                return Err(from.corruption_error());
+                return Err(reader.corruption_error());
             }
-            let limbs = from.take(length)?.chunks(8).map(|c| {
+            let limbs = reader.take(length)?.chunks(8).map(|c| {
                 let mut word = [0; 8];
                 word[..c.len()].copy_from_slice(c);
                 u64::from_le_bytes(word)
             });
             let number = BigFloat::new(header & 2 != 0, limbs.collect(), 8 * (position as i32 + Self::LOWEST_BYTE));
             if number.is_zero() || number.exponent() < Self::MIN_EXPONENT {
-                return Err(from.corruption_error());
+                return Err(reader.corruption_error());
             }
             allocated = self.add_limbs(number.limbs(), number.exponent(), number.negative());
         }
         if header & 1 != 0 {
-            let specials = [from.read_count()?, from.read_count()?, from.read_count()?];
-            allocated += self.add_non_finite_counts(specials);
+            let non_finite_counts = [reader.read_count()?, reader.read_count()?, reader.read_count()?];
+            allocated += self.add_non_finite_counts(non_finite_counts);
         }
         Ok(allocated)
     }
 }
 
-fn write_number(to: &mut Vec<u8>, number: &BigFloat, flags: u64, lowest_byte: i32) {
+/// Writes the header, position and magnitude of a nonzero sum, shifting the magnitude to a byte boundary.
+fn write_number(out: &mut Vec<u8>, number: &BigFloat, flags: u64, lowest_byte: i32) {
     let position = number.exponent().div_euclid(8);
-    let bits = number.exponent().rem_euclid(8) as u32;
+    let shift = number.exponent().rem_euclid(8) as u32;
     let limbs = number.limbs();
-    let used = 64 * limbs.len() + bits as usize - limbs.last().map_or(0, |top| top.leading_zeros()) as usize;
-    let length = used.div_ceil(8);
-    write_count(to, (length as u64) << 2 | flags);
-    to.extend_from_slice(&((position - lowest_byte) as u16).to_le_bytes());
-    let end = to.len() + length;
+    let significant_bits = 64 * limbs.len() + shift as usize - limbs.last().map_or(0, |top| top.leading_zeros()) as usize;
+    let length = significant_bits.div_ceil(8);
+    write_count(out, (length as u64) << 2 | flags);
+    out.extend_from_slice(&((position - lowest_byte) as u16).to_le_bytes());
+    let end = out.len() + length;
     let mut carry = 0;
     for limb in limbs.iter().chain([&0]) {
-        let word = limb << bits | carry;
-        carry = if bits == 0 { 0 } else { limb >> (64 - bits) };
-        let left = end - to.len();
-        to.extend_from_slice(&word.to_le_bytes()[..left.min(8)]);
+        let word = limb << shift | carry;
+        carry = if shift == 0 { 0 } else { limb >> (64 - shift) };
+        let remaining = end - out.len();
+        out.extend_from_slice(&word.to_le_bytes()[..remaining.min(8)]);
     }
 }

@@ -14,10 +14,10 @@ const SPLIT_BITS: i32 = 51;
 
 /// Adds all values of a column to `sum`, and returns the number of newly allocated heap bytes. The instruction set only
 /// affects speed.
-pub fn add_column(level: SimdLevel, column: &[f64], sum: &mut ExactAccumulator<2>) -> usize {
+pub fn add_column(simd: SimdLevel, column: &[f64], sum: &mut ExactAccumulator<2>) -> usize {
     let mut allocated = 0;
     for block in column.chunks(BLOCK_TERMS) {
-        let total = if block.len() < MIN_SIMD_TERMS { None } else { level.run(BlockSumKernel(block)) };
+        let total = if block.len() < MIN_SIMD_TERMS { None } else { simd.run(BlockSumKernel(block)) };
         allocated += match total {
             Some(total) => total.add_to(sum),
             None => block.iter().map(|x| sum.add(*x)).sum(),
@@ -28,10 +28,10 @@ pub fn add_column(level: SimdLevel, column: &[f64], sum: &mut ExactAccumulator<2
 
 /// Adds the elementwise products of two equally long columns to `sum`, and returns the number of newly allocated heap
 /// bytes.
-pub fn add_products(level: SimdLevel, x: &[f64], y: &[f64], sum: &mut ExactAccumulator<4>) -> usize {
+pub fn add_products(simd: SimdLevel, x: &[f64], y: &[f64], sum: &mut ExactAccumulator<4>) -> usize {
     let mut allocated = 0;
     for (x, y) in x.chunks(BLOCK_TERMS).zip(y.chunks(BLOCK_TERMS)) {
-        let totals = if x.len() < MIN_SIMD_TERMS { None } else { level.run(BlockProductKernel { x, y }) };
+        let totals = if x.len() < MIN_SIMD_TERMS { None } else { simd.run(BlockProductKernel { x, y }) };
         allocated += match totals {
             Some([upper, lower]) => upper.add_to(sum) + lower.add_to(sum),
             None => x.iter().zip(y).map(|(x, y)| sum.add(*x, *y)).sum(),
@@ -90,42 +90,44 @@ impl SimdKernel for BlockProductKernel<'_> {
             return None;
         }
         let (mut upper, mut lower) = ([0.0; BLOCK_TERMS], [0.0; BLOCK_TERMS]);
-        let mut underflowed = 0;
+        let mut underflow_flag = 0;
         for (((x, y), upper), lower) in self.x.iter().zip(self.y).zip(&mut upper).zip(&mut lower) {
             (*upper, *lower) = two_product(*x, *y);
-            underflowed |= u64::from((*upper == 0.0) & (*x != 0.0) & (*y != 0.0));
+            underflow_flag |= u64::from((*upper == 0.0) & (*x != 0.0) & (*y != 0.0));
         }
         let (upper, lower) = (&upper[..self.x.len()], &lower[..self.x.len()]);
-        let largest = largest_exponent(upper);
+        let max_exponent = largest_exponent(upper);
         // Past this check, every product that the block total can represent is above 2^-500, so its low part is exact.
-        if underflowed != 0 || largest != -1023 && largest < -399 {
+        if underflow_flag != 0 || max_exponent != -1023 && max_exponent < -399 {
             return None;
         }
-        Some([sum_block(upper, largest)?, sum_block(lower, largest_exponent(lower))?])
+        Some([sum_block(upper, max_exponent)?, sum_block(lower, largest_exponent(lower))?])
     }
 }
 
 /// Returns the exact total of a block, given its largest exponent, or `None` if two integers per term are not enough.
 #[inline(always)]
-fn sum_block(terms: &[f64], largest: i32) -> Option<BlockTotal> {
-    if largest == -1023 {
-        let zeros = terms.iter().all(|x| *x == 0.0);
-        return zeros.then_some(BlockTotal { integer: 0, exponent: 0 });
+fn sum_block(terms: &[f64], max_exponent: i32) -> Option<BlockTotal> {
+    // All terms are zero or subnormal, and this kernel handles only zeros.
+    if max_exponent == -1023 {
+        let all_zero = terms.iter().all(|x| *x == 0.0);
+        return all_zero.then_some(BlockTotal { integer: 0, exponent: 0 });
     }
-    if !(-960..1018).contains(&largest) {
+    // Outside this range, a rounding constant would not be a normal `f64`.
+    if !(-960..1018).contains(&max_exponent) {
         return None;
     }
-    // Every term is less than 2^(largest + 1), which is 2^50 · 2^upper.
-    let upper = largest - (SPLIT_BITS - 2);
-    let lower = upper - SPLIT_BITS;
-    let [high, low, lost] = split_and_sum(terms, magic(upper), magic(lower));
+    // Every term is less than 2^(max_exponent + 1), which is 2^50 · 2^upper_exponent.
+    let upper_exponent = max_exponent - (SPLIT_BITS - 2);
+    let lower_exponent = upper_exponent - SPLIT_BITS;
+    let [high, low, lost_bits] = split_and_sum(terms, rounding_constant(upper_exponent), rounding_constant(lower_exponent));
     let integer = (i128::from(high as i64) << SPLIT_BITS) + i128::from(low as i64);
-    (lost == 0).then_some(BlockTotal { integer, exponent: lower })
+    (lost_bits == 0).then_some(BlockTotal { integer, exponent: lower_exponent })
 }
 
-/// 1.5 · 2^(52 + q).
+/// Returns 1.5 · 2^(52 + q). Adding it to a term rounds the term to a multiple of 2^q.
 #[inline(always)]
-fn magic(q: i32) -> f64 {
+fn rounding_constant(q: i32) -> f64 {
     f64::from_bits((((52 + q + 1023) as u64) << 52) | 1 << 51)
 }
 
@@ -133,25 +135,27 @@ fn magic(q: i32) -> f64 {
 /// zero or subnormal.
 #[inline(always)]
 fn largest_exponent(terms: &[f64]) -> i32 {
-    let mut largest = 0;
+    // Compare only the upper 32 bits without the sign. They hold the exponent, above 20 mantissa bits.
+    let mut max_high_word = 0;
     for x in terms {
-        largest = largest.max((x.to_bits() >> 32) as i32 & 0x7fff_ffff);
+        max_high_word = max_high_word.max((x.to_bits() >> 32) as i32 & 0x7fff_ffff);
     }
-    (largest >> 20) - 1023
+    (max_high_word >> 20) - 1023
 }
 
 /// Returns the sums of the terms' upper and lower integers, and the bitwise OR of the remainders that neither captures.
 #[inline(always)]
 fn split_and_sum(terms: &[f64], upper: f64, lower: f64) -> [u64; 3] {
-    let (mut highs, mut lows, mut lost) = (0u64, 0u64, 0u64);
+    let (mut highs, mut lows, mut lost_bits) = (0u64, 0u64, 0u64);
     for x in terms {
         let high = x + upper;
-        let rest = x - (high - upper);
-        let low = rest + lower;
+        let remainder = x - (high - upper);
+        let low = remainder + lower;
         highs = highs.wrapping_add(high.to_bits());
         lows = lows.wrapping_add(low.to_bits());
-        lost |= (rest - (low - lower)).to_bits() << 1;
+        // Shift out the sign bit, so that −0 does not count as a remainder.
+        lost_bits |= (remainder - (low - lower)).to_bits() << 1;
     }
-    let total_bias = |magic: f64| magic.to_bits().wrapping_mul(terms.len() as u64);
-    [highs.wrapping_sub(total_bias(upper)), lows.wrapping_sub(total_bias(lower)), lost]
+    let total_bias = |constant: f64| constant.to_bits().wrapping_mul(terms.len() as u64);
+    [highs.wrapping_sub(total_bias(upper)), lows.wrapping_sub(total_bias(lower)), lost_bits]
 }

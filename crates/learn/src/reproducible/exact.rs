@@ -5,9 +5,9 @@ use super::limbs::LimbVec;
 use super::superaccumulator::SuperAccumulator;
 
 /// The number of bits in an `f64` significand.
-const SIGNIFICAND: u32 = 53;
+const SIGNIFICAND_BITS: u32 = 53;
 /// The exponent of an empty window. No term fits it, so the first term positions the window.
-const UNSET: i32 = 1 << 20;
+const UNSET_EXPONENT: i32 = 1 << 20;
 
 /// An exact sum of `f64` values (`N` = 2) or of products of two `f64` values (`N` = 4).
 ///
@@ -25,7 +25,7 @@ enum Representation<const N: usize> {
 
 impl<const N: usize> Default for ExactAccumulator<N> {
     fn default() -> Self {
-        Self(Representation::Narrow { exponent: UNSET, limbs: [0; N] })
+        Self(Representation::Narrow { exponent: UNSET_EXPONENT, limbs: [0; N] })
     }
 }
 
@@ -42,13 +42,15 @@ impl FloatParts {
     #[inline(always)]
     fn decompose(x: f64) -> Option<Self> {
         let bits = x.to_bits();
-        let biased = (bits >> 52) as i32 & 0x7ff;
-        if biased == 0x7ff {
+        let biased_exponent = (bits >> 52) as i32 & 0x7ff;
+        if biased_exponent == 0x7ff {
             return None;
         }
         let fraction = bits & ((1 << 52) - 1);
-        let significand = if biased == 0 { fraction } else { fraction | 1 << 52 };
-        Some(Self { negative: bits >> 63 == 1, significand, exponent: biased.max(1) - 1075 })
+        let significand = if biased_exponent == 0 { fraction } else { fraction | 1 << 52 };
+        // 1075 is the exponent bias plus the 52 fraction bits. Subnormals share the exponent of the smallest normal
+        // number.
+        Some(Self { negative: bits >> 63 == 1, significand, exponent: biased_exponent.max(1) - 1075 })
     }
 }
 
@@ -57,7 +59,7 @@ impl ExactAccumulator<2> {
     #[inline(always)]
     pub fn add(&mut self, x: f64) -> usize {
         match FloatParts::decompose(x) {
-            Some(p) => self.add_term(p.significand.into(), p.exponent, p.negative),
+            Some(parts) => self.add_term(parts.significand.into(), parts.exponent, parts.negative),
             None => self.count_non_finite(x, 1),
         }
     }
@@ -66,11 +68,12 @@ impl ExactAccumulator<2> {
     #[inline(always)]
     pub fn retract(&mut self, x: f64) -> usize {
         match FloatParts::decompose(x) {
-            Some(p) => self.add_term(p.significand.into(), p.exponent, !p.negative),
+            Some(parts) => self.add_term(parts.significand.into(), parts.exponent, !parts.negative),
             None => self.count_non_finite(x, u64::MAX),
         }
     }
 
+    /// Counts a NaN or infinity. `delta` is 1 to add it, or `u64::MAX` (a wrapping −1) to remove it.
     #[cold]
     #[inline(never)]
     fn count_non_finite(&mut self, x: f64, delta: u64) -> usize {
@@ -135,15 +138,16 @@ impl<const N: usize> ExactAccumulator<N> {
     /// The width of the window in bits.
     const BITS: i32 = 64 * N as i32;
     /// The largest left shift of a term that leaves the top two bits of the window free.
-    const MAX_SHIFT: u32 = 64 * N as u32 - 2 - SIGNIFICAND * Self::FACTORS as u32;
+    const MAX_SHIFT: u32 = 64 * N as u32 - 2 - SIGNIFICAND_BITS * Self::FACTORS as u32;
     /// The exponent of the lowest bit that a term can have.
     pub(super) const MIN_EXPONENT: i32 = -1074 * Self::FACTORS as i32;
 
     /// Adds a single term ± magnitude · 2^exponent, with a fast path for terms that fit the current window.
     #[inline(always)]
     fn add_term(&mut self, magnitude: u128, exponent: i32, negative: bool) -> usize {
-        if let Representation::Narrow { exponent: at, limbs } = &mut self.0 {
-            let shift = (exponent - *at) as u32;
+        if let Representation::Narrow { exponent: window_exponent, limbs } = &mut self.0 {
+            // A negative difference wraps to a large shift, which fails the check below.
+            let shift = (exponent - *window_exponent) as u32;
             if shift <= Self::MAX_SHIFT && add_shifted(limbs, magnitude, shift, negative) {
                 return 0;
             }
@@ -163,10 +167,10 @@ impl<const N: usize> ExactAccumulator<N> {
         // Prefer a window that also covers the term's trailing zeros, so that similar terms fit without moving it
         // again.
         if self.fit_window(exponent, high) || self.fit_window(exponent + low, high) {
-            let Representation::Narrow { exponent: at, limbs } = &mut self.0 else {
+            let Representation::Narrow { exponent: window_exponent, limbs } = &mut self.0 else {
                 unreachable!("`fit_window` only succeeds for the narrow representation")
             };
-            let term = to_twos_complement(shift_limbs(magnitude, exponent - *at, 0), negative);
+            let term = to_twos_complement(shift_limbs(magnitude, exponent - *window_exponent, 0), negative);
             let added = add_checked(limbs, &term);
             assert!(added, "the window must have space for the term");
             return 0;
@@ -183,14 +187,15 @@ impl<const N: usize> ExactAccumulator<N> {
         let Representation::Narrow { exponent, limbs } = &mut self.0 else { return false };
         let current = signed_span(limbs).map_or((low, high), |(l, h)| (*exponent + l, *exponent + h));
         let (low, high) = (low.min(current.0), high.max(current.1));
-        let spare = Self::BITS - (high - low) - 2;
-        if spare < 0 {
+        let spare_bits = Self::BITS - (high - low) - 2;
+        if spare_bits < 0 {
             return false;
         }
         if low < *exponent || high + 2 > *exponent + Self::BITS {
-            let to = low - spare / 2;
-            *limbs = shift_limbs(limbs.as_slice(), *exponent - to, sign_extension(limbs));
-            *exponent = to;
+            // Center the occupied bits in the window.
+            let new_exponent = low - spare_bits / 2;
+            *limbs = shift_limbs(limbs.as_slice(), *exponent - new_exponent, sign_extension(limbs));
+            *exponent = new_exponent;
         }
         true
     }
@@ -205,9 +210,9 @@ impl<const N: usize> ExactAccumulator<N> {
         if !number.is_zero() {
             wide.add(number.limbs(), (number.exponent() - Self::MIN_EXPONENT) as usize, number.negative());
         }
-        let heap = wide.heap_bytes();
+        let allocated = wide.heap_bytes();
         self.0 = Representation::Wide(Box::new(wide));
-        heap
+        allocated
     }
 
     /// Adds another sum, and returns the number of newly allocated heap bytes.
@@ -217,10 +222,10 @@ impl<const N: usize> ExactAccumulator<N> {
                 let number = other.to_big_float();
                 self.add_limbs(number.limbs(), number.exponent(), number.negative())
             }
-            Representation::Wide(theirs) => {
+            Representation::Wide(other_sum) => {
                 let allocated = self.widen();
-                if let Representation::Wide(ours) = &mut self.0 {
-                    ours.merge(theirs);
+                if let Representation::Wide(own_sum) = &mut self.0 {
+                    own_sum.merge(other_sum);
                 }
                 allocated
             }
@@ -284,6 +289,7 @@ fn from_twos_complement(limbs: &[u64], exponent: i32) -> BigFloat {
 /// Adds ± magnitude · 2^shift. On overflow, returns `false` and leaves the limbs unchanged.
 #[inline(always)]
 fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32, negative: bool) -> bool {
+    // A two-limb window fits in a native `i128`.
     if N == 2 {
         let window = limbs_to_i128(limbs);
         let term = (magnitude << shift) as i128;
@@ -295,19 +301,21 @@ fn add_shifted<const N: usize>(limbs: &mut [u64; N], magnitude: u128, shift: u32
     let (low, high) = (magnitude << bit, ((magnitude >> 64) >> (64 - bit)) as u64);
     let words = [low as u64, (low >> 64) as u64, high, 0];
     let [a, b, c, _] = words;
-    let placed = match shift / 64 {
+    let term_limbs = match shift / 64 {
         0 => words,
         1 => [0, a, b, c],
         _ => [0, 0, a, b],
     };
-    let flip = if negative { u64::MAX } else { 0 };
+    // Negate the term by inverting its limbs and carrying in 1.
+    let sign_mask = if negative { u64::MAX } else { 0 };
     let mut carry = negative;
     let mut sum = *limbs;
     for i in 0..N {
-        (sum[i], carry) = limbs[i].carrying_add(placed[i] ^ flip, carry);
+        (sum[i], carry) = limbs[i].carrying_add(term_limbs[i] ^ sign_mask, carry);
     }
     let top = N - 1;
-    let fits = ((limbs[top] ^ sum[top]) & (placed[top] ^ flip ^ sum[top])) >> 63 == 0;
+    // Signed addition overflows if the sign of the sum differs from the signs of both operands.
+    let fits = ((limbs[top] ^ sum[top]) & (term_limbs[top] ^ sign_mask ^ sum[top])) >> 63 == 0;
     if fits {
         *limbs = sum;
     }
@@ -328,6 +336,7 @@ fn add_checked<const N: usize>(limbs: &mut [u64; N], term: &[u64; N]) -> bool {
         (sum[i], carry) = limbs[i].carrying_add(term[i], carry);
     }
     let top = N - 1;
+    // Signed addition overflows if the sign of the sum differs from the signs of both operands.
     let fits = ((limbs[top] ^ sum[top]) & (term[top] ^ sum[top])) >> 63 == 0;
     if fits {
         *limbs = sum;
@@ -346,12 +355,12 @@ fn to_twos_complement<const N: usize>(mut limbs: [u64; N], negative: bool) -> [u
     limbs
 }
 
-/// Returns the 64 bits starting at bit `from`. Bits below 0 are zero, and limbs above the top are `fill`.
-fn word_at(limbs: &[u64], from: i32, fill: u64) -> u64 {
+/// Returns the 64 bits starting at `first_bit`. Bits below 0 are zero, and limbs above the top are `fill`.
+fn word_at(limbs: &[u64], first_bit: i32, fill: u64) -> u64 {
     let get = |i: i32| if i < 0 { 0 } else { limbs.get(i as usize).copied().unwrap_or(fill) };
-    let (word, bit) = (from.div_euclid(64), from.rem_euclid(64));
-    let above = if bit == 0 { 0 } else { get(word + 1) << (64 - bit) };
-    get(word) >> bit | above
+    let (word, bit) = (first_bit.div_euclid(64), first_bit.rem_euclid(64));
+    let high_bits = if bit == 0 { 0 } else { get(word + 1) << (64 - bit) };
+    get(word) >> bit | high_bits
 }
 
 /// Returns `limbs` times 2^shift, truncated or extended to `N` limbs.
@@ -380,6 +389,6 @@ fn signed_span<const N: usize>(limbs: &[u64; N]) -> Option<(i32, i32)> {
     if sign_extension(limbs) == 0 {
         return Some((low, high));
     }
-    let above = bit_span(&limbs.map(|l| !l)).map_or(0, |(_, high)| high);
-    Some((low, above + 1))
+    let highest_zero_end = bit_span(&limbs.map(|l| !l)).map_or(0, |(_, high)| high);
+    Some((low, highest_zero_end + 1))
 }

@@ -60,9 +60,9 @@ impl DerefMut for LimbVec {
 
 impl FromIterator<u64> for LimbVec {
     fn from_iter<I: IntoIterator<Item = u64>>(limbs: I) -> Self {
-        let mut all = Self::zeros(0);
-        limbs.into_iter().for_each(|limb| all.push(limb));
-        all
+        let mut result = Self::zeros(0);
+        limbs.into_iter().for_each(|limb| result.push(limb));
+        result
     }
 }
 

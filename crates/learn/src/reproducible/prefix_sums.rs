@@ -33,23 +33,29 @@ impl ExactPrefixSums {
         for magnitude in terms.iter().map(|x| x.to_bits() << 1) {
             (min, max) = (min.min(magnitude.wrapping_sub(1)), max.max(magnitude));
         }
-        let biased = |magnitude: u64| (magnitude >> (FRACTION_BITS + 1)) as u32;
-        let (min, max) = (biased(min.wrapping_add(1)).max(1), biased(max).max(1));
-        let carries = usize::BITS - terms.len().leading_zeros();
-        if max == NON_FINITE_EXPONENT || max - min > MAX_EXPONENT_RANGE || max - min + FRACTION_BITS + 1 + carries >= i128::BITS {
+        let biased_exponent = |magnitude: u64| (magnitude >> (FRACTION_BITS + 1)) as u32;
+        let (min, max) = (biased_exponent(min.wrapping_add(1)).max(1), biased_exponent(max).max(1));
+        let carry_bits = usize::BITS - terms.len().leading_zeros();
+        // The largest possible sum needs the exponent range, the significand, the carry bits and a sign bit.
+        if max == NON_FINITE_EXPONENT
+            || max - min > MAX_EXPONENT_RANGE
+            || max - min + FRACTION_BITS + 1 + carry_bits >= i128::BITS
+        {
             return None;
         }
-        let mut before = Vec::with_capacity(terms.len() + 1);
+        let mut prefix = Vec::with_capacity(terms.len() + 1);
         let mut sum = 0i128;
-        before.push(sum);
-        before.extend(terms.iter().map(|x| {
-            let (bits, exponent) = (x.to_bits() as i64, biased(x.to_bits() << 1));
+        prefix.push(sum);
+        prefix.extend(terms.iter().map(|x| {
+            let (bits, exponent) = (x.to_bits() as i64, biased_exponent(x.to_bits() << 1));
             let significand = bits & ((1 << FRACTION_BITS) - 1) | i64::from(exponent > 0) << FRACTION_BITS;
+            // The scale is ±2^(exponent − min). The arithmetic shift gives −1 or 0, and setting the low bit makes that
+            // ±1.
             let scale = ((bits >> 63) | 1) << exponent.saturating_sub(min);
             sum += i128::from(significand) * i128::from(scale);
             sum
         }));
-        Some(Self { prefix: before, exponent: min as i32 - 1075 })
+        Some(Self { prefix, exponent: min as i32 - 1075 })
     }
 
     /// Returns the sum of a range of terms, correctly rounded (ties to even). A zero sum is +0. Panics if the range is
@@ -74,15 +80,15 @@ mod tests {
     use super::*;
 
     fn assert_matches_exact_sums(terms: &[f64]) {
-        let running = ExactPrefixSums::try_new(terms).unwrap();
+        let prefix_sums = ExactPrefixSums::try_new(terms).unwrap();
         for first in 0..=terms.len() {
             let mut exact = ExactAccumulator::<2>::default();
-            assert_eq!(running.sum(first..first).to_bits(), 0);
+            assert_eq!(prefix_sums.sum(first..first).to_bits(), 0);
             for last in first..terms.len() {
                 exact.add(terms[last]);
-                assert_eq!(running.sum(first..last + 1).to_bits(), exact.value().to_bits(), "{terms:?} {first} {last}");
+                assert_eq!(prefix_sums.sum(first..last + 1).to_bits(), exact.value().to_bits(), "{terms:?} {first} {last}");
                 assert_eq!(
-                    running.sum_divided_by(first..last + 1, 7).to_bits(),
+                    prefix_sums.sum_divided_by(first..last + 1, 7).to_bits(),
                     exact.divided_by(7).to_bits(),
                     "{terms:?} {first} {last}"
                 );
@@ -101,8 +107,8 @@ mod tests {
 
     #[test]
     fn columns_beyond_the_dynamic_range_are_rejected() {
-        let column = |places: u64, count: usize| {
-            let large = f64::from_bits((2.0 - f64::EPSILON).to_bits() + (places << FRACTION_BITS));
+        let column = |exponent_range: u64, count: usize| {
+            let large = f64::from_bits((2.0 - f64::EPSILON).to_bits() + (exponent_range << FRACTION_BITS));
             [vec![-large; count], vec![1.0 + f64::EPSILON]].concat()
         };
         assert_matches_exact_sums(&column(62, 30));

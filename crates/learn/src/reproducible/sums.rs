@@ -19,8 +19,8 @@ pub trait ExactAggregate<const C: usize>: Clone + Default {
     fn retract(&mut self, row: [f64; C]) -> usize;
 
     /// Adds rows, given as columns of equal length.
-    fn add_columns(&mut self, level: SimdLevel, columns: [&[f64]; C]) -> usize {
-        let _ = level;
+    fn add_columns(&mut self, simd: SimdLevel, columns: [&[f64]; C]) -> usize {
+        let _ = simd;
         (0..columns[0].len()).map(|i| self.add(columns.map(|c| c[i]))).sum()
     }
 
@@ -34,7 +34,7 @@ pub trait ExactAggregate<const C: usize>: Clone + Default {
     fn heap_bytes(&self) -> usize;
 
     /// Appends the canonical bytes.
-    fn write(&self, to: &mut Vec<u8>);
+    fn write(&self, out: &mut Vec<u8>);
 
     /// Adds the rows of a state that was serialized with [`Self::write`].
     ///
@@ -71,7 +71,7 @@ pub struct CovarianceState {
 /// squares.
 #[derive(Debug, Clone, Default)]
 pub struct RegressionState {
-    pair: CovarianceState,
+    covariance: CovarianceState,
     yy: ExactAccumulator<4>,
     xx: ExactAccumulator<4>,
 }
@@ -93,9 +93,9 @@ impl ExactAggregate<1> for SumState {
         self.x.retract(x)
     }
 
-    fn add_columns(&mut self, level: SimdLevel, [x]: [&[f64]; 1]) -> usize {
+    fn add_columns(&mut self, simd: SimdLevel, [x]: [&[f64]; 1]) -> usize {
         self.n = self.n.wrapping_add(x.len() as u64);
-        add_column(level, x, &mut self.x)
+        add_column(simd, x, &mut self.x)
     }
 
     fn merge(&mut self, other: &Self) -> usize {
@@ -111,16 +111,16 @@ impl ExactAggregate<1> for SumState {
         self.x.heap_bytes()
     }
 
-    fn write(&self, to: &mut Vec<u8>) {
-        bytes::write_count(to, self.n);
-        self.x.write(to);
+    fn write(&self, out: &mut Vec<u8>) {
+        bytes::write_count(out, self.n);
+        self.x.write(out);
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = ExactStateReader::new(bytes);
-        self.n = self.n.wrapping_add(from.read_count()?);
-        let allocated = self.x.read(&mut from)?;
-        from.expect_end()?;
+        let mut reader = ExactStateReader::new(bytes);
+        self.n = self.n.wrapping_add(reader.read_count()?);
+        let allocated = self.x.read(&mut reader)?;
+        reader.expect_end()?;
         Ok(allocated)
     }
 }
@@ -138,9 +138,9 @@ impl ExactAggregate<1> for VarianceState {
         self.x.retract(x) + self.xx.retract(x, x)
     }
 
-    fn add_columns(&mut self, level: SimdLevel, [x]: [&[f64]; 1]) -> usize {
+    fn add_columns(&mut self, simd: SimdLevel, [x]: [&[f64]; 1]) -> usize {
         self.n = self.n.wrapping_add(x.len() as u64);
-        add_column(level, x, &mut self.x) + add_products(level, x, x, &mut self.xx)
+        add_column(simd, x, &mut self.x) + add_products(simd, x, x, &mut self.xx)
     }
 
     fn merge(&mut self, other: &Self) -> usize {
@@ -156,25 +156,25 @@ impl ExactAggregate<1> for VarianceState {
         self.x.heap_bytes() + self.xx.heap_bytes()
     }
 
-    fn write(&self, to: &mut Vec<u8>) {
-        bytes::write_count(to, self.n);
-        self.x.write(to);
-        self.xx.write(to);
+    fn write(&self, out: &mut Vec<u8>) {
+        bytes::write_count(out, self.n);
+        self.x.write(out);
+        self.xx.write(out);
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = ExactStateReader::new(bytes);
-        self.n = self.n.wrapping_add(from.read_count()?);
-        let allocated = self.x.read(&mut from)? + self.xx.read(&mut from)?;
-        from.expect_end()?;
+        let mut reader = ExactStateReader::new(bytes);
+        self.n = self.n.wrapping_add(reader.read_count()?);
+        let allocated = self.x.read(&mut reader)? + self.xx.read(&mut reader)?;
+        reader.expect_end()?;
         Ok(allocated)
     }
 }
 
 impl CovarianceState {
-    fn read(&mut self, from: &mut ExactStateReader) -> Result<usize, StateError> {
-        self.n = self.n.wrapping_add(from.read_count()?);
-        Ok(self.y.read(from)? + self.x.read(from)? + self.xy.read(from)?)
+    fn read(&mut self, reader: &mut ExactStateReader) -> Result<usize, StateError> {
+        self.n = self.n.wrapping_add(reader.read_count()?);
+        Ok(self.y.read(reader)? + self.x.read(reader)? + self.xy.read(reader)?)
     }
 }
 
@@ -191,9 +191,9 @@ impl ExactAggregate<2> for CovarianceState {
         self.y.retract(y) + self.x.retract(x) + self.xy.retract(x, y)
     }
 
-    fn add_columns(&mut self, level: SimdLevel, [y, x]: [&[f64]; 2]) -> usize {
+    fn add_columns(&mut self, simd: SimdLevel, [y, x]: [&[f64]; 2]) -> usize {
         self.n = self.n.wrapping_add(y.len() as u64);
-        add_column(level, y, &mut self.y) + add_column(level, x, &mut self.x) + add_products(level, x, y, &mut self.xy)
+        add_column(simd, y, &mut self.y) + add_column(simd, x, &mut self.x) + add_products(simd, x, y, &mut self.xy)
     }
 
     fn merge(&mut self, other: &Self) -> usize {
@@ -209,17 +209,17 @@ impl ExactAggregate<2> for CovarianceState {
         self.y.heap_bytes() + self.x.heap_bytes() + self.xy.heap_bytes()
     }
 
-    fn write(&self, to: &mut Vec<u8>) {
-        bytes::write_count(to, self.n);
-        self.y.write(to);
-        self.x.write(to);
-        self.xy.write(to);
+    fn write(&self, out: &mut Vec<u8>) {
+        bytes::write_count(out, self.n);
+        self.y.write(out);
+        self.x.write(out);
+        self.xy.write(out);
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = ExactStateReader::new(bytes);
-        let allocated = self.read(&mut from)?;
-        from.expect_end()?;
+        let mut reader = ExactStateReader::new(bytes);
+        let allocated = self.read(&mut reader)?;
+        reader.expect_end()?;
         Ok(allocated)
     }
 }
@@ -227,40 +227,42 @@ impl ExactAggregate<2> for CovarianceState {
 impl ExactAggregate<2> for RegressionState {
     #[inline(always)]
     fn add(&mut self, [y, x]: [f64; 2]) -> usize {
-        self.pair.add([y, x]) + self.yy.add(y, y) + self.xx.add(x, x)
+        self.covariance.add([y, x]) + self.yy.add(y, y) + self.xx.add(x, x)
     }
 
     #[inline(always)]
     fn retract(&mut self, [y, x]: [f64; 2]) -> usize {
-        self.pair.retract([y, x]) + self.yy.retract(y, y) + self.xx.retract(x, x)
+        self.covariance.retract([y, x]) + self.yy.retract(y, y) + self.xx.retract(x, x)
     }
 
-    fn add_columns(&mut self, level: SimdLevel, [y, x]: [&[f64]; 2]) -> usize {
-        self.pair.add_columns(level, [y, x]) + add_products(level, y, y, &mut self.yy) + add_products(level, x, x, &mut self.xx)
+    fn add_columns(&mut self, simd: SimdLevel, [y, x]: [&[f64]; 2]) -> usize {
+        self.covariance.add_columns(simd, [y, x])
+            + add_products(simd, y, y, &mut self.yy)
+            + add_products(simd, x, x, &mut self.xx)
     }
 
     fn merge(&mut self, other: &Self) -> usize {
-        self.pair.merge(&other.pair) + self.yy.merge(&other.yy) + self.xx.merge(&other.xx)
+        self.covariance.merge(&other.covariance) + self.yy.merge(&other.yy) + self.xx.merge(&other.xx)
     }
 
     fn count(&self) -> u64 {
-        self.pair.n
+        self.covariance.n
     }
 
     fn heap_bytes(&self) -> usize {
-        self.pair.heap_bytes() + self.yy.heap_bytes() + self.xx.heap_bytes()
+        self.covariance.heap_bytes() + self.yy.heap_bytes() + self.xx.heap_bytes()
     }
 
-    fn write(&self, to: &mut Vec<u8>) {
-        self.pair.write(to);
-        self.yy.write(to);
-        self.xx.write(to);
+    fn write(&self, out: &mut Vec<u8>) {
+        self.covariance.write(out);
+        self.yy.write(out);
+        self.xx.write(out);
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
-        let mut from = ExactStateReader::new(bytes);
-        let allocated = self.pair.read(&mut from)? + self.yy.read(&mut from)? + self.xx.read(&mut from)?;
-        from.expect_end()?;
+        let mut reader = ExactStateReader::new(bytes);
+        let allocated = self.covariance.read(&mut reader)? + self.yy.read(&mut reader)? + self.xx.read(&mut reader)?;
+        reader.expect_end()?;
         Ok(allocated)
     }
 }
@@ -276,8 +278,8 @@ impl<S: ExactAggregate<1>, const COLUMN: usize> ExactAggregate<2> for ProjectedS
         self.0.retract([row[COLUMN]])
     }
 
-    fn add_columns(&mut self, level: SimdLevel, columns: [&[f64]; 2]) -> usize {
-        self.0.add_columns(level, [columns[COLUMN]])
+    fn add_columns(&mut self, simd: SimdLevel, columns: [&[f64]; 2]) -> usize {
+        self.0.add_columns(simd, [columns[COLUMN]])
     }
 
     fn merge(&mut self, other: &Self) -> usize {
@@ -292,8 +294,8 @@ impl<S: ExactAggregate<1>, const COLUMN: usize> ExactAggregate<2> for ProjectedS
         self.0.heap_bytes()
     }
 
-    fn write(&self, to: &mut Vec<u8>) {
-        self.0.write(to);
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
     }
 
     fn merge_bytes(&mut self, bytes: &[u8]) -> Result<usize, StateError> {
@@ -370,11 +372,11 @@ struct Deviations {
 
 impl RegressionState {
     fn deviations(&self) -> Deviations {
-        let CovarianceState { n, x, y, .. } = &self.pair;
+        let CovarianceState { n, x, y, .. } = &self.covariance;
         Deviations {
             xx: centered_products(*n, &self.xx, x, x),
             yy: centered_products(*n, &self.yy, y, y),
-            xy: self.pair.centered(),
+            xy: self.covariance.centered(),
         }
     }
 
@@ -383,10 +385,10 @@ impl RegressionState {
     /// Returns `None` if there are fewer than two rows or x or y is constant. As in DataFusion, the result is NaN if
     /// both x and y contain NaN, and `None` if only one of them does.
     pub fn correlation(&self) -> Option<f64> {
-        let nan = |sum: &ExactAccumulator<2>| sum.non_finite_value().is_some_and(f64::is_nan);
-        match (nan(&self.pair.x), nan(&self.pair.y)) {
+        let has_nan = |sum: &ExactAccumulator<2>| sum.non_finite_value().is_some_and(f64::is_nan);
+        match (has_nan(&self.covariance.x), has_nan(&self.covariance.y)) {
             (true, true) => return Some(f64::NAN),
-            (false, false) if self.pair.n > 1 => {}
+            (false, false) if self.covariance.n > 1 => {}
             _ => return None,
         }
         let Deviations { xx: Some(xx), yy: Some(yy), xy: Some(xy) } = self.deviations() else { return Some(f64::NAN) };
@@ -404,7 +406,7 @@ impl RegressionState {
 
     /// Returns the intercept of the least-squares line, or `None` in the same cases as the slope.
     pub fn intercept(&self) -> Option<f64> {
-        let CovarianceState { n, x, y, .. } = &self.pair;
+        let CovarianceState { n, x, y, .. } = &self.covariance;
         // (Σy − slope · Σx) / n
         self.line_statistic(|d| {
             let (xx, xy) = (d.xx.as_ref()?, d.xy.as_ref()?);
@@ -415,8 +417,9 @@ impl RegressionState {
 
     /// Returns the coefficient of determination R², or `None` if the slope is undefined or y is constant.
     pub fn r_squared(&self) -> Option<f64> {
-        let constant = centered_products(self.pair.n, &self.yy, &self.pair.y, &self.pair.y).is_some_and(|yy| yy.is_zero());
-        if constant {
+        let is_y_constant =
+            centered_products(self.covariance.n, &self.yy, &self.covariance.y, &self.covariance.y).is_some_and(|yy| yy.is_zero());
+        if is_y_constant {
             return None;
         }
         self.line_statistic(|d| {
@@ -429,8 +432,8 @@ impl RegressionState {
     /// a non-finite term.
     fn line_statistic(&self, value: impl Fn(&Deviations) -> Option<TruncatedFloat>) -> Option<f64> {
         let deviations = self.deviations();
-        let vertical = deviations.xx.as_ref().is_some_and(BigFloat::is_zero);
-        (self.pair.n > 1 && !vertical).then(|| value(&deviations).map_or(f64::NAN, TruncatedFloat::round_to_f64))
+        let is_x_constant = deviations.xx.as_ref().is_some_and(BigFloat::is_zero);
+        (self.covariance.n > 1 && !is_x_constant).then(|| value(&deviations).map_or(f64::NAN, TruncatedFloat::round_to_f64))
     }
 }
 

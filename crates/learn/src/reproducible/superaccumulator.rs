@@ -18,6 +18,7 @@ impl SuperAccumulator {
     /// Creates a zero sum for terms of `factors` factors (1 or 2). It covers their full range, plus 64 carry bits and a
     /// sign bit.
     pub fn new(factors: usize) -> Self {
+        // One factor spans 2,098 bits. With the carry and sign bits, that takes 34 limbs.
         Self { nan: 0, pos_infinity: 0, neg_infinity: 0, limbs: vec![0; 34 * factors] }
     }
 
@@ -28,14 +29,15 @@ impl SuperAccumulator {
 
     /// Adds ± magnitude · 2^position (positions count from bit 0).
     pub fn add(&mut self, magnitude: &[u64], position: usize, negative: bool) {
-        let (first, bit) = (position / 64, position % 64);
+        let (first_limb, bit) = (position / 64, position % 64);
         let mut carry = false;
         let mut shifted_out = 0;
-        for (i, limb) in self.limbs.iter_mut().skip(first).enumerate() {
+        for (i, limb) in self.limbs.iter_mut().skip(first_limb).enumerate() {
             let word = magnitude.get(i).copied().unwrap_or(0);
             let shifted = (word << bit) | shifted_out;
             shifted_out = if bit == 0 { 0 } else { word >> (64 - bit) };
             (*limb, carry) = if negative { limb.borrowing_sub(shifted, carry) } else { limb.carrying_add(shifted, carry) };
+            // The higher limbs are unchanged once the term and its carry are used up.
             if i >= magnitude.len() && !carry {
                 break;
             }

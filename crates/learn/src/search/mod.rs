@@ -109,19 +109,19 @@ pub struct HyperparameterSearch<'a> {
 
 impl<'a> HyperparameterSearch<'a> {
     /// Creates a search that has not started.
-    pub fn new(plan: SearchConfig<'a>) -> Self {
-        let is_exhaustive = plan.method == SearchMethod::Grid || plan.space.size().is_some_and(|size| size <= plan.trials);
+    pub fn new(config: SearchConfig<'a>) -> Self {
+        let is_exhaustive = config.method == SearchMethod::Grid || config.space.size().is_some_and(|size| size <= config.trials);
         Self {
-            config: plan,
+            config,
             trials: Vec::new(),
             last_round: SearchRound::default(),
-            enumerated: is_exhaustive.then(|| plan.space.grid(plan.trials)),
+            enumerated: is_exhaustive.then(|| config.space.grid(config.trials)),
         }
     }
 
     /// Creates a search that tries a single candidate.
-    pub fn with_single_candidate(plan: SearchConfig<'a>, candidate: SearchCandidate) -> Self {
-        Self { enumerated: Some(vec![candidate]), ..Self::new(plan) }
+    pub fn with_single_candidate(config: SearchConfig<'a>, candidate: SearchCandidate) -> Self {
+        Self { enumerated: Some(vec![candidate]), ..Self::new(config) }
     }
 
     /// Returns all trials so far, in order of creation.
@@ -131,9 +131,9 @@ impl<'a> HyperparameterSearch<'a> {
 
     /// Returns the trial indices from best to worst. Ties go to the earlier trial.
     pub fn ranking(&self) -> Vec<usize> {
-        let mut numbers: Vec<usize> = (0..self.trials.len()).collect();
-        numbers.sort_by(|a, b| self.trials[*a].compare(&self.trials[*b]));
-        numbers
+        let mut indices: Vec<usize> = (0..self.trials.len()).collect();
+        indices.sort_by(|a, b| self.trials[*a].compare(&self.trials[*b]));
+        indices
     }
 
     /// Records the score of a trial on its next fold.
@@ -159,71 +159,80 @@ impl<'a> HyperparameterSearch<'a> {
     }
 
     fn start_trials(&mut self) -> SearchRound {
-        let (SearchConfig { method, trials, trials_per_round: at_once, folds, prune, .. }, first) =
+        let (SearchConfig { method, trials, trials_per_round: round_limit, folds, prune, .. }, first_trial) =
             (self.config, self.trials.len());
-        let wanted = match method {
+        let trial_count = match method {
             SearchMethod::Halving => trials,
-            SearchMethod::Tpe => TPE_STARTUP_TRIALS.saturating_sub(first).max(TPE_BATCH_SIZE).min(at_once),
-            SearchMethod::Grid | SearchMethod::Random => at_once,
+            SearchMethod::Tpe => TPE_STARTUP_TRIALS.saturating_sub(first_trial).max(TPE_BATCH_SIZE).min(round_limit),
+            SearchMethod::Grid | SearchMethod::Random => round_limit,
         };
-        let end = first.saturating_add(wanted).min(trials);
-        for number in first..end {
-            let Some(candidate) =
-                self.enumerated.as_ref().map_or_else(|| self.sample_candidate(number), |grid| grid.get(number).cloned())
+        let end = first_trial.saturating_add(trial_count).min(trials);
+        for trial_index in first_trial..end {
+            let Some(candidate) = self
+                .enumerated
+                .as_ref()
+                .map_or_else(|| self.sample_candidate(trial_index), |grid| grid.get(trial_index).cloned())
             else {
                 break;
             };
             self.trials.push(SearchTrial { candidate, budget_divisor: 1, scores: Vec::new() });
         }
-        let new = &mut self.trials[first..];
-        if method == SearchMethod::Halving && !new.is_empty() {
+        let new_trials = &mut self.trials[first_trial..];
+        if method == SearchMethod::Halving && !new_trials.is_empty() {
             // Choose the first budget so that the last rung still compares several trials.
-            let divisor = HALVING_FACTOR.pow((new.len() as u32 - 1).max(1).ilog(HALVING_FACTOR)).min(MAX_BUDGET_DIVISOR);
-            new.iter_mut().for_each(|trial| trial.budget_divisor = divisor);
+            let divisor = HALVING_FACTOR.pow((new_trials.len() as u32 - 1).max(1).ilog(HALVING_FACTOR)).min(MAX_BUDGET_DIVISOR);
+            new_trials.iter_mut().for_each(|trial| trial.budget_divisor = divisor);
         }
-        let by_fold = prune && method != SearchMethod::Halving;
-        SearchRound { trials: (first..self.trials.len()).collect(), folds: 0..if by_fold { 1 } else { folds } }
+        // Pruning evaluates one fold per round, so that poor trials can stop after each.
+        let prunes_by_fold = prune && method != SearchMethod::Halving;
+        SearchRound { trials: (first_trial..self.trials.len()).collect(), folds: 0..if prunes_by_fold { 1 } else { folds } }
     }
 
     /// Samples a candidate that has not been tried. Learners take turns for as long as they have untried points.
-    fn sample_candidate(&self, number: usize) -> Option<SearchCandidate> {
-        let (space, stream) = (self.config.space, RandomStream::new(self.config.seed, "search", number as u64, 0));
+    fn sample_candidate(&self, trial_index: usize) -> Option<SearchCandidate> {
+        let (space, stream) = (self.config.space, RandomStream::new(self.config.seed, "search", trial_index as u64, 0));
         let mut counter = 0;
         let mut uniform = || {
             counter += 1;
             stream.uniform(counter)
         };
-        let ranked: Vec<&SearchCandidate> = self.ranking().into_iter().map(|at| &self.trials[at].candidate).collect();
-        let is_guided = self.config.method == SearchMethod::Tpe && number >= TPE_STARTUP_TRIALS;
-        let proposed = is_guided.then(|| tpe::propose(space, &ranked, &mut uniform)).flatten();
-        let mut random =
-            (0..MAX_SAMPLING_ATTEMPTS).map(|attempt| space.sample((number + attempt) % space.learners, &mut uniform));
-        proposed.or_else(|| random.find(|point| !ranked.contains(&point)))
+        let ranked_candidates: Vec<&SearchCandidate> =
+            self.ranking().into_iter().map(|index| &self.trials[index].candidate).collect();
+        let is_guided = self.config.method == SearchMethod::Tpe && trial_index >= TPE_STARTUP_TRIALS;
+        let proposal = is_guided.then(|| tpe::propose(space, &ranked_candidates, &mut uniform)).flatten();
+        let mut random_candidates =
+            (0..MAX_SAMPLING_ATTEMPTS).map(|attempt| space.sample((trial_index + attempt) % space.learners, &mut uniform));
+        proposal.or_else(|| random_candidates.find(|point| !ranked_candidates.contains(&point)))
     }
 
     /// Median pruning: advances the trials of the last round that are no worse than the median of all trials that
     /// completed as many folds.
     fn next_fold(&self) -> SearchRound {
-        let done = self.last_round.folds.end;
-        let mut sums: Vec<f64> = self.trials.iter().filter_map(|trial| trial.score_sum(done as usize)).collect();
+        let completed_folds = self.last_round.folds.end;
+        let mut sums: Vec<f64> = self.trials.iter().filter_map(|trial| trial.score_sum(completed_folds as usize)).collect();
         sums.sort_by(f64::total_cmp);
         let median = if sums.len() >= MIN_TRIALS_FOR_PRUNING { sums[sums.len() / 2] } else { f64::NEG_INFINITY };
-        let survives = |at: &usize| done < self.config.folds && self.trials[*at].score_sum(done as usize) >= Some(median);
-        SearchRound { trials: self.last_round.trials.iter().copied().filter(survives).collect(), folds: done..done + 1 }
+        let survives = |index: &usize| {
+            completed_folds < self.config.folds && self.trials[*index].score_sum(completed_folds as usize) >= Some(median)
+        };
+        SearchRound {
+            trials: self.last_round.trials.iter().copied().filter(survives).collect(),
+            folds: completed_folds..completed_folds + 1,
+        }
     }
 
     /// Successive halving: promotes the best trials of the last round to a larger budget.
     fn next_rung(&mut self, has_time: bool) -> SearchRound {
         let folds = self.config.folds;
-        let is_eligible = |at: &usize| {
-            let trial = &self.trials[*at];
-            self.last_round.trials.contains(at) && trial.budget_divisor > 1 && trial.score_sum(folds as usize).is_some()
+        let is_eligible = |index: &usize| {
+            let trial = &self.trials[*index];
+            self.last_round.trials.contains(index) && trial.budget_divisor > 1 && trial.score_sum(folds as usize).is_some()
         };
-        let promoted = if has_time { self.last_round.trials.len().div_ceil(HALVING_FACTOR as usize) } else { 1 };
-        let mut trials: Vec<usize> = self.ranking().into_iter().filter(is_eligible).take(promoted).collect();
+        let promotion_count = if has_time { self.last_round.trials.len().div_ceil(HALVING_FACTOR as usize) } else { 1 };
+        let mut trials: Vec<usize> = self.ranking().into_iter().filter(is_eligible).take(promotion_count).collect();
         trials.sort_unstable();
-        for at in &trials {
-            let trial = &mut self.trials[*at];
+        for index in &trials {
+            let trial = &mut self.trials[*index];
             trial.budget_divisor = if has_time { trial.budget_divisor / HALVING_FACTOR } else { 1 };
             trial.scores.clear();
         }

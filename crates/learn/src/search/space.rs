@@ -27,7 +27,8 @@ pub struct SearchInterval {
     /// Whether values are sampled on a logarithmic scale.
     pub log: bool,
     /// Whether the values are integers.
-    pub whole: bool,
+    #[serde(rename = "whole")]
+    pub is_integer: bool,
 }
 
 impl SearchInterval {
@@ -38,16 +39,16 @@ impl SearchInterval {
     /// Returns the bounds on the sampling scale. Integer ranges are widened by 0.5, so that their end values are as
     /// likely as their neighbors.
     fn sampling_bounds(&self) -> (f64, f64) {
-        let half = if self.whole { 0.5 } else { 0.0 };
-        (self.scaled(self.low - half), self.scaled(self.high + half))
+        let padding = if self.is_integer { 0.5 } else { 0.0 };
+        (self.scaled(self.low - padding), self.scaled(self.high + padding))
     }
 
     /// Interpolates between two bounds on the sampling scale. The result is rounded to four significant digits, so that
     /// it can be copied from the leaderboard.
-    fn interpolate(&self, (from, to): (f64, f64), fraction: f64) -> Value {
-        let x = from + (to - from) * fraction;
+    fn interpolate(&self, (lower, upper): (f64, f64), fraction: f64) -> Value {
+        let x = lower + (upper - lower) * fraction;
         let x = if self.log { exp(x) } else { x };
-        if self.whole {
+        if self.is_integer {
             return Value::from(x.round().clamp(self.low, self.high) as i64);
         }
         // A narrow range far from 0 needs more digits.
@@ -62,15 +63,15 @@ impl SearchInterval {
 
     /// Maps a value to its position in [0, 1]. It is the inverse of `value_at`.
     pub(super) fn fraction_of(&self, x: f64) -> f64 {
-        let (from, to) = self.sampling_bounds();
-        (self.scaled(x) - from) / (to - from)
+        let (lower, upper) = self.sampling_bounds();
+        (self.scaled(x) - lower) / (upper - lower)
     }
 
     /// Returns `count` evenly spaced values that include both bounds; `count` must be at least 2. Duplicates from
     /// rounding are removed.
     pub fn evenly_spaced(&self, count: usize) -> Vec<Value> {
-        let ends = (self.scaled(self.low), self.scaled(self.high));
-        let mut values: Vec<Value> = (0..count).map(|step| self.interpolate(ends, step as f64 / (count - 1) as f64)).collect();
+        let bounds = (self.scaled(self.low), self.scaled(self.high));
+        let mut values: Vec<Value> = (0..count).map(|step| self.interpolate(bounds, step as f64 / (count - 1) as f64)).collect();
         values.dedup();
         values
     }
@@ -104,20 +105,22 @@ pub struct SearchSpace<'a> {
     /// The number of learners; at least one.
     pub learners: usize,
     /// The hyperparameters.
-    pub axes: &'a [SearchDimension],
+    pub dimensions: &'a [SearchDimension],
 }
 
 impl<'a> SearchSpace<'a> {
-    pub(super) fn axes_of(self, learner: usize) -> impl Iterator<Item = &'a SearchDimension> {
-        self.axes.iter().filter(move |axis| axis.learners.contains(&learner))
+    pub(super) fn dimensions_of(self, learner: usize) -> impl Iterator<Item = &'a SearchDimension> {
+        self.dimensions.iter().filter(move |dimension| dimension.learners.contains(&learner))
     }
 
     /// Returns the number of points, or `None` if a hyperparameter is an interval.
     pub fn size(self) -> Option<usize> {
-        let values =
-            |axis: &SearchDimension| if let SearchDomain::Choices(values) = &axis.domain { Some(values.len()) } else { None };
-        let learner_size =
-            |learner| self.axes_of(learner).try_fold(1_usize, |size, axis| Some(size.saturating_mul(values(axis)?)));
+        let values = |dimension: &SearchDimension| {
+            if let SearchDomain::Choices(values) = &dimension.domain { Some(values.len()) } else { None }
+        };
+        let learner_size = |learner| {
+            self.dimensions_of(learner).try_fold(1_usize, |size, dimension| Some(size.saturating_mul(values(dimension)?)))
+        };
         (0..self.learners).try_fold(0_usize, |size, learner| Some(size.saturating_add(learner_size(learner)?)))
     }
 
@@ -125,27 +128,35 @@ impl<'a> SearchSpace<'a> {
     /// An interval contributes its two bounds.
     pub fn grid(self, limit: usize) -> Vec<SearchCandidate> {
         let learner_grid = |learner: usize| {
-            self.axes_of(learner).fold(vec![SearchCandidate { learner, ..SearchCandidate::default() }], |before, axis| {
-                let values = axis.domain.boundary_values();
-                before.iter().flat_map(|one| values.iter().map(|value| one.with_value(axis, value.clone()))).take(limit).collect()
-            })
+            self.dimensions_of(learner).fold(
+                vec![SearchCandidate { learner, ..SearchCandidate::default() }],
+                |candidates, dimension| {
+                    let values = dimension.domain.boundary_values();
+                    candidates
+                        .iter()
+                        .flat_map(|candidate| values.iter().map(|value| candidate.with_value(dimension, value.clone())))
+                        .take(limit)
+                        .collect()
+                },
+            )
         };
         (0..self.learners).flat_map(learner_grid).take(limit).collect()
     }
 
     /// Returns candidates for validating one value: the value alone, then paired with each boundary value of every
     /// other hyperparameter. Some values are valid only in combination.
-    pub fn validation_candidates(self, learner: usize, axis: &SearchDimension, value: &Value) -> Vec<SearchCandidate> {
-        let alone = SearchCandidate { learner, ..SearchCandidate::default() }.with_value(axis, value.clone());
-        let others = self.axes_of(learner).filter(|other| other.path != axis.path);
-        let pairs =
-            others.flat_map(|other| other.domain.boundary_values().into_iter().map(|value| alone.with_value(other, value)));
-        std::iter::once(alone.clone()).chain(pairs).collect()
+    pub fn validation_candidates(self, learner: usize, dimension: &SearchDimension, value: &Value) -> Vec<SearchCandidate> {
+        let base_candidate = SearchCandidate { learner, ..SearchCandidate::default() }.with_value(dimension, value.clone());
+        let others = self.dimensions_of(learner).filter(|other| other.path != dimension.path);
+        let pairs = others
+            .flat_map(|other| other.domain.boundary_values().into_iter().map(|value| base_candidate.with_value(other, value)));
+        std::iter::once(base_candidate.clone()).chain(pairs).collect()
     }
 
     /// Samples a candidate for a learner, using uniform random numbers in [0, 1).
     pub(super) fn sample(self, learner: usize, mut uniform: impl FnMut() -> f64) -> SearchCandidate {
-        let settings = self.axes_of(learner).map(|axis| (axis.path.clone(), axis.domain.value_at(uniform()))).collect();
+        let settings =
+            self.dimensions_of(learner).map(|dimension| (dimension.path.clone(), dimension.domain.value_at(uniform()))).collect();
         SearchCandidate { learner, settings }
     }
 }
@@ -170,9 +181,9 @@ impl SearchDomain {
 impl SearchCandidate {
     /// Returns a copy with one hyperparameter set to `value`.
     #[must_use]
-    pub fn with_value(&self, axis: &SearchDimension, value: Value) -> Self {
+    pub fn with_value(&self, dimension: &SearchDimension, value: Value) -> Self {
         let mut out = self.clone();
-        out.settings.insert(axis.path.clone(), value);
+        out.settings.insert(dimension.path.clone(), value);
         out
     }
 }

@@ -9,7 +9,7 @@ fn range(path: &str, low: f64, high: f64) -> SearchDimension {
     SearchDimension {
         path: path.into(),
         learners: vec![0],
-        domain: SearchDomain::Range(SearchInterval { low, high, log: false, whole: false }),
+        domain: SearchDomain::Range(SearchInterval { low, high, log: false, is_integer: false }),
     }
 }
 
@@ -24,7 +24,7 @@ fn choices(path: &str, learners: &[usize], count: u32) -> SearchDimension {
 fn plan(method: SearchMethod, axes: &[SearchDimension], trials: usize) -> SearchConfig<'_> {
     SearchConfig {
         method,
-        space: SearchSpace { learners: 1, axes },
+        space: SearchSpace { learners: 1, dimensions: axes },
         trials,
         trials_per_round: usize::MAX,
         folds: 1,
@@ -56,7 +56,7 @@ fn x(candidate: &SearchCandidate) -> Option<f64> {
 #[test]
 fn grid_has_every_combination_for_each_learner() {
     let axes = [choices("x", &[0, 1], 2), choices("y", &[1], 3)];
-    let space = SearchSpace { learners: 3, axes: &axes };
+    let space = SearchSpace { learners: 3, dimensions: &axes };
     let learners: Vec<usize> = space.grid(100).iter().map(|point| point.learner).collect();
     assert_eq!((space.size(), learners), (Some(9), vec![0, 0, 1, 1, 1, 1, 1, 1, 2]));
     assert_eq!(json!(space.grid(100)[3].settings), json!({"x": 0, "y": 1}));
@@ -64,9 +64,9 @@ fn grid_has_every_combination_for_each_learner() {
 
 #[test]
 fn interval_values_are_rounded() {
-    let tens = SearchInterval { low: 1e-4, high: 1.0, log: true, whole: false };
+    let tens = SearchInterval { low: 1e-4, high: 1.0, log: true, is_integer: false };
     assert_eq!(json!(tens.evenly_spaced(5)), json!([1e-4, 1e-3, 0.01, 0.1, 1.0]));
-    let few = SearchInterval { low: 2.0, high: 4.0, log: false, whole: true };
+    let few = SearchInterval { low: 2.0, high: 4.0, log: false, is_integer: true };
     assert_eq!(
         json!([few.evenly_spaced(9), [few.value_at(0.0), few.value_at(0.34), few.value_at(1.0)]]),
         json!([[2, 3, 4], [2, 3, 4]])
@@ -76,7 +76,7 @@ fn interval_values_are_rounded() {
 #[test]
 fn candidates_are_not_repeated() {
     let axes = [SearchDimension {
-        domain: SearchDomain::Range(SearchInterval { low: 1.0, high: 14.0, log: false, whole: true }),
+        domain: SearchDomain::Range(SearchInterval { low: 1.0, high: 14.0, log: false, is_integer: true }),
         ..range("x", 0.0, 1.0)
     }];
     for method in [SearchMethod::Random, SearchMethod::Tpe, SearchMethod::Halving] {

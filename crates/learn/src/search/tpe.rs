@@ -29,35 +29,36 @@ impl ParzenEstimator<'_> {
     }
 
     fn sample(&self, uniform: &mut impl FnMut() -> f64) -> SearchCandidate {
+        // Choose one of the trials' kernels, or the uniform prior as one extra component.
         let Some(trial) = self.trials.get((uniform() * (self.trials.len() + 1) as f64) as usize) else {
             return self.space.sample((uniform() * self.space.learners as f64) as usize, uniform);
         };
-        self.space.axes_of(trial.learner).fold((*trial).clone(), |near, axis| match &axis.domain {
+        self.space.dimensions_of(trial.learner).fold((*trial).clone(), |candidate, dimension| match &dimension.domain {
             SearchDomain::Range(interval) => {
-                let center = interval.fraction_of(trial.settings[&axis.path].as_f64().unwrap_or(interval.low));
+                let center = interval.fraction_of(trial.settings[&dimension.path].as_f64().unwrap_or(interval.low));
                 let (low, high) = self.truncation_bounds(center);
                 let fraction = center + self.bandwidth * normal_quantile(low + (high - low) * uniform());
-                near.with_value(axis, interval.value_at(fraction.clamp(0.0, 1.0)))
+                candidate.with_value(dimension, interval.value_at(fraction.clamp(0.0, 1.0)))
             }
-            choices if uniform() < RESAMPLE_PROBABILITY => near.with_value(axis, choices.value_at(uniform())),
-            SearchDomain::Choices(_) => near,
+            choices if uniform() < RESAMPLE_PROBABILITY => candidate.with_value(dimension, choices.value_at(uniform())),
+            SearchDomain::Choices(_) => candidate,
         })
     }
 
     /// Returns the density at a point, relative to the uniform prior.
     fn density(&self, point: &SearchCandidate) -> f64 {
         let kernel = |trial: &SearchCandidate| {
-            self.space.axes_of(point.learner).fold(self.space.learners as f64, |product, axis| {
-                let (here, there) = (&point.settings[&axis.path], &trial.settings[&axis.path]);
+            self.space.dimensions_of(point.learner).fold(self.space.learners as f64, |product, dimension| {
+                let (point_value, trial_value) = (&point.settings[&dimension.path], &trial.settings[&dimension.path]);
                 product
-                    * match &axis.domain {
-                        SearchDomain::Choices(values) if here == there => {
+                    * match &dimension.domain {
+                        SearchDomain::Choices(values) if point_value == trial_value => {
                             RESAMPLE_PROBABILITY + (1.0 - RESAMPLE_PROBABILITY) * values.len() as f64
                         }
                         SearchDomain::Choices(_) => RESAMPLE_PROBABILITY,
                         SearchDomain::Range(interval) => {
-                            let [x, center] =
-                                [here, there].map(|value| interval.fraction_of(value.as_f64().unwrap_or(interval.low)));
+                            let [x, center] = [point_value, trial_value]
+                                .map(|value| interval.fraction_of(value.as_f64().unwrap_or(interval.low)));
                             let (z, (low, high)) = ((x - center) / self.bandwidth, self.truncation_bounds(center));
                             exp(-0.5 * z * z) / (self.bandwidth * std::f64::consts::TAU.sqrt() * (high - low))
                         }
@@ -78,9 +79,9 @@ pub(super) fn propose(
 ) -> Option<SearchCandidate> {
     let (good, others) = ranked.split_at((GOOD_FRACTION * ranked.len() as f64).ceil() as usize);
     // Scott's rule.
-    let width = 0.2 * pow(ranked.len() as f64, -1.0 / (space.axes.len() + 4) as f64);
-    let [good, others] = [good, others].map(|trials| ParzenEstimator { space, trials, bandwidth: width });
+    let bandwidth = 0.2 * pow(ranked.len() as f64, -1.0 / (space.dimensions.len() + 4) as f64);
+    let [good, others] = [good, others].map(|trials| ParzenEstimator { space, trials, bandwidth });
     let samples = (0..SAMPLES_PER_PROPOSAL).map(|_| good.sample(&mut uniform)).filter(|point| !ranked.contains(&point));
-    let rated = samples.map(|point| (good.density(&point) / others.density(&point), point));
-    rated.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, point)| point)
+    let scored_samples = samples.map(|point| (good.density(&point) / others.density(&point), point));
+    scored_samples.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, point)| point)
 }

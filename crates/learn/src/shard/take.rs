@@ -8,12 +8,12 @@ fn take_values<T: Copy>(values: &SharedSlice<T>, rows: &[usize]) -> SharedSlice<
 }
 
 fn take_sparse<T: Copy>(offsets: &[u32], entries: &[T], rows: &[usize]) -> (SharedSlice<u32>, SharedSlice<T>) {
-    let (mut ends, mut taken) = (vec![0], Vec::new());
+    let (mut new_offsets, mut new_entries) = (vec![0], Vec::new());
     for row in rows {
-        taken.extend_from_slice(&entries[offsets[*row] as usize..offsets[row + 1] as usize]);
-        ends.push(taken.len() as u32);
+        new_entries.extend_from_slice(&entries[offsets[*row] as usize..offsets[row + 1] as usize]);
+        new_offsets.push(new_entries.len() as u32);
     }
-    (ends.into(), taken.into())
+    (new_offsets.into(), new_entries.into())
 }
 
 impl EncodedColumn {
@@ -40,18 +40,18 @@ impl EncodedColumn {
 }
 
 /// Returns the split boundaries of a shard whose rows all belong to one data split.
-fn single_split_bounds(rows: usize, segment: DataSplit) -> [usize; 4] {
-    std::array::from_fn(|at| if at > segment as usize { rows } else { 0 })
+fn single_split_bounds(rows: usize, split: DataSplit) -> [usize; 4] {
+    std::array::from_fn(|index| if index > split as usize { rows } else { 0 })
 }
 
 impl EncodedShard {
-    /// Returns a copy of the given rows, all assigned to the split `segment`.
+    /// Returns a copy of the given rows, all assigned to `split`.
     #[must_use]
-    pub fn take_rows(&self, rows: &[usize], segment: DataSplit) -> Self {
+    pub fn take_rows(&self, rows: &[usize], split: DataSplit) -> Self {
         Self {
             index: self.index,
             rows: rows.len(),
-            bounds: single_split_bounds(rows.len(), segment),
+            bounds: single_split_bounds(rows.len(), split),
             columns: self.columns.iter().map(|column| column.take_rows(rows)).collect(),
             target: self.target.as_ref().map(|values| take_values(values, rows)),
             weight: self.weight.as_ref().map(|values| take_values(values, rows)),
@@ -63,12 +63,12 @@ impl EncodedShard {
 
     /// Returns the rows of one data split without copying.
     #[must_use]
-    pub fn slice_split(&self, segment: DataSplit) -> Self {
-        let rows = self.range(segment);
+    pub fn slice_split(&self, split: DataSplit) -> Self {
+        let rows = self.range(split);
         Self {
             index: self.index,
             rows: rows.len(),
-            bounds: single_split_bounds(rows.len(), segment),
+            bounds: single_split_bounds(rows.len(), split),
             columns: self.columns.iter().map(|column| column.slice(rows.clone())).collect(),
             target: self.target.as_ref().map(|values| values.slice(rows.clone())),
             weight: self.weight.as_ref().map(|values| values.slice(rows.clone())),

@@ -23,13 +23,14 @@ pub struct WeightedMoments {
     /// The weighted mean, or 0 if the weight is 0.
     pub mean: f64,
     /// Weighted sum of squared deviations from the mean.
-    pub deviation: f64,
+    #[serde(rename = "deviation")]
+    pub squared_deviations: f64,
 }
 
 impl WeightedMoments {
     fn add_value(&mut self, target: f64, weight: f64) {
         if weight > 0.0 {
-            *self += WeightedMoments { weight, mean: target, deviation: 0.0 };
+            *self += WeightedMoments { weight, mean: target, squared_deviations: 0.0 };
         }
     }
 }
@@ -42,7 +43,7 @@ impl AddAssign for WeightedMoments {
         } else if other.weight > 0.0 {
             let weight = self.weight + other.weight;
             let (delta, other_fraction) = (other.mean - self.mean, other.weight / weight);
-            self.deviation += other.deviation + delta * delta * self.weight * other_fraction;
+            self.squared_deviations += other.squared_deviations + delta * delta * self.weight * other_fraction;
             self.mean += delta * other_fraction;
             self.weight = weight;
         }
@@ -50,9 +51,9 @@ impl AddAssign for WeightedMoments {
 }
 
 impl std::iter::Sum for WeightedMoments {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |mut sum, one| {
-            sum += one;
+    fn sum<I: Iterator<Item = Self>>(items: I) -> Self {
+        items.fold(Self::default(), |mut sum, item| {
+            sum += item;
             sum
         })
     }
@@ -65,7 +66,7 @@ pub struct MomentsByFold(pub Vec<WeightedMoments>);
 
 impl AddAssign for MomentsByFold {
     fn add_assign(&mut self, other: Self) {
-        self.0.iter_mut().zip(other.0).for_each(|(sum, one)| *sum += one);
+        self.0.iter_mut().zip(other.0).for_each(|(sum, item)| *sum += item);
     }
 }
 
@@ -82,7 +83,8 @@ pub struct ColumnTargets {
     /// Column name.
     pub name: String,
     /// The moments of all training rows.
-    pub all: MomentsByFold,
+    #[serde(rename = "all")]
+    pub overall: MomentsByFold,
     /// The moments of the rows in which the column is null.
     pub missing: MomentsByFold,
     /// The moments of each category, in byte order.
@@ -94,16 +96,18 @@ pub struct ColumnTargets {
 struct ColumnPartial {
     limit: u64,
     /// True if the column has more than `limit` distinct values.
-    over: bool,
-    all: MomentsByFold,
+    #[serde(rename = "over")]
+    is_over_limit: bool,
+    #[serde(rename = "all")]
+    overall: MomentsByFold,
     missing: MomentsByFold,
     values: SortedRuns<Vec<u8>, MomentsByFold>,
 }
 
 impl ColumnPartial {
     fn enforce_limit(&mut self) {
-        self.over |= self.values.len() as u64 > self.limit;
-        if self.over {
+        self.is_over_limit |= self.values.len() as u64 > self.limit;
+        if self.is_over_limit {
             self.values = Vec::new();
         }
     }
@@ -111,9 +115,9 @@ impl ColumnPartial {
 
 impl MergeablePartial for ColumnPartial {
     fn merge(&mut self, right: Self) {
-        self.all += right.all;
+        self.overall += right.overall;
         self.missing += right.missing;
-        self.over |= right.over;
+        self.is_over_limit |= right.is_over_limit;
         merge_runs(&mut self.values, right.values);
         self.enforce_limit();
     }
@@ -167,29 +171,34 @@ impl CategoryTargets {
     fn summarize_column(&self, rows: &[(usize, f64, f64)], codes: &[u32], values: &[Box<[u8]>]) -> ColumnPartial {
         let folds = self.params.folds as usize;
         let empty_folds = || vec![WeightedMoments::default(); folds];
-        let (mut all, mut missing, mut by_category) =
+        let (mut overall, mut missing, mut by_category) =
             (empty_folds(), empty_folds(), vec![WeightedMoments::default(); folds * values.len()]);
-        let mut seen = vec![false; values.len()];
+        let mut is_present = vec![false; values.len()];
         for ((fold, target, weight), code) in rows.iter().zip(codes) {
-            all[*fold].add_value(*target, *weight);
+            overall[*fold].add_value(*target, *weight);
             let code = *code as usize;
-            match seen.get_mut(code) {
-                Some(seen) => {
-                    *seen = true;
+            match is_present.get_mut(code) {
+                Some(is_present) => {
+                    *is_present = true;
                     by_category[code * folds + fold].add_value(*target, *weight);
                 }
                 None => missing[*fold].add_value(*target, *weight),
             }
         }
-        let tallies = values.iter().zip(by_category.chunks_exact(folds)).zip(seen).filter(|(_, seen)| *seen);
-        let mut tallies: Vec<(&[u8], MomentsByFold)> =
-            tallies.map(|((value, tallies), _)| (value.as_ref(), MomentsByFold(tallies.to_vec()))).collect();
-        tallies.sort_by_key(|(value, _)| *value);
-        let values = runs_from_sorted(tallies).into_iter().map(|(value, tallies)| (value.to_vec(), tallies)).collect();
-        let (all, missing) = (MomentsByFold(all), MomentsByFold(missing));
-        let mut part = ColumnPartial { limit: self.params.limit, over: false, all, missing, values };
-        part.enforce_limit();
-        part
+        let category_moments =
+            values.iter().zip(by_category.chunks_exact(folds)).zip(is_present).filter(|(_, is_present)| *is_present);
+        let mut category_moments: Vec<(&[u8], MomentsByFold)> = category_moments
+            .map(|((value, category_moments), _)| (value.as_ref(), MomentsByFold(category_moments.to_vec())))
+            .collect();
+        category_moments.sort_by_key(|(value, _)| *value);
+        let values = runs_from_sorted(category_moments)
+            .into_iter()
+            .map(|(value, category_moments)| (value.to_vec(), category_moments))
+            .collect();
+        let (overall, missing) = (MomentsByFold(overall), MomentsByFold(missing));
+        let mut partial = ColumnPartial { limit: self.params.limit, is_over_limit: false, overall, missing, values };
+        partial.enforce_limit();
+        partial
     }
 }
 
@@ -197,36 +206,36 @@ impl SinglePass for CategoryTargets {
     type Partial = Partial;
     type Output = CategoryTargetsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Partial> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<Partial> {
         let range = shard.range(DataSplit::Train);
         if range.is_empty() {
             return None;
         }
         let Some(rows) = self.training_rows(shard) else { return Some(Partial::NoTarget) };
-        let part = |column: &EncodedColumn| match column {
+        let column_partial = |column: &EncodedColumn| match column {
             EncodedColumn::Bytes { codes, values } => Some(self.summarize_column(&rows, &codes[range.clone()], values)),
             _ => None,
         };
-        Some(Partial::Columns(shard.columns.iter().map(part).collect()))
+        Some(Partial::Columns(shard.columns.iter().map(column_partial).collect()))
     }
 
-    fn result(&self, total: Option<Partial>) -> Result<CategoryTargetsOutput, LearnError> {
-        let parts = match total {
+    fn finalize(&self, total: Option<Partial>) -> Result<CategoryTargetsOutput, LearnError> {
+        let partials = match total {
             None => Vec::new(),
-            Some(Partial::Columns(parts)) => parts,
+            Some(Partial::Columns(partials)) => partials,
             Some(Partial::NoTarget) => return Err(LearnError::Data("the rows have no target or no row ids".into())),
         };
-        let column = |(name, part): (&String, ColumnPartial)| {
-            if part.over {
+        let column = |(name, partial): (&String, ColumnPartial)| {
+            if partial.is_over_limit {
                 let limit = self.params.limit;
                 let advice = "hash it, drop it, or group rare values in SQL";
                 return Err(LearnError::Data(format!("column `{name}` has more than {limit} distinct values: {advice}")));
             }
-            let values = part.values.into_iter().map(|(value, tallies)| (VocabularyValue(value), tallies));
-            Ok(ColumnTargets { name: name.clone(), all: part.all, missing: part.missing, values: values.collect() })
+            let values = partial.values.into_iter().map(|(value, moments)| (VocabularyValue(value), moments));
+            Ok(ColumnTargets { name: name.clone(), overall: partial.overall, missing: partial.missing, values: values.collect() })
         };
-        let named = self.names.iter().zip(parts).filter_map(|(name, part)| Some((name, part?)));
-        Ok(CategoryTargetsOutput { columns: named.map(column).collect::<Result<_, _>>()? })
+        let named_partials = self.names.iter().zip(partials).filter_map(|(name, partial)| Some((name, partial?)));
+        Ok(CategoryTargetsOutput { columns: named_partials.map(column).collect::<Result<_, _>>()? })
     }
 }
 
@@ -236,6 +245,7 @@ impl SinglePass for CategoryTargets {
 /// define the folds.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let params: Params = parse_params(spec)?;
+    // Time-based folds need one cut between each pair of adjacent folds.
     if params.folds == 0 || (!params.cuts.is_empty() && params.cuts.len() + 1 != params.folds as usize) {
         return Err(LearnError::param("folds", "must be at least 1, and one more than the number of `cuts` if those are given"));
     }
@@ -260,7 +270,7 @@ mod tests {
         for cut in 0..=rows.len() {
             let sum: WeightedMoments = [moments_of(&rows[..cut]), moments_of(&rows[cut..])].into_iter().sum();
             assert_eq!(sum.weight, weight);
-            assert!((sum.mean - 1e6 - mean).abs() < 1e-9 && (sum.deviation - deviation).abs() < 1e-9, "{sum:?}");
+            assert!((sum.mean - 1e6 - mean).abs() < 1e-9 && (sum.squared_deviations - deviation).abs() < 1e-9, "{sum:?}");
         }
     }
 }

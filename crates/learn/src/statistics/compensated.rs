@@ -13,7 +13,8 @@ use crate::algorithm::MergeablePartial;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct CompensatedSum {
     sum: f64,
-    lost: f64,
+    #[serde(rename = "lost")]
+    compensation: f64,
 }
 
 impl CompensatedSum {
@@ -21,13 +22,13 @@ impl CompensatedSum {
     pub fn add(&mut self, term: f64) {
         let total = self.sum + term;
         let (large, small) = if self.sum.abs() >= term.abs() { (self.sum, term) } else { (term, self.sum) };
-        self.lost += (large - total) + small;
+        self.compensation += (large - total) + small;
         self.sum = total;
     }
 
     /// Returns the sum, corrected by the rounding error.
     pub fn value(self) -> f64 {
-        self.sum + self.lost
+        self.sum + self.compensation
     }
 
     /// Sums the terms in the given order.
@@ -41,7 +42,7 @@ impl CompensatedSum {
 impl MergeablePartial for CompensatedSum {
     fn merge(&mut self, right: Self) {
         self.add(right.sum);
-        self.lost += right.lost;
+        self.compensation += right.compensation;
     }
 }
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PerColumn, PerSegment, SinglePass, SinglePassAlgorithm, column_names, numeric_values, parse_params, per_segment};
+use super::{BySplit, PerColumn, SinglePass, SinglePassAlgorithm, column_names, numeric_values, parse_params, per_split};
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::{DataSplit, EncodedShard};
@@ -18,9 +18,10 @@ use crate::shard::{DataSplit, EncodedShard};
 pub struct CountsOutput {
     /// The counts over all rows.
     #[serde(flatten)]
-    pub all: RowCounts,
+    pub overall: RowCounts,
     /// The counts by data split. Splits without rows are absent.
-    pub segments: BTreeMap<String, RowCounts>,
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, RowCounts>,
 }
 
 /// The number of rows, and the number of nonzero values in each column.
@@ -63,34 +64,34 @@ struct CountsPass {
 }
 
 impl CountsPass {
-    fn to_row_counts(&self, part: &CountsPartial) -> RowCounts {
-        let named = self.names.iter().zip(&part.columns);
-        let columns = named.filter_map(|(n, c)| c.map(|count| ColumnCount { name: n.clone(), count })).collect();
-        RowCounts { rows: part.rows, columns }
+    fn to_row_counts(&self, partial: &CountsPartial) -> RowCounts {
+        let named_counts = self.names.iter().zip(&partial.columns);
+        let columns = named_counts.filter_map(|(n, c)| c.map(|count| ColumnCount { name: n.clone(), count })).collect();
+        RowCounts { rows: partial.rows, columns }
     }
 }
 
 impl SinglePass for CountsPass {
-    type Partial = PerSegment<CountsPartial>;
+    type Partial = BySplit<CountsPartial>;
     type Output = CountsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<Self::Partial> {
         let count = |values: &[f64]| values.iter().map(|v| u64::from(*v != 0.0 && !v.is_nan())).sum();
-        per_segment(shard, |rows: Range<usize>| CountsPartial {
+        per_split(shard, |rows: Range<usize>| CountsPartial {
             rows: rows.len() as u64,
             columns: shard.columns.iter().map(|c| numeric_values(c, rows.clone()).map(|v| count(&v))).collect(),
         })
     }
 
-    fn result(&self, total: Option<Self::Partial>) -> Result<CountsOutput, LearnError> {
+    fn finalize(&self, total: Option<Self::Partial>) -> Result<CountsOutput, LearnError> {
         let mut output = CountsOutput::default();
-        let mut all: Option<CountsPartial> = None;
-        for (segment, part) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
-            let Some(part) = part else { continue };
-            output.segments.insert(segment.name().to_owned(), self.to_row_counts(&part));
-            all.merge(Some(part));
+        let mut overall: Option<CountsPartial> = None;
+        for (split, partial) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
+            let Some(partial) = partial else { continue };
+            output.splits.insert(split.name().to_owned(), self.to_row_counts(&partial));
+            overall.merge(Some(partial));
         }
-        output.all = all.map(|part| self.to_row_counts(&part)).unwrap_or_default();
+        output.overall = overall.map(|partial| self.to_row_counts(&partial)).unwrap_or_default();
         Ok(output)
     }
 }

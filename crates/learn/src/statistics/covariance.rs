@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SegmentChoice, column_names};
+use super::{SplitChoice, column_names};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
@@ -23,7 +23,8 @@ pub struct CovarianceOutput {
     /// The number of training rows.
     pub rows: u64,
     /// The number of missing or infinite values in each column. If there are any, nothing else is computed.
-    pub odd: Vec<u64>,
+    #[serde(rename = "odd")]
+    pub invalid_values: Vec<u64>,
     /// The column means. Empty if any value is missing or infinite.
     pub means: Vec<f64>,
     /// The sums of products of deviations, as an upper triangle in row-major order. Empty if any sum overflows.
@@ -32,7 +33,8 @@ pub struct CovarianceOutput {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct State {
-    survey: Option<DesignStatistics>,
+    #[serde(rename = "survey")]
+    statistics: Option<DesignStatistics>,
     products: Vec<f64>,
 }
 
@@ -49,7 +51,7 @@ impl MergeablePartial for Partial {
             (Partial::Fault(_), _) => {}
             (Partial::Survey(a), Partial::Survey(b)) => a.merge(b),
             (Partial::Products(a), Partial::Products(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
-            (_, Partial::Fault(fault)) => *self = Partial::Fault(fault),
+            (_, Partial::Fault(message)) => *self = Partial::Fault(message),
             _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
         }
     }
@@ -58,28 +60,30 @@ impl MergeablePartial for Partial {
 struct Covariance {
     schema: EncodedSchema,
     names: Vec<String>,
-    level: SimdLevel,
+    simd: SimdLevel,
 }
 
 impl Covariance {
     /// Returns the column statistics in the first step, when `means` is `None`, and the products of deviations in the
     /// second.
     fn compute_partial(&self, means: Option<&Vec<f64>>, shard: &EncodedShard) -> Result<Partial, LearnError> {
-        let rows = SegmentChoice::Train.range(shard);
+        let rows = SplitChoice::Train.range(shard);
         let design = DesignMatrix::new(&self.schema, shard, rows.clone())?;
+        // The kernels require a target, but its value affects neither the column statistics nor the Hessian.
         let zeros = vec![0.0; rows.len()];
         let rows = RowTargets { target: &zeros, weight: None, offset: None, class_weight: None };
         let Some(means) = means else {
-            return Ok(Partial::Survey(kernels::compute_statistics(self.level, 1, false, &design, rows)));
+            return Ok(Partial::Survey(kernels::compute_statistics(self.simd, 1, false, &design, rows)));
         };
-        let (none, ones) = (vec![0.0; design.width], vec![1.0; design.width]);
+        let (zero_per_feature, ones) = (vec![0.0; design.width], vec![1.0; design.width]);
         if means.len() != design.width {
             return Err(LearnError::Data("the step input does not match the schema of the shard".into()));
         }
-        let linear = LinearPredictor { intercept: 0.0, shift: &none, weight: &none };
+        let linear = LinearPredictor { intercept: 0.0, shift: &zero_per_feature, weight: &zero_per_feature };
         let affine = AffineTransform { shift: means, scale: &ones };
-        let found = kernels::second_order(self.level, GlmLoss::Squared, &design, linear, affine, rows);
-        Ok(Partial::Products(found.hessian))
+        // The Hessian of the squared loss is the Gram matrix, which holds the products of the centered columns.
+        let sums = kernels::second_order(self.simd, GlmLoss::Squared, &design, linear, affine, rows);
+        Ok(Partial::Products(sums.hessian))
     }
 }
 
@@ -96,21 +100,21 @@ impl DistributedAlgorithm for Covariance {
     }
 
     fn step_input(&self, state: &State) -> Option<Vec<f64>> {
-        state.survey.as_ref().map(|survey| survey.classes[0].mean[..self.names.len()].to_vec())
+        state.statistics.as_ref().map(|statistics| statistics.classes[0].mean[..self.names.len()].to_vec())
     }
 
-    fn partial(&self, message: &Option<Vec<f64>>, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
-        let has_rows = !SegmentChoice::Train.range(shard).is_empty();
-        has_rows.then(|| self.compute_partial(message.as_ref(), shard).unwrap_or_else(|e| Partial::Fault(e.to_string())))
+    fn partial(&self, means: &Option<Vec<f64>>, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
+        let has_rows = !SplitChoice::Train.range(shard).is_empty();
+        has_rows.then(|| self.compute_partial(means.as_ref(), shard).unwrap_or_else(|e| Partial::Fault(e.to_string())))
     }
 
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Ok(AlgorithmProgress::Done),
-            Some(Partial::Fault(fault)) => Err(LearnError::Data(fault)),
-            Some(Partial::Survey(survey)) => {
-                let has_invalid = survey.bad_values.iter().any(|bad| *bad > 0);
-                state.survey = Some(survey);
+            Some(Partial::Fault(message)) => Err(LearnError::Data(message)),
+            Some(Partial::Survey(statistics)) => {
+                let has_invalid = statistics.invalid_values.iter().any(|count| *count > 0);
+                state.statistics = Some(statistics);
                 Ok(if has_invalid { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
             }
             Some(Partial::Products(products)) => {
@@ -122,21 +126,28 @@ impl DistributedAlgorithm for Covariance {
 
     fn finish(&self, state: State) -> Result<CovarianceOutput, LearnError> {
         let (width, columns) = (self.names.len(), self.names.clone());
-        let Some(survey) = state.survey else {
-            return Ok(CovarianceOutput { columns, rows: 0, odd: vec![0; width], means: vec![0.0; width], products: Vec::new() });
+        let Some(statistics) = state.statistics else {
+            return Ok(CovarianceOutput {
+                columns,
+                rows: 0,
+                invalid_values: vec![0; width],
+                means: vec![0.0; width],
+                products: Vec::new(),
+            });
         };
         // Non-finite results are dropped, because they are useless and JSON cannot represent them.
-        let odd = survey.bad_values.iter().any(|bad| *bad > 0);
-        let means = survey.classes.first().filter(|_| !odd).map(|moments| moments.mean[..width].to_vec()).unwrap_or_default();
+        let has_invalid = statistics.invalid_values.iter().any(|count| *count > 0);
+        let means =
+            statistics.classes.first().filter(|_| !has_invalid).map(|moments| moments.mean[..width].to_vec()).unwrap_or_default();
         // Skip the first row of the Hessian, which belongs to the intercept.
         let products = state.products.get(width + 1..).filter(|products| products.iter().all(|x| x.is_finite()));
         let products = products.unwrap_or_default().to_vec();
-        Ok(CovarianceOutput { columns, rows: survey.rows, odd: survey.bad_values, means, products })
+        Ok(CovarianceOutput { columns, rows: statistics.rows, invalid_values: statistics.invalid_values, means, products })
     }
 }
 
 /// Builds the `covariance` program, which has no parameters.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let names = column_names(spec);
     if names.len() > MAX_COVARIANCE_COLUMNS {
         return Err(LearnError::Data(format!(
@@ -144,5 +155,5 @@ pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn Distributed
             names.len()
         )));
     }
-    Ok(Box::new(ErasedAlgorithm(Covariance { schema: spec.schema.clone(), names, level })))
+    Ok(Box::new(ErasedAlgorithm(Covariance { schema: spec.schema.clone(), names, simd })))
 }

@@ -39,7 +39,8 @@ pub struct DuplicatesOutput {
     pub duplicates: u64,
     /// Up to ten of the smallest duplicated ids, in hexadecimal.
     #[serde(default)]
-    pub repeated: Vec<String>,
+    #[serde(rename = "repeated")]
+    pub duplicated_ids: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -48,7 +49,8 @@ struct State {
     rows: Option<u64>,
     /// The first prefix that is not collected yet.
     next_prefix: u64,
-    found: IdSummary,
+    #[serde(rename = "found")]
+    summary: IdSummary,
     /// The shuffle capacity of the workers in the next step.
     #[serde(skip)]
     capacity: ShuffleCapacity,
@@ -59,11 +61,12 @@ struct State {
 struct IdSummary {
     distinct: u64,
     /// The smallest ids that several rows have.
-    repeated: Vec<u128>,
+    #[serde(rename = "repeated")]
+    duplicated_ids: Vec<u128>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Message {
+enum DuplicatesStep {
     /// Asks for the number of rows.
     Count,
     /// Asks for the distinct ids with these prefixes.
@@ -126,8 +129,9 @@ fn summarize_ids(total: Option<Partial>) -> Result<IdSummary, LearnError> {
     match total {
         None => Ok(IdSummary::default()),
         Some(Partial::Ids(ids)) => {
-            let repeated = ids.iter().filter(|(_, seen)| seen.0).map(|(id, _)| *id).take(MAX_REPORTED_IDS).collect();
-            Ok(IdSummary { distinct: ids.len() as u64, repeated })
+            let repeated =
+                ids.iter().filter(|(_, is_repeated)| is_repeated.0).map(|(id, _)| *id).take(MAX_REPORTED_IDS).collect();
+            Ok(IdSummary { distinct: ids.len() as u64, duplicated_ids: repeated })
         }
         Some(Partial::NoIds | Partial::Rows(_)) => Err(create_no_ids_error()),
     }
@@ -137,6 +141,7 @@ impl Duplicates {
     /// Returns the prefixes of the next step, or `None` before the rows are counted.
     fn select_prefixes(&self, state: &State) -> Option<Range<u64>> {
         let max_rows = u128::from(state.capacity.rows_per_step(self.params.per_pass).max(1));
+        // Ids are uniformly distributed, so this many prefixes hold about `max_rows` rows.
         let width = (max_rows << PREFIX_BITS).div_ceil(u128::from(state.rows?.max(1)));
         Some(state.next_prefix..state.next_prefix + width.min(u128::from(PREFIXES - state.next_prefix)) as u64)
     }
@@ -144,9 +149,9 @@ impl Duplicates {
     /// Completes a step with the summaries of its ranges, in ascending order.
     fn apply_summaries(&self, state: &mut State, summaries: impl IntoIterator<Item = IdSummary>) -> AlgorithmProgress {
         for summary in summaries {
-            state.found.distinct += summary.distinct;
-            state.found.repeated.extend(summary.repeated);
-            state.found.repeated.truncate(MAX_REPORTED_IDS);
+            state.summary.distinct += summary.distinct;
+            state.summary.duplicated_ids.extend(summary.duplicated_ids);
+            state.summary.duplicated_ids.truncate(MAX_REPORTED_IDS);
         }
         state.next_prefix = self.select_prefixes(state).map_or(PREFIXES, |prefixes| prefixes.end);
         if state.next_prefix == PREFIXES { AlgorithmProgress::Done } else { AlgorithmProgress::Continue }
@@ -155,7 +160,7 @@ impl Duplicates {
 
 impl DistributedAlgorithm for Duplicates {
     type State = State;
-    type StepInput = Message;
+    type StepInput = DuplicatesStep;
     type BroadcastVariable = ();
     type ShardState = ();
     type Partial = Partial;
@@ -169,21 +174,22 @@ impl DistributedAlgorithm for Duplicates {
         Some(self)
     }
 
-    fn step_input(&self, state: &State) -> Message {
-        self.select_prefixes(state).map_or(Message::Count, Message::Collect)
+    fn step_input(&self, state: &State) -> DuplicatesStep {
+        self.select_prefixes(state).map_or(DuplicatesStep::Count, DuplicatesStep::Collect)
     }
 
-    fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
+    fn partial(&self, step: &DuplicatesStep, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
         if shard.rows == 0 {
             return None;
         }
         let Some(ids) = &shard.row_ids else { return Some(Partial::NoIds) };
-        match message {
-            Message::Count => Some(Partial::Rows(ids.len() as u64)),
-            Message::Collect(prefixes) => {
-                let mut wanted: Vec<u128> = ids.iter().copied().filter(|id| prefixes.contains(&extract_prefix(*id))).collect();
-                wanted.sort_unstable();
-                Some(wanted)
+        match step {
+            DuplicatesStep::Count => Some(Partial::Rows(ids.len() as u64)),
+            DuplicatesStep::Collect(prefixes) => {
+                let mut selected_ids: Vec<u128> =
+                    ids.iter().copied().filter(|id| prefixes.contains(&extract_prefix(*id))).collect();
+                selected_ids.sort_unstable();
+                Some(selected_ids)
                     .filter(|w| !w.is_empty())
                     .map(|w| Partial::Ids(runs_from_sorted(w.into_iter().map(|id| (id, IsRepeated(false))))))
             }
@@ -199,9 +205,9 @@ impl DistributedAlgorithm for Duplicates {
     }
 
     fn finish(&self, state: State) -> Result<DuplicatesOutput, LearnError> {
-        let (rows, IdSummary { distinct, repeated }) = (state.rows.unwrap_or_default(), state.found);
+        let (rows, IdSummary { distinct, duplicated_ids: repeated }) = (state.rows.unwrap_or_default(), state.summary);
         let repeated = repeated.iter().map(|id| format!("{id:x}")).collect();
-        Ok(DuplicatesOutput { rows, distinct, duplicates: rows - distinct, repeated })
+        Ok(DuplicatesOutput { rows, distinct, duplicates: rows - distinct, duplicated_ids: repeated })
     }
 }
 

@@ -47,7 +47,7 @@ struct Params {
 
 struct Examples {
     max_rows: usize,
-    flags: usize,
+    flag_columns: usize,
     ids: Vec<u128>,
     names: Vec<String>,
 }
@@ -56,23 +56,24 @@ impl SinglePass for Examples {
     type Partial = ExampleRows;
     type Output = ExamplesOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<ExampleRows> {
-        let (flags, others) = shard.columns.split_at(self.flags.min(shard.columns.len()));
-        let flagged = |row: usize| flags.iter().any(|flag| flag.number(row).is_some_and(|value| value != 0.0));
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<ExampleRows> {
+        let (flags, value_columns) = shard.columns.split_at(self.flag_columns.min(shard.columns.len()));
+        let is_flagged = |row: usize| flags.iter().any(|flag| flag.number(row).is_some_and(|value| value != 0.0));
         let has_listed_id = |row: usize| shard.row_ids.as_ref().is_some_and(|ids| self.ids.contains(&ids[row]));
-        let text = |column: &EncodedColumn, row: usize| match column {
+        let string_value = |column: &EncodedColumn, row: usize| match column {
             EncodedColumn::Bytes { codes, values } => values.get(codes[row] as usize).map(|value| value.to_vec()),
             _ => None,
         };
-        let found = (0..shard.rows).filter(|row| flagged(*row) || has_listed_id(*row)).take(self.max_rows);
-        let rows: Vec<_> = found.map(|row| others.iter().map(|column| text(column, row)).collect()).collect();
+        let matching_rows = (0..shard.rows).filter(|row| is_flagged(*row) || has_listed_id(*row)).take(self.max_rows);
+        let rows: Vec<_> =
+            matching_rows.map(|row| value_columns.iter().map(|column| string_value(column, row)).collect()).collect();
         (!rows.is_empty()).then_some(ExampleRows { most: self.max_rows, rows })
     }
 
-    fn result(&self, total: Option<ExampleRows>) -> Result<ExamplesOutput, LearnError> {
+    fn finalize(&self, total: Option<ExampleRows>) -> Result<ExamplesOutput, LearnError> {
         let value = |value: Option<Vec<u8>>| value.map(VocabularyValue);
         let rows = total.into_iter().flat_map(|total| total.rows).map(|row| row.into_iter().map(value).collect());
-        Ok(ExamplesOutput { columns: self.names[self.flags.min(self.names.len())..].to_vec(), rows: rows.collect() })
+        Ok(ExamplesOutput { columns: self.names[self.flag_columns.min(self.names.len())..].to_vec(), rows: rows.collect() })
     }
 }
 
@@ -84,5 +85,10 @@ pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnErr
         u128::from_str_radix(text, 16).map_err(|_| LearnError::param("ids", format!("`{text}` is not a hexadecimal number")))
     };
     let ids = ids.iter().map(id).collect::<Result<_, _>>()?;
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Examples { max_rows: most, flags, ids, names: column_names(spec) }))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Examples {
+        max_rows: most,
+        flag_columns: flags,
+        ids,
+        names: column_names(spec),
+    }))))
 }

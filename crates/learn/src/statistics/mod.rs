@@ -38,7 +38,7 @@ use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 /// The rows that a statistic covers, set by the parameter `segment`: one data split or all rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum SegmentChoice {
+pub enum SplitChoice {
     /// Training rows.
     Train,
     /// Validation rows.
@@ -50,14 +50,14 @@ pub enum SegmentChoice {
     All,
 }
 
-impl SegmentChoice {
+impl SplitChoice {
     /// Returns the range of the selected rows in a shard.
     pub fn range(self, shard: &EncodedShard) -> Range<usize> {
         match self {
-            SegmentChoice::Train => shard.range(DataSplit::Train),
-            SegmentChoice::Validation => shard.range(DataSplit::Validation),
-            SegmentChoice::Test => shard.range(DataSplit::Test),
-            SegmentChoice::All => 0..shard.rows,
+            SplitChoice::Train => shard.range(DataSplit::Train),
+            SplitChoice::Validation => shard.range(DataSplit::Validation),
+            SplitChoice::Test => shard.range(DataSplit::Test),
+            SplitChoice::All => 0..shard.rows,
         }
     }
 }
@@ -85,14 +85,14 @@ pub(crate) fn numeric_values(column: &EncodedColumn, rows: Range<usize>) -> Opti
 }
 
 /// One value per data split, or `None` for a split without rows.
-pub(crate) type PerSegment<T> = [Option<T>; 3];
+pub(crate) type BySplit<T> = [Option<T>; 3];
 
 /// One value per column, or `None` for a column whose type the statistic does not support.
 pub(crate) type PerColumn<T> = Vec<Option<T>>;
 
-/// Computes `leaf` for every non-empty data split of a shard. Returns `None` if the shard has no rows.
-pub(crate) fn per_segment<T>(shard: &EncodedShard, leaf: impl Fn(Range<usize>) -> T) -> Option<PerSegment<T>> {
-    let parts = DataSplit::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&leaf));
+/// Calls `compute` for every non-empty data split of a shard. Returns `None` if the shard has no rows.
+pub(crate) fn per_split<T>(shard: &EncodedShard, compute: impl Fn(Range<usize>) -> T) -> Option<BySplit<T>> {
+    let parts = DataSplit::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&compute));
     parts.iter().any(Option::is_some).then_some(parts)
 }
 
@@ -131,9 +131,9 @@ pub(crate) trait SinglePass: Send + Sync + 'static {
     /// The final result.
     type Output: Serialize + DeserializeOwned;
     /// Returns the partial result of one shard (a leaf of the reduction tree), or `None` if it has no relevant rows.
-    fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial>;
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<Self::Partial>;
     /// Computes the final result from the merged partials.
-    fn result(&self, total: Option<Self::Partial>) -> Result<Self::Output, LearnError>;
+    fn finalize(&self, total: Option<Self::Partial>) -> Result<Self::Output, LearnError>;
 }
 
 /// Adapts a [`SinglePass`] to the `DistributedAlgorithm` trait.
@@ -154,7 +154,7 @@ impl<T: SinglePass> DistributedAlgorithm for SinglePassAlgorithm<T> {
     fn step_input(&self, _: &Self::State) {}
 
     fn partial(&self, (): &(), _: &[()], shard: &EncodedShard, (): &()) -> Option<T::Partial> {
-        self.0.leaf(shard)
+        self.0.compute_partial(shard)
     }
 
     fn update(&self, state: &mut Self::State, total: Option<T::Partial>) -> Result<AlgorithmProgress, LearnError> {
@@ -163,13 +163,13 @@ impl<T: SinglePass> DistributedAlgorithm for SinglePassAlgorithm<T> {
     }
 
     fn finish(&self, state: Self::State) -> Result<T::Output, LearnError> {
-        self.0.result(state)
+        self.0.finalize(state)
     }
 }
 
 /// Serde helpers for an `f64` that may be infinite or NaN, which JSON numbers cannot represent. The value is written as
 /// a number or as `"inf"`, `"-inf"` or `"nan"`.
-pub mod wide_float {
+pub mod non_finite_f64 {
     use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
     #[derive(Serialize, Deserialize)]
@@ -181,9 +181,9 @@ pub mod wide_float {
 
     /// Serializes a finite value as a number, and any other value as a string.
     pub fn serialize<S: Serializer>(value: &f64, serializer: S) -> Result<S::Ok, S::Error> {
-        let wide =
+        let encoded =
             if value.is_finite() { FloatOrName::Number(*value) } else { FloatOrName::Name(value.to_string().to_lowercase()) };
-        wide.serialize(serializer)
+        encoded.serialize(serializer)
     }
 
     /// Deserializes a number or one of the three strings.

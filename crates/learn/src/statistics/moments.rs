@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PerColumn, PerSegment, SinglePass, SinglePassAlgorithm, column_names, parse_params, per_segment};
+use super::{BySplit, PerColumn, SinglePass, SinglePassAlgorithm, column_names, parse_params, per_split};
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::kernels::simd::{SimdKernel, SimdVector};
 use crate::kernels::{ColumnFloat, LANES, SimdLevel, lane_sum};
@@ -42,10 +42,10 @@ impl NumericMoments {
     }
 
     /// Computes the moments of a range of rows of a column. Returns `None` if the column is not numeric.
-    fn from_column(level: SimdLevel, column: &EncodedColumn, rows: Range<usize>) -> Option<Self> {
+    fn from_column(simd: SimdLevel, column: &EncodedColumn, rows: Range<usize>) -> Option<Self> {
         match column {
-            EncodedColumn::F32(values) => Some(level.run(MomentsKernel(&values[rows]))),
-            EncodedColumn::F64(values) => Some(level.run(MomentsKernel(&values[rows]))),
+            EncodedColumn::F32(values) => Some(simd.run(MomentsKernel(&values[rows]))),
+            EncodedColumn::F64(values) => Some(simd.run(MomentsKernel(&values[rows]))),
             EncodedColumn::Code(_)
             | EncodedColumn::Sparse { .. }
             | EncodedColumn::Packed { .. }
@@ -81,14 +81,14 @@ impl<T: ColumnFloat + 'static> SimdKernel for MomentsKernel<'_, T> {
 /// Computes the counts, the minimum and the maximum. If 0.0 and −0.0 tie, the first one wins.
 #[inline(always)]
 fn counts_and_extremes<T: ColumnFloat>(values: &[T]) -> NumericMoments {
-    let (mut low, mut high) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
+    let (mut lane_min, mut lane_max) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
     let (mut finite, mut missing) = ([0_u64; LANES], [0_u64; LANES]);
     let (blocks, tail) = values.as_chunks::<LANES>();
     let mut update_lane = |l: usize, value: f64| {
-        let usable = value.is_finite();
-        low[l] = if usable && value < low[l] { value } else { low[l] };
-        high[l] = if usable && value > high[l] { value } else { high[l] };
-        finite[l] += u64::from(usable);
+        let is_finite = value.is_finite();
+        lane_min[l] = if is_finite && value < lane_min[l] { value } else { lane_min[l] };
+        lane_max[l] = if is_finite && value > lane_max[l] { value } else { lane_max[l] };
+        finite[l] += u64::from(is_finite);
         missing[l] += u64::from(value.is_nan());
     };
     for block in blocks {
@@ -103,8 +103,8 @@ fn counts_and_extremes<T: ColumnFloat>(values: &[T]) -> NumericMoments {
     for l in 0..LANES {
         out.finite += finite[l];
         out.missing += missing[l];
-        min = if low[l] < min { low[l] } else { min };
-        max = if high[l] > max { high[l] } else { max };
+        min = if lane_min[l] < min { lane_min[l] } else { min };
+        max = if lane_max[l] > max { lane_max[l] } else { max };
     }
     out.infinite = values.len() as u64 - out.finite - out.missing;
     (out.min, out.max) = (first_equal_value(values, min), first_equal_value(values, max));
@@ -189,7 +189,8 @@ impl MergeablePartial for NumericMoments {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct MomentsOutput {
     /// The moments of each data split, with columns in schema order.
-    pub segments: BTreeMap<String, Vec<ColumnMoments>>,
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, Vec<ColumnMoments>>,
 }
 
 /// The moments of one column in one data split. A statistic is `None` if there are no finite values, or if it overflows
@@ -240,40 +241,40 @@ struct Params {}
 
 pub(super) struct MomentsPass {
     names: Vec<String>,
-    level: SimdLevel,
+    simd: SimdLevel,
 }
 
 impl MomentsPass {
-    pub(super) fn new(spec: &ProgramSpec, level: SimdLevel) -> Self {
-        Self { names: column_names(spec), level }
+    pub(super) fn new(spec: &ProgramSpec, simd: SimdLevel) -> Self {
+        Self { names: column_names(spec), simd }
     }
 }
 
 impl SinglePass for MomentsPass {
-    type Partial = PerSegment<PerColumn<NumericMoments>>;
+    type Partial = BySplit<PerColumn<NumericMoments>>;
     type Output = MomentsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial> {
-        let of = |rows: &Range<usize>, column| NumericMoments::from_column(self.level, column, rows.clone());
-        per_segment(shard, |rows| shard.columns.iter().map(|column| of(&rows, column)).collect())
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<Self::Partial> {
+        let column_moments = |rows: &Range<usize>, column| NumericMoments::from_column(self.simd, column, rows.clone());
+        per_split(shard, |rows| shard.columns.iter().map(|column| column_moments(&rows, column)).collect())
     }
 
-    fn result(&self, total: Option<Self::Partial>) -> Result<MomentsOutput, LearnError> {
-        let mut segments = BTreeMap::new();
-        for (segment, columns) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
+    fn finalize(&self, total: Option<Self::Partial>) -> Result<MomentsOutput, LearnError> {
+        let mut splits = BTreeMap::new();
+        for (split, columns) in DataSplit::ALL.into_iter().zip(total.into_iter().flatten()) {
             let Some(columns) = columns else { continue };
-            let named = self.names.iter().zip(&columns);
-            let columns = named.filter_map(|(n, m)| m.as_ref().map(|m| ColumnMoments::new(n, m))).collect();
-            segments.insert(segment.name().to_owned(), columns);
+            let named_moments = self.names.iter().zip(&columns);
+            let columns = named_moments.filter_map(|(n, m)| m.as_ref().map(|m| ColumnMoments::new(n, m))).collect();
+            splits.insert(split.name().to_owned(), columns);
         }
-        Ok(MomentsOutput { segments })
+        Ok(MomentsOutput { splits })
     }
 }
 
 /// Builds the `moments` pass, which accepts no parameters.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let Params {} = parse_params(spec)?;
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(MomentsPass::new(spec, level)))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(MomentsPass::new(spec, simd)))))
 }
 
 #[cfg(test)]

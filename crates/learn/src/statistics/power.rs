@@ -12,7 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{PerColumn, SegmentChoice, column_names, numeric_values, parse_params};
+use super::{PerColumn, SplitChoice, column_names, numeric_values, parse_params};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::math::{exp, expm1, ln, log1p};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
@@ -120,9 +120,11 @@ pub struct ColumnPower {
     /// The name of the column.
     pub name: String,
     /// The number of values that can be transformed.
-    pub values: u64,
+    #[serde(rename = "values")]
+    pub valid_values: u64,
     /// The number of values that cannot be transformed: infinite ones, and non-positive ones for Box-Cox.
-    pub odd: u64,
+    #[serde(rename = "odd")]
+    pub invalid_values: u64,
     /// The exponent.
     pub lambda: f64,
     /// The origin for [`PowerTransformFamily::apply_relative`]. It is absent if the values include zero or have both
@@ -149,34 +151,39 @@ impl ColumnPower {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 struct CandidateMoments {
     mean: f64,
-    deviation: f64,
+    #[serde(rename = "deviation")]
+    squared_deviations: f64,
 }
 
 /// The partial result of one column in one step, with the moments of each candidate exponent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct ColumnPartial {
-    values: u64,
-    odd: u64,
-    log_slopes: f64,
+    #[serde(rename = "values")]
+    valid_values: u64,
+    #[serde(rename = "odd")]
+    invalid_values: u64,
+    #[serde(rename = "log_slopes")]
+    log_jacobian_sum: f64,
     /// The smallest and the largest value that can be transformed; infinite if there is none.
     range: [f64; 2],
-    tried: Vec<CandidateMoments>,
+    #[serde(rename = "tried")]
+    candidates: Vec<CandidateMoments>,
 }
 
 impl MergeablePartial for ColumnPartial {
     /// Chan, Golub and LeVeque (1979).
     fn merge(&mut self, right: Self) {
-        let (a, b) = (self.values as f64, right.values as f64);
+        let (a, b) = (self.valid_values as f64, right.valid_values as f64);
         if b > 0.0 {
-            for (left, right) in self.tried.iter_mut().zip(right.tried) {
+            for (left, right) in self.candidates.iter_mut().zip(right.candidates) {
                 let delta = right.mean - left.mean;
-                left.deviation += right.deviation + delta * delta * a * (b / (a + b));
+                left.squared_deviations += right.squared_deviations + delta * delta * a * (b / (a + b));
                 left.mean += delta * (b / (a + b));
             }
         }
-        self.values += right.values;
-        self.odd += right.odd;
-        self.log_slopes += right.log_slopes;
+        self.valid_values += right.valid_values;
+        self.invalid_values += right.invalid_values;
+        self.log_jacobian_sum += right.log_jacobian_sum;
         self.range = [self.range[0].min(right.range[0]), self.range[1].max(right.range[1])];
     }
 }
@@ -186,13 +193,16 @@ struct ExponentSearch {
     low: f64,
     high: f64,
     origin: Option<f64>,
-    found: Option<BestExponent>,
+    #[serde(rename = "found")]
+    best: Option<BestExponent>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct BestExponent {
-    values: u64,
-    odd: u64,
+    #[serde(rename = "values")]
+    valid_values: u64,
+    #[serde(rename = "odd")]
+    invalid_values: u64,
     lambda: f64,
     mean: f64,
     variance: f64,
@@ -205,20 +215,23 @@ impl ExponentSearch {
     }
 
     /// Sets the origin if all values lie on one side of zero and it is not set yet. Returns whether it did.
-    fn choose_origin(&mut self, part: &ColumnPartial) -> bool {
-        let [least, greatest] = part.range;
-        if self.origin.is_some() || part.values == 0 || (least <= 0.0 && greatest >= 0.0) {
+    fn choose_origin(&mut self, partial: &ColumnPartial) -> bool {
+        let [min, max] = partial.range;
+        if self.origin.is_some() || partial.valid_values == 0 || (min <= 0.0 && max >= 0.0) {
             return false;
         }
-        self.origin = Some(if least > 0.0 { least } else { greatest });
+        self.origin = Some(if min > 0.0 { min } else { max });
         true
     }
 
     /// Narrows the interval around the exponent with the highest likelihood.
-    fn narrow(&mut self, part: &ColumnPartial) {
-        let tried = self.candidate_exponents();
-        let n = part.values as f64;
-        let likelihood = |i: usize| (tried[i] - 1.0) * part.log_slopes - n / 2.0 * ln(part.tried[i].deviation / n);
+    fn narrow(&mut self, partial: &ColumnPartial) {
+        let exponents = self.candidate_exponents();
+        let n = partial.valid_values as f64;
+        // The profile log-likelihood under a normal model, up to a constant.
+        let likelihood = |i: usize| {
+            (exponents[i] - 1.0) * partial.log_jacobian_sum - n / 2.0 * ln(partial.candidates[i].squared_deviations / n)
+        };
         let mut best = 0;
         for i in 1..CANDIDATES_PER_STEP {
             // The likelihood is NaN if a transformed value overflows. Such a candidate is never better.
@@ -226,10 +239,16 @@ impl ExponentSearch {
                 best = i;
             }
         }
-        let (mean, variance) = (part.tried[best].mean, part.tried[best].deviation / n);
-        self.found = Some(BestExponent { values: part.values, odd: part.odd, lambda: tried[best], mean, variance });
+        let (mean, variance) = (partial.candidates[best].mean, partial.candidates[best].squared_deviations / n);
+        self.best = Some(BestExponent {
+            valid_values: partial.valid_values,
+            invalid_values: partial.invalid_values,
+            lambda: exponents[best],
+            mean,
+            variance,
+        });
         let step = (self.high - self.low) / (CANDIDATES_PER_STEP + 1) as f64;
-        (self.low, self.high) = (tried[best] - step, tried[best] + step);
+        (self.low, self.high) = (exponents[best] - step, exponents[best] + step);
     }
 }
 
@@ -248,26 +267,26 @@ struct Power {
 }
 
 impl Power {
-    fn summarize_column(&self, values: &[f64], (origin, tried): &Candidates) -> ColumnPartial {
-        let usable: Vec<f64> = values.iter().copied().filter(|x| self.family.accepts(*x)).collect();
+    fn summarize_column(&self, values: &[f64], (origin, exponents): &Candidates) -> ColumnPartial {
+        let valid_values: Vec<f64> = values.iter().copied().filter(|x| self.family.accepts(*x)).collect();
         let missing = values.iter().filter(|x| x.is_nan()).count();
-        let n = usable.len() as f64;
-        let tally = |lambda: &f64| {
-            let transformed: Vec<f64> = usable.iter().map(|x| self.family.apply_relative(*x, *lambda, *origin)).collect();
+        let n = valid_values.len() as f64;
+        let compute_moments = |lambda: &f64| {
+            let transformed: Vec<f64> = valid_values.iter().map(|x| self.family.apply_relative(*x, *lambda, *origin)).collect();
             let mean = if n > 0.0 { transformed.iter().sum::<f64>() / n } else { 0.0 };
             let (mut residual_sum, mut squares) = (0.0, 0.0);
             for y in &transformed {
                 residual_sum += y - mean;
                 squares += (y - mean) * (y - mean);
             }
-            CandidateMoments { mean, deviation: if n > 0.0 { squares - residual_sum * residual_sum / n } else { 0.0 } }
+            CandidateMoments { mean, squared_deviations: if n > 0.0 { squares - residual_sum * residual_sum / n } else { 0.0 } }
         };
         ColumnPartial {
-            values: usable.len() as u64,
-            odd: (values.len() - missing - usable.len()) as u64,
-            log_slopes: usable.iter().map(|x| self.family.log_jacobian(*x, *origin)).sum(),
-            range: usable.iter().fold([f64::INFINITY, f64::NEG_INFINITY], |[low, high], x| [low.min(*x), high.max(*x)]),
-            tried: tried.iter().map(tally).collect(),
+            valid_values: valid_values.len() as u64,
+            invalid_values: (values.len() - missing - valid_values.len()) as u64,
+            log_jacobian_sum: valid_values.iter().map(|x| self.family.log_jacobian(*x, *origin)).sum(),
+            range: valid_values.iter().fold([f64::INFINITY, f64::NEG_INFINITY], |[low, high], x| [low.min(*x), high.max(*x)]),
+            candidates: exponents.iter().map(compute_moments).collect(),
         }
     }
 }
@@ -282,20 +301,26 @@ impl DistributedAlgorithm for Power {
 
     fn start(&self) -> Result<Vec<ExponentSearch>, LearnError> {
         let (low, high) = INITIAL_INTERVAL;
-        Ok(vec![ExponentSearch { low, high, origin: None, found: None }; self.names.len()])
+        Ok(vec![ExponentSearch { low, high, origin: None, best: None }; self.names.len()])
     }
 
     fn step_input(&self, state: &Vec<ExponentSearch>) -> Vec<Candidates> {
         state.iter().map(|search| (search.origin, search.candidate_exponents())).collect()
     }
 
-    fn partial(&self, message: &Vec<Candidates>, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<ColumnPartial>> {
-        let rows = SegmentChoice::Train.range(shard);
-        let columns = shard.columns.iter().zip(message);
-        let part = |(column, tried): (_, &Candidates)| {
-            numeric_values(column, rows.clone()).map(|values| self.summarize_column(&values, tried))
+    fn partial(
+        &self,
+        candidates_by_column: &Vec<Candidates>,
+        _: &[()],
+        shard: &EncodedShard,
+        (): &(),
+    ) -> Option<PerColumn<ColumnPartial>> {
+        let rows = SplitChoice::Train.range(shard);
+        let columns = shard.columns.iter().zip(candidates_by_column);
+        let column_partial = |(column, candidates): (_, &Candidates)| {
+            numeric_values(column, rows.clone()).map(|values| self.summarize_column(&values, candidates))
         };
-        (!rows.is_empty()).then(|| columns.map(part).collect())
+        (!rows.is_empty()).then(|| columns.map(column_partial).collect())
     }
 
     fn update(
@@ -308,33 +333,35 @@ impl DistributedAlgorithm for Power {
             return Ok(AlgorithmProgress::Done);
         };
         let mut converged = true;
-        for (search, part) in state.iter_mut().zip(&total) {
-            let Some(part) = part else { continue };
+        for (search, partial) in state.iter_mut().zip(&total) {
+            let Some(partial) = partial else { continue };
             // The first step is repeated relative to the origin that it found.
-            if search.choose_origin(part) {
+            if search.choose_origin(partial) {
                 converged = false;
                 continue;
             }
-            search.narrow(part);
+            search.narrow(partial);
             // There is nothing to search for if the column has invalid values or fewer than two distinct ones.
-            let idle = part.values < 2 || part.odd > 0 || part.tried.iter().all(|tally| tally.deviation <= 0.0);
-            converged &= idle || search.high - search.low < INTERVAL_TOLERANCE;
+            let is_degenerate = partial.valid_values < 2
+                || partial.invalid_values > 0
+                || partial.candidates.iter().all(|moments| moments.squared_deviations <= 0.0);
+            converged &= is_degenerate || search.high - search.low < INTERVAL_TOLERANCE;
         }
         Ok(if converged { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 
     fn finish(&self, state: Vec<ExponentSearch>) -> Result<PowerOutput, LearnError> {
-        let finite = |x: f64| if x.is_finite() { x } else { 0.0 };
+        let finite_or_zero = |x: f64| if x.is_finite() { x } else { 0.0 };
         let column = |(name, search): (&String, ExponentSearch)| {
-            let BestExponent { values, odd, lambda, mean, variance } = search.found?;
+            let BestExponent { valid_values: values, invalid_values, lambda, mean, variance } = search.best?;
             Some(ColumnPower {
                 name: name.clone(),
-                values,
-                odd,
+                valid_values: values,
+                invalid_values,
                 lambda,
                 origin: search.origin,
-                mean: finite(mean),
-                variance: finite(variance),
+                mean: finite_or_zero(mean),
+                variance: finite_or_zero(variance),
             })
         };
         Ok(PowerOutput { columns: self.names.iter().zip(state).filter_map(column).collect() })

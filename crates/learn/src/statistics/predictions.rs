@@ -50,14 +50,14 @@ impl MergeablePartial for SampledPredictions {
 
 impl PredictionProfiler {
     /// Creates the profiler. The model must already have been validated against the schema.
-    pub(crate) fn new(model: &Model, schema: EncodedSchema, draw: ProfileSampler) -> Self {
+    pub(crate) fn new(model: &Model, schema: EncodedSchema, sampler: ProfileSampler) -> Self {
         Self {
             task: model.task(),
             threshold: model.decision_threshold(),
             outputs: model.output_count(&schema).max(1),
             model: model.create_scorer(&schema),
             schema,
-            sampler: draw,
+            sampler,
         }
     }
 
@@ -93,11 +93,11 @@ impl SinglePass for PredictionProfiler {
     type Partial = SampledPredictions;
     type Output = Vec<ColumnProfile>;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<SampledPredictions> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<SampledPredictions> {
         let rows = self.sampler.sample_rows_with_size(shard, self.sample_size());
-        let offsets = shard.offset.as_ref().is_none_or(|offsets| offsets.len() == shard.rows);
+        let offsets_match = shard.offset.as_ref().is_none_or(|offsets_match| offsets_match.len() == shard.rows);
         // Skip a shard that does not match the model's schema. Model evaluation reports that error.
-        if rows.is_empty() || !offsets || DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_err() {
+        if rows.is_empty() || !offsets_match || DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_err() {
             return None;
         }
         let scores = self.model.predict(&shard.take_rows(&rows, DataSplit::Train), 0..rows.len());
@@ -115,22 +115,23 @@ impl SinglePass for PredictionProfiler {
         })
     }
 
-    fn result(&self, total: Option<SampledPredictions>) -> Result<Vec<ColumnProfile>, LearnError> {
+    fn finalize(&self, total: Option<SampledPredictions>) -> Result<Vec<ColumnProfile>, LearnError> {
         let Some(SampledPredictions { rows, classes, scores }) = total else { return Ok(Vec::new()) };
         let exact = self.sampler.rows <= self.sample_size();
-        let class = |number: u32| {
-            let name = self.schema.classes.get(number as usize).cloned().unwrap_or_else(|| number.to_string());
+        let class = |class_index: u32| {
+            let name = self.schema.classes.get(class_index as usize).cloned().unwrap_or_else(|| class_index.to_string());
             ProfileValue::Text(VocabularyValue(name.into_bytes()))
         };
         let name = if self.task == PredictionTask::Cluster { "cluster" } else { "prediction" };
-        let predicted = (!classes.is_empty()).then(|| ColumnProfile { exact, ..profile_from_counts(name, rows, classes, class) });
-        let numbers =
+        let class_profile =
+            (!classes.is_empty()).then(|| ColumnProfile { exact, ..profile_from_counts(name, rows, classes, class) });
+        let score_profiles =
             self.output_names().into_iter().zip(scores).filter(|(name, _)| !name.is_empty()).map(|(name, (infinite, runs))| {
                 let column =
                     ColumnProfile::from_number_counts(&name, rows, infinite, runs, self.sampler.edges_per_column(self.outputs));
                 ColumnProfile { exact, ..column }
             });
-        Ok(predicted.into_iter().chain(numbers).collect())
+        Ok(class_profile.into_iter().chain(score_profiles).collect())
     }
 }
 

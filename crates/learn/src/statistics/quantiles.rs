@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::sort_key::{from_sort_key, to_sort_key};
-use super::{PerColumn, SegmentChoice, SortedRuns, column_names, merge_runs, numeric_values, parse_params, wide_float};
+use super::{PerColumn, SortedRuns, SplitChoice, column_names, merge_runs, non_finite_f64, numeric_values, parse_params};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::{EncodedColumn, EncodedShard};
@@ -50,16 +50,16 @@ pub struct ExactQuantile {
     /// Probability in [0, 1].
     pub probability: f64,
     /// Order statistic ⌊(n − 1) · probability⌋, counted from 0. May be infinite.
-    #[serde(with = "wide_float")]
+    #[serde(with = "non_finite_f64")]
     pub lower: f64,
     /// The next order statistic; equal to `lower` where `fraction` is 0.
-    #[serde(with = "wide_float")]
+    #[serde(with = "non_finite_f64")]
     pub upper: f64,
     /// (n − 1) · probability − ⌊(n − 1) · probability⌋.
     pub fraction: f64,
     /// The quantile, interpolated like NumPy's `linear` method. Halfway between the two it is their mean. It is NaN
     /// between −∞ and ∞.
-    #[serde(with = "wide_float")]
+    #[serde(with = "non_finite_f64")]
     pub value: f64,
 }
 
@@ -101,7 +101,7 @@ struct State {
 
 /// The step input: for each column, the ascending `depth`-bit prefixes whose keys are counted. `None` counts every key.
 #[derive(Debug, Serialize, Deserialize)]
-struct Message {
+struct QuantilesStep {
     depth: u32,
     prefixes: Option<Vec<Vec<u64>>>,
 }
@@ -110,13 +110,14 @@ struct Message {
 #[derive(Debug, Serialize, Deserialize)]
 struct KeyHistogram {
     missing: u64,
-    cells: SortedRuns<u64, u64>,
+    #[serde(rename = "cells")]
+    buckets: SortedRuns<u64, u64>,
 }
 
 impl MergeablePartial for KeyHistogram {
     fn merge(&mut self, right: Self) {
         self.missing += right.missing;
-        merge_runs(&mut self.cells, right.cells);
+        merge_runs(&mut self.buckets, right.buckets);
     }
 }
 
@@ -131,13 +132,14 @@ fn build_histogram(values: &[f64], depth: u32, prefixes: &[u64]) -> KeyHistogram
             missing += 1;
             continue;
         }
-        let cell = to_sort_key(*number) >> (KEY_BITS - depth - bits);
-        if let Ok(at) = prefixes.binary_search(&(cell >> bits)) {
-            dense[at << bits | (cell & mask) as usize] += 1;
+        let bucket = to_sort_key(*number) >> (KEY_BITS - depth - bits);
+        if let Ok(prefix_index) = prefixes.binary_search(&(bucket >> bits)) {
+            dense[prefix_index << bits | (bucket & mask) as usize] += 1;
         }
     }
-    let cell = |(i, n): (usize, &u64)| (*n > 0).then(|| (prefixes[i >> bits] << bits | i as u64 & mask, *n));
-    KeyHistogram { missing, cells: dense.iter().enumerate().filter_map(cell).collect() }
+    // Convert each non-empty array position back to its key prefix.
+    let bucket = |(i, n): (usize, &u64)| (*n > 0).then(|| (prefixes[i >> bits] << bits | i as u64 & mask, *n));
+    KeyHistogram { missing, buckets: dense.iter().enumerate().filter_map(bucket).collect() }
 }
 
 #[derive(Deserialize)]
@@ -145,7 +147,7 @@ fn build_histogram(values: &[f64], depth: u32, prefixes: &[u64]) -> KeyHistogram
 struct Params {
     probabilities: Vec<f64>,
     #[serde(default)]
-    segment: SegmentChoice,
+    segment: SplitChoice,
 }
 
 struct Quantiles {
@@ -154,29 +156,30 @@ struct Quantiles {
 }
 
 /// Returns the integer rank at or below a probability, and the fractional remainder.
-fn rank_and_fraction(values: u64, probability: f64) -> (u64, f64) {
-    let position = (values - 1) as f64 * probability;
+fn rank_and_fraction(count: u64, probability: f64) -> (u64, f64) {
+    let position = (count - 1) as f64 * probability;
     let floor = position.floor();
     (floor as u64, position - floor)
 }
 
-/// Returns an interpolated quantile of `values` values, which must not be 0. `at` returns the value with a given rank.
-pub(super) fn interpolated_quantile(values: u64, probability: f64, at: impl Fn(u64) -> f64) -> f64 {
-    let (lower, fraction) = rank_and_fraction(values, probability);
-    interpolate(at(lower), at((lower + 1).min(values - 1)), fraction)
+/// Returns an interpolated quantile of `count` values, which must not be 0. `value_at_rank` returns the value with a
+/// given rank.
+pub(super) fn interpolated_quantile(count: u64, probability: f64, value_at_rank: impl Fn(u64) -> f64) -> f64 {
+    let (lower, fraction) = rank_and_fraction(count, probability);
+    interpolate(value_at_rank(lower), value_at_rank((lower + 1).min(count - 1)), fraction)
 }
 
 impl Quantiles {
     /// Computes the target ranks of a column, after the first step has counted its values.
-    fn start_search(&self, part: &KeyHistogram) -> ColumnSearch {
-        let values = part.cells.iter().map(|(_, n)| n).sum();
+    fn start_search(&self, histogram: &KeyHistogram) -> ColumnSearch {
+        let values = histogram.buckets.iter().map(|(_, n)| n).sum();
         let mut targets = Vec::new();
         for probability in self.params.probabilities.iter().filter(|_| values > 0) {
             let (lower, fraction) = rank_and_fraction(values, *probability);
             let upper = if fraction > 0.0 { (lower + 1).min(values - 1) } else { lower };
             targets.extend([lower, upper].map(|rank| RankTarget { prefix: 0, rank }));
         }
-        ColumnSearch { values, missing: part.missing, targets }
+        ColumnSearch { values, missing: histogram.missing, targets }
     }
 
     fn column_quantiles(&self, name: &str, search: &ColumnSearch) -> ColumnQuantiles {
@@ -192,11 +195,11 @@ impl Quantiles {
 }
 
 /// Extends the prefix of a target to the bucket that contains its rank.
-fn descend(target: &mut RankTarget, cells: &SortedRuns<u64, u64>, bits: u32) {
-    let start = cells.partition_point(|(cell, _)| cell >> bits < target.prefix);
-    for (cell, count) in &cells[start..] {
+fn descend(target: &mut RankTarget, buckets: &SortedRuns<u64, u64>, bits: u32) {
+    let start = buckets.partition_point(|(bucket, _)| bucket >> bits < target.prefix);
+    for (bucket, count) in &buckets[start..] {
         if target.rank < *count {
-            target.prefix = *cell;
+            target.prefix = *bucket;
             return;
         }
         target.rank -= count;
@@ -205,7 +208,7 @@ fn descend(target: &mut RankTarget, cells: &SortedRuns<u64, u64>, bits: u32) {
 
 impl DistributedAlgorithm for Quantiles {
     type State = State;
-    type StepInput = Message;
+    type StepInput = QuantilesStep;
     type BroadcastVariable = ();
     type ShardState = ();
     type Partial = PerColumn<KeyHistogram>;
@@ -215,46 +218,47 @@ impl DistributedAlgorithm for Quantiles {
         Ok(State { depth: 0, columns: Vec::new() })
     }
 
-    fn step_input(&self, state: &State) -> Message {
+    fn step_input(&self, state: &State) -> QuantilesStep {
         let distinct = |search: &ColumnSearch| search.targets.iter().map(|t| t.prefix).collect::<BTreeSet<_>>();
         let column = |search: &Option<ColumnSearch>| search.iter().flat_map(distinct).collect();
         let prefixes = (state.depth > 0).then(|| state.columns.iter().map(column).collect());
-        Message { depth: state.depth, prefixes }
+        QuantilesStep { depth: state.depth, prefixes }
     }
 
-    fn partial(&self, message: &Message, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<KeyHistogram>> {
+    fn partial(&self, step: &QuantilesStep, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<KeyHistogram>> {
         let rows = self.params.segment.range(shard);
         if rows.is_empty() {
             return None;
         }
-        let part = |(i, column): (usize, &EncodedColumn)| {
-            let prefixes = match &message.prefixes {
+        let column_histogram = |(i, column): (usize, &EncodedColumn)| {
+            let prefixes = match &step.prefixes {
                 None => &[0][..],
                 Some(columns) => columns.get(i)?,
             };
-            numeric_values(column, rows.clone()).map(|values| build_histogram(&values, message.depth, prefixes))
+            numeric_values(column, rows.clone()).map(|values| build_histogram(&values, step.depth, prefixes))
         };
-        Some(shard.columns.iter().enumerate().map(part).collect())
+        Some(shard.columns.iter().enumerate().map(column_histogram).collect())
     }
 
     fn update(&self, state: &mut State, total: Option<PerColumn<KeyHistogram>>) -> Result<AlgorithmProgress, LearnError> {
         let Some(total) = total else { return Ok(AlgorithmProgress::Done) };
         if state.depth == 0 {
-            state.columns = total.iter().map(|part| part.as_ref().map(|p| self.start_search(p))).collect();
+            state.columns = total.iter().map(|histogram| histogram.as_ref().map(|p| self.start_search(p))).collect();
         }
         let bits = step_bits(state.depth);
-        for (search, part) in state.columns.iter_mut().zip(&total) {
-            let (Some(search), Some(part)) = (search, part) else { continue };
-            search.targets.iter_mut().for_each(|t| descend(t, &part.cells, bits));
+        for (search, histogram) in state.columns.iter_mut().zip(&total) {
+            let (Some(search), Some(histogram)) = (search, histogram) else { continue };
+            search.targets.iter_mut().for_each(|t| descend(t, &histogram.buckets, bits));
         }
         state.depth += bits;
-        let idle = state.columns.iter().flatten().all(|s| s.targets.is_empty());
-        Ok(if idle || state.depth == KEY_BITS { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
+        let has_no_targets = state.columns.iter().flatten().all(|s| s.targets.is_empty());
+        Ok(if has_no_targets || state.depth == KEY_BITS { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
 
     fn finish(&self, state: State) -> Result<QuantilesOutput, LearnError> {
-        let named = self.names.iter().zip(&state.columns);
-        let columns = named.filter_map(|(name, search)| search.as_ref().map(|s| self.column_quantiles(name, s))).collect();
+        let named_searches = self.names.iter().zip(&state.columns);
+        let columns =
+            named_searches.filter_map(|(name, search)| search.as_ref().map(|s| self.column_quantiles(name, s))).collect();
         Ok(QuantilesOutput { columns })
     }
 }
@@ -263,8 +267,8 @@ impl DistributedAlgorithm for Quantiles {
 /// `segment` (default: all rows).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let params: Params = parse_params(spec)?;
-    if let Some(wrong) = params.probabilities.iter().find(|p| !(0.0..=1.0).contains(*p)) {
-        let message = format!("{wrong} is not a probability; use numbers from 0 to 1");
+    if let Some(invalid) = params.probabilities.iter().find(|p| !(0.0..=1.0).contains(*p)) {
+        let message = format!("{invalid} is not a probability; use numbers from 0 to 1");
         return Err(LearnError::param("probabilities", message));
     }
     Ok(Box::new(ErasedAlgorithm(Quantiles { params, names: column_names(spec) })))

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::category_targets::WeightedMoments;
 use super::{
-    PerColumn, SegmentChoice, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, numeric_values,
-    parse_params, runs_from_sorted,
+    PerColumn, SinglePass, SinglePassAlgorithm, SortedRuns, SplitChoice, column_names, merge_runs, numeric_values, parse_params,
+    runs_from_sorted,
 };
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::distributions::{chi_squared_survival, f_survival};
@@ -46,9 +46,9 @@ pub enum TargetRelation {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct HypothesisTestResult {
     /// The test statistic, such as χ² or F.
-    pub score: f64,
+    pub statistic: f64,
     /// The p-value under the null hypothesis, such as independence of the column and the target.
-    pub p: f64,
+    pub p_value: f64,
 }
 
 impl TargetRelation {
@@ -60,9 +60,10 @@ impl TargetRelation {
             TargetRelation::ByClass(groups) | TargetRelation::Grouped(groups) => anova_f_test(groups),
             TargetRelation::Joint(joint) => {
                 let df = joint.rows - 2.0;
-                let explained = joint.product * joint.product / (joint.deviations[0] * joint.deviations[1]);
-                let score = if explained >= 1.0 { f64::INFINITY } else { explained / (1.0 - explained) * df };
-                HypothesisTestResult { score, p: f_survival(score, 1.0, df) }
+                let r_squared =
+                    joint.cross_product * joint.cross_product / (joint.squared_deviations[0] * joint.squared_deviations[1]);
+                let statistic = if r_squared >= 1.0 { f64::INFINITY } else { r_squared / (1.0 - r_squared) * df };
+                HypothesisTestResult { statistic, p_value: f_survival(statistic, 1.0, df) }
             }
         }
     }
@@ -81,10 +82,12 @@ impl TargetRelation {
                 self.mutual_information().unwrap_or(0.0) / entropy
             }
             TargetRelation::ByClass(groups) | TargetRelation::Grouped(groups) => {
-                let all: WeightedMoments = groups.iter().copied().sum();
-                1.0 - groups.iter().map(|group| group.deviation).sum::<f64>() / all.deviation
+                let overall: WeightedMoments = groups.iter().copied().sum();
+                1.0 - groups.iter().map(|group| group.squared_deviations).sum::<f64>() / overall.squared_deviations
             }
-            TargetRelation::Joint(joint) => joint.product * joint.product / (joint.deviations[0] * joint.deviations[1]),
+            TargetRelation::Joint(joint) => {
+                joint.cross_product * joint.cross_product / (joint.squared_deviations[0] * joint.squared_deviations[1])
+            }
         };
         if fraction.is_finite() { fraction.clamp(0.0, 1.0) } else { 0.0 }
     }
@@ -115,30 +118,30 @@ fn margins(rows: &[Vec<u64>]) -> (f64, Vec<f64>, Vec<f64>) {
 fn chi_squared(rows: &[Vec<u64>]) -> HypothesisTestResult {
     let (total, by_row, by_class) = margins(rows);
     let present_classes = by_class.iter().filter(|class| **class > 0.0).count();
-    let mut score = 0.0;
+    let mut statistic = 0.0;
     for (cells, row) in rows.iter().zip(&by_row) {
         for (cell, class) in cells.iter().zip(&by_class).filter(|(_, class)| **class > 0.0) {
             let expected = row * class / total;
-            score += (*cell as f64 - expected) * (*cell as f64 - expected) / expected;
+            statistic += (*cell as f64 - expected) * (*cell as f64 - expected) / expected;
         }
     }
     let df = rows.len().saturating_sub(1) * present_classes.saturating_sub(1);
-    HypothesisTestResult { score, p: if df == 0 { 1.0 } else { chi_squared_survival(score, df as f64) } }
+    HypothesisTestResult { statistic, p_value: if df == 0 { 1.0 } else { chi_squared_survival(statistic, df as f64) } }
 }
 
 /// Runs a one-way ANOVA F-test, which compares the variance between the groups with the variance within them.
 fn anova_f_test(groups: &[WeightedMoments]) -> HypothesisTestResult {
-    let present: Vec<&WeightedMoments> = groups.iter().filter(|group| group.weight > 0.0).collect();
-    let rows: f64 = present.iter().map(|group| group.weight).sum();
-    let mean = present.iter().map(|group| group.weight * group.mean).sum::<f64>() / rows;
-    let between: f64 = present.iter().map(|group| group.weight * (group.mean - mean) * (group.mean - mean)).sum();
-    let within: f64 = present.iter().map(|group| group.deviation).sum();
-    let (df1, df2) = (present.len() as f64 - 1.0, rows - present.len() as f64);
-    if df1 < 1.0 || df2 < 1.0 || between == 0.0 {
-        return HypothesisTestResult { score: 0.0, p: 1.0 };
+    let nonempty_groups: Vec<&WeightedMoments> = groups.iter().filter(|group| group.weight > 0.0).collect();
+    let rows: f64 = nonempty_groups.iter().map(|group| group.weight).sum();
+    let mean = nonempty_groups.iter().map(|group| group.weight * group.mean).sum::<f64>() / rows;
+    let between_squares: f64 = nonempty_groups.iter().map(|group| group.weight * (group.mean - mean) * (group.mean - mean)).sum();
+    let within_squares: f64 = nonempty_groups.iter().map(|group| group.squared_deviations).sum();
+    let (df1, df2) = (nonempty_groups.len() as f64 - 1.0, rows - nonempty_groups.len() as f64);
+    if df1 < 1.0 || df2 < 1.0 || between_squares == 0.0 {
+        return HypothesisTestResult { statistic: 0.0, p_value: 1.0 };
     }
-    let score = between / df1 / (within / df2);
-    HypothesisTestResult { score, p: f_survival(score, df1, df2) }
+    let statistic = between_squares / df1 / (within_squares / df2);
+    HypothesisTestResult { statistic, p_value: f_survival(statistic, df1, df2) }
 }
 
 /// The means, sums of squares and cross product of two numeric columns.
@@ -149,9 +152,11 @@ pub struct JointMoments {
     /// Means of column and target.
     pub means: [f64; 2],
     /// Sums of squared deviations.
-    pub deviations: [f64; 2],
+    #[serde(rename = "deviations")]
+    pub squared_deviations: [f64; 2],
     /// Sum of the products of deviations.
-    pub product: f64,
+    #[serde(rename = "product")]
+    pub cross_product: f64,
 }
 
 impl AddAssign for JointMoments {
@@ -161,13 +166,13 @@ impl AddAssign for JointMoments {
             *self = other;
         } else if other.rows > 0.0 {
             let rows = self.rows + other.rows;
-            let (share, cross_weight) = (other.rows / rows, self.rows * (other.rows / rows));
+            let (other_fraction, cross_weight) = (other.rows / rows, self.rows * (other.rows / rows));
             let delta = [other.means[0] - self.means[0], other.means[1] - self.means[1]];
             for (i, delta) in delta.iter().enumerate() {
-                self.deviations[i] += other.deviations[i] + delta * delta * cross_weight;
-                self.means[i] += delta * share;
+                self.squared_deviations[i] += other.squared_deviations[i] + delta * delta * cross_weight;
+                self.means[i] += delta * other_fraction;
             }
-            self.product += other.product + delta[0] * delta[1] * cross_weight;
+            self.cross_product += other.cross_product + delta[0] * delta[1] * cross_weight;
             self.rows = rows;
         }
     }
@@ -194,7 +199,12 @@ impl AddAssign for CategoryStats {
 enum RelationPartial {
     ByClass(Vec<WeightedMoments>),
     Joint(JointMoments),
-    Values { over: bool, cells: SortedRuns<Option<Vec<u8>>, CategoryStats> },
+    Values {
+        #[serde(rename = "over")]
+        is_over_limit: bool,
+        #[serde(rename = "cells")]
+        categories: SortedRuns<Option<Vec<u8>>, CategoryStats>,
+    },
 }
 
 #[derive(Deserialize)]
@@ -216,9 +226,12 @@ impl MergeablePartial for RelationPartial {
         match (self, right) {
             (RelationPartial::ByClass(a), RelationPartial::ByClass(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
             (RelationPartial::Joint(a), RelationPartial::Joint(b)) => *a += b,
-            (RelationPartial::Values { over, cells }, RelationPartial::Values { over: other_over, cells: others }) => {
+            (
+                RelationPartial::Values { is_over_limit: over, categories: cells },
+                RelationPartial::Values { is_over_limit: other_over, categories: other_categories },
+            ) => {
                 *over |= other_over;
-                merge_runs(cells, others);
+                merge_runs(cells, other_categories);
             }
             _ => {}
         }
@@ -228,7 +241,7 @@ impl MergeablePartial for RelationPartial {
 impl Relations {
     fn stats_of_one_row(&self, target: f64) -> CategoryStats {
         if self.classes == 0 {
-            return CategoryStats::Targets(WeightedMoments { weight: 1.0, mean: target, deviation: 0.0 });
+            return CategoryStats::Targets(WeightedMoments { weight: 1.0, mean: target, squared_deviations: 0.0 });
         }
         let mut rows = vec![0; self.classes];
         if let Some(rows) = rows.get_mut(target as usize) {
@@ -238,28 +251,30 @@ impl Relations {
     }
 
     fn summarize_categories(&self, codes: &[u32], values: &[Box<[u8]>], target: &[f64]) -> RelationPartial {
-        let mut all: Vec<Option<CategoryStats>> = vec![None; values.len() + 1];
+        let mut stats_by_code: Vec<Option<CategoryStats>> = vec![None; values.len() + 1];
         for (code, y) in codes.iter().zip(target) {
             // The last slot is for missing values.
-            let at = (*code as usize).min(values.len());
-            match &mut all[at] {
+            let index = (*code as usize).min(values.len());
+            match &mut stats_by_code[index] {
                 Some(cell) => match (cell, self.classes) {
                     (CategoryStats::Classes(rows), _) => rows.iter_mut().skip(*y as usize).take(1).for_each(|rows| *rows += 1),
-                    (CategoryStats::Targets(tally), _) => *tally += WeightedMoments { weight: 1.0, mean: *y, deviation: 0.0 },
+                    (CategoryStats::Targets(moments), _) => {
+                        *moments += WeightedMoments { weight: 1.0, mean: *y, squared_deviations: 0.0 }
+                    }
                 },
-                none => *none = Some(self.stats_of_one_row(*y)),
+                empty => *empty = Some(self.stats_of_one_row(*y)),
             }
         }
-        let value = |(at, cell): (usize, Option<CategoryStats>)| Some((values.get(at).map(|value| value.to_vec()), cell?));
-        let mut cells: Vec<(Option<Vec<u8>>, CategoryStats)> = all.into_iter().enumerate().filter_map(value).collect();
+        let value = |(index, cell): (usize, Option<CategoryStats>)| Some((values.get(index).map(|value| value.to_vec()), cell?));
+        let mut cells: Vec<(Option<Vec<u8>>, CategoryStats)> = stats_by_code.into_iter().enumerate().filter_map(value).collect();
         cells.sort_by(|a, b| a.0.cmp(&b.0));
-        self.enforce_limit(RelationPartial::Values { over: false, cells: runs_from_sorted(cells) })
+        self.enforce_limit(RelationPartial::Values { is_over_limit: false, categories: runs_from_sorted(cells) })
     }
 
-    fn enforce_limit(&self, part: RelationPartial) -> RelationPartial {
-        match part {
-            RelationPartial::Values { over, cells } if over || cells.len() > self.limit => {
-                RelationPartial::Values { over: true, cells: Vec::new() }
+    fn enforce_limit(&self, partial: RelationPartial) -> RelationPartial {
+        match partial {
+            RelationPartial::Values { is_over_limit: over, categories: cells } if over || cells.len() > self.limit => {
+                RelationPartial::Values { is_over_limit: true, categories: Vec::new() }
             }
             other => other,
         }
@@ -272,49 +287,50 @@ impl Relations {
             rows.for_each(|(x, y)| joint += JointMoments { rows: 1.0, means: [*x, *y], ..JointMoments::default() });
             return RelationPartial::Joint(joint);
         }
-        let mut tallies = vec![WeightedMoments::default(); self.classes];
+        let mut class_moments = vec![WeightedMoments::default(); self.classes];
         for (x, y) in rows {
-            if let Some(tally) = tallies.get_mut(*y as usize) {
-                *tally += WeightedMoments { weight: 1.0, mean: *x, deviation: 0.0 };
+            if let Some(moments) = class_moments.get_mut(*y as usize) {
+                *moments += WeightedMoments { weight: 1.0, mean: *x, squared_deviations: 0.0 };
             }
         }
-        RelationPartial::ByClass(tallies)
+        RelationPartial::ByClass(class_moments)
     }
 
-    fn relation(&self, name: &str, part: RelationPartial) -> Result<TargetRelation, LearnError> {
-        let finite =
-            |tallies: &[WeightedMoments]| tallies.iter().all(|tally| tally.mean.is_finite() && tally.deviation.is_finite());
-        let fits = match &part {
-            RelationPartial::ByClass(tallies) => finite(tallies),
+    fn relation(&self, name: &str, partial: RelationPartial) -> Result<TargetRelation, LearnError> {
+        let finite = |groups: &[WeightedMoments]| {
+            groups.iter().all(|moments| moments.mean.is_finite() && moments.squared_deviations.is_finite())
+        };
+        let is_finite = match &partial {
+            RelationPartial::ByClass(groups) => finite(groups),
             RelationPartial::Joint(joint) => {
-                joint.product.is_finite() && joint.means.iter().chain(&joint.deviations).all(|x| x.is_finite())
+                joint.cross_product.is_finite() && joint.means.iter().chain(&joint.squared_deviations).all(|x| x.is_finite())
             }
-            RelationPartial::Values { cells, .. } => {
-                cells.iter().all(|(_, cell)| if let CategoryStats::Targets(tally) = cell { finite(&[*tally]) } else { true })
+            RelationPartial::Values { categories: cells, .. } => {
+                cells.iter().all(|(_, cell)| if let CategoryStats::Targets(moments) = cell { finite(&[*moments]) } else { true })
             }
         };
-        if !fits {
+        if !is_finite {
             let message =
                 format!("the values of column `{name}` or of the target are too large for 64-bit floats: scale them down");
             return Err(LearnError::Data(message));
         }
-        Ok(match part {
-            RelationPartial::ByClass(tallies) => TargetRelation::ByClass(tallies),
+        Ok(match partial {
+            RelationPartial::ByClass(groups) => TargetRelation::ByClass(groups),
             RelationPartial::Joint(joint) => TargetRelation::Joint(joint),
-            RelationPartial::Values { over, cells } if over || cells.len() > self.limit => {
+            RelationPartial::Values { is_over_limit: over, categories: cells } if over || cells.len() > self.limit => {
                 return Err(LearnError::Data(format!(
                     "column `{name}` has more than {} distinct values: group rare ones in SQL, or bin numbers with \
                      `quantile_bins`",
                     self.limit
                 )));
             }
-            RelationPartial::Values { cells, .. } if self.classes == 0 => TargetRelation::Grouped(
+            RelationPartial::Values { categories: cells, .. } if self.classes == 0 => TargetRelation::Grouped(
                 cells
                     .into_iter()
-                    .filter_map(|(_, cell)| if let CategoryStats::Targets(tally) = cell { Some(tally) } else { None })
+                    .filter_map(|(_, cell)| if let CategoryStats::Targets(moments) = cell { Some(moments) } else { None })
                     .collect(),
             ),
-            RelationPartial::Values { cells, .. } => TargetRelation::Table(
+            RelationPartial::Values { categories: cells, .. } => TargetRelation::Table(
                 cells
                     .into_iter()
                     .filter_map(|(_, cell)| if let CategoryStats::Classes(rows) = cell { Some(rows) } else { None })
@@ -328,23 +344,24 @@ impl SinglePass for Relations {
     type Partial = PerColumn<RelationPartial>;
     type Output = RelationsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<RelationPartial>> {
-        let rows = SegmentChoice::Train.range(shard);
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<PerColumn<RelationPartial>> {
+        let rows = SplitChoice::Train.range(shard);
         let target = shard.target.as_ref().filter(|_| !rows.is_empty())?;
-        let part = |column: &EncodedColumn| match column {
+        let column_partial = |column: &EncodedColumn| match column {
             EncodedColumn::Bytes { codes, values } => {
                 Some(self.summarize_categories(&codes[rows.clone()], values, &target[rows.clone()]))
             }
             column => numeric_values(column, rows.clone()).map(|values| self.summarize_numbers(&values, &target[rows.clone()])),
         };
-        Some(shard.columns.iter().map(part).collect())
+        Some(shard.columns.iter().map(column_partial).collect())
     }
 
-    fn result(&self, total: Option<PerColumn<RelationPartial>>) -> Result<RelationsOutput, LearnError> {
-        let named = self.names.iter().zip(total.into_iter().flatten());
-        let named_relation =
-            |(name, part): (&String, Option<RelationPartial>)| part.map(|part| Ok((name.clone(), self.relation(name, part)?)));
-        Ok(RelationsOutput { columns: named.filter_map(named_relation).collect::<Result<_, LearnError>>()? })
+    fn finalize(&self, total: Option<PerColumn<RelationPartial>>) -> Result<RelationsOutput, LearnError> {
+        let named_partials = self.names.iter().zip(total.into_iter().flatten());
+        let named_relation = |(name, partial): (&String, Option<RelationPartial>)| {
+            partial.map(|partial| Ok((name.clone(), self.relation(name, partial)?)))
+        };
+        Ok(RelationsOutput { columns: named_partials.filter_map(named_relation).collect::<Result<_, LearnError>>()? })
     }
 }
 
@@ -372,28 +389,28 @@ mod tests {
         // Pearson's test of [[40,56,31,30],[24,32,10,15],[29,42,0,12]], as R's chisq.test prints it: 21.9958, df 6, p 0.001213.
         let table = TargetRelation::Table(vec![vec![40, 24, 29], vec![56, 32, 42], vec![31, 10, 0], vec![30, 15, 12]]);
         let found = table.test();
-        assert!((found.score - 21.9958).abs() < 5e-5 && (found.p - 0.001213).abs() < 5e-7, "{found:?}");
+        assert!((found.statistic - 21.9958).abs() < 5e-5 && (found.p_value - 0.001213).abs() < 5e-7, "{found:?}");
         // SciPy 1.17: stats.f_oneway([1, 2, 4], [3, 5, 7, 6], [2, 2])
         let group = |values: &[f64]| {
-            values.iter().map(|x| WeightedMoments { weight: 1.0, mean: *x, deviation: 0.0 }).sum::<WeightedMoments>()
+            values.iter().map(|x| WeightedMoments { weight: 1.0, mean: *x, squared_deviations: 0.0 }).sum::<WeightedMoments>()
         };
         let groups = vec![group(&[1.0, 2.0, 4.0]), group(&[]), group(&[3.0, 5.0, 7.0, 6.0]), group(&[2.0, 2.0])];
         let found = TargetRelation::ByClass(groups).test();
-        assert_close(found.score, 4.652173913043479);
-        assert_close(found.p, 0.06025724461166413);
+        assert_close(found.statistic, 4.652173913043479);
+        assert_close(found.p_value, 0.06025724461166413);
         // SciPy 1.17: r, p = stats.pearsonr([1, 2, 3, 4, 7], [2, 1, 4, 3, 9]); F = r²/(1−r²)·3
         let mut joint = JointMoments::default();
         for (x, y) in [(1.0, 2.0), (2.0, 1.0), (3.0, 4.0), (4.0, 3.0), (7.0, 9.0)] {
             joint += JointMoments { rows: 1.0, means: [x, y], ..JointMoments::default() };
         }
         let found = TargetRelation::Joint(joint).test();
-        assert_close(found.score, 16.647133757961754);
-        assert_close(found.p, 0.026588858860769886);
+        assert_close(found.statistic, 16.647133757961754);
+        assert_close(found.p_value, 0.026588858860769886);
         // scikit-learn 1.9: metrics.mutual_info_score(None, None, contingency=[[10, 3], [2, 9]])
         assert_close(
             TargetRelation::Table(vec![vec![10, 3], vec![2, 9]]).mutual_information().unwrap_or(0.0),
             0.18322275161447063,
         );
-        assert_eq!(TargetRelation::Table(vec![vec![10, 3]]).test().p, 1.0);
+        assert_eq!(TargetRelation::Table(vec![vec![10, 3]]).test().p_value, 1.0);
     }
 }

@@ -11,6 +11,7 @@ pub(crate) type SortedRuns<K, V> = Vec<(K, V)>;
 
 /// Merges `right` into `left`, adding the values of equal keys.
 pub(crate) fn merge_runs<K: Ord, V: AddAssign>(left: &mut SortedRuns<K, V>, right: SortedRuns<K, V>) {
+    // If all keys of `right` follow those of `left`, appending is enough.
     if left.last().zip(right.first()).is_none_or(|(l, r)| l.0 < r.0) {
         left.extend(right);
         return;

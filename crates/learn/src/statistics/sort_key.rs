@@ -5,6 +5,7 @@
 #[inline(always)]
 pub fn to_sort_key(value: f64) -> u64 {
     let bits = if value == 0.0 { 0 } else { value.to_bits() };
+    // Inverting a negative number reverses its order, and setting the sign bit puts a positive one above all negatives.
     if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 

@@ -67,7 +67,8 @@ impl AddAssign for BucketCounts {
 struct StrataPartial {
     nulls: u64,
     /// The maximum number of classes to retain. It is one more than the limit, which suffices to detect the error.
-    most: usize,
+    #[serde(rename = "most")]
+    max_classes: usize,
     classes: SortedRuns<Vec<u8>, BucketCounts>,
 }
 
@@ -75,7 +76,7 @@ impl MergeablePartial for StrataPartial {
     fn merge(&mut self, right: Self) {
         self.nulls += right.nulls;
         merge_runs(&mut self.classes, right.classes);
-        self.classes.truncate(self.most);
+        self.classes.truncate(self.max_classes);
     }
 }
 
@@ -91,15 +92,16 @@ struct Params {
 
 struct Strata(Params);
 
-/// Returns the bucket before which the row count is closest to `share` of `rows`. Ties go to the first.
-fn find_cut(counts: &SortedRuns<u32, u64>, rows: u64, share: f64) -> u32 {
-    let wanted = share * rows as f64;
-    let (mut before, mut best) = (0, (wanted, 0));
-    for (cell, count) in counts {
-        before += count;
-        let distance = (before as f64 - wanted).abs();
+/// Returns the bucket before which the row count is closest to `fraction` of `rows`. Ties go to the first.
+fn find_cut(counts: &SortedRuns<u32, u64>, rows: u64, fraction: f64) -> u32 {
+    let target_rows = fraction * rows as f64;
+    // `best` holds the smallest distance so far and its cut. It starts with the cut before the first bucket.
+    let (mut cumulative_rows, mut best) = (0, (target_rows, 0));
+    for (bucket, count) in counts {
+        cumulative_rows += count;
+        let distance = (cumulative_rows as f64 - target_rows).abs();
         if distance < best.0 {
-            best = (distance, cell + 1);
+            best = (distance, bucket + 1);
         }
     }
     best.1
@@ -109,7 +111,7 @@ impl SinglePass for Strata {
     type Partial = StrataPartial;
     type Output = StrataOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<StrataPartial> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<StrataPartial> {
         let (Some(EncodedColumn::Bytes { codes, values }), Some(ids)) = (shard.columns.first(), &shard.row_ids) else {
             return None;
         };
@@ -117,29 +119,30 @@ impl SinglePass for Strata {
         let mut nulls = 0;
         for (code, id) in codes.iter().zip(ids.iter()) {
             match buckets_by_class.get_mut(*code as usize) {
-                Some(cells) => cells.push(buckets.bucket_of(*id)),
+                Some(class_buckets) => class_buckets.push(buckets.bucket_of(*id)),
                 None => nulls += 1,
             }
         }
-        let counted = |mut cells: Vec<u32>| {
-            cells.sort_unstable();
-            BucketCounts(runs_from_sorted(cells.into_iter().map(|cell| (cell, 1))))
+        let count_buckets = |mut class_buckets: Vec<u32>| {
+            class_buckets.sort_unstable();
+            BucketCounts(runs_from_sorted(class_buckets.into_iter().map(|bucket| (bucket, 1))))
         };
         let mut classes: Vec<(Vec<u8>, BucketCounts)> = values
             .iter()
             .zip(buckets_by_class)
-            .filter(|(_, cells)| !cells.is_empty())
-            .map(|(v, cells)| (v.to_vec(), counted(cells)))
+            .filter(|(_, class_buckets)| !class_buckets.is_empty())
+            .map(|(v, class_buckets)| (v.to_vec(), count_buckets(class_buckets)))
             .collect();
         classes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         let (mut classes, max_classes) = (runs_from_sorted(classes), self.0.limit as usize + 1);
         classes.truncate(max_classes);
-        Some(StrataPartial { nulls, most: max_classes, classes })
+        Some(StrataPartial { nulls, max_classes, classes })
     }
 
-    fn result(&self, total: Option<StrataPartial>) -> Result<StrataOutput, LearnError> {
+    fn finalize(&self, total: Option<StrataPartial>) -> Result<StrataOutput, LearnError> {
         let Params { shares, limit, .. } = &self.0;
-        let StrataPartial { nulls, classes, .. } = total.unwrap_or(StrataPartial { nulls: 0, most: 0, classes: Vec::new() });
+        let StrataPartial { nulls, classes, .. } =
+            total.unwrap_or(StrataPartial { nulls: 0, max_classes: 0, classes: Vec::new() });
         if classes.len() as u64 > *limit {
             let message = format!(
                 "the column of a stratified split has more than {limit} distinct values; set `split.column` to a \
@@ -147,12 +150,12 @@ impl SinglePass for Strata {
             );
             return Err(LearnError::Data(message));
         }
-        let stratum = |(value, BucketCounts(drawn)): (Vec<u8>, BucketCounts)| {
-            let rows = drawn.iter().map(|(_, count)| count).sum();
+        let stratum = |(value, BucketCounts(counts)): (Vec<u8>, BucketCounts)| {
+            let rows = counts.iter().map(|(_, count)| count).sum();
             StratumCuts {
                 value: VocabularyValue(value),
                 rows,
-                cuts: shares.iter().map(|share| find_cut(&drawn, rows, *share)).collect(),
+                cuts: shares.iter().map(|fraction| find_cut(&counts, rows, *fraction)).collect(),
             }
         };
         Ok(StrataOutput { nulls, classes: classes.into_iter().map(stratum).collect() })

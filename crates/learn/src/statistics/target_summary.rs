@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compensated::CompensatedSum;
 use super::moments::{ColumnMoments, NumericMoments};
-use super::{PerSegment, SinglePass, SinglePassAlgorithm, parse_params, per_segment};
+use super::{BySplit, SinglePass, SinglePassAlgorithm, parse_params, per_split};
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::{DataSplit, EncodedShard, SharedSlice};
@@ -19,7 +19,8 @@ use crate::shard::{DataSplit, EncodedShard, SharedSlice};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TargetSummaryOutput {
     /// The summary of each data split. Splits without rows are absent.
-    pub segments: BTreeMap<String, TargetSummary>,
+    #[serde(rename = "segments")]
+    pub splits: BTreeMap<String, TargetSummary>,
 }
 
 /// The target and weight statistics of one data split.
@@ -64,7 +65,7 @@ struct TargetPartial {
 
 impl TargetPartial {
     fn from_columns(target: Option<&[f64]>, weight: Option<&[f64]>, rows: usize) -> Self {
-        let count = |values: &[f64], keep: fn(f64) -> bool| values.iter().filter(|v| keep(**v)).count() as u64;
+        let count = |values: &[f64], predicate: fn(f64) -> bool| values.iter().filter(|v| predicate(**v)).count() as u64;
         let values = target.unwrap_or_default();
         let weights = weight.unwrap_or_default();
         let weight_sum = match weight {
@@ -96,8 +97,8 @@ impl MergeablePartial for TargetPartial {
 }
 
 impl From<TargetPartial> for TargetSummary {
-    fn from(part: TargetPartial) -> Self {
-        let target = ColumnMoments::new("target", &part.target);
+    fn from(partial: TargetPartial) -> Self {
+        let target = ColumnMoments::new("target", &partial.target);
         Self {
             rows: target.rows,
             missing: target.missing,
@@ -106,11 +107,11 @@ impl From<TargetPartial> for TargetSummary {
             max: target.max,
             mean: target.mean,
             variance: target.variance,
-            zeros: part.zeros,
-            ones: part.ones,
-            weight_sum: part.weight_sum.value(),
-            negative_weights: part.negative_weights,
-            unusable_weights: part.unusable_weights,
+            zeros: partial.zeros,
+            ones: partial.ones,
+            weight_sum: partial.weight_sum.value(),
+            negative_weights: partial.negative_weights,
+            unusable_weights: partial.unusable_weights,
         }
     }
 }
@@ -122,30 +123,30 @@ struct Params {}
 struct TargetSummaryPass;
 
 impl SinglePass for TargetSummaryPass {
-    type Partial = PerSegment<TargetPartial>;
+    type Partial = BySplit<TargetPartial>;
     type Output = TargetSummaryOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<Self::Partial> {
-        per_segment(shard, |rows| {
-            let of = |values: &'_ Option<SharedSlice<f64>>| values.as_ref().map(|v| v[rows.clone()].to_vec());
-            TargetPartial::from_columns(of(&shard.target).as_deref(), of(&shard.weight).as_deref(), rows.len())
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<Self::Partial> {
+        per_split(shard, |rows| {
+            let slice_rows = |values: &'_ Option<SharedSlice<f64>>| values.as_ref().map(|v| v[rows.clone()].to_vec());
+            TargetPartial::from_columns(slice_rows(&shard.target).as_deref(), slice_rows(&shard.weight).as_deref(), rows.len())
         })
     }
 
-    fn result(&self, total: Option<Self::Partial>) -> Result<TargetSummaryOutput, LearnError> {
-        let parts = DataSplit::ALL.into_iter().zip(total.into_iter().flatten());
-        let mut segments = BTreeMap::new();
-        for (segment, part) in parts.filter_map(|(s, p)| p.map(|p| (s, p))) {
-            if !part.has_target {
+    fn finalize(&self, total: Option<Self::Partial>) -> Result<TargetSummaryOutput, LearnError> {
+        let partials = DataSplit::ALL.into_iter().zip(total.into_iter().flatten());
+        let mut splits = BTreeMap::new();
+        for (split, partial) in partials.filter_map(|(s, p)| p.map(|p| (s, p))) {
+            if !partial.has_target {
                 return Err(LearnError::Data("the rows have no target: set `columns.target`".into()));
             }
-            let summary = TargetSummary::from(part);
+            let summary = TargetSummary::from(partial);
             if !summary.weight_sum.is_finite() {
                 return Err(LearnError::Data("the weights overflow when they are summed: scale them down".into()));
             }
-            segments.insert(segment.name().to_owned(), summary);
+            splits.insert(split.name().to_owned(), summary);
         }
-        Ok(TargetSummaryOutput { segments })
+        Ok(TargetSummaryOutput { splits })
     }
 }
 

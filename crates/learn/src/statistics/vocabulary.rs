@@ -6,8 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    PerColumn, SegmentChoice, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, parse_params,
-    runs_from_sorted,
+    PerColumn, SinglePass, SinglePassAlgorithm, SortedRuns, SplitChoice, column_names, merge_runs, parse_params, runs_from_sorted,
 };
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
@@ -48,35 +47,36 @@ pub struct VocabularyEntry {
 /// The bytes of a value. In JSON it is a string if it is valid UTF-8, and `{"hex": "…"}` otherwise, so that no
 /// information is lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(into = "Written", try_from = "Written")]
+#[serde(into = "SerializedValue", try_from = "SerializedValue")]
 pub struct VocabularyValue(pub Vec<u8>);
 
 /// The JSON form of a [`VocabularyValue`].
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Written {
+enum SerializedValue {
     Text(String),
     Hex { hex: String },
 }
 
-impl From<VocabularyValue> for Written {
+impl From<VocabularyValue> for SerializedValue {
     fn from(value: VocabularyValue) -> Self {
         match String::from_utf8(value.0) {
-            Ok(text) => Written::Text(text),
-            Err(e) => Written::Hex { hex: e.as_bytes().iter().map(|b| format!("{b:02x}")).collect() },
+            Ok(text) => SerializedValue::Text(text),
+            Err(e) => SerializedValue::Hex { hex: e.as_bytes().iter().map(|b| format!("{b:02x}")).collect() },
         }
     }
 }
 
-impl TryFrom<Written> for VocabularyValue {
+impl TryFrom<SerializedValue> for VocabularyValue {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
-        match written {
-            Written::Text(text) => Ok(Self(text.into_bytes())),
-            Written::Hex { hex } => {
+    fn try_from(serialized: SerializedValue) -> Result<Self, String> {
+        match serialized {
+            SerializedValue::Text(text) => Ok(Self(text.into_bytes())),
+            SerializedValue::Hex { hex } => {
                 let digit = |c: u8| char::from(c).to_digit(16).map(|d| d as u8);
                 let pairs = hex.as_bytes().chunks(2);
+                // Each pair of digits is one byte, high nibble first. An odd length or a non-hex digit gives `None`.
                 let bytes = pairs.map(|p| Some(digit(p[0])? << 4 | digit(*p.get(1)?)?)).collect::<Option<_>>();
                 bytes.map(Self).ok_or_else(|| format!("`{hex}` is not valid hexadecimal"))
             }
@@ -91,7 +91,8 @@ struct VocabularyPartial {
     nulls: u64,
     limit: u64,
     /// True if the column has more than `limit` distinct values.
-    over: bool,
+    #[serde(rename = "over")]
+    exceeds_limit: bool,
     values: SortedRuns<Vec<u8>, u64>,
 }
 
@@ -99,21 +100,23 @@ impl VocabularyPartial {
     fn from_column(codes: &[u32], values: &[Box<[u8]>], limit: u64) -> Self {
         let mut counts = vec![0_u64; values.len()];
         let mut nulls = 0;
+        // The code for null lies outside the dictionary.
         for code in codes {
             match counts.get_mut(*code as usize) {
                 Some(count) => *count += 1,
                 None => nulls += 1,
             }
         }
-        let seen = values.iter().zip(counts).filter(|(_, count)| *count > 0);
-        let mut seen: Vec<(&[u8], u64)> = seen.map(|(value, count)| (value.as_ref(), count)).collect();
-        seen.sort_unstable_by_key(|(value, _)| *value);
-        let counted = runs_from_sorted(seen);
-        let mut part = Self { rows: codes.len() as u64, nulls, limit, over: counted.len() as u64 > limit, values: Vec::new() };
-        if !part.over {
-            part.values = counted.into_iter().map(|(v, n)| (v.to_vec(), n)).collect();
+        let value_counts = values.iter().zip(counts).filter(|(_, count)| *count > 0);
+        let mut value_counts: Vec<(&[u8], u64)> = value_counts.map(|(value, count)| (value.as_ref(), count)).collect();
+        value_counts.sort_unstable_by_key(|(value, _)| *value);
+        let runs = runs_from_sorted(value_counts);
+        let mut partial =
+            Self { rows: codes.len() as u64, nulls, limit, exceeds_limit: runs.len() as u64 > limit, values: Vec::new() };
+        if !partial.exceeds_limit {
+            partial.values = runs.into_iter().map(|(v, n)| (v.to_vec(), n)).collect();
         }
-        part
+        partial
     }
 }
 
@@ -122,26 +125,28 @@ impl MergeablePartial for VocabularyPartial {
         self.rows += right.rows;
         self.nulls += right.nulls;
         merge_runs(&mut self.values, right.values);
-        self.over |= right.over || self.values.len() as u64 > self.limit;
-        if self.over {
+        self.exceeds_limit |= right.exceeds_limit || self.values.len() as u64 > self.limit;
+        if self.exceeds_limit {
             self.values = Vec::new();
         }
     }
 }
 
+/// The parameters of the pass. See [`build`] for their meaning.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Params {
-    segment: SegmentChoice,
+    segment: SplitChoice,
     limit: u64,
     advice: String,
+    /// If true, a column that exceeds `limit` gets an empty vocabulary instead of an error.
     only_few: bool,
 }
 
 impl Default for Params {
     fn default() -> Self {
         let advice = "hash it, drop it, or group rare values in SQL".into();
-        Self { segment: SegmentChoice::All, limit: DEFAULT_LIMIT, advice, only_few: false }
+        Self { segment: SplitChoice::All, limit: DEFAULT_LIMIT, advice, only_few: false }
     }
 }
 
@@ -151,13 +156,13 @@ struct Vocabulary {
 }
 
 impl Vocabulary {
-    fn finish_column(&self, name: &str, part: VocabularyPartial) -> Result<ColumnVocabulary, LearnError> {
-        if part.over && !self.params.only_few {
+    fn finish_column(&self, name: &str, partial: VocabularyPartial) -> Result<ColumnVocabulary, LearnError> {
+        if partial.exceeds_limit && !self.params.only_few {
             let Params { limit, advice, .. } = &self.params;
             return Err(LearnError::Data(format!("column `{name}` has more than {limit} distinct values: {advice}")));
         }
-        let values = part.values.into_iter().map(|(v, count)| VocabularyEntry { value: VocabularyValue(v), count });
-        Ok(ColumnVocabulary { name: name.to_owned(), rows: part.rows, nulls: part.nulls, values: values.collect() })
+        let values = partial.values.into_iter().map(|(v, count)| VocabularyEntry { value: VocabularyValue(v), count });
+        Ok(ColumnVocabulary { name: name.to_owned(), rows: partial.rows, nulls: partial.nulls, values: values.collect() })
     }
 }
 
@@ -165,20 +170,22 @@ impl SinglePass for Vocabulary {
     type Partial = PerColumn<VocabularyPartial>;
     type Output = VocabularyOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<VocabularyPartial>> {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<PerColumn<VocabularyPartial>> {
         let rows = self.params.segment.range(shard);
-        let part = |column: &EncodedColumn| match column {
+        let column_partial = |column: &EncodedColumn| match column {
             EncodedColumn::Bytes { codes, values } => {
                 Some(VocabularyPartial::from_column(&codes[rows.clone()], values, self.params.limit))
             }
             _ => None,
         };
-        (!rows.is_empty()).then(|| shard.columns.iter().map(part).collect())
+        (!rows.is_empty()).then(|| shard.columns.iter().map(column_partial).collect())
     }
 
-    fn result(&self, total: Option<PerColumn<VocabularyPartial>>) -> Result<VocabularyOutput, LearnError> {
-        let named = self.names.iter().zip(total.into_iter().flatten());
-        let columns = named.filter_map(|(name, part)| part.map(|p| self.finish_column(name, p))).collect::<Result<_, _>>()?;
+    fn finalize(&self, total: Option<PerColumn<VocabularyPartial>>) -> Result<VocabularyOutput, LearnError> {
+        let named_partials = self.names.iter().zip(total.into_iter().flatten());
+        let columns = named_partials
+            .filter_map(|(name, partial)| partial.map(|p| self.finish_column(name, p)))
+            .collect::<Result<_, _>>()?;
         Ok(VocabularyOutput { columns })
     }
 }

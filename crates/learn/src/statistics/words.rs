@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PerColumn, SegmentChoice, SinglePass, SinglePassAlgorithm, SortedRuns, column_names, merge_runs, parse_params};
+use super::{PerColumn, SinglePass, SinglePassAlgorithm, SortedRuns, SplitChoice, column_names, merge_runs, parse_params};
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::interner::StringInterner;
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
@@ -30,7 +30,8 @@ pub struct ColumnWords {
     /// Column name.
     pub name: String,
     /// The number of documents, that is, rows in which the column is not null.
-    pub texts: u64,
+    #[serde(rename = "texts")]
+    pub documents: u64,
     /// The selected terms in byte order, with their document frequencies.
     pub terms: Vec<(String, u64)>,
 }
@@ -42,38 +43,47 @@ pub struct TermSelection {
     /// The tokenization settings.
     pub analysis: AnalyzerConfig,
     /// The minimum number of documents that must contain a term (`min_df`).
-    pub least_texts: u64,
+    #[serde(rename = "least_texts")]
+    pub min_df: u64,
     /// The maximum fraction of the documents that may contain a term (`max_df`).
-    pub most_share: f64,
+    #[serde(rename = "most_share")]
+    pub max_df: f64,
     /// The maximum vocabulary size (`max_features`). The most frequent terms are retained, with ties broken by byte
     /// order.
-    pub most_terms: u64,
+    #[serde(rename = "most_terms")]
+    pub max_features: u64,
 }
 
 /// The number of documents that contain a term, and its total number of occurrences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 struct TermFrequency {
-    texts: u64,
-    times: u64,
+    #[serde(rename = "texts")]
+    documents: u64,
+    #[serde(rename = "times")]
+    occurrences: u64,
 }
 
 impl AddAssign for TermFrequency {
     fn add_assign(&mut self, other: Self) {
-        self.texts += other.texts;
-        self.times += other.times;
+        self.documents += other.documents;
+        self.occurrences += other.occurrences;
     }
 }
 
 /// The partial result of one column. Once the limit is exceeded, the terms are dropped to keep its size bounded.
 #[derive(Serialize, Deserialize)]
 struct TermsPartial {
-    texts: u64,
-    over: bool,
+    #[serde(rename = "texts")]
+    documents: u64,
+    /// True if the column has more than [`MAX_COUNTED_TERMS`] distinct terms.
+    #[serde(rename = "over")]
+    exceeds_limit: bool,
     terms: SortedRuns<String, TermFrequency>,
 }
 
 impl TermsPartial {
     fn from_documents(analyzer: &TextAnalyzer, codes: &[u32], values: &[Box<[u8]>]) -> Self {
+        // Count the rows of each distinct document, so that it is tokenized only once.
         let mut rows = vec![0_u64; values.len()];
         for code in codes {
             if let Some(rows) = rows.get_mut(*code as usize) {
@@ -82,29 +92,29 @@ impl TermsPartial {
         }
         // For each term, the 1-based index of the last document that contained it, so that a document is counted only
         // once.
-        let mut seen: Vec<(usize, TermFrequency)> = Vec::new();
+        let mut term_states: Vec<(usize, TermFrequency)> = Vec::new();
         let mut interner = StringInterner::default();
         let used_documents = values.iter().zip(&rows).enumerate().filter(|(_, (_, rows))| **rows > 0);
-        for (at, (text, &rows)) in used_documents {
+        for (document_index, (text, &rows)) in used_documents {
             analyzer.for_each_term(&String::from_utf8_lossy(text), |term| {
                 let code = interner.intern(term.as_bytes()) as usize;
-                if code == seen.len() {
-                    seen.push((0, TermFrequency::default()));
+                if code == term_states.len() {
+                    term_states.push((0, TermFrequency::default()));
                 }
-                let entry = &mut seen[code];
-                let is_new = entry.0 != at + 1;
-                entry.0 = at + 1;
-                entry.1 += TermFrequency { texts: if is_new { rows } else { 0 }, times: rows };
+                let entry = &mut term_states[code];
+                let is_new = entry.0 != document_index + 1;
+                entry.0 = document_index + 1;
+                entry.1 += TermFrequency { documents: if is_new { rows } else { 0 }, occurrences: rows };
             });
         }
-        let term = |code: u32| (String::from_utf8_lossy(interner.text(code)).into_owned(), seen[code as usize].1);
+        let term = |code: u32| (String::from_utf8_lossy(interner.text(code)).into_owned(), term_states[code as usize].1);
         let terms: SortedRuns<String, TermFrequency> = interner.sorted_codes().into_iter().map(term).collect();
-        Self { texts: rows.iter().sum(), over: false, terms }.enforce_limit()
+        Self { documents: rows.iter().sum(), exceeds_limit: false, terms }.enforce_limit()
     }
 
     fn enforce_limit(mut self) -> Self {
-        self.over |= self.terms.len() > MAX_COUNTED_TERMS;
-        if self.over {
+        self.exceeds_limit |= self.terms.len() > MAX_COUNTED_TERMS;
+        if self.exceeds_limit {
             self.terms = Vec::new();
         }
         self
@@ -115,7 +125,9 @@ impl MergeablePartial for TermsPartial {
     fn merge(&mut self, right: Self) {
         let mut terms = std::mem::take(&mut self.terms);
         merge_runs(&mut terms, right.terms);
-        *self = Self { texts: self.texts + right.texts, over: self.over || right.over, terms }.enforce_limit();
+        *self =
+            Self { documents: self.documents + right.documents, exceeds_limit: self.exceeds_limit || right.exceeds_limit, terms }
+                .enforce_limit();
     }
 }
 
@@ -126,24 +138,24 @@ struct WordsPass {
 }
 
 impl WordsPass {
-    fn select_terms(&self, name: &str, part: TermsPartial) -> Result<ColumnWords, LearnError> {
-        if part.over {
+    fn select_terms(&self, name: &str, partial: TermsPartial) -> Result<ColumnWords, LearnError> {
+        if partial.exceeds_limit {
             return Err(LearnError::Data(format!(
                 "column `{name}` has more than {MAX_COUNTED_TERMS} distinct terms: reduce `ngrams`, or use `hash_words`, \
                  which needs no vocabulary"
             )));
         }
-        let TermSelection { least_texts, most_share, most_terms, .. } = &self.selection;
-        let max_documents = most_share * part.texts as f64;
-        let mut terms = part.terms;
-        terms.retain(|(_, seen)| seen.texts >= *least_texts && seen.texts as f64 <= max_documents);
+        let TermSelection { min_df: least_texts, max_df: most_share, max_features: most_terms, .. } = &self.selection;
+        let max_documents = most_share * partial.documents as f64;
+        let mut terms = partial.terms;
+        terms.retain(|(_, frequency)| frequency.documents >= *least_texts && frequency.documents as f64 <= max_documents);
         if terms.len() as u64 > *most_terms {
-            terms.sort_by(|a, b| b.1.times.cmp(&a.1.times).then_with(|| a.0.cmp(&b.0)));
+            terms.sort_by(|a, b| b.1.occurrences.cmp(&a.1.occurrences).then_with(|| a.0.cmp(&b.0)));
             terms.truncate(*most_terms as usize);
             terms.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         }
-        let terms = terms.into_iter().map(|(term, seen)| (term, seen.texts)).collect();
-        Ok(ColumnWords { name: name.to_owned(), texts: part.texts, terms })
+        let terms = terms.into_iter().map(|(term, frequency)| (term, frequency.documents)).collect();
+        Ok(ColumnWords { name: name.to_owned(), documents: partial.documents, terms })
     }
 }
 
@@ -151,20 +163,21 @@ impl SinglePass for WordsPass {
     type Partial = PerColumn<TermsPartial>;
     type Output = WordsOutput;
 
-    fn leaf(&self, shard: &EncodedShard) -> Option<PerColumn<TermsPartial>> {
-        let rows = SegmentChoice::Train.range(shard);
-        let part = |column: &EncodedColumn| match column {
+    fn compute_partial(&self, shard: &EncodedShard) -> Option<PerColumn<TermsPartial>> {
+        let rows = SplitChoice::Train.range(shard);
+        let column_partial = |column: &EncodedColumn| match column {
             EncodedColumn::Bytes { codes, values } => {
                 Some(TermsPartial::from_documents(&self.analyzer, &codes[rows.clone()], values))
             }
             _ => None,
         };
-        (!rows.is_empty()).then(|| shard.columns.iter().map(part).collect())
+        (!rows.is_empty()).then(|| shard.columns.iter().map(column_partial).collect())
     }
 
-    fn result(&self, total: Option<PerColumn<TermsPartial>>) -> Result<WordsOutput, LearnError> {
-        let named = self.names.iter().zip(total.into_iter().flatten());
-        let columns = named.filter_map(|(name, part)| part.map(|p| self.select_terms(name, p))).collect::<Result<_, _>>()?;
+    fn finalize(&self, total: Option<PerColumn<TermsPartial>>) -> Result<WordsOutput, LearnError> {
+        let named_partials = self.names.iter().zip(total.into_iter().flatten());
+        let columns =
+            named_partials.filter_map(|(name, partial)| partial.map(|p| self.select_terms(name, p))).collect::<Result<_, _>>()?;
         Ok(WordsOutput { columns })
     }
 }

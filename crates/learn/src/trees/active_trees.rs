@@ -29,14 +29,14 @@ pub(super) struct ActiveTree {
     /// The tree's sampled rows, grouped by node.
     pub partition: RowPartition,
     /// The packed, quantized gradients and Hessians of the training rows.
-    pub pairs: Arc<Vec<u64>>,
+    pub gradient_pairs: Arc<Vec<u64>>,
 }
 
 impl ActiveTree {
     /// Applies the splits that have not been applied yet.
-    fn apply(&mut self, level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, splits: &[BinnedSplit]) {
+    fn apply(&mut self, simd_level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, splits: &[BinnedSplit]) {
         if let Some(sparse) = binned.sparse() {
-            sparse.apply_splits(level, bins, &splits[self.splits..], &mut self.partition);
+            sparse.apply_splits(simd_level, bins, &splits[self.splits..], &mut self.partition);
             self.splits = splits.len();
             return;
         }
@@ -46,10 +46,10 @@ impl ActiveTree {
                 node: node as usize,
                 column: binned.column(feature),
                 rule,
-                missing: bins.features[feature].missing_bin(),
+                missing_bin: bins.features[feature].missing_bin(),
             }
         };
-        self.partition.apply_splits(level, &splits[self.splits..].iter().map(to_partition_split).collect::<Vec<_>>());
+        self.partition.apply_splits(simd_level, &splits[self.splits..].iter().map(to_partition_split).collect::<Vec<_>>());
         self.splits = splits.len();
     }
 }
@@ -59,17 +59,19 @@ impl ActiveTree {
 pub(super) struct ActiveTrees {
     trees: Vec<ActiveTree>,
     /// For a forest, the quantized gradients of each output, once computed.
-    shared: Vec<Option<Arc<Vec<u64>>>>,
+    shared_gradients: Vec<Option<Arc<Vec<u64>>>>,
     /// The gradient buffers of finished trees, for reuse.
-    spare: Vec<Vec<u64>>,
+    spare_buffers: Vec<Vec<u64>>,
 }
 
 /// The parts of a spilled [`ActiveTrees`] that are not arrays.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ActiveTreesHeader {
     /// Whether each output has shared gradients.
-    shared: Vec<bool>,
-    works: Vec<ActiveTreeHeader>,
+    #[serde(rename = "shared")]
+    has_shared_gradients: Vec<bool>,
+    #[serde(rename = "works")]
+    trees: Vec<ActiveTreeHeader>,
 }
 
 /// The parts of a spilled [`ActiveTree`] that are not arrays.
@@ -85,51 +87,64 @@ struct ActiveTreeHeader {
 impl ActiveTrees {
     /// Appends the gradients and then the row partitions to the sections to spill. Shared gradients are saved once.
     pub(super) fn save<'a>(&'a self, sections: &mut Vec<StateSection<'a>>) -> ActiveTreesHeader {
-        sections.extend(self.shared.iter().flatten().map(|pairs| StateSection::array(pairs.as_slice())));
-        let mut works = Vec::with_capacity(self.trees.len());
-        for active in &self.trees {
-            let shared_output =
-                self.shared.iter().position(|pairs| pairs.as_ref().is_some_and(|p| Arc::ptr_eq(p, &active.pairs)));
+        sections.extend(self.shared_gradients.iter().flatten().map(|pairs| StateSection::array(pairs.as_slice())));
+        let mut tree_headers = Vec::with_capacity(self.trees.len());
+        for active_tree in &self.trees {
+            let shared_output = self
+                .shared_gradients
+                .iter()
+                .position(|pairs| pairs.as_ref().is_some_and(|p| Arc::ptr_eq(p, &active_tree.gradient_pairs)));
             if shared_output.is_none() {
-                sections.push(StateSection::array(active.pairs.as_slice()));
+                sections.push(StateSection::array(active_tree.gradient_pairs.as_slice()));
             }
-            works.push(ActiveTreeHeader {
-                tree: active.tree,
-                splits: active.splits,
-                spans: active.partition.spans().to_vec(),
+            tree_headers.push(ActiveTreeHeader {
+                tree: active_tree.tree,
+                splits: active_tree.splits,
+                spans: active_tree.partition.spans().to_vec(),
                 shared_output,
             });
         }
-        sections.extend(self.trees.iter().map(|active| StateSection::array(active.partition.all())));
-        ActiveTreesHeader { shared: self.shared.iter().map(Option::is_some).collect(), works }
+        sections.extend(self.trees.iter().map(|active_tree| StateSection::array(active_tree.partition.all_rows())));
+        ActiveTreesHeader {
+            has_shared_gradients: self.shared_gradients.iter().map(Option::is_some).collect(),
+            trees: tree_headers,
+        }
     }
 
     /// Restores the trees from the header and the sections of [`ActiveTrees::save`].
     pub(super) fn load(header: ActiveTreesHeader, sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
-        let mut shared: Vec<Option<Arc<Vec<u64>>>> = Vec::with_capacity(header.shared.len());
-        for is_present in header.shared {
-            shared.push(is_present.then(|| sections.array()).transpose()?.map(Arc::new));
+        let mut shared_gradients: Vec<Option<Arc<Vec<u64>>>> = Vec::with_capacity(header.has_shared_gradients.len());
+        for is_present in header.has_shared_gradients {
+            shared_gradients.push(is_present.then(|| sections.array()).transpose()?.map(Arc::new));
         }
-        let mut gradients = Vec::with_capacity(header.works.len());
-        for active in &header.works {
-            gradients.push(match active.shared_output.and_then(|output| shared.get(output)?.clone()) {
+        let mut gradients = Vec::with_capacity(header.trees.len());
+        for tree_header in &header.trees {
+            gradients.push(match tree_header.shared_output.and_then(|output| shared_gradients.get(output)?.clone()) {
                 Some(pairs) => pairs,
                 None => Arc::new(sections.array()?),
             });
         }
-        let mut works = Vec::with_capacity(header.works.len());
-        for (ActiveTreeHeader { tree, splits, spans, .. }, pairs) in header.works.into_iter().zip(gradients) {
-            works.push(ActiveTree { tree, splits, partition: RowPartition::from_parts(sections.array()?, spans), pairs });
+        let mut trees = Vec::with_capacity(header.trees.len());
+        for (ActiveTreeHeader { tree, splits, spans, .. }, pairs) in header.trees.into_iter().zip(gradients) {
+            trees.push(ActiveTree {
+                tree,
+                splits,
+                partition: RowPartition::from_parts(sections.array()?, spans),
+                gradient_pairs: pairs,
+            });
         }
-        Ok(Self { trees: works, shared, spare: Vec::new() })
+        Ok(Self { trees, shared_gradients, spare_buffers: Vec::new() })
     }
 
     /// Returns the heap size in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let shared: usize = self.shared.iter().flatten().map(|pairs| pairs.len() * 8).sum();
-        let spare: usize = self.spare.iter().map(|buffer| buffer.capacity() * 8).sum();
-        let unshared_bytes = |active: &ActiveTree| if self.shared.is_empty() { active.pairs.len() * 8 } else { 0 };
-        spare + shared + self.trees.iter().map(|active| active.partition.bytes() + unshared_bytes(active)).sum::<usize>()
+        let shared_bytes: usize = self.shared_gradients.iter().flatten().map(|pairs| pairs.len() * 8).sum();
+        let spare_bytes: usize = self.spare_buffers.iter().map(|buffer| buffer.capacity() * 8).sum();
+        let unshared_bytes =
+            |active: &ActiveTree| if self.shared_gradients.is_empty() { active.gradient_pairs.len() * 8 } else { 0 };
+        spare_bytes
+            + shared_bytes
+            + self.trees.iter().map(|active| active.partition.bytes() + unshared_bytes(active)).sum::<usize>()
     }
 
     /// Returns the state of a tree, if it is active.
@@ -139,13 +154,14 @@ impl ActiveTrees {
 
     /// Removes and returns the state of a tree.
     pub(super) fn take(&mut self, tree: usize) -> Option<ActiveTree> {
-        let at = self.trees.iter().position(|active| active.tree == tree)?;
-        Some(self.trees.swap_remove(at))
+        let index = self.trees.iter().position(|active| active.tree == tree)?;
+        Some(self.trees.swap_remove(index))
     }
 
     /// Saves the gradient buffer of a finished tree for reuse.
-    pub(super) fn recycle(&mut self, active: ActiveTree) {
-        self.spare.extend(Arc::try_unwrap(active.pairs));
+    pub(super) fn recycle(&mut self, active_tree: ActiveTree) {
+        // A buffer that is still shared is not recycled.
+        self.spare_buffers.extend(Arc::try_unwrap(active_tree.gradient_pairs));
     }
 
     /// Drops everything.
@@ -155,43 +171,48 @@ impl ActiveTrees {
 
     /// Drops the trees with an index below `tree`, which are finished.
     pub(super) fn drop_before(&mut self, tree: usize) {
-        while let Some(at) = self.trees.iter().position(|active| active.tree < tree) {
-            let active = self.trees.swap_remove(at);
+        while let Some(index) = self.trees.iter().position(|active| active.tree < tree) {
+            let active = self.trees.swap_remove(index);
             self.recycle(active);
         }
     }
 
-    /// Applies the splits of `parts`, restarting a tree from its root if it is not active or is ahead of the request.
-    /// `gradients` is in output-major order.
+    /// Applies the splits of `partial_trees`, restarting a tree from its root if it is not active or is ahead of the
+    /// request. `gradients` is in output-major order.
     pub(super) fn advance(
         &mut self,
         context: TreeStepContext<'_>,
         shard: &EncodedShard,
         (bins, binned): (&BinMappers, &BinnedShard),
         gradients: &[RowGradient],
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
     ) {
         let outputs = context.objective.outputs();
         let rows = gradients.len() / outputs;
         // The trees of one round share a row sample.
-        let mut last: Option<(usize, Vec<u16>)> = None;
-        for part in parts {
-            let tree = part.tree as usize;
-            if self.get(tree).is_none_or(|active| active.splits > part.splits.len()) {
+        let mut last_sample: Option<(usize, Vec<u16>)> = None;
+        for partial_tree in partial_trees {
+            let tree = partial_tree.tree as usize;
+            if self.get(tree).is_none_or(|active| active.splits > partial_tree.splits.len()) {
                 if let Some(active) = self.take(tree) {
                     self.recycle(active);
                 }
                 let round = tree / outputs;
-                let sample = match last.take().filter(|(sampled_round, _)| *sampled_round == round) {
+                let sample = match last_sample.take().filter(|(sampled_round, _)| *sampled_round == round) {
                     Some((_, sample)) => sample,
                     None => sample_round_rows(context, shard, round, rows),
                 };
-                let pairs = self.quantized_gradients(context, shard, &gradients[tree % outputs * rows..][..rows], part);
-                self.trees.push(ActiveTree { tree, splits: 0, partition: RowPartition::new(sample.clone()), pairs });
-                last = Some((round, sample));
+                let pairs = self.quantized_gradients(context, shard, &gradients[tree % outputs * rows..][..rows], partial_tree);
+                self.trees.push(ActiveTree {
+                    tree,
+                    splits: 0,
+                    partition: RowPartition::new(sample.clone()),
+                    gradient_pairs: pairs,
+                });
+                last_sample = Some((round, sample));
             }
             if let Some(active) = self.trees.iter_mut().find(|active| active.tree == tree) {
-                active.apply(context.level, bins, binned, &part.splits);
+                active.apply(context.simd_level, bins, binned, &partial_tree.splits);
             }
         }
     }
@@ -202,28 +223,28 @@ impl ActiveTrees {
         context: TreeStepContext<'_>,
         shard: &EncodedShard,
         gradients: &[RowGradient],
-        part: &PartialTree,
+        partial_tree: &PartialTree,
     ) -> Arc<Vec<u64>> {
-        let (tree, outputs) = (part.tree as usize, context.objective.outputs());
+        let (tree, outputs) = (partial_tree.tree as usize, context.objective.outputs());
         // All trees of a forest use the initial gradients, so quantize them once per output.
-        let number = if context.settings.forest { tree % outputs } else { tree };
-        if let Some(Some(pairs)) = self.shared.get(number).filter(|_| context.settings.forest) {
+        let gradient_index = if context.settings.forest { tree % outputs } else { tree };
+        if let Some(Some(pairs)) = self.shared_gradients.get(gradient_index).filter(|_| context.settings.forest) {
             return Arc::clone(pairs);
         }
-        let key = RandomStream::new(
+        let rounding_key = RandomStream::new(
             context.settings.seed,
             "rounding",
-            context.settings.tree_seed_index(number as u32),
+            context.settings.tree_seed_index(gradient_index as u32),
             u64::from(shard.index),
         )
         .bits(0) as u32;
-        let mut pairs = self.spare.pop().unwrap_or_default();
+        let mut pairs = self.spare_buffers.pop().unwrap_or_default();
         pairs.resize(gradients.len(), 0);
-        quantize_gradients(context.level, gradients, part.scale, key, &mut pairs);
+        quantize_gradients(context.simd_level, gradients, partial_tree.scale, rounding_key, &mut pairs);
         let pairs = Arc::new(pairs);
         if context.settings.forest {
-            self.shared.resize(outputs, None);
-            self.shared[number] = Some(Arc::clone(&pairs));
+            self.shared_gradients.resize(outputs, None);
+            self.shared_gradients[gradient_index] = Some(Arc::clone(&pairs));
         }
         pairs
     }
@@ -233,18 +254,19 @@ impl ActiveTrees {
 fn sample_round_rows(context: TreeStepContext<'_>, shard: &EncodedShard, round: usize, rows: usize) -> Vec<u16> {
     let settings = context.settings;
     let stream = RandomStream::new(settings.seed, "rows of a tree", settings.round_seed_index(round), u64::from(shard.index));
-    let all = (0..rows).map(|row| row as u16);
+    let all_rows = (0..rows).map(|row| row as u16);
     if settings.bootstrap {
-        all.flat_map(|row| std::iter::repeat_n(row, poisson(stream.uniform(u128::from(row))))).collect()
+        all_rows.flat_map(|row| std::iter::repeat_n(row, poisson(stream.uniform(u128::from(row))))).collect()
     } else if settings.subsample < 1.0 {
-        all.filter(|&row| stream.uniform(u128::from(row)) < settings.subsample).collect()
+        all_rows.filter(|&row| stream.uniform(u128::from(row)) < settings.subsample).collect()
     } else {
-        all.collect()
+        all_rows.collect()
     }
 }
 
 /// Converts a uniform random number to a Poisson(1) sample by inverting the cumulative distribution.
 fn poisson(uniform: f64) -> usize {
+    // Start with P(0) = 1/e. The cap on the count ends the loop even if the rounded sum never exceeds `uniform`.
     let (mut term, mut sum, mut count) = (0.367_879_441_171_442_3, 0.367_879_441_171_442_3, 0);
     while uniform >= sum && count < 16 {
         count += 1;

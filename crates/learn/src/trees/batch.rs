@@ -35,20 +35,20 @@ pub struct TreeBatchLimits {
     /// The maximum number of cells cached for histogram subtraction, at 8 or 16 bytes each.
     pub cached_cells: usize,
     /// The number of features per range. Each step builds histograms for one range.
-    pub range: usize,
+    pub features_per_range: usize,
 }
 
 impl Default for TreeBatchLimits {
     fn default() -> Self {
-        Self { trees: 32, leaves: 1 << 18, cells: 6 << 20, cached_cells: 16 << 20, range: 1_024 }
+        Self { trees: 32, leaves: 1 << 18, cells: 6 << 20, cached_cells: 16 << 20, features_per_range: 1_024 }
     }
 }
 
 impl TreeBatchLimits {
     /// Returns the batch size for trees with `leaves` leaves.
     pub fn trees_per_batch(&self, leaves: u64) -> usize {
-        let by_leaves = usize::try_from(self.leaves / leaves.max(1)).unwrap_or(usize::MAX);
-        by_leaves.min(self.trees).max(1)
+        let max_trees_by_leaves = usize::try_from(self.leaves / leaves.max(1)).unwrap_or(usize::MAX);
+        max_trees_by_leaves.min(self.trees).max(1)
     }
 }
 
@@ -57,9 +57,11 @@ impl TreeBatchLimits {
 pub struct TreeBatch {
     trees: Vec<TreeGrower>,
     /// The index of the current feature range.
-    range: u32,
+    #[serde(rename = "range")]
+    range_index: u32,
     /// The number of node queries in progress for each tree. It is fixed after the first feature range.
-    window: Vec<u32>,
+    #[serde(rename = "window")]
+    query_counts: Vec<u32>,
     /// One split finder per feature range. They only hold caches, so losing them just means that more histograms are
     /// requested.
     #[serde(skip)]
@@ -73,7 +75,7 @@ impl TreeBatch {
     /// Creates a batch of root nodes from tree indices and gradient scales.
     pub fn new(trees: impl Iterator<Item = (u32, GradientScale)>) -> Self {
         let trees = trees.map(|(tree, scale)| TreeGrower::new(tree, scale)).collect();
-        Self { trees, range: 0, window: Vec::new(), owners: Vec::new(), remote: None }
+        Self { trees, range_index: 0, query_counts: Vec::new(), owners: Vec::new(), remote: None }
     }
 
     /// Returns the trees.
@@ -108,7 +110,7 @@ impl TreeBatch {
 
     /// Returns whether `min_data_per_group` prevented some tree from splitting its root.
     pub fn is_blocked_by_group_size(&self) -> bool {
-        self.trees.iter().any(|tree| tree.splits.is_empty() && tree.is_held_back)
+        self.trees.iter().any(|tree| tree.splits.is_empty() && tree.is_blocked_by_group_size)
     }
 
     /// Returns the number of leaves of all trees.
@@ -129,9 +131,13 @@ impl TreeBatch {
             return;
         };
         self.owners.clear();
+        // Reset the routing table if the workers lost their caches or their number changed.
         if offer.are_caches_lost || self.remote.as_ref().is_none_or(|remote| remote.partitions() != offer.workers) {
-            self.remote =
-                Some(RemoteOwners::new(offer.workers, feature_ranges(features, limits.range).len() == 1, has_small_roots));
+            self.remote = Some(RemoteOwners::new(
+                offer.workers,
+                feature_ranges(features, limits.features_per_range).len() == 1,
+                has_small_roots,
+            ));
         }
     }
 
@@ -142,8 +148,8 @@ impl TreeBatch {
 
     /// Returns the node queries of the next step, in the order of their histograms.
     pub(super) fn list_queries(&self, limits: &TreeBatchLimits, features: usize) -> impl Iterator<Item = NodeQuery> {
-        let counts = self.queries_per_tree(limits, &self.range(limits, features));
-        self.trees.iter().zip(counts).flat_map(|(tree, count)| (0..count as usize).map(move |at| tree.node_query(at)))
+        let counts = self.queries_per_tree(limits, &self.current_range(limits, features));
+        self.trees.iter().zip(counts).flat_map(|(tree, count)| (0..count as usize).map(move |index| tree.node_query(index)))
     }
 
     /// Returns the input of the next step: a histogram request, or a request for leaf sums once all trees are grown.
@@ -153,35 +159,41 @@ impl TreeBatch {
         if self.is_grown() {
             return BoostingStepInput::Leaves(self.trees.iter().map(|tree| part(tree, tree.leaves())).collect());
         }
-        let range = self.range(limits, features);
+        let range = self.current_range(limits, features);
         let parts = self.requested_nodes(limits, features).into_iter().map(|(tree, nodes)| part(tree, nodes));
-        BoostingStepInput::Level { range: [range.start as u32, range.end as u32], parts: parts.collect() }
+        BoostingStepInput::Level { range: [range.start as u32, range.end as u32], partial_trees: parts.collect() }
     }
 
     /// Returns the trees and nodes whose histograms are needed next.
     fn requested_nodes(&self, limits: &TreeBatchLimits, features: usize) -> Vec<(&TreeGrower, Vec<u32>)> {
-        let range = self.range(limits, features);
+        let range = self.current_range(limits, features);
         let counts = self.queries_per_tree(limits, &range);
         let nodes = |tree: &TreeGrower, count: u32| {
-            (0..count as usize).flat_map(|at| self.required_histograms(&tree.node_query(at), &range).0).collect()
+            (0..count as usize).flat_map(|index| self.required_histograms(&tree.node_query(index), &range).0).collect()
         };
         let trees = self.trees.iter().zip(counts).map(|(tree, count)| (tree, nodes(tree, count)));
         trees.filter(|(_, nodes): &(_, Vec<u32>)| !nodes.is_empty()).collect()
     }
 
     /// Returns the features of the next step.
-    pub(super) fn range(&self, limits: &TreeBatchLimits, features: usize) -> Range<usize> {
-        feature_ranges(features, limits.range).into_iter().nth(self.range as usize).unwrap_or(features..features)
+    pub(super) fn current_range(&self, limits: &TreeBatchLimits, features: usize) -> Range<usize> {
+        feature_ranges(features, limits.features_per_range)
+            .into_iter()
+            .nth(self.range_index as usize)
+            .unwrap_or(features..features)
     }
 
     /// Returns the nodes of a query that need histograms for `range`, and their cost in cells.
     fn required_histograms(&self, query: &NodeQuery, range: &Range<usize>) -> (Vec<u32>, usize) {
-        let all = query.nodes.iter().map(|open| open.node);
+        let query_nodes = query.nodes.iter().map(|open_node| open_node.node);
         if let Some(remote) = &self.remote {
             let route = remote.route(query, range);
-            return (all.take(route.nodes).collect(), route.words);
+            return (query_nodes.take(route.nodes).collect(), route.words);
         }
-        let nodes = self.owners.get(self.range as usize).map_or_else(|| all.collect(), |owner| owner.required_histograms(query));
+        let nodes = self
+            .owners
+            .get(self.range_index as usize)
+            .map_or_else(|| query_nodes.collect(), |owner| owner.required_histograms(query));
         let cells = nodes.len() * (range.len() * CELLS).max(1);
         (nodes, cells)
     }
@@ -189,21 +201,22 @@ impl TreeBatch {
     /// Returns how many node queries of each tree go into the next step: as many as the cell limit allows, and at least
     /// one in total. Every feature range uses the same queries.
     fn queries_per_tree(&self, limits: &TreeBatchLimits, range: &Range<usize>) -> Vec<u32> {
-        if self.range > 0 {
-            return self.window.clone();
+        if self.range_index > 0 {
+            return self.query_counts.clone();
         }
         let mut remaining_cells = limits.cells;
-        let mut first = true;
+        let mut is_first_query = true;
         let mut count = |tree: &TreeGrower| {
             let mut count = 0;
-            for at in 0..tree.pending_count() {
-                let (_, cost) = self.required_histograms(&tree.node_query(at), range);
-                if cost > remaining_cells && !first {
+            for index in 0..tree.pending_count() {
+                let (_, cost) = self.required_histograms(&tree.node_query(index), range);
+                if cost > remaining_cells && !is_first_query {
+                    // Exhaust the budget, so that later trees add only queries that cost nothing.
                     remaining_cells = 0;
                     break;
                 }
                 remaining_cells = remaining_cells.saturating_sub(cost);
-                first = false;
+                is_first_query = false;
                 count += 1;
             }
             count
@@ -224,12 +237,14 @@ impl TreeBatch {
         histograms: Vec<Histogram>,
     ) -> Result<(), LearnError> {
         self.apply_range(limits, context, histograms)?;
+        // Queries that need no new histograms are evaluated without another step.
         while !self.is_grown() && self.requested_nodes(limits, context.bins.features.len()).is_empty() {
             self.apply_range(limits, context, Vec::new())?;
         }
         Ok(())
     }
 
+    /// Evaluates the node queries on the current feature range, and then advances to the next range.
     fn apply_range(
         &mut self,
         limits: &TreeBatchLimits,
@@ -237,13 +252,13 @@ impl TreeBatch {
         histograms: Vec<Histogram>,
     ) -> Result<(), LearnError> {
         let features = context.bins.features.len();
-        let all = feature_ranges(features, limits.range);
-        let range = self.range(limits, features);
+        let ranges = feature_ranges(features, limits.features_per_range);
+        let range = self.current_range(limits, features);
         let counts = self.queries_per_tree(limits, &range);
         if self.owners.is_empty() {
-            self.owners = all.iter().cloned().map(FeatureRangeOwner::new).collect();
+            self.owners = ranges.iter().cloned().map(FeatureRangeOwner::new).collect();
         }
-        let Some(owner) = self.owners.get_mut(self.range as usize) else {
+        let Some(owner) = self.owners.get_mut(self.range_index as usize) else {
             return Err(LearnError::Data("the feature range of a histogram step is out of bounds".into()));
         };
         let mismatch = || LearnError::Data("the histograms do not match the nodes that the step requested".into());
@@ -251,23 +266,23 @@ impl TreeBatch {
             return Err(mismatch());
         }
         let mut histograms = histograms.into_iter();
-        let (mut queries, mut trees) = (Vec::new(), Vec::new());
+        let (mut queries, mut tree_indices) = (Vec::new(), Vec::new());
         for (index, (tree, &count)) in self.trees.iter().zip(&counts).enumerate() {
-            for at in 0..count as usize {
-                let query = tree.node_query(at);
-                let needed = owner.required_histograms(&query).len() * context.settings.classes_per_tree;
-                let node_histograms: Vec<Histogram> = histograms.by_ref().take(needed).collect();
-                if node_histograms.len() != needed {
+            for query_index in 0..count as usize {
+                let query = tree.node_query(query_index);
+                let expected_count = owner.required_histograms(&query).len() * context.settings.classes_per_tree;
+                let node_histograms: Vec<Histogram> = histograms.by_ref().take(expected_count).collect();
+                if node_histograms.len() != expected_count {
                     return Err(mismatch());
                 }
                 queries.push((query, node_histograms));
-                trees.push(index);
+                tree_indices.push(index);
             }
         }
         if histograms.next().is_some() {
             return Err(mismatch());
         }
-        for (index, results) in trees.into_iter().zip(owner.evaluate_all(context, queries)) {
+        for (index, results) in tree_indices.into_iter().zip(owner.evaluate_all(context, queries)) {
             self.trees[index].record_results(results);
         }
         self.finish_range(limits, context, counts);
@@ -281,15 +296,15 @@ impl TreeBatch {
         context: SplitContext<'_>,
         results: Vec<OwnerSplitResults>,
     ) -> Result<(), LearnError> {
-        let range = self.range(limits, context.bins.features.len());
+        let range = self.current_range(limits, context.bins.features.len());
         let counts = self.queries_per_tree(limits, &range);
         let unexpected = || LearnError::Data("received split results for trees that were not requested".into());
         let remote = self.remote.as_mut().ok_or_else(unexpected)?;
-        for OwnerSplitResults { tree, placement, answers } in results {
+        for OwnerSplitResults { tree, placement, node_results: answers } in results {
             answers
                 .iter()
-                .for_each(|answer| remote.record(tree, &range, placement, answer, context.settings.classes_per_tree == 1));
-            self.trees.iter_mut().find(|growing| growing.tree == tree).ok_or_else(unexpected)?.record_results(answers);
+                .for_each(|result| remote.record(tree, &range, placement, result, context.settings.classes_per_tree == 1));
+            self.trees.iter_mut().find(|grower| grower.tree == tree).ok_or_else(unexpected)?.record_results(answers);
         }
         self.finish_range(limits, context, counts);
         Ok(())
@@ -298,8 +313,8 @@ impl TreeBatch {
     /// Advances to the next feature range. After the last one, completes the node queries and trims the histogram
     /// caches.
     fn finish_range(&mut self, limits: &TreeBatchLimits, context: SplitContext<'_>, counts: Vec<u32>) {
-        if self.range as usize + 1 < feature_ranges(context.bins.features.len(), limits.range).len() {
-            (self.range, self.window) = (self.range + 1, counts);
+        if self.range_index as usize + 1 < feature_ranges(context.bins.features.len(), limits.features_per_range).len() {
+            (self.range_index, self.query_counts) = (self.range_index + 1, counts);
             return;
         }
         for (tree, count) in self.trees.iter_mut().zip(counts) {
@@ -307,12 +322,13 @@ impl TreeBatch {
                 tree.complete_queries(context, &mut self.owners, count as usize);
             }
         }
+        // The owners share one cache budget: each passes what it leaves unused to the next.
         self.owners.iter_mut().fold(limits.cached_cells, |budget, owner| owner.shrink(budget));
         if let Some(remote) = &mut self.remote {
             let parents = self.trees.iter().flat_map(|tree| tree.list_possible_parents().map(move |node| (tree.tree, node)));
             remote.retain(&parents.collect(), limits.cached_cells);
         }
-        (self.range, self.window) = (0, Vec::new());
+        (self.range_index, self.query_counts) = (0, Vec::new());
     }
 
     /// Builds the finished trees from their leaf sums, given in the order of [`TreeBatch::step_input`].
@@ -332,10 +348,10 @@ impl TreeBatch {
         if leaves != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {leaves} leaves", sums.len())));
         }
-        let mut rest = sums;
+        let mut remaining_sums = sums;
         let mut finish = |tree: &TreeGrower| {
-            let (tree_sums, others) = rest.split_at(tree.leaf_count() * settings.classes_per_tree);
-            rest = others;
+            let (tree_sums, tail) = remaining_sums.split_at(tree.leaf_count() * settings.classes_per_tree);
+            remaining_sums = tail;
             match settings.classes_per_tree {
                 1 => Ok(vec![tree.finish(settings, weight_scale, tree_sums)?]),
                 _ => tree.finish_classes(base, weight_scale, tree_sums),

@@ -62,22 +62,23 @@ impl Eq for RankedLeaf {}
 /// Returns the committed splits in best-first order (at most `max_splits`), and the nodes to split next in ascending
 /// order. The second list is empty when the tree is complete.
 pub(super) fn plan_splits(nodes: &[LookaheadNode], max_splits: usize) -> (Vec<u32>, Vec<ScheduledSplit>) {
-    let ranked = |node: u32| Some(RankedLeaf { gain: nodes.get(node as usize)?.gain?, node });
-    let mut leaves: BinaryHeap<RankedLeaf> = ranked(0).into_iter().collect();
+    let to_ranked_leaf = |node: u32| Some(RankedLeaf { gain: nodes.get(node as usize)?.gain?, node });
+    let mut leaves: BinaryHeap<RankedLeaf> = to_ranked_leaf(0).into_iter().collect();
     let mut committed = Vec::new();
+    // Commit the best leaf's split for as long as it has already been applied.
     while committed.len() < max_splits
         && let Some(split) = leaves.peek().and_then(|best| nodes[best.node as usize].split)
     {
         leaves.pop();
         committed.push(split);
-        leaves.extend([2 * split + 1, 2 * split + 2].into_iter().filter_map(ranked));
+        leaves.extend([2 * split + 1, 2 * split + 2].into_iter().filter_map(to_ranked_leaf));
     }
     let remaining = max_splits - committed.len();
-    let chosen = match leaves.peek() {
+    let next_splits = match leaves.peek() {
         Some(best) if remaining > 0 => choose_speculative_splits(nodes, &leaves, best.gain * LOOKAHEAD_GAIN_RATIO, remaining),
         _ => Vec::new(),
     };
-    (committed, chosen)
+    (committed, next_splits)
 }
 
 /// Returns the unsplit nodes that are among the next `remaining` in the currently known order and whose priority is at
@@ -88,23 +89,28 @@ fn choose_speculative_splits(
     min_gain: f64,
     remaining: usize,
 ) -> Vec<ScheduledSplit> {
-    let mut order = Vec::new();
+    let mut priority_order = Vec::new();
     let mut stack: Vec<RankedLeaf> = leaves.iter().copied().collect();
-    while let Some(open) = stack.pop() {
-        order.push(open);
-        let children = nodes[open.node as usize].split.map_or([0; 2], |split| [2 * split + 1, 2 * split + 2]);
+    while let Some(candidate) = stack.pop() {
+        priority_order.push(candidate);
+        // Node 0 is the root and never a child, so it serves as "no child".
+        let children = nodes[candidate.node as usize].split.map_or([0; 2], |split| [2 * split + 1, 2 * split + 2]);
         for child in children.into_iter().filter(|child| *child > 0) {
             // A child cannot be split before its parent, so cap its priority at the parent's.
-            stack.extend(nodes[child as usize].gain.map(|gain| RankedLeaf { gain: gain.min(open.gain), node: child }));
+            stack.extend(nodes[child as usize].gain.map(|gain| RankedLeaf { gain: gain.min(candidate.gain), node: child }));
         }
     }
-    order.sort_by(|a, b| b.cmp(a));
-    let count_better = |open: &RankedLeaf| order.partition_point(|other| other.gain > open.gain);
-    let next = order.iter().take(remaining).filter(|open| open.gain >= min_gain && nodes[open.node as usize].split.is_none());
-    let mut chosen: Vec<ScheduledSplit> =
-        next.map(|open| ScheduledSplit { node: open.node, can_split_children: count_better(open) + 1 < remaining }).collect();
-    chosen.sort_unstable_by_key(|chosen| chosen.node);
-    chosen
+    priority_order.sort_by(|a, b| b.cmp(a));
+    let count_better = |candidate: &RankedLeaf| priority_order.partition_point(|other| other.gain > candidate.gain);
+    let next_candidates = priority_order
+        .iter()
+        .take(remaining)
+        .filter(|candidate| candidate.gain >= min_gain && nodes[candidate.node as usize].split.is_none());
+    let mut next_splits: Vec<ScheduledSplit> = next_candidates
+        .map(|candidate| ScheduledSplit { node: candidate.node, can_split_children: count_better(candidate) + 1 < remaining })
+        .collect();
+    next_splits.sort_unstable_by_key(|next_splits| next_splits.node);
+    next_splits
 }
 
 #[cfg(test)]

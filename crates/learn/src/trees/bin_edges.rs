@@ -40,109 +40,111 @@ pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, max_bins: usize, min
     bins_from_runs(runs, sorted.len() + zeros, max_bins, min_data_in_bin)
 }
 
+/// Computes the bins from the runs of distinct values, which cover `rows` rows in total.
 fn bins_from_runs(mut runs: Vec<ValueRun>, rows: usize, max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
     assert!(max_bins > 0 && min_data_in_bin > 0, "the bin count and the rows per bin must be positive");
-    let mut ends: Vec<usize> = (1..runs.len()).collect();
+    let mut boundaries: Vec<usize> = (1..runs.len()).collect();
     // The fraction of a gap by which an edge may move to become representable as `f32`.
     let mut tolerance = EDGE_TOLERANCE;
     if runs.len() > max_bins {
-        if let Some(narrow) = round_runs_to_f32(&runs, rows / max_bins) {
-            (runs, tolerance) = (narrow, 1.0);
+        if let Some(rounded_runs) = round_runs_to_f32(&runs, rows / max_bins) {
+            (runs, tolerance) = (rounded_runs, 1.0);
         }
-        ends = greedy_boundaries(&runs, rows, max_bins.min(rows / min_data_in_bin).max(1));
+        boundaries = greedy_boundaries(&runs, rows, max_bins.min(rows / min_data_in_bin).max(1));
     }
-    let edges = ends.iter().map(|&end| edge_between(runs[end - 1].high, runs[end].low, tolerance)).collect();
-    let starts = std::iter::once(0).chain(ends.iter().copied());
-    let places = starts.zip(ends.iter().copied().chain([runs.len()]));
+    let edges = boundaries.iter().map(|&end| edge_between(runs[end - 1].high, runs[end].low, tolerance)).collect();
+    let starts = std::iter::once(0).chain(boundaries.iter().copied());
+    let run_ranges = starts.zip(boundaries.iter().copied().chain([runs.len()]));
     let center = |(start, end): (usize, usize)| match runs.get(start..end) {
         Some([first, .., last]) => (first.low + last.high) * 0.5,
         Some([only]) => (only.low + only.high) * 0.5,
         _ => 0.0,
     };
-    FeatureBins::Numeric { edges, places: places.map(center).collect() }
+    FeatureBins::Numeric { edges, centers: run_ranges.map(center).collect() }
 }
 
 /// Groups sorted values into distinct values with counts. Adjacent `f64` values count as equal, because they usually
 /// differ only by rounding.
 fn distinct_runs(sorted: impl Iterator<Item = f64>) -> Vec<ValueRun> {
-    let mut out: Vec<ValueRun> = Vec::new();
+    let mut runs: Vec<ValueRun> = Vec::new();
     for value in sorted {
-        match out.last_mut() {
+        match runs.last_mut() {
             Some(last) if value <= last.high.next_up() => {
                 last.high = value;
                 last.rows += 1;
             }
-            _ => out.push(ValueRun { low: value, high: value, rows: 1 }),
+            _ => runs.push(ValueRun { low: value, high: value, rows: 1 }),
         }
     }
-    out
+    runs
 }
 
 /// Rounds the runs up to `f32`, which is faster to compare. Returns `None` if that would merge distinct values into a
 /// run of at least half of `rows_per_bin`.
 fn round_runs_to_f32(runs: &[ValueRun], rows_per_bin: usize) -> Option<Vec<ValueRun>> {
-    let mut out: Vec<ValueRun> = Vec::with_capacity(runs.len());
+    let mut rounded_runs: Vec<ValueRun> = Vec::with_capacity(runs.len());
     for run in runs {
         let value = f64::from(round_up(run.high));
-        match out.last_mut() {
+        match rounded_runs.last_mut() {
             Some(last) if last.high == value => {
                 last.rows += run.rows;
                 if 2 * last.rows >= rows_per_bin {
                     return None;
                 }
             }
-            _ => out.push(ValueRun { low: value, high: value, rows: run.rows }),
+            _ => rounded_runs.push(ValueRun { low: value, high: value, rows: run.rows }),
         }
     }
-    Some(out)
+    Some(rounded_runs)
 }
 
 /// Groups the runs into bins of about equal counts. Returns the index of the first run of every bin except the first.
 fn greedy_boundaries(runs: &[ValueRun], total: usize, max_bins: usize) -> Vec<usize> {
     let rows_per_bin = total as f64 / max_bins as f64;
     // A value that fills a bin by itself gets its own bin, and the other rows share the remaining bins.
-    let heavy = |i: usize| runs[i].rows as f64 >= rows_per_bin;
+    let is_heavy = |i: usize| runs[i].rows as f64 >= rows_per_bin;
     let mut bins_left = max_bins;
     let mut rows_left = total;
     for (i, run) in runs.iter().enumerate() {
-        if heavy(i) {
+        if is_heavy(i) {
             bins_left -= 1;
             rows_left -= run.rows;
         }
     }
     let mean_of = |rows: usize, bins: usize| if bins == 0 { f64::INFINITY } else { rows as f64 / bins as f64 };
     let mut mean = mean_of(rows_left, bins_left);
-    let mut out = Vec::with_capacity(max_bins - 1);
+    let mut boundaries = Vec::with_capacity(max_bins - 1);
     let mut rows = 0;
     for (i, run) in runs.iter().enumerate().take(runs.len() - 1) {
-        if out.len() + 1 == max_bins {
+        if boundaries.len() + 1 == max_bins {
             break;
         }
-        if !heavy(i) {
+        if !is_heavy(i) {
             rows_left -= run.rows;
         }
         rows += run.rows;
-        let full = rows as f64 >= mean;
-        let before_heavy = heavy(i + 1) && rows as f64 >= (mean * 0.5).max(1.0);
-        if heavy(i) || full || before_heavy {
-            out.push(i + 1);
+        let is_full = rows as f64 >= mean;
+        // Close a bin that is at least half full if the next value needs a bin of its own.
+        let closes_before_heavy = is_heavy(i + 1) && rows as f64 >= (mean * 0.5).max(1.0);
+        if is_heavy(i) || is_full || closes_before_heavy {
+            boundaries.push(i + 1);
             rows = 0;
-            if !heavy(i) {
+            if !is_heavy(i) {
                 bins_left = bins_left.saturating_sub(1);
                 mean = mean_of(rows_left, bins_left);
             }
         }
     }
-    out
+    boundaries
 }
 
 /// Returns an edge `t` with `low <= t < high`: the midpoint, or the nearest `f32` if that is within `tolerance` times
 /// the gap.
 fn edge_between(low: f64, high: f64, tolerance: f64) -> f64 {
     let middle = (low + high) * 0.5;
-    let near = f64::from(middle as f32);
-    if low <= near && near < high && (near - middle).abs() <= (high - low) * tolerance {
-        return near;
+    let nearest_f32 = f64::from(middle as f32);
+    if low <= nearest_f32 && nearest_f32 < high && (nearest_f32 - middle).abs() <= (high - low) * tolerance {
+        return nearest_f32;
     }
     // There is no `f32` between two adjacent `f32` values, so use the lower one.
     let are_adjacent = is_exact_f32(low) && is_exact_f32(high) && (low as f32).next_up() == high as f32;
@@ -162,7 +164,7 @@ mod tests {
 
     fn bins(sorted: &[u64], most: usize, least_rows: usize) -> (Vec<f64>, Vec<f64>) {
         match find_bins(sorted, most, least_rows) {
-            FeatureBins::Numeric { edges, places } => (edges, places),
+            FeatureBins::Numeric { edges, centers: places } => (edges, places),
             FeatureBins::Categories { .. } => (Vec::new(), Vec::new()),
         }
     }

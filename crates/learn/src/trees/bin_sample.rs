@@ -20,6 +20,7 @@ pub fn threshold(rows: u64) -> Option<u64> {
     if rows <= SAMPLE_ROWS {
         return None;
     }
+    // The sampling probability, scaled to the range of `u64`.
     Some(((u128::from(SAMPLE_ROWS) << 64) / u128::from(rows)) as u64)
 }
 
@@ -36,6 +37,7 @@ const ZERO: u64 = 1 << 63;
 /// Maps a number to an order-preserving key. +0 and −0 get the same key. A number with few significant bits has a key
 /// with many trailing zeros.
 pub fn key_of(x: f64) -> u64 {
+    // `ZERO` is also the sign bit of an `f64`.
     let magnitude = x.to_bits() & !ZERO;
     if x < 0.0 { ZERO - magnitude } else { ZERO + magnitude }
 }
@@ -91,10 +93,10 @@ struct DeltaEncodedKeys<'a> {
 impl Serialize for DeltaEncodedKeys<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut seq = serializer.serialize_seq(Some(self.keys.len()))?;
-        let mut last = 0;
+        let mut previous_key = 0;
         for &key in self.keys {
-            seq.serialize_element(&((key - last) >> self.zeros))?;
-            last = key;
+            seq.serialize_element(&((key - previous_key) >> self.zeros))?;
+            previous_key = key;
         }
         seq.end()
     }
@@ -105,7 +107,8 @@ impl Serialize for ColumnSample {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut sorted = self.keys.clone();
         sorted.sort_unstable();
-        let zeros = sorted.iter().fold(ZERO, |all, key| all | key).trailing_zeros();
+        // Starting from `ZERO` limits the shift to 63 bits, even if there are no keys.
+        let zeros = sorted.iter().fold(ZERO, |combined_bits, key| combined_bits | key).trailing_zeros();
         (zeros, DeltaEncodedKeys { keys: &sorted, zeros }, self.missing).serialize(serializer)
     }
 }
@@ -113,10 +116,10 @@ impl Serialize for ColumnSample {
 impl<'de> Deserialize<'de> for ColumnSample {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (zeros, mut keys, missing) = <(u32, Vec<u64>, u64)>::deserialize(deserializer)?;
-        let mut last = 0u64;
+        let mut previous_key = 0u64;
         for key in &mut keys {
-            last = last.wrapping_add(key.checked_shl(zeros).unwrap_or(0));
-            *key = last;
+            previous_key = previous_key.wrapping_add(key.checked_shl(zeros).unwrap_or(0));
+            *key = previous_key;
         }
         Ok(Self { keys, missing })
     }

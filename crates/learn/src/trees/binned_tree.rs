@@ -37,21 +37,21 @@ pub enum SplitRule {
 }
 
 impl SplitRule {
-    /// Returns whether `bin` goes left. `missing` is the feature's missing-value bin.
+    /// Returns whether `bin` goes left. `missing_bin` is the feature's missing-value bin.
     #[inline(always)]
-    pub fn goes_left(self, bin: u8, missing: u8) -> bool {
+    pub fn goes_left(self, bin: u8, missing_bin: u8) -> bool {
         match self {
-            SplitRule::Below { missing_left, .. } if bin == missing => missing_left,
+            SplitRule::Below { missing_left, .. } if bin == missing_bin => missing_left,
             SplitRule::Below { bin: last, .. } => bin <= last,
             SplitRule::Among(set) => set[usize::from(bin) / 64] >> (bin % 64) & 1 == 1,
         }
     }
 
-    /// Returns the range of bins that go right, or `None` for a categorical split. `missing` is the feature's
+    /// Returns the range of bins that go right, or `None` for a categorical split. `missing_bin` is the feature's
     /// missing-value bin, which is its last.
-    pub(super) fn right_bins(self, missing: u8) -> Option<BinRange> {
+    pub(super) fn right_bins(self, missing_bin: u8) -> Option<BinRange> {
         let SplitRule::Below { bin, missing_left } = self else { return None };
-        Some(BinRange::new(bin + 1, missing - bin - u8::from(missing_left)))
+        Some(BinRange::new(bin + 1, missing_bin - bin - u8::from(missing_left)))
     }
 }
 
@@ -60,6 +60,7 @@ impl SplitRule {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BinRange {
     pub shift: i8,
+    /// The exclusive end of the range, after shifting.
     pub end: i8,
 }
 
@@ -80,7 +81,8 @@ pub struct BinnedTree {
     /// The splits, in the order in which they were committed.
     pub splits: Vec<BinnedSplit>,
     /// For each split, its index among the splits that workers applied during growth, which include speculative ones.
-    pub taken: Vec<u32>,
+    #[serde(rename = "taken")]
+    pub growth_split_indices: Vec<u32>,
     /// The leaf value of each node, or 0 for internal nodes.
     pub values: Vec<f64>,
     /// The total sample weight of each node.
@@ -99,33 +101,39 @@ impl BinnedTree {
     pub fn growth_node_index(&self, node: usize) -> usize {
         match node.checked_sub(1) {
             None => 0,
-            Some(child) => 2 * self.taken[child / 2] as usize + 1 + child % 2,
+            Some(child) => 2 * self.growth_split_indices[child / 2] as usize + 1 + child % 2,
         }
     }
 
     /// Returns how many of the growth-time splits a worker must have applied to have all nodes of this tree.
     pub fn growth_split_count(&self) -> usize {
-        self.taken.iter().max().map_or(0, |last| *last as usize + 1)
+        self.growth_split_indices.iter().max().map_or(0, |last| *last as usize + 1)
     }
 }
 
 /// Returns the split index of each node, or `None` for a leaf.
 pub fn node_splits(splits: &[BinnedSplit]) -> Vec<Option<u32>> {
-    let mut out = vec![None; 2 * splits.len() + 1];
+    let mut split_indices = vec![None; 2 * splits.len() + 1];
     for (i, split) in splits.iter().enumerate() {
-        out[split.node as usize] = Some(i as u32);
+        split_indices[split.node as usize] = Some(i as u32);
     }
-    out
+    split_indices
 }
 
 /// Returns the leaf that a binned row falls into.
-pub fn find_leaf(splits: &[BinnedSplit], split_of: &[Option<u32>], bins: &BinMappers, binned: &BinnedShard, row: usize) -> usize {
+pub fn find_leaf(
+    splits: &[BinnedSplit],
+    split_indices: &[Option<u32>],
+    bins: &BinMappers,
+    binned: &BinnedShard,
+    row: usize,
+) -> usize {
     let mut node = 0;
-    while let Some(i) = split_of[node] {
+    while let Some(i) = split_indices[node] {
         let split = &splits[i as usize];
         let feature = split.feature as usize;
-        let left = split.rule.goes_left(binned.bin(row, feature), bins.features[feature].missing_bin());
-        node = 2 * i as usize + if left { 1 } else { 2 };
+        let is_left = split.rule.goes_left(binned.bin(row, feature), bins.features[feature].missing_bin());
+        node = 2 * i as usize + if is_left { 1 } else { 2 };
     }
     node
 }

@@ -25,7 +25,8 @@ pub struct BinMappers {
     /// The bins of each column.
     pub features: Vec<FeatureBins>,
     /// The feature that each extra column belongs to, in ascending order.
-    pub more: Vec<u32>,
+    #[serde(rename = "more")]
+    pub extra_sources: Vec<u32>,
     /// Present if the features are sparse. The columns are then a subset of the feature indices.
     pub sparse: Option<SparseColumns>,
 }
@@ -33,24 +34,25 @@ pub struct BinMappers {
 impl BinMappers {
     /// Returns the number of original features, not counting extra columns.
     pub fn source_count(&self) -> usize {
-        self.features.len() - self.more.len()
+        self.features.len() - self.extra_sources.len()
     }
 
     /// Returns the feature that a column belongs to, or its feature index if the features are sparse.
     pub fn source(&self, column: u32) -> u32 {
         if let Some(sparse) = &self.sparse {
-            return sparse.slots[column as usize];
+            return sparse.feature_indices[column as usize];
         }
-        let extra = (column as usize).checked_sub(self.source_count()).and_then(|at| self.more.get(at));
+        let extra = (column as usize).checked_sub(self.source_count()).and_then(|index| self.extra_sources.get(index));
         extra.copied().unwrap_or(column)
     }
 
     /// Returns the columns of the given sorted features, including their extra columns, in ascending order.
     pub fn columns_of(&self, features: Vec<u32>) -> Vec<u32> {
-        let first = self.source_count() as u32;
-        let extra = self.more.iter().zip(first..).filter(|(source, _)| features.binary_search(source).is_ok());
-        let extra: Vec<u32> = extra.map(|(_, column)| column).collect();
-        [features, extra].concat()
+        let first_extra_column = self.source_count() as u32;
+        let extra_columns =
+            self.extra_sources.iter().zip(first_extra_column..).filter(|(source, _)| features.binary_search(source).is_ok());
+        let extra_columns: Vec<u32> = extra_columns.map(|(_, column)| column).collect();
+        [features, extra_columns].concat()
     }
 }
 
@@ -63,7 +65,8 @@ pub enum FeatureBins {
         /// The bin edges. They are representable as `f32`, unless that is too coarse for the column's values.
         edges: Vec<f64>,
         /// The center of each bin: the midpoint of its smallest and largest sampled value.
-        places: Vec<f64>,
+        #[serde(rename = "places")]
+        centers: Vec<f64>,
     },
     /// Categorical bins, as a lookup table over the schema's categories.
     Categories {
@@ -79,10 +82,10 @@ impl FeatureBins {
     /// Creates numeric bins from edges alone. The center of an inner bin is its midpoint, and that of an outer bin is
     /// its edge.
     pub fn from_edges(edges: Vec<f64>) -> Self {
-        let end = |edge: Option<&f64>| edge.copied().unwrap_or_default();
-        let inner = edges.windows(2).map(|pair| (pair[0] + pair[1]) * 0.5);
-        let centers = std::iter::once(end(edges.first())).chain(inner).chain(edges.last().copied());
-        Self::Numeric { places: centers.collect(), edges }
+        let edge_or_zero = |edge: Option<&f64>| edge.copied().unwrap_or_default();
+        let inner_centers = edges.windows(2).map(|pair| (pair[0] + pair[1]) * 0.5);
+        let centers = std::iter::once(edge_or_zero(edges.first())).chain(inner_centers).chain(edges.last().copied());
+        Self::Numeric { centers: centers.collect(), edges }
     }
 
     /// Returns the number of bins, excluding the missing-value bin.
@@ -109,11 +112,11 @@ impl FeatureBins {
 /// For an `f32` threshold `t`, comparing the result with `t` is equivalent to testing `x <= t`.
 #[inline(always)]
 pub fn round_up(x: f64) -> f32 {
-    let near = x as f32;
-    let up = if f64::from(near) < x { near.next_up() } else { near };
+    let nearest = x as f32;
+    let rounded = if f64::from(nearest) < x { nearest.next_up() } else { nearest };
     // Both comparisons are false for NaN.
-    let up = if up > f32::MAX { f32::MAX } else { up };
-    if up < f32::MIN { f32::MIN } else { up }
+    let rounded = if rounded > f32::MAX { f32::MAX } else { rounded };
+    if rounded < f32::MIN { f32::MIN } else { rounded }
 }
 
 /// Clamps `x` to the finite range of `f32`, like [`round_up`]. NaN is preserved.
@@ -133,27 +136,34 @@ pub fn is_exact_f32(x: f64) -> bool {
 /// Maps an `f32` to an order-preserving integer key. +0 and −0 get the same key.
 #[inline(always)]
 pub fn key_of(x: f32) -> u32 {
+    // Adding 0 turns −0 into +0.
     let bits = (x + 0.0).to_bits();
+    // Flip all bits of a negative number, and only the sign bit of a positive one.
     bits ^ (((bits as i32) >> 31) as u32 | 0x8000_0000)
 }
 
 /// Returns the value of a key; the inverse of [`key_of`].
 pub fn value_of(key: u32) -> f32 {
-    let sign = if key & 0x8000_0000 != 0 { 0x8000_0000 } else { u32::MAX };
-    f32::from_bits(key ^ sign)
+    let flip_mask = if key & 0x8000_0000 != 0 { 0x8000_0000 } else { u32::MAX };
+    f32::from_bits(key ^ flip_mask)
 }
 
 /// Bins the first `out.len()` rows of a column.
 ///
 /// # Errors
 /// Returns an error if the column is too short or its type does not match the bins.
-pub fn bin_column(level: SimdLevel, feature: &FeatureBins, column: &EncodedColumn, out: &mut [u8]) -> Result<(), LearnError> {
-    bin_rows(level, feature, column, 0, out)
+pub fn bin_column(
+    simd_level: SimdLevel,
+    feature: &FeatureBins,
+    column: &EncodedColumn,
+    out: &mut [u8],
+) -> Result<(), LearnError> {
+    bin_rows(simd_level, feature, column, 0, out)
 }
 
 /// Like [`bin_column`], but starts at row `first`.
 pub(super) fn bin_rows(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     feature: &FeatureBins,
     column: &EncodedColumn,
     first: usize,
@@ -162,15 +172,15 @@ pub(super) fn bin_rows(
     let end = first + out.len();
     match (feature, column) {
         (FeatureBins::Numeric { edges, .. }, EncodedColumn::F32(x)) if x.len() >= end => {
-            bin_numeric(level, edges, &x[first..end], f64::from, out);
+            bin_numeric(simd_level, edges, &x[first..end], f64::from, out);
         }
         (FeatureBins::Numeric { edges, .. }, EncodedColumn::F64(x)) if x.len() >= end => {
-            bin_numeric(level, edges, &x[first..end], |x| x, out);
+            bin_numeric(simd_level, edges, &x[first..end], |x| x, out);
         }
         (FeatureBins::Categories { bins, .. }, EncodedColumn::Code(codes)) if codes.len() >= end => {
-            let missing = feature.missing_bin();
-            for (o, &code) in out.iter_mut().zip(&codes[first..]) {
-                *o = bins.get(code as usize).copied().unwrap_or(missing);
+            let missing_bin = feature.missing_bin();
+            for (bin, &code) in out.iter_mut().zip(&codes[first..]) {
+                *bin = bins.get(code as usize).copied().unwrap_or(missing_bin);
             }
         }
         _ => return Err(LearnError::Data("the encoding does not match the schema".into())),
@@ -179,12 +189,12 @@ pub(super) fn bin_rows(
 }
 
 /// Bins numeric values. It compares in `f32` if all edges are exactly representable, and in `f64` otherwise.
-fn bin_numeric<T: Copy + Default>(level: SimdLevel, edges: &[f64], values: &[T], widen: impl Fn(T) -> f64, out: &mut [u8]) {
+fn bin_numeric<T: Copy + Default>(simd_level: SimdLevel, edges: &[f64], values: &[T], widen: impl Fn(T) -> f64, out: &mut [u8]) {
     if edges.iter().all(|&edge| is_exact_f32(edge)) {
         let edges: Vec<f32> = edges.iter().map(|&edge| edge as f32).collect();
-        level.run(BinningKernel { edges: &edges, values, convert: |x| round_up(widen(x)), out });
+        simd_level.run(BinningKernel { edges: &edges, values, convert: |x| round_up(widen(x)), out });
     } else {
-        level.run(BinningKernel { edges, values, convert: |x| clamp_to_f32_range(widen(x)), out });
+        simd_level.run(BinningKernel { edges, values, convert: |x| clamp_to_f32_range(widen(x)), out });
     }
 }
 
@@ -227,16 +237,16 @@ impl<E: EdgeFloat, T: Copy + Default, F: Fn(T) -> E> SimdKernel for BinningKerne
     fn run<V: SimdVector>(self) {
         let mut edges = [E::PADDING; CELLS];
         edges[..self.edges.len()].copy_from_slice(self.edges);
-        let missing = self.edges.len() as u8 + 1;
+        let missing_bin = self.edges.len() as u8 + 1;
         let (values, tail) = self.values.as_chunks::<LANES>();
         let (out, out_tail) = self.out.as_chunks_mut::<LANES>();
         for (values, out) in values.iter().zip(out) {
-            bin_block(&edges, missing, values, &self.convert, out);
+            bin_block(&edges, missing_bin, values, &self.convert, out);
         }
         if !tail.is_empty() {
             let (mut values, mut out) = ([T::default(); LANES], [0; LANES]);
             values[..tail.len()].copy_from_slice(tail);
-            bin_block(&edges, missing, &values, &self.convert, &mut out);
+            bin_block(&edges, missing_bin, &values, &self.convert, &mut out);
             out_tail.copy_from_slice(&out[..tail.len()]);
         }
     }
@@ -246,7 +256,7 @@ impl<E: EdgeFloat, T: Copy + Default, F: Fn(T) -> E> SimdKernel for BinningKerne
 #[inline(always)]
 fn bin_block<E: EdgeFloat, T: Copy>(
     edges: &[E; CELLS],
-    missing: u8,
+    missing_bin: u8,
     values: &[T; LANES],
     convert: impl Fn(T) -> E,
     out: &mut [u8; LANES],
@@ -255,17 +265,18 @@ fn bin_block<E: EdgeFloat, T: Copy>(
     for l in 0..LANES {
         x[l] = convert(values[l]);
     }
-    let mut at = [0u32; LANES];
+    let mut positions = [0u32; LANES];
     let mut half = CELLS as u32 / 2;
     while half > 0 {
         for l in 0..LANES {
-            let above = x[l] > edges[(at[l] + half - 1) as usize & (CELLS - 1)];
-            at[l] += if above { half } else { 0 };
+            // The mask never changes the index, but lets the compiler omit the bounds check.
+            let is_above = x[l] > edges[(positions[l] + half - 1) as usize & (CELLS - 1)];
+            positions[l] += if is_above { half } else { 0 };
         }
         half /= 2;
     }
     for l in 0..LANES {
-        out[l] = if x[l].is_missing() { missing } else { at[l] as u8 };
+        out[l] = if x[l].is_missing() { missing_bin } else { positions[l] as u8 };
     }
 }
 

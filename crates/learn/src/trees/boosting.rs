@@ -40,7 +40,7 @@ pub struct TreeBoosting {
     /// The class weights.
     pub class_weight: ClassWeight,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd_level: SimdLevel,
     /// The schema of the encoded shards.
     pub schema: EncodedSchema,
 }
@@ -64,7 +64,8 @@ pub struct BoostingInit {
     /// The factor by which each class's sample weights are multiplied.
     pub class_weight: Option<Vec<f64>>,
     /// The scale applied to sample weights before they are rounded to integers and summed.
-    pub weight_unit: f64,
+    #[serde(rename = "weight_unit")]
+    pub weight_scale: f64,
 }
 
 impl BoostingInit {
@@ -91,15 +92,19 @@ pub struct RoundLosses {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BoostingState {
     /// The dataset statistics, once the first pass is complete.
-    pub(super) survey: Option<TreeDatasetStatistics>,
+    #[serde(rename = "survey")]
+    pub(super) statistics: Option<TreeDatasetStatistics>,
     /// The search for the target quantile that becomes the base score, while it is in progress.
-    pub(super) search: Option<QuantileSearch>,
+    #[serde(rename = "search")]
+    pub(super) quantile_search: Option<QuantileSearch>,
     /// The target quantile to use as the base score.
     pub(super) quantile: Option<f64>,
     /// The bins of the numeric features that have been sampled so far.
-    pub(super) numbers: Vec<FeatureBins>,
+    #[serde(rename = "numbers")]
+    pub(super) numeric_bins: Vec<FeatureBins>,
     /// The bins and base scores, once initialization is complete.
-    pub(super) begin: Option<BoostingInit>,
+    #[serde(rename = "begin")]
+    pub(super) init: Option<BoostingInit>,
     /// The finished trees, one per output and round.
     pub(super) trees: Vec<BinnedTree>,
     /// The losses after 0, 1, 2, ... rounds.
@@ -107,11 +112,14 @@ pub struct BoostingState {
     /// The gradient quantization scale of each output.
     pub(super) scales: Vec<GradientScale>,
     /// The batch of trees that is being grown.
-    pub(super) growing: Option<TreeBatch>,
-    /// The trees of `growing` while their leaf quantiles are computed, for quantile objectives.
-    pub(super) renewing: Option<LeafRenewal>,
+    #[serde(rename = "growing")]
+    pub(super) active_batch: Option<TreeBatch>,
+    /// The trees of `active_batch` while their leaf quantiles are computed, for quantile objectives.
+    #[serde(rename = "renewing")]
+    pub(super) leaf_renewal: Option<LeafRenewal>,
     /// Whether `min_data_per_group` prevented the last round from splitting.
-    pub(super) is_held_back: bool,
+    #[serde(rename = "is_held_back")]
+    pub(super) is_blocked_by_group_size: bool,
 }
 
 /// The step input, sent to every shard.
@@ -136,7 +144,8 @@ pub enum BoostingStepInput {
         /// The half-open range of features.
         range: [u32; 2],
         /// The trees, each with the nodes whose histograms are requested.
-        parts: Vec<PartialTree>,
+        #[serde(rename = "parts")]
+        partial_trees: Vec<PartialTree>,
     },
     /// Compute the exact leaf sums of fully grown trees.
     Leaves(Vec<PartialTree>),
@@ -200,72 +209,74 @@ impl DistributedAlgorithm for TreeBoosting {
     }
 
     fn step_input(&self, state: &BoostingState) -> BoostingStepInput {
-        let Some(stats) = &state.survey else { return BoostingStepInput::Survey };
-        if let Some(search) = &state.search {
+        let Some(stats) = &state.statistics else { return BoostingStepInput::Survey };
+        if let Some(search) = &state.quantile_search {
             return BoostingStepInput::Targets(search.next_pass().clone());
         }
-        if state.begin.is_none() {
+        if state.init.is_none() {
             return BoostingStepInput::Sample { columns: self.next_columns(state), threshold: threshold(stats.rows) };
         }
-        let columns = state.begin.as_ref().map_or(0, |begin| begin.bins.features.len());
-        match &state.growing {
+        let columns = state.init.as_ref().map_or(0, |init| init.bins.features.len());
+        match &state.active_batch {
             None => BoostingStepInput::Slopes { trees: state.trees.len() as u32 },
-            Some(batch) => match (batch.step_input(&self.settings.limits, columns), &state.renewing) {
-                (BoostingStepInput::Leaves(parts), Some(renewing)) => {
-                    BoostingStepInput::Residuals(parts, renewing.next_pass().clone())
+            Some(batch) => match (batch.step_input(&self.settings.limits, columns), &state.leaf_renewal) {
+                (BoostingStepInput::Leaves(parts), Some(renewal)) => {
+                    BoostingStepInput::Residuals(parts, renewal.next_pass().clone())
                 }
-                (message, _) => message,
+                (input, _) => input,
             },
         }
     }
 
     fn broadcast_variable(&self, state: &BoostingState, index: usize) -> Option<BoostingBroadcast> {
+        // Variable 0 is the initialization, and variable `i + 1` is tree `i`.
         match index.checked_sub(1) {
-            None => state.begin.clone().map(BoostingBroadcast::Begin),
+            None => state.init.clone().map(BoostingBroadcast::Begin),
             Some(tree) => state.trees.get(tree).cloned().map(BoostingBroadcast::Tree),
         }
     }
 
     fn advance_shard_state(
         &self,
-        message: &BoostingStepInput,
-        chapters: &[BoostingBroadcast],
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &mut TreeShardState,
+        shard_state: &mut TreeShardState,
     ) {
+        // Skip a shard that has neither training nor validation rows.
         if shard.range(DataSplit::Validation).end == 0 {
             return;
         }
-        let context = self.context(chapters);
-        let advanced = match message {
+        let context = self.context(broadcasts);
+        let result = match input {
             BoostingStepInput::Survey | BoostingStepInput::Sample { .. } | BoostingStepInput::Targets(_) => Ok(()),
-            BoostingStepInput::Slopes { trees } => local.advance_to_gradients(context, shard, *trees as usize),
-            BoostingStepInput::Level { parts, .. }
+            BoostingStepInput::Slopes { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
+            BoostingStepInput::Level { partial_trees: parts, .. }
             | BoostingStepInput::Leaves(parts)
-            | BoostingStepInput::Residuals(parts, _) => local.advance_to_splits(context, shard, parts),
+            | BoostingStepInput::Residuals(parts, _) => shard_state.advance_to_splits(context, shard, parts),
         };
-        local.fault = advanced.err().map(|e| e.to_string());
+        shard_state.error = result.err().map(|e| e.to_string());
     }
 
-    fn reads_columns(&self, message: &BoostingStepInput, local: &TreeShardState) -> bool {
-        matches!(message, BoostingStepInput::Survey | BoostingStepInput::Sample { .. }) || !local.is_ready()
+    fn reads_columns(&self, input: &BoostingStepInput, shard_state: &TreeShardState) -> bool {
+        matches!(input, BoostingStepInput::Survey | BoostingStepInput::Sample { .. }) || !shard_state.is_ready()
     }
 
-    fn shard_state_bytes(&self, local: &TreeShardState) -> usize {
-        local.bytes()
+    fn shard_state_bytes(&self, shard_state: &TreeShardState) -> usize {
+        shard_state.bytes()
     }
 
-    fn save_shard_state<'l>(&self, local: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
-        local.save()
+    fn save_shard_state<'l>(&self, shard_state: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
+        shard_state.save()
     }
 
     fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<TreeShardState, LearnError> {
         TreeShardState::load(sections)
     }
 
-    fn estimate_total_bytes(&self, message: &BoostingStepInput) -> usize {
-        match message {
-            BoostingStepInput::Level { range: [first, end], parts } => {
+    fn estimate_total_bytes(&self, input: &BoostingStepInput) -> usize {
+        match input {
+            BoostingStepInput::Level { range: [first, end], partial_trees: parts } => {
                 let nodes: usize = parts.iter().map(|part| part.nodes.len()).sum();
                 let features = (end - first) as usize;
                 // A step for remote owners can have more nodes than the limit allows as cells, because most are kept as rows.
@@ -278,28 +289,29 @@ impl DistributedAlgorithm for TreeBoosting {
 
     fn partial(
         &self,
-        message: &BoostingStepInput,
-        chapters: &[BoostingBroadcast],
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &TreeShardState,
+        shard_state: &TreeShardState,
     ) -> Option<TreePartial> {
         let mut total = None;
-        self.accumulate(message, chapters, shard, local, &mut total);
+        self.accumulate(input, broadcasts, shard, shard_state, &mut total);
         total
     }
 
     fn accumulate(
         &self,
-        message: &BoostingStepInput,
-        chapters: &[BoostingBroadcast],
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &TreeShardState,
+        shard_state: &TreeShardState,
         total: &mut Option<TreePartial>,
     ) {
+        // Skip a shard that has neither training nor validation rows.
         if shard.range(DataSplit::Validation).end == 0 {
             return;
         }
-        match self.add_shard(message, chapters, shard, local, total) {
+        match self.add_shard(input, broadcasts, shard, shard_state, total) {
             Ok(None) => {}
             Ok(Some(partial)) => merge_into(total, partial),
             Err(e) => merge_into(total, TreePartial::Fault(e.to_string())),
@@ -307,48 +319,52 @@ impl DistributedAlgorithm for TreeBoosting {
     }
 
     fn update(&self, state: &mut BoostingState, total: Option<TreePartial>) -> Result<AlgorithmProgress, LearnError> {
+        // The guards accept only the kind of partial result that the current phase of training expects.
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
             Some(TreePartial::Fault(fault)) => Err(LearnError::Data(fault)),
-            Some(TreePartial::Survey(stats)) if state.survey.is_none() => self.apply_statistics(state, stats),
-            Some(TreePartial::Sample(keys)) if state.survey.is_some() && state.begin.is_none() => self.apply_sample(state, keys),
-            Some(TreePartial::Slopes(gradient_stats)) if state.begin.is_some() && state.growing.is_none() => {
+            Some(TreePartial::Survey(stats)) if state.statistics.is_none() => self.apply_statistics(state, stats),
+            Some(TreePartial::Sample(keys)) if state.statistics.is_some() && state.init.is_none() => {
+                self.apply_sample(state, keys)
+            }
+            Some(TreePartial::Slopes(gradient_stats)) if state.init.is_some() && state.active_batch.is_none() => {
                 self.apply_gradient_statistics(state, &gradient_stats)
             }
-            Some(TreePartial::Level(histograms)) if state.growing.is_some() => self.apply_histograms(state, histograms),
-            Some(TreePartial::Leaves(sums)) if state.growing.is_some() && state.renewing.is_none() => {
+            Some(TreePartial::Level(histograms)) if state.active_batch.is_some() => self.apply_histograms(state, histograms),
+            Some(TreePartial::Leaves(sums)) if state.active_batch.is_some() && state.leaf_renewal.is_none() => {
                 self.apply_leaf_sums(state, &sums)
             }
-            Some(TreePartial::Counts(counts)) if state.renewing.is_some() => self.apply_residual_counts(state, &counts),
-            Some(TreePartial::Counts(counts)) if state.search.is_some() => self.apply_target_counts(state, &counts),
+            Some(TreePartial::Counts(counts)) if state.leaf_renewal.is_some() => self.apply_residual_counts(state, &counts),
+            Some(TreePartial::Counts(counts)) if state.quantile_search.is_some() => self.apply_target_counts(state, &counts),
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
     fn report(&self, state: &BoostingState) -> Vec<ProgressMetric> {
         let Some(last) = state.losses.last() else { return Vec::new() };
-        let mut out = vec![ProgressMetric { name: "trees".into(), value: (state.losses.len() - 1) as f64 }];
-        out.push(ProgressMetric { name: "loss".into(), value: last.train });
-        out.extend(last.validation.map(|value| ProgressMetric { name: "validation_loss".into(), value }));
-        out
+        let mut metrics = vec![ProgressMetric { name: "trees".into(), value: (state.losses.len() - 1) as f64 }];
+        metrics.push(ProgressMetric { name: "loss".into(), value: last.train });
+        metrics.extend(last.validation.map(|value| ProgressMetric { name: "validation_loss".into(), value }));
+        metrics
     }
 
     fn finish(&self, state: BoostingState) -> Result<FittedTrees, LearnError> {
-        let Some(init) = &state.begin else { return Err(LearnError::Data("training has not started".into())) };
+        let Some(init) = &state.init else { return Err(LearnError::Data("training has not started".into())) };
         let outputs = self.objective.outputs();
-        let count = match self.settings.early_stopping {
+        let rounds = match self.settings.early_stopping {
             Some(_) => best_iteration(&state.losses),
             None => state.losses.len().saturating_sub(1),
         };
-        let Some(losses) = state.losses.get(count) else { return Err(LearnError::Data("training has not finished".into())) };
-        let factor = if self.settings.forest { 1.0 / count.max(1) as f64 } else { 1.0 };
-        let model = TreeModel::new(self.objective, init, &state.trees[..count * outputs], factor)?;
+        let Some(losses) = state.losses.get(rounds) else { return Err(LearnError::Data("training has not finished".into())) };
+        // A forest averages its trees, whereas boosting adds them.
+        let factor = if self.settings.forest { 1.0 / rounds.max(1) as f64 } else { 1.0 };
+        let model = TreeModel::new(self.objective, init, &state.trees[..rounds * outputs], factor)?;
         let model = self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref());
         let iterations = (model.trees.len() / outputs) as u32;
-        let warnings = self.warnings(&state, count);
+        let warnings = self.warnings(&state, rounds);
         let (model, loss) = (Model::Trees(model), losses.train);
-        let measured = |i: &usize| !self.settings.forest || [0, count].contains(i);
-        let losses = || (0..state.losses.len()).filter(measured).map(|i| state.losses[i]);
+        let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
+        let losses = || (0..state.losses.len()).filter(is_measured).map(|i| state.losses[i]);
         let train_loss = losses().map(|l| l.train).collect();
         let validation_loss = losses().filter_map(|l| l.validation).collect();
         Ok(FittedTrees { model, iterations, converged: !self.is_pruned(&state), loss, warnings, train_loss, validation_loss })
@@ -368,13 +384,13 @@ pub(super) fn best_iteration(losses: &[RoundLosses]) -> usize {
 }
 
 impl TreeBoosting {
-    pub(super) fn context<'a>(&'a self, chapters: &'a [BoostingBroadcast]) -> TreeStepContext<'a> {
+    pub(super) fn context<'a>(&'a self, broadcasts: &'a [BoostingBroadcast]) -> TreeStepContext<'a> {
         TreeStepContext {
             settings: &self.settings,
             objective: self.objective,
             schema: &self.schema,
-            level: self.level,
-            broadcasts: chapters,
+            simd_level: self.simd_level,
+            broadcasts,
         }
     }
 
@@ -382,32 +398,32 @@ impl TreeBoosting {
     /// result for the caller to merge.
     fn add_shard(
         &self,
-        message: &BoostingStepInput,
-        chapters: &[BoostingBroadcast],
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &TreeShardState,
+        shard_state: &TreeShardState,
         total: &mut Option<TreePartial>,
     ) -> Result<Option<TreePartial>, LearnError> {
-        if let Some(fault) = &local.fault {
+        if let Some(fault) = &shard_state.error {
             return Err(LearnError::Data(fault.clone()));
         }
-        match message {
+        match input {
             BoostingStepInput::Survey => {
                 Ok(Some(TreePartial::Survey(TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?)))
             }
             BoostingStepInput::Sample { columns, threshold } => Ok(Some(self.sample(shard, columns, *threshold)?)),
-            BoostingStepInput::Slopes { .. } => Ok(local.gradient_statistics().map(TreePartial::Slopes)),
-            BoostingStepInput::Level { range, parts } => {
+            BoostingStepInput::Slopes { .. } => Ok(shard_state.gradient_statistics().map(TreePartial::Slopes)),
+            BoostingStepInput::Level { range, partial_trees: parts } => {
                 let range = range[0] as usize..range[1] as usize;
-                let count = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.classes_per_tree;
-                let empty = || TreePartial::Level((0..count).map(|_| Histogram::for_range(range.clone())).collect());
+                let histogram_count = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.classes_per_tree;
+                let empty = || TreePartial::Level((0..histogram_count).map(|_| Histogram::for_range(range.clone())).collect());
                 if let TreePartial::Level(histograms) = total.get_or_insert_with(empty) {
-                    let context = self.context(chapters);
+                    let context = self.context(broadcasts);
                     let bins = &context.init()?.bins;
                     let features = |tree| histogram_features(&self.settings, bins, tree);
                     match self.settings.classes_per_tree {
-                        1 => local.add_histograms(parts, features, histograms),
-                        classes => local.add_class_histograms(classes, shard, parts, features, histograms),
+                        1 => shard_state.add_histograms(parts, features, histograms),
+                        classes => shard_state.add_class_histograms(classes, shard, parts, features, histograms),
                     }
                 }
                 Ok(None)
@@ -417,10 +433,10 @@ impl TreeBoosting {
                 if let TreePartial::Leaves(sums) =
                     total.get_or_insert_with(|| TreePartial::Leaves(vec![LeafSum::default(); leaves]))
                 {
-                    let context = self.context(chapters);
+                    let context = self.context(broadcasts);
                     match self.settings.classes_per_tree {
-                        1 => local.add_leaves(self.objective, context.init()?, shard, parts, sums),
-                        classes => local.add_class_weights(classes, context.init()?, shard, parts, sums),
+                        1 => shard_state.add_leaves(self.objective, context.init()?, shard, parts, sums),
+                        classes => shard_state.add_class_weights(classes, context.init()?, shard, parts, sums),
                     }
                 }
                 Ok(None)
@@ -429,7 +445,7 @@ impl TreeBoosting {
             BoostingStepInput::Residuals(parts, pass) => {
                 let empty = || TreePartial::Counts(vec![ResidualHistogram::default(); pass.leaves()]);
                 if let TreePartial::Counts(counts) = total.get_or_insert_with(empty) {
-                    local.count_residuals(self.objective.outputs(), shard, parts, pass, counts);
+                    shard_state.count_residuals(self.objective.outputs(), shard, parts, pass, counts);
                 }
                 Ok(None)
             }
@@ -447,11 +463,13 @@ impl TreeBoosting {
         model
     }
 
-    fn warnings(&self, state: &BoostingState, count: usize) -> Vec<String> {
-        let mut out = Vec::new();
-        let rows = state.survey.as_ref().map_or(0, |stats| stats.rows);
+    /// Returns warnings that explain why training ended early or the model is constant. `rounds` is the number of
+    /// rounds that were trained and retained.
+    fn warnings(&self, state: &BoostingState, rounds: usize) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
         let SplitRegularization { min_samples_leaf, min_data_per_group, .. } = self.settings.regularization.for_row_count(rows);
-        let (reason, remedy) = if state.is_held_back {
+        let (reason, remedy) = if state.is_blocked_by_group_size {
             let reason = format!("no categorical split has at least {min_data_per_group} rows on each side");
             (reason, "; decrease `min_data_per_group`")
         } else if rows < 2 * u64::from(min_samples_leaf) {
@@ -463,20 +481,20 @@ impl TreeBoosting {
             ("no split has a positive gain".to_owned(), "")
         };
         if self.is_pruned(state) {
-            out.push(format!(
-                "training was pruned after {count} trees: the validation loss is not expected to fall below `prune_above`"
+            warnings.push(format!(
+                "training was pruned after {rounds} trees: the validation loss is not expected to fall below `prune_above`"
             ));
-        } else if self.settings.warm_start.is_some() && count == 0 {
-            out.push("no new tree improved the model, so it is the same as the `warm_start` model".into());
-        } else if count == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
+        } else if self.settings.warm_start.is_some() && rounds == 0 {
+            warnings.push("no new tree improved the model, so it is the same as the `warm_start` model".into());
+        } else if rounds == 0 && state.losses.len() > 1 && self.settings.early_stopping.is_some() {
             let text = "no tree reduced the validation loss, so the model predicts the same value for every row; use more \
                  training rows or decrease `learning_rate`";
-            out.push(text.into());
-        } else if count == 0 || state.trees[..count * self.objective.outputs()].iter().all(|t| t.splits.is_empty()) {
-            out.push(format!("{reason}, so the model predicts the same value for every row{remedy}"));
-        } else if count < self.settings.trees as usize && self.settings.early_stopping.is_none() {
-            out.push(format!("training stopped after {count} trees because {reason}{remedy}"));
+            warnings.push(text.into());
+        } else if rounds == 0 || state.trees[..rounds * self.objective.outputs()].iter().all(|t| t.splits.is_empty()) {
+            warnings.push(format!("{reason}, so the model predicts the same value for every row{remedy}"));
+        } else if rounds < self.settings.trees as usize && self.settings.early_stopping.is_none() {
+            warnings.push(format!("training stopped after {rounds} trees because {reason}{remedy}"));
         }
-        out
+        warnings
     }
 }

@@ -35,27 +35,27 @@ pub fn find_best_split(
     if count <= MAX_CAT_TO_ONEHOT {
         return best_one_vs_rest(evaluator, occupied);
     }
-    let sort_key = |(at, (_, sums)): (usize, &(u8, GradientPair))| {
+    let sort_key = |(index, (_, sums)): (usize, &(u8, GradientPair))| {
         let [g, h] = dequantize(evaluator, *sums);
-        (g / (h + regularization.cat_smooth), at as u8)
+        (g / (h + regularization.cat_smooth), index as u8)
     };
     let is_frequent = |(_, (_, sums)): &(usize, &(u8, GradientPair))| {
         sums[1] > 0 && evaluator.estimate_rows(*sums) >= regularization.cat_smooth
     };
-    let mut order: Vec<SortedBin> = occupied.iter().enumerate().filter(is_frequent).map(sort_key).collect();
-    let len = order.len();
-    let more_l2 = estimate_extra_l2(evaluator, occupied, &order, regularization.cat_l2);
+    let mut sorted_bins: Vec<SortedBin> = occupied.iter().enumerate().filter(is_frequent).map(sort_key).collect();
+    let len = sorted_bins.len();
+    let extra_l2 = estimate_extra_l2(evaluator, occupied, &sorted_bins, regularization.cat_l2);
     let max_left = (regularization.max_cat_threshold as usize).min(len.div_ceil(2));
-    sort_ends(&mut order, max_left);
-    let evaluator = evaluator.with_extra_l2(more_l2);
-    let groups = PrefixSearch {
+    sort_ends(&mut sorted_bins, max_left);
+    let evaluator = evaluator.with_extra_l2(extra_l2);
+    let search = PrefixSearch {
         evaluator: &evaluator,
         occupied,
         min_data_per_group: f64::from(regularization.min_data_per_group),
-        more_l2,
+        extra_l2,
     };
-    let forward = groups.best(order[..max_left].iter());
-    let backward = groups.best(order[len - max_left..].iter().rev());
+    let forward = search.best(sorted_bins[..max_left].iter());
+    let backward = search.best(sorted_bins[len - max_left..].iter().rev());
     match (forward, backward) {
         (Some(a), Some(b)) => Some(if b.gain > a.gain { b } else { a }),
         (a, b) => a.or(b),
@@ -70,31 +70,33 @@ pub fn random_split(
     count: usize,
     bits: u64,
 ) -> Option<FeatureSplit> {
+    // A node without occupied bins cannot be split.
     occupied.first()?;
-    let words = random_left_bins(occupied, count, bits);
-    let left_bins = occupied.iter().filter(|(bin, _)| contains_bin(&words, *bin));
+    let bitset = random_left_bins(occupied, count, bits);
+    let left_bins = occupied.iter().filter(|(bin, _)| contains_bin(&bitset, *bin));
     let left = left_bins.fold([0; 2], |sum, (_, sums)| [sum[0] + sums[0], sum[1] + sums[1]]);
-    Some(FeatureSplit { gain: evaluator.gain(left, 0)?, rule: SplitRule::Among(words), left, extra_l2: 0.0 })
+    Some(FeatureSplit { gain: evaluator.gain(left, 0)?, rule: SplitRule::Among(bitset), left, extra_l2: 0.0 })
 }
 
-fn contains_bin(words: &[u64; CELLS / 64], bin: u8) -> bool {
-    words[usize::from(bin) / 64] >> (bin % 64) & 1 == 1
+fn contains_bin(bitset: &[u64; CELLS / 64], bin: u8) -> bool {
+    bitset[usize::from(bin) / 64] >> (bin % 64) & 1 == 1
 }
 
 /// Returns the bitset of left bins for [`random_split`]. `occupied` must not be empty.
 pub fn random_left_bins(occupied: &[(u8, GradientPair)], count: usize, bits: u64) -> [u64; CELLS / 64] {
-    let used = |w: usize| u64::MAX.checked_shr((64 * w + 63).saturating_sub(count) as u32).unwrap_or(0);
-    let sample = |attempt: usize| std::array::from_fn(|w| splitmix64(bits, (attempt * CELLS / 64 + w) as u64) & used(w));
-    let separates_rows = |words: &[u64; CELLS / 64]| {
-        occupied.len() < 2 || occupied.iter().any(|(bin, _)| contains_bin(words, *bin) != contains_bin(words, occupied[0].0))
+    // The mask of the bins `0..=count` in word `w`. Bin `count` is the missing-value bin.
+    let valid_bits = |w: usize| u64::MAX.checked_shr((64 * w + 63).saturating_sub(count) as u32).unwrap_or(0);
+    let sample = |attempt: usize| std::array::from_fn(|w| splitmix64(bits, (attempt * CELLS / 64 + w) as u64) & valid_bits(w));
+    let separates_rows = |bitset: &[u64; CELLS / 64]| {
+        occupied.len() < 2 || occupied.iter().any(|(bin, _)| contains_bin(bitset, *bin) != contains_bin(bitset, occupied[0].0))
     };
     // Use rejection sampling, so that all valid partitions are equally likely.
     (0..64).map(sample).find(separates_rows).unwrap_or_default()
 }
 
-/// Returns output number `number` of a SplitMix64 generator seeded with `bits`.
-fn splitmix64(bits: u64, number: u64) -> u64 {
-    let x = bits.wrapping_add((number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+/// Returns the output at `index` of a SplitMix64 generator seeded with `seed`.
+fn splitmix64(seed: u64, index: u64) -> u64 {
+    let x = seed.wrapping_add((index + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ x >> 31
@@ -115,30 +117,31 @@ fn estimate_extra_l2(evaluator: &SplitEvaluator, occupied: &[(u8, GradientPair)]
     if evaluator.dispersion == 0.0 {
         return cat_l2;
     }
-    let sums = || bins.iter().map(|&(_, at)| dequantize(evaluator, occupied[usize::from(at)].1));
-    let [g, h, squares] = sums().fold([0.0; 3], |[a, b, c], [g, h]| [a + g, b + h, c + h * h]);
+    let sums = || bins.iter().map(|&(_, index)| dequantize(evaluator, occupied[usize::from(index)].1));
+    let [g, h, hessian_squares] = sums().fold([0.0; 3], |[a, b, c], [g, h]| [a + g, b + h, c + h * h]);
     let mean = g / h;
-    let differences = sums().fold(0.0, |sum, [g, h]| {
+    let cochran_q = sums().fold(0.0, |sum, [g, h]| {
         let deviation = g - h * mean;
         sum + deviation * deviation / h
     });
-    let excess = differences - evaluator.dispersion * (bins.len() as f64 - 1.0);
-    let l2 = evaluator.dispersion * (h - squares / h) / excess;
+    let excess = cochran_q - evaluator.dispersion * (bins.len() as f64 - 1.0);
+    let l2 = evaluator.dispersion * (h - hessian_squares / h) / excess;
     if excess > 0.0 && l2 < MAX_CAT_L2_FACTOR * cat_l2 { l2 } else { MAX_CAT_L2_FACTOR * cat_l2 }
 }
 
 /// Sorts only the first and last `count` elements into position. Ties go to the lower bin.
 fn sort_ends(bins: &mut [SortedBin], count: usize) {
-    let order = |a: &SortedBin, b: &SortedBin| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1));
+    let compare = |a: &SortedBin, b: &SortedBin| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1));
+    // The two ends make up most of a short list, so sort all of it.
     if bins.len() <= 3 * count {
-        return bins.sort_unstable_by(order);
+        return bins.sort_unstable_by(compare);
     }
-    bins.select_nth_unstable_by(count, order);
+    bins.select_nth_unstable_by(count, compare);
     let (first, rest) = bins.split_at_mut(count);
     let end = rest.len() - count;
-    rest.select_nth_unstable_by(end, order);
-    first.sort_unstable_by(order);
-    rest[end..].sort_unstable_by(order);
+    rest.select_nth_unstable_by(end, compare);
+    first.sort_unstable_by(compare);
+    rest[end..].sort_unstable_by(compare);
 }
 
 fn best_one_vs_rest(evaluator: &SplitEvaluator, occupied: &[(u8, GradientPair)]) -> Option<FeatureSplit> {
@@ -157,50 +160,51 @@ struct PrefixSearch<'a> {
     occupied: &'a [(u8, GradientPair)],
     /// The minimum number of rows in each child, and between two consecutive candidates.
     min_data_per_group: f64,
-    more_l2: f64,
+    extra_l2: f64,
 }
 
 impl PrefixSearch<'_> {
     /// Returns the best split whose left child is a prefix of `order`.
     fn best<'a>(&self, order: impl Iterator<Item = &'a SortedBin> + Clone) -> Option<FeatureSplit> {
-        let Self { evaluator, occupied, min_data_per_group, more_l2 } = *self;
-        let (mut left, mut group) = ([0; 2], 0.0);
+        let Self { evaluator, occupied, min_data_per_group, extra_l2 } = *self;
+        let (mut left, mut group_rows) = ([0; 2], 0.0);
         // The gain, length and sums of the best prefix.
         let mut best: Option<(f64, usize, GradientPair)> = None;
-        for (index, &(_, at)) in order.clone().enumerate() {
-            let cell = occupied[usize::from(at)].1;
+        for (index, &(_, occupied_index)) in order.clone().enumerate() {
+            let cell = occupied[usize::from(occupied_index)].1;
             left = [left[0] + cell[0], left[1] + cell[1]];
-            group += evaluator.estimate_rows(cell);
+            group_rows += evaluator.estimate_rows(cell);
             let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];
             if !evaluator.is_large_enough(left) {
                 continue;
             }
+            // The right child only shrinks from here on, so no later prefix can be valid.
             if !evaluator.is_large_enough(right) || evaluator.estimate_rows(right) < min_data_per_group {
                 break;
             }
-            if group < min_data_per_group {
+            if group_rows < min_data_per_group {
                 continue;
             }
-            group = 0.0;
+            group_rows = 0.0;
             if let Some(gain) = evaluator.gain(left, 0).filter(|&g| best.is_none_or(|b| g > b.0)) {
                 best = Some((gain, index + 1, left));
             }
         }
         best.map(|(gain, bins, left)| FeatureSplit {
             gain,
-            rule: rule_from_bins(order.take(bins).map(|place| occupied[usize::from(place.1)].0)),
+            rule: rule_from_bins(order.take(bins).map(|sorted_bin| occupied[usize::from(sorted_bin.1)].0)),
             left,
-            extra_l2: more_l2,
+            extra_l2,
         })
     }
 }
 
 fn rule_from_bins(bins: impl IntoIterator<Item = u8>) -> SplitRule {
-    let mut words = [0u64; CELLS / 64];
+    let mut bitset = [0u64; CELLS / 64];
     for bin in bins {
-        words[usize::from(bin / 64)] |= 1 << (bin % 64);
+        bitset[usize::from(bin / 64)] |= 1 << (bin % 64);
     }
-    SplitRule::Among(words)
+    SplitRule::Among(bitset)
 }
 
 #[cfg(test)]

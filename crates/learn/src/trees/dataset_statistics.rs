@@ -24,29 +24,37 @@ pub struct TreeDatasetStatistics {
     /// Training rows.
     pub rows: u64,
     /// Training rows without a finite target.
-    pub bad_targets: u64,
+    #[serde(rename = "bad_targets")]
+    pub invalid_targets: u64,
     /// Training rows with a missing, infinite or negative weight.
-    pub bad_weights: u64,
+    #[serde(rename = "bad_weights")]
+    pub invalid_weights: u64,
     /// Training rows without a finite offset.
-    pub bad_offsets: u64,
+    #[serde(rename = "bad_offsets")]
+    pub invalid_offsets: u64,
     /// Training rows whose target is outside the objective's domain.
-    pub odd_targets: u64,
+    #[serde(rename = "odd_targets")]
+    pub out_of_domain_targets: u64,
     /// The training weight of each class. For regression, the two entries are for targets up to 1/2 and above it. For
     /// ranking, they are the weight of the training queries and 0.
     pub weights: Vec<ExactSum>,
     /// Weight of the training rows.
-    pub weight: ExactSum,
+    #[serde(rename = "weight")]
+    pub train_weight: ExactSum,
     /// Σ weight · target.
-    pub target: ExactSum,
+    #[serde(rename = "target")]
+    pub weighted_target_sum: ExactSum,
     /// The weighted sum of the offsets, or of their exponentials for the log link.
     pub exposure: ExactSum,
     /// Weight of the validation rows, or queries.
-    pub validation: ExactSum,
+    #[serde(rename = "validation")]
+    pub validation_weight: ExactSum,
     /// Validation rows.
     pub validation_rows: u64,
     /// The row count of each category of each feature. It is empty for a numeric feature, and a single entry count for
     /// a sparse one.
-    pub slots: Vec<Vec<u64>>,
+    #[serde(rename = "slots")]
+    pub category_counts: Vec<Vec<u64>>,
 }
 
 impl TreeDatasetStatistics {
@@ -66,36 +74,38 @@ impl TreeDatasetStatistics {
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let train = shard.range(DataSplit::Train);
-        let mut out = Self { rows: train.len() as u64, ..Self::default() };
-        let (mut weights, mut all, mut sum, mut exposure) = (vec![0.0; objective.outputs().max(2)], 0.0, 0.0, 0.0);
+        let mut stats = Self { rows: train.len() as u64, ..Self::default() };
+        let (mut weights, mut total_weight, mut target_sum, mut exposure) =
+            (vec![0.0; objective.outputs().max(2)], 0.0, 0.0, 0.0);
         for row in train.clone() {
             let (y, w, o) = (target[row], weight(row), offset(row));
-            out.bad_targets += u64::from(!y.is_finite());
-            out.bad_weights += u64::from(!(w.is_finite() && w >= 0.0));
-            out.bad_offsets += u64::from(!o.is_finite());
-            out.odd_targets += u64::from(y.is_finite() && !is_in_domain(objective.targets(), y));
+            stats.invalid_targets += u64::from(!y.is_finite());
+            stats.invalid_weights += u64::from(!(w.is_finite() && w >= 0.0));
+            stats.invalid_offsets += u64::from(!o.is_finite());
+            stats.out_of_domain_targets += u64::from(y.is_finite() && !is_in_domain(objective.targets(), y));
             let class = if objective.outputs() > 1 { y as usize } else { usize::from(y > 0.5) };
             weights[class.min(objective.outputs().max(2) - 1)] += w;
-            all += w;
-            sum += w * y;
+            total_weight += w;
+            target_sum += w * y;
             exposure += match objective.link() {
                 LinkFunction::Identity | LinkFunction::Probability => w * o,
                 LinkFunction::Log => w * math::exp(o),
                 _ => 0.0,
             };
         }
-        out.weights = weights.into_iter().map(ExactSum::from_value).collect();
-        out.weight = ExactSum::from_value(all);
-        out.target = ExactSum::from_value(sum);
-        out.exposure = ExactSum::from_value(exposure);
+        stats.weights = weights.into_iter().map(ExactSum::from_value).collect();
+        stats.train_weight = ExactSum::from_value(total_weight);
+        stats.weighted_target_sum = ExactSum::from_value(target_sum);
+        stats.exposure = ExactSum::from_value(exposure);
         let validation = shard.range(DataSplit::Validation);
-        out.validation_rows = validation.len() as u64;
-        out.validation = ExactSum::from_value(validation.filter(|&r| is_usable(target[r], weight(r))).map(weight).sum());
+        stats.validation_rows = validation.len() as u64;
+        stats.validation_weight = ExactSum::from_value(validation.filter(|&r| is_usable(target[r], weight(r))).map(weight).sum());
         if objective.ranking().is_some() {
-            out.use_query_weights(objective, shard, target)?;
+            stats.use_query_weights(objective, shard, target)?;
         }
-        out.slots = schema.features.iter().zip(&shard.columns).map(|(f, c)| count_categories(&f.kind, c, &train)).collect();
-        Ok(out)
+        stats.category_counts =
+            schema.features.iter().zip(&shard.columns).map(|(f, c)| count_categories(&f.kind, c, &train)).collect();
+        Ok(stats)
     }
 
     /// Replaces the row weights with query weights. Invalid validation rows are an error here, because their whole
@@ -106,39 +116,43 @@ impl TreeDatasetStatistics {
         };
         let validation = shard.range(DataSplit::Validation);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
-        let bad = |row: &usize| !is_usable(target[*row], weight(*row)) || !is_in_domain(objective.targets(), target[*row]);
-        let bad = validation.clone().filter(bad).count();
-        if bad > 0 {
-            let message =
-                format!("{bad} validation rows of shard {} have a target or weight that is invalid for ranking", shard.index);
+        let invalid_rows =
+            |row: &usize| !is_usable(target[*row], weight(*row)) || !is_in_domain(objective.targets(), target[*row]);
+        let invalid_rows = validation.clone().filter(invalid_rows).count();
+        if invalid_rows > 0 {
+            let message = format!(
+                "{invalid_rows} validation rows of shard {} have a target or weight that is invalid for ranking",
+                shard.index
+            );
             return Err(LearnError::Data(format!("{message}: correct them in `prepare`")));
         }
         let of =
             |rows| query_ranges(query, rows).map(|rows| query_group::query_weight(shard.weight.as_ref().map(|w| &w[rows]))).sum();
         self.weights = vec![ExactSum::from_value(of(shard.range(DataSplit::Train))), ExactSum::default()];
-        self.validation = ExactSum::from_value(of(validation));
+        self.validation_weight = ExactSum::from_value(of(validation));
         Ok(())
     }
 
     /// Returns whether both have the same numbers of classes and categories.
     pub fn has_same_shape(&self, other: &Self) -> bool {
-        self.weights.len() == other.weights.len() && self.slots.iter().map(Vec::len).eq(other.slots.iter().map(Vec::len))
+        self.weights.len() == other.weights.len()
+            && self.category_counts.iter().map(Vec::len).eq(other.category_counts.iter().map(Vec::len))
     }
 
     /// Adds the statistics of other shards.
     pub fn merge(&mut self, other: Self) {
         self.rows += other.rows;
-        self.bad_targets += other.bad_targets;
-        self.bad_weights += other.bad_weights;
-        self.bad_offsets += other.bad_offsets;
-        self.odd_targets += other.odd_targets;
+        self.invalid_targets += other.invalid_targets;
+        self.invalid_weights += other.invalid_weights;
+        self.invalid_offsets += other.invalid_offsets;
+        self.out_of_domain_targets += other.out_of_domain_targets;
         self.weights.iter_mut().zip(&other.weights).for_each(|(a, b)| a.merge(b));
-        self.weight.merge(&other.weight);
-        self.target.merge(&other.target);
+        self.train_weight.merge(&other.train_weight);
+        self.weighted_target_sum.merge(&other.weighted_target_sum);
         self.exposure.merge(&other.exposure);
-        self.validation.merge(&other.validation);
+        self.validation_weight.merge(&other.validation_weight);
         self.validation_rows += other.validation_rows;
-        for (a, b) in self.slots.iter_mut().zip(other.slots) {
+        for (a, b) in self.category_counts.iter_mut().zip(other.category_counts) {
             a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         }
     }
@@ -148,54 +162,60 @@ impl TreeDatasetStatistics {
     /// # Errors
     /// Returns an error that describes the first problem found and how to fix it.
     pub fn check(&self, schema: &EncodedSchema, objective: TreeObjective) -> Result<(), LearnError> {
-        let data = |message: String| Err(LearnError::Data(message));
+        let data_error = |message: String| Err(LearnError::Data(message));
         let total = self.rows;
         let out_of_domain = match objective.targets() {
-            TargetDomain::Any | TargetDomain::Classes => {
+            TargetDomain::Any | TargetDomain::Binary => {
                 ("rows have a target other than 0 and 1", "use regression, or set `columns.positive`")
             }
-            TargetDomain::NotNegative => ("rows have a negative target", "use another objective"),
+            TargetDomain::NonNegative => ("rows have a negative target", "use another objective"),
             TargetDomain::Positive => ("rows have a target that is not positive", "use another objective"),
-            TargetDomain::Labels(1) => ("rows have a target other than 0 and 1", "use `lambdarank` for graded labels"),
-            TargetDomain::Labels(_) => {
+            TargetDomain::RelevanceLabels(1) => ("rows have a target other than 0 and 1", "use `lambdarank` for graded labels"),
+            TargetDomain::RelevanceLabels(_) => {
                 ("rows have a target that is not an integer from 0 to 31", "convert the labels in `prepare`")
             }
-            TargetDomain::Below(_) => ("rows have a target that is none of the classes", "filter them in `prepare`"),
+            TargetDomain::ClassIndex(_) => ("rows have a target that is none of the classes", "filter them in `prepare`"),
         };
         let counts = [
-            (self.bad_targets, "rows have no finite target", "filter them in `prepare`"),
-            (self.bad_weights, "rows have a missing, infinite or negative weight", "correct them in `prepare`"),
-            (self.bad_offsets, "rows have no finite offset", "correct them in `prepare`"),
-            (self.odd_targets, out_of_domain.0, out_of_domain.1),
+            (self.invalid_targets, "rows have no finite target", "filter them in `prepare`"),
+            (self.invalid_weights, "rows have a missing, infinite or negative weight", "correct them in `prepare`"),
+            (self.invalid_offsets, "rows have no finite offset", "correct them in `prepare`"),
+            (self.out_of_domain_targets, out_of_domain.0, out_of_domain.1),
         ];
         if total == 0 {
-            return data("there are no training rows".into());
+            return data_error("there are no training rows".into());
         }
         if let Some((count, problem, remedy)) = counts.into_iter().find(|(count, _, _)| *count > 0) {
-            return data(format!("{count} of {total} training {problem}: {remedy}"));
+            return data_error(format!("{count} of {total} training {problem}: {remedy}"));
         }
         let weights = self.class_weights();
         if weights.iter().all(|&w| w == 0.0) {
-            return data(format!("the weights of all {total} training rows are 0"));
+            return data_error(format!("the weights of all {total} training rows are 0"));
         }
-        if !weights.iter().sum::<f64>().is_finite() || !self.target.value().is_finite() || !self.exposure.value().is_finite() {
-            return data("the sum of the targets, weights or offsets overflows: scale them down".into());
+        if !weights.iter().sum::<f64>().is_finite()
+            || !self.weighted_target_sum.value().is_finite()
+            || !self.exposure.value().is_finite()
+        {
+            return data_error("the sum of the targets, weights or offsets overflows: scale them down".into());
         }
-        let present: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
+        let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
         let required = match objective.targets() {
-            TargetDomain::Classes => Some("both classes"),
-            TargetDomain::Below(_) => Some("at least two classes"),
-            TargetDomain::Any | TargetDomain::NotNegative | TargetDomain::Positive | TargetDomain::Labels(_) => None,
+            TargetDomain::Binary => Some("both classes"),
+            TargetDomain::ClassIndex(_) => Some("at least two classes"),
+            TargetDomain::Any | TargetDomain::NonNegative | TargetDomain::Positive | TargetDomain::RelevanceLabels(_) => None,
         };
-        let (&[only], Some(required)) = (present.as_slice(), required) else {
+        // It is an error if a classifier has only one class with a positive weight.
+        let (&[only_class], Some(required)) = (present_classes.as_slice(), required) else {
             return self.check_mean(objective);
         };
-        let only = schema.classes.get(only).map_or_else(|| only.to_string(), Clone::clone);
-        data(format!("all {total} training rows with a positive weight have the target `{only}`: a classifier needs {required}"))
+        let only_class = schema.classes.get(only_class).map_or_else(|| only_class.to_string(), Clone::clone);
+        data_error(format!(
+            "all {total} training rows with a positive weight have the target `{only_class}`: a classifier needs {required}"
+        ))
     }
 
     fn check_mean(&self, objective: TreeObjective) -> Result<(), LearnError> {
-        if objective.link() == LinkFunction::Log && self.target.value() <= 0.0 {
+        if objective.link() == LinkFunction::Log && self.weighted_target_sum.value() <= 0.0 {
             return Err(LearnError::Data("all targets are 0: there is nothing to learn".into()));
         }
         Ok(())
@@ -208,9 +228,9 @@ impl TreeDatasetStatistics {
 
     /// Returns the training weight of each class, multiplied by the class weights `factors`.
     pub fn weighted(&self, factors: Option<&[f64]>) -> Vec<f64> {
-        let mut out = self.class_weights();
-        out.iter_mut().zip(factors.unwrap_or_default()).for_each(|(w, f)| *w *= f);
-        out
+        let mut weights = self.class_weights();
+        weights.iter_mut().zip(factors.unwrap_or_default()).for_each(|(w, f)| *w *= f);
+        weights
     }
 
     /// Returns the base scores: the link function of the mean target, or of each class's frequency.
@@ -218,15 +238,15 @@ impl TreeDatasetStatistics {
         if objective.ranking().is_some() {
             return vec![0.0];
         }
-        let mean = |weight: f64| (self.target.value() - self.exposure.value()) / weight;
+        let mean = |weight: f64| (self.weighted_target_sum.value() - self.exposure.value()) / weight;
         let weights = self.weighted(factors);
         let fractions = || {
-            let all: f64 = weights.iter().sum();
-            weights.iter().map(move |w| w / all)
+            let total_weight: f64 = weights.iter().sum();
+            weights.iter().map(move |w| w / total_weight)
         };
         match objective.link() {
             LinkFunction::Identity | LinkFunction::Probability => vec![mean(self.class_weights().iter().sum())],
-            LinkFunction::Log => vec![math::ln(self.target.value() / self.exposure.value())],
+            LinkFunction::Log => vec![math::ln(self.weighted_target_sum.value() / self.exposure.value())],
             LinkFunction::Logistic => vec![math::ln(weights[1] / weights[0])],
             LinkFunction::Softmax => fractions()
                 .map(|fraction| math::ln(if fraction > MIN_CLASS_FRACTION { fraction } else { MIN_CLASS_FRACTION }))
@@ -246,11 +266,11 @@ pub fn is_usable(target: f64, weight: f64) -> bool {
 fn is_in_domain(targets: TargetDomain, y: f64) -> bool {
     match targets {
         TargetDomain::Any => true,
-        TargetDomain::Classes => y == 0.0 || y == 1.0,
-        TargetDomain::NotNegative => y >= 0.0,
+        TargetDomain::Binary => y == 0.0 || y == 1.0,
+        TargetDomain::NonNegative => y >= 0.0,
         TargetDomain::Positive => y > 0.0,
-        TargetDomain::Labels(max) => query_group::is_relevance_label(y, max),
-        TargetDomain::Below(classes) => y >= 0.0 && y < f64::from(classes) && y.fract() == 0.0,
+        TargetDomain::RelevanceLabels(max) => query_group::is_relevance_label(y, max),
+        TargetDomain::ClassIndex(classes) => y >= 0.0 && y < f64::from(classes) && y.fract() == 0.0,
     }
 }
 
@@ -261,8 +281,8 @@ fn is_in_domain(targets: TargetDomain, y: f64) -> bool {
 pub(crate) fn check_shape(schema: &EncodedSchema, shard: &EncodedShard) -> Result<(), LearnError> {
     let index = shard.index;
     if shard.columns.len() != schema.features.len() {
-        let (have, want) = (shard.columns.len(), schema.features.len());
-        return Err(LearnError::Data(format!("shard {index} has {have} feature columns, the schema has {want}")));
+        let (actual, expected) = (shard.columns.len(), schema.features.len());
+        return Err(LearnError::Data(format!("shard {index} has {actual} feature columns, the schema has {expected}")));
     }
     if shard.rows > MAX_SHARD_ROWS {
         return Err(LearnError::Data(format!(
@@ -300,11 +320,11 @@ fn count_categories(kind: &FeatureKind, column: &EncodedColumn, rows: &std::ops:
         return vec![u64::from(offsets[rows.end] - offsets[rows.start])];
     }
     let (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) = (kind, column) else { return Vec::new() };
-    let mut out = vec![0; names.len()];
+    let mut counts = vec![0; names.len()];
     for &code in &codes[rows.clone()] {
-        if let Some(count) = out.get_mut(code as usize) {
+        if let Some(count) = counts.get_mut(code as usize) {
             *count += 1;
         }
     }
-    out
+    counts
 }

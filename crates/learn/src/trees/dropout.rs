@@ -18,7 +18,7 @@ pub struct DartParams {
     /// The maximum number of trees dropped in one round (`max_drop`).
     pub max_drop: u32,
     /// The probability of skipping dropout in a round (`skip_drop`).
-    pub skip: f64,
+    pub skip_probability: f64,
 }
 
 /// The trees that are dropped in one round.
@@ -70,20 +70,21 @@ impl DartSchedule {
 /// is dropped.
 fn sample_dropped(dropout: DartParams, seed: u64, tree: u32, weights: &[f64]) -> DroppedTrees {
     let stream = RandomStream::new(seed, "dropped trees", u64::from(tree), 0);
-    let mut out = DroppedTrees::default();
-    if weights.is_empty() || stream.uniform(u128::from(u32::MAX)) < dropout.skip {
-        return out;
+    let mut dropped = DroppedTrees::default();
+    // Counter `u32::MAX` is not a tree index, so the decision to skip is independent of the per-tree samples.
+    if weights.is_empty() || stream.uniform(u128::from(u32::MAX)) < dropout.skip_probability {
+        return dropped;
     }
     let count = weights.len() as f64;
     let max_rate = f64::from(dropout.max_drop) / count;
     let rate = if dropout.rate < max_rate { dropout.rate } else { max_rate };
     let sum: f64 = weights.iter().sum();
     for (i, &weight) in weights.iter().enumerate() {
-        if out.trees.len() < dropout.max_drop as usize && stream.uniform(i as u128) < rate * weight * count / sum {
-            out.trees.push((i as u32, weight));
+        if dropped.trees.len() < dropout.max_drop as usize && stream.uniform(i as u128) < rate * weight * count / sum {
+            dropped.trees.push((i as u32, weight));
         }
     }
-    out
+    dropped
 }
 
 /// Rescales the weights of the dropped trees, and appends the weight of the new tree.
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn weights_match_the_dart_definition() {
-        let schedule = DartSchedule::new(DartParams { rate: 0.3, max_drop: 5, skip: 0.4 }, 7, 60);
+        let schedule = DartSchedule::new(DartParams { rate: 0.3, max_drop: 5, skip_probability: 0.4 }, 7, 60);
         let mut weights: Vec<f64> = Vec::new();
         let (mut skipped, mut max_dropped) = (0, 0);
         for tree in 0..60 {
@@ -125,11 +126,11 @@ mod tests {
 
     #[test]
     fn schedule_depends_on_seed_but_not_on_tree_count() {
-        let dropout = DartParams { rate: 0.1, max_drop: 50, skip: 0.5 };
+        let dropout = DartParams { rate: 0.1, max_drop: 50, skip_probability: 0.5 };
         let (short, long) = (DartSchedule::new(dropout, 3, 40), DartSchedule::new(dropout, 3, 90));
         assert_eq!(short.rounds, long.rounds[..40]);
         assert_ne!(short, DartSchedule::new(dropout, 4, 40));
-        let all = DartSchedule::new(DartParams { rate: 1.0, max_drop: 50, skip: 0.0 }, 3, 4);
+        let all = DartSchedule::new(DartParams { rate: 1.0, max_drop: 50, skip_probability: 0.0 }, 3, 4);
         assert_eq!(all.dropped(1).unwrap().trees, [(0, 1.0)]);
         assert_eq!(all.weights(2), [0.5, 0.5]);
     }

@@ -12,9 +12,9 @@ pub struct ExactSum(SumState);
 impl ExactSum {
     /// Creates a sum of the single term `x`.
     pub fn from_value(x: f64) -> Self {
-        let mut out = Self::default();
-        out.0.add([x]);
-        out
+        let mut sum = Self::default();
+        sum.0.add([x]);
+        sum
     }
 
     /// Adds another sum.
@@ -48,8 +48,8 @@ impl Serialize for ExactSum {
 
 impl<'de> Deserialize<'de> for ExactSum {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Bytes;
-        impl Visitor<'_> for Bytes {
+        struct ExactSumVisitor;
+        impl Visitor<'_> for ExactSumVisitor {
             type Value = ExactSum;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -57,14 +57,14 @@ impl<'de> Deserialize<'de> for ExactSum {
             }
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<ExactSum, E> {
-                let mut out = ExactSum::default();
-                match out.0.merge_bytes(bytes) {
-                    Ok(_) => Ok(out),
+                let mut sum = ExactSum::default();
+                match sum.0.merge_bytes(bytes) {
+                    Ok(_) => Ok(sum),
                     Err(e) => Err(E::custom(e)),
                 }
             }
         }
-        deserializer.deserialize_bytes(Bytes)
+        deserializer.deserialize_bytes(ExactSumVisitor)
     }
 }
 

@@ -51,15 +51,18 @@ pub struct SplitRequest {
     /// The owner's slice of those features.
     slice: Range<usize>,
     /// The node queries, in the order of their histograms.
-    questions: Vec<RoutedNodeQuery>,
+    #[serde(rename = "questions")]
+    queries: Vec<RoutedNodeQuery>,
     /// The (tree, node) pairs whose cached sums are still needed.
-    keep: BTreeSet<(u32, u32)>,
+    #[serde(rename = "keep")]
+    retained_nodes: BTreeSet<(u32, u32)>,
 }
 
 /// A node query, with the placement of its histograms.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RoutedNodeQuery {
-    question: NodeQuery,
+    #[serde(rename = "question")]
+    query: NodeQuery,
     placement: NodePlacement,
     /// The number of its nodes that come with histograms.
     nodes: usize,
@@ -83,7 +86,8 @@ pub enum TreeResult {
 pub struct OwnerSplitResults {
     pub(super) tree: u32,
     pub(super) placement: NodePlacement,
-    pub(super) answers: Vec<NodeSplitResult>,
+    #[serde(rename = "answers")]
+    pub(super) node_results: Vec<NodeSplitResult>,
 }
 
 /// The histograms that a partition caches between steps, keyed by the start and end of their feature range.
@@ -96,25 +100,26 @@ impl ReduceScatter for TreeBoosting {
     type Reduced = TreeResult;
 
     fn plan(&self, state: &mut BoostingState, offer: ExchangeOffer) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
-        let rows = state.survey.as_ref().filter(|_| state.search.is_none())?.rows;
+        let rows = state.statistics.as_ref().filter(|_| state.quantile_search.is_none())?.rows;
         // Decide from the dataset size, which bounds the histograms of a level. Unlike the histogram size it is the
         // same in every step, so a tree does not move between the coordinator and the workers and lose its cached
         // histograms.
         let is_large = offer.is_worthwhile(rows.saturating_mul(self.schema.features.len() as u64 + 4));
-        let evenly = |items: usize, request: TreeRequest| {
+        let plan_even_partitions = |items: usize, request: TreeRequest| {
             let partitions = items.clamp(1, offer.workers as usize);
             let routing = TreeRouting { partitions: partitions as u32, nodes: Vec::new() };
             ExchangePlan { routing, tasks: repeat_task(partitions, || request.clone()) }
         };
-        let Some(begin) = &state.begin else {
-            return is_large.then(|| evenly(self.next_columns(state).len(), TreeRequest::Bins));
+        let Some(init) = &state.init else {
+            return is_large.then(|| plan_even_partitions(self.next_columns(state).len(), TreeRequest::Bins));
         };
-        let (features, batch) = (begin.bins.features.len(), state.growing.as_mut().filter(|_| state.renewing.is_none())?);
+        let (features, batch) = (init.bins.features.len(), state.active_batch.as_mut().filter(|_| state.leaf_renewal.is_none())?);
         if batch.is_grown() {
             let leaves = batch.count_leaves() * self.settings.classes_per_tree;
             let bytes = leaves as u64 * LEAF_BYTES * u64::from(offer.workers);
-            return offer.is_worthwhile(bytes).then(|| evenly(leaves, TreeRequest::Leaves));
+            return offer.is_worthwhile(bytes).then(|| plan_even_partitions(leaves, TreeRequest::Leaves));
         }
+        // Estimate from the expected sample size whether the roots are small, with a margin of a factor of 4.
         let has_small_roots = rows as f64 * self.settings.subsample <= 4.0 * small_node_rows::MAX_SMALL_NODE_ROWS as f64;
         batch.place_owners(&self.settings.limits, features, is_large.then_some(offer), has_small_roots);
         self.plan_splits(batch, features, rows)
@@ -130,18 +135,22 @@ impl ReduceScatter for TreeBoosting {
                 let placements =
                     routing.nodes.iter().flat_map(|placement| std::iter::repeat_n(*placement, self.settings.classes_per_tree));
                 let is_large = is_worth_threads(&histograms);
-                let cut = |(mut histogram, placement): (Histogram, NodePlacement)| {
+                // Returns the first partition that receives a slice, and the slices for consecutive partitions.
+                let slice_histogram = |(mut histogram, placement): (Histogram, NodePlacement)| {
                     if let NodePlacement::Whole(partition) = placement {
                         return (partition as usize, vec![histogram]);
                     }
                     histogram.normalize();
                     (0, slice_features(histogram.features(), routing.partitions).map(|slice| histogram.slice(slice)).collect())
                 };
-                for (first, slices) in map_in_pool(histograms.into_iter().zip(placements).collect(), is_large, cut) {
-                    pieces[first..].iter_mut().zip(slices).for_each(|(piece, slice)| piece.push(slice));
+                for (first_partition, slices) in
+                    map_in_pool(histograms.into_iter().zip(placements).collect(), is_large, slice_histogram)
+                {
+                    pieces[first_partition..].iter_mut().zip(slices).for_each(|(piece, slice)| piece.push(slice));
                 }
                 pieces.into_iter().map(|part| (!part.is_empty()).then_some(TreePartial::Level(part))).collect()
             }
+            // Any other partial result, such as an error, goes to every partition.
             other => vec![Some(other); count],
         }
     }
@@ -149,7 +158,7 @@ impl ReduceScatter for TreeBoosting {
     fn reduce(
         &self,
         request: TreeRequest,
-        chapters: &[BoostingBroadcast],
+        broadcasts: &[BoostingBroadcast],
         total: Option<TreePartial>,
         cache: &mut SplitCache,
     ) -> Result<TreeResult, LearnError> {
@@ -158,9 +167,9 @@ impl ReduceScatter for TreeBoosting {
             (TreeRequest::Bins, Some(TreePartial::Sample(keys))) => Ok(TreeResult::Bins(self.compute_bins(keys))),
             (TreeRequest::Leaves, Some(TreePartial::Leaves(sums))) => Ok(TreeResult::Leaves(sums)),
             (TreeRequest::Splits(request), Some(TreePartial::Level(histograms))) => {
-                self.search_splits(request, chapters, histograms, cache)
+                self.search_splits(request, broadcasts, histograms, cache)
             }
-            (TreeRequest::Splits(request), None) => self.search_splits(request, chapters, Vec::new(), cache),
+            (TreeRequest::Splits(request), None) => self.search_splits(request, broadcasts, Vec::new(), cache),
             _ => Err(LearnError::Data("a reduce-scatter owner received partial results from a different step".into())),
         }
     }
@@ -179,10 +188,10 @@ impl ReduceScatter for TreeBoosting {
                 TreeResult::Fault(fault) => return Err(LearnError::Data(fault)),
             }
         }
-        match &state.growing {
+        match &state.active_batch {
             None => self.apply_bins(state, bins),
             Some(batch) if batch.is_grown() => self.update(state, Some(TreePartial::Leaves(leaves))),
-            Some(_) => self.grow(state, |batch, rules| batch.apply_remote_results(&self.settings.limits, rules, splits)),
+            Some(_) => self.grow(state, |batch, context| batch.apply_remote_results(&self.settings.limits, context, splits)),
         }
     }
 }
@@ -191,37 +200,35 @@ impl TreeBoosting {
     /// Distributes the node queries of the next step to their owners. Returns `None` if the coordinator is the only
     /// owner.
     fn plan_splits(&self, batch: &TreeBatch, features: usize, rows: u64) -> Option<ExchangePlan<TreeRouting, TreeRequest>> {
-        let (owners, range) = (batch.remote_owners()?, batch.range(&self.settings.limits, features));
+        let (owners, range) = (batch.remote_owners()?, batch.current_range(&self.settings.limits, features));
         let slices: Vec<Range<usize>> = slice_features(range.len(), owners.partitions()).collect();
         let list_owners = |placement: NodePlacement| match placement {
             NodePlacement::ByFeature => 0..slices.len(),
             NodePlacement::Whole(partition) => partition as usize..partition as usize + 1,
         };
         let create_request = |partition: usize| {
-            let slice = slices.get(partition).map_or(0..0, |own| range.start + own.start..range.start + own.end);
-            SplitRequest { rows, range: range.clone(), slice, questions: Vec::new(), keep: BTreeSet::new() }
+            let slice = slices
+                .get(partition)
+                .map_or(0..0, |relative_slice| range.start + relative_slice.start..range.start + relative_slice.end);
+            SplitRequest { rows, range: range.clone(), slice, queries: Vec::new(), retained_nodes: BTreeSet::new() }
         };
         let mut requests: Vec<SplitRequest> = (0..owners.partitions() as usize).map(create_request).collect();
         let mut routing = TreeRouting { partitions: owners.partitions(), nodes: Vec::new() };
-        for question in batch.list_queries(&self.settings.limits, features) {
-            let route = owners.route(&question, &range);
+        for query in batch.list_queries(&self.settings.limits, features) {
+            let route = owners.route(&query, &range);
             routing.nodes.extend(std::iter::repeat_n(route.placement, route.nodes));
             for request in &mut requests[list_owners(route.placement)] {
-                request.questions.push(RoutedNodeQuery {
-                    question: question.clone(),
-                    placement: route.placement,
-                    nodes: route.nodes,
-                });
+                request.queries.push(RoutedNodeQuery { query: query.clone(), placement: route.placement, nodes: route.nodes });
             }
         }
         for (tree, node, placement) in owners.list_cached(&range) {
             for request in &mut requests[list_owners(placement)] {
-                request.keep.insert((tree, node));
+                request.retained_nodes.insert((tree, node));
             }
         }
         let create_task = |request: SplitRequest| {
-            let needs_partials = request.questions.iter().any(|routed| routed.nodes > 0);
-            (!request.questions.is_empty()).then_some(OwnerTask { request: TreeRequest::Splits(request), needs_partials })
+            let needs_partials = request.queries.iter().any(|routed| routed.nodes > 0);
+            (!request.queries.is_empty()).then_some(OwnerTask { request: TreeRequest::Splits(request), needs_partials })
         };
         Some(ExchangePlan { routing, tasks: requests.into_iter().map(create_task).collect() })
     }
@@ -230,28 +237,28 @@ impl TreeBoosting {
     fn search_splits(
         &self,
         request: SplitRequest,
-        chapters: &[BoostingBroadcast],
+        broadcasts: &[BoostingBroadcast],
         histograms: Vec<Histogram>,
         cache: &mut SplitCache,
     ) -> Result<TreeResult, LearnError> {
-        let SplitRequest { rows, range, slice, questions, keep } = request;
+        let SplitRequest { rows, range, slice, queries, retained_nodes } = request;
         let regularization = &self.settings.regularization.for_row_count(rows);
         let context = SplitContext {
             settings: &self.settings,
             regularization,
-            bins: &self.context(chapters).init()?.bins,
-            level: self.level,
+            bins: &self.context(broadcasts).init()?.bins,
+            simd_level: self.simd_level,
         };
-        let in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
-        in_range.for_each(|(_, owner)| owner.retain(&keep));
+        let owners_in_range = cache.iter_mut().filter(|((first, _), _)| range.contains(first));
+        owners_in_range.for_each(|(_, owner)| owner.retain(&retained_nodes));
         let mut histograms = histograms.into_iter();
         // Group the queries by feature range: the owner's slice, or all features for whole nodes. Record the tree and
         // placement of each for its result.
         let mut groups = BTreeMap::<(usize, usize), (Vec<_>, Vec<_>)>::new();
-        for RoutedNodeQuery { question, placement, nodes } in questions {
+        for RoutedNodeQuery { query, placement, nodes } in queries {
             let features = if placement == NodePlacement::ByFeature { &slice } else { &range };
             let owner = cache.entry((features.start, features.end)).or_insert_with(|| FeatureRangeOwner::new(features.clone()));
-            if owner.required_histograms(&question).len() > nodes {
+            if owner.required_histograms(&query).len() > nodes {
                 return Err(LearnError::Data("the histogram of a parent node is missing from the owner's cache".into()));
             }
             let node_histograms: Vec<Histogram> = histograms.by_ref().take(nodes * self.settings.classes_per_tree).collect();
@@ -260,15 +267,19 @@ impl TreeBoosting {
             {
                 return Err(LearnError::Data("a reduce-scatter owner received histograms that do not match its request".into()));
             }
-            let (labels, questions) = groups.entry((features.start, features.end)).or_default();
-            labels.push((question.tree, placement));
-            questions.push((question, node_histograms));
+            let (labels, queries) = groups.entry((features.start, features.end)).or_default();
+            labels.push((query.tree, placement));
+            queries.push((query, node_histograms));
         }
         let mut results = Vec::new();
         for (features, owner) in cache.iter_mut() {
-            let Some((labels, questions)) = groups.remove(features) else { continue };
-            let answers = labels.into_iter().zip(owner.evaluate_all(context, questions));
-            results.extend(answers.map(|((tree, placement), answers)| OwnerSplitResults { tree, placement, answers }));
+            let Some((labels, queries)) = groups.remove(features) else { continue };
+            let node_results = labels.into_iter().zip(owner.evaluate_all(context, queries));
+            results.extend(node_results.map(|((tree, placement), node_results)| OwnerSplitResults {
+                tree,
+                placement,
+                node_results,
+            }));
         }
         Ok(TreeResult::Splits(results))
     }

@@ -39,7 +39,7 @@ pub struct SplitContext<'a> {
     /// The bins of all features.
     pub bins: &'a BinMappers,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd_level: SimdLevel,
 }
 
 /// A request for the best splits of two sibling nodes, or of the root.
@@ -82,7 +82,8 @@ pub struct OpenNode {
     /// The lower and upper bound on the leaf values below it, from monotone constraints.
     pub bounds: [f64; 2],
     /// The features of the splits above it, for interaction constraints.
-    pub used: Vec<u32>,
+    #[serde(rename = "used")]
+    pub path_features: Vec<u32>,
 }
 
 /// The result of the split search for one node in one feature range.
@@ -97,7 +98,8 @@ pub struct NodeSplitResult {
     /// The best split within the range.
     pub best: Option<SplitCandidate>,
     /// For a root without a split, whether `min_data_per_group` is the reason.
-    pub is_held_back: bool,
+    #[serde(rename = "is_held_back")]
+    pub is_blocked_by_group_size: bool,
 }
 
 /// Partitions the features into ranges of `width`, rounded up to a multiple of eight. Returns one empty range if there
@@ -138,7 +140,7 @@ impl FeatureRangeOwner {
             }
             _ => query.nodes.len(),
         };
-        query.nodes.iter().take(count).map(|open| open.node).collect()
+        query.nodes.iter().take(count).map(|open_node| open_node.node).collect()
     }
 
     /// Returns the best split in this range for each node of `query`. `histograms` are those that
@@ -150,27 +152,28 @@ impl FeatureRangeOwner {
         let tree = query.tree;
         let parent = query.parent.and_then(|parent| Some((parent, self.sums.remove(&(tree, parent.node))?)));
         let mut rows = Vec::with_capacity(query.nodes.len());
-        for (open, histogram) in query.nodes.iter().zip(histograms) {
+        for (open_node, histogram) in query.nodes.iter().zip(histograms) {
             rows.push(histogram.rows());
-            self.sums.insert((tree, open.node), histogram.into_sums());
+            self.sums.insert((tree, open_node.node), histogram.into_sums());
         }
         match (parent, query.nodes.as_slice(), rows.as_slice()) {
+            // The parent is cached as rows, so partition them instead of using histograms.
             (Some((parent, NodeSums::Rows(small_rows))), [small, large], []) => {
-                let [a, b] = self.split_small_parent(context, query, parent, &small_rows);
-                rows.extend([a.rows() as u64, b.rows() as u64]);
-                self.sums.insert((tree, small.node), NodeSums::Rows(a));
-                self.sums.insert((tree, large.node), NodeSums::Rows(b));
+                let [small_child, large_child] = self.split_small_parent(context, query, parent, &small_rows);
+                rows.extend([small_child.rows() as u64, large_child.rows() as u64]);
+                self.sums.insert((tree, small.node), NodeSums::Rows(small_child));
+                self.sums.insert((tree, large.node), NodeSums::Rows(large_child));
             }
             // Histogram subtraction: the larger sibling is the parent minus the smaller one.
             (Some((parent, sums)), [small, large], &[small_count]) => {
-                let rest = parent.rows - small_count;
-                let sums = sums.subtract(&self.sums[&(tree, small.node)], rest);
-                rows.push(rest);
+                let large_count = parent.rows - small_count;
+                let sums = sums.subtract(&self.sums[&(tree, small.node)], large_count);
+                rows.push(large_count);
                 self.sums.insert((tree, large.node), sums);
             }
             _ => {}
         }
-        query.nodes.iter().zip(rows).map(|(open, rows)| self.search(context, query, open, rows)).collect()
+        query.nodes.iter().zip(rows).map(|(open_node, rows)| self.search(context, query, open_node, rows)).collect()
     }
 
     /// Evaluates the queries of one step in parallel, each with its histograms. They must all have different parents.
@@ -179,6 +182,7 @@ impl FeatureRangeOwner {
         context: SplitContext<'_>,
         queries: Vec<(NodeQuery, Vec<Histogram>)>,
     ) -> Vec<Vec<NodeSplitResult>> {
+        /// The minimum of queries times features for which the thread pool is used.
         const MIN_FEATURES: usize = 32;
         let is_large = queries.len() * self.range.len() >= MIN_FEATURES;
         // Give each query a temporary owner that holds only its parent's histogram.
@@ -214,6 +218,7 @@ impl FeatureRangeOwner {
                     .map(|small_rows| (small_rows.rows() as u64, gini_split::ClassHistograms::Rows(small_rows)))
                     .collect()
             }
+            // Otherwise, each consecutive group of `classes` histograms belongs to one node.
             _ => std::iter::from_fn(|| {
                 let rest = histograms.split_off(classes.min(histograms.len()));
                 let node_histograms = std::mem::replace(&mut histograms, rest);
@@ -223,18 +228,24 @@ impl FeatureRangeOwner {
             })
             .collect(),
         };
-        let result = |(open, (rows, node)): (&OpenNode, (u64, gini_split::ClassHistograms))| {
-            let info = gini_split::GiniNodeInfo { rows, scale: query.scale, first: self.range.start };
+        let result = |(open_node, (rows, node)): (&OpenNode, (u64, gini_split::ClassHistograms))| {
+            let info = gini_split::GiniNodeInfo { rows, scale: query.scale, first_feature: self.range.start };
             let search = gini_split::GiniSplitSearch::new(context.regularization, context.bins, info, &node, classes);
-            let random = NodeRandomness::new(context.settings, tree, open.node);
-            let best = (may_split(context.settings, open.depth, rows) && !search.is_pure()).then(|| {
+            let random = NodeRandomness::new(context.settings, tree, open_node.node);
+            let best = (may_split(context.settings, open_node.depth, rows) && !search.is_pure()).then(|| {
                 let find = |features: &[u32]| search.best(features, |j| random.threshold(j), |j| random.tie_breaker(j));
-                self.search_sampled_features(context, tree, open, find, || true)
+                self.search_sampled_features(context, tree, open_node, find, || true)
             });
-            let result =
-                NodeSplitResult { node: open.node, rows, total: Some(search.total()), best: best.flatten(), is_held_back: false };
+            let result = NodeSplitResult {
+                node: open_node.node,
+                rows,
+                total: Some(search.total()),
+                best: best.flatten(),
+                is_blocked_by_group_size: false,
+            };
+            // Only nodes that are stored as rows are cached, and only if they can be split.
             if let (gini_split::ClassHistograms::Rows(small_rows), true) = (node, result.best.is_some()) {
-                self.sums.insert((tree, open.node), NodeSums::Rows(small_rows));
+                self.sums.insert((tree, open_node.node), NodeSums::Rows(small_rows));
             }
             result
         };
@@ -257,28 +268,34 @@ impl FeatureRangeOwner {
     }
 
     /// Finds the best split of one node from its cached histogram.
-    fn search(&self, context: SplitContext<'_>, query: &NodeQuery, open: &OpenNode, rows: u64) -> NodeSplitResult {
+    fn search(&self, context: SplitContext<'_>, query: &NodeQuery, open_node: &OpenNode, rows: u64) -> NodeSplitResult {
         let (tree, settings) = (query.tree, context.settings);
-        let Some(sums) = self.sums.get(&(tree, open.node)) else {
-            return NodeSplitResult { node: open.node, rows, total: open.total, best: None, is_held_back: false };
+        let Some(sums) = self.sums.get(&(tree, open_node.node)) else {
+            return NodeSplitResult {
+                node: open_node.node,
+                rows,
+                total: open_node.total,
+                best: None,
+                is_blocked_by_group_size: false,
+            };
         };
         // Every row is in exactly one bin of each feature, so any feature that the tree uses gives the totals.
-        let first = || {
+        let first_used_column = || {
             let columns = context.bins.columns_of(sample_tree_features(settings, context.bins, tree));
             columns.into_iter().map(|j| j as usize).find(|j| self.range.contains(j))
         };
-        let total = open.total.or_else(|| first().map(|j| sums.reader().feature(j - self.range.start).total()));
-        let mut result = NodeSplitResult { node: open.node, rows, total, best: None, is_held_back: false };
-        if let (Some(total), true) = (total, may_split(settings, open.depth, rows)) {
-            let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open.bounds };
-            let view = split::NodeHistogram { sums, first: self.range.start, totals };
-            let random = NodeRandomness::new(settings, tree, open.node);
-            let find = |limits: &SplitRegularization, features: &[u32]| {
+        let total = open_node.total.or_else(|| first_used_column().map(|j| sums.reader().feature(j - self.range.start).total()));
+        let mut result = NodeSplitResult { node: open_node.node, rows, total, best: None, is_blocked_by_group_size: false };
+        if let (Some(total), true) = (total, may_split(settings, open_node.depth, rows)) {
+            let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open_node.bounds };
+            let histogram = split::NodeHistogram { sums, first_feature: self.range.start, totals };
+            let random = NodeRandomness::new(settings, tree, open_node.node);
+            let find = |regularization: &SplitRegularization, features: &[u32]| {
                 split::find_best_split(
-                    context.level,
-                    limits,
+                    context.simd_level,
+                    regularization,
                     context.bins,
-                    view,
+                    histogram,
                     features,
                     |j| random.threshold(j),
                     |j| random.tie_breaker(j),
@@ -286,14 +303,21 @@ impl FeatureRangeOwner {
             };
             // Only fall back to unsampled features at the root. Stopping early at deeper nodes improves binary forests
             // (by 11% on birthwt in `bench/trees/small_tables.py`).
-            let is_mixed = || open.depth == 0 && !matches!(sums, NodeSums::Rows(few) if few.has_constant_ratio());
-            result.best =
-                self.search_sampled_features(context, tree, open, |features| find(context.regularization, features), is_mixed);
+            let allows_fallback =
+                || open_node.depth == 0 && !matches!(sums, NodeSums::Rows(small_rows) if small_rows.has_constant_ratio());
+            result.best = self.search_sampled_features(
+                context,
+                tree,
+                open_node,
+                |features| find(context.regularization, features),
+                allows_fallback,
+            );
             // Find out whether `min_data_per_group` prevented a root split, so that the warning can name it.
-            if open.depth == 0 && result.best.is_none() && context.regularization.min_data_per_group > 1 {
-                let limits = SplitRegularization { min_data_per_group: 1, ..context.regularization.clone() };
-                result.is_held_back =
-                    self.search_sampled_features(context, tree, open, |features| find(&limits, features), || false).is_some();
+            if open_node.depth == 0 && result.best.is_none() && context.regularization.min_data_per_group > 1 {
+                let regularization = SplitRegularization { min_data_per_group: 1, ..context.regularization.clone() };
+                result.is_blocked_by_group_size = self
+                    .search_sampled_features(context, tree, open_node, |features| find(&regularization, features), || false)
+                    .is_some();
             }
         }
         result
@@ -301,28 +325,30 @@ impl FeatureRangeOwner {
 
     /// Returns the best split among the features sampled for a node.
     ///
-    /// If there is none and `is_mixed` holds, a forest tries the remaining features one at a time in sampling order, as
-    /// scikit-learn does. Otherwise trees would stop early whenever the sampled features are constant.
+    /// If there is none and `allows_fallback` holds, a forest tries the remaining features one at a time in sampling
+    /// order, as scikit-learn does. Otherwise trees would stop early whenever the sampled features are constant.
     fn search_sampled_features(
         &self,
         context: SplitContext<'_>,
         tree: u32,
-        open: &OpenNode,
+        open_node: &OpenNode,
         find: impl Fn(&[u32]) -> Option<SplitCandidate>,
-        is_mixed: impl Fn() -> bool,
+        allows_fallback: impl Fn() -> bool,
     ) -> Option<SplitCandidate> {
-        let (sampled, others) = sample_node_features(context, tree, open);
+        let (sampled_features, other_features) = sample_node_features(context, tree, open_node);
         let columns_in_range = |features: Vec<u32>| {
             let mut columns = context.bins.columns_of(features);
             columns.retain(|&j| self.range.contains(&(j as usize)));
             columns
         };
-        let found = find(&columns_in_range(sampled));
-        if found.is_some() || !context.settings.forest || others.is_empty() || !is_mixed() {
-            return found;
+        let best_split = find(&columns_in_range(sampled_features));
+        if best_split.is_some() || !context.settings.forest || other_features.is_empty() || !allows_fallback() {
+            return best_split;
         }
-        let mut fallbacks = others.into_iter().zip(1..);
-        fallbacks.find_map(|(feature, turn)| Some(SplitCandidate { turn, ..find(&columns_in_range(vec![feature]))? }))
+        let mut fallbacks = other_features.into_iter().zip(1..);
+        fallbacks.find_map(|(feature, fallback_rank)| {
+            Some(SplitCandidate { fallback_rank, ..find(&columns_in_range(vec![feature]))? })
+        })
     }
 
     /// Evicts a node that will not be split.
@@ -351,8 +377,8 @@ impl FeatureRangeOwner {
     /// the remaining budget.
     pub fn shrink(&mut self, mut budget: usize) -> usize {
         self.sums.retain(|_, sums| match budget.checked_sub(sums.len()) {
-            Some(left) => {
-                budget = left;
+            Some(remaining) => {
+                budget = remaining;
                 true
             }
             None => false,
@@ -378,11 +404,11 @@ fn sample_tree_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -
 
 /// Returns the columns for which a tree's histograms are built.
 pub fn histogram_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -> HistogramFeatures {
-    let (chosen, count) = (bins.columns_of(sample_tree_features(settings, bins, tree)), bins.features.len());
-    if chosen.len() as f64 >= FULL_HISTOGRAM_RATIO * count as f64 {
+    let (columns, count) = (bins.columns_of(sample_tree_features(settings, bins, tree)), bins.features.len());
+    if columns.len() as f64 >= FULL_HISTOGRAM_RATIO * count as f64 {
         HistogramFeatures::All
     } else {
-        HistogramFeatures::Some(chosen)
+        HistogramFeatures::Some(columns)
     }
 }
 
@@ -413,15 +439,16 @@ impl<'a> NodeRandomness<'a> {
 }
 
 /// Returns the features sampled for a node in ascending order, and the other permitted features in sampling order.
-fn sample_node_features(context: SplitContext<'_>, tree: u32, open: &OpenNode) -> (Vec<u32>, Vec<u32>) {
+fn sample_node_features(context: SplitContext<'_>, tree: u32, open_node: &OpenNode) -> (Vec<u32>, Vec<u32>) {
     let settings = context.settings;
     let mut features = sample_tree_features(settings, context.bins, tree);
     if !settings.interactions.is_empty() {
-        let groups = settings.interactions.iter().filter(|g| open.used.iter().all(|u| g.contains(u)));
-        let allowed: Vec<u32> = groups.flatten().copied().collect();
-        features.retain(|j| allowed.contains(j));
+        // Only the interaction groups that contain all features on the node's path still apply.
+        let groups = settings.interactions.iter().filter(|g| open_node.path_features.iter().all(|u| g.contains(u)));
+        let allowed_features: Vec<u32> = groups.flatten().copied().collect();
+        features.retain(|j| allowed_features.contains(j));
     }
-    let stream = RandomStream::new(settings.seed, "columns of a node", settings.tree_seed_index(tree), u64::from(open.node));
+    let stream = RandomStream::new(settings.seed, "columns of a node", settings.tree_seed_index(tree), u64::from(open_node.node));
     sample_features_with_rest(features, settings.colsample_bynode, stream)
 }
 
@@ -437,9 +464,9 @@ fn sample_features_with_rest(mut features: Vec<u32>, fraction: f64, stream: Rand
     }
     let count = ((features.len() as f64 * fraction + 0.5) as usize).max(1);
     features.sort_by_cached_key(|&j| (stream.bits(u128::from(j)), j));
-    let others = features.split_off(count);
+    let other_features = features.split_off(count);
     features.sort_unstable();
-    (features, others)
+    (features, other_features)
 }
 
 #[cfg(test)]
@@ -517,14 +544,14 @@ mod tests {
         for fraction in [1.0, 0.4] {
             settings.colsample_bytree = fraction;
             let regularization = &settings.regularization;
-            let rules = SplitContext { settings: &settings, regularization, bins: &bins, level: SimdLevel::detect() };
+            let rules = SplitContext { settings: &settings, regularization, bins: &bins, simd_level: SimdLevel::detect() };
             let open = |node, depth, rows, total| OpenNode {
                 node,
                 depth,
                 rows,
                 total,
                 bounds: [f64::NEG_INFINITY, f64::INFINITY],
-                used: vec![],
+                path_features: vec![],
             };
             let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0 };
             let root = NodeQuery { tree: 3, scale, parent: None, nodes: vec![open(0, 0, 0, None)] };

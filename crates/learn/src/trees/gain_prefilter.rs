@@ -41,12 +41,14 @@ impl GainPrefilter {
         })
     }
 
-    /// Returns whether any threshold of a feature may reach the target score. `missing` is its missing-value bin, the
-    /// last one in use.
-    pub fn passes(self, level: SimdLevel, cells: &[u64; CELLS], missing: usize) -> bool {
-        let test =
-            |extra_left| level.run(PrefilterKernel { filter: self, cells: &cells[..missing.next_multiple_of(32)], extra_left });
-        test(0) || (cells[missing] != 0 && test(cells[missing]))
+    /// Returns whether any threshold of a feature may reach the target score. `missing_bin` is its missing-value bin,
+    /// the last one in use.
+    pub fn passes(self, simd_level: SimdLevel, cells: &[u64; CELLS], missing_bin: usize) -> bool {
+        let test = |extra_left| {
+            simd_level.run(PrefilterKernel { filter: self, cells: &cells[..missing_bin.next_multiple_of(32)], extra_left })
+        };
+        // Try missing values on the right and then, if there are any, on the left.
+        test(0) || (cells[missing_bin] != 0 && test(cells[missing_bin]))
     }
 }
 
@@ -64,24 +66,31 @@ impl SimdKernel for PrefilterKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> bool {
         let GainPrefilter { total, min_hessian, l2, target_score } = self.filter;
-        let (mut sums, mut sum) = ([0u64; CELLS], self.extra_left);
-        for (out, cell) in sums.iter_mut().zip(self.cells) {
+        let (mut prefix_sums, mut sum) = ([0u64; CELLS], self.extra_left);
+        for (out, cell) in prefix_sums.iter_mut().zip(self.cells) {
             sum = sum.wrapping_add(*cell);
             *out = sum;
         }
         // SAFETY: a `u64` has the size of two `i32` values and at least their alignment, and every bit pattern is
         // valid.
-        let halves: &[[i32; 2]; CELLS] = unsafe { &*(&raw const sums).cast() };
-        let low = usize::from(cfg!(target_endian = "big"));
-        let mut passed = 0u32;
+        let halves: &[[i32; 2]; CELLS] = unsafe { &*(&raw const prefix_sums).cast() };
+        // The low half of a word holds the Hessian, and the high half the gradient.
+        let low_half = usize::from(cfg!(target_endian = "big"));
+        let mut pass_count = 0u32;
         for half in &halves[..self.cells.len()] {
-            let (lg, lh) = (half[1 - low], half[low]);
-            let (rg, rh) = (((total >> 32) as i32).wrapping_sub(lg), (total as i32).wrapping_sub(lh));
-            let is_large = lh.min(rh) >= min_hessian;
-            let (lg, lh, rg, rh) = (lg as f32, lh as f32 + l2, rg as f32, rh as f32 + l2);
-            passed = passed.wrapping_add(u32::from(is_large & (lg * lg * rh + rg * rg * lh >= target_score * lh * rh)));
+            let (left_gradient, left_hessian) = (half[1 - low_half], half[low_half]);
+            let (right_gradient, right_hessian) =
+                (((total >> 32) as i32).wrapping_sub(left_gradient), (total as i32).wrapping_sub(left_hessian));
+            let is_large_enough = left_hessian.min(right_hessian) >= min_hessian;
+            let (left_gradient, left_hessian, right_gradient, right_hessian) =
+                (left_gradient as f32, left_hessian as f32 + l2, right_gradient as f32, right_hessian as f32 + l2);
+            pass_count = pass_count.wrapping_add(u32::from(
+                is_large_enough
+                    & (left_gradient * left_gradient * right_hessian + right_gradient * right_gradient * left_hessian
+                        >= target_score * left_hessian * right_hessian),
+            ));
         }
-        passed > 0
+        pass_count > 0
     }
 }
 

@@ -54,11 +54,11 @@ impl ClassHistograms<'_> {
             NodeSums::Rows(per_class) => Some(per_class.with_class(class as i32)),
             _ => None,
         });
-        let all = per_class.reduce(|mut all, per_class| {
-            all.append(per_class);
-            all
+        let all_rows = per_class.reduce(|mut all_rows, per_class| {
+            all_rows.append(per_class);
+            all_rows
         });
-        Self::Rows(all.unwrap_or_default())
+        Self::Rows(all_rows.unwrap_or_default())
     }
 
     /// Returns the quantized weight of each class.
@@ -66,10 +66,14 @@ impl ClassHistograms<'_> {
         match self {
             ClassHistograms::Cells(sums) => sums.iter().map(|sums| sums.total()[1] as u64).collect(),
             ClassHistograms::Sparse(histogram) => histogram.totals().iter().map(|total| total[1] as u64).collect(),
-            ClassHistograms::Rows(few) => {
-                let mut out = vec![0; classes];
-                few.words().iter().step_by(few.stride()).for_each(|&word| out[class_of(word)] += u64::from(word as u32));
-                out
+            ClassHistograms::Rows(small_rows) => {
+                let mut weights = vec![0; classes];
+                small_rows
+                    .words()
+                    .iter()
+                    .step_by(small_rows.stride())
+                    .for_each(|&word| weights[class_of(word)] += u64::from(word as u32));
+                weights
             }
         }
     }
@@ -82,10 +86,10 @@ impl ClassHistograms<'_> {
                 histogram
                     .for_each_weight(bins, feature as u32, |bin, class, weight| out.push(BinClassWeight { bin, class, weight }));
             }
-            ClassHistograms::Rows(few) => {
+            ClassHistograms::Rows(small_rows) => {
                 let entry =
                     |(bin, word): (u8, u64)| BinClassWeight { bin, class: class_of(word) as u32, weight: u64::from(word as u32) };
-                out.extend(few.column(feature).map(entry));
+                out.extend(small_rows.column(feature).map(entry));
             }
             ClassHistograms::Cells(sums) => {
                 let mut occupied = Vec::new();
@@ -102,6 +106,7 @@ impl ClassHistograms<'_> {
     }
 }
 
+/// Returns the class in the high half of a row word. The low half holds the weight.
 fn class_of(word: u64) -> usize {
     (word >> 32) as usize
 }
@@ -144,6 +149,7 @@ impl GiniScan<'_> {
     fn add(&mut self, entry: &BinClassWeight) {
         let (class, weight) = (entry.class as usize, u128::from(entry.weight));
         let (left, right) = (u128::from(self.left[class]), u128::from(self.class_weights[class] - self.left[class]));
+        // Update the sums of squares with (x ± w)² = x² ± 2xw + w².
         self.left_squares += weight * (2 * left + weight);
         self.right_squares -= weight * (2 * right - weight);
         self.left[class] += entry.weight;
@@ -167,7 +173,7 @@ impl GiniScan<'_> {
 struct GiniSplit {
     gain: f64,
     rule: SplitRule,
-    left: u64,
+    left_weight: u64,
 }
 
 /// The properties of a node other than its histograms.
@@ -178,7 +184,7 @@ pub struct GiniNodeInfo {
     /// The quantization scale.
     pub scale: GradientScale,
     /// The first feature of the range.
-    pub first: usize,
+    pub first_feature: usize,
 }
 
 /// The search for a node's best Gini split.
@@ -227,7 +233,7 @@ impl<'a> GiniSplitSearch<'a> {
     pub fn best(
         &self,
         features: &[u32],
-        bits: impl Fn(u32) -> Option<u64>,
+        random_bits: impl Fn(u32) -> Option<u64>,
         tie_breaker: impl Fn(u32) -> u64,
     ) -> Option<SplitCandidate> {
         let (evaluator, total) = (self.evaluator(), self.total()[1] as u64);
@@ -245,35 +251,37 @@ impl<'a> GiniSplitSearch<'a> {
         };
         let (mut entries, mut best): (_, Option<SplitCandidate>) = (Vec::new(), None);
         for &feature in features {
-            self.node.entries(self.bins, feature as usize - self.info.first, &mut entries);
-            let found = match (&self.bins.features[feature as usize], bits(feature)) {
-                (FeatureBins::Numeric { places, .. }, Some(bits)) => random_numeric_split(&mut scan, &entries, places, bits),
-                (FeatureBins::Numeric { edges, places }, None) => {
-                    entries.sort_unstable_by_key(|entry| entry.bin);
-                    search_numeric(&mut scan, &entries, edges, places)
+            self.node.entries(self.bins, feature as usize - self.info.first_feature, &mut entries);
+            let candidate = match (&self.bins.features[feature as usize], random_bits(feature)) {
+                (FeatureBins::Numeric { centers, .. }, Some(random_bits)) => {
+                    random_numeric_split(&mut scan, &entries, centers, random_bits)
                 }
-                (FeatureBins::Categories { count, .. }, bits) => {
+                (FeatureBins::Numeric { edges, centers }, None) => {
                     entries.sort_unstable_by_key(|entry| entry.bin);
-                    self.search_categorical(&mut scan, &evaluator, &entries, usize::from(*count), bits)
+                    search_numeric(&mut scan, &entries, edges, centers)
+                }
+                (FeatureBins::Categories { count, .. }, random_bits) => {
+                    entries.sort_unstable_by_key(|entry| entry.bin);
+                    self.search_categorical(&mut scan, &evaluator, &entries, usize::from(*count), random_bits)
                 }
             };
-            let Some(GiniSplit { gain, rule, left }) = found else { continue };
+            let Some(GiniSplit { gain, rule, left_weight: left }) = candidate else { continue };
             let gain = gain * evaluator.units[1];
-            let is_enough = self.regularization.min_split_gain == 0.0 || gain > self.regularization.min_split_gain;
+            let has_enough_gain = self.regularization.min_split_gain == 0.0 || gain > self.regularization.min_split_gain;
             let sums = [[0, left as i64], [0, (total - left) as i64]];
             let gain = if gain > 0.0 { gain } else { 0.0 };
-            let found = SplitCandidate {
+            let candidate = SplitCandidate {
                 gain,
                 feature,
                 rule,
                 left: sums[0],
                 right: sums[1],
-                more_l2: 0.0,
-                lot: tie_breaker(feature),
-                turn: 0,
+                extra_l2: 0.0,
+                tie_breaker: tie_breaker(feature),
+                fallback_rank: 0,
             };
-            if is_enough && best.as_ref().is_none_or(|best| found.is_better_than(best)) {
-                best = Some(found);
+            if has_enough_gain && best.as_ref().is_none_or(|best| candidate.is_better_than(best)) {
+                best = Some(candidate);
             }
         }
         best
@@ -285,7 +293,7 @@ impl<'a> GiniSplitSearch<'a> {
         scan: &mut GiniScan<'_>,
         evaluator: &SplitEvaluator,
         entries: &[BinClassWeight],
-        count: usize,
+        bin_count: usize,
         bits: Option<u64>,
     ) -> Option<GiniSplit> {
         let mut occupied: Vec<(u8, GradientPair)> = Vec::new();
@@ -301,13 +309,13 @@ impl<'a> GiniSplitSearch<'a> {
         let mut best: Option<GiniSplit> = None;
         let mut try_rule = |rule: SplitRule| {
             scan.clear();
-            entries.iter().filter(|entry| rule.goes_left(entry.bin, count as u8)).for_each(|entry| scan.add(entry));
+            entries.iter().filter(|entry| rule.goes_left(entry.bin, bin_count as u8)).for_each(|entry| scan.add(entry));
             if let Some(gain) = scan.gain().filter(|&gain| best.as_ref().is_none_or(|best| gain > best.gain)) {
-                best = Some(GiniSplit { gain, rule, left: scan.left_weight });
+                best = Some(GiniSplit { gain, rule, left_weight: scan.left_weight });
             }
         };
         if let Some(bits) = bits {
-            try_rule(SplitRule::Among(categorical_split::random_left_bins(&occupied, count, bits)));
+            try_rule(SplitRule::Among(categorical_split::random_left_bins(&occupied, bin_count, bits)));
             return best;
         }
         let total = evaluator.total[1] as i128;
@@ -316,13 +324,14 @@ impl<'a> GiniSplitSearch<'a> {
             for (_, sums) in &mut occupied {
                 sums[0] = (i128::from(sums[1]) * i128::from(class_weight) / total) as i64;
             }
-            let mut at = 0;
+            let mut bin_index = 0;
             for entry in entries {
-                at += usize::from(occupied[at].0 != entry.bin);
-                occupied[at].1[0] -= if entry.class as usize == class { entry.weight as i64 } else { 0 };
+                // The entries are sorted by bin, so advance whenever the bin changes.
+                bin_index += usize::from(occupied[bin_index].0 != entry.bin);
+                occupied[bin_index].1[0] -= if entry.class as usize == class { entry.weight as i64 } else { 0 };
             }
-            if let Some(found) = categorical_split::find_best_split(self.regularization, evaluator, &occupied, count) {
-                try_rule(found.rule);
+            if let Some(candidate) = categorical_split::find_best_split(self.regularization, evaluator, &occupied, bin_count) {
+                try_rule(candidate.rule);
             }
         }
         best
@@ -332,24 +341,29 @@ impl<'a> GiniSplitSearch<'a> {
 /// Returns a split whose threshold and default direction are chosen by the random `bits`.
 fn random_numeric_split(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], centers: &[f64], bits: u64) -> Option<GiniSplit> {
     let value_bins = || entries.iter().map(|entry| usize::from(entry.bin)).filter(|&bin| bin < centers.len());
-    let (ends, count) = value_bins().fold(([centers.len(), 0], 0), |([a, b], count), bin| ([a.min(bin), b.max(bin)], count + 1));
+    let (bin_bounds, count) =
+        value_bins().fold(([centers.len(), 0], 0), |([a, b], count), bin| ([a.min(bin), b.max(bin)], count + 1));
     let has_missing = count < entries.len();
-    if count == 0 || (ends[0] == ends[1] && !has_missing) {
+    // There is nothing to separate if all rows are missing, or all are in the same bin.
+    if count == 0 || (bin_bounds[0] == bin_bounds[1] && !has_missing) {
         return None;
     }
-    let (bin, side) = (random_threshold_bin(centers, ends, bits), random_missing_left(ends[0] < ends[1], bits));
-    let goes_left = |at: usize| if at == centers.len() { side } else { at <= bin };
+    let (bin, random_default_left) =
+        (random_threshold_bin(centers, bin_bounds, bits), random_missing_left(bin_bounds[0] < bin_bounds[1], bits));
+    let goes_left = |entry_bin: usize| if entry_bin == centers.len() { random_default_left } else { entry_bin <= bin };
     scan.clear();
     entries.iter().filter(|entry| goes_left(usize::from(entry.bin))).for_each(|entry| scan.add(entry));
     let (gain, left) = (scan.gain()?, scan.left_weight);
-    let missing_left = if has_missing { side } else { 2 * left >= scan.total };
-    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left })
+    // If the node has no missing values, the default direction is the heavier child.
+    let missing_left = if has_missing { random_default_left } else { 2 * left >= scan.total };
+    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left_weight: left })
 }
 
 /// Returns the best threshold of a numeric feature, trying missing values on both sides.
 fn search_numeric(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], edges: &[f64], centers: &[f64]) -> Option<GiniSplit> {
     let values = entries.partition_point(|entry| usize::from(entry.bin) < centers.len());
     let (values, missing) = entries.split_at(values);
+    // A feature with one occupied bin and no missing values cannot be split.
     if values.first()?.bin == values.last()?.bin && missing.is_empty() {
         return None;
     }
@@ -366,39 +380,41 @@ fn search_numeric(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], edges: &[
         }
         for (i, entry) in values.iter().enumerate() {
             scan.add(entry);
-            let (bin, next) = (usize::from(entry.bin), values.get(i + 1).map_or(centers.len(), |next| usize::from(next.bin)));
-            if bin == next {
+            let (bin, next_bin) =
+                (usize::from(entry.bin), values.get(i + 1).map_or(centers.len(), |next_bin| usize::from(next_bin.bin)));
+            if bin == next_bin {
                 continue;
             }
             if let Some(gain) = scan.gain().filter(|&gain| best.is_none_or(|best| gain > best.0)) {
-                best = Some((gain, bin, next, with_missing, scan.left_weight));
+                best = Some((gain, bin, next_bin, with_missing, scan.left_weight));
             }
         }
     }
-    let (gain, bin, next, with_missing, left) = best?;
-    let bin = nearest_edge_to_midpoint(edges, centers, [bin, next]);
+    let (gain, bin, next_bin, with_missing, left) = best?;
+    let bin = nearest_edge_to_midpoint(edges, centers, [bin, next_bin]);
     // If the node has no missing values, the default direction is the heavier child.
     let missing_left = if missing.is_empty() { 2 * left >= scan.total } else { with_missing };
-    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left })
+    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left_weight: left })
 }
 
 /// Converts a multiclass tree into one tree per class. `sums` holds one sum per leaf and class, in leaf-major order.
 pub fn into_class_trees(
     splits: &[BinnedSplit],
-    taken: &[u32],
+    growth_split_indices: &[u32],
     base: &[f64],
     weight_scale: f64,
     sums: &[LeafSum],
 ) -> Vec<BinnedTree> {
-    let (classes, split_of) = (base.len(), node_splits(splits));
+    let (classes, split_indices) = (base.len(), node_splits(splits));
     // The weight of each class in each node.
-    let mut weights = vec![0i64; split_of.len() * classes];
-    let mut rows = vec![0u64; split_of.len()];
-    let leaves = split_of.iter().enumerate().filter(|(_, split)| split.is_none()).map(|(node, _)| node);
+    let mut weights = vec![0i64; split_indices.len() * classes];
+    let mut rows = vec![0u64; split_indices.len()];
+    let leaves = split_indices.iter().enumerate().filter(|(_, split)| split.is_none()).map(|(node, _)| node);
     for (node, sums) in leaves.zip(sums.chunks(classes)) {
         weights[node * classes..][..classes].iter_mut().zip(sums).for_each(|(weight, sum)| *weight = sum.weight);
         rows[node] = sums.iter().map(|sum| sum.rows).sum();
     }
+    // Sum the weights and rows of the internal nodes, children before parents.
     for (i, split) in splits.iter().enumerate().rev() {
         let (node, left) = (split.node as usize, 2 * i + 1);
         for class in 0..classes {
@@ -406,41 +422,47 @@ pub fn into_class_trees(
         }
         rows[node] = rows[left] + rows[left + 1];
     }
-    let covers: Vec<i64> = weights.chunks(classes).map(|own| own.iter().sum()).collect();
+    let covers: Vec<i64> = weights.chunks(classes).map(|node_weights| node_weights.iter().sum()).collect();
     let class_fraction = |node: usize, class: usize| match covers[node] {
         0 => base[class],
-        all => weights[node * classes + class] as f64 / all as f64,
+        cover => weights[node * classes + class] as f64 / cover as f64,
     };
     let class_tree = |(class, base): (usize, &f64)| {
         // The class fraction of each node, if it is the same in all leaves below. Such subtrees collapse into one leaf.
-        let mut uniform: Vec<Option<f64>> = (0..split_of.len()).map(|node| Some(class_fraction(node, class))).collect();
+        let mut uniform_fractions: Vec<Option<f64>> =
+            (0..split_indices.len()).map(|node| Some(class_fraction(node, class))).collect();
         for (i, split) in splits.iter().enumerate().rev() {
-            let (left, right) = (uniform[2 * i + 1], uniform[2 * i + 2]);
-            uniform[split.node as usize] = left.filter(|_| left == right);
+            let (left, right) = (uniform_fractions[2 * i + 1], uniform_fractions[2 * i + 2]);
+            uniform_fractions[split.node as usize] = left.filter(|_| left == right);
         }
-        let mut out =
-            BinnedTree { splits: Vec::new(), taken: Vec::new(), values: Vec::new(), covers: Vec::new(), rows: Vec::new() };
-        let mut new_index = vec![0; split_of.len()];
-        let mut add = |out: &mut BinnedTree, node: usize| {
-            new_index[node] = out.values.len() as u32;
-            out.values.push(uniform[node].map_or(0.0, |class_fraction| class_fraction - base));
-            out.covers.push(covers[node] as f64 / weight_scale);
-            out.rows.push(rows[node]);
+        let mut tree = BinnedTree {
+            splits: Vec::new(),
+            growth_split_indices: Vec::new(),
+            values: Vec::new(),
+            covers: Vec::new(),
+            rows: Vec::new(),
         };
-        add(&mut out, 0);
+        let mut new_index = vec![0; split_indices.len()];
+        let mut add_node = |tree: &mut BinnedTree, node: usize| {
+            new_index[node] = tree.values.len() as u32;
+            tree.values.push(uniform_fractions[node].map_or(0.0, |class_fraction| class_fraction - base));
+            tree.covers.push(covers[node] as f64 / weight_scale);
+            tree.rows.push(rows[node]);
+        };
+        add_node(&mut tree, 0);
         let mut split_nodes = Vec::new();
-        for (i, split) in splits.iter().enumerate().filter(|(_, split)| uniform[split.node as usize].is_none()) {
+        for (i, split) in splits.iter().enumerate().filter(|(_, split)| uniform_fractions[split.node as usize].is_none()) {
             split_nodes.push(split.node as usize);
-            out.taken.push(taken[i]);
+            tree.growth_split_indices.push(growth_split_indices[i]);
             let score =
                 |node: usize| covers[node] as f64 / weight_scale * class_fraction(node, class) * class_fraction(node, class);
             let gain = score(2 * i + 1) + score(2 * i + 2) - score(split.node as usize);
-            out.splits.push(BinnedSplit { gain: if gain > 0.0 { gain } else { 0.0 }, ..split.clone() });
-            add(&mut out, 2 * i + 1);
-            add(&mut out, 2 * i + 2);
+            tree.splits.push(BinnedSplit { gain: if gain > 0.0 { gain } else { 0.0 }, ..split.clone() });
+            add_node(&mut tree, 2 * i + 1);
+            add_node(&mut tree, 2 * i + 2);
         }
-        out.splits.iter_mut().zip(split_nodes).for_each(|(split, node)| split.node = new_index[node]);
-        out
+        tree.splits.iter_mut().zip(split_nodes).for_each(|(split, node)| split.node = new_index[node]);
+        tree
     };
     base.iter().enumerate().map(class_tree).collect()
 }

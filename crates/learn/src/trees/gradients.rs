@@ -32,7 +32,7 @@ pub struct GradientSummary {
     /// Whether any gradient or Hessian is not finite.
     pub overflow: bool,
     /// The sum of squared gradients and the sum of Hessians of each output.
-    pub spread: Vec<[f64; 2]>,
+    pub dispersion_sums: Vec<[f64; 2]>,
     /// The weighted sum of losses.
     pub loss: f64,
 }
@@ -46,7 +46,7 @@ pub struct GradientSummary {
 /// Panics if the lengths differ or the objective is a ranking; use
 /// [`super::ranking_gradients::compute_ranking_gradients`] for those.
 pub fn compute_gradients(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     objective: TreeObjective,
     scores: &[f64],
     stride: usize,
@@ -57,7 +57,7 @@ pub fn compute_gradients(
     assert!(outputs > 0 && scores.len() >= (outputs - 1) * stride + rows, "expected one score per row and output");
     assert!(inputs.weight.is_none_or(|w| w.len() == rows), "expected one weight per row");
     assert!(out.is_empty() || out.len() == rows * outputs, "expected one gradient pair per row and output");
-    level.run(GradientKernel { objective, scores, stride, inputs, out })
+    simd_level.run(GradientKernel { objective, scores, stride, inputs, out })
 }
 
 struct GradientKernel<'a> {
@@ -74,14 +74,14 @@ impl SimdKernel for GradientKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> GradientSummary {
         match self.objective {
-            TreeObjective::SquaredError(row) | TreeObjective::Brier(row) => self.run_pointwise(row),
-            TreeObjective::Binary(row) => self.run_pointwise(row),
-            TreeObjective::Huber(row) => self.run_pointwise(row),
-            TreeObjective::Quantile(row) => self.run_pointwise(row),
-            TreeObjective::Absolute(row) => self.run_pointwise(row),
-            TreeObjective::Poisson(row) => self.run_pointwise(row),
-            TreeObjective::Tweedie(row) => self.run_pointwise(row),
-            TreeObjective::Gamma(row) => self.run_pointwise(row),
+            TreeObjective::SquaredError(loss) | TreeObjective::Brier(loss) => self.run_pointwise(loss),
+            TreeObjective::Binary(loss) => self.run_pointwise(loss),
+            TreeObjective::Huber(loss) => self.run_pointwise(loss),
+            TreeObjective::Quantile(loss) => self.run_pointwise(loss),
+            TreeObjective::Absolute(loss) => self.run_pointwise(loss),
+            TreeObjective::Poisson(loss) => self.run_pointwise(loss),
+            TreeObjective::Tweedie(loss) => self.run_pointwise(loss),
+            TreeObjective::Gamma(loss) => self.run_pointwise(loss),
             TreeObjective::Lambdarank(_) | TreeObjective::Map(_) => panic!("ranking objectives have no pointwise loss"),
             TreeObjective::Multiclass(classes) => self.run_multiclass(classes),
             TreeObjective::Shares(classes) => self.run_multiclass(classes),
@@ -92,10 +92,10 @@ impl SimdKernel for GradientKernel<'_> {
 /// The running maxima and sums of each SIMD lane.
 #[derive(Clone, Default)]
 struct LaneStatistics {
-    gradient: [f32; LANES],
-    hessian: [f32; LANES],
+    max_gradient: [f32; LANES],
+    max_hessian: [f32; LANES],
     overflow: [bool; LANES],
-    squares: [f64; LANES],
+    gradient_squares: [f64; LANES],
     hessian_sum: [f64; LANES],
     loss: [f64; LANES],
 }
@@ -103,12 +103,12 @@ struct LaneStatistics {
 impl LaneStatistics {
     /// Returns the maximum |gradient| and the maximum Hessian.
     fn max_abs(&self) -> [f32; 2] {
-        [self.gradient, self.hessian].map(|lanes| lanes.into_iter().fold(0.0, |a, b| if b > a { b } else { a }))
+        [self.max_gradient, self.max_hessian].map(|lanes| lanes.into_iter().fold(0.0, |a, b| if b > a { b } else { a }))
     }
 
     /// Returns the sum of squared gradients and the sum of Hessians.
-    fn spread(&self) -> [f64; 2] {
-        [lane_sum(&self.squares), lane_sum(&self.hessian_sum)]
+    fn dispersion_sums(&self) -> [f64; 2] {
+        [lane_sum(&self.gradient_squares), lane_sum(&self.hessian_sum)]
     }
 
     fn overflow(&self) -> bool {
@@ -120,10 +120,10 @@ impl LaneStatistics {
     fn update(&mut self, gradient: &[f32; LANES], hessian: &[f32; LANES]) {
         for l in 0..LANES {
             let (g, h) = (gradient[l].abs(), hessian[l]);
-            self.gradient[l] = if g > self.gradient[l] { g } else { self.gradient[l] };
-            self.hessian[l] = if h > self.hessian[l] { h } else { self.hessian[l] };
+            self.max_gradient[l] = if g > self.max_gradient[l] { g } else { self.max_gradient[l] };
+            self.max_hessian[l] = if h > self.max_hessian[l] { h } else { self.max_hessian[l] };
             self.overflow[l] |= !g.is_finite() | !h.is_finite();
-            self.squares[l] += f64::from(g) * f64::from(g);
+            self.gradient_squares[l] += f64::from(g) * f64::from(g);
             self.hessian_sum[l] += f64::from(h);
         }
     }
@@ -139,60 +139,60 @@ impl GradientKernel<'_> {
         let (blocks, tail) = scores.as_chunks::<LANES>();
         let targets = inputs.target.as_chunks::<LANES>().0;
         let weights = inputs.weight.map(|w| w.as_chunks::<LANES>().0);
-        for (b, (score, target)) in blocks.iter().zip(targets).enumerate() {
-            let mut weight = weights.map_or([1.0; LANES], |w| w[b]);
+        for (block, (score, target)) in blocks.iter().zip(targets).enumerate() {
+            let mut weight = weights.map_or([1.0; LANES], |w| w[block]);
             apply_class_weights(factors, target, &mut weight);
             let pairs = pointwise_block(objective, score, target, &weight, &mut lanes);
-            if let Some(out) = out.as_chunks_mut::<LANES>().0.get_mut(b) {
+            if let Some(out) = out.as_chunks_mut::<LANES>().0.get_mut(block) {
                 *out = pairs;
             }
         }
         if !tail.is_empty() {
-            let (at, n) = (blocks.len() * LANES, tail.len());
+            let (start, n) = (blocks.len() * LANES, tail.len());
             // Pad the last block with rows of weight 0.
             let (mut score, mut target, mut weight) = ([0.0; LANES], [0.0; LANES], [0.0; LANES]);
             score[..n].copy_from_slice(tail);
-            target[..n].copy_from_slice(&inputs.target[at..]);
+            target[..n].copy_from_slice(&inputs.target[start..]);
             weight[..n].fill(1.0);
             if let Some(w) = inputs.weight {
-                weight[..n].copy_from_slice(&w[at..]);
+                weight[..n].copy_from_slice(&w[start..]);
             }
             apply_class_weights(factors, &target, &mut weight);
             let pairs = pointwise_block(objective, &score, &target, &weight, &mut lanes);
             // `out` is empty if the caller only needs the loss.
-            if let Some(out) = out.get_mut(at..at + n) {
+            if let Some(out) = out.get_mut(start..start + n) {
                 out.copy_from_slice(&pairs[..n]);
             }
         }
-        let (most, spread) = (vec![lanes.max_abs()], vec![lanes.spread()]);
-        GradientSummary { max_abs: most, overflow: lanes.overflow(), spread, loss: lane_sum(&lanes.loss) }
+        let (max_abs, dispersion_sums) = (vec![lanes.max_abs()], vec![lanes.dispersion_sums()]);
+        GradientSummary { max_abs, overflow: lanes.overflow(), dispersion_sums, loss: lane_sum(&lanes.loss) }
     }
 
     /// Runs an objective that has one score per class.
     #[inline(always)]
-    fn run_multiclass<C: MulticlassObjective>(self, classes: C) -> GradientSummary {
+    fn run_multiclass<C: MulticlassObjective>(self, objective: C) -> GradientSummary {
         let (outputs, rows) = (self.objective.outputs(), self.inputs.target.len());
         let Self { inputs, out, .. } = self;
         let mut lanes = vec![LaneStatistics::default(); outputs];
         let mut scores = vec![[0.0; LANES]; outputs];
-        for at in (0..rows).step_by(LANES) {
-            let n = LANES.min(rows - at);
+        for start in (0..rows).step_by(LANES) {
+            let n = LANES.min(rows - start);
             for (output, class_scores) in scores.iter_mut().enumerate() {
-                *class_scores = padded(&self.scores[output * self.stride + at..][..n]);
+                *class_scores = padded(&self.scores[output * self.stride + start..][..n]);
             }
-            let target = padded(&inputs.target[at..at + n]);
+            let target = padded(&inputs.target[start..start + n]);
             // Padding rows get a weight of 0.
-            let mut weight = padded(inputs.weight.map_or(&[1.0; LANES][..n], |w| &w[at..at + n]));
+            let mut weight = padded(inputs.weight.map_or(&[1.0; LANES][..n], |w| &w[start..start + n]));
             if let Some(factors) = inputs.class_weight {
                 (0..n).for_each(|l| weight[l] *= factors.get(target[l] as usize).copied().unwrap_or(1.0));
             }
-            let loss = classes.evaluate_block(&mut scores, &target);
+            let loss = objective.evaluate_block(&mut scores, &target);
             for l in 0..LANES {
                 lanes[0].loss[l] += weight[l] * loss[l];
             }
             for (class, (predictions, lanes)) in scores.iter().zip(&mut lanes).enumerate() {
-                let pairs = class_block(classes, class as f64, predictions, &target, &weight, lanes);
-                if let Some(out) = out.get_mut(class * rows + at..class * rows + at + n) {
+                let pairs = class_block(objective, class as f64, predictions, &target, &weight, lanes);
+                if let Some(out) = out.get_mut(class * rows + start..class * rows + start + n) {
                     out.copy_from_slice(&pairs[..n]);
                 }
             }
@@ -200,7 +200,7 @@ impl GradientKernel<'_> {
         GradientSummary {
             max_abs: lanes.iter().map(LaneStatistics::max_abs).collect(),
             overflow: lanes.iter().any(LaneStatistics::overflow),
-            spread: lanes.iter().map(LaneStatistics::spread).collect(),
+            dispersion_sums: lanes.iter().map(LaneStatistics::dispersion_sums).collect(),
             loss: lane_sum(&lanes[0].loss),
         }
     }
@@ -245,7 +245,7 @@ fn pointwise_block<R: PointwiseObjective>(
 /// Computes the gradients and Hessians of a block with respect to the score of one class.
 #[inline(always)]
 fn class_block<C: MulticlassObjective>(
-    classes: C,
+    objective: C,
     class: f64,
     predictions: &[f64; LANES],
     target: &[f64; LANES],
@@ -254,7 +254,7 @@ fn class_block<C: MulticlassObjective>(
 ) -> [RowGradient; LANES] {
     let (mut gradient, mut hessian) = ([0.0f32; LANES], [0.0f32; LANES]);
     for l in 0..LANES {
-        let [row_gradient, row_hessian] = classes.gradient(predictions[l], if target[l] == class { 1.0 } else { 0.0 });
+        let [row_gradient, row_hessian] = objective.gradient(predictions[l], if target[l] == class { 1.0 } else { 0.0 });
         gradient[l] = (weight[l] * row_gradient) as f32;
         hessian[l] = (weight[l] * row_hessian) as f32;
     }
@@ -278,9 +278,9 @@ fn interleave(gradient: &[f32; LANES], hessian: &[f32; LANES]) -> [RowGradient; 
 ///
 /// # Panics
 /// Panics if the lengths differ.
-pub fn quantize_gradients(level: SimdLevel, gradients: &[RowGradient], scale: GradientScale, key: u32, out: &mut [u64]) {
+pub fn quantize_gradients(simd_level: SimdLevel, gradients: &[RowGradient], scale: GradientScale, key: u32, out: &mut [u64]) {
     assert_eq!(gradients.len(), out.len(), "expected one output word per row");
-    level.run(QuantizeKernel { gradients, scale, key, out });
+    simd_level.run(QuantizeKernel { gradients, scale, key, out });
 }
 
 struct QuantizeKernel<'a> {
@@ -296,13 +296,13 @@ impl SimdKernel for QuantizeKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) {
         let factor = |max: f64| if max > 0.0 { f64::from(MAX_QUANTIZED) / max } else { 0.0 };
-        let (g, h) = (factor(self.scale.gradient), factor(self.scale.hessian));
+        let (gradient_factor, hessian_factor) = (factor(self.scale.gradient), factor(self.scale.hessian));
         for (row, (out, pair)) in self.out.iter_mut().zip(self.gradients).enumerate() {
             let bits = mix(row as u32 ^ self.key);
             // The noise is an odd multiple of 2⁻¹⁷ strictly between −1/2 and 1/2, so integers are not changed.
             let noise = |bits: u32| f64::from((2 * bits + 1) as i32 - 65_536) * (1.0 / 131_072.0);
-            let gradient = (f64::from(pair[0]) * g + noise(bits & 0xffff)) + ROUNDING_BIAS;
-            let hessian = (f64::from(pair[1]) * h + noise(bits >> 16)) + ROUNDING_BIAS;
+            let gradient = (f64::from(pair[0]) * gradient_factor + noise(bits & 0xffff)) + ROUNDING_BIAS;
+            let hessian = (f64::from(pair[1]) * hessian_factor + noise(bits >> 16)) + ROUNDING_BIAS;
             // The low 32 bits of each sum now hold the nearest integer.
             *out = (gradient.to_bits() << 32).wrapping_add(hessian.to_bits() & 0xffff_ffff);
         }
@@ -340,8 +340,11 @@ mod tests {
                 compute_gradients(level, TreeObjective::Binary(BinaryObjective), &scores, target.len(), inputs, &mut out);
             let sum = |f: fn(&RowGradient) -> f32| out.iter().map(|s| f64::from(f(s))).sum::<f64>();
             let want = [sum(|s| s[0] * s[0]), sum(|s| s[1])];
-            assert!(summary.spread[0].iter().zip(want).all(|(own, want)| (own - want).abs() < 1e-4), "{summary:?} {want:?}");
-            summary.spread
+            assert!(
+                summary.dispersion_sums[0].iter().zip(want).all(|(own, want)| (own - want).abs() < 1e-4),
+                "{summary:?} {want:?}"
+            );
+            summary.dispersion_sums
         };
         let first = spread_at(SimdLevel::detect());
         assert!((first[0][0] / first[0][1] - 1.0).abs() < 0.01, "{first:?}");

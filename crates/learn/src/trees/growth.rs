@@ -33,11 +33,14 @@ pub struct TreeGrower {
     pub splits: Vec<BinnedSplit>,
     nodes: Vec<GrowingNode>,
     /// The pending node queries.
-    asked: Vec<PendingNodes>,
+    #[serde(rename = "asked")]
+    pending: Vec<PendingNodes>,
     /// The committed splits, in order. This is final once no query is pending.
-    taken: Vec<u32>,
+    #[serde(rename = "taken")]
+    committed: Vec<u32>,
     /// Whether `min_data_per_group` prevented the root from being split.
-    pub is_held_back: bool,
+    #[serde(rename = "is_held_back")]
+    pub is_blocked_by_group_size: bool,
 }
 
 /// A node of a growing tree.
@@ -50,16 +53,18 @@ struct GrowingNode {
     /// The bounds on leaf values that monotone constraints impose.
     bounds: [f64; 2],
     /// The features of the splits above this node, for interaction constraints.
-    used: Vec<u32>,
+    #[serde(rename = "used")]
+    path_features: Vec<u32>,
     /// The extra L2 penalty that applies if this node is a leaf. It comes from a high-cardinality categorical split of
     /// its parent.
-    more_l2: f64,
+    #[serde(rename = "more_l2")]
+    extra_l2: f64,
     best: Option<SplitCandidate>,
     /// The index of its split, once applied.
     split: Option<u32>,
 }
 
-/// Two siblings, or the root alone, that are waiting to be evaluated.
+/// Two siblings that are waiting to be evaluated. For the root, `small` and `large` are the same node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct PendingNodes {
     parent: Option<u32>,
@@ -76,48 +81,56 @@ impl TreeGrower {
             rows: 0,
             total: None,
             bounds: [f64::NEG_INFINITY, f64::INFINITY],
-            used: Vec::new(),
-            more_l2: 0.0,
+            path_features: Vec::new(),
+            extra_l2: 0.0,
             best: None,
             split: None,
         };
         let is_trivial = scale.gradient == 0.0 || scale.hessian == 0.0;
-        let asked = if is_trivial { Vec::new() } else { vec![PendingNodes { parent: None, small: 0, large: 0 }] };
-        Self { tree, scale, splits: Vec::new(), nodes: vec![root], asked, taken: Vec::new(), is_held_back: false }
+        let pending = if is_trivial { Vec::new() } else { vec![PendingNodes { parent: None, small: 0, large: 0 }] };
+        Self {
+            tree,
+            scale,
+            splits: Vec::new(),
+            nodes: vec![root],
+            pending,
+            committed: Vec::new(),
+            is_blocked_by_group_size: false,
+        }
     }
 
     /// Returns the number of pending node queries. Zero means that the tree is fully grown.
     pub fn pending_count(&self) -> usize {
-        self.asked.len()
+        self.pending.len()
     }
 
-    /// Returns the pending node query at index `at`.
-    pub fn node_query(&self, at: usize) -> NodeQuery {
-        let PendingNodes { parent, small, large } = self.asked[at];
-        let open_node = |number: u32| {
-            let node = &self.nodes[number as usize];
+    /// Returns the pending node query at `index`.
+    pub fn node_query(&self, index: usize) -> NodeQuery {
+        let PendingNodes { parent, small, large } = self.pending[index];
+        let open_node = |node_index: u32| {
+            let node = &self.nodes[node_index as usize];
             OpenNode {
-                node: number,
+                node: node_index,
                 depth: node.depth,
                 rows: node.rows,
                 total: node.total,
                 bounds: node.bounds,
-                used: node.used.clone(),
+                path_features: node.path_features.clone(),
             }
         };
         let nodes = if small == large { vec![open_node(small)] } else { vec![open_node(small), open_node(large)] };
-        let parent = parent.and_then(|number| {
-            let node = &self.nodes[number as usize];
+        let parent = parent.and_then(|node_index| {
+            let node = &self.nodes[node_index as usize];
             let split = &self.splits[node.split? as usize];
-            Some(ParentNode { node: number, rows: node.rows, feature: split.feature, rule: split.rule })
+            Some(ParentNode { node: node_index, rows: node.rows, feature: split.feature, rule: split.rule })
         });
         NodeQuery { tree: self.tree, scale: self.scale, parent, nodes }
     }
 
     /// Returns the nodes whose children are being evaluated, or may be later.
     pub(super) fn list_possible_parents(&self) -> impl Iterator<Item = u32> {
-        let candidates = self.nodes.iter().zip(0..).filter(|(node, _)| node.best.is_some()).map(|(_, number)| number);
-        candidates.chain(self.asked.iter().filter_map(|asked| asked.parent))
+        let candidates = self.nodes.iter().zip(0..).filter(|(node, _)| node.best.is_some()).map(|(_, node_index)| node_index);
+        candidates.chain(self.pending.iter().filter_map(|pending| pending.parent))
     }
 
     /// Records the results for one feature range, retaining each node's best split. Results may arrive in any order.
@@ -126,11 +139,11 @@ impl TreeGrower {
             let node = &mut self.nodes[result.node as usize];
             node.rows = result.rows;
             node.total = node.total.or(result.total);
-            self.is_held_back |= result.is_held_back;
-            if let Some(found) = result.best
-                && node.best.as_ref().is_none_or(|best| found.is_better_than(best))
+            self.is_blocked_by_group_size |= result.is_blocked_by_group_size;
+            if let Some(candidate) = result.best
+                && node.best.as_ref().is_none_or(|best| candidate.is_better_than(best))
             {
-                node.best = Some(found);
+                node.best = Some(candidate);
             }
         }
     }
@@ -138,14 +151,15 @@ impl TreeGrower {
     /// Completes the first `count` node queries, once all feature ranges have reported. Applies the next splits when no
     /// query remains.
     pub fn complete_queries(&mut self, context: SplitContext<'_>, owners: &mut [FeatureRangeOwner], count: usize) {
-        for asked in self.asked.drain(..count) {
-            for number in [asked.small, asked.large] {
-                if self.nodes[number as usize].best.is_none() {
-                    owners.iter_mut().for_each(|owner| owner.evict(self.tree, number));
+        for pending in self.pending.drain(..count) {
+            for node_index in [pending.small, pending.large] {
+                // A node without a split never becomes a parent, so its histogram is not needed.
+                if self.nodes[node_index as usize].best.is_none() {
+                    owners.iter_mut().for_each(|owner| owner.evict(self.tree, node_index));
                 }
             }
         }
-        if self.asked.is_empty() {
+        if self.pending.is_empty() {
             self.advance(context, owners);
         }
     }
@@ -153,19 +167,19 @@ impl TreeGrower {
     /// Applies splits until there are new node queries or the tree is complete.
     fn advance(&mut self, context: SplitContext<'_>, owners: &mut [FeatureRangeOwner]) {
         loop {
-            let chosen = match context.settings.growth {
+            let next_splits = match context.settings.growth {
                 GrowthPolicy::DepthWise => self.choose_depth_wise(context.settings),
                 GrowthPolicy::LeafWise => self.choose_leaf_wise(context.settings),
             };
-            if chosen.is_empty() {
+            if next_splits.is_empty() {
                 break;
             }
-            for ScheduledSplit { node, can_split_children } in chosen {
+            for ScheduledSplit { node, can_split_children } in next_splits {
                 if !self.apply_split(context, node, can_split_children) {
                     owners.iter_mut().for_each(|owner| owner.evict(self.tree, node));
                 }
             }
-            if !self.asked.is_empty() {
+            if !self.pending.is_empty() {
                 return;
             }
         }
@@ -183,12 +197,12 @@ impl TreeGrower {
         splittable.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
         splittable.truncate(remaining);
         let can_split_children = splittable.len() < remaining;
-        let mut chosen: Vec<ScheduledSplit> =
+        let mut next_splits: Vec<ScheduledSplit> =
             splittable.into_iter().map(|(_, node)| ScheduledSplit { node, can_split_children }).collect();
-        chosen.sort_unstable_by_key(|chosen| chosen.node);
-        let splits = self.splits.len() + chosen.len();
-        self.taken = (0..splits as u32).collect();
-        chosen
+        next_splits.sort_unstable_by_key(|next_splits| next_splits.node);
+        let splits = self.splits.len() + next_splits.len();
+        self.committed = (0..splits as u32).collect();
+        next_splits
     }
 
     /// Returns the nodes to split next in leaf-wise growth.
@@ -200,27 +214,28 @@ impl TreeGrower {
         };
         let nodes: Vec<best_first_lookahead::LookaheadNode> =
             self.nodes.iter().map(|n| best_first_lookahead::LookaheadNode { gain: gain(n), split: n.split }).collect();
-        let (taken, chosen) = best_first_lookahead::plan_splits(&nodes, max_splits);
-        self.taken = taken;
-        chosen
+        let (committed, next_splits) = best_first_lookahead::plan_splits(&nodes, max_splits);
+        self.committed = committed;
+        next_splits
     }
 
     /// Applies a node's best split, and queues its children if they may be split further. Returns whether it queued
     /// them.
-    fn apply_split(&mut self, context: SplitContext<'_>, number: u32, can_split_children: bool) -> bool {
+    fn apply_split(&mut self, context: SplitContext<'_>, node_index: u32, can_split_children: bool) -> bool {
         let settings = context.settings;
-        let node = &mut self.nodes[number as usize];
+        let node = &mut self.nodes[node_index as usize];
         let best = node.best.take().expect("chosen for its split");
         node.split = Some(self.splits.len() as u32);
-        let first = 2 * self.splits.len() as u32 + 1;
-        self.splits.push(BinnedSplit { node: number, feature: best.feature, rule: best.rule, gain: best.gain });
+        let left_child = 2 * self.splits.len() as u32 + 1;
+        self.splits.push(BinnedSplit { node: node_index, feature: best.feature, rule: best.rule, gain: best.gain });
         let bounds = child_bounds(settings, node, &best, self.scale);
         let total_hessian = best.left[1] + best.right[1];
+        // Estimate a child's rows from its fraction of the Hessian, rounded to the nearest integer.
         let estimate_rows = |sums: GradientPair| (node.rows as f64 * (sums[1] as f64 / total_hessian as f64) + 0.5) as u64;
-        let mut used = node.used.clone();
+        let mut path_features = node.path_features.clone();
         let feature = context.bins.source(best.feature);
-        if !settings.interactions.is_empty() && !used.contains(&feature) {
-            used.push(feature);
+        if !settings.interactions.is_empty() && !path_features.contains(&feature) {
+            path_features.push(feature);
         }
         let depth = node.depth + 1;
         let children = [(best.left, bounds[0]), (best.right, bounds[1])].map(|(total, bounds)| GrowingNode {
@@ -228,16 +243,16 @@ impl TreeGrower {
             rows: estimate_rows(total),
             total: Some(total),
             bounds,
-            used: used.clone(),
-            more_l2: best.more_l2,
+            path_features: path_features.clone(),
+            extra_l2: best.extra_l2,
             best: None,
             split: None,
         });
         let can_split_children = can_split_children && children.iter().any(|c| may_split(settings, c.depth, c.rows));
         if can_split_children {
             let left_is_small = best.left[1] <= best.right[1];
-            let (small, large) = if left_is_small { (first, first + 1) } else { (first + 1, first) };
-            self.asked.push(PendingNodes { parent: Some(number), small, large });
+            let (small, large) = if left_is_small { (left_child, left_child + 1) } else { (left_child + 1, left_child) };
+            self.pending.push(PendingNodes { parent: Some(node_index), small, large });
         }
         self.nodes.extend(children);
         can_split_children
@@ -245,28 +260,33 @@ impl TreeGrower {
 
     /// Returns the number of leaves, counting only committed splits.
     pub fn leaf_count(&self) -> usize {
-        self.taken.len() + 1
+        self.committed.len() + 1
     }
 
     /// Returns the growth-time index of each node of the finished tree.
     fn committed_nodes(&self) -> Vec<u32> {
-        let children = self.taken.iter().flat_map(|split| [2 * split + 1, 2 * split + 2]);
+        let children = self.committed.iter().flat_map(|split| [2 * split + 1, 2 * split + 2]);
         std::iter::once(0).chain(children).collect()
     }
 
     /// Returns the committed splits, with their nodes renumbered for the finished tree.
     fn committed_splits(&self, node_indices: &[u32]) -> Vec<BinnedSplit> {
         let mut new_index = vec![0; self.nodes.len()];
-        node_indices.iter().enumerate().for_each(|(position, number)| new_index[*number as usize] = position as u32);
-        let splits = self.taken.iter().map(|&split| self.splits[split as usize].clone());
+        node_indices.iter().enumerate().for_each(|(position, node_index)| new_index[*node_index as usize] = position as u32);
+        let splits = self.committed.iter().map(|&split| self.splits[split as usize].clone());
         splits.map(|split| BinnedSplit { node: new_index[split.node as usize], ..split }).collect()
     }
 
     /// Returns the growth-time indices of the leaves, in the order of the finished tree.
     pub fn leaves(&self) -> Vec<u32> {
         let node_indices = self.committed_nodes();
-        let split_of = node_splits(&self.committed_splits(&node_indices));
-        node_indices.into_iter().zip(split_of).filter(|(_, split)| split.is_none()).map(|(number, _)| number).collect()
+        let split_indices = node_splits(&self.committed_splits(&node_indices));
+        node_indices
+            .into_iter()
+            .zip(split_indices)
+            .filter(|(_, split)| split.is_none())
+            .map(|(node_index, _)| node_index)
+            .collect()
     }
 
     /// Like [`Self::finish`], but for a multiclass tree. Returns one tree per class.
@@ -277,7 +297,13 @@ impl TreeGrower {
         if self.leaf_count() * base.len() != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
-        Ok(gini_split::into_class_trees(&self.committed_splits(&self.committed_nodes()), &self.taken, base, weight_scale, sums))
+        Ok(gini_split::into_class_trees(
+            &self.committed_splits(&self.committed_nodes()),
+            &self.committed,
+            base,
+            weight_scale,
+            sums,
+        ))
     }
 
     /// Builds the finished tree from the exact sums of its leaves. `weight_scale` is the factor that was applied to the
@@ -291,24 +317,26 @@ impl TreeGrower {
         if self.leaf_count() != sums.len() {
             return Err(LearnError::Data(format!("received {} leaf sums for {} leaves", sums.len(), self.leaf_count())));
         }
-        let (nodes, taken) = (node_indices.len(), self.taken.clone());
-        let mut out = BinnedTree { splits, taken, values: vec![0.0; nodes], covers: vec![0.0; nodes], rows: vec![0; nodes] };
+        let (nodes, growth_split_indices) = (node_indices.len(), self.committed.clone());
+        let mut tree =
+            BinnedTree { splits, growth_split_indices, values: vec![0.0; nodes], covers: vec![0.0; nodes], rows: vec![0; nodes] };
         let regularization = &settings.regularization;
-        let leaves = out.node_splits().into_iter().enumerate().filter(|(_, split)| split.is_none());
+        let leaves = tree.node_splits().into_iter().enumerate().filter(|(_, split)| split.is_none());
         for ((leaf, _), sum) in leaves.zip(sums) {
             let node = &self.nodes[node_indices[leaf] as usize];
             let [g, h] = sum.dequantize(self.scale);
-            let l2 = regularization.l2 + node.more_l2;
-            out.values[leaf] = settings.learning_rate * leaf_value(g, h, regularization.l1, l2, node.bounds);
-            out.covers[leaf] = sum.weight as f64 / weight_scale;
-            out.rows[leaf] = sum.rows;
+            let l2 = regularization.l2 + node.extra_l2;
+            tree.values[leaf] = settings.learning_rate * leaf_value(g, h, regularization.l1, l2, node.bounds);
+            tree.covers[leaf] = sum.weight as f64 / weight_scale;
+            tree.rows[leaf] = sum.rows;
         }
-        for (i, split) in out.splits.iter().enumerate().rev() {
+        // Sum the covers and rows of the internal nodes, children before parents.
+        for (i, split) in tree.splits.iter().enumerate().rev() {
             let (node, left) = (split.node as usize, 2 * i + 1);
-            out.covers[node] = out.covers[left] + out.covers[left + 1];
-            out.rows[node] = out.rows[left] + out.rows[left + 1];
+            tree.covers[node] = tree.covers[left] + tree.covers[left + 1];
+            tree.rows[node] = tree.rows[left] + tree.rows[left + 1];
         }
-        Ok(out)
+        Ok(tree)
     }
 }
 

@@ -76,23 +76,23 @@ pub enum HistogramFeatures {
 #[derive(Debug, Clone, Default)]
 pub struct Histogram {
     /// The index of the first feature. It is a multiple of eight.
-    first: usize,
+    first_feature: usize,
     features: usize,
     rows: u64,
     packed: Vec<u64>,
     /// Whether `packed` is indexed by swizzled bins, as they are stored in the rows. See [`bin_swizzle`].
     is_swizzled: bool,
     /// The number of rows in `packed`.
-    pending: usize,
+    packed_rows: usize,
     /// The flushed sums. Empty until the first flush.
-    wide: Vec<GradientPair>,
+    wide_cells: Vec<GradientPair>,
     queue: RowQueue,
     /// All rows, while the node is small. The other buffers are empty in that case.
     small_rows: SmallNodeRows,
     /// The features of [`HistogramFeatures::Some`]. Rows from `small_rows` are added to the cells of all features, so
     /// the others are cleared at the end. Otherwise the encoded histogram would depend on the order in which shards
     /// were added.
-    selected: Option<Vec<u32>>,
+    selected_features: Option<Vec<u32>>,
 }
 
 /// The bins and gradient pairs of rows that are waiting to be added.
@@ -125,16 +125,16 @@ impl Histogram {
     /// Panics unless the range starts at a multiple of eight.
     pub fn for_range(range: Range<usize>) -> Self {
         assert!(range.start.is_multiple_of(BINS_PER_WORD), "the feature range must start at a word boundary");
-        Self { first: range.start, ..Self::new(range.len()) }
+        Self { first_feature: range.start, ..Self::new(range.len()) }
     }
 
     /// Creates a histogram from existing sums.
     pub fn from_sums(features: usize, rows: u64, sums: NodeSums) -> Self {
         let empty = Self { rows, ..Self::new(features) };
         match sums {
-            NodeSums::Packed(packed) => Self { packed, pending: rows as usize, ..empty },
-            NodeSums::Wide(wide) => Self { wide, ..empty },
-            NodeSums::Rows(few) => Self { small_rows: few, ..empty },
+            NodeSums::Packed(packed) => Self { packed, packed_rows: rows as usize, ..empty },
+            NodeSums::Wide(wide) => Self { wide_cells: wide, ..empty },
+            NodeSums::Rows(small_rows) => Self { small_rows, ..empty },
         }
     }
 
@@ -158,16 +158,18 @@ impl Histogram {
     /// # Panics
     /// Panics if a row is out of bounds for `binned` or `pairs`.
     pub fn add(&mut self, binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &HistogramFeatures) {
-        assert!(self.first + self.features <= binned.features(), "the shard has fewer features than the histogram");
+        assert!(self.first_feature + self.features <= binned.features(), "the shard has fewer features than the histogram");
         self.rows += rows.len() as u64;
-        if let (HistogramFeatures::Some(list), None) = (features, &self.selected) {
-            self.selected = Some(list.clone());
+        if let (HistogramFeatures::Some(feature_list), None) = (features, &self.selected_features) {
+            self.selected_features = Some(feature_list.clone());
         }
         if self.is_small(rows.len()) {
-            return self.small_rows.add(binned, self.first, pairs, rows);
+            return self.small_rows.add(binned, self.first_feature, pairs, rows);
         }
         self.expand_small_rows();
         let has_all_features = self.features == binned.features();
+        // Queue a small number of rows. The queue copies entire rows, so it requires narrow rows and a histogram of all
+        // features.
         if rows.len() < MIN_DIRECT_ROWS
             && binned.stride() <= MAX_QUEUED_WORDS
             && has_all_features
@@ -176,15 +178,20 @@ impl Histogram {
             return self.enqueue(binned, pairs, rows);
         }
         for rows in rows.chunks(MAX_PACKED_ROWS) {
+            // The bins of a shard's rows are swizzled.
             self.reserve_packed(rows.len(), true);
             match features {
                 HistogramFeatures::All => {
-                    let bins = RowMajorBins { words: binned.words(), stride: binned.stride(), first: self.first / BINS_PER_WORD };
+                    let bins = RowMajorBins {
+                        words: binned.words(),
+                        stride: binned.stride(),
+                        first_word: self.first_feature / BINS_PER_WORD,
+                    };
                     add_all(self.features, bins, pairs, rows, &mut self.packed);
                 }
-                HistogramFeatures::Some(list) => {
-                    let range = self.first..self.first + self.features;
-                    add_selected(binned, pairs, rows, list, range, &mut self.packed);
+                HistogramFeatures::Some(feature_list) => {
+                    let range = self.first_feature..self.first_feature + self.features;
+                    add_selected(binned, pairs, rows, feature_list, range, &mut self.packed);
                 }
             }
         }
@@ -197,13 +204,15 @@ impl Histogram {
 
     /// Moves the rows of `small_rows` into the histogram cells.
     fn expand_small_rows(&mut self) {
-        let small = std::mem::replace(&mut self.small_rows, SmallNodeRows::new(self.features));
-        if small.is_empty() {
+        let small_rows = std::mem::replace(&mut self.small_rows, SmallNodeRows::new(self.features));
+        if small_rows.is_empty() {
             return;
         }
-        self.reserve_packed(small.rows(), false);
-        let pairs: Vec<u64> = small.words().iter().step_by(small.stride()).copied().collect();
-        let bins = RowMajorBins { words: small.words(), stride: small.stride(), first: 1 };
+        // The bins of small nodes are in natural order, not swizzled.
+        self.reserve_packed(small_rows.rows(), false);
+        let pairs: Vec<u64> = small_rows.words().iter().step_by(small_rows.stride()).copied().collect();
+        // The first word of each row is its gradient pair, and the bins follow.
+        let bins = RowMajorBins { words: small_rows.words(), stride: small_rows.stride(), first_word: 1 };
         add_all(self.features, bins, &pairs, &SEQUENTIAL_ROWS[..pairs.len()], &mut self.packed);
     }
 
@@ -215,6 +224,7 @@ impl Histogram {
         }
         self.queue.stride = stride;
         let words = binned.words();
+        // Specialize the copy for each row width. The layout pads rows to 1, 2, 4, 6 or 8 words.
         match stride {
             1 => self.queue.copy::<1>(words, rows),
             2 => self.queue.copy::<2>(words, rows),
@@ -233,7 +243,7 @@ impl Histogram {
         }
         self.reserve_packed(queue.pairs.len(), true);
         let rows = &SEQUENTIAL_ROWS[..queue.pairs.len()];
-        let bins = RowMajorBins { words: &queue.words, stride: queue.stride, first: 0 };
+        let bins = RowMajorBins { words: &queue.words, stride: queue.stride, first_word: 0 };
         add_all(self.features, bins, &queue.pairs, rows, &mut self.packed);
         queue.words.clear();
         queue.pairs.clear();
@@ -246,11 +256,11 @@ impl Histogram {
         if self.packed.len() < cells {
             self.packed.resize(cells, 0);
         }
-        if self.pending + rows > MAX_PACKED_ROWS {
+        if self.packed_rows + rows > MAX_PACKED_ROWS {
             self.flush();
         }
         self.set_swizzled(is_swizzled);
-        self.pending += rows;
+        self.packed_rows += rows;
     }
 
     /// Reorders the packed cells into swizzled or natural bin order.
@@ -259,12 +269,13 @@ impl Histogram {
             return;
         }
         self.is_swizzled = is_swizzled;
-        if self.pending == 0 {
+        if self.packed_rows == 0 {
             return;
         }
         for (j, cells) in self.packed.as_chunks_mut::<CELLS>().0.iter_mut().enumerate() {
             let lines = cells.as_chunks_mut::<CELLS_PER_LINE>().0;
-            let mask = usize::from(bin_swizzle(self.first + j)) / CELLS_PER_LINE;
+            let mask = usize::from(bin_swizzle(self.first_feature + j)) / CELLS_PER_LINE;
+            // XOR with the mask pairs up the cache lines. Swap each pair once.
             (0..lines.len()).filter(|line| line ^ mask > *line).for_each(|line| lines.swap(line, line ^ mask));
         }
     }
@@ -273,39 +284,39 @@ impl Histogram {
     pub(super) fn normalize(&mut self) {
         self.drain();
         self.set_swizzled(false);
-        let Some(selected) = self.selected.as_ref().filter(|_| !self.is_small(0)) else { return };
-        for feature in (0..self.features).filter(|j| selected.binary_search(&((self.first + j) as u32)).is_err()) {
+        let Some(selected) = self.selected_features.as_ref().filter(|_| !self.is_small(0)) else { return };
+        for feature in (0..self.features).filter(|j| selected.binary_search(&((self.first_feature + j) as u32)).is_err()) {
             let cells = feature * CELLS..(feature + 1) * CELLS;
             self.packed.get_mut(cells.clone()).unwrap_or_default().fill(0);
-            self.wide.get_mut(cells).unwrap_or_default().fill([0; 2]);
+            self.wide_cells.get_mut(cells).unwrap_or_default().fill([0; 2]);
         }
-        self.selected = None;
+        self.selected_features = None;
     }
 
     /// Returns a subrange of the features of a normalized histogram, relative to its first feature.
     pub(super) fn slice(&self, features: Range<usize>) -> Self {
         let count = features.len();
         let sums = match (self.as_small_rows(), self.words()) {
-            (Some(few), _) => NodeSums::Rows(few.slice(features)),
+            (Some(small_rows), _) => NodeSums::Rows(small_rows.slice(features)),
             (None, Some(words)) => NodeSums::Packed(words[features.start * CELLS..features.end * CELLS].to_vec()),
             (None, None) => NodeSums::from_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
         };
-        let mut out = Self::from_sums(count, self.rows, sums);
+        let mut histogram = Self::from_sums(count, self.rows, sums);
         // With fewer features, the histogram may now be smaller than the rows.
-        if !out.is_small(0) {
-            out.expand_small_rows();
+        if !histogram.is_small(0) {
+            histogram.expand_small_rows();
         }
-        out
+        histogram
     }
 
     /// Returns this histogram after [`Histogram::normalize`], cloning it only if necessary.
     pub(super) fn normalized(&self) -> std::borrow::Cow<'_, Self> {
-        if self.queue.pairs.is_empty() && !self.is_swizzled && self.selected.is_none() {
+        if self.queue.pairs.is_empty() && !self.is_swizzled && self.selected_features.is_none() {
             return std::borrow::Cow::Borrowed(self);
         }
-        let mut out = self.clone();
-        out.normalize();
-        std::borrow::Cow::Owned(out)
+        let mut histogram = self.clone();
+        histogram.normalize();
+        std::borrow::Cow::Owned(histogram)
     }
 
     /// Adds another histogram of the same features.
@@ -315,8 +326,8 @@ impl Histogram {
     pub fn merge(&mut self, mut other: Self) {
         assert_eq!(self.features, other.features, "cannot merge histograms of different features");
         self.rows += other.rows;
-        if self.selected.is_none() && other.selected.is_some() {
-            (self.selected, self.first) = (other.selected.take(), other.first);
+        if self.selected_features.is_none() && other.selected_features.is_some() {
+            (self.selected_features, self.first_feature) = (other.selected_features.take(), other.first_feature);
         }
         if self.is_small(other.small_rows.rows()) {
             return self.small_rows.append(other.small_rows);
@@ -325,23 +336,24 @@ impl Histogram {
         other.expand_small_rows();
         self.drain();
         other.drain();
-        if self.pending + other.pending > MAX_PACKED_ROWS {
+        if self.packed_rows + other.packed_rows > MAX_PACKED_ROWS {
             self.flush();
         }
-        if self.pending == 0 {
+        // If there are no packed rows here, take the other buffer instead of adding it.
+        if self.packed_rows == 0 {
             std::mem::swap(&mut self.packed, &mut other.packed);
-            std::mem::swap(&mut self.pending, &mut other.pending);
+            std::mem::swap(&mut self.packed_rows, &mut other.packed_rows);
             std::mem::swap(&mut self.is_swizzled, &mut other.is_swizzled);
         }
-        if other.pending > 0 {
+        if other.packed_rows > 0 {
             other.set_swizzled(self.is_swizzled);
             self.packed.iter_mut().zip(&other.packed).for_each(|(a, b)| *a = a.wrapping_add(*b));
-            self.pending += other.pending;
+            self.packed_rows += other.packed_rows;
         }
-        if self.wide.is_empty() {
-            self.wide = other.wide;
+        if self.wide_cells.is_empty() {
+            self.wide_cells = other.wide_cells;
         } else {
-            for (a, b) in self.wide.iter_mut().zip(&other.wide) {
+            for (a, b) in self.wide_cells.iter_mut().zip(&other.wide_cells) {
                 a[0] += b[0];
                 a[1] += b[1];
             }
@@ -355,10 +367,10 @@ impl Histogram {
 
     /// Returns a normalized copy that uses cells even if the node is small.
     pub(super) fn to_expanded(&self) -> Self {
-        let mut out = self.clone();
-        out.expand_small_rows();
-        out.normalize();
-        out
+        let mut histogram = self.clone();
+        histogram.expand_small_rows();
+        histogram.normalize();
+        histogram
     }
 
     /// Converts the histogram to its final sums. A small node stays in row form.
@@ -372,48 +384,48 @@ impl Histogram {
             return NodeSums::Packed(self.packed);
         }
         self.flush();
-        NodeSums::Wide(self.wide)
+        NodeSums::Wide(self.wide_cells)
     }
 
     /// Returns the packed cells of a normalized histogram, or `None` if its sums are not entirely in packed form.
     pub(super) fn words(&self) -> Option<&[u64]> {
         let count = self.features * CELLS;
-        (self.wide.is_empty() && self.packed.len() >= count).then(|| &self.packed[..count])
+        (self.wide_cells.is_empty() && self.packed.len() >= count).then(|| &self.packed[..count])
     }
 
     /// Returns the sums of one feature of a normalized histogram.
     pub(super) fn feature(&self, feature: usize) -> [GradientPair; CELLS] {
-        let mut out = [[0; 2]; CELLS];
+        let mut cells = [[0; 2]; CELLS];
         let range = feature * CELLS..(feature + 1) * CELLS;
-        if let Some(wide) = self.wide.get(range.clone()) {
-            out.copy_from_slice(wide);
+        if let Some(wide) = self.wide_cells.get(range.clone()) {
+            cells.copy_from_slice(wide);
         }
-        if let Some(packed) = self.packed.get(range).filter(|_| self.pending > 0) {
-            for (o, &cell) in out.iter_mut().zip(packed) {
+        if let Some(packed) = self.packed.get(range).filter(|_| self.packed_rows > 0) {
+            for (sums, &cell) in cells.iter_mut().zip(packed) {
                 let [g, h] = unpack(cell);
-                o[0] += g;
-                o[1] += h;
+                sums[0] += g;
+                sums[1] += h;
             }
         }
-        out
+        cells
     }
 
     /// Moves the packed sums into the `i64` cells.
     fn flush(&mut self) {
-        if self.pending == 0 {
+        if self.packed_rows == 0 {
             return;
         }
         self.set_swizzled(false);
-        if self.wide.is_empty() {
-            self.wide = vec![[0; 2]; self.features * CELLS];
+        if self.wide_cells.is_empty() {
+            self.wide_cells = vec![[0; 2]; self.features * CELLS];
         }
-        for (wide, cell) in self.wide.iter_mut().zip(&mut self.packed) {
+        for (wide, cell) in self.wide_cells.iter_mut().zip(&mut self.packed) {
             let [g, h] = unpack(*cell);
             wide[0] += g;
             wide[1] += h;
             *cell = 0;
         }
-        self.pending = 0;
+        self.packed_rows = 0;
     }
 }
 
@@ -424,20 +436,21 @@ struct RowMajorBins<'a> {
     /// The number of words per row.
     stride: usize,
     /// The offset within a row of the histogram's first word.
-    first: usize,
+    first_word: usize,
 }
 
 /// Adds rows to the cells of all features, in blocks of features whose cells fit in cache.
 fn add_all(features: usize, bins: RowMajorBins<'_>, pairs: &[u64], rows: &[u16], cells: &mut [u64]) {
     let words = features.div_ceil(BINS_PER_WORD);
-    for half in (0..words).step_by(HALF_LINE_WORDS) {
+    // The outer loop takes as many features as have their bins in half a cache line of a row.
+    for half_line_start in (0..words).step_by(HALF_LINE_WORDS) {
         for rows in rows.chunks(CHUNK_ROWS) {
-            for first in (half..words.min(half + HALF_LINE_WORDS)).step_by(BLOCK_WORDS) {
-                let count = BLOCK_WORDS.min(words - first);
-                let last = (features - (first + count - 1) * BINS_PER_WORD).min(BINS_PER_WORD);
-                let cells = &mut cells[first * WORD_CELLS..(first + count) * WORD_CELLS];
-                FeatureBlock { bins: bins.words, stride: bins.stride, first: bins.first + first, pairs, rows }
-                    .dispatch(count, last, cells);
+            for first_word in (half_line_start..words.min(half_line_start + HALF_LINE_WORDS)).step_by(BLOCK_WORDS) {
+                let word_count = BLOCK_WORDS.min(words - first_word);
+                let last_word_features = (features - (first_word + word_count - 1) * BINS_PER_WORD).min(BINS_PER_WORD);
+                let cells = &mut cells[first_word * WORD_CELLS..(first_word + word_count) * WORD_CELLS];
+                FeatureBlock { bins: bins.words, stride: bins.stride, first_word: bins.first_word + first_word, pairs, rows }
+                    .dispatch(word_count, last_word_features, cells);
             }
         }
     }
@@ -448,7 +461,7 @@ fn add_all(features: usize, bins: RowMajorBins<'_>, pairs: &[u64], rows: &[u16],
 struct FeatureBlock<'a> {
     bins: &'a [u64],
     stride: usize,
-    first: usize,
+    first_word: usize,
     pairs: &'a [u64],
     rows: &'a [u16],
 }
@@ -459,10 +472,11 @@ const CELLS_PER_LINE: usize = 8;
 const WORD_CELLS: usize = BINS_PER_WORD * CELLS;
 
 impl FeatureBlock<'_> {
-    fn dispatch(self, count: usize, last: usize, cells: &mut [u64]) {
+    /// Calls the version of `add` whose loop bounds are these constants, so that its loops are unrolled.
+    fn dispatch(self, word_count: usize, last_word_features: usize, cells: &mut [u64]) {
         macro_rules! by_last {
             ($words:literal) => {
-                match last {
+                match last_word_features {
                     1 => self.add::<$words, 1>(cells),
                     2 => self.add::<$words, 2>(cells),
                     3 => self.add::<$words, 3>(cells),
@@ -474,7 +488,7 @@ impl FeatureBlock<'_> {
                 }
             };
         }
-        match count {
+        match word_count {
             1 => by_last!(1),
             _ => by_last!(2),
         }
@@ -486,12 +500,12 @@ impl FeatureBlock<'_> {
         let (cells, _) = cells.as_chunks_mut::<WORD_CELLS>();
         let cells: &mut [[u64; WORD_CELLS]; WORDS] = cells.try_into().expect("the cells match the block's word count");
         for (i, &row) in self.rows.iter().enumerate() {
-            let next = usize::from(self.rows[(i + PREFETCH_DISTANCE).min(self.rows.len() - 1)]);
-            prefetch(self.bins.as_ptr().wrapping_add(next * self.stride + self.first));
-            prefetch(self.pairs.as_ptr().wrapping_add(next));
+            let prefetch_row = usize::from(self.rows[(i + PREFETCH_DISTANCE).min(self.rows.len() - 1)]);
+            prefetch(self.bins.as_ptr().wrapping_add(prefetch_row * self.stride + self.first_word));
+            prefetch(self.pairs.as_ptr().wrapping_add(prefetch_row));
             let pair = self.pairs[usize::from(row)];
-            let at = usize::from(row) * self.stride + self.first;
-            let words: [u64; WORDS] = self.bins[at..at + WORDS].try_into().expect("the slice has `WORDS` elements");
+            let offset = usize::from(row) * self.stride + self.first_word;
+            let words: [u64; WORDS] = self.bins[offset..offset + WORDS].try_into().expect("the slice has `WORDS` elements");
             for w in 0..WORDS {
                 for k in 0..if w + 1 == WORDS { LAST } else { BINS_PER_WORD } {
                     let bin = (words[w] >> (8 * k)) as usize & (CELLS - 1);
@@ -506,10 +520,10 @@ impl FeatureBlock<'_> {
 /// Adds rows to the cells of those `features` that are in `range`, one column at a time.
 fn add_selected(binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &[u32], range: Range<usize>, cells: &mut [u64]) {
     for feature in features.iter().map(|&j| j as usize).filter(|j| range.contains(j)) {
-        let (column, turn) = (binned.column(feature), bin_swizzle(feature));
+        let (column, swizzle_mask) = (binned.column(feature), bin_swizzle(feature));
         let cells = &mut cells[(feature - range.start) * CELLS..][..CELLS];
         for &row in rows {
-            let cell = &mut cells[usize::from(column[usize::from(row)] ^ turn)];
+            let cell = &mut cells[usize::from(column[usize::from(row)] ^ swizzle_mask)];
             *cell = cell.wrapping_add(pairs[usize::from(row)]);
         }
     }

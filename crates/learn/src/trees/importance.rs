@@ -17,15 +17,15 @@ pub struct FeatureImportance {
 
 /// Returns the importance of each of the model's `features` features.
 pub fn importance(model: &TreeModel, features: usize) -> Vec<FeatureImportance> {
-    let mut out = vec![FeatureImportance::default(); features];
+    let mut importances = vec![FeatureImportance::default(); features];
     for tree in &model.trees {
         for i in 0..tree.splits() {
-            if let Some(entry) = out.get_mut(tree.feature[i] as usize) {
+            if let Some(entry) = importances.get_mut(tree.feature[i] as usize) {
                 entry.gain += tree.gain[i];
                 entry.cover += tree.cover[i];
                 entry.splits += 1;
             }
         }
     }
-    out
+    importances
 }

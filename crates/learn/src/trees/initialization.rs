@@ -16,8 +16,9 @@ use super::quantile_leaves::weight_scale_for;
 /// Rounds a base score to 40 significant bits. A leaf value can then cancel it exactly, so a leaf whose targets are all
 /// zero predicts exactly zero.
 fn round_base_score(base: f64) -> f64 {
-    const REST: u64 = 1 << 13;
-    if base.is_finite() { f64::from_bits((base.to_bits() + REST / 2) & !(REST - 1)) } else { base }
+    /// The 13 low bits of the 53-bit significand are rounded away.
+    const ROUNDING_UNIT: u64 = 1 << 13;
+    if base.is_finite() { f64::from_bits((base.to_bits() + ROUNDING_UNIT / 2) & !(ROUNDING_UNIT - 1)) } else { base }
 }
 
 impl TreeBoosting {
@@ -29,7 +30,7 @@ impl TreeBoosting {
 
     /// Returns the columns that the next sampling step covers.
     pub(super) fn next_columns(&self, state: &BoostingState) -> Vec<u32> {
-        self.numeric_features().into_iter().skip(state.numbers.len()).take(COLUMNS_PER_STEP).collect()
+        self.numeric_features().into_iter().skip(state.numeric_bins.len()).take(COLUMNS_PER_STEP).collect()
     }
 
     /// Samples the values of `columns` from the training rows of a shard.
@@ -41,13 +42,13 @@ impl TreeBoosting {
     ) -> Result<TreePartial, LearnError> {
         let rows = sample_rows(self.settings.seed, shard.index, shard.range(DataSplit::Train).len(), threshold);
         let sample_column = |&column: &u32| {
-            let mut keys = ColumnSample::default();
+            let mut sample = ColumnSample::default();
             match shard.columns.get(column as usize) {
-                Some(EncodedColumn::F32(x)) => rows.iter().for_each(|&row| keys.add(f64::from(x[row as usize]))),
-                Some(EncodedColumn::F64(x)) => rows.iter().for_each(|&row| keys.add(x[row as usize])),
+                Some(EncodedColumn::F32(x)) => rows.iter().for_each(|&row| sample.add(f64::from(x[row as usize]))),
+                Some(EncodedColumn::F64(x)) => rows.iter().for_each(|&row| sample.add(x[row as usize])),
                 _ => return Err(LearnError::Data(format!("column {column} of shard {} is not numeric", shard.index))),
             }
-            Ok(keys)
+            Ok(sample)
         };
         Ok(TreePartial::Sample(columns.iter().map(sample_column).collect::<Result<_, _>>()?))
     }
@@ -59,21 +60,21 @@ impl TreeBoosting {
         stats: TreeDatasetStatistics,
     ) -> Result<AlgorithmProgress, LearnError> {
         stats.check(&self.schema, self.objective)?;
-        if self.settings.give_up_above.is_some() && stats.validation.value() <= 0.0 {
+        if self.settings.prune_above.is_some() && stats.validation_weight.value() <= 0.0 {
             return Err(LearnError::Data("`prune_above` needs validation rows: set `split.validation`".into()));
         }
-        if self.settings.early_stopping.is_some() && stats.validation.value() <= 0.0 {
+        if self.settings.early_stopping.is_some() && stats.validation_weight.value() <= 0.0 {
             return Err(LearnError::Data("`early_stopping` needs validation rows: set `split.validation`".into()));
         }
-        state.search = self.start_base_search(&stats);
-        state.survey = Some(stats);
+        state.quantile_search = self.start_base_search(&stats);
+        state.statistics = Some(stats);
         self.initialize_if_ready(state)
     }
 
     /// Computes the bins and base scores, unless more passes over the data are needed first.
     pub(super) fn initialize_if_ready(&self, state: &mut BoostingState) -> Result<AlgorithmProgress, LearnError> {
         // Sparse features have a sample of their own, which comes last.
-        if state.search.is_none() && self.next_columns(state).is_empty() && !self.schema.is_sparse() {
+        if state.quantile_search.is_none() && self.next_columns(state).is_empty() && !self.schema.is_sparse() {
             self.initialize(state)?;
         }
         Ok(AlgorithmProgress::Continue)
@@ -82,16 +83,16 @@ impl TreeBoosting {
     pub(super) fn apply_sample(
         &self,
         state: &mut BoostingState,
-        keys: Vec<ColumnSample>,
+        samples: Vec<ColumnSample>,
     ) -> Result<AlgorithmProgress, LearnError> {
-        self.apply_bins(state, self.compute_bins(keys))
+        self.apply_bins(state, self.compute_bins(samples))
     }
 
     /// Computes the bins of each column of a merged sample.
     pub(super) fn compute_bins(&self, columns: Vec<ColumnSample>) -> Vec<FeatureBins> {
         let min_data_in_bin =
             if self.settings.regularization.min_samples_leaf as usize >= MIN_DATA_IN_BIN { MIN_DATA_IN_BIN } else { 1 };
-        columns.into_iter().map(|keys| find_bins(&keys.sorted(), self.settings.max_bins, min_data_in_bin)).collect()
+        columns.into_iter().map(|sample| find_bins(&sample.sorted(), self.settings.max_bins, min_data_in_bin)).collect()
     }
 
     /// Stores the bins of the columns that the step sampled.
@@ -99,24 +100,24 @@ impl TreeBoosting {
         if self.next_columns(state).len() != bins.len() {
             return Err(LearnError::Data("the bin sample does not match the columns that the step requested".into()));
         }
-        state.numbers.extend(bins);
+        state.numeric_bins.extend(bins);
         self.initialize_if_ready(state)
     }
 
     /// Assembles the bins of all numeric and categorical features, and completes the initialization.
     fn initialize(&self, state: &mut BoostingState) -> Result<(), LearnError> {
-        let Some(stats) = &state.survey else {
+        let Some(stats) = &state.statistics else {
             return Err(LearnError::Data("received the bin sample before the dataset statistics".into()));
         };
-        let mut sampled = std::mem::take(&mut state.numbers).into_iter();
+        let mut numeric_bins = std::mem::take(&mut state.numeric_bins).into_iter();
         let (min_count, mut bins, mut extra_columns) =
             (self.settings.regularization.cat_smooth, BinMappers::default(), Vec::new());
-        for (j, (feature, slots)) in self.schema.features.iter().zip(&stats.slots).enumerate() {
+        for (j, (feature, category_counts)) in self.schema.features.iter().zip(&stats.category_counts).enumerate() {
             let mut columns = match &feature.kind {
-                FeatureKind::Numeric { .. } => sampled.next().into_iter().collect(),
-                _ => category_columns(slots, self.settings.max_bins, min_count),
+                FeatureKind::Numeric { .. } => numeric_bins.next().into_iter().collect(),
+                _ => category_columns(category_counts, self.settings.max_bins, min_count),
             };
-            bins.more.extend(std::iter::repeat_n(j as u32, columns.len() - 1));
+            bins.extra_sources.extend(std::iter::repeat_n(j as u32, columns.len() - 1));
             extra_columns.extend(columns.drain(1..));
             bins.features.append(&mut columns);
         }
@@ -126,7 +127,7 @@ impl TreeBoosting {
 
     /// Stores the bins, and computes the base scores and class weights from the dataset statistics.
     pub(super) fn initialize_with_bins(&self, state: &mut BoostingState, bins: BinMappers) -> Result<(), LearnError> {
-        let Some(stats) = &state.survey else {
+        let Some(stats) = &state.statistics else {
             return Err(LearnError::Data("received the bin sample before the dataset statistics".into()));
         };
         let class_weight = self.class_factors(stats);
@@ -137,14 +138,15 @@ impl TreeBoosting {
         if base.iter().any(|b| !b.is_finite()) {
             return Err(LearnError::Data("the sum of the targets overflows: scale them down".into()));
         }
-        let weight_unit = weight_scale_for(match &class_weight {
+        let weight_scale = weight_scale_for(match &class_weight {
             Some(factors) => stats.weighted(Some(factors)).iter().sum(),
-            None => stats.weight.value(),
+            None => stats.train_weight.value(),
         });
-        state.begin = Some(BoostingInit { bins, base, class_weight, weight_unit });
+        state.init = Some(BoostingInit { bins, base, class_weight, weight_scale });
         Ok(())
     }
 
+    /// Returns the weight factor of each class. `balanced` gives all classes that have rows the same total weight.
     fn class_factors(&self, stats: &TreeDatasetStatistics) -> Option<Vec<f64>> {
         match &self.class_weight {
             ClassWeight::None => None,
@@ -172,27 +174,27 @@ fn category_columns(counts: &[u64], max_bins: usize, min_count: f64) -> Vec<Feat
     if counts.len() <= max_bins {
         return vec![FeatureBins::Categories { bins: (0..counts.len()).map(|i| i as u8).collect(), count: counts.len() as u16 }];
     }
-    let mut order: Vec<usize> = (0..counts.len()).collect();
-    order.sort_by_key(|&i| (std::cmp::Reverse(counts[i]), i));
-    let (first, rest) = order.split_at(max_bins - 1);
-    let column = |categories: &[usize], others: u8, count: usize| {
-        let mut bins = vec![others; counts.len()];
+    let mut by_frequency: Vec<usize> = (0..counts.len()).collect();
+    by_frequency.sort_by_key(|&i| (std::cmp::Reverse(counts[i]), i));
+    let (top_categories, other_categories) = by_frequency.split_at(max_bins - 1);
+    let column = |categories: &[usize], default_bin: u8, count: usize| {
+        let mut bins = vec![default_bin; counts.len()];
         let mut categories = categories.to_vec();
         categories.sort_unstable();
-        categories.iter().enumerate().for_each(|(bin, &slot)| bins[slot] = bin as u8);
+        categories.iter().enumerate().for_each(|(bin, &category)| bins[category] = bin as u8);
         FeatureBins::Categories { bins, count: count as u16 }
     };
-    let rows = counts.iter().sum::<u64>() as f64 * CATEGORY_COVERAGE;
-    let mut covered = first.iter().map(|&slot| counts[slot]).sum::<u64>();
-    let wanted = rest.iter().take_while(|&&slot| {
-        let wanted = (covered as f64) < rows && counts[slot] as f64 >= min_count;
-        covered += counts[slot];
-        wanted
+    let target_rows = counts.iter().sum::<u64>() as f64 * CATEGORY_COVERAGE;
+    let mut covered_rows = top_categories.iter().map(|&category| counts[category]).sum::<u64>();
+    let extra = other_categories.iter().take_while(|&&category| {
+        let extra = (covered_rows as f64) < target_rows && counts[category] as f64 >= min_count;
+        covered_rows += counts[category];
+        extra
     });
-    let wanted = wanted.count().min(MAX_EXTRA_COLUMNS * max_bins);
+    let extra = extra.count().min(MAX_EXTRA_COLUMNS * max_bins);
     let extra_columns =
-        rest[..wanted].chunks(max_bins).map(|categories| column(categories, categories.len() as u8, categories.len()));
-    std::iter::once(column(first, (max_bins - 1) as u8, max_bins)).chain(extra_columns).collect()
+        other_categories[..extra].chunks(max_bins).map(|categories| column(categories, categories.len() as u8, categories.len()));
+    std::iter::once(column(top_categories, (max_bins - 1) as u8, max_bins)).chain(extra_columns).collect()
 }
 
 #[cfg(test)]

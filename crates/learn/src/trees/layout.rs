@@ -52,7 +52,7 @@ impl BinnedShard {
     /// # Errors
     /// Returns an error if the shard does not match the schema.
     pub fn new(
-        level: SimdLevel,
+        simd_level: SimdLevel,
         schema: &EncodedSchema,
         bins: &BinMappers,
         shard: &EncodedShard,
@@ -69,7 +69,7 @@ impl BinnedShard {
             let Some(column) = shard.columns.get(source) else {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
-            bin_column(level, feature, column, out).map_err(|problem| {
+            bin_column(simd_level, feature, column, out).map_err(|problem| {
                 let name = schema.features.get(source).map_or("", |f| f.name.as_str());
                 LearnError::Data(format!("column `{name}` of shard {}: {problem}", shard.index))
             })?;
@@ -81,9 +81,9 @@ impl BinnedShard {
     pub(super) fn from_columns(rows: usize, features: usize, columns: Vec<u8>) -> Self {
         let stride = stride(features);
         let mut lines = vec![CacheLine([0; 8]); (rows * stride).div_ceil(8)];
-        for first in (0..rows).step_by(TILE_ROWS) {
+        for first_row in (0..rows).step_by(TILE_ROWS) {
             for (w, group) in columns.chunks(rows * BINS_PER_WORD).enumerate() {
-                transpose(group, rows, first..rows.min(first + TILE_ROWS), w, stride, &mut lines);
+                transpose(group, rows, first_row..rows.min(first_row + TILE_ROWS), w, stride, &mut lines);
             }
         }
         Self { rows, features, stride, lines, columns, sparse: None }
@@ -155,16 +155,16 @@ fn stride(features: usize) -> usize {
     if words <= HALF_LINE_WORDS { words.next_power_of_two() } else { words.next_multiple_of(2) }
 }
 
-/// Transposes the rows `tile` of up to eight columns into word `w` of each row.
-fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, w: usize, stride: usize, lines: &mut [CacheLine]) {
+/// Transposes the rows `tile` of up to eight columns into word `word_index` of each row.
+fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, word_index: usize, stride: usize, lines: &mut [CacheLine]) {
     static ZEROS: [u8; TILE_ROWS] = [0; TILE_ROWS];
     let count = columns.len() / rows;
-    let swizzle_mask = (0..count).fold(0, |word, k| word | u64::from(bin_swizzle(w * BINS_PER_WORD + k)) << (8 * k));
+    let swizzle_mask = (0..count).fold(0, |word, k| word | u64::from(bin_swizzle(word_index * BINS_PER_WORD + k)) << (8 * k));
     let column = |k: usize| if k < count { &columns[k * rows..][tile.clone()] } else { &ZEROS[..tile.len()] };
     let columns: [(&[[u8; 8]], &[u8]); BINS_PER_WORD] = std::array::from_fn(|k| column(k).as_chunks());
     let mut store = |row: usize, word: u64| {
-        let at = (tile.start + row) * stride + w;
-        lines[at / 8].0[at % 8] = word ^ swizzle_mask;
+        let index = (tile.start + row) * stride + word_index;
+        lines[index / 8].0[index % 8] = word ^ swizzle_mask;
     };
     let blocks = tile.len() / 8;
     for block in 0..blocks {

@@ -39,16 +39,17 @@ pub struct TreeModel {
     /// Whether inputs, scores and predictions are rounded to `f32` after every operation, to match the library that an
     /// imported model comes from ([`super::predict_f32`]).
     #[serde(default)]
-    pub single: bool,
+    #[serde(rename = "single")]
+    pub single_precision: bool,
 }
 
 /// JSON omits `single` when it is false, so that existing model hashes do not change. The binary format has no field
 /// names, so it always includes it.
 impl Serialize for TreeModel {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let Self { task, link, base, trees, single } = self;
-        let has_single_field = *single || !to.is_human_readable();
-        let mut fields = to.serialize_struct("TreeModel", 4 + usize::from(has_single_field))?;
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { task, link, base, trees, single_precision: single } = self;
+        let has_single_field = *single || !serializer.is_human_readable();
+        let mut fields = serializer.serialize_struct("TreeModel", 4 + usize::from(has_single_field))?;
         fields.serialize_field("task", task)?;
         fields.serialize_field("link", link)?;
         fields.serialize_field("base", base)?;
@@ -76,17 +77,17 @@ impl TreeModel {
         if trees.iter().any(|t| t.value.iter().any(|v| !v.is_finite())) {
             return Err(LearnError::Data("leaf values overflow: scale the target, or set `l2` above 0".into()));
         }
-        Ok(Self { task: objective.task(), link: objective.link(), base: init.base.clone(), trees, single: false })
+        Ok(Self { task: objective.task(), link: objective.link(), base: init.base.clone(), trees, single_precision: false })
     }
 
-    /// Prepends the trees of a warm-start model and adopts its base scores. Does nothing if `earlier` is `None`.
+    /// Prepends the trees of a warm-start model and adopts its base scores. Does nothing if `warm_start` is `None`.
     #[must_use]
-    pub fn with_warm_start(self, earlier: Option<&Self>) -> Self {
-        match earlier {
+    pub fn with_warm_start(self, warm_start: Option<&Self>) -> Self {
+        match warm_start {
             None => self,
-            Some(earlier) => {
-                let trees = earlier.trees.iter().cloned().chain(self.trees).collect();
-                Self { base: earlier.base.clone(), trees, ..self }
+            Some(warm_start) => {
+                let trees = warm_start.trees.iter().cloned().chain(self.trees).collect();
+                Self { base: warm_start.base.clone(), trees, ..self }
             }
         }
     }
@@ -101,7 +102,7 @@ impl TreeModel {
     /// # Errors
     /// Returns an error if the number of outputs differs, or a tree is malformed or refers to an unknown feature.
     pub fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError> {
-        schema.check_unmixed("trees")?;
+        schema.check_all_sparse_or_all_dense("trees")?;
         let (features, classes) = (schema.count_inputs(), schema.classes.len());
         if self.outputs() != if self.task == PredictionTask::Multiclass { classes } else { 1 } {
             let outputs = self.outputs();
@@ -134,22 +135,22 @@ impl TreeModel {
     /// # Panics
     /// See [`TreeModel::scores`].
     pub fn leaves(&self, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<u32> {
-        let count = self.trees.len();
+        let tree_count = self.trees.len();
         if schema.is_sparse() {
-            return SparseScorer::new(self, schema, count).leaves(shard, rows);
+            return SparseScorer::new(self, schema, tree_count).leaves(shard, rows);
         }
-        let mut out = vec![0; rows.len() * count];
+        let mut leaf_indices = vec![0; rows.len() * tree_count];
         let encoder = SplitInputEncoder::new(self, self.trees.len(), schema.features.len());
-        let walkers: Vec<TreeTraversal> = encoder.trees.iter().map(TreeTraversal::new).collect();
-        for_each_block(&encoder, schema, shard, rows, |first, block| {
-            for (t, walker) in walkers.iter().enumerate() {
-                let leaves = walker.leaves(block);
+        let traversals: Vec<TreeTraversal> = encoder.trees.iter().map(TreeTraversal::new).collect();
+        for_each_block(&encoder, schema, shard, rows, |first_row, block| {
+            for (t, traversal) in traversals.iter().enumerate() {
+                let leaves = traversal.leaves(block);
                 for (row, leaf) in leaves[..block.rows].iter().enumerate() {
-                    out[(first + row) * count + t] = *leaf;
+                    leaf_indices[(first_row + row) * tree_count + t] = *leaf;
                 }
             }
         });
-        out
+        leaf_indices
     }
 
     /// Returns the raw scores before the first round and after each round, like scikit-learn's
@@ -161,19 +162,19 @@ impl TreeModel {
         let leaves = self.leaves(schema, shard, rows.clone());
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let outputs = self.outputs();
-        let mut out = Vec::with_capacity(leaves.len() + rows.len() * outputs);
+        let mut staged_scores = Vec::with_capacity(leaves.len() + rows.len() * outputs);
         for (i, row) in rows.enumerate() {
             let leaves = &leaves[i * self.trees.len()..(i + 1) * self.trees.len()];
             let mut scores: Vec<f64> = self.base.iter().map(|base| base + offset(row)).collect();
-            out.extend_from_slice(&scores);
+            staged_scores.extend_from_slice(&scores);
             for (trees, leaves) in self.trees.chunks(outputs).zip(leaves.chunks(outputs)) {
                 for ((score, tree), &leaf) in scores.iter_mut().zip(trees).zip(leaves) {
-                    *score = rounded(self.single, *score + tree.value[leaf as usize]);
+                    *score = rounded(self.single_precision, *score + tree.value[leaf as usize]);
                 }
-                out.extend_from_slice(&scores);
+                staged_scores.extend_from_slice(&scores);
             }
         }
-        out
+        staged_scores
     }
 }
 
@@ -182,31 +183,31 @@ pub(crate) struct TreeScorer {
     schema: EncodedSchema,
     base: Vec<f64>,
     link: LinkFunction,
-    single: bool,
+    single_precision: bool,
     encoder: SplitInputEncoder<'static>,
-    walkers: Vec<TreeTraversal>,
+    traversals: Vec<TreeTraversal>,
     /// The SIMD form of the trees for large batches, if they qualify.
     simd_trees: Option<SimdEnsemble>,
-    level: SimdLevel,
+    simd_level: SimdLevel,
 }
 
 impl TreeScorer {
     /// Prepares the first `trees` trees of a model that was checked against the schema.
-    fn new(model: &TreeModel, level: SimdLevel, schema: &EncodedSchema, trees: usize) -> Self {
+    fn new(model: &TreeModel, simd_level: SimdLevel, schema: &EncodedSchema, trees: usize) -> Self {
         let simd_trees =
-            if model.single { None } else { SimdEnsemble::new(&model.trees[..trees.min(model.trees.len())], schema) };
+            if model.single_precision { None } else { SimdEnsemble::new(&model.trees[..trees.min(model.trees.len())], schema) };
         let encoder = SplitInputEncoder::new(model, trees, schema.features.len());
-        let walkers = encoder.trees.iter().map(TreeTraversal::new).collect();
+        let traversals = encoder.trees.iter().map(TreeTraversal::new).collect();
         let schema = EncodedSchema { features: schema.features.clone(), classes: Vec::new() };
         Self {
             schema,
             base: model.base.clone(),
             link: model.link,
-            single: model.single,
+            single_precision: model.single_precision,
             encoder: encoder.without_trees(),
-            walkers,
+            traversals,
             simd_trees,
-            level,
+            simd_level,
         }
     }
 }
@@ -215,25 +216,25 @@ impl ModelScorer for TreeScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let outputs = self.base.len();
-        let mut out: Vec<f64> = rows.clone().flat_map(|row| self.base.iter().map(move |base| base + offset(row))).collect();
+        let mut margins: Vec<f64> = rows.clone().flat_map(|row| self.base.iter().map(move |base| base + offset(row))).collect();
         if let Some(simd_trees) = self.simd_trees.as_ref().filter(|_| rows.len() >= MIN_SIMD_ROWS) {
-            simd_trees.add(self.level, shard, rows, outputs, &mut out);
-            return out;
+            simd_trees.add(self.simd_level, shard, rows, outputs, &mut margins);
+            return margins;
         }
-        for_each_block(&self.encoder, &self.schema, shard, rows, |first, block| {
-            for (t, walker) in self.walkers.iter().enumerate() {
-                let leaves = walker.leaves(block);
-                let scores = out[first * outputs + t % outputs..].iter_mut().step_by(outputs);
+        for_each_block(&self.encoder, &self.schema, shard, rows, |first_row, block| {
+            for (t, traversal) in self.traversals.iter().enumerate() {
+                let leaves = traversal.leaves(block);
+                let scores = margins[first_row * outputs + t % outputs..].iter_mut().step_by(outputs);
                 for (score, leaf) in scores.zip(&leaves[..block.rows]) {
-                    *score = rounded(self.single, *score + walker.values[*leaf as usize]);
+                    *score = rounded(self.single_precision, *score + traversal.values[*leaf as usize]);
                 }
             }
         });
-        out
+        margins
     }
 
     fn link(&self, scores: &mut [f64]) {
-        match self.single {
+        match self.single_precision {
             true => predict_f32::predict(self.link, scores, self.base.len()),
             false => self.link.predict(scores, self.base.len()),
         }
@@ -242,8 +243,8 @@ impl ModelScorer for TreeScorer {
 
 /// Rounds a partial score to `f32` if the model accumulates in single precision.
 #[inline(always)]
-fn rounded(single: bool, sum: f64) -> f64 {
-    if single { f64::from(sum as f32) } else { sum }
+fn rounded(single_precision: bool, sum: f64) -> f64 {
+    if single_precision { f64::from(sum as f32) } else { sum }
 }
 
 impl ModelKind for TreeModel {
@@ -255,25 +256,25 @@ impl ModelKind for TreeModel {
         TreeModel::check(self, schema)
     }
 
-    fn create_scorer(&self, level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
+    fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
         if schema.is_sparse() {
             return Box::new(SparseScorer::new(self, schema, self.trees.len()));
         }
-        Box::new(TreeScorer::new(self, level, schema, self.trees.len()))
+        Box::new(TreeScorer::new(self, simd_level, schema, self.trees.len()))
     }
 
     fn importances(&self, schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
-        let mut all = importance(self, schema.count_inputs()).into_iter();
-        let mut named = BTreeMap::new();
+        let mut input_importances = importance(self, schema.count_inputs()).into_iter();
+        let mut importances_by_name = BTreeMap::new();
         for feature in &schema.features {
             let is_sparse = feature.kind.is_sparse();
-            let importances = all.by_ref().take(if is_sparse { feature.kind.width() } else { 1 }).enumerate();
-            let name = |slot: usize| if is_sparse { feature.expanded_name(slot) } else { feature.name.clone() };
-            named.extend(
-                importances.filter(|(_, importance)| importance.splits > 0).map(|(slot, importance)| (name(slot), importance)),
+            let importances = input_importances.by_ref().take(if is_sparse { feature.kind.width() } else { 1 }).enumerate();
+            let name = |index: usize| if is_sparse { feature.expanded_name(index) } else { feature.name.clone() };
+            importances_by_name.extend(
+                importances.filter(|(_, importance)| importance.splits > 0).map(|(index, importance)| (name(index), importance)),
             );
         }
-        Some(named)
+        Some(importances_by_name)
     }
 }
 
@@ -287,9 +288,9 @@ fn for_each_block(
 ) {
     let features = schema.features.len();
     let mut block = RowBlock { features, rows: 0, values: vec![0; BLOCK_ROWS * features] };
-    for first in rows.clone().step_by(BLOCK_ROWS) {
-        block.fill(encoder, schema, shard, first..rows.end.min(first + BLOCK_ROWS));
-        visit(first - rows.start, &block);
+    for first_row in rows.clone().step_by(BLOCK_ROWS) {
+        block.fill(encoder, schema, shard, first_row..rows.end.min(first_row + BLOCK_ROWS));
+        visit(first_row - rows.start, &block);
     }
 }
 
@@ -312,11 +313,11 @@ impl RowBlock {
 /// Returns whether a value from [`SplitInputEncoder::encode_values`] goes left at a split.
 pub(super) fn goes_left(tree: &DecisionTree, split: usize, bits: u32) -> bool {
     let x = f32::from_bits(bits);
-    let missing = if tree.categorical[split] { bits == NO_CATEGORY } else { x.is_nan() };
-    if missing {
+    let is_missing = if tree.categorical[split] { bits == NO_CATEGORY } else { x.is_nan() };
+    if is_missing {
         tree.missing_left[split]
     } else if tree.categorical[split] {
-        tree.slots[split].binary_search(&bits).is_ok()
+        tree.left_categories[split].binary_search(&bits).is_ok()
     } else {
         x <= tree.threshold[split] as f32
     }
@@ -330,7 +331,7 @@ struct TraversalNode {
     /// bits of `threshold` hold the offset of its bitset.
     feature: u32,
     /// Right child, left child.
-    next: [u32; 2],
+    children: [u32; 2],
 }
 
 /// The flag for splits that send missing values left.
@@ -348,20 +349,21 @@ struct CategoryBitsets(Vec<u64>);
 
 impl CategoryBitsets {
     /// Appends a set, and returns its offset.
-    fn push(&mut self, slots: &[u32], missing_left: bool) -> u32 {
-        let (at, limit) = (self.0.len(), slots.iter().max().map_or(0, |slot| slot + 1) + 1);
+    fn push(&mut self, categories: &[u32], missing_left: bool) -> u32 {
+        let (offset, limit) = (self.0.len(), categories.iter().max().map_or(0, |category| category + 1) + 1);
         self.0.push(u64::from(limit));
-        self.0.resize(at + 2 + limit as usize / 64, 0);
-        let bits = &mut self.0[at + 1..];
+        // Make room for the header word and for the bits `0..=limit`.
+        self.0.resize(offset + 2 + limit as usize / 64, 0);
+        let bits = &mut self.0[offset + 1..];
         bits[0] |= u64::from(missing_left);
-        slots.iter().map(|slot| slot + 1).for_each(|place| bits[place as usize / 64] |= 1 << (place % 64));
-        at as u32
+        categories.iter().map(|category| category + 1).for_each(|bit| bits[bit as usize / 64] |= 1 << (bit % 64));
+        offset as u32
     }
 
     #[inline(always)]
-    fn contains(&self, at: u32, slot: u32) -> bool {
-        let position = u64::from(slot.wrapping_add(1)).min(self.0[at as usize]);
-        self.0[at as usize + 1 + position as usize / 64] >> (position % 64) & 1 == 1
+    fn contains(&self, offset: u32, category: u32) -> bool {
+        let position = u64::from(category.wrapping_add(1)).min(self.0[offset as usize]);
+        self.0[offset as usize + 1 + position as usize / 64] >> (position % 64) & 1 == 1
     }
 }
 
@@ -380,6 +382,7 @@ struct TreeTraversal {
 impl TreeTraversal {
     fn new(tree: &DecisionTree) -> Self {
         let splits = tree.splits();
+        // A negative child is the leaf `!child`.
         let node_index = |child: i32| if child < 0 { splits as u32 + !child as u32 } else { child as u32 };
         let values = tree.value.clone();
         if !tree.categorical.contains(&true) {
@@ -391,27 +394,27 @@ impl TreeTraversal {
                 sets: CategoryBitsets(Vec::new()),
             };
         }
-        let (mut steps, mut sets) = (Vec::with_capacity(2 * splits + 1), CategoryBitsets(vec![0; 2]));
+        let (mut nodes, mut sets) = (Vec::with_capacity(2 * splits + 1), CategoryBitsets(vec![0; 2]));
         for i in 0..splits {
             let mut feature = tree.feature[i] | if tree.missing_left[i] { MISSING_LEFT } else { 0 };
-            let next = [node_index(tree.right[i]), node_index(tree.left[i])];
+            let children = [node_index(tree.right[i]), node_index(tree.left[i])];
             let mut threshold = tree.threshold[i] as f32;
             if tree.categorical[i] {
                 feature |= CATEGORICAL;
-                threshold = f32::from_bits(sets.push(&tree.slots[i], tree.missing_left[i]));
+                threshold = f32::from_bits(sets.push(&tree.left_categories[i], tree.missing_left[i]));
             }
-            steps.push(TraversalNode { threshold, feature, next });
+            nodes.push(TraversalNode { threshold, feature, children });
         }
         for leaf in splits as u32..=2 * splits as u32 {
-            steps.push(TraversalNode { threshold: 0.0, feature: 0, next: [leaf; 2] });
+            nodes.push(TraversalNode { threshold: 0.0, feature: 0, children: [leaf; 2] });
         }
-        Self { splits: splits as u32, values, numeric: None, nodes: steps, sets }
+        Self { splits: splits as u32, values, numeric: None, nodes, sets }
     }
 
     /// Returns the leaf index of every row in a block.
     fn leaves(&self, block: &RowBlock) -> [u32; BLOCK_ROWS] {
         match &self.numeric {
-            Some(numbers) => numbers.leaves(&block.values, block.features, block.rows),
+            Some(numeric_tree) => numeric_tree.leaves(&block.values, block.features, block.rows),
             None => self.leaves_categorical(block),
         }
     }
@@ -420,33 +423,33 @@ impl TreeTraversal {
     /// list once they reach a leaf.
     fn leaves_categorical(&self, block: &RowBlock) -> [u32; BLOCK_ROWS] {
         let splits = self.splits;
-        let mut at = [0; BLOCK_ROWS];
+        let mut current_nodes = [0; BLOCK_ROWS];
         let mut active: [u16; BLOCK_ROWS] = std::array::from_fn(|row| row as u16);
         let mut count = if splits == 0 { 0 } else { block.rows };
         while count > 0 {
             let mut remaining = 0;
             for i in 0..count {
                 let row = usize::from(active[i]);
-                let step = self.nodes[at[row] as usize];
-                let bits = block.values[row * block.features + (step.feature & FEATURE_MASK) as usize];
+                let current_node = self.nodes[current_nodes[row] as usize];
+                let bits = block.values[row * block.features + (current_node.feature & FEATURE_MASK) as usize];
                 // Evaluate both kinds of split, because a branch on the kind would be unpredictable.
-                let is_categorical = step.feature & CATEGORICAL != 0;
-                let set = if is_categorical { step.threshold.to_bits() } else { 0 };
-                let goes_left =
-                    (is_categorical & self.sets.contains(set, bits)) | (!is_categorical & Self::numeric_goes_left(step, bits));
-                let next = step.next[usize::from(goes_left)];
-                at[row] = next;
+                let is_categorical = current_node.feature & CATEGORICAL != 0;
+                let set = if is_categorical { current_node.threshold.to_bits() } else { 0 };
+                let goes_left = (is_categorical & self.sets.contains(set, bits))
+                    | (!is_categorical & Self::numeric_goes_left(current_node, bits));
+                let next = current_node.children[usize::from(goes_left)];
+                current_nodes[row] = next;
                 active[remaining] = row as u16;
                 remaining += usize::from(next < splits);
             }
             count = remaining;
         }
-        at.map(|node| node.saturating_sub(splits))
+        current_nodes.map(|node| node.saturating_sub(splits))
     }
 
     #[inline(always)]
-    fn numeric_goes_left(step: TraversalNode, bits: u32) -> bool {
+    fn numeric_goes_left(node: TraversalNode, bits: u32) -> bool {
         let x = f32::from_bits(bits);
-        (x <= step.threshold) | (x.is_nan() & (step.feature & MISSING_LEFT != 0))
+        (x <= node.threshold) | (x.is_nan() & (node.feature & MISSING_LEFT != 0))
     }
 }

@@ -46,7 +46,7 @@ impl NodeSums {
     /// Returns the number of cells, or the number of words for a node stored as rows.
     pub fn len(&self) -> usize {
         match self {
-            NodeSums::Rows(few) => few.words().len(),
+            NodeSums::Rows(small_rows) => small_rows.words().len(),
             NodeSums::Packed(words) => words.len(),
             NodeSums::Wide(pairs) => pairs.len(),
         }
@@ -62,14 +62,14 @@ impl NodeSums {
         match self {
             NodeSums::Packed(words) => NodeSumsReader::Packed(words),
             NodeSums::Wide(pairs) => NodeSumsReader::Wide(pairs),
-            NodeSums::Rows(few) => NodeSumsReader::Rows(small_node_rows::SmallNodeReader::new(few)),
+            NodeSums::Rows(small_rows) => NodeSumsReader::Rows(small_node_rows::SmallNodeReader::new(small_rows)),
         }
     }
 
     /// Returns the sums of all rows, or 0 if there are no features.
     pub fn total(&self) -> GradientPair {
         match self {
-            NodeSums::Rows(few) => few.total(),
+            NodeSums::Rows(small_rows) => small_rows.total(),
             sums if sums.is_empty() => [0; 2],
             sums => sums.reader().feature(0).total(),
         }
@@ -77,20 +77,22 @@ impl NodeSums {
 
     /// Subtracts the histogram of a subset of the rows. `rows` is the number of rows that remain.
     #[must_use]
-    pub fn subtract(mut self, part: &Self, rows: u64) -> Self {
-        match (&mut self, part) {
-            (NodeSums::Packed(all), NodeSums::Packed(part)) => {
-                all.iter_mut().zip(part).for_each(|(all, part)| *all = all.wrapping_sub(*part));
+    pub fn subtract(mut self, subset: &Self, rows: u64) -> Self {
+        match (&mut self, subset) {
+            (NodeSums::Packed(parent), NodeSums::Packed(subset)) => {
+                parent.iter_mut().zip(subset).for_each(|(parent, subset)| *parent = parent.wrapping_sub(*subset));
             }
-            (NodeSums::Wide(all), NodeSums::Packed(part)) => {
-                all.iter_mut().zip(part).for_each(|(all, &part)| subtract(all, unpack(part)));
+            (NodeSums::Wide(parent), NodeSums::Packed(subset)) => {
+                parent.iter_mut().zip(subset).for_each(|(parent, &subset)| subtract(parent, unpack(subset)));
             }
-            (NodeSums::Wide(all), NodeSums::Wide(part)) => all.iter_mut().zip(part).for_each(|(all, part)| subtract(all, *part)),
-            (NodeSums::Packed(all), NodeSums::Rows(part)) => {
-                part.for_each_cell(|cell, pair| all[cell] = all[cell].wrapping_sub(pair))
+            (NodeSums::Wide(parent), NodeSums::Wide(subset)) => {
+                parent.iter_mut().zip(subset).for_each(|(parent, subset)| subtract(parent, *subset))
             }
-            (NodeSums::Wide(all), NodeSums::Rows(part)) => {
-                part.for_each_cell(|cell, pair| subtract(&mut all[cell], unpack(pair)))
+            (NodeSums::Packed(parent), NodeSums::Rows(subset)) => {
+                subset.for_each_cell(|cell, pair| parent[cell] = parent[cell].wrapping_sub(pair))
+            }
+            (NodeSums::Wide(parent), NodeSums::Rows(subset)) => {
+                subset.for_each_cell(|cell, pair| subtract(&mut parent[cell], unpack(pair)))
             }
             (NodeSums::Packed(_), NodeSums::Wide(_)) | (NodeSums::Rows(_), _) => {
                 panic!("cannot subtract a histogram with more rows than its parent")
@@ -116,33 +118,33 @@ impl NodeSumsReader<'_> {
     /// # Panics
     /// Panics if the feature is out of bounds.
     #[inline]
-    pub fn feature(&mut self, at: usize) -> FeatureCells<'_> {
-        let range = at * CELLS..(at + 1) * CELLS;
+    pub fn feature(&mut self, feature: usize) -> FeatureCells<'_> {
+        let range = feature * CELLS..(feature + 1) * CELLS;
         match self {
             NodeSumsReader::Packed(words) => FeatureCells::Packed(words[range].try_into().expect("a feature has `CELLS` cells")),
             NodeSumsReader::Wide(pairs) => FeatureCells::Wide(pairs[range].try_into().expect("a feature has `CELLS` cells")),
-            NodeSumsReader::Rows(rows) => rows.feature(at),
+            NodeSumsReader::Rows(rows) => rows.feature(feature),
         }
     }
 
     /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
-    pub fn occupied_bins(&mut self, at: usize, out: &mut Vec<(u8, GradientPair)>) {
+    pub fn occupied_bins(&mut self, feature: usize, out: &mut Vec<(u8, GradientPair)>) {
         if let NodeSumsReader::Rows(rows) = self {
-            return rows.occupied_bins(at, out);
+            return rows.occupied_bins(feature, out);
         }
-        let cells = self.feature(at);
+        let cells = self.feature(feature);
         out.clear();
-        out.extend((0..=u8::MAX).map(|bin| (bin, cells.at(usize::from(bin)))).filter(|(_, sums)| *sums != [0; 2]));
+        out.extend((0..=u8::MAX).map(|bin| (bin, cells.bin_sums(usize::from(bin)))).filter(|(_, sums)| *sums != [0; 2]));
     }
 }
 
-fn subtract(all: &mut GradientPair, part: GradientPair) {
-    *all = [all[0] - part[0], all[1] - part[1]];
+fn subtract(total: &mut GradientPair, subset: GradientPair) {
+    *total = [total[0] - subset[0], total[1] - subset[1]];
 }
 
 impl FeatureCells<'_> {
     /// Returns the sums of one bin.
-    pub fn at(&self, bin: usize) -> GradientPair {
+    pub fn bin_sums(&self, bin: usize) -> GradientPair {
         match self {
             FeatureCells::Packed(words) => unpack(words[bin]),
             FeatureCells::Wide(pairs) => pairs[bin],
@@ -198,7 +200,7 @@ mod tests {
             assert_eq!(matches!(out, NodeSums::Packed(_)), left <= limit);
             assert_eq!([0, 1].map(|j| out.reader().feature(j).pairs()).concat(), rest(900, 400));
             let total = rest(900, 400)[CELLS..].iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
-            assert_eq!((out.reader().feature(1).total(), out.reader().feature(0).at(9)), (total, rest(900, 400)[9]));
+            assert_eq!((out.reader().feature(1).total(), out.reader().feature(0).bin_sums(9)), (total, rest(900, 400)[9]));
         }
     }
 }

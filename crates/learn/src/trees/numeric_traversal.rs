@@ -12,7 +12,7 @@ struct NumericNode {
     /// comparison.
     feature: u32,
     /// The index of the first child, or a leaf's own index.
-    next: u32,
+    first_child: u32,
 }
 
 /// The number of rows that descend together, with their node indices held in registers.
@@ -39,10 +39,10 @@ impl NumericTree {
     pub(super) fn new(tree: &DecisionTree) -> Self {
         // Lay out the nodes in breadth-first order. A negative child is the leaf `!child`.
         let root = if tree.splits() == 0 { -1 } else { 0 };
-        let (mut order, mut nodes, mut leaves): (Vec<i32>, Vec<NumericNode>, _) = (vec![root], Vec::new(), Vec::new());
-        while let Some(&node) = order.get(nodes.len()) {
+        let (mut queue, mut nodes, mut leaves): (Vec<i32>, Vec<NumericNode>, _) = (vec![root], Vec::new(), Vec::new());
+        while let Some(&node) = queue.get(nodes.len()) {
             if node < 0 {
-                nodes.push(NumericNode { threshold: f32::NAN, feature: 0, next: nodes.len() as u32 });
+                nodes.push(NumericNode { threshold: f32::NAN, feature: 0, first_child: nodes.len() as u32 });
                 leaves.push(!node as u32);
                 continue;
             }
@@ -50,19 +50,23 @@ impl NumericTree {
             let (threshold, left, right) = (tree.threshold[split] as f32, tree.left[split], tree.right[split]);
             // Comparisons with NaN are false, so the default child must come first. Rewrite x > t as x >= next_up(t),
             // which never holds if t is infinity, and x <= t as −x >= −t.
-            let above = if threshold == f32::INFINITY { f32::NAN } else { threshold.next_up() };
+            let next_threshold = if threshold == f32::INFINITY { f32::NAN } else { threshold.next_up() };
             let (threshold, negate, children) =
-                if tree.missing_left[split] { (above, 0, [left, right]) } else { (-threshold, NEGATE, [right, left]) };
+                if tree.missing_left[split] { (next_threshold, 0, [left, right]) } else { (-threshold, NEGATE, [right, left]) };
             let split_flags =
                 (0..2).map(|side| u32::from(children[side] >= 0) << (CHILD_IS_SPLIT_SHIFT + side as u32)).sum::<u32>();
-            nodes.push(NumericNode { threshold, feature: tree.feature[split] | negate | split_flags, next: order.len() as u32 });
+            nodes.push(NumericNode {
+                threshold,
+                feature: tree.feature[split] | negate | split_flags,
+                first_child: queue.len() as u32,
+            });
             leaves.push(0);
-            order.extend(children);
+            queue.extend(children);
         }
         let columns = tree.feature.iter().max().map_or(0, |column| *column as usize + 1);
         // The unchecked accesses in `step` rely on this.
         assert!(
-            columns <= FEATURE_MASK as usize && nodes.iter().all(|node| (node.next as usize) < nodes.len()),
+            columns <= FEATURE_MASK as usize && nodes.iter().all(|node| (node.first_child as usize) < nodes.len()),
             "feature or child index out of bounds"
         );
         Self { nodes, leaves, columns }
@@ -81,35 +85,35 @@ impl NumericTree {
         for (group, out) in out.as_chunks_mut::<INTERLEAVED_ROWS>().0.iter_mut().enumerate().take(rows.div_ceil(INTERLEAVED_ROWS))
         {
             let values = &values[group * INTERLEAVED_ROWS * features..];
-            let mut at = [0; INTERLEAVED_ROWS];
-            let mut any_active = u32::from(self.nodes[0].next > 0);
+            let mut current = [0; INTERLEAVED_ROWS];
+            let mut any_active = u32::from(self.nodes[0].first_child > 0);
             while any_active > 0 {
                 any_active = 0;
-                for (row, at) in at.iter_mut().enumerate() {
-                    // SAFETY: `at` is the root or a result of `step`, and the assertion above covers the values.
-                    let (next, is_split) = unsafe { self.step(*at, values, row * features) };
-                    *at = next;
+                for (row, current) in current.iter_mut().enumerate() {
+                    // SAFETY: `current` is the root or a result of `step`, and the assertion above covers the values.
+                    let (next, is_split) = unsafe { self.step(*current, values, row * features) };
+                    *current = next;
                     any_active |= is_split;
                 }
             }
-            *out = at.map(|node| self.leaves[node as usize]);
+            *out = current.map(|node| self.leaves[node as usize]);
         }
         out
     }
 
-    /// Returns the next node for the row whose values start at `first`, and 1 if that node is a split.
+    /// Returns the next node for the row whose values begin at `row_start`, and 1 if that node is a split.
     ///
     /// # Safety
-    /// `at` must be 0 or a result of this function. Starting at `first`, `values` must cover every feature that the
-    /// splits read.
+    /// `node_index` must be 0 or a result of this function. Starting at `row_start`, `values` must cover every feature
+    /// that the splits read.
     #[inline(always)]
-    unsafe fn step(&self, at: u32, values: &[u32], first: usize) -> (u32, u32) {
+    unsafe fn step(&self, node_index: u32, values: &[u32], row_start: usize) -> (u32, u32) {
         // SAFETY: `new` asserted that all child indices are in bounds, and the caller guarantees the rest.
         let (node, bits) = unsafe {
-            let node = *self.nodes.get_unchecked(at as usize);
-            (node, *values.get_unchecked(first + (node.feature & FEATURE_MASK) as usize))
+            let node = *self.nodes.get_unchecked(node_index as usize);
+            (node, *values.get_unchecked(row_start + (node.feature & FEATURE_MASK) as usize))
         };
         let side = u32::from(f32::from_bits(bits ^ (node.feature & NEGATE)) >= node.threshold);
-        (node.next + side, node.feature >> (CHILD_IS_SPLIT_SHIFT + side) & 1)
+        (node.first_child + side, node.feature >> (CHILD_IS_SPLIT_SHIFT + side) & 1)
     }
 }

@@ -60,8 +60,9 @@ impl SplitRegularization {
     #[must_use]
     pub fn for_row_count(&self, rows: u64) -> Self {
         let cap = u32::try_from(rows / GROUP_SIZE_DIVISOR).unwrap_or(u32::MAX).max(self.min_samples_leaf);
-        let group = if self.is_group_size_adaptive { self.min_data_per_group.min(cap) } else { self.min_data_per_group };
-        Self { min_data_per_group: group, is_group_size_adaptive: false, ..self.clone() }
+        let min_data_per_group =
+            if self.is_group_size_adaptive { self.min_data_per_group.min(cap) } else { self.min_data_per_group };
+        Self { min_data_per_group, is_group_size_adaptive: false, ..self.clone() }
     }
 }
 
@@ -101,7 +102,7 @@ pub struct TreeSettings {
     /// The number of rounds without an improvement in validation loss after which training stops.
     pub early_stopping: Option<u32>,
     /// Training is pruned if the validation loss is not expected to reach this value.
-    pub give_up_above: Option<f64>,
+    pub prune_above: Option<f64>,
     /// The DART dropout schedule, or `None` for plain boosting.
     pub dropout: Option<Arc<DartSchedule>>,
     /// The model to continue training from.
@@ -181,7 +182,8 @@ pub fn regularization(params: &ParameterReader<'_>, schema: &EncodedSchema) -> R
 /// Returns an error if a parameter is invalid.
 pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<TreeSettings, LearnError> {
     let growth = params.choice("growth", &[("leaf_wise", GrowthPolicy::LeafWise), ("depth_wise", GrowthPolicy::DepthWise)])?;
-    let (depth, leaves) = match growth {
+    // The defaults are LightGBM's 31 leaves and XGBoost's depth of 6.
+    let (default_depth, default_leaves) = match growth {
         GrowthPolicy::LeafWise => (None, 31),
         GrowthPolicy::DepthWise => (Some(6), MAX_LEAVES),
     };
@@ -191,8 +193,8 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         trees,
         learning_rate: params.number("learning_rate")?,
         growth,
-        max_depth: params.optional_integer("max_depth")?.or(depth),
-        max_leaves: params.optional_integer("max_leaves")?.unwrap_or(leaves),
+        max_depth: params.optional_integer("max_depth")?.or(default_depth),
+        max_leaves: params.optional_integer("max_leaves")?.unwrap_or(default_leaves),
         max_bins: params.integer("max_bins")? as usize,
         subsample: params.number("subsample")?,
         colsample_bytree: params.number("colsample_bytree")?,
@@ -203,7 +205,7 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         bootstrap: false,
         interactions: interactions(params, schema)?,
         early_stopping: early_stopping(params)?,
-        give_up_above: None,
+        prune_above: None,
         dropout: dropout(params, seed, trees)?,
         warm_start: None,
         regularization: regularization(params, schema)?,
@@ -235,7 +237,7 @@ fn dropout(params: &ParameterReader<'_>, seed: u64, trees: u32) -> Result<Option
     let dropout = DartParams {
         rate: params.number("drop_rate")?,
         max_drop: params.integer("max_drop")?,
-        skip: params.number("skip_drop")?,
+        skip_probability: params.number("skip_drop")?,
     };
     Ok(Some(Arc::new(DartSchedule::new(dropout, seed, trees))))
 }
@@ -260,20 +262,24 @@ pub fn early_stopping(params: &ParameterReader<'_>) -> Result<Option<u32>, Learn
 const MAX_LISTED_NAMES: usize = 20;
 
 fn format_name_list(names: Vec<&str>) -> String {
-    let named = names[..names.len().min(MAX_LISTED_NAMES)].join(", ");
-    if names.len() > MAX_LISTED_NAMES { format!("{named} and {} more", names.len() - MAX_LISTED_NAMES) } else { named }
+    let listed_names = names[..names.len().min(MAX_LISTED_NAMES)].join(", ");
+    if names.len() > MAX_LISTED_NAMES {
+        format!("{listed_names} and {} more", names.len() - MAX_LISTED_NAMES)
+    } else {
+        listed_names
+    }
 }
 
 /// Returns the index of the feature `name`. Returns `None` if the schema is still empty, because names can only be
 /// checked later.
 fn find_feature(parameter: &str, schema: &EncodedSchema, name: &str) -> Result<Option<usize>, LearnError> {
-    let found = schema.features.iter().position(|f| f.name == name);
-    if found.is_some() || schema.features.is_empty() {
-        return Ok(found);
+    let index = schema.features.iter().position(|f| f.name == name);
+    if index.is_some() || schema.features.is_empty() {
+        return Ok(index);
     }
     let names = || schema.features.iter().map(|f| f.name.as_str());
     let hint = match closest_name(name, names()) {
-        Some(near) => format!("did you mean `{near}`?"),
+        Some(suggestion) => format!("did you mean `{suggestion}`?"),
         None => format!("features are {}", format_name_list(names().collect())),
     };
     Err(LearnError::param(parameter, format!("there is no feature `{name}`")).hint(hint))
@@ -285,12 +291,12 @@ fn monotone(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<
         Some(Value::Object(map)) => map,
         Some(other) => return Err(invalid_value_error("monotone", other, "a map from column to 1 or -1")),
     };
-    let mut out = vec![0; schema.features.len()];
+    let mut constraints = vec![0; schema.features.len()];
     for (name, value) in map {
         let direction = value.as_i64().filter(|d| [-1, 0, 1].contains(d));
         let direction = direction.ok_or_else(|| invalid_value_error("monotone", value, "1, -1 or 0"))? as i8;
-        let Some(at) = find_feature("monotone", schema, name)? else { continue };
-        out[at] = match schema.features[at].kind {
+        let Some(index) = find_feature("monotone", schema, name)? else { continue };
+        constraints[index] = match schema.features[index].kind {
             // Trees split on the unscaled column, so a negative scale reverses the direction.
             FeatureKind::Numeric { scale, .. } if scale < 0.0 => -direction,
             FeatureKind::Numeric { .. } => direction,
@@ -300,7 +306,7 @@ fn monotone(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<
             }
         };
     }
-    Ok(out)
+    Ok(constraints)
 }
 
 fn interactions(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<Vec<u32>>, LearnError> {
@@ -310,16 +316,16 @@ fn interactions(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         Some(Value::Array(groups)) => groups,
         Some(other) => return Err(invalid_value_error("interactions", other, expected)),
     };
-    let mut out = Vec::new();
+    let mut constraints = Vec::new();
     for group in groups {
         let names =
             group.as_array().filter(|g| !g.is_empty()).ok_or_else(|| invalid_value_error("interactions", group, expected))?;
         let mut columns = Vec::new();
         for name in names {
             let name = name.as_str().ok_or_else(|| invalid_value_error("interactions", name, expected))?;
-            columns.extend(find_feature("interactions", schema, name)?.map(|at| at as u32));
+            columns.extend(find_feature("interactions", schema, name)?.map(|index| index as u32));
         }
-        out.push(columns);
+        constraints.push(columns);
     }
-    Ok(out)
+    Ok(constraints)
 }

@@ -36,15 +36,19 @@ pub enum TreePartial {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct GradientStatistics {
     /// The maximum |gradient| and maximum Hessian of each output.
-    pub most: Vec<[f32; 2]>,
+    #[serde(rename = "most")]
+    pub max_abs: Vec<[f32; 2]>,
     /// Whether any gradient or Hessian is not finite.
     pub overflow: bool,
     /// The sum of squared gradients and the sum of Hessians of each output, over the training rows.
-    pub spread: Vec<[ExactSum; 2]>,
+    #[serde(rename = "spread")]
+    pub dispersion_sums: Vec<[ExactSum; 2]>,
     /// The weighted sum of losses over the training rows.
-    pub train: ExactSum,
+    #[serde(rename = "train")]
+    pub train_loss: ExactSum,
     /// The weighted sum of losses over the validation rows.
-    pub validation: ExactSum,
+    #[serde(rename = "validation")]
+    pub validation_loss: ExactSum,
 }
 
 /// Exact sums of a leaf.
@@ -57,7 +61,7 @@ pub struct LeafSum {
     pub gradient: i128,
     /// The Hessian sum, in the same fixed-point format.
     pub hessian: i128,
-    /// The sum of the sample weights, scaled by [`super::boosting::BoostingInit::weight_unit`].
+    /// The sum of the sample weights, scaled by [`super::boosting::BoostingInit::weight_scale`].
     pub weight: i64,
 }
 
@@ -66,6 +70,7 @@ const FIXED_POINT_SCALE: f64 = 1_099_511_627_776.0;
 
 /// Returns the smallest power of two that is greater than the positive number `x`.
 fn power_of_two_above(x: f64) -> f64 {
+    // Increment the exponent and clear the 52 fraction bits.
     f64::from_bits(((x.to_bits() >> 52) + 1) << 52)
 }
 
@@ -78,20 +83,21 @@ impl LeafSum {
 
     /// Converts the gradient and Hessian sums back to floating point.
     pub fn dequantize(self, scale: GradientScale) -> [f64; 2] {
-        let real = |sum: i128, max: f64| if max > 0.0 { sum as f64 * (power_of_two_above(max) / FIXED_POINT_SCALE) } else { 0.0 };
-        [real(self.gradient, scale.gradient), real(self.hessian, scale.hessian)]
+        let to_float =
+            |sum: i128, max: f64| if max > 0.0 { sum as f64 * (power_of_two_above(max) / FIXED_POINT_SCALE) } else { 0.0 };
+        [to_float(self.gradient, scale.gradient), to_float(self.hessian, scale.hessian)]
     }
 }
 
 impl GradientStatistics {
     /// Returns whether both have the same number of outputs.
     fn has_same_shape(&self, other: &Self) -> bool {
-        self.most.len() == other.most.len() && self.spread.len() == other.spread.len()
+        self.max_abs.len() == other.max_abs.len() && self.dispersion_sums.len() == other.dispersion_sums.len()
     }
 
     /// Returns the dispersion Σ g² / Σ h of an output's gradients, or 0 if it is undefined.
     pub fn dispersion(&self, output: usize) -> f64 {
-        let Some([squares, hessians]) = self.spread.get(output) else { return 0.0 };
+        let Some([squares, hessians]) = self.dispersion_sums.get(output) else { return 0.0 };
         let ratio = squares.value() / hessians.value();
         if ratio.is_finite() { ratio } else { 0.0 }
     }
@@ -99,13 +105,13 @@ impl GradientStatistics {
 
 impl MergeablePartial for GradientStatistics {
     fn merge(&mut self, right: Self) {
-        for (a, b) in self.most.iter_mut().flatten().zip(right.most.into_iter().flatten()) {
+        for (a, b) in self.max_abs.iter_mut().flatten().zip(right.max_abs.into_iter().flatten()) {
             *a = if b > *a { b } else { *a };
         }
         self.overflow |= right.overflow;
-        self.spread.iter_mut().flatten().zip(right.spread.iter().flatten()).for_each(|(a, b)| a.merge(b));
-        self.train.merge(&right.train);
-        self.validation.merge(&right.validation);
+        self.dispersion_sums.iter_mut().flatten().zip(right.dispersion_sums.iter().flatten()).for_each(|(a, b)| a.merge(b));
+        self.train_loss.merge(&right.train_loss);
+        self.validation_loss.merge(&right.validation_loss);
     }
 }
 
@@ -119,6 +125,7 @@ impl MergeablePartial for TreePartial {
 
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
+            // Choose between two errors by their text, so that the result does not depend on the merge order.
             (TreePartial::Fault(a), TreePartial::Fault(b)) => keep_smallest_error(a, b),
             (TreePartial::Fault(_), _) => {}
             (_, TreePartial::Fault(fault)) => *self = TreePartial::Fault(fault),
@@ -127,7 +134,7 @@ impl MergeablePartial for TreePartial {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
             (TreePartial::Slopes(a), TreePartial::Slopes(b)) if a.has_same_shape(&b) => a.merge(b),
-            (TreePartial::Level(a), TreePartial::Level(b)) if features(a) == features(&b) => {
+            (TreePartial::Level(a), TreePartial::Level(b)) if feature_counts(a) == feature_counts(&b) => {
                 let is_large = is_worth_threads(&b);
                 map_in_pool(a.iter_mut().zip(b).collect(), is_large, |(a, b)| a.merge(b));
             }
@@ -154,7 +161,7 @@ pub(super) fn is_worth_threads(histograms: &[Histogram]) -> bool {
     histograms.iter().map(cells).sum::<u64>() >= MIN_CELLS
 }
 
-fn features(histograms: &[Histogram]) -> Vec<usize> {
+fn feature_counts(histograms: &[Histogram]) -> Vec<usize> {
     histograms.iter().map(Histogram::features).collect()
 }
 
@@ -164,8 +171,8 @@ mod tests {
 
     fn extent(spread: [f64; 2]) -> GradientStatistics {
         GradientStatistics {
-            most: vec![[1.0, 1.0]],
-            spread: vec![spread.map(ExactSum::from_value)],
+            max_abs: vec![[1.0, 1.0]],
+            dispersion_sums: vec![spread.map(ExactSum::from_value)],
             ..GradientStatistics::default()
         }
     }

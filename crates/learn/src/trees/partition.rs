@@ -17,7 +17,7 @@ pub struct PartitionSplit<'a> {
     /// The bins that go left.
     pub rule: SplitRule,
     /// The column's missing-value bin.
-    pub missing: u8,
+    pub missing_bin: u8,
 }
 
 /// The rows of one shard, grouped by the nodes of one tree.
@@ -35,12 +35,12 @@ impl RowPartition {
         Self { rows, spans: vec![root] }
     }
 
-    /// Restores a partition from [`RowPartition::all`] and [`RowPartition::spans`].
+    /// Restores a partition from [`RowPartition::all_rows`] and [`RowPartition::spans`].
     pub(super) fn from_parts(rows: Vec<u16>, spans: Vec<Range<u32>>) -> Self {
         Self { rows, spans }
     }
 
-    /// Returns the range of every node within [`RowPartition::all`].
+    /// Returns the range of every node within [`RowPartition::all_rows`].
     pub(super) fn spans(&self) -> &[Range<u32>] {
         &self.spans
     }
@@ -52,7 +52,7 @@ impl RowPartition {
     }
 
     /// Returns all rows, grouped by node.
-    pub fn all(&self) -> &[u16] {
+    pub fn all_rows(&self) -> &[u16] {
         &self.rows
     }
 
@@ -71,7 +71,7 @@ impl RowPartition {
     ///
     /// # Panics
     /// Panics if a node does not exist or a row is out of bounds for a column.
-    pub fn apply_splits(&mut self, level: SimdLevel, mut splits: &[PartitionSplit<'_>]) {
+    pub fn apply_splits(&mut self, simd_level: SimdLevel, mut splits: &[PartitionSplit<'_>]) {
         while let Some(first) = splits.first() {
             // Take the leading splits whose nodes already exist. They are independent and can be reordered.
             let node_count = self.spans.len();
@@ -80,13 +80,13 @@ impl RowPartition {
             let mut order: Vec<usize> = (0..count).collect();
             order.sort_unstable_by_key(|&i| splits[i].column.as_ptr());
             let max_rows = splits[..count].iter().map(|split| self.spans[split.node].len()).max().unwrap_or(0);
-            let (mut bins, mut spare) = (vec![0; max_rows], vec![0; max_rows]);
+            let (mut bins, mut scratch) = (vec![0; max_rows], vec![0; max_rows]);
             self.spans.resize(node_count + 2 * count, 0..0);
             for i in order {
                 let Range { start, end } = self.spans[splits[i].node];
                 let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
-                let right = splits[i].gather(rows, bins);
-                let middle = start + stable_partition(level, rows, &mut spare, bins, right) as u32;
+                let right_bins = splits[i].gather(rows, bins);
+                let middle = start + stable_partition(simd_level, rows, &mut scratch, bins, right_bins) as u32;
                 (self.spans[node_count + 2 * i], self.spans[node_count + 2 * i + 1]) = (start..middle, middle..end);
             }
             splits = &splits[count..];
@@ -111,8 +111,9 @@ impl PartitionSplit<'_> {
             }
         }
         rest.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
-        self.rule.right_bins(self.missing).unwrap_or_else(|| {
-            bins.iter_mut().for_each(|bin| *bin = u8::from(self.rule.goes_left(*bin, self.missing)));
+        // A categorical split has no range of bins, so replace each bin with 1 (left) or 0 (right).
+        self.rule.right_bins(self.missing_bin).unwrap_or_else(|| {
+            bins.iter_mut().for_each(|bin| *bin = u8::from(self.rule.goes_left(*bin, self.missing_bin)));
             BinRange::new(0, 1)
         })
     }
@@ -122,55 +123,59 @@ impl PartitionSplit<'_> {
 const SIMD_ROWS: usize = 8;
 
 /// Moves the rows that go left to the front, preserving order on both sides, and returns their count.
-fn stable_partition(level: SimdLevel, rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: BinRange) -> usize {
-    let (done, mut r) = match level {
+fn stable_partition(simd_level: SimdLevel, rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins: BinRange) -> usize {
+    let (processed, mut right_count) = match simd_level {
         // SAFETY: the guard checks that AVX2 is available.
         #[cfg(target_arch = "x86_64")]
-        level if level.has_avx2() => unsafe { partition_avx2(rows, spare, bins, right) },
+        simd_level if simd_level.has_avx2() => unsafe { partition_avx2(rows, scratch, bins, right_bins) },
         _ => (0, 0),
     };
-    for i in done..rows.len() {
-        (rows[i - r], spare[r]) = (rows[i], rows[i]);
-        r += usize::from(right.contains(bins[i]));
+    for i in processed..rows.len() {
+        // Write the row to both sides and advance only one, which avoids a branch.
+        (rows[i - right_count], scratch[right_count]) = (rows[i], rows[i]);
+        right_count += usize::from(right_bins.contains(bins[i]));
     }
-    let left = rows.len() - r;
-    rows[left..].copy_from_slice(&spare[..r]);
-    left
+    let left_count = rows.len() - right_count;
+    rows[left_count..].copy_from_slice(&scratch[..right_count]);
+    left_count
 }
 
-/// Partitions full groups of rows with AVX2, leaving those that go right in `spare`. Returns the number of rows
+/// Partitions full groups of rows with AVX2, leaving those that go right in `scratch`. Returns the number of rows
 /// processed and the number that go right.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2,popcnt")]
-fn partition_avx2(rows: &mut [u16], spare: &mut [u16], bins: &[u8], right: BinRange) -> (usize, usize) {
+fn partition_avx2(rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins: BinRange) -> (usize, usize) {
     use std::arch::x86_64::*;
 
     /// For each row mask, the byte shuffle that moves the selected rows to the front.
     static FRONT: [u128; 256] = {
         let (mut out, mut mask) = ([0; 256], 1usize);
         while mask < 256 {
+            // Prepend the two byte indices of the lowest selected row to the shuffle of the remaining rows.
             out[mask] = out[mask & (mask - 1)] << 16 | (0x0100 + 0x0202 * mask.trailing_zeros() as u128);
             mask += 1;
         }
         out
     };
-    assert!(rows.len() == bins.len() && rows.len() <= spare.len(), "expected one bin and one spare element per row");
-    let (shift, end) = (_mm_set1_epi8(right.shift), _mm_set1_epi8(right.end));
-    let (mut done, mut r) = (0, 0);
+    assert!(rows.len() == bins.len() && rows.len() <= scratch.len(), "expected one bin and one spare element per row");
+    let (shift, end) = (_mm_set1_epi8(right_bins.shift), _mm_set1_epi8(right_bins.end));
+    let (mut processed, mut right_count) = (0, 0);
     for bins in bins.as_chunks::<SIMD_ROWS>().0 {
+        // Bit `i` is set if row `i` goes right. This is `BinRange::contains` for eight rows.
         let mask =
             _mm_movemask_epi8(_mm_cmpgt_epi8(end, _mm_add_epi8(_mm_cvtsi64_si128(i64::from_le_bytes(*bins)), shift))) as u8;
-        // SAFETY: `r <= done`, and the assertion guarantees that both slices have `done + SIMD_ROWS` elements.
+        // SAFETY: `right_count <= processed`, and the assertion guarantees that both slices have `processed +
+        // SIMD_ROWS` elements.
         unsafe {
-            let group = _mm_loadu_si128(rows.as_ptr().add(done).cast());
+            let group = _mm_loadu_si128(rows.as_ptr().add(processed).cast());
             let front = |mask: u8| _mm_shuffle_epi8(group, _mm_loadu_si128((&raw const FRONT[usize::from(mask)]).cast()));
-            _mm_storeu_si128(rows.as_mut_ptr().add(done - r).cast(), front(!mask));
-            _mm_storeu_si128(spare.as_mut_ptr().add(r).cast(), front(mask));
+            _mm_storeu_si128(rows.as_mut_ptr().add(processed - right_count).cast(), front(!mask));
+            _mm_storeu_si128(scratch.as_mut_ptr().add(right_count).cast(), front(mask));
         }
-        done += SIMD_ROWS;
-        r += mask.count_ones() as usize;
+        processed += SIMD_ROWS;
+        right_count += mask.count_ones() as usize;
     }
-    (done, r)
+    (processed, right_count)
 }
 
 #[cfg(test)]
@@ -190,7 +195,7 @@ mod tests {
             (4, 1, below(0, false)),
             (8, 0, below(254, true)),
         ];
-        let cuts = cuts.map(|(node, j, rule)| PartitionSplit { node, column: &columns[j], rule, missing: 255 });
+        let cuts = cuts.map(|(node, j, rule)| PartitionSplit { node, column: &columns[j], rule, missing_bin: 255 });
         let mut want: Vec<Vec<u16>> = vec![(0..1_000u16).filter(|i| i % 5 != 0).collect()];
         for cut in cuts {
             let (l, r) = want[cut.node].iter().partition(|row| cut.rule.goes_left(cut.column[usize::from(**row)], 255));
@@ -200,7 +205,7 @@ mod tests {
             let (mut partition, mut one_by_one) = (RowPartition::new(want[0].clone()), RowPartition::new(want[0].clone()));
             partition.apply_splits(level, &cuts);
             cuts.iter().for_each(|cut| one_by_one.apply_splits(level, &[*cut]));
-            assert_eq!((partition.nodes(), partition.all()), (want.len(), one_by_one.all()));
+            assert_eq!((partition.nodes(), partition.all_rows()), (want.len(), one_by_one.all_rows()));
             assert!([3, 5, 6, 7, 9, 10].iter().all(|&node| partition.node(node) == want[node]));
             assert!(partition.node(10).is_empty());
         }

@@ -24,18 +24,20 @@ const KEY_BITS: u32 = 32;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct QuantilePass {
     /// The zero-based index of the pass.
-    round: u32,
+    #[serde(rename = "round")]
+    pass_index: u32,
     /// For each leaf, the key bits that earlier passes determined.
     prefixes: Vec<u32>,
     /// The scale applied to weights before they are rounded to integers.
-    unit: f64,
+    #[serde(rename = "unit")]
+    weight_scale: f64,
 }
 
 impl QuantilePass {
     /// Returns the number of bits already determined, and the number that this pass determines.
     fn bits(&self) -> (u32, u32) {
-        let round = (self.round as usize).min(PASS_BITS.len() - 1);
-        (PASS_BITS[..round].iter().sum(), PASS_BITS[round])
+        let pass_index = (self.pass_index as usize).min(PASS_BITS.len() - 1);
+        (PASS_BITS[..pass_index].iter().sum(), PASS_BITS[pass_index])
     }
 
     /// Returns the number of leaves.
@@ -50,7 +52,7 @@ impl QuantilePass {
         for (residual, weight) in rows {
             let key = key_of(to_finite_f32(residual));
             if key.checked_shr(KEY_BITS - prefix_bits).unwrap_or(0) == prefix {
-                out.add(((key << prefix_bits) >> (KEY_BITS - width)) as usize, (weight * self.unit + 0.5) as u64);
+                out.add(((key << prefix_bits) >> (KEY_BITS - width)) as usize, (weight * self.weight_scale + 0.5) as u64);
             }
         }
     }
@@ -66,11 +68,11 @@ fn to_finite_f32(x: f64) -> f32 {
 pub struct ResidualHistogram(Vec<u64>);
 
 impl ResidualHistogram {
-    fn add(&mut self, cell: usize, weight: u64) {
+    fn add(&mut self, bucket: usize, weight: u64) {
         if self.0.is_empty() {
             self.0 = vec![0; BUCKETS];
         }
-        self.0[cell] += weight;
+        self.0[bucket] += weight;
     }
 
     /// Adds another histogram.
@@ -83,33 +85,33 @@ impl ResidualHistogram {
     }
 
     /// Returns the non-empty buckets in ascending order.
-    fn cells(&self) -> impl Iterator<Item = (u16, u64)> {
-        self.0.iter().enumerate().filter(|(_, weight)| **weight > 0).map(|(cell, weight)| (cell as u16, *weight))
+    fn buckets(&self) -> impl Iterator<Item = (u16, u64)> {
+        self.0.iter().enumerate().filter(|(_, weight)| **weight > 0).map(|(bucket, weight)| (bucket as u16, *weight))
     }
 }
 
 impl PartialEq for ResidualHistogram {
     fn eq(&self, other: &Self) -> bool {
-        self.cells().eq(other.cells())
+        self.buckets().eq(other.buckets())
     }
 }
 
 impl Serialize for ResidualHistogram {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.cells().collect::<Vec<_>>().serialize(serializer)
+        self.buckets().collect::<Vec<_>>().serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for ResidualHistogram {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut out = Self::default();
-        for (cell, weight) in Vec::<(u16, u64)>::deserialize(deserializer)? {
-            if usize::from(cell) >= BUCKETS {
+        let mut histogram = Self::default();
+        for (bucket, weight) in Vec::<(u16, u64)>::deserialize(deserializer)? {
+            if usize::from(bucket) >= BUCKETS {
                 return Err(de::Error::custom("corrupt residual histogram"));
             }
-            out.add(usize::from(cell), weight);
+            histogram.add(usize::from(bucket), weight);
         }
-        Ok(out)
+        Ok(histogram)
     }
 }
 
@@ -117,9 +119,11 @@ impl<'de> Deserialize<'de> for ResidualHistogram {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct QuantileSearch {
     /// For each leaf, the fraction of its weight up to and including the quantile.
-    shares: Vec<f64>,
+    #[serde(rename = "shares")]
+    fractions: Vec<f64>,
     /// The input of the next pass.
-    sought: QuantilePass,
+    #[serde(rename = "sought")]
+    pass: QuantilePass,
     /// For each leaf, the weighted rank of the quantile among the rows that match its prefix, or 0 if the leaf has no
     /// weight.
     ranks: Vec<u64>,
@@ -129,14 +133,14 @@ impl QuantileSearch {
     /// Starts a search for the `probability` quantile of each leaf. `rows` holds the row count of each leaf, and
     /// `total` is an upper bound on their combined weight.
     pub fn new(probability: f64, rows: &[u64], total: f64) -> Self {
-        let sought = QuantilePass { round: 0, prefixes: vec![0; rows.len()], unit: weight_scale_for(total) };
-        let shares = rows.iter().map(|&rows| quantile_fraction(probability, rows)).collect();
-        Self { shares, sought, ranks: vec![0; rows.len()] }
+        let pass = QuantilePass { pass_index: 0, prefixes: vec![0; rows.len()], weight_scale: weight_scale_for(total) };
+        let fractions = rows.iter().map(|&rows| quantile_fraction(probability, rows)).collect();
+        Self { fractions, pass, ranks: vec![0; rows.len()] }
     }
 
     /// Returns the input of the next pass.
     pub fn next_pass(&self) -> &QuantilePass {
-        &self.sought
+        &self.pass
     }
 
     /// Applies the histograms of one pass, and returns the quantiles after the last pass.
@@ -151,23 +155,24 @@ impl QuantileSearch {
         if counts.len() != self.ranks.len() {
             return Err(mismatch());
         }
-        let (first, width) = (self.sought.round == 0, self.sought.bits().1);
-        let leaves = counts.iter().zip(&self.shares).zip(&mut self.ranks).zip(&mut self.sought.prefixes);
-        for (((counts, share), rank), prefix) in leaves {
-            if first {
-                *rank = weighted_rank(*share, counts.cells().map(|(_, weight)| weight).sum());
+        let (is_first_pass, width) = (self.pass.pass_index == 0, self.pass.bits().1);
+        let leaves = counts.iter().zip(&self.fractions).zip(&mut self.ranks).zip(&mut self.pass.prefixes);
+        for (((counts, fraction), rank), prefix) in leaves {
+            if is_first_pass {
+                *rank = weighted_rank(*fraction, counts.buckets().map(|(_, weight)| weight).sum());
             }
             *prefix = *prefix << width | if *rank > 0 { find_bucket(counts, rank).ok_or_else(mismatch)? } else { 0 };
         }
-        self.sought.round += 1;
-        let done = self.sought.round as usize == PASS_BITS.len();
+        self.pass.pass_index += 1;
+        let is_done = self.pass.pass_index as usize == PASS_BITS.len();
         let value = |(prefix, rank): (&u32, &u64)| if *rank > 0 { f64::from(value_of(*prefix)) } else { 0.0 };
-        Ok(done.then(|| self.sought.prefixes.iter().zip(&self.ranks).map(value).collect()))
+        Ok(is_done.then(|| self.pass.prefixes.iter().zip(&self.ranks).map(value).collect()))
     }
 }
 
 /// Returns the power of two that scales the weight sum `total` to between 2⁴⁹ and 2⁵⁰.
 pub(super) fn weight_scale_for(total: f64) -> f64 {
+    // Read the IEEE 754 exponent, whose bias is 1023. The clamp keeps the result a normal number.
     let exponent = (total.to_bits() >> 52 & 0x7ff) as i64 - 1023;
     let scale = (49 - exponent).clamp(-1000, 1000);
     f64::from_bits(((1023 + scale) as u64) << 52)
@@ -181,15 +186,15 @@ fn quantile_fraction(probability: f64, rows: u64) -> f64 {
 /// Returns `ceil(fraction * total)`, which is at least 1 unless `total` is 0.
 fn weighted_rank(fraction: f64, total: u64) -> u64 {
     let exact = fraction * total as f64;
-    let below = exact as u64;
-    (below + u64::from((below as f64) < exact)).clamp(1.min(total), total)
+    let floor = exact as u64;
+    (floor + u64::from((floor as f64) < exact)).clamp(1.min(total), total)
 }
 
 /// Returns the bucket that contains `rank`, and makes `rank` relative to that bucket.
 fn find_bucket(counts: &ResidualHistogram, rank: &mut u64) -> Option<u32> {
-    for (cell, weight) in counts.cells() {
+    for (bucket, weight) in counts.buckets() {
         if weight >= *rank {
-            return Some(u32::from(cell));
+            return Some(u32::from(bucket));
         }
         *rank -= weight;
     }

@@ -14,7 +14,8 @@ use super::quantile_leaves::{QuantilePass, QuantileSearch, ResidualHistogram};
 /// Fully grown trees whose leaf values are being recomputed as residual quantiles.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LeafRenewal {
-    grown: Vec<BinnedTree>,
+    #[serde(rename = "grown")]
+    trees: Vec<BinnedTree>,
     search: QuantileSearch,
 }
 
@@ -50,9 +51,9 @@ impl TreeBoosting {
         };
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
-        let mut out = ResidualHistogram::default();
-        pass.count(0, shard.range(DataSplit::Train).map(|row| (target[row] - offset(row), weight(row))), &mut out);
-        Ok(TreePartial::Counts(vec![out]))
+        let mut histogram = ResidualHistogram::default();
+        pass.count(0, shard.range(DataSplit::Train).map(|row| (target[row] - offset(row), weight(row))), &mut histogram);
+        Ok(TreePartial::Counts(vec![histogram]))
     }
 
     /// Advances the search for the base score by one pass.
@@ -61,19 +62,19 @@ impl TreeBoosting {
         state: &mut BoostingState,
         counts: &[ResidualHistogram],
     ) -> Result<AlgorithmProgress, LearnError> {
-        let found = state.search.as_mut().map(|search| search.advance(counts)).transpose()?.flatten();
-        if let Some(found) = found {
-            (state.search, state.quantile) = (None, found.first().copied());
+        let quantiles = state.quantile_search.as_mut().map(|search| search.advance(counts)).transpose()?.flatten();
+        if let Some(quantiles) = quantiles {
+            (state.quantile_search, state.quantile) = (None, quantiles.first().copied());
         }
         self.initialize_if_ready(state)
     }
 
     /// Starts the search for the leaf quantiles and returns `None`. For other objectives, returns the trees unchanged.
-    pub(super) fn start_leaf_renewal(&self, state: &mut BoostingState, grown: Vec<BinnedTree>) -> Option<Vec<BinnedTree>> {
-        let (Some(probability), Some(stats)) = (self.objective.quantile(), &state.survey) else { return Some(grown) };
-        let rows: Vec<u64> = grown.iter().flat_map(|tree| leaves(tree).map(|leaf| tree.rows[leaf])).collect();
+    pub(super) fn start_leaf_renewal(&self, state: &mut BoostingState, trees: Vec<BinnedTree>) -> Option<Vec<BinnedTree>> {
+        let (Some(probability), Some(stats)) = (self.objective.quantile(), &state.statistics) else { return Some(trees) };
+        let rows: Vec<u64> = trees.iter().flat_map(|tree| leaves(tree).map(|leaf| tree.rows[leaf])).collect();
         let search = QuantileSearch::new(probability, &rows, total_weight(stats));
-        state.renewing = Some(LeafRenewal { grown, search });
+        state.leaf_renewal = Some(LeafRenewal { trees, search });
         None
     }
 
@@ -84,16 +85,16 @@ impl TreeBoosting {
         state: &mut BoostingState,
         counts: &[ResidualHistogram],
     ) -> Result<AlgorithmProgress, LearnError> {
-        let found = state.renewing.as_mut().map(|renewing| renewing.search.advance(counts)).transpose()?.flatten();
-        let (Some(found), true) = (found, state.renewing.is_some()) else { return Ok(AlgorithmProgress::Continue) };
-        let mut grown = state.renewing.take().map(|renewing| renewing.grown).unwrap_or_default();
-        let mut found = found.into_iter();
-        for tree in &mut grown {
-            for (leaf, residual) in leaves(tree).zip(found.by_ref()) {
+        let quantiles = state.leaf_renewal.as_mut().map(|renewal| renewal.search.advance(counts)).transpose()?.flatten();
+        let (Some(quantiles), true) = (quantiles, state.leaf_renewal.is_some()) else { return Ok(AlgorithmProgress::Continue) };
+        let mut trees = state.leaf_renewal.take().map(|renewal| renewal.trees).unwrap_or_default();
+        let mut quantiles = quantiles.into_iter();
+        for tree in &mut trees {
+            for (leaf, residual) in leaves(tree).zip(quantiles.by_ref()) {
                 tree.values[leaf] = self.settings.learning_rate * residual;
             }
         }
-        state.growing = None;
-        self.append_trees(state, grown)
+        state.active_batch = None;
+        self.append_trees(state, trees)
     }
 }

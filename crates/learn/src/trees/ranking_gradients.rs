@@ -12,7 +12,7 @@ use crate::math;
 use crate::query_group::{RankedQuery, argsort_descending, query_ranges, query_weight};
 
 use super::gradients::{GradientSummary, RowGradient};
-use super::objective::{LambdarankObjective, MeanPrecision, PairwiseParams, QueryLoss};
+use super::objective::{LambdarankObjective, MapObjective, PairwiseParams, QueryLoss};
 
 /// The error message for a ranking objective without a query column.
 pub(super) const NO_QUERY: &str = "ranking requires a query column: name it in `columns.query`";
@@ -21,9 +21,9 @@ pub(super) const NO_QUERY: &str = "ranking requires a query column: name it in `
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum RankingObjective {
     /// NDCG.
-    Gain(LambdarankObjective),
+    Ndcg(LambdarankObjective),
     /// Mean average precision.
-    Precision(MeanPrecision),
+    Map(MapObjective),
 }
 
 /// The rows of one or more complete queries.
@@ -45,7 +45,7 @@ pub struct RankingRows<'a> {
 /// # Panics
 /// Panics if the lengths differ.
 pub fn compute_ranking_gradients(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     ranking: RankingObjective,
     rows: RankingRows<'_>,
     out: &mut [RowGradient],
@@ -54,7 +54,7 @@ pub fn compute_ranking_gradients(
     assert!(rows.target.len() == n && rows.query.len() == n, "expected one label and one query ID per row");
     assert!(rows.weight.is_none_or(|w| w.len() == n), "expected one weight per row");
     assert!(out.is_empty() || out.len() == n, "expected one gradient pair per row");
-    level.run(LambdaKernel { ranking, rows, out })
+    simd_level.run(LambdaKernel { ranking, rows, out })
 }
 
 struct LambdaKernel<'a> {
@@ -69,8 +69,8 @@ impl SimdKernel for LambdaKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> GradientSummary {
         match self.ranking {
-            RankingObjective::Gain(loss) => self.run_queries(loss),
-            RankingObjective::Precision(loss) => self.run_queries(loss),
+            RankingObjective::Ndcg(loss) => self.run_queries(loss),
+            RankingObjective::Map(loss) => self.run_queries(loss),
         }
     }
 }
@@ -79,26 +79,26 @@ impl LambdaKernel<'_> {
     #[inline(always)]
     fn run_queries<L: QueryLoss>(self, loss: L) -> GradientSummary {
         let Self { rows, out, .. } = self;
-        let (mut summary, mut buffers, mut ranked) =
+        let (mut summary, mut buffers, mut ranked_query) =
             (GradientSummary::default(), QueryBuffers::default(), RankedQuery::default());
-        for run in query_ranges(rows.query, 0..rows.query.len()) {
-            let (scores, labels) = (&rows.scores[run.clone()], &rows.target[run.clone()]);
-            let weights = rows.weight.map(|w| &w[run.clone()]);
-            ranked.rank(scores, labels);
-            summary.loss += query_weight(weights) * loss.loss(&ranked);
-            if let Some(out) = out.get_mut(run.clone()).filter(|out| !out.is_empty()) {
+        for query_rows in query_ranges(rows.query, 0..rows.query.len()) {
+            let (scores, labels) = (&rows.scores[query_rows.clone()], &rows.target[query_rows.clone()]);
+            let weights = rows.weight.map(|w| &w[query_rows.clone()]);
+            ranked_query.rank(scores, labels);
+            summary.loss += query_weight(weights) * loss.loss(&ranked_query);
+            if let Some(out) = out.get_mut(query_rows.clone()).filter(|out| !out.is_empty()) {
                 buffers.compute_lambdas(loss, scores, labels);
                 buffers.write(weights, out);
             }
         }
-        let (mut max, mut spread) = ([0.0f32; 2], [0.0f64; 2]);
+        let (mut max, mut dispersion_sums) = ([0.0f32; 2], [0.0f64; 2]);
         for pair in out.iter() {
             let (g, h) = (pair[0].abs(), pair[1]);
             max = [if g > max[0] { g } else { max[0] }, if h > max[1] { h } else { max[1] }];
             summary.overflow |= !g.is_finite() | !h.is_finite();
-            spread = [spread[0] + f64::from(g) * f64::from(g), spread[1] + f64::from(h)];
+            dispersion_sums = [dispersion_sums[0] + f64::from(g) * f64::from(g), dispersion_sums[1] + f64::from(h)];
         }
-        (summary.max_abs, summary.spread) = (vec![max], vec![spread]);
+        (summary.max_abs, summary.dispersion_sums) = (vec![max], vec![dispersion_sums]);
         summary
     }
 }
@@ -140,19 +140,20 @@ impl QueryBuffers {
             values.clear();
             values.resize(n, 0.0);
         }
-        let pairs = loss.pairs();
+        let params = loss.pairwise_params();
         let factor = loss.rank_terms(&self.labels, &mut self.terms);
+        // A query without relevant rows has no gradients.
         if factor == 0.0 {
             return;
         }
         let scores_differ = self.scores[0] != self.scores[n - 1];
         let mut total = 0.0;
-        for i in 0..(n - 1).min(pairs.truncation_level as usize) {
+        for i in 0..(n - 1).min(params.truncation_level as usize) {
             let upper = UpperRow { score: self.scores[i], label: self.labels[i], terms: [self.terms[0][i], self.terms[1][i]] };
-            self.compute_pairs::<L>(upper, i + 1, pairs, factor, pairs.norm && scores_differ);
+            self.compute_pairs::<L>(upper, i + 1, params, factor, params.norm && scores_differ);
             total += self.accumulate_pairs(i);
         }
-        if pairs.norm && total > 0.0 {
+        if params.norm && total > 0.0 {
             let norm = math::log2(1.0 + total) / total;
             self.gradient.iter_mut().chain(&mut self.hessian).for_each(|x| *x *= norm);
         }
@@ -165,23 +166,24 @@ impl QueryBuffers {
         &mut self,
         upper: UpperRow,
         first: usize,
-        pairs: PairwiseParams,
+        params: PairwiseParams,
         factor: f64,
         normalize: bool,
     ) {
         let [left, right] = &self.terms;
         let rows = self.scores[first..].iter().zip(&self.labels[first..]).zip(left[first..].iter().zip(&right[first..]));
         let out = self.pair_gradient[first..].iter_mut().zip(&mut self.pair_hessian[first..]);
-        for (((score, label), (left, right)), (pull, hessian)) in rows.zip(out) {
+        for (((score, label), (left, right)), (lambda, hessian)) in rows.zip(out) {
             let sign = if upper.label > *label { 1.0 } else { -1.0 };
             let pair_factor = if upper.label == *label { 0.0 } else { factor };
             let distance = upper.score - score;
-            let mut change = L::swap_delta(upper.terms, [*left, *right]) * pair_factor;
-            change = if normalize { change / (0.01 + distance.abs()) } else { change };
+            let mut metric_delta = L::swap_delta(upper.terms, [*left, *right]) * pair_factor;
+            // As in LightGBM, divide by the score difference. The 0.01 prevents a division by zero.
+            metric_delta = if normalize { metric_delta / (0.01 + distance.abs()) } else { metric_delta };
             // The probability that the pair is in the wrong order.
-            let misorder_probability = 1.0 / (1.0 + math::exp(pairs.sigmoid * (sign * distance)));
-            *pull = sign * (pairs.sigmoid * change * misorder_probability);
-            *hessian = pairs.sigmoid * pairs.sigmoid * change * (misorder_probability * (1.0 - misorder_probability));
+            let misorder_probability = 1.0 / (1.0 + math::exp(params.sigmoid * (sign * distance)));
+            *lambda = sign * (params.sigmoid * metric_delta * misorder_probability);
+            *hessian = params.sigmoid * params.sigmoid * metric_delta * (misorder_probability * (1.0 - misorder_probability));
         }
     }
 
@@ -202,6 +204,7 @@ impl QueryBuffers {
         2.0 * total
     }
 
+    /// Writes the weighted gradients and Hessians to `out`, in the original row order.
     fn write(&self, weights: Option<&[f64]>, out: &mut [RowGradient]) {
         for (rank, &row) in self.order.iter().enumerate() {
             let weight = weights.map_or(1.0, |w| w[row as usize]);
@@ -233,14 +236,14 @@ mod tests {
     #[test]
     fn pair_gradient_is_proportional_to_swap_delta() {
         let (out, summary) =
-            single_query(RankingObjective::Gain(LambdarankObjective { pairs: pairs(30, false) }), &[1.0, 0.5], &[0.0, 2.0], None);
+            single_query(RankingObjective::Ndcg(LambdarankObjective { pairs: pairs(30, false) }), &[1.0, 0.5], &[0.0, 2.0], None);
         // The relevant row has gain 3 at rank 2 instead of rank 1, and the ideal DCG is 3.
         let change = 1.0 - 1.0 / math::log2(3.0);
         let wrong = 1.0 / (1.0 + math::exp(-0.5));
         assert!((f64::from(out[0][0]) - change * wrong).abs() < 1e-7 && out[1][0] == -out[0][0], "{out:?}");
         assert!((f64::from(out[0][1]) - change * wrong * (1.0 - wrong)).abs() < 1e-7 && out[1][1] == out[0][1]);
         assert!((summary.loss - change).abs() < 1e-15);
-        let precision = RankingObjective::Precision(MeanPrecision { pairs: pairs(30, false) });
+        let precision = RankingObjective::Map(MapObjective { pairs: pairs(30, false) });
         let (out, summary) = single_query(precision, &[1.0, 0.5], &[0.0, 1.0], None);
         assert!((f64::from(out[0][0]) - 0.5 * wrong).abs() < 1e-7 && summary.loss == 0.5);
     }
@@ -270,9 +273,9 @@ mod tests {
         let at = |i: usize| [terms[0][i], terms[1][i]];
         check(&graded, &|i, j| LambdarankObjective::swap_delta(at(i), at(j)) * factor, &|r| r.ndcg(30));
         let mut terms = <[Vec<f64>; 2]>::default();
-        let factor = MeanPrecision { pairs: pairs(30, true) }.rank_terms(&labels, &mut terms);
+        let factor = MapObjective { pairs: pairs(30, true) }.rank_terms(&labels, &mut terms);
         let at = |i: usize| [terms[0][i], terms[1][i]];
-        check(&labels, &|i, j| MeanPrecision::swap_delta(at(i), at(j)) * factor, &|r| r.average_precision(30));
+        check(&labels, &|i, j| MapObjective::swap_delta(at(i), at(j)) * factor, &|r| r.average_precision(30));
     }
 
     #[test]
@@ -283,7 +286,7 @@ mod tests {
         let weight: Vec<f64> = (0..n).map(|i| 1.0 + (i % 3) as f64).collect();
         let query: Vec<u32> = (0..n as u32).map(|i| i / 41).collect();
         let rows = RankingRows { scores: &scores, target: &target, weight: Some(&weight), query: &query };
-        let ranking = RankingObjective::Gain(LambdarankObjective { pairs: pairs(10, true) });
+        let ranking = RankingObjective::Ndcg(LambdarankObjective { pairs: pairs(10, true) });
         let at = |level: SimdLevel| {
             let mut out = vec![[0.0; 2]; n];
             let summary = compute_ranking_gradients(level, ranking, rows, &mut out);

@@ -78,19 +78,22 @@ impl RemoteOwners {
 
     /// Decides which owners evaluate a node query for a range of features.
     pub fn route(&self, query: &NodeQuery, range: &Range<usize>) -> NodeQueryRoute {
-        let (all, cells) = (query.nodes.len(), range.len() * CELLS);
+        let (node_count, cells) = (query.nodes.len(), range.len() * CELLS);
         let by_feature = |nodes: usize| NodeQueryRoute { placement: NodePlacement::ByFeature, nodes, words: nodes * cells };
         let single_owner = |node: u32, words: usize| {
             // Siblings have consecutive indices, so halving the index spreads the queries over all partitions.
             let placement = NodePlacement::Whole((node / 2).wrapping_add(query.tree) % self.partitions);
-            NodeQueryRoute { placement, nodes: all, words }
+            NodeQueryRoute { placement, nodes: node_count, words }
         };
         let Some(parent) = query.parent else {
-            return if self.is_single_range && self.has_small_roots { single_owner(0, cells) } else { by_feature(all) };
+            return if self.is_single_range && self.has_small_roots { single_owner(0, cells) } else { by_feature(node_count) };
         };
-        let cached = self.cached.get(&(query.tree, parent.node, range.start)).map(|cached| cached.placement);
-        match (cached, query.nodes.as_slice()) {
+        let parent_placement =
+            self.cached.get(&(query.tree, parent.node, range.start)).map(|parent_placement| parent_placement.placement);
+        match (parent_placement, query.nodes.as_slice()) {
+            // The owner has the parent's rows, so it needs no histograms.
             (Some(placement @ NodePlacement::Whole(_)), _) => NodeQueryRoute { placement, nodes: 0, words: 0 },
+            // The parent is small, so send the rows of both children to a single owner.
             (_, [small, ..]) if self.is_single_range && parent.rows <= SmallNodeRows::max_rows(range.len()) as u64 => {
                 single_owner(small.node + 1, count_row_words(parent.rows, range.len()))
             }
@@ -98,7 +101,7 @@ impl RemoteOwners {
             (Some(NodePlacement::ByFeature), [_, large]) if large.rows > small_node_rows::MAX_SMALL_NODE_ROWS as u64 => {
                 by_feature(1)
             }
-            _ => by_feature(all),
+            _ => by_feature(node_count),
         }
     }
 
@@ -132,15 +135,15 @@ impl RemoteOwners {
                 NodePlacement::Whole(partition) => &mut budgets[partition as usize],
                 NodePlacement::ByFeature => &mut budgets[self.partitions as usize],
             };
-            let is_kept = parents.contains(&(tree, node)) && cached.words <= *budget;
-            *budget -= if is_kept { cached.words } else { 0 };
-            is_kept
+            let is_retained = parents.contains(&(tree, node)) && cached.words <= *budget;
+            *budget -= if is_retained { cached.words } else { 0 };
+            is_retained
         });
     }
 
     /// Returns the cached nodes of a range of features, as tree, node and placement.
     pub fn list_cached(&self, range: &Range<usize>) -> impl Iterator<Item = (u32, u32, NodePlacement)> {
-        let first = range.start;
-        self.cached.iter().filter(move |(key, _)| key.2 == first).map(|(key, cached)| (key.0, key.1, cached.placement))
+        let first_feature = range.start;
+        self.cached.iter().filter(move |(key, _)| key.2 == first_feature).map(|(key, cached)| (key.0, key.1, cached.placement))
     }
 }

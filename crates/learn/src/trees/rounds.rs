@@ -1,6 +1,8 @@
 //! The boosting loop on the coordinator: gradient scales, tree batches and stopping criteria.
 //!
 //! A forest runs the same loop without recomputing the gradients between rounds.
+//!
+//! Early stopping is decided here, after each round.
 
 use crate::algorithm::{AlgorithmProgress, LearnError};
 
@@ -20,7 +22,7 @@ impl TreeBoosting {
         gradient_stats: &GradientStatistics,
     ) -> Result<AlgorithmProgress, LearnError> {
         let outputs = self.objective.outputs();
-        if gradient_stats.most.len() != outputs || gradient_stats.spread.len() != outputs {
+        if gradient_stats.max_abs.len() != outputs || gradient_stats.dispersion_sums.len() != outputs {
             return Err(LearnError::Data("the number of gradient outputs does not match the objective".into()));
         }
         let rounds = state.trees.len() / outputs;
@@ -34,21 +36,22 @@ impl TreeBoosting {
             state.losses.push(losses);
         }
         state.scales = self.scales(state, gradient_stats);
-        let fitted = state.scales.iter().all(|s| s.gradient == 0.0 || s.hessian == 0.0);
-        if fitted || rounds >= self.settings.trees as usize || self.should_stop_early(state) || self.is_pruned(state) {
+        let has_nothing_to_fit = state.scales.iter().all(|s| s.gradient == 0.0 || s.hessian == 0.0);
+        if has_nothing_to_fit || rounds >= self.settings.trees as usize || self.should_stop_early(state) || self.is_pruned(state)
+        {
             return Ok(AlgorithmProgress::Done);
         }
-        state.growing = Some(self.next_batch(state));
+        state.active_batch = Some(self.next_batch(state));
         Ok(AlgorithmProgress::Continue)
     }
 
     fn losses(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Result<RoundLosses, LearnError> {
-        let (Some(stats), Some(init)) = (&state.survey, &state.begin) else {
+        let (Some(stats), Some(init)) = (&state.statistics, &state.init) else {
             return Err(LearnError::Data("received gradients before the dataset statistics".into()));
         };
-        let train = gradient_stats.train.value() / stats.weighted(init.class_weight.as_deref()).iter().sum::<f64>();
-        let weight = stats.validation.value();
-        let validation = (weight > 0.0).then(|| gradient_stats.validation.value() / weight);
+        let train = gradient_stats.train_loss.value() / stats.weighted(init.class_weight.as_deref()).iter().sum::<f64>();
+        let weight = stats.validation_weight.value();
+        let validation = (weight > 0.0).then(|| gradient_stats.validation_loss.value() / weight);
         if gradient_stats.overflow || !train.is_finite() || validation.is_some_and(|v| !v.is_finite()) {
             return Err(LearnError::Data(
                 "the loss overflows: scale the target, decrease `learning_rate` or increase `min_child_weight`".into(),
@@ -60,20 +63,20 @@ impl TreeBoosting {
     /// Returns the quantization scale of each output. It is zero for a class without training rows, so that its trees
     /// are single leaves with value 0.
     fn scales(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Vec<GradientScale> {
-        let weights = state.survey.as_ref().map(|survey| survey.class_weights()).unwrap_or_default();
+        let weights = state.statistics.as_ref().map(|stats| stats.class_weights()).unwrap_or_default();
         let scale = |(output, max): (usize, &[f32; 2])| {
-            let absent = gradient_stats.most.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
-            let [gradient, hessian] = if absent { [0.0; 2] } else { max.map(f64::from) };
+            let is_absent_class = gradient_stats.max_abs.len() > 1 && weights.get(output).is_none_or(|&w| w == 0.0);
+            let [gradient, hessian] = if is_absent_class { [0.0; 2] } else { max.map(f64::from) };
             GradientScale { gradient, hessian, dispersion: gradient_stats.dispersion(output) }
         };
-        gradient_stats.most.iter().enumerate().map(scale).collect()
+        gradient_stats.max_abs.iter().enumerate().map(scale).collect()
     }
 
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
     fn next_batch(&self, state: &BoostingState) -> TreeBatch {
         let (settings, outputs) = (&self.settings, state.scales.len());
         let first = state.trees.len();
-        let rows = state.survey.as_ref().map_or(0, |survey| survey.rows);
+        let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
         let max_leaves_at_depth = settings.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
         let leaves = u64::from(settings.max_leaves).min(max_leaves_at_depth).min(rows);
         let rounds = if settings.forest { settings.trees as usize } else { first / outputs + 1 };
@@ -92,7 +95,7 @@ impl TreeBoosting {
 
     /// Returns whether `prune_above` prunes the fit.
     pub(super) fn is_pruned(&self, state: &BoostingState) -> bool {
-        self.settings.give_up_above.is_some_and(|threshold| {
+        self.settings.prune_above.is_some_and(|threshold| {
             let losses: Vec<f64> = state.losses.iter().filter_map(|losses| losses.validation).collect();
             super::trial_pruning::should_prune(&losses, self.settings.trees as usize, threshold)
         })
@@ -117,11 +120,11 @@ impl TreeBoosting {
         state: &mut BoostingState,
         apply: impl FnOnce(&mut TreeBatch, SplitContext<'_>) -> Result<(), LearnError>,
     ) -> Result<AlgorithmProgress, LearnError> {
-        let (Some(init), Some(batch)) = (&state.begin, &mut state.growing) else {
+        let (Some(init), Some(batch)) = (&state.init, &mut state.active_batch) else {
             return Err(LearnError::Data("received histograms, but no tree is being grown".into()));
         };
-        let regularization = &self.settings.regularization.for_row_count(state.survey.as_ref().map_or(0, |survey| survey.rows));
-        let context = SplitContext { settings: &self.settings, regularization, bins: &init.bins, level: self.level };
+        let regularization = &self.settings.regularization.for_row_count(state.statistics.as_ref().map_or(0, |stats| stats.rows));
+        let context = SplitContext { settings: &self.settings, regularization, bins: &init.bins, simd_level: self.simd_level };
         apply(batch, context)?;
         // A round without splits adds nothing. Without sampling or dropout, every later round would be the same, so
         // stop.
@@ -135,24 +138,24 @@ impl TreeBoosting {
             && batch.has_no_splits()
             && sampling_rates == [1.0; 3]
         {
-            state.is_held_back = batch.is_blocked_by_group_size();
-            state.growing = None;
+            state.is_blocked_by_group_size = batch.is_blocked_by_group_size();
+            state.active_batch = None;
             return Ok(AlgorithmProgress::Done);
         }
         Ok(AlgorithmProgress::Continue)
     }
 
     pub(super) fn apply_leaf_sums(&self, state: &mut BoostingState, sums: &[LeafSum]) -> Result<AlgorithmProgress, LearnError> {
-        let (Some(init), Some(batch)) = (&state.begin, state.growing.take()) else {
+        let (Some(init), Some(batch)) = (&state.init, state.active_batch.take()) else {
             return Err(LearnError::Data("received leaf sums, but no tree is being grown".into()));
         };
-        let grown = batch.finish(&self.settings, &init.base, init.weight_unit, sums)?;
-        match self.start_leaf_renewal(state, grown) {
+        let trees = batch.finish(&self.settings, &init.base, init.weight_scale, sums)?;
+        match self.start_leaf_renewal(state, trees) {
             None => {
-                state.growing = Some(batch);
+                state.active_batch = Some(batch);
                 Ok(AlgorithmProgress::Continue)
             }
-            Some(grown) => self.append_trees(state, grown),
+            Some(trees) => self.append_trees(state, trees),
         }
     }
 
@@ -160,13 +163,13 @@ impl TreeBoosting {
     pub(super) fn append_trees(
         &self,
         state: &mut BoostingState,
-        grown: Vec<BinnedTree>,
+        trees: Vec<BinnedTree>,
     ) -> Result<AlgorithmProgress, LearnError> {
-        state.trees.extend(grown);
-        let in_round = !state.trees.len().is_multiple_of(state.scales.len());
-        let in_forest = self.settings.forest && state.trees.len() < self.settings.trees as usize * state.scales.len();
-        if in_round || in_forest {
-            state.growing = Some(self.next_batch(state));
+        state.trees.extend(trees);
+        let is_round_incomplete = !state.trees.len().is_multiple_of(state.scales.len());
+        let is_forest_incomplete = self.settings.forest && state.trees.len() < self.settings.trees as usize * state.scales.len();
+        if is_round_incomplete || is_forest_incomplete {
+            state.active_batch = Some(self.next_batch(state));
         }
         Ok(AlgorithmProgress::Continue)
     }

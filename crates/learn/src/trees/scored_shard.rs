@@ -53,38 +53,44 @@ struct ScoredHeader {
     features: usize,
     is_sparse: bool,
     trees: usize,
-    has_earlier: bool,
-    lost_round: Option<usize>,
-    sloped: Option<(usize, GradientStatistics)>,
-    bench: ActiveTreesHeader,
+    #[serde(rename = "has_earlier")]
+    has_warm_start: bool,
+    /// The round of the saved `dropped_scores`, if there are any.
+    #[serde(rename = "lost_round")]
+    dropout_round: Option<usize>,
+    #[serde(rename = "sloped")]
+    gradient_stats: Option<(usize, GradientStatistics)>,
+    #[serde(rename = "bench")]
+    active_trees: ActiveTreesHeader,
 }
 
 impl ScoredShard {
     /// Creates the state before the first tree.
     pub(super) fn new(binned: BinnedShard, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<Self, LearnError> {
-        let earlier = context.settings.warm_start.as_ref().map(|model| model_scores(model, context.schema, shard, binned.rows()));
-        let scores = match &earlier {
+        let warm_start_scores =
+            context.settings.warm_start.as_ref().map(|model| model_scores(model, context.schema, shard, binned.rows()));
+        let scores = match &warm_start_scores {
             Some(scores) => scores.clone(),
             None => initial_scores(context.init()?, shard, binned.rows()),
         };
-        let (slopes, bench) = (Vec::new(), ActiveTrees::default());
+        let (gradients, active_trees) = (Vec::new(), ActiveTrees::default());
         Ok(Self {
             binned,
             trees: 0,
             scores,
-            warm_start_scores: earlier,
+            warm_start_scores,
             dropped_scores: None,
-            gradients: slopes,
+            gradients,
             gradient_stats: None,
-            active_trees: bench,
+            active_trees,
         })
     }
 
     /// Returns the heap size in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let extra = self.warm_start_scores.as_ref().map_or(0, Vec::len)
+        let optional_score_count = self.warm_start_scores.as_ref().map_or(0, Vec::len)
             + self.dropped_scores.as_ref().map_or(0, |(_, dropped)| dropped.len());
-        self.binned.bytes() + (self.scores.len() + extra + self.gradients.len()) * 8 + self.active_trees.bytes()
+        self.binned.bytes() + (self.scores.len() + optional_score_count + self.gradients.len()) * 8 + self.active_trees.bytes()
     }
 
     /// Returns the sections to spill: the bins, which never change, then the arrays that change once per tree, and last
@@ -96,16 +102,16 @@ impl ScoredShard {
         }];
         sections.extend(self.warm_start_scores.as_deref().map(StateSection::constant));
         sections.extend([StateSection::array(&self.scores), StateSection::array(&self.gradients)]);
-        sections.extend(self.dropped_scores.as_ref().map(|(_, lost)| StateSection::array(lost)));
+        sections.extend(self.dropped_scores.as_ref().map(|(_, dropped_scores)| StateSection::array(dropped_scores)));
         let header = ScoredHeader {
             rows: self.binned.rows(),
             features: self.binned.features(),
             is_sparse: self.binned.sparse().is_some(),
             trees: self.trees,
-            has_earlier: self.warm_start_scores.is_some(),
-            lost_round: self.dropped_scores.as_ref().map(|(round, _)| *round),
-            sloped: self.gradient_stats.clone(),
-            bench: self.active_trees.save(&mut sections),
+            has_warm_start: self.warm_start_scores.is_some(),
+            dropout_round: self.dropped_scores.as_ref().map(|(round, _)| *round),
+            gradient_stats: self.gradient_stats.clone(),
+            active_trees: self.active_trees.save(&mut sections),
         };
         sections.push(StateSection::header(&header));
         sections
@@ -113,30 +119,32 @@ impl ScoredShard {
 
     /// Restores the state from the sections of [`ScoredShard::save`].
     pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
-        let ScoredHeader { rows, features, is_sparse, trees, has_earlier, lost_round, sloped, bench } = sections.header()?;
+        let ScoredHeader { rows, features, is_sparse, trees, has_warm_start, dropout_round, gradient_stats, active_trees } =
+            sections.header()?;
         let binned = match is_sparse {
             true => BinnedShard::from_sparse(rows, SparseBins::from_entries(rows, sections.array()?)),
             false => BinnedShard::from_columns(rows, features, sections.array()?),
         };
-        let earlier = has_earlier.then(|| sections.array()).transpose()?;
-        let (scores, slopes) = (sections.array()?, sections.array()?);
-        let lost = lost_round.map(|round| sections.array().map(|lost| (round, lost))).transpose()?;
+        let warm_start_scores = has_warm_start.then(|| sections.array()).transpose()?;
+        let (scores, gradients) = (sections.array()?, sections.array()?);
+        let dropped_scores =
+            dropout_round.map(|round| sections.array().map(|dropped_scores| (round, dropped_scores))).transpose()?;
         Ok(Self {
             binned,
             trees,
             scores,
-            warm_start_scores: earlier,
-            dropped_scores: lost,
-            gradients: slopes,
-            gradient_stats: sloped,
-            active_trees: ActiveTrees::load(bench, sections)?,
+            warm_start_scores,
+            dropped_scores,
+            gradients,
+            gradient_stats,
+            active_trees: ActiveTrees::load(active_trees, sections)?,
         })
     }
 
     /// Returns a row's score, excluding the trees that DART drops in the current round.
     pub(super) fn score_after_dropout(&self, output: usize, row: usize) -> f64 {
-        let at = output * self.binned.rows() + row;
-        self.scores[at] - self.dropped_scores.as_ref().map_or(0.0, |(_, dropped)| dropped[at])
+        let index = output * self.binned.rows() + row;
+        self.scores[index] - self.dropped_scores.as_ref().map_or(0.0, |(_, dropped)| dropped[index])
     }
 
     /// Computes the gradients and losses of the first `trees` trees, unless they are up to date.
@@ -146,7 +154,7 @@ impl ScoredShard {
         shard: &EncodedShard,
         trees: usize,
     ) -> Result<(), LearnError> {
-        if self.gradient_stats.as_ref().is_some_and(|(at, _)| *at == trees) {
+        if self.gradient_stats.as_ref().is_some_and(|(computed_trees, _)| *computed_trees == trees) {
             return Ok(());
         }
         self.advance_scores(context, shard, trees)?;
@@ -158,22 +166,22 @@ impl ScoredShard {
         &mut self,
         context: TreeStepContext<'_>,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
     ) -> Result<(), LearnError> {
         let outputs = context.objective.outputs();
-        let Some(first) = parts.first() else { return Ok(()) };
+        let Some(first_tree) = partial_trees.first() else { return Ok(()) };
         // The trees of a forest are independent, so they all use the initial gradients.
-        let preceding_trees = if context.settings.forest { 0 } else { first.tree as usize / outputs * outputs };
+        let preceding_trees = if context.settings.forest { 0 } else { first_tree.tree as usize / outputs * outputs };
         self.advance_to_gradients(context, shard, preceding_trees)?;
-        let finished = context.finished_trees();
+        let finished_trees = context.finished_trees();
         if !context.settings.forest {
             // Add the finished trees of this round to the scores while their row partitions are still available.
-            while self.trees < finished && self.active_trees.get(self.trees).is_some() {
+            while self.trees < finished_trees && self.active_trees.get(self.trees).is_some() {
                 self.add_next(context, shard)?;
             }
         }
-        self.active_trees.drop_before(finished);
-        self.active_trees.advance(context, shard, (&context.init()?.bins, &self.binned), &self.gradients, parts);
+        self.active_trees.drop_before(finished_trees);
+        self.active_trees.advance(context, shard, (&context.init()?.bins, &self.binned), &self.gradients, partial_trees);
         Ok(())
     }
 
@@ -250,29 +258,35 @@ impl ScoredShard {
         let (tree, rows) = (context.tree(self.trees)?, self.binned.rows());
         let updater = ScoreUpdater::new(context, tree, weight)?;
         let scores = &mut self.scores[self.trees % context.objective.outputs() * rows..][..rows];
-        let Some(active) = self.active_trees.take(self.trees) else {
+        let Some(active_tree) = self.active_trees.take(self.trees) else {
             updater.add(&self.binned, 0, scores);
             return Ok(());
         };
-        let has_all_rows = active.partition.rows() == shard.range(DataSplit::Train).len();
-        if active.splits < tree.growth_split_count() || (!has_all_rows && updater.simd_tree.is_some()) {
+        let has_all_rows = active_tree.partition.rows() == shard.range(DataSplit::Train).len();
+        // Traverse the tree if the partition lacks some of its splits, or if it covers only a sample and SIMD traversal
+        // is available.
+        if active_tree.splits < tree.growth_split_count() || (!has_all_rows && updater.simd_tree.is_some()) {
             updater.add(&self.binned, 0, scores);
         } else {
             prefetch_slice(scores);
             for (node, _) in updater.node_splits.iter().enumerate().filter(|(_, split)| split.is_none()) {
                 let value = tree.values[node] * weight;
-                active.partition.node(tree.growth_node_index(node)).iter().for_each(|&row| scores[usize::from(row)] += value);
+                active_tree
+                    .partition
+                    .node(tree.growth_node_index(node))
+                    .iter()
+                    .for_each(|&row| scores[usize::from(row)] += value);
             }
             // The partition does not cover validation rows or unsampled rows, so traverse the tree for those.
             if has_all_rows {
-                updater.add(&self.binned, active.partition.rows(), scores);
+                updater.add(&self.binned, active_tree.partition.rows(), scores);
             } else {
-                let mut done = vec![false; rows];
-                active.partition.all().iter().for_each(|&row| done[usize::from(row)] = true);
-                updater.add_rows(&self.binned, (0..rows).filter(|&row| !done[row]), scores);
+                let mut is_updated = vec![false; rows];
+                active_tree.partition.all_rows().iter().for_each(|&row| is_updated[usize::from(row)] = true);
+                updater.add_rows(&self.binned, (0..rows).filter(|&row| !is_updated[row]), scores);
             }
         }
-        self.active_trees.recycle(active);
+        self.active_trees.recycle(active_tree);
         Ok(())
     }
 
@@ -293,32 +307,32 @@ impl ScoredShard {
         let stride = self.binned.rows();
         let ranking = context.objective.ranking();
         let compute = |scores: &[f64], out: &mut [RowGradient]| match ranking {
-            None => Ok(compute_gradients(context.level, context.objective, scores, stride, inputs, out)),
+            None => Ok(compute_gradients(context.simd_level, context.objective, scores, stride, inputs, out)),
             Some(ranking) => {
-                Ok(compute_ranking_gradients(context.level, ranking, query_rows(shard, scores, train.clone())?, out))
+                Ok(compute_ranking_gradients(context.simd_level, ranking, query_rows(shard, scores, train.clone())?, out))
             }
         };
         let mut summary: GradientSummary = compute(&self.scores, &mut self.gradients)?;
         if let Some((_, dropped)) = &self.dropped_scores {
-            let remaining: Vec<f64> = self.scores.iter().zip(dropped).map(|(score, dropped)| score - dropped).collect();
-            let after_dropout = compute(&remaining, &mut self.gradients)?;
+            let remaining_scores: Vec<f64> = self.scores.iter().zip(dropped).map(|(score, dropped)| score - dropped).collect();
+            let after_dropout = compute(&remaining_scores, &mut self.gradients)?;
             summary = GradientSummary { loss: summary.loss, ..after_dropout };
         }
         let validation = match ranking {
             None => self.validation_loss(context, shard, target),
             Some(ranking) => {
                 let rows = query_rows(shard, &self.scores, shard.range(DataSplit::Validation))?;
-                compute_ranking_gradients(context.level, ranking, rows, &mut []).loss
+                compute_ranking_gradients(context.simd_level, ranking, rows, &mut []).loss
             }
         };
-        let extent = GradientStatistics {
-            most: summary.max_abs,
+        let stats = GradientStatistics {
+            max_abs: summary.max_abs,
             overflow: summary.overflow,
-            spread: summary.spread.iter().map(|sums| sums.map(ExactSum::from_value)).collect(),
-            train: ExactSum::from_value(summary.loss),
-            validation: ExactSum::from_value(validation),
+            dispersion_sums: summary.dispersion_sums.iter().map(|sums| sums.map(ExactSum::from_value)).collect(),
+            train_loss: ExactSum::from_value(summary.loss),
+            validation_loss: ExactSum::from_value(validation),
         };
-        self.gradient_stats = Some((self.trees, extent));
+        self.gradient_stats = Some((self.trees, stats));
         Ok(())
     }
 
@@ -326,11 +340,12 @@ impl ScoredShard {
     fn validation_loss(&self, context: TreeStepContext<'_>, shard: &EncodedShard, target: &[f64]) -> f64 {
         let rows = shard.range(DataSplit::Validation);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
+        // If all rows are usable, evaluate them in place without copying.
         if !rows.is_empty() && rows.clone().all(|row| is_usable(target[row], weight(row))) {
             let weight = shard.weight.as_ref().map(|w| &w[rows.clone()]);
             let inputs = GradientInputs { target: &target[rows.clone()], weight, class_weight: None };
             return compute_gradients(
-                context.level,
+                context.simd_level,
                 context.objective,
                 &self.scores[rows.start..],
                 self.binned.rows(),
@@ -339,23 +354,23 @@ impl ScoredShard {
             )
             .loss;
         }
-        let usable: Vec<usize> = rows.filter(|&row| is_usable(target[row], weight(row))).collect();
-        if usable.is_empty() {
+        let usable_rows: Vec<usize> = rows.filter(|&row| is_usable(target[row], weight(row))).collect();
+        if usable_rows.is_empty() {
             return 0.0;
         }
         let scores =
-            self.scores.chunks(self.binned.rows()).flat_map(|output_scores| usable.iter().map(|&row| output_scores[row]));
+            self.scores.chunks(self.binned.rows()).flat_map(|output_scores| usable_rows.iter().map(|&row| output_scores[row]));
         let scores: Vec<f64> = scores.collect();
-        let targets: Vec<f64> = usable.iter().map(|&row| target[row]).collect();
-        let weights: Vec<f64> = usable.iter().map(|&row| weight(row)).collect();
+        let targets: Vec<f64> = usable_rows.iter().map(|&row| target[row]).collect();
+        let weights: Vec<f64> = usable_rows.iter().map(|&row| weight(row)).collect();
         let inputs = GradientInputs { target: &targets, weight: Some(&weights), class_weight: None };
-        compute_gradients(context.level, context.objective, &scores, usable.len(), inputs, &mut []).loss
+        compute_gradients(context.simd_level, context.objective, &scores, usable_rows.len(), inputs, &mut []).loss
     }
 }
 
 /// Adds the leaf values of a tree, multiplied by a factor, to the scores.
 struct ScoreUpdater<'a> {
-    level: SimdLevel,
+    simd_level: SimdLevel,
     bins: &'a BinMappers,
     tree: &'a BinnedTree,
     factor: f64,
@@ -367,7 +382,7 @@ impl<'a> ScoreUpdater<'a> {
     fn new(context: TreeStepContext<'a>, tree: &'a BinnedTree, factor: f64) -> Result<Self, LearnError> {
         let bins = &context.init()?.bins;
         Ok(Self {
-            level: context.level,
+            simd_level: context.simd_level,
             bins,
             tree,
             factor,
@@ -376,11 +391,11 @@ impl<'a> ScoreUpdater<'a> {
         })
     }
 
-    /// Updates the scores of all rows from `first` onward.
-    fn add(&self, binned: &BinnedShard, first: usize, scores: &mut [f64]) {
-        match self.simd_tree.as_ref().zip(binned.columns().get(first..)) {
-            Some((sieve, bins)) => sieve.add(self.level, bins, binned.rows(), &mut scores[first..]),
-            None => self.add_rows(binned, first..scores.len(), scores),
+    /// Updates the scores of all rows from `first_row` onward.
+    fn add(&self, binned: &BinnedShard, first_row: usize, scores: &mut [f64]) {
+        match self.simd_tree.as_ref().zip(binned.columns().get(first_row..)) {
+            Some((simd_tree, bins)) => simd_tree.add(self.simd_level, bins, binned.rows(), &mut scores[first_row..]),
+            None => self.add_rows(binned, first_row..scores.len(), scores),
         }
     }
 
@@ -392,7 +407,7 @@ impl<'a> ScoreUpdater<'a> {
                 return;
             }
             let mut partition = RowPartition::new(rows);
-            sparse.apply_splits(self.level, self.bins, &self.tree.splits, &mut partition);
+            sparse.apply_splits(self.simd_level, self.bins, &self.tree.splits, &mut partition);
             for (leaf, _) in self.node_splits.iter().enumerate().filter(|(_, split)| split.is_none()) {
                 partition.node(leaf).iter().for_each(|&row| scores[usize::from(row)] += self.tree.values[leaf] * self.factor);
             }
@@ -422,12 +437,12 @@ fn query_rows<'a>(shard: &'a EncodedShard, scores: &'a [f64], rows: Range<usize>
 
 /// Returns the base scores plus offsets, in output-major order.
 fn initial_scores(init: &BoostingInit, shard: &EncodedShard, rows: usize) -> Vec<f64> {
-    let mut out = Vec::with_capacity(rows * init.base.len());
+    let mut scores = Vec::with_capacity(rows * init.base.len());
     for base in &init.base {
         match &shard.offset {
-            Some(offset) => out.extend(offset[..rows].iter().map(|o| o + base)),
-            None => out.resize(out.len() + rows, *base),
+            Some(offset) => scores.extend(offset[..rows].iter().map(|o| o + base)),
+            None => scores.resize(scores.len() + rows, *base),
         }
     }
-    out
+    scores
 }

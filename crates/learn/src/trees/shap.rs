@@ -50,7 +50,7 @@ pub fn contributions(model: &TreeModel, schema: &EncodedSchema, shard: &EncodedS
 /// # Panics
 /// See [`contributions`].
 pub fn contributions_at(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     model: &TreeModel,
     schema: &EncodedSchema,
     shard: &EncodedShard,
@@ -58,16 +58,17 @@ pub fn contributions_at(
 ) -> Vec<f64> {
     let width = model.outputs() * (schema.features.len() + 1);
     let mut out = vec![0.0; rows.len() * width];
-    let bytes = LANES * (4 * schema.features.len() + 8 * width);
-    let chunk_rows = LANES * (CHUNK_BYTES / bytes).max(4);
+    // A block has one 4-byte input per feature and one 8-byte sum per result value, for each of its rows.
+    let block_bytes = LANES * (4 * schema.features.len() + 8 * width);
+    let chunk_rows = LANES * (CHUNK_BYTES / block_bytes).max(4);
     let encoder = SplitInputEncoder::new(model, model.trees.len(), schema.features.len());
-    for (first, out) in rows.clone().step_by(chunk_rows).zip(out.chunks_mut(chunk_rows * width.max(1))) {
-        let mut chunk = ShapChunk::new(&encoder, schema, shard, first..rows.end.min(first + chunk_rows), model.outputs());
+    for (first_row, out) in rows.clone().step_by(chunk_rows).zip(out.chunks_mut(chunk_rows * width.max(1))) {
+        let mut chunk = ShapChunk::new(&encoder, schema, shard, first_row..rows.end.min(first_row + chunk_rows), model.outputs());
         for (t, tree) in encoder.trees.iter().enumerate() {
             let plan = ShapPlan::new(tree);
-            level.run(ShapKernel { plan: &plan, tree, chunk: &mut chunk, output: t % model.outputs() });
+            simd_level.run(ShapKernel { plan: &plan, tree, chunk: &mut chunk, output: t % model.outputs() });
         }
-        let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[first + row]);
+        let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[first_row + row]);
         chunk.write(&model.base, offset, out);
     }
     out
@@ -95,9 +96,9 @@ impl ShapChunk {
     ) -> Self {
         let (features, blocks) = (schema.features.len(), rows.len().div_ceil(LANES));
         let mut values = vec![[0; LANES]; blocks * features];
-        for (b, first) in rows.clone().step_by(LANES).enumerate() {
-            let block = first..rows.end.min(first + LANES);
-            for (j, lanes) in values[b * features..][..features].iter_mut().enumerate() {
+        for (block_index, first_row) in rows.clone().step_by(LANES).enumerate() {
+            let block = first_row..rows.end.min(first_row + LANES);
+            for (j, lanes) in values[block_index * features..][..features].iter_mut().enumerate() {
                 encoder.encode_values(schema, shard, j, block.clone(), lanes.iter_mut());
             }
         }

@@ -31,7 +31,7 @@ pub struct TreeStepContext<'a> {
     /// The schema of the encoded shards.
     pub schema: &'a EncodedSchema,
     /// The SIMD instruction set.
-    pub level: SimdLevel,
+    pub simd_level: SimdLevel,
     /// The broadcast variables: the initialization, followed by the finished trees.
     pub broadcasts: &'a [BoostingBroadcast],
 }
@@ -43,7 +43,7 @@ impl<'a> TreeStepContext<'a> {
     /// Returns an error if they have not been broadcast.
     pub fn init(&self) -> Result<&'a BoostingInit, LearnError> {
         match self.broadcasts.first() {
-            Some(BoostingBroadcast::Begin(begin)) => Ok(begin),
+            Some(BoostingBroadcast::Begin(init)) => Ok(init),
             _ => Err(LearnError::Data("the feature bins are missing from the step's broadcast variables".into())),
         }
     }
@@ -52,10 +52,10 @@ impl<'a> TreeStepContext<'a> {
     ///
     /// # Errors
     /// Returns an error if it has not been broadcast.
-    pub fn tree(&self, number: usize) -> Result<&'a BinnedTree, LearnError> {
-        match self.broadcasts.get(number + 1) {
+    pub fn tree(&self, index: usize) -> Result<&'a BinnedTree, LearnError> {
+        match self.broadcasts.get(index + 1) {
             Some(BoostingBroadcast::Tree(tree)) => Ok(tree),
-            _ => Err(LearnError::Data(format!("tree {number} is missing from the step's broadcast variables"))),
+            _ => Err(LearnError::Data(format!("tree {index} is missing from the step's broadcast variables"))),
         }
     }
 
@@ -73,30 +73,30 @@ impl<'a> TreeStepContext<'a> {
 /// A worker's training state for one shard.
 #[derive(Debug, Default)]
 pub struct TreeShardState {
-    ready: Option<ScoredShard>,
+    scored: Option<ScoredShard>,
     /// The error that occurred while preparing the shard for this step, if any.
-    pub fault: Option<String>,
+    pub error: Option<String>,
 }
 
 impl TreeShardState {
     /// Returns whether the shard has been binned, after which its feature columns are no longer needed.
     pub fn is_ready(&self) -> bool {
-        self.ready.is_some()
+        self.scored.is_some()
     }
 
     /// Returns the heap size in bytes.
     pub fn bytes(&self) -> usize {
-        self.ready.as_ref().map_or(0, ScoredShard::bytes)
+        self.scored.as_ref().map_or(0, ScoredShard::bytes)
     }
 
-    /// Returns the sections to spill, or `None` before the shard is binned. `fault` is not saved: every step sets it.
+    /// Returns the sections to spill, or `None` before the shard is binned. `error` is not saved: every step sets it.
     pub(super) fn save(&self) -> Option<Vec<StateSection<'_>>> {
-        self.ready.as_ref().map(ScoredShard::save)
+        self.scored.as_ref().map(ScoredShard::save)
     }
 
     /// Restores the state from the sections of [`TreeShardState::save`].
     pub(super) fn load(sections: &mut SectionReader<'_>) -> Result<Self, LearnError> {
-        Ok(Self { ready: Some(ScoredShard::load(sections)?), fault: None })
+        Ok(Self { scored: Some(ScoredShard::load(sections)?), error: None })
     }
 
     /// Computes the gradients of the ensemble of the first `trees` trees.
@@ -120,28 +120,33 @@ impl TreeShardState {
         &mut self,
         context: TreeStepContext<'_>,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
     ) -> Result<(), LearnError> {
-        self.ensure_binned(context, shard)?.advance_to_splits(context, shard, parts)
+        self.ensure_binned(context, shard)?.advance_to_splits(context, shard, partial_trees)
     }
 
     /// Returns the gradient statistics and losses. Call [`TreeShardState::advance_to_gradients`] first.
     pub fn gradient_statistics(&self) -> Option<GradientStatistics> {
-        Some(self.ready.as_ref()?.gradient_stats.as_ref()?.1.clone())
+        Some(self.scored.as_ref()?.gradient_stats.as_ref()?.1.clone())
     }
 
     /// Adds the shard's rows to the histograms of the requested nodes. `features` returns the features that a tree
     /// uses.
     ///
     /// Call [`TreeShardState::advance_to_splits`] first.
-    pub fn add_histograms(&self, parts: &[PartialTree], features: impl Fn(u32) -> HistogramFeatures, out: &mut [Histogram]) {
-        let Some(ready) = &self.ready else { return };
+    pub fn add_histograms(
+        &self,
+        partial_trees: &[PartialTree],
+        features: impl Fn(u32) -> HistogramFeatures,
+        out: &mut [Histogram],
+    ) {
+        let Some(scored_shard) = &self.scored else { return };
         let mut out = out.iter_mut();
-        for part in parts {
-            let Some(active) = ready.active_trees.get(part.tree as usize) else { return };
-            let features = features(part.tree);
-            for (&node, out) in part.nodes.iter().zip(out.by_ref()) {
-                out.add(&ready.binned, &active.pairs, active.partition.node(node as usize), &features);
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            let features = features(partial_tree.tree);
+            for (&node, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                out.add(&scored_shard.binned, &active_tree.gradient_pairs, active_tree.partition.node(node as usize), &features);
             }
         }
     }
@@ -151,21 +156,25 @@ impl TreeShardState {
         &self,
         classes: usize,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
         features: impl Fn(u32) -> HistogramFeatures,
         out: &mut [Histogram],
     ) {
-        let (Some(ready), Some(target)) = (&self.ready, &shard.target) else { return };
+        let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
         let mut out = out.chunks_mut(classes);
         let mut rows: Vec<Vec<u16>> = vec![Vec::new(); classes];
-        for part in parts {
-            let Some(active) = ready.active_trees.get(part.tree as usize) else { return };
-            let features = features(part.tree);
-            for (&node, out) in part.nodes.iter().zip(out.by_ref()) {
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            let features = features(partial_tree.tree);
+            for (&node, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
                 rows.iter_mut().for_each(Vec::clear);
-                active.partition.node(node as usize).iter().for_each(|&row| rows[target[usize::from(row)] as usize].push(row));
+                active_tree
+                    .partition
+                    .node(node as usize)
+                    .iter()
+                    .for_each(|&row| rows[target[usize::from(row)] as usize].push(row));
                 for (rows, out) in rows.iter().zip(out).filter(|(rows, _)| !rows.is_empty()) {
-                    out.add(&ready.binned, &active.pairs, rows, &features);
+                    out.add(&scored_shard.binned, &active_tree.gradient_pairs, rows, &features);
                 }
             }
         }
@@ -176,19 +185,20 @@ impl TreeShardState {
         &self,
         classes: usize,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
     ) -> Option<Vec<SparseHistogram>> {
-        let ready = self.ready.as_ref()?;
-        let (sparse, target) = (ready.binned.sparse()?, shard.target.as_ref()?);
+        let scored_shard = self.scored.as_ref()?;
+        let (sparse, target) = (scored_shard.binned.sparse()?, shard.target.as_ref()?);
         let class_of = |row: usize| if classes > 1 { target[row] as u32 } else { 0 };
-        let mut out = Vec::new();
-        for part in parts {
-            let active = ready.active_trees.get(part.tree as usize)?;
-            let build =
-                |node: &u32| sparse.build_histogram(active.partition.node(*node as usize), &active.pairs, classes, class_of);
-            out.extend(part.nodes.iter().map(build));
+        let mut histograms = Vec::new();
+        for partial_tree in partial_trees {
+            let active_tree = scored_shard.active_trees.get(partial_tree.tree as usize)?;
+            let build = |node: &u32| {
+                sparse.build_histogram(active_tree.partition.node(*node as usize), &active_tree.gradient_pairs, classes, class_of)
+            };
+            histograms.extend(partial_tree.nodes.iter().map(build));
         }
-        Some(out)
+        Some(histograms)
     }
 
     /// Adds the row count and weight of each class in the requested leaves. Call [`TreeShardState::advance_to_splits`]
@@ -198,19 +208,19 @@ impl TreeShardState {
         classes: usize,
         init: &BoostingInit,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
         out: &mut [LeafSum],
     ) {
-        let (Some(ready), Some(target)) = (&self.ready, &shard.target) else { return };
+        let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
         let weight = init.row_weights(shard);
         let mut out = out.chunks_mut(classes);
-        for part in parts {
-            let Some(active) = ready.active_trees.get(part.tree as usize) else { return };
-            for (&leaf, out) in part.nodes.iter().zip(out.by_ref()) {
-                for row in active.partition.node(leaf as usize).iter().map(|&row| usize::from(row)) {
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            for (&leaf, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                for row in active_tree.partition.node(leaf as usize).iter().map(|&row| usize::from(row)) {
                     let out = &mut out[target[row] as usize];
                     out.rows += 1;
-                    out.weight += round_to_i64(weight.as_ref().map_or(1.0, |weight| weight(row)) * init.weight_unit);
+                    out.weight += round_to_i64(weight.as_ref().map_or(1.0, |weight| weight(row)) * init.weight_scale);
                 }
             }
         }
@@ -222,40 +232,40 @@ impl TreeShardState {
         objective: TreeObjective,
         init: &BoostingInit,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
         out: &mut [LeafSum],
     ) {
-        let Some(ready) = &self.ready else { return };
+        let Some(scored_shard) = &self.scored else { return };
         let outputs = objective.outputs();
         // For squared error, recompute the gradient from the target in `f64`. The stored `f32` gradient would cost the
         // leaf mean precision.
         let target = shard.target.as_ref().filter(|_| matches!(objective, TreeObjective::SquaredError(_)));
         let sample_weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
-        let rows = ready.gradients.len() / outputs;
+        let rows = scored_shard.gradients.len() / outputs;
         let mut out = out.iter_mut();
-        for part in parts {
-            let Some(active) = ready.active_trees.get(part.tree as usize) else { return };
-            let gradients = &ready.gradients[part.tree as usize % outputs * rows..][..rows];
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            let gradients = &scored_shard.gradients[partial_tree.tree as usize % outputs * rows..][..rows];
             prefetch_slice(gradients);
-            let [gradient, hessian] = LeafSum::factors(part.scale);
-            for (&leaf, out) in part.nodes.iter().zip(out.by_ref()) {
-                let rows = active.partition.node(leaf as usize);
-                let (mut g, mut h) = (0i64, 0i64);
+            let [gradient_factor, hessian_factor] = LeafSum::factors(partial_tree.scale);
+            for (&leaf, out) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                let rows = active_tree.partition.node(leaf as usize);
+                let (mut gradient_sum, mut hessian_sum) = (0i64, 0i64);
                 for &row in rows {
-                    let (row, stored) = (usize::from(row), gradients[usize::from(row)]);
-                    let row_gradient = target.map_or(f64::from(stored[0]), |target| {
-                        (ready.score_after_dropout(0, row) - target[row]) * sample_weight(row)
+                    let (row, stored_pair) = (usize::from(row), gradients[usize::from(row)]);
+                    let row_gradient = target.map_or(f64::from(stored_pair[0]), |target| {
+                        (scored_shard.score_after_dropout(0, row) - target[row]) * sample_weight(row)
                     });
-                    g = g.wrapping_add(round_to_i64(row_gradient * gradient));
-                    h = h.wrapping_add(round_to_i64(f64::from(stored[1]) * hessian));
+                    gradient_sum = gradient_sum.wrapping_add(round_to_i64(row_gradient * gradient_factor));
+                    hessian_sum = hessian_sum.wrapping_add(round_to_i64(f64::from(stored_pair[1]) * hessian_factor));
                 }
                 out.weight += match init.row_weights(shard) {
-                    Some(weight) => rows.iter().map(|&row| round_to_i64(weight(usize::from(row)) * init.weight_unit)).sum(),
-                    None => rows.len() as i64 * init.weight_unit as i64,
+                    Some(weight) => rows.iter().map(|&row| round_to_i64(weight(usize::from(row)) * init.weight_scale)).sum(),
+                    None => rows.len() as i64 * init.weight_scale as i64,
                 };
                 out.rows += rows.len() as u64;
-                out.gradient += i128::from(g);
-                out.hessian += i128::from(h);
+                out.gradient += i128::from(gradient_sum);
+                out.hessian += i128::from(hessian_sum);
             }
         }
     }
@@ -266,32 +276,36 @@ impl TreeShardState {
         &self,
         outputs: usize,
         shard: &EncodedShard,
-        parts: &[PartialTree],
+        partial_trees: &[PartialTree],
         pass: &QuantilePass,
         out: &mut [ResidualHistogram],
     ) {
-        let (Some(ready), Some(target)) = (&self.ready, &shard.target) else { return };
+        let (Some(scored_shard), Some(target)) = (&self.scored, &shard.target) else { return };
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let mut out = out.iter_mut().enumerate();
-        for part in parts {
-            let Some(active) = ready.active_trees.get(part.tree as usize) else { return };
-            let output = part.tree as usize % outputs;
-            for (&leaf, (at, out)) in part.nodes.iter().zip(out.by_ref()) {
-                let rows = active.partition.node(leaf as usize).iter().map(|&row| usize::from(row));
-                pass.count(at, rows.map(|row| (target[row] - ready.score_after_dropout(output, row), weight(row))), out);
+        for partial_tree in partial_trees {
+            let Some(active_tree) = scored_shard.active_trees.get(partial_tree.tree as usize) else { return };
+            let output = partial_tree.tree as usize % outputs;
+            for (&leaf, (leaf_index, out)) in partial_tree.nodes.iter().zip(out.by_ref()) {
+                let rows = active_tree.partition.node(leaf as usize).iter().map(|&row| usize::from(row));
+                pass.count(
+                    leaf_index,
+                    rows.map(|row| (target[row] - scored_shard.score_after_dropout(output, row), weight(row))),
+                    out,
+                );
             }
         }
     }
 
     /// Bins the shard on first use, and returns its state.
     fn ensure_binned(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<&mut ScoredShard, LearnError> {
-        if self.ready.is_none() {
+        if self.scored.is_none() {
             let init = context.init()?;
             let rows = shard.range(DataSplit::Validation).end;
-            let binned = BinnedShard::new(context.level, context.schema, &init.bins, shard, rows)?;
-            self.ready = Some(ScoredShard::new(binned, context, shard)?);
+            let binned = BinnedShard::new(context.simd_level, context.schema, &init.bins, shard, rows)?;
+            self.scored = Some(ScoredShard::new(binned, context, shard)?);
         }
-        Ok(self.ready.as_mut().expect("initialized above"))
+        Ok(self.scored.as_mut().expect("initialized above"))
     }
 }
 

@@ -29,7 +29,7 @@ const MIN_SPLITS_PER_COLUMN: usize = 8;
 struct SimdSplit {
     column: u32,
     position: u8,
-    right: BinRange,
+    right_bins: BinRange,
 }
 
 /// A tree with only numeric splits, prepared for SIMD traversal.
@@ -47,38 +47,46 @@ impl SimdTree {
     /// Converts a binned tree, multiplying its values by `factor`. Returns `None` if it is too large or has categorical
     /// splits.
     pub(super) fn from_binned(tree: &BinnedTree, bins: &BinMappers, factor: f64) -> Option<Self> {
-        let (mut out, mut positions) = (Self::with_capacity(tree.splits.len())?, vec![0]);
+        let (mut simd_tree, mut positions) = (Self::with_capacity(tree.splits.len())?, vec![0]);
         for split in &tree.splits {
-            let (position, missing) = (positions[split.node as usize], bins.features[split.feature as usize].missing_bin());
-            out.splits.push(SimdSplit { column: split.feature, position, right: split.rule.right_bins(missing)? });
-            positions.extend([position, out.splits.len() as u8]);
+            let (position, missing_bin) = (positions[split.node as usize], bins.features[split.feature as usize].missing_bin());
+            simd_tree.splits.push(SimdSplit { column: split.feature, position, right_bins: split.rule.right_bins(missing_bin)? });
+            positions.extend([position, simd_tree.splits.len() as u8]);
         }
         // The last node assigned to a position is its leaf, so later values overwrite earlier ones.
-        positions.iter().zip(&tree.values).for_each(|(position, value)| out.values[usize::from(*position)] = value * factor);
-        Some(out)
+        positions
+            .iter()
+            .zip(&tree.values)
+            .for_each(|(position, value)| simd_tree.values[usize::from(*position)] = value * factor);
+        Some(simd_tree)
     }
 
     /// Converts a validated model tree. `rule` returns a split's column and the bins that go right.
     fn from_tree(tree: &DecisionTree, rule: impl Fn(usize) -> Option<(u32, BinRange)>) -> Option<Self> {
-        let (mut out, mut positions) = (Self::with_capacity(tree.splits())?, [0; MAX_SIMD_LEAVES]);
-        out.values[0] = tree.value[0];
+        let (mut simd_tree, mut positions) = (Self::with_capacity(tree.splits())?, [0; MAX_SIMD_LEAVES]);
+        simd_tree.values[0] = tree.value[0];
         for split in 0..tree.splits() {
             let ((column, right), position) = (rule(split)?, positions[split]);
-            out.splits.push(SimdSplit { column, position, right });
+            simd_tree.splits.push(SimdSplit { column, position, right_bins: right });
             for (child, position) in [(tree.left[split], position), (tree.right[split], split as u8 + 1)] {
                 match usize::try_from(child) {
                     Ok(split) => positions[split] = position,
-                    Err(_) => out.values[usize::from(position)] = tree.value[!child as usize],
+                    Err(_) => simd_tree.values[usize::from(position)] = tree.value[!child as usize],
                 }
             }
         }
-        Some(out)
+        Some(simd_tree)
     }
 
     /// Adds each row's leaf value to its score. The bin of row `i` in column `j` is `bins[j * stride + i]`.
-    pub(super) fn add(&self, level: SimdLevel, bins: &[u8], stride: usize, scores: &mut [f64]) {
+    pub(super) fn add(&self, simd_level: SimdLevel, bins: &[u8], stride: usize, scores: &mut [f64]) {
         for (chunk, scores) in scores.chunks_mut(CHUNK_ROWS).enumerate() {
-            level.run(TraversalKernel { tree: self, bins: bins.get(chunk * CHUNK_ROWS..).unwrap_or_default(), stride, scores });
+            simd_level.run(TraversalKernel {
+                tree: self,
+                bins: bins.get(chunk * CHUNK_ROWS..).unwrap_or_default(),
+                stride,
+                scores,
+            });
         }
     }
 }
@@ -100,11 +108,12 @@ impl SimdKernel for TraversalKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) {
         let (mut positions, rows) = (RowPositions([0; CHUNK_ROWS]), self.scores.len());
-        for (&split, new) in self.tree.splits.iter().zip(1..=u8::MAX) {
+        for (&split, new_position) in self.tree.splits.iter().zip(1..=u8::MAX) {
             for (position, &bin) in positions.0[..rows].iter_mut().zip(&self.bins[split.column as usize * self.stride..][..rows])
             {
-                let moves = (*position == split.position) & split.right.contains(bin);
-                *position = (*position).max(if moves { new } else { 0 });
+                let goes_right = (*position == split.position) & split.right_bins.contains(bin);
+                // Positions only grow, so `max` selects the new one without a branch.
+                *position = (*position).max(if goes_right { new_position } else { 0 });
             }
         }
         let values: &[f64; MAX_SIMD_LEAVES] = &self.tree.values;
@@ -134,7 +143,7 @@ impl SimdEnsemble {
             }
             tree.feature.iter().zip(&tree.threshold).for_each(|(j, threshold)| edges[*j as usize].push(*threshold));
         }
-        let used: Vec<usize> = (0..edges.len()).filter(|j| !edges[*j].is_empty()).collect();
+        let used_features: Vec<usize> = (0..edges.len()).filter(|j| !edges[*j].is_empty()).collect();
         for edges in &mut edges {
             // Values are clamped to `f32::MAX`, so a threshold at or above it needs no edge.
             edges.retain(|edge| *edge < f64::from(f32::MAX));
@@ -142,30 +151,39 @@ impl SimdEnsemble {
             edges.dedup();
         }
         let fits = |j: &usize| edges[*j].len() < MAX_BINS && matches!(schema.features[*j].kind, FeatureKind::Numeric { .. });
-        if !used.iter().all(fits) || trees.iter().map(DecisionTree::splits).sum::<usize>() < MIN_SPLITS_PER_COLUMN * used.len() {
+        if !used_features.iter().all(fits)
+            || trees.iter().map(DecisionTree::splits).sum::<usize>() < MIN_SPLITS_PER_COLUMN * used_features.len()
+        {
             return None;
         }
         let rule = |tree: &DecisionTree, split: usize| {
             let j = tree.feature[split] as usize;
             let bin = edges[j].partition_point(|edge| *edge < tree.threshold[split]) as u8;
             let right = SplitRule::Below { bin, missing_left: tree.missing_left[split] }.right_bins(edges[j].len() as u8 + 1)?;
-            Some((used.binary_search(&j).ok()? as u32, right))
+            Some((used_features.binary_search(&j).ok()? as u32, right))
         };
         let trees = trees.iter().map(|tree| SimdTree::from_tree(tree, |split| rule(tree, split))).collect::<Option<_>>()?;
-        Some(Self { columns: used.iter().map(|j| (*j, FeatureBins::from_edges(edges[*j].clone()))).collect(), trees })
+        Some(Self { columns: used_features.iter().map(|j| (*j, FeatureBins::from_edges(edges[*j].clone()))).collect(), trees })
     }
 
     /// Adds all trees, in order, to the row-major `scores` of `rows`, which have `outputs` values per row.
     ///
     /// # Panics
     /// Panics if the shard does not match the schema.
-    pub(super) fn add(&self, level: SimdLevel, shard: &EncodedShard, rows: Range<usize>, outputs: usize, scores: &mut [f64]) {
+    pub(super) fn add(
+        &self,
+        simd_level: SimdLevel,
+        shard: &EncodedShard,
+        rows: Range<usize>,
+        outputs: usize,
+        scores: &mut [f64],
+    ) {
         let stride = rows.len().min(CHUNK_ROWS);
         let mut bins = vec![0; self.columns.len() * stride];
-        for (first, scores) in rows.step_by(CHUNK_ROWS).zip(scores.chunks_mut(CHUNK_ROWS * outputs)) {
+        for (first_row, scores) in rows.step_by(CHUNK_ROWS).zip(scores.chunks_mut(CHUNK_ROWS * outputs)) {
             for ((j, feature), bins) in self.columns.iter().zip(bins.chunks_mut(stride)) {
                 let bins = &mut bins[..scores.len() / outputs];
-                bin_rows(level, feature, &shard.columns[*j], first, bins).expect("the shard was encoded for this model");
+                bin_rows(simd_level, feature, &shard.columns[*j], first_row, bins).expect("the shard was encoded for this model");
             }
             for output in 0..outputs {
                 let mut output_scores: Vec<f64> = scores[output..].iter().step_by(outputs).copied().collect();
@@ -173,7 +191,7 @@ impl SimdEnsemble {
                     .iter()
                     .skip(output)
                     .step_by(outputs)
-                    .for_each(|tree| tree.add(level, &bins, stride, &mut output_scores));
+                    .for_each(|tree| tree.add(simd_level, &bins, stride, &mut output_scores));
                 scores[output..]
                     .iter_mut()
                     .step_by(outputs)

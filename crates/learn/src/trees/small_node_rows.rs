@@ -54,21 +54,22 @@ impl SmallNodeRows {
         &self.words
     }
 
-    /// Appends rows of a shard. `first` is the index of the first feature to copy.
-    pub fn add(&mut self, binned: &BinnedShard, first: usize, pairs: &[u64], rows: &[u16]) {
-        let (words, stride, at) = (&binned.words()[first / BINS_PER_WORD..], self.stride(), self.words.len());
+    /// Appends rows of a shard, copying the bins from `first_feature` onward.
+    pub fn add(&mut self, binned: &BinnedShard, first_feature: usize, pairs: &[u64], rows: &[u16]) {
+        let (words, stride, start) = (&binned.words()[first_feature / BINS_PER_WORD..], self.stride(), self.words.len());
         for row in rows.iter().map(|&row| usize::from(row)) {
             prefetch(words.as_ptr().wrapping_add(row * binned.stride()));
             prefetch(pairs.as_ptr().wrapping_add(row));
         }
-        self.words.resize(at + rows.len() * stride, 0);
-        let new = &mut self.words[at..];
-        new.chunks_exact_mut(stride).zip(rows).for_each(|(out, &row)| out[0] = pairs[usize::from(row)]);
+        self.words.resize(start + rows.len() * stride, 0);
+        let new_words = &mut self.words[start..];
+        new_words.chunks_exact_mut(stride).zip(rows).for_each(|(out, &row)| out[0] = pairs[usize::from(row)]);
         for (w, feature) in (0..self.features).step_by(BINS_PER_WORD).enumerate() {
             // Undo the swizzle that the shard's row-major layout applies to the bins.
-            let swizzle_mask = u64::from_le_bytes(std::array::from_fn(|k| bin_swizzle(first + feature + k)));
+            let swizzle_mask = u64::from_le_bytes(std::array::from_fn(|k| bin_swizzle(first_feature + feature + k)));
+            // Clear the bytes of the mask that lie beyond the last feature.
             let swizzle_mask = swizzle_mask & u64::MAX >> (8 * (feature + BINS_PER_WORD).saturating_sub(self.features));
-            for (out, &row) in new.chunks_exact_mut(stride).zip(rows) {
+            for (out, &row) in new_words.chunks_exact_mut(stride).zip(rows) {
                 out[1 + w] = words[usize::from(row) * binned.stride() + w] ^ swizzle_mask;
             }
         }
@@ -96,23 +97,23 @@ impl SmallNodeRows {
 
     /// Returns each row's bin for `feature`, with its packed gradient and Hessian.
     pub(super) fn column(&self, feature: usize) -> impl Iterator<Item = (u8, u64)> {
-        let (at, shift) = (1 + feature / BINS_PER_WORD, feature % BINS_PER_WORD * 8);
-        self.words.chunks_exact(self.stride()).map(move |row| ((row[at] >> shift) as u8, row[0]))
+        let (word_index, shift) = (1 + feature / BINS_PER_WORD, feature % BINS_PER_WORD * 8);
+        self.words.chunks_exact(self.stride()).map(move |row| ((row[word_index] >> shift) as u8, row[0]))
     }
 
     /// Returns the same rows with only some of their features.
     pub(super) fn slice(&self, features: std::ops::Range<usize>) -> Self {
-        let mut out = Self::new(features.len());
-        let stride = out.stride();
-        out.words.resize(self.rows() * stride, 0);
-        for (row, sliced) in self.words.chunks_exact(self.stride()).zip(out.words.chunks_exact_mut(stride)) {
+        let mut result = Self::new(features.len());
+        let stride = result.stride();
+        result.words.resize(self.rows() * stride, 0);
+        for (row, sliced) in self.words.chunks_exact(self.stride()).zip(result.words.chunks_exact_mut(stride)) {
             sliced[0] = row[0];
-            for (at, feature) in features.clone().enumerate() {
+            for (position, feature) in features.clone().enumerate() {
                 let bin = (row[1 + feature / BINS_PER_WORD] >> (feature % BINS_PER_WORD * 8)) & 0xff;
-                sliced[1 + at / BINS_PER_WORD] |= bin << (at % BINS_PER_WORD * 8);
+                sliced[1 + position / BINS_PER_WORD] |= bin << (position % BINS_PER_WORD * 8);
             }
         }
-        out
+        result
     }
 
     /// Adds the rows of another node.
@@ -126,14 +127,14 @@ impl SmallNodeRows {
     }
 
     /// Partitions the rows into the left and right child of a split.
-    pub fn split(&self, feature: usize, rule: SplitRule, missing: u8) -> [Self; 2] {
-        let (at, shift) = (1 + feature / BINS_PER_WORD, feature % BINS_PER_WORD * 8);
-        let mut out = [Self::new(self.features), Self::new(self.features)];
+    pub fn split(&self, feature: usize, rule: SplitRule, missing_bin: u8) -> [Self; 2] {
+        let (word_index, shift) = (1 + feature / BINS_PER_WORD, feature % BINS_PER_WORD * 8);
+        let mut children = [Self::new(self.features), Self::new(self.features)];
         for row in self.words.chunks_exact(self.stride()) {
-            let left = rule.goes_left((row[at] >> shift) as u8, missing);
-            out[usize::from(!left)].words.extend_from_slice(row);
+            let is_left = rule.goes_left((row[word_index] >> shift) as u8, missing_bin);
+            children[usize::from(!is_left)].words.extend_from_slice(row);
         }
-        out
+        children
     }
 
     /// Calls `visit` with the histogram cell index and the packed gradient pair of every row and feature.
@@ -151,11 +152,11 @@ impl SmallNodeRows {
         let stride = self.stride();
         // Sort by a key that has the gradient and Hessian above the row index. Full rows only need comparing on the
         // rare ties.
-        let key = |(pair, at): (&u64, u64)| (pair >> 32 << 48) | (pair & 0xffff) << 32 | at;
+        let key = |(pair, row_index): (&u64, u64)| (pair >> 32 << 48) | (pair & 0xffff) << 32 | row_index;
         let row = |key: &u64| &self.words[*key as u32 as usize * stride..][..stride];
         let mut keys: Vec<u64> = self.words.iter().step_by(stride).zip(0..).map(key).collect();
         keys.sort_unstable();
-        keys.chunk_by_mut(|a, b| a >> 32 == b >> 32).for_each(|equal| equal.sort_unstable_by_key(row));
+        keys.chunk_by_mut(|a, b| a >> 32 == b >> 32).for_each(|ties| ties.sort_unstable_by_key(row));
         out.reserve(keys.len() * (PAIR_BYTES + self.features) + BINS_PER_WORD);
         for row in keys.iter().map(row) {
             let [gradient, hessian] = unpack(row[0]);
@@ -169,22 +170,22 @@ impl SmallNodeRows {
 
     /// Deserializes the output of [`SmallNodeRows::write`]. Returns `None` if the size is invalid.
     pub fn read(features: usize, rows: usize, bytes: &[u8]) -> Option<Self> {
-        let mut out = Self::new(features);
+        let mut node = Self::new(features);
         if rows > Self::max_rows(features) || bytes.len() != rows * (PAIR_BYTES + features) {
             return None;
         }
-        out.words.reserve(rows * out.stride());
+        node.words.reserve(rows * node.stride());
         for row in bytes.chunks_exact(PAIR_BYTES + features) {
             let (pair, bins) = row.split_at(PAIR_BYTES);
             let gradient = i16::from_le_bytes([pair[0], pair[1]]);
-            out.words.push(pack(gradient.into(), u16::from_le_bytes([pair[2], pair[3]]).into()));
+            node.words.push(pack(gradient.into(), u16::from_le_bytes([pair[2], pair[3]]).into()));
             let (words, rest) = bins.as_chunks::<BINS_PER_WORD>();
-            words.iter().for_each(|word| out.words.push(u64::from_le_bytes(*word)));
+            words.iter().for_each(|word| node.words.push(u64::from_le_bytes(*word)));
             if !rest.is_empty() {
-                out.words.push(rest.iter().rfold(0, |word, bin| word << 8 | u64::from(*bin)));
+                node.words.push(rest.iter().rfold(0, |word, bin| word << 8 | u64::from(*bin)));
             }
         }
-        Some(out)
+        Some(node)
     }
 }
 
@@ -204,7 +205,7 @@ impl PartialEq for SmallNodeRows {
 pub struct SmallNodeReader<'a> {
     node: &'a SmallNodeRows,
     /// The group of eight features that `cells` currently holds.
-    word: Option<usize>,
+    loaded_group: Option<usize>,
     cells: Vec<[u64; CELLS]>,
     /// A bitset of the occupied cells.
     occupied: Vec<[u64; CELLS / 64]>,
@@ -212,7 +213,7 @@ pub struct SmallNodeReader<'a> {
 
 impl<'a> SmallNodeReader<'a> {
     pub(super) fn new(node: &'a SmallNodeRows) -> Self {
-        Self { node, word: None, cells: vec![[0; CELLS]; BINS_PER_WORD], occupied: vec![[0; CELLS / 64]; BINS_PER_WORD] }
+        Self { node, loaded_group: None, cells: vec![[0; CELLS]; BINS_PER_WORD], occupied: vec![[0; CELLS / 64]; BINS_PER_WORD] }
     }
 
     /// Returns the cells of a feature. Reading features in ascending order is fastest.
@@ -243,15 +244,16 @@ impl<'a> SmallNodeReader<'a> {
 
     /// Returns whether there are so many rows that clearing all cells is cheaper than tracking the occupied ones.
     fn is_dense(&self) -> bool {
+        // The cutoff is 24 rows.
         self.node.words.len() > 24 * self.node.stride()
     }
 
     /// Builds the histograms of feature group `word`, unless they are already loaded.
     fn load_group(&mut self, word: usize) {
-        if self.word == Some(word) {
+        if self.loaded_group == Some(word) {
             return;
         }
-        self.word = Some(word);
+        self.loaded_group = Some(word);
         if self.is_dense() {
             let cells = &mut self.cells[..BINS_PER_WORD];
             cells.as_flattened_mut().fill(0);
@@ -263,6 +265,7 @@ impl<'a> SmallNodeReader<'a> {
             }
             return;
         }
+        // Clear only the cells that the previous group occupied.
         for (cells, occupied) in self.cells.iter_mut().zip(&mut self.occupied) {
             for (w, word) in occupied.iter_mut().enumerate() {
                 while *word != 0 {
@@ -379,7 +382,7 @@ mod tests {
                 rules.monotone = vec![monotone; FEATURES - 2];
                 for random_bits in [None, Some(7), Some(u64::MAX / 3), Some(u64::MAX)] {
                     let found = sums.each_ref().map(|sums| {
-                        let node = NodeHistogram { sums, first: 0, totals: whole };
+                        let node = NodeHistogram { sums, first_feature: 0, totals: whole };
                         let each =
                             |j| split::find_best_split(SimdLevel::detect(), &rules, &bins, node, &[j], |_| random_bits, |_| 0);
                         features.iter().map(|&j| each(j)).collect::<Vec<_>>()

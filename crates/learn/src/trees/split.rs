@@ -3,6 +3,8 @@
 //! Let G and H be the gradient and Hessian sums of a node, and T(G) = sign(G) · max(|G| − l1, 0). The node's score is
 //! T(G)² / (H + l2), and the gain of a split is left + right − parent (Chen and Guestrin, "XGBoost", KDD 2016). As in
 //! LightGBM, the factor 1/2 is omitted, and a bin's row count is estimated from its share of the node's Hessian sum.
+//!
+//! The search also enforces monotone constraints.
 
 use serde::{Deserialize, Serialize};
 
@@ -56,12 +58,15 @@ pub struct SplitCandidate {
     /// The quantized sums of the right child.
     pub right: GradientPair,
     /// The extra L2 penalty for children that become leaves.
-    pub more_l2: f64,
+    #[serde(rename = "more_l2")]
+    pub extra_l2: f64,
     /// The tie-breaker key. Among equal gains, the lowest key wins.
-    pub lot: u64,
+    #[serde(rename = "lot")]
+    pub tie_breaker: u64,
     /// 0 if the node sampled this feature. Otherwise, the feature's position in the fallback order, which is used if no
     /// sampled feature can split the node.
-    pub turn: u32,
+    #[serde(rename = "turn")]
+    pub fallback_rank: u32,
 }
 
 impl SplitCandidate {
@@ -70,9 +75,9 @@ impl SplitCandidate {
     /// The criteria are, in order: earlier fallback position, higher gain, lower tie-breaker key, and lower feature
     /// index.
     pub fn is_better_than(&self, other: &Self) -> bool {
-        let tie_key = |c: &Self| (c.lot, c.feature);
-        let gains = self.gain > other.gain || (self.gain == other.gain && tie_key(self) < tie_key(other));
-        self.turn < other.turn || (self.turn == other.turn && gains)
+        let tie_key = |c: &Self| (c.tie_breaker, c.feature);
+        let has_better_gain = self.gain > other.gain || (self.gain == other.gain && tie_key(self) < tie_key(other));
+        self.fallback_rank < other.fallback_rank || (self.fallback_rank == other.fallback_rank && has_better_gain)
     }
 }
 
@@ -82,7 +87,7 @@ pub struct NodeHistogram<'a> {
     /// The histogram of a range of features.
     pub sums: &'a NodeSums,
     /// The first feature of that range.
-    pub first: usize,
+    pub first_feature: usize,
     /// The totals of the node.
     pub totals: NodeTotals,
 }
@@ -102,15 +107,15 @@ pub struct NodeTotals {
 
 /// Returns the best split of a node among `features`, or `None` if none has enough gain.
 ///
-/// Ties go to the lowest `tie_breaker`. If `drawn` returns random bits for a feature, only the random split that they
+/// Ties go to the lowest `tie_breaker`. If `random_bits` returns bits for a feature, only the random split that they
 /// select is tried.
 pub fn find_best_split(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     regularization: &SplitRegularization,
     bins: &BinMappers,
     node: NodeHistogram<'_>,
     features: &[u32],
-    drawn: impl Fn(u32) -> Option<u64>,
+    random_bits: impl Fn(u32) -> Option<u64>,
     tie_breaker: impl Fn(u32) -> u64,
 ) -> Option<SplitCandidate> {
     if node.totals.total[1] <= 0 {
@@ -122,47 +127,65 @@ pub fn find_best_split(
     let (mut best, mut prefilter): (Option<SplitCandidate>, Option<GainPrefilter>) = (None, None);
     for &feature in features {
         let feature_bins = &bins.features[feature as usize];
-        let at = feature as usize - node.first;
+        let relative_feature = feature as usize - node.first_feature;
+        // Skip a numeric feature if the prefilter shows that it cannot match the best split so far.
         if let Some(prefilter) = prefilter.filter(|_| feature_bins.is_numeric())
-            && let FeatureCells::Packed(cells) = reader.feature(at)
-            && !prefilter.passes(level, cells, feature_bins.count())
+            && let FeatureCells::Packed(cells) = reader.feature(relative_feature)
+            && !prefilter.passes(simd_level, cells, feature_bins.count())
         {
             continue;
         }
         if is_small_node || !feature_bins.is_numeric() {
-            reader.occupied_bins(at, &mut occupied);
+            reader.occupied_bins(relative_feature, &mut occupied);
         }
-        let found = match feature_bins {
-            FeatureBins::Numeric { places, .. } => {
+        let candidate = match feature_bins {
+            FeatureBins::Numeric { centers, .. } => {
                 let monotone = regularization.monotone.get(feature as usize).copied().unwrap_or(0);
                 match is_small_node && occupied.len() <= MAX_SCALAR_BINS {
-                    true => search_numeric_sparse(&evaluator, &occupied, places, monotone, drawn(feature)),
-                    false => search_numeric(level, &evaluator, reader.feature(at), places, monotone, drawn(feature)),
+                    true => search_numeric_sparse(&evaluator, &occupied, centers, monotone, random_bits(feature)),
+                    false => search_numeric(
+                        simd_level,
+                        &evaluator,
+                        reader.feature(relative_feature),
+                        centers,
+                        monotone,
+                        random_bits(feature),
+                    ),
                 }
             }
-            FeatureBins::Categories { .. } => match drawn(feature) {
+            FeatureBins::Categories { .. } => match random_bits(feature) {
                 Some(bits) => categorical_split::random_split(&evaluator, &occupied, feature_bins.count(), bits),
                 None => categorical_split::find_best_split(regularization, &evaluator, &occupied, feature_bins.count()),
             },
         };
-        let is_better = |found: &FeatureSplit| match &best {
-            None => found.gain > evaluator.min_gain,
-            Some(best) => found.gain > best.gain || (found.gain == best.gain && tie_breaker(feature) < best.lot),
+        let is_better = |candidate: &FeatureSplit| match &best {
+            None => candidate.gain > evaluator.min_gain,
+            Some(best) => candidate.gain > best.gain || (candidate.gain == best.gain && tie_breaker(feature) < best.tie_breaker),
         };
-        if let Some(FeatureSplit { gain, rule, left, extra_l2: more_l2 }) = found.filter(is_better) {
+        if let Some(FeatureSplit { gain, rule, left, extra_l2 }) = candidate.filter(is_better) {
             let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];
-            best = Some(SplitCandidate { gain, feature, rule, left, right, more_l2, lot: tie_breaker(feature), turn: 0 });
+            best = Some(SplitCandidate {
+                gain,
+                feature,
+                rule,
+                left,
+                right,
+                extra_l2,
+                tie_breaker: tie_breaker(feature),
+                fallback_rank: 0,
+            });
+            // The prefilter needs packed cells, and does not pay off for tiny nodes or random thresholds.
             let use_prefilter =
-                (MAX_SCALAR_BINS as u64..=MAX_PACKED_ROWS as u64).contains(&evaluator.rows) && drawn(feature).is_none();
+                (MAX_SCALAR_BINS as u64..=MAX_PACKED_ROWS as u64).contains(&evaluator.rows) && random_bits(feature).is_none();
             prefilter = if use_prefilter { evaluator.prefilter(gain) } else { None };
         }
     }
     // Center the threshold if it is followed by empty bins.
     if let Some(SplitCandidate { feature, rule: SplitRule::Below { bin, .. }, .. }) = &mut best
-        && let FeatureBins::Numeric { edges, places } = &bins.features[*feature as usize]
-        && drawn(*feature).is_none()
+        && let FeatureBins::Numeric { edges, centers } = &bins.features[*feature as usize]
+        && random_bits(*feature).is_none()
     {
-        *bin = center_in_gap(reader.feature(*feature as usize - node.first), edges, places, usize::from(*bin)) as u8;
+        *bin = center_in_gap(reader.feature(*feature as usize - node.first_feature), edges, centers, usize::from(*bin)) as u8;
     }
     best
 }
@@ -172,10 +195,10 @@ pub fn find_best_split(
 /// Returns the edge nearest to the midpoint between the occupied bins on both sides, the lower one on a tie. If no
 /// later bin is occupied, returns the last bin.
 fn center_in_gap(cells: FeatureCells<'_>, edges: &[f64], centers: &[f64], bin: usize) -> usize {
-    if cells.at(bin) == [0; 2] {
+    if cells.bin_sums(bin) == [0; 2] {
         return bin;
     }
-    let next = (bin + 1..centers.len()).find(|&bin| cells.at(bin) != [0; 2]);
+    let next = (bin + 1..centers.len()).find(|&bin| cells.bin_sums(bin) != [0; 2]);
     nearest_edge_to_midpoint(edges, centers, [bin, next.unwrap_or(centers.len())])
 }
 
@@ -235,11 +258,13 @@ impl SplitEvaluator {
     pub fn new(regularization: &SplitRegularization, node: &NodeTotals) -> Self {
         let units = node.scale.units();
         // A child is estimated to have at least r rows if its share of the Hessian sum is at least (r − 1/2) / rows.
-        let rows = (f64::from(regularization.min_samples_leaf) - 0.5) / node.rows.max(1) as f64 * node.total[1] as f64;
-        let weight = regularization.min_child_weight / units[1];
-        let min_hessian = if rows > weight { rows } else { weight };
+        let hessian_for_min_rows =
+            (f64::from(regularization.min_samples_leaf) - 0.5) / node.rows.max(1) as f64 * node.total[1] as f64;
+        let hessian_for_min_weight = regularization.min_child_weight / units[1];
+        let min_hessian =
+            if hessian_for_min_rows > hessian_for_min_weight { hessian_for_min_rows } else { hessian_for_min_weight };
         let min_hessian = if min_hessian > 1.0 { min_hessian } else { 1.0 };
-        let mut out = Self {
+        let mut evaluator = Self {
             total: node.total,
             rows: node.rows,
             units,
@@ -251,12 +276,12 @@ impl SplitEvaluator {
             l2: regularization.l2,
             bounds: node.bounds,
         };
-        out.parent_score = out.score(out.total);
+        evaluator.parent_score = evaluator.score(evaluator.total);
         // Quantization adds a variance of up to n / 4 squared units to a sum of n gradients. Ignore gains that this
         // noise could explain.
         let noise = QUANTIZATION_NOISE_GAIN * units[0] * units[0] * node.rows as f64 / (node.total[1] as f64 * units[1]);
-        out.min_gain = if noise > regularization.min_split_gain { noise } else { regularization.min_split_gain };
-        out
+        evaluator.min_gain = if noise > regularization.min_split_gain { noise } else { regularization.min_split_gain };
+        evaluator
     }
 
     /// Returns a prefilter that rejects features that cannot reach `gain`.
@@ -317,9 +342,9 @@ impl SplitEvaluator {
 /// Applies soft thresholding: sign(g) · max(|g| − l1, 0).
 #[inline(always)]
 fn soft_threshold(g: f64, l1: f64) -> f64 {
-    let rest = g.abs() - l1;
-    let rest = if rest > 0.0 { rest } else { 0.0 };
-    if g < 0.0 { -rest } else { rest }
+    let magnitude = g.abs() - l1;
+    let magnitude = if magnitude > 0.0 { magnitude } else { 0.0 };
+    if g < 0.0 { -magnitude } else { magnitude }
 }
 
 /// Returns the optimal leaf value −T(G) / (H + l2), clamped to `bounds`. The unclamped value is 0 if H + l2 is not
@@ -338,7 +363,7 @@ pub fn leaf_value(g: f64, h: f64, l1: f64, l2: f64, bounds: [f64; 2]) -> f64 {
 ///
 /// `centers` holds the bin centers. If `random_bits` is set, only the random threshold that it selects is tried.
 fn search_numeric(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     evaluator: &SplitEvaluator,
     cells: FeatureCells<'_>,
     centers: &[f64],
@@ -346,30 +371,30 @@ fn search_numeric(
     random_bits: Option<u64>,
 ) -> Option<FeatureSplit> {
     let count = centers.len();
-    let missing = cells.at(count);
+    let missing = cells.bin_sums(count);
     let has_missing = missing != [0; 2];
     // Putting all value bins on the left is only a split if missing values go right.
-    let last = if has_missing { count } else { count - 1 };
-    if last == 0 {
+    let threshold_count = if has_missing { count } else { count - 1 };
+    if threshold_count == 0 {
         return None;
     }
-    let prefix = level.run(PrefixSumKernel { cells, count: last });
+    let prefix = simd_level.run(PrefixSumKernel { cells, count: threshold_count });
     // With a random threshold, the direction of missing values is random too.
     let mut random_direction = None;
     let range = match random_bits {
         Some(bits) => {
-            let (hessian, all) = (&prefix.hessian[..last], (evaluator.total[1] - missing[1]) as f64);
+            let (hessian, non_missing_hessian) = (&prefix.hessian[..threshold_count], (evaluator.total[1] - missing[1]) as f64);
             let first = hessian.iter().position(|&h| h > 0.0)?;
-            let end = hessian.iter().position(|&h| h == all).unwrap_or(count - 1);
+            let end = hessian.iter().position(|&h| h == non_missing_hessian).unwrap_or(count - 1);
             let bin = random_threshold_bin(centers, [first, end], bits);
             random_direction = Some(random_missing_left(first < end, bits));
             bin..bin + 1
         }
-        None => 0..last,
+        None => 0..threshold_count,
     };
     let mut best: Option<FeatureSplit> = None;
     for with_missing in [false, true] {
-        if has_missing && random_direction.is_some_and(|side| side != with_missing) {
+        if has_missing && random_direction.is_some_and(|direction| direction != with_missing) {
             continue;
         }
         if with_missing && !has_missing {
@@ -377,7 +402,7 @@ fn search_numeric(
         }
         let extra_left = if with_missing { missing } else { [0; 2] };
         let scan = ThresholdScan { evaluator, prefix: &prefix, range: range.clone(), extra_left };
-        let Some((bin, gain)) = scan.best(level, cells, monotone) else { continue };
+        let Some((bin, gain)) = scan.best(simd_level, cells, monotone) else { continue };
         if best.is_none_or(|b| gain > b.gain) {
             let left = left_sums(cells, bin + 1, extra_left);
             // If the node has no missing values, the default direction is the heavier child.
@@ -394,7 +419,7 @@ pub(super) fn search_numeric_sparse(
     occupied: &[(u8, GradientPair)],
     centers: &[f64],
     monotone: i8,
-    random: Option<u64>,
+    random_choice: Option<u64>,
 ) -> Option<FeatureSplit> {
     let count = centers.len();
     let (value_bins, missing) = match occupied.split_last() {
@@ -402,18 +427,19 @@ pub(super) fn search_numeric_sparse(
         _ => (occupied, None),
     };
     let has_weight = |(_, sums): &&(u8, GradientPair)| sums[1] > 0;
-    let ends = [value_bins.iter().find(has_weight)?, value_bins.iter().rfind(has_weight)?].map(|(bin, _)| usize::from(*bin));
-    let random_direction = random.map(|bits| random_missing_left(ends[0] < ends[1], bits));
-    let random = random.map(|bits| random_threshold_bin(centers, ends, bits));
+    let bin_bounds =
+        [value_bins.iter().find(has_weight)?, value_bins.iter().rfind(has_weight)?].map(|(bin, _)| usize::from(*bin));
+    let random_direction = random_choice.map(|bits| random_missing_left(bin_bounds[0] < bin_bounds[1], bits));
+    let random_choice = random_choice.map(|bits| random_threshold_bin(centers, bin_bounds, bits));
     let mut best: Option<FeatureSplit> = None;
-    let mut try_at = |bin: u8, left: GradientPair, missing_left: Option<bool>| {
+    let mut try_threshold = |bin: u8, left: GradientPair, missing_left: Option<bool>| {
         if let Some(gain) = evaluator.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.gain)) {
             let missing_left = missing_left.unwrap_or(2 * left[1] >= evaluator.total[1]);
             best = Some(FeatureSplit { gain, rule: SplitRule::Below { bin, missing_left }, left, extra_l2: 0.0 });
         }
     };
     for with_missing in [false, true] {
-        if missing.is_some() && random_direction.is_some_and(|side| side != with_missing) {
+        if missing.is_some() && random_direction.is_some_and(|direction| direction != with_missing) {
             continue;
         }
         if with_missing && missing.is_none() {
@@ -421,15 +447,18 @@ pub(super) fn search_numeric_sparse(
         }
         let mut left = missing.filter(|_| with_missing).unwrap_or_default();
         let missing_left = missing.map(|_| with_missing);
-        if random.is_none() && with_missing && value_bins[0].0 > 0 {
-            try_at(0, left, missing_left);
+        // If bin 0 is empty, a threshold there puts only the missing values on the left.
+        if random_choice.is_none() && with_missing && value_bins[0].0 > 0 {
+            try_threshold(0, left, missing_left);
         }
         for (i, &(bin, sums)) in value_bins.iter().enumerate() {
             left = [left[0] + sums[0], left[1] + sums[1]];
             let next = value_bins.get(i + 1).map_or(usize::MAX, |next| usize::from(next.0));
-            match random {
-                None => try_at(bin, left, missing_left),
-                Some(random) if (usize::from(bin)..next).contains(&random) => try_at(random as u8, left, missing_left),
+            match random_choice {
+                None => try_threshold(bin, left, missing_left),
+                Some(random_choice) if (usize::from(bin)..next).contains(&random_choice) => {
+                    try_threshold(random_choice as u8, left, missing_left)
+                }
                 Some(_) => {}
             }
         }
@@ -493,9 +522,10 @@ impl SimdKernel for PrefixSumKernel<'_> {
 /// Geurts, D. Ernst and L. Wehenkel, "Extremely randomized trees", 2006).
 pub fn random_threshold_bin(centers: &[f64], [first, last]: [usize; 2], bits: u64) -> usize {
     let (low, high) = (centers[first], centers[last]);
-    let at = low + (bits >> 11) as f64 / (1u64 << 53) as f64 * (high - low);
-    let below = centers[first..last].iter().take_while(|&&center| center <= at).count();
-    first + below.max(1) - 1
+    // The top 53 bits give a uniform number in [0, 1).
+    let threshold = low + (bits >> 11) as f64 / (1u64 << 53) as f64 * (high - low);
+    let bins_below = centers[first..last].iter().take_while(|&&center| center <= threshold).count();
+    first + bins_below.max(1) - 1
 }
 
 /// Returns whether missing values go left of a random threshold, using a bit that [`random_threshold_bin`] ignores.
@@ -515,15 +545,16 @@ struct ThresholdScan<'a> {
 
 impl ThresholdScan<'_> {
     /// Returns the best threshold and its gain, preferring the first on a tie.
-    fn best(self, level: SimdLevel, cells: FeatureCells<'_>, monotone: i8) -> Option<(usize, f64)> {
+    fn best(self, simd_level: SimdLevel, cells: FeatureCells<'_>, monotone: i8) -> Option<(usize, f64)> {
         let evaluator = self.evaluator;
+        // The vectorized scan does not support monotone constraints, leaf bounds or an L1 penalty.
         if monotone == 0 && !evaluator.is_bounded() && evaluator.l1 == 0.0 {
-            return level.run(self);
+            return simd_level.run(self);
         }
         let mut best: Option<(usize, f64)> = None;
         let mut left = left_sums(cells, self.range.start, self.extra_left);
         for bin in self.range {
-            let cell = cells.at(bin);
+            let cell = cells.bin_sums(bin);
             left = [left[0] + cell[0], left[1] + cell[1]];
             if let Some(gain) = evaluator.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.1)) {
                 best = Some((bin, gain));
@@ -542,18 +573,21 @@ impl SimdKernel for ThresholdScan<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Self::Output {
         let Self { evaluator, prefix, range, extra_left } = self;
-        let ([gu, hu], l2, min_hessian, parent) = (evaluator.units, evaluator.l2, evaluator.min_hessian, evaluator.parent_score);
-        let ([tg, th], [mg, mh]) = (evaluator.total.map(|x| x as f64), extra_left.map(|x| x as f64));
+        let ([gradient_unit, hessian_unit], l2, min_hessian, parent_score) =
+            (evaluator.units, evaluator.l2, evaluator.min_hessian, evaluator.parent_score);
+        let ([total_gradient, total_hessian], [extra_gradient, extra_hessian]) =
+            (evaluator.total.map(|x| x as f64), extra_left.map(|x| x as f64));
         let mut gains = [f64::NEG_INFINITY; CELLS];
         let blocks = range.end.div_ceil(LANES);
         let sums = prefix.gradient.as_chunks::<LANES>().0.iter().zip(prefix.hessian.as_chunks::<LANES>().0);
         for (gains, (gradient, hessian)) in gains.as_chunks_mut::<LANES>().0.iter_mut().zip(sums).take(blocks) {
             for l in 0..LANES {
-                let (lg, lh) = (gradient[l] + mg, hessian[l] + mh);
-                let (rg, rh) = (tg - lg, th - lh);
-                let (left, right) = (lg * gu, rg * gu);
-                let gain = left * left / (lh * hu + l2) + right * right / (rh * hu + l2) - parent;
-                gains[l] = if lh >= min_hessian && rh >= min_hessian { gain } else { f64::NEG_INFINITY };
+                let (left_gradient, left_hessian) = (gradient[l] + extra_gradient, hessian[l] + extra_hessian);
+                let (right_gradient, right_hessian) = (total_gradient - left_gradient, total_hessian - left_hessian);
+                let (left, right) = (left_gradient * gradient_unit, right_gradient * gradient_unit);
+                let gain = left * left / (left_hessian * hessian_unit + l2) + right * right / (right_hessian * hessian_unit + l2)
+                    - parent_score;
+                gains[l] = if left_hessian >= min_hessian && right_hessian >= min_hessian { gain } else { f64::NEG_INFINITY };
             }
         }
         let gains = &mut gains[..blocks * LANES];

@@ -21,14 +21,14 @@ pub(super) struct SplitInputEncoder<'a> {
     pub trees: Cow<'a, [DecisionTree]>,
     /// For each rank-encoded feature, its sorted thresholds. Empty for features that are compared directly.
     rank_thresholds: Vec<Vec<f64>>,
-    /// [`TreeModel::single`].
+    /// See [`TreeModel::single_precision`].
     single: bool,
 }
 
 impl<'a> SplitInputEncoder<'a> {
     /// Creates an encoder for the first `trees` trees of a validated model with `features` features.
     pub fn new(model: &'a TreeModel, trees: usize, features: usize) -> Self {
-        let (trees, single) = (&model.trees[..trees.min(model.trees.len())], model.single);
+        let (trees, single_precision) = (&model.trees[..trees.min(model.trees.len())], model.single_precision);
         let mut rank_thresholds = vec![Vec::new(); features];
         let numeric_splits = |tree: &'a DecisionTree| {
             let splits = (0..tree.splits()).filter(|&i| !tree.categorical[i]);
@@ -37,7 +37,7 @@ impl<'a> SplitInputEncoder<'a> {
         let mut needs_f64 = vec![false; features];
         trees.iter().flat_map(numeric_splits).for_each(|(j, threshold)| needs_f64[j] |= !is_exact_f32(threshold));
         if !needs_f64.contains(&true) {
-            return Self { trees: Cow::Borrowed(trees), rank_thresholds, single };
+            return Self { trees: Cow::Borrowed(trees), rank_thresholds, single: single_precision };
         }
         trees
             .iter()
@@ -57,7 +57,7 @@ impl<'a> SplitInputEncoder<'a> {
                 }
             }
         }
-        Self { trees: Cow::Owned(trees), rank_thresholds, single }
+        Self { trees: Cow::Owned(trees), rank_thresholds, single: single_precision }
     }
 
     /// Drops the trees, retaining only the conversion of values.
@@ -83,23 +83,23 @@ impl<'a> SplitInputEncoder<'a> {
                 if !rank_thresholds.is_empty() =>
             {
                 let rank = |row| column.number(row).map_or(f32::NAN, |x| threshold_rank(rank_thresholds, clamp_to_f32_range(x)));
-                out.zip(rows).for_each(|(o, row)| *o = rank(row).to_bits());
+                out.zip(rows).for_each(|(encoded, row)| *encoded = rank(row).to_bits());
             }
             (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if self.single => {
-                out.zip(&x[rows]).for_each(|(o, x)| *o = x.to_bits())
+                out.zip(&x[rows]).for_each(|(encoded, x)| *encoded = x.to_bits())
             }
             (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if self.single => {
-                out.zip(&x[rows]).for_each(|(o, &x)| *o = (x as f32).to_bits());
+                out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = (x as f32).to_bits());
             }
             (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) => {
-                out.zip(&x[rows]).for_each(|(o, &x)| *o = round_up(f64::from(x)).to_bits());
+                out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = round_up(f64::from(x)).to_bits());
             }
             (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) => {
-                out.zip(&x[rows]).for_each(|(o, &x)| *o = round_up(x).to_bits());
+                out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = round_up(x).to_bits());
             }
             (EncodedColumn::Code(x), FeatureKind::Slots { names }) => {
                 let category = |x: u32| if (x as usize) < names.len() { x } else { NO_CATEGORY };
-                out.zip(&x[rows]).for_each(|(o, &x)| *o = category(x));
+                out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = category(x));
             }
             _ => panic!("column `{}` was encoded for a different model", feature.name),
         }

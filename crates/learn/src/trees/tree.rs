@@ -19,7 +19,8 @@ pub struct DecisionTree {
     /// Whether missing values go left. For categorical splits, this also applies to categories unseen in training.
     pub missing_left: Vec<bool>,
     /// The categories that go left, in ascending order. Empty for numeric splits.
-    pub slots: Vec<Vec<u32>>,
+    #[serde(rename = "slots")]
+    pub left_categories: Vec<Vec<u32>>,
     /// Whether the split is categorical.
     pub categorical: Vec<bool>,
     /// Left child.
@@ -41,48 +42,48 @@ pub struct DecisionTree {
 impl DecisionTree {
     /// Converts a binned tree, replacing bins with thresholds and categories.
     pub fn new(binned: &BinnedTree, bins: &BinMappers) -> Self {
-        let split_of = binned.node_splits();
-        let mut out = Self::default();
-        let mut child = vec![0; split_of.len()];
-        for (node, split) in split_of.iter().enumerate() {
-            child[node] = match split {
+        let split_indices = binned.node_splits();
+        let mut tree = Self::default();
+        let mut child_ids = vec![0; split_indices.len()];
+        for (node, split) in split_indices.iter().enumerate() {
+            child_ids[node] = match split {
                 Some(i) => *i as i32,
                 None => {
-                    out.value.push(binned.values[node]);
-                    out.leaf_cover.push(binned.covers[node]);
-                    out.leaf_rows.push(binned.rows[node]);
-                    !(out.value.len() as i32 - 1)
+                    tree.value.push(binned.values[node]);
+                    tree.leaf_cover.push(binned.covers[node]);
+                    tree.leaf_rows.push(binned.rows[node]);
+                    !(tree.value.len() as i32 - 1)
                 }
             };
         }
         for (i, split) in binned.splits.iter().enumerate() {
-            out.feature.push(bins.source(split.feature));
-            out.left.push(child[2 * i + 1]);
-            out.right.push(child[2 * i + 2]);
-            out.gain.push(split.gain);
-            out.cover.push(binned.covers[split.node as usize]);
-            out.push_rule(split.rule, &bins.features[split.feature as usize]);
+            tree.feature.push(bins.source(split.feature));
+            tree.left.push(child_ids[2 * i + 1]);
+            tree.right.push(child_ids[2 * i + 2]);
+            tree.gain.push(split.gain);
+            tree.cover.push(binned.covers[split.node as usize]);
+            tree.push_rule(split.rule, &bins.features[split.feature as usize]);
         }
-        out
+        tree
     }
 
     fn push_rule(&mut self, rule: SplitRule, feature: &FeatureBins) {
-        let missing = feature.missing_bin();
-        self.missing_left.push(rule.goes_left(missing, missing));
-        let (mut threshold, mut slots) = (0.0, Vec::new());
+        let missing_bin = feature.missing_bin();
+        self.missing_left.push(rule.goes_left(missing_bin, missing_bin));
+        let (mut threshold, mut left_categories) = (0.0, Vec::new());
         match (feature, rule) {
             (FeatureBins::Numeric { edges, .. }, SplitRule::Below { bin, .. }) => {
                 // A bin past the last edge sends every non-missing value left.
                 threshold = edges.get(usize::from(bin)).copied().unwrap_or(f64::from(f32::MAX));
             }
             (FeatureBins::Categories { bins, .. }, rule) => {
-                let left = (0..bins.len() as u32).filter(|&slot| rule.goes_left(bins[slot as usize], missing));
-                slots = left.collect();
+                let left = (0..bins.len() as u32).filter(|&category| rule.goes_left(bins[category as usize], missing_bin));
+                left_categories = left.collect();
             }
             (FeatureBins::Numeric { .. }, SplitRule::Among(_)) => {}
         }
         self.threshold.push(threshold);
-        self.slots.push(slots);
+        self.left_categories.push(left_categories);
         self.categorical.push(!feature.is_numeric());
     }
 
@@ -103,7 +104,7 @@ impl DecisionTree {
         let lengths = [
             self.threshold.len(),
             self.missing_left.len(),
-            self.slots.len(),
+            self.left_categories.len(),
             self.categorical.len(),
             self.left.len(),
             self.right.len(),
@@ -111,10 +112,12 @@ impl DecisionTree {
             self.cover.len(),
         ];
         let leaves = [self.value.len(), self.leaf_cover.len(), self.leaf_rows.len()];
-        let child = |i: usize, c: i32| if c < 0 { !c as usize <= n } else { c as usize > i && (c as usize) < n };
+        let is_valid_child = |i: usize, c: i32| if c < 0 { !c as usize <= n } else { c as usize > i && (c as usize) < n };
         lengths.iter().all(|&l| l == n)
             && leaves.iter().all(|&l| l == n + 1)
-            && (0..n).all(|i| (self.feature[i] as usize) < features && child(i, self.left[i]) && child(i, self.right[i]))
+            && (0..n).all(|i| {
+                (self.feature[i] as usize) < features && is_valid_child(i, self.left[i]) && is_valid_child(i, self.right[i])
+            })
             && self.has_one_parent_each()
     }
 

@@ -17,18 +17,18 @@ const WARMUP_ROUNDS: usize = 20;
 /// The improvement over the last fifth of the rounds is extrapolated linearly in the round number, or in its logarithm
 /// once the improvement has started to slow down.
 pub(super) fn should_prune(losses: &[f64], max_rounds: usize, threshold: f64) -> bool {
-    let now = losses.len().saturating_sub(1);
-    if now < WARMUP_ROUNDS.max(max_rounds / 5) || now >= max_rounds || losses.iter().any(|loss| *loss <= threshold) {
+    let round = losses.len().saturating_sub(1);
+    if round < WARMUP_ROUNDS.max(max_rounds / 5) || round >= max_rounds || losses.iter().any(|loss| *loss <= threshold) {
         return false;
     }
-    let before = now * 4 / 5;
+    let window_start = round * 4 / 5;
     let log_rate = |from: usize, to: usize| (losses[from] - losses[to]) / ln(to as f64 / from as f64);
-    let gain = if log_rate(before, now) <= log_rate(before * 4 / 5, before) {
-        log_rate(before, now) * ln(max_rounds as f64 / now as f64)
+    let expected_improvement = if log_rate(window_start, round) <= log_rate(window_start * 4 / 5, window_start) {
+        log_rate(window_start, round) * ln(max_rounds as f64 / round as f64)
     } else {
-        (losses[before] - losses[now]) / (now - before) as f64 * (max_rounds - now) as f64
+        (losses[window_start] - losses[round]) / (round - window_start) as f64 * (max_rounds - round) as f64
     };
-    losses[now] - gain > threshold
+    losses[round] - expected_improvement > threshold
 }
 
 #[cfg(test)]

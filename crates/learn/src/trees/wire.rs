@@ -136,7 +136,7 @@ impl Cell for GradientPair {
 /// Hessians.
 struct OccupancyKernel<'a, C> {
     cells: &'a [C],
-    words: &'a mut Vec<u64>,
+    bitmap: &'a mut Vec<u64>,
 }
 
 impl<C: Cell> SimdKernel for OccupancyKernel<'_, C> {
@@ -149,11 +149,12 @@ impl<C: Cell> SimdKernel for OccupancyKernel<'_, C> {
             let mut word = 0u64;
             for (i, cell) in group.iter().enumerate() {
                 let [g, h] = cell.pair();
+                // Flip the bits of a negative gradient, so that only its significant bits are set.
                 gradient |= (g ^ (g >> 63)) as u64;
                 hessian |= h as u64;
                 word |= u64::from(g | h != 0) << i;
             }
-            self.words.push(word);
+            self.bitmap.push(word);
         }
         [gradient, hessian]
     }
@@ -172,25 +173,26 @@ fn header(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
 }
 
 fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
-    let mut words = Vec::with_capacity(cells.len() / CELLS_PER_WORD);
-    let widths = widths(SimdLevel::detect().run(OccupancyKernel { cells, words: &mut words }));
-    let count: usize = words.iter().map(|w| w.count_ones() as usize).sum();
-    let start = HEADER_BYTES + words.len() * 8;
+    let mut bitmap = Vec::with_capacity(cells.len() / CELLS_PER_WORD);
+    let widths = widths(SimdLevel::detect().run(OccupancyKernel { cells, bitmap: &mut bitmap }));
+    let count: usize = bitmap.iter().map(|w| w.count_ones() as usize).sum();
+    let start = HEADER_BYTES + bitmap.len() * 8;
     let end = start + count * (widths[0] + widths[1]);
     // Cells are written with fixed-size stores. The next cell overwrites the excess bytes, and those of the last cell
     // are truncated.
     let mut out = vec![0; end + MAX_CELL_BYTES];
     out[..HEADER_BYTES].copy_from_slice(&header(histogram, widths));
-    let (bits, rest) = out[HEADER_BYTES..].split_at_mut(words.len() * 8);
-    for (bits, word) in bits.as_chunks_mut::<8>().0.iter_mut().zip(&words) {
-        *bits = word.to_le_bytes();
+    let (bitmap_bytes, cell_bytes) = out[HEADER_BYTES..].split_at_mut(bitmap.len() * 8);
+    for (bitmap_bytes, word) in bitmap_bytes.as_chunks_mut::<8>().0.iter_mut().zip(&bitmap) {
+        *bitmap_bytes = word.to_le_bytes();
     }
+    // Specialize for the most common widths, and use 8-byte stores whenever a cell fits.
     if widths == [3, 3] {
-        write_cells::<C, 8>(cells, &words, [3, 3], rest)
+        write_cells::<C, 8>(cells, &bitmap, [3, 3], cell_bytes)
     } else if widths[0] + widths[1] <= 8 {
-        write_cells::<C, 8>(cells, &words, widths, rest)
+        write_cells::<C, 8>(cells, &bitmap, widths, cell_bytes)
     } else {
-        write_cells::<C, MAX_CELL_BYTES>(cells, &words, widths, rest)
+        write_cells::<C, MAX_CELL_BYTES>(cells, &bitmap, widths, cell_bytes)
     }
     out.truncate(end);
     out
@@ -198,12 +200,12 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
 
 /// Writes the non-empty cells consecutively, using stores of `WRITTEN` bytes.
 #[inline(always)]
-fn write_cells<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths: [usize; 2], out: &mut [u8]) {
+fn write_cells<C: Cell, const WRITTEN: usize>(cells: &[C], bitmap: &[u64], widths: [usize; 2], out: &mut [u8]) {
     let (size, shift) = (widths[0] + widths[1], 8 * widths[0] as u32);
-    let mut at = 0;
+    let mut offset = 0;
     let mut write_cell = |cell: C| {
         let [g, h] = cell.pair();
-        let bytes: &mut [u8] = &mut out[at..at + WRITTEN];
+        let bytes: &mut [u8] = &mut out[offset..offset + WRITTEN];
         if WRITTEN == 8 {
             let low = g as u64 & ((1u64 << shift) - 1);
             bytes.copy_from_slice(&(low | (h as u64) << shift).to_le_bytes());
@@ -211,9 +213,9 @@ fn write_cells<C: Cell, const WRITTEN: usize>(cells: &[C], words: &[u64], widths
             bytes[..8].copy_from_slice(&g.to_le_bytes());
             bytes[widths[0]..widths[0] + 8].copy_from_slice(&h.to_le_bytes());
         }
-        at += size;
+        offset += size;
     };
-    for (group, &word) in cells.as_chunks::<CELLS_PER_WORD>().0.iter().zip(words) {
+    for (group, &word) in cells.as_chunks::<CELLS_PER_WORD>().0.iter().zip(bitmap) {
         for_each_set_bit(word, |i| write_cell(group[i]));
     }
 }
@@ -237,9 +239,10 @@ fn read(bytes: &[u8]) -> Option<Histogram> {
         return Some(Histogram::from_sums(features, rows, NodeSums::Rows(small_rows)));
     }
     let widths = widths.map(usize::from);
-    let (bits, cells) = bytes.split_at_checked(features.checked_mul(CELLS / 8)?)?;
-    let words: Vec<u64> = bits.as_chunks::<8>().0.iter().map(|b| u64::from_le_bytes(*b)).collect();
-    let count: usize = words.iter().map(|w| w.count_ones() as usize).sum();
+    let (bitmap_bytes, cells) = bytes.split_at_checked(features.checked_mul(CELLS / 8)?)?;
+    let bitmap: Vec<u64> = bitmap_bytes.as_chunks::<8>().0.iter().map(|b| u64::from_le_bytes(*b)).collect();
+    let count: usize = bitmap.iter().map(|w| w.count_ones() as usize).sum();
+    // Packed cells have 32 bits for each sum, and wide cells have 64.
     let max_width = if rows <= MAX_PACKED_ROWS as u64 { 4 } else { 8 };
     let is_valid =
         widths.iter().all(|w| (1..=max_width).contains(w)) && Some(cells.len()) == count.checked_mul(widths[0] + widths[1]);
@@ -247,43 +250,44 @@ fn read(bytes: &[u8]) -> Option<Histogram> {
         return None;
     }
     let sums = match widths {
-        _ if rows > MAX_PACKED_ROWS as u64 => NodeSums::Wide(read_cells(&words, widths, cells)),
+        _ if rows > MAX_PACKED_ROWS as u64 => NodeSums::Wide(read_cells(&bitmap, widths, cells)),
         // Specialize for the most common widths.
-        [3, 3] => NodeSums::Packed(read_cells(&words, [3, 3], cells)),
-        _ => NodeSums::Packed(read_cells(&words, widths, cells)),
+        [3, 3] => NodeSums::Packed(read_cells(&bitmap, [3, 3], cells)),
+        _ => NodeSums::Packed(read_cells(&bitmap, widths, cells)),
     };
     Some(Histogram::from_sums(features, rows, sums))
 }
 
 /// Decodes the cells that the bitmap marks as non-empty, and leaves the others zero.
 #[inline(always)]
-fn read_cells<C: Cell>(words: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
-    let mut out = vec![C::default(); words.len() * CELLS_PER_WORD];
+fn read_cells<C: Cell>(bitmap: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<C> {
+    let mut cells = vec![C::default(); bitmap.len() * CELLS_PER_WORD];
     let unused_bits = widths.map(|w| 64 - 8 * w as u32);
     let size = widths[0] + widths[1];
-    let mut at = 0;
-    for (group, mut word) in out.as_chunks_mut::<CELLS_PER_WORD>().0.iter_mut().zip(words.iter().copied()) {
+    let mut offset = 0;
+    for (group, mut word) in cells.as_chunks_mut::<CELLS_PER_WORD>().0.iter_mut().zip(bitmap.iter().copied()) {
         while word != 0 {
-            let g = read_u64_padded(bytes, at);
-            let h = if size <= 8 { g >> (8 * widths[0] as u32) } else { read_u64_padded(bytes, at + widths[0]) };
+            let g = read_u64_padded(bytes, offset);
+            let h = if size <= 8 { g >> (8 * widths[0] as u32) } else { read_u64_padded(bytes, offset + widths[0]) };
+            // Shift out the bytes of neighboring values, sign-extending the gradient and zero-extending the Hessian.
             group[word.trailing_zeros() as usize] =
                 C::from_pair([(g << unused_bits[0]) as i64 >> unused_bits[0], (h << unused_bits[1] >> unused_bits[1]) as i64]);
-            (at, word) = (at + size, word & (word - 1));
+            (offset, word) = (offset + size, word & (word - 1));
         }
     }
-    out
+    cells
 }
 
 /// Reads a little-endian `u64`, padding with zeros past the end.
 #[inline(always)]
-fn read_u64_padded(bytes: &[u8], at: usize) -> u64 {
-    if let Some(word) = bytes.get(at..at + 8) {
+fn read_u64_padded(bytes: &[u8], offset: usize) -> u64 {
+    if let Some(word) = bytes.get(offset..offset + 8) {
         return u64::from_le_bytes(word.try_into().expect("eight bytes"));
     }
-    let mut all = [0; 8];
-    let rest = &bytes[at..];
-    all[..rest.len()].copy_from_slice(rest);
-    u64::from_le_bytes(all)
+    let mut padded = [0; 8];
+    let rest = &bytes[offset..];
+    padded[..rest.len()].copy_from_slice(rest);
+    u64::from_le_bytes(padded)
 }
 
 #[cfg(test)]

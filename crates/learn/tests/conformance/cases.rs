@@ -174,7 +174,7 @@ pub fn each_case(check: impl Fn(&ConformanceCase)) {
         DataSplit::Test,
         vec!["ks".into(), "brier".into()],
     );
-    check(&dense_case("assess", json!(AssessmentSpec { lots: Some(7), replicates: 3, ..assessment })));
+    check(&dense_case("assess", json!(AssessmentSpec { sampling_key_column: Some(7), replicates: 3, ..assessment })));
 }
 
 pub fn each_spec(filter: impl Fn(&RegistryEntry) -> bool, check: impl Fn(&ProgramSpec)) {

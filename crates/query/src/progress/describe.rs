@@ -31,10 +31,10 @@ const OPERATOR_LABELS: &[(&str, &str)] = &[
 
 /// Returns the labels of a plan's operators in data flow order.
 pub(super) fn describe_plan(plan: &dyn ExecutionPlan) -> Vec<String> {
-    let mut all: Vec<String> = plan.children().into_iter().flat_map(|child| describe_plan(child.as_ref())).collect();
-    all.extend(describe_operator(plan));
-    all.dedup();
-    all
+    let mut labels: Vec<String> = plan.children().into_iter().flat_map(|child| describe_plan(child.as_ref())).collect();
+    labels.extend(describe_operator(plan));
+    labels.dedup();
+    labels
 }
 
 fn describe_operator(plan: &dyn ExecutionPlan) -> Option<String> {
@@ -55,19 +55,19 @@ fn describe_operator(plan: &dyn ExecutionPlan) -> Option<String> {
     if plan.children().is_empty() {
         return Some(label_with_names("read", plan.schema().fields().iter().map(|field| field.name().clone())));
     }
-    OPERATOR_LABELS.iter().find(|(part, _)| plan.name().contains(part)).map(|(_, word)| (*word).to_owned())
+    OPERATOR_LABELS.iter().find(|(pattern, _)| plan.name().contains(pattern)).map(|(_, label)| (*label).to_owned())
 }
 
 fn join_keys(plan: &dyn ExecutionPlan) -> Option<JoinOnRef<'_>> {
-    let hashed = plan.downcast_ref::<HashJoinExec>().map(HashJoinExec::on);
-    hashed.or(plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::on))
+    let hash_join_keys = plan.downcast_ref::<HashJoinExec>().map(HashJoinExec::on);
+    hash_join_keys.or(plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::on))
 }
 
 /// Formats a verb followed by the first few names.
 fn label_with_names(verb: &str, mut names: impl Iterator<Item = String>) -> String {
-    let mut shown: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| shorten_expression(&name)).collect();
-    shown.extend(names.next().map(|_| "…".to_owned()));
-    format!("{verb} {}", shown.join(", ")).trim_end().to_owned()
+    let mut listed_names: Vec<String> = names.by_ref().take(MAX_LISTED_NAMES).map(|name| shorten_expression(&name)).collect();
+    listed_names.extend(names.next().map(|_| "…".to_owned()));
+    format!("{verb} {}", listed_names.join(", ")).trim_end().to_owned()
 }
 
 /// Truncates an expression to one short line and removes column indices, so that `id@3` becomes `id`.

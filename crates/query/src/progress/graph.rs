@@ -25,33 +25,34 @@ fn stage_progress(number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryS
         ExecutionStage::Successful(stage) => (StageState::Done, stage.partitions),
         ExecutionStage::Failed(stage) => (StageState::Stopped, stage.partitions),
     };
-    let steps = describe::describe_plan(stage.plan());
+    let labels = describe::describe_plan(stage.plan());
     // The shard writer outputs one row per bucket, so report its input rows instead.
-    let writes = steps.iter().any(|step| step == describe::WRITE_LABEL);
-    let (mut rows, mut times, mut running, mut ages) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let writes_shards = labels.iter().any(|label| label == describe::WRITE_LABEL);
+    let (mut rows, mut times, mut running_executors, mut elapsed_times) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for task in stage.task_infos().unwrap_or_default() {
         match &task.task_status {
             Status::Successful(_) => {
-                rows.push(if writes { task_input_rows(stage, task) } else { task_rows(&task.task_status) });
+                rows.push(if writes_shards { task_input_rows(stage, task) } else { task_rows(&task.task_status) });
                 times.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
             }
-            Status::Running(on) => {
-                running.push(on.executor_id.clone());
-                ages.push(now_ms.saturating_sub(task.scheduled_time) as u64);
+            Status::Running(running_task) => {
+                running_executors.push(running_task.executor_id.clone());
+                elapsed_times.push(now_ms.saturating_sub(task.scheduled_time) as u64);
             }
             Status::Failed(_) => {}
         }
     }
-    let (busy_ms, longest) = (times.iter().sum(), times.iter().copied().max());
-    times.extend(ages.into_iter().filter(|age| Some(*age) > longest));
+    let (busy_ms, max_finished_ms) = (times.iter().sum(), times.iter().copied().max());
+    // A running task counts only once it has taken longer than all finished ones.
+    times.extend(elapsed_times.into_iter().filter(|age| Some(*age) > max_finished_ms));
     QueryStageProgress {
         stage: number as u32,
-        description: steps.join("; "),
+        description: labels.join("; "),
         state,
         tasks: tasks as u32,
         // One task may cover all partitions of its stage.
         tasks_done: if state == StageState::Done { tasks } else { rows.len() } as u32,
-        running,
+        running_executors,
         rows: rows.iter().sum(),
         busy_ms,
         task_rows: TaskMetricSummary::from_values(rows),
@@ -67,7 +68,8 @@ fn task_input_rows(stage: &ExecutionStage, task: &TaskInfo) -> u64 {
         ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) | ExecutionStage::Failed(_) => return 0,
     };
     let partition_ids = &task.global_input_partition_ids;
-    let locations = inputs.values().flat_map(|input| partition_ids.iter().filter_map(|at| input.partition_locations.get(at)));
+    let locations =
+        inputs.values().flat_map(|input| partition_ids.iter().filter_map(|partition| input.partition_locations.get(partition)));
     // Only the protobuf form of the statistics exposes the row count.
     let stats = locations.flatten().map(|location| location.partition_stats.into());
     stats.filter_map(|stats: PartitionStats| u64::try_from(stats.num_rows).ok()).sum()

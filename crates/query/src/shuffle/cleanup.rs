@@ -13,19 +13,19 @@ const MAX_ATTEMPTS: u32 = 10;
 
 /// Removes a directory recursively. Succeeds if it does not exist.
 pub(crate) async fn remove_directory(directory: &Path) -> Result<()> {
-    let mut pause = INITIAL_BACKOFF;
+    let mut backoff = INITIAL_BACKOFF;
     for _ in 1..MAX_ATTEMPTS {
         match tokio::fs::remove_dir_all(directory).await {
-            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => tokio::time::sleep(pause).await,
+            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => tokio::time::sleep(backoff).await,
             other => return ignore_not_found(other),
         }
-        pause *= 2;
+        backoff *= 2;
     }
     ignore_not_found(tokio::fs::remove_dir_all(directory).await)
 }
 
-fn ignore_not_found(removed: Result<()>) -> Result<()> {
-    removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+fn ignore_not_found(result: Result<()>) -> Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]
@@ -39,17 +39,17 @@ mod tests {
     #[tokio::test]
     async fn a_directory_is_removed_despite_a_concurrent_writer() {
         let parent = tempfile::tempdir().unwrap();
-        let folder = parent.path().join("query");
-        std::fs::create_dir(&folder).unwrap();
-        (0..2_000).for_each(|file| std::fs::write(folder.join(file.to_string()), "rows").unwrap());
-        let (below, started) = (folder.clone(), std::sync::Arc::new(AtomicBool::new(false)));
-        let begun = std::sync::Arc::clone(&started);
+        let directory = parent.path().join("query");
+        std::fs::create_dir(&directory).unwrap();
+        (0..2_000).for_each(|file| std::fs::write(directory.join(file.to_string()), "rows").unwrap());
+        let (writer_directory, started) = (directory.clone(), std::sync::Arc::new(AtomicBool::new(false)));
+        let writer_started = std::sync::Arc::clone(&started);
         let writer = std::thread::spawn(move || {
-            let began = Instant::now();
-            while began.elapsed() < Duration::from_millis(100) {
+            let start = Instant::now();
+            while start.elapsed() < Duration::from_millis(100) {
                 // Once the directory is gone the write fails, which is also how a canceled task ends.
-                let written = std::fs::write(below.join(format!("late-{:?}", began.elapsed())), "rows");
-                begun.store(true, Ordering::Release);
+                let written = std::fs::write(writer_directory.join(format!("late-{:?}", start.elapsed())), "rows");
+                writer_started.store(true, Ordering::Release);
                 if written.is_err() {
                     return;
                 }
@@ -58,9 +58,9 @@ mod tests {
         while !started.load(Ordering::Acquire) {
             std::thread::yield_now();
         }
-        remove_directory(&folder).await.unwrap();
+        remove_directory(&directory).await.unwrap();
         writer.join().unwrap();
-        assert!(!folder.exists());
-        remove_directory(&folder).await.unwrap();
+        assert!(!directory.exists());
+        remove_directory(&directory).await.unwrap();
     }
 }

@@ -157,17 +157,15 @@ impl fmt::Debug for FetchProxyPool {
 impl FetchProxyPool {
     /// Creates a pool whose sockets are in a new private directory.
     pub(crate) fn new(peers: Arc<dyn ShufflePeerConnector>, replicas: ShuffleReplicas, runtime: Handle) -> std::io::Result<Self> {
-        let folder = Arc::new(ScratchDir::new(short_socket_parent(&std::env::temp_dir()), "sheaf-relay-")?);
-        Ok(Self { inner: Arc::new(PoolState { peers, replicas, socket_dir: folder, runtime, proxies: Mutex::default() }) })
+        let socket_dir = Arc::new(ScratchDir::new(short_socket_parent(&std::env::temp_dir()), "sheaf-relay-")?);
+        Ok(Self { inner: Arc::new(PoolState { peers, replicas, socket_dir, runtime, proxies: Mutex::default() }) })
     }
 
     /// Returns a pool with the same configuration but its own connections, which close when it is dropped.
     pub(crate) fn with_separate_connections(&self) -> Self {
-        let PoolState { peers, replicas: depot, socket_dir: folder, runtime, .. } = &*self.inner;
-        let (peers, folder, runtime) = (Arc::clone(peers), Arc::clone(folder), runtime.clone());
-        Self {
-            inner: Arc::new(PoolState { peers, replicas: depot.clone(), socket_dir: folder, runtime, proxies: Mutex::default() }),
-        }
+        let PoolState { peers, replicas, socket_dir, runtime, .. } = &*self.inner;
+        let (peers, socket_dir, runtime) = (Arc::clone(peers), Arc::clone(socket_dir), runtime.clone());
+        Self { inner: Arc::new(PoolState { peers, replicas: replicas.clone(), socket_dir, runtime, proxies: Mutex::default() }) }
     }
 
     async fn client(&self, host: &str, port: u16, now: Instant) -> EngineResult<BallistaClient> {
@@ -176,14 +174,14 @@ impl FetchProxyPool {
             let mut proxies = self.inner.proxies.lock().unwrap_or_else(PoisonError::into_inner);
             // Evict idle proxies, because replacement workers have new addresses.
             proxies.retain(|_, entry| now.duration_since(entry.last_used) < IDLE_TIMEOUT);
-            let fresh = || PoolEntry { proxy: Arc::default(), last_used: now };
-            let entry = proxies.entry(address.clone()).or_insert_with(fresh);
+            let new_entry = || PoolEntry { proxy: Arc::default(), last_used: now };
+            let entry = proxies.entry(address.clone()).or_insert_with(new_entry);
             entry.last_used = now;
             Arc::clone(&entry.proxy)
         };
         let open = || async {
-            let opening = self.inner.runtime.spawn(Self::open(Arc::clone(&self.inner), port, address));
-            opening.await.map_err(|e| BallistaError::Internal(format!("failed to start a shuffle fetch proxy: {e}")))?
+            let task = self.inner.runtime.spawn(Self::open(Arc::clone(&self.inner), port, address));
+            task.await.map_err(|e| BallistaError::Internal(format!("failed to start a shuffle fetch proxy: {e}")))?
         };
         Ok(cell.get_or_try_init(open).await?.client.clone())
     }
@@ -201,8 +199,8 @@ impl FetchProxyPool {
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let server = tokio::spawn(async move {
-            let served = Server::builder().add_service(service).serve_with_incoming(UnixListenerStream::new(listener)).await;
-            if let Err(error) = served {
+            let result = Server::builder().add_service(service).serve_with_incoming(UnixListenerStream::new(listener)).await;
+            if let Err(error) = result {
                 tracing::error!(%error, "a shuffle fetch proxy stopped");
             }
         });
@@ -213,18 +211,19 @@ impl FetchProxyPool {
 }
 
 /// Returns `/tmp` if the path of the temporary directory is too long for sockets, whose paths are limited to 107 bytes.
-fn short_socket_parent(temporary: &Path) -> Option<&'static Path> {
-    (temporary.as_os_str().len() > MAX_TEMP_DIR_PATH_BYTES).then_some(Path::new("/tmp"))
+fn short_socket_parent(temp_dir: &Path) -> Option<&'static Path> {
+    (temp_dir.as_os_str().len() > MAX_TEMP_DIR_PATH_BYTES).then_some(Path::new("/tmp"))
 }
 
 async fn connect(port: u16, socket: &Path) -> EngineResult<BallistaClient> {
     let uri = format!("unix://{}", socket.display());
-    let local = move |_: Endpoint| -> Result<Endpoint, StdError> {
+    let configure_endpoint = move |_: Endpoint| -> Result<Endpoint, StdError> {
         let endpoint = Endpoint::from_shared(uri.clone())?;
         Ok(endpoint.initial_stream_window_size(8 << 20).initial_connection_window_size(64 << 20).max_frame_size(256 << 10))
     };
-    let endpoint = Arc::new(BallistaConfigGrpcEndpoint::new(Arc::new(local)));
+    let endpoint = Arc::new(BallistaConfigGrpcEndpoint::new(Arc::new(configure_endpoint)));
     // The host name is only a placeholder for the URL. The connection goes to the socket.
+    // The other arguments disable TLS, allow 2 retries 200 ms apart, and leave the window sizes to `endpoint`.
     BallistaClient::try_new("worker", port, MAX_MESSAGE_BYTES, false, Some(endpoint), 2, 200, 0, 0).await
 }
 
@@ -272,8 +271,8 @@ impl ProxyHandler {
                 Ok(false) => return Err(cause),
                 Err(sheaf_storage::error::DataError::NotFound { .. }) if !is_required => {}
                 Err(error) => {
-                    let missing = format!("{}; the replica of its shuffle data cannot be read either: {error}", cause.message());
-                    return Err(Status::unavailable(missing));
+                    let message = format!("{}; the replica of its shuffle data cannot be read either: {error}", cause.message());
+                    return Err(Status::unavailable(message));
                 }
             }
         }
@@ -300,7 +299,7 @@ impl ShuffleFetchRequest {
         if job.is_empty() || !job.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_') {
             return Err(invalid("the query ID must consist of letters, digits, `-` and `_`".to_owned()));
         }
-        let data = match (layout, file_id) {
+        let data_file = match (layout, file_id) {
             (ShuffleLayout::Sort, Some(file)) => PathBuf::from(file.to_string()).join("data.arrow"),
             (ShuffleLayout::Sort, None) => return Err(invalid("the file ID is missing".to_owned())),
             (ShuffleLayout::Passthrough, Some(file)) => {
@@ -308,10 +307,11 @@ impl ShuffleFetchRequest {
             }
             (ShuffleLayout::Passthrough, None) => PathBuf::from(partition_id.to_string()).join("data.arrow"),
         };
-        let sorted = layout == ShuffleLayout::Sort;
-        let mut files = vec![(data.clone(), true)];
-        if sorted || file_kind == ShuffleFileKind::Index {
-            files.push((data.with_extension("arrow.index"), sorted));
+        let is_sort_shuffle = layout == ShuffleLayout::Sort;
+        let mut files = vec![(data_file.clone(), true)];
+        // A sort shuffle always has an index file. For other layouts it is optional.
+        if is_sort_shuffle || file_kind == ShuffleFileKind::Index {
+            files.push((data_file.with_extension("arrow.index"), is_sort_shuffle));
         }
         Ok(Self { job, stage: stage_id, files })
     }

@@ -39,13 +39,13 @@ impl Drop for LocalShuffleRegistration {
 }
 
 impl LocalShuffleLinker {
-    /// Creates a linker for the shuffle directory `work`, with the registry under the directory `temporary`.
-    pub(crate) fn new(work: &Path, temporary: &Path) -> Self {
-        let board = open_registry(work, temporary);
-        if let Err(error) = &board {
+    /// Creates a linker for the shuffle directory `work_dir`, with the registry under `temp_dir`.
+    pub(crate) fn new(work_dir: &Path, temp_dir: &Path) -> Self {
+        let registry = open_registry(work_dir, temp_dir);
+        if let Err(error) = &registry {
             tracing::info!(%error, "local shuffle reads are unavailable; shuffle data of workers on this machine is fetched over the network");
         }
-        Self { work_dir: work.to_owned(), registry: board.ok() }
+        Self { work_dir: work_dir.to_owned(), registry: registry.ok() }
     }
 
     /// Registers this worker's shuffle directory under the given executor ID.
@@ -66,7 +66,7 @@ impl LocalShuffleLinker {
     fn remove_stale_entries(&self, registry: &Path) {
         let Ok(entries) = fs::read_dir(registry) else { return };
         for entry in entries.flatten().map(|entry| entry.path()) {
-            if fs::read_link(&entry).is_ok_and(|to| to == self.work_dir || !to.exists()) {
+            if fs::read_link(&entry).is_ok_and(|target| target == self.work_dir || !target.exists()) {
                 remove_entry(&entry);
             }
         }
@@ -94,11 +94,11 @@ impl LocalShuffleLinker {
         }
         // Link the index first, because readers only check that the data file exists.
         let index = |data: &Path| data.with_extension("arrow.index");
-        let linked = match location.is_sort_shuffle {
+        let result = match location.is_sort_shuffle {
             true => create_hard_link(&index(&source), &index(&target)).and_then(|()| create_hard_link(&source, &target)),
             false => create_hard_link(&source, &target),
         };
-        if let Err(error) = linked {
+        if let Err(error) = result {
             tracing::debug!(%error, file = %source.display(), "failed to link a local shuffle file; fetching it over the network");
         }
         Ok(())
@@ -106,20 +106,20 @@ impl LocalShuffleLinker {
 }
 
 fn create_hard_link(source: &Path, target: &Path) -> io::Result<()> {
-    if let Some(folder) = target.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(parent) = target.parent() {
+        fs::create_dir_all(parent)?;
     }
     match fs::hard_link(source, target) {
         // Another task on this worker has already linked the file.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        linked => linked,
+        result => result,
     }
 }
 
-fn remove_entry(line: &Path) {
-    match fs::remove_file(line) {
+fn remove_entry(entry: &Path) {
+    match fs::remove_file(entry) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::debug!(%error, line = %line.display(), "failed to remove an entry from the local shuffle registry");
+            tracing::debug!(%error, line = %entry.display(), "failed to remove an entry from the local shuffle registry");
         }
         _ => {}
     }
@@ -128,17 +128,17 @@ fn remove_entry(line: &Path) {
 /// Creates or opens the current user's registry directory.
 ///
 /// Fails if another user can access it, because anyone who can write to it could inject rows into queries.
-fn open_registry(work: &Path, temporary: &Path) -> io::Result<PathBuf> {
-    let user = fs::metadata(work)?.uid();
-    let board = temporary.join(format!("sheaf-exchange-{user}"));
-    match fs::DirBuilder::new().mode(0o700).create(&board) {
+fn open_registry(work_dir: &Path, temp_dir: &Path) -> io::Result<PathBuf> {
+    let uid = fs::metadata(work_dir)?.uid();
+    let registry = temp_dir.join(format!("sheaf-exchange-{uid}"));
+    match fs::DirBuilder::new().mode(0o700).create(&registry) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    let metadata = fs::symlink_metadata(&board)?;
-    match metadata.is_dir() && metadata.uid() == user && metadata.mode() & 0o077 == 0 {
-        true => Ok(board),
-        false => Err(io::Error::other(format!("{} is accessible to other users", board.display()))),
+    let metadata = fs::symlink_metadata(&registry)?;
+    match metadata.is_dir() && metadata.uid() == uid && metadata.mode() & 0o077 == 0 {
+        true => Ok(registry),
+        false => Err(io::Error::other(format!("{} is accessible to other users", registry.display()))),
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
     };
     use std::os::unix::fs::PermissionsExt;
 
-    fn location(executor: &str, sorted: bool) -> PartitionLocation {
+    fn location(executor: &str, is_sort_shuffle: bool) -> PartitionLocation {
         PartitionLocation {
             map_partition_id: 0,
             partition_id: PartitionId::new(&JobId::from("job"), 1, 0),
@@ -166,14 +166,14 @@ mod tests {
             },
             partition_stats: PartitionStats::default(),
             file_id: Some(3),
-            is_sort_shuffle: sorted,
+            is_sort_shuffle,
         }
     }
 
     fn linker(root: &Path, name: &str) -> LocalShuffleLinker {
-        let work = root.join(name);
-        fs::create_dir_all(&work).unwrap();
-        LocalShuffleLinker::new(&work, root)
+        let work_dir = root.join(name);
+        fs::create_dir_all(&work_dir).unwrap();
+        LocalShuffleLinker::new(&work_dir, root)
     }
 
     #[test]
@@ -182,19 +182,19 @@ mod tests {
         let (ours, theirs) = (linker(root.path(), "ours"), linker(root.path(), "theirs"));
         let registration = theirs.register("them");
         let registry = ours.registry.clone().unwrap();
-        for sorted in [true, false] {
-            let location = location("them", sorted);
-            let there = location.path(&theirs.work_dir.display().to_string()).unwrap();
-            let here = location.path(&ours.work_dir.display().to_string()).unwrap();
+        for is_sort_shuffle in [true, false] {
+            let location = location("them", is_sort_shuffle);
+            let source = location.path(&theirs.work_dir.display().to_string()).unwrap();
+            let target = location.path(&ours.work_dir.display().to_string()).unwrap();
             ours.link_file(&registry, &location).unwrap();
-            assert!(!here.exists(), "nothing was written yet");
-            fs::create_dir_all(there.parent().unwrap()).unwrap();
-            fs::write(there.with_extension("arrow.index"), "index").unwrap();
-            fs::write(&there, "rows").unwrap();
+            assert!(!target.exists(), "nothing was written yet");
+            fs::create_dir_all(source.parent().unwrap()).unwrap();
+            fs::write(source.with_extension("arrow.index"), "index").unwrap();
+            fs::write(&source, "rows").unwrap();
             ours.link_file(&registry, &location).unwrap();
-            fs::remove_dir_all(there.parent().unwrap()).unwrap();
-            assert_eq!(fs::read_to_string(&here).unwrap(), "rows");
-            assert_eq!(here.with_extension("arrow.index").exists(), sorted);
+            fs::remove_dir_all(source.parent().unwrap()).unwrap();
+            assert_eq!(fs::read_to_string(&target).unwrap(), "rows");
+            assert_eq!(target.with_extension("arrow.index").exists(), is_sort_shuffle);
         }
         drop(registration);
         assert_eq!(fs::read_dir(&registry).unwrap().count(), 0);

@@ -17,7 +17,7 @@ use crate::tuning::QueryTuning;
 /// The number of partitions that even the smallest query gets, if the cluster has as many threads. Their blocks cost little, and
 /// few rows can be expensive to compute.
 const BASE_PARTITIONS: usize = 8;
-/// The least input, in bytes, that is worth another task.
+/// The minimum input size, in bytes, that is worth another task.
 const PARTITION_BYTES: usize = 8 << 20;
 /// The smallest average block, in bytes, whose rows cost more than the block itself.
 const EFFICIENT_BLOCK_BYTES: usize = 256 << 10;
@@ -27,23 +27,23 @@ const BLOCK_BYTES: [usize; 2] = [8 << 20, 64 << 20];
 const MAX_PARTITIONS: usize = 512;
 
 /// Returns the number of partitions with which a query is planned first.
-pub(crate) fn initial_partitions(members: &[QueryWorker], mode: MemoryMode) -> usize {
-    let base = members.iter().map(|member| member.threads as usize).sum::<usize>().clamp(1, BASE_PARTITIONS);
+pub(crate) fn initial_partitions(workers: &[QueryWorker], mode: MemoryMode) -> usize {
+    let base = workers.iter().map(|worker| worker.threads as usize).sum::<usize>().clamp(1, BASE_PARTITIONS);
     match mode {
         MemoryMode::HashJoins => base,
         // The query has run out of memory, so its estimates cannot be trusted.
-        MemoryMode::SortMergeJoins | MemoryMode::Exclusive => base.max(task_slots(members)),
+        MemoryMode::SortMergeJoins | MemoryMode::Exclusive => base.max(task_slots(workers)),
     }
 }
 
 /// Returns the number of partitions that a plan should have. It is at least the number that it was planned for.
-pub(crate) fn partitions(plan: &Arc<dyn ExecutionPlan>, tuning: &QueryTuning, members: &[QueryWorker]) -> Result<usize> {
-    let slots = task_slots(members);
-    let parallel = match tuning.partitions < slots {
+pub(crate) fn partitions(plan: &Arc<dyn ExecutionPlan>, tuning: &QueryTuning, workers: &[QueryWorker]) -> Result<usize> {
+    let slots = task_slots(workers);
+    let parallelism = match tuning.partitions < slots {
         true => useful_tasks(peak_bytes(plan)?, tuning.task_bytes).clamp(tuning.partitions, slots),
         false => tuning.partitions,
     };
-    Ok(with_small_blocks(scanned_bytes(plan)?, parallel, tuning.task_bytes))
+    Ok(with_small_blocks(scanned_bytes(plan)?, parallelism, tuning.task_bytes))
 }
 
 /// Returns the size in bytes that shuffle blocks are planned not to exceed.
@@ -51,21 +51,23 @@ pub(crate) fn block_bytes(task_bytes: usize) -> usize {
     (task_bytes / 4).clamp(BLOCK_BYTES[0], BLOCK_BYTES[1])
 }
 
-fn task_slots(members: &[QueryWorker]) -> usize {
-    members.iter().map(QueryWorker::task_slots).sum()
+fn task_slots(workers: &[QueryWorker]) -> usize {
+    workers.iter().map(QueryWorker::task_slots).sum()
 }
 
 /// Returns the number of tasks among which it pays to divide `bytes`.
 fn useful_tasks(bytes: usize, task_bytes: usize) -> usize {
-    let for_speed = bytes.div_ceil(PARTITION_BYTES).min((bytes / EFFICIENT_BLOCK_BYTES).isqrt());
+    let tasks_for_speed = bytes.div_ceil(PARTITION_BYTES).min((bytes / EFFICIENT_BLOCK_BYTES).isqrt());
     // A join builds a hash table only of a partition that takes at most a quarter of the task's memory.
-    for_speed.max(bytes.div_ceil(task_bytes / 4))
+    tasks_for_speed.max(bytes.div_ceil(task_bytes / 4))
 }
 
-/// Returns the smallest multiple of `parallel` with which blocks are small enough. A multiple keeps the last wave of tasks full.
-fn with_small_blocks(bytes: usize, parallel: usize, task_bytes: usize) -> usize {
-    let least = ((bytes / block_bytes(task_bytes)) as f64).sqrt().ceil() as usize;
-    least.div_ceil(parallel).clamp(1, MAX_PARTITIONS.div_ceil(parallel)) * parallel
+/// Returns the smallest multiple of `parallelism` with which blocks are small enough. A multiple keeps the last wave of
+/// tasks full.
+fn with_small_blocks(bytes: usize, parallelism: usize, task_bytes: usize) -> usize {
+    // With n partitions there are n² blocks, hence the square root.
+    let min_partitions = ((bytes / block_bytes(task_bytes)) as f64).sqrt().ceil() as usize;
+    min_partitions.div_ceil(parallelism).clamp(1, MAX_PARTITIONS.div_ceil(parallelism)) * parallelism
 }
 
 #[cfg(test)]

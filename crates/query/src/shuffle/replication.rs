@@ -21,7 +21,7 @@ const SINGLE_PUT_BYTES: u64 = 8 << 20;
 pub(crate) struct ShuffleReplicas {
     stores: StoreRegistry,
     /// The local directory for downloaded replicas, laid out like a Ballista work directory.
-    local: PathBuf,
+    local_dir: PathBuf,
     inner: Arc<Mutex<ReplicaState>>,
 }
 
@@ -34,14 +34,14 @@ struct ReplicaState {
 }
 
 impl ShuffleReplicas {
-    /// Creates an instance that downloads replicas into the directory `local`.
-    pub(crate) fn new(stores: StoreRegistry, local: PathBuf) -> Self {
-        Self { stores, local, inner: Arc::default() }
+    /// Creates an instance that downloads replicas into `local_dir`.
+    pub(crate) fn new(stores: StoreRegistry, local_dir: PathBuf) -> Self {
+        Self { stores, local_dir, inner: Arc::default() }
     }
 
     /// Returns the local directory for downloaded replicas.
     pub(crate) fn local_dir(&self) -> &Path {
-        &self.local
+        &self.local_dir
     }
 
     /// Registers the store directory that holds a query's replicas.
@@ -59,17 +59,17 @@ impl ShuffleReplicas {
     pub(crate) async fn upload(&self, job: &str, stage: usize, directory: &Path, file: &Path) -> Result<(), DataError> {
         let relative = file.strip_prefix(directory).map_err(|e| DataError::internal("replicate shuffle data", e))?;
         let Some(location) = self.location(job, stage, relative) else { return Ok(()) };
-        let unreadable = |source| DataError::Spill { action: "read shuffle data", source };
-        if tokio::fs::metadata(file).await.map_err(unreadable)?.len() > SINGLE_PUT_BYTES {
+        let read_error = |source| DataError::Spill { action: "read shuffle data", source };
+        if tokio::fs::metadata(file).await.map_err(read_error)?.len() > SINGLE_PUT_BYTES {
             return self.stores.put_file(&location, file).await;
         }
-        self.stores.put_atomic(&location, tokio::fs::read(file).await.map_err(unreadable)?.into()).await
+        self.stores.put_atomic(&location, tokio::fs::read(file).await.map_err(read_error)?.into()).await
     }
 
     /// Downloads the replica of a shuffle file, at most once. Returns false if the query is not replicated.
     pub(crate) async fn download(&self, job: &str, stage: usize, relative: &Path) -> Result<bool, DataError> {
         let Some(location) = self.location(job, stage, relative) else { return Ok(false) };
-        let file = self.local.join(job).join(stage.to_string()).join(relative);
+        let file = self.local_dir.join(job).join(stage.to_string()).join(relative);
         let cell = {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(inner.files.entry(file.clone()).or_default())
@@ -80,20 +80,20 @@ impl ShuffleReplicas {
 
     /// Unregisters a query and removes its downloaded files.
     pub(crate) async fn remove_query(&self, job: &str) {
-        let folder = self.local.join(job);
+        let directory = self.local_dir.join(job);
         {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
             inner.directories.remove(job);
-            inner.files.retain(|file, _| !file.starts_with(&folder));
+            inner.files.retain(|file, _| !file.starts_with(&directory));
         }
-        if let Err(error) = cleanup::remove_directory(&folder).await {
-            tracing::warn!(%error, folder = %folder.display(), "failed to remove the downloaded shuffle data of a finished query");
+        if let Err(error) = cleanup::remove_directory(&directory).await {
+            tracing::warn!(%error, folder = %directory.display(), "failed to remove the downloaded shuffle data of a finished query");
         }
     }
 
     fn location(&self, job: &str, stage: usize, relative: &Path) -> Option<String> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let folder = inner.directories.get(job)?;
-        Some(format!("{folder}/{job}/{stage}/{}", relative.display()))
+        let directory = inner.directories.get(job)?;
+        Some(format!("{directory}/{job}/{stage}/{}", relative.display()))
     }
 }

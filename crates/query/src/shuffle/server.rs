@@ -63,9 +63,9 @@ impl Drop for ReaderGuard {
 }
 
 impl ShuffleServer {
-    /// Creates a server for the work directory `work`. `replicas` knows which queries are replicated.
-    pub(crate) fn new(work: String, replicas: ShuffleReplicas, counter: ShuffleReaderCounter) -> Self {
-        Self { service: BallistaFlightService::new(work), replicas, counter }
+    /// Creates a server for the files in `work_dir`. `replicas` knows which queries are replicated.
+    pub(crate) fn new(work_dir: String, replicas: ShuffleReplicas, counter: ShuffleReaderCounter) -> Self {
+        Self { service: BallistaFlightService::new(work_dir), replicas, counter }
     }
 
     /// Registers a reader, or rejects it if the worker is draining and the data is replicated.

@@ -55,7 +55,7 @@ impl PhysicalOptimizerRule for BroadcastJoinFallback {
     }
 
     fn name(&self) -> &str {
-        "settled"
+        "broadcast_join_fallback"
     }
 
     fn schema_check(&self) -> bool {
@@ -68,11 +68,11 @@ impl PhysicalOptimizerRule for BroadcastJoinFallback {
 /// Ballista's scheduler re-optimizes such a stage. It removes a merge whose order no operator requires, and the merge's
 /// limit with it.
 fn protect_merge_limits(node: PlanRef, is_below_shuffle: bool) -> Result<PlanRef> {
-    let below = is_below_shuffle || node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>();
-    let node = node.map_children(|input| protect_merge_limits(input, below).map(Transformed::yes))?.data;
+    let inputs_are_below_shuffle = is_below_shuffle || node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>();
+    let node = node.map_children(|input| protect_merge_limits(input, inputs_are_below_shuffle).map(Transformed::yes))?.data;
     let merge = node.downcast_ref::<SortPreservingMergeExec>().filter(|_| is_below_shuffle);
-    let Some((order, rows)) = merge.map(|merge| merge.expr().clone()).zip(node.fetch()) else { return Ok(node) };
-    Ok(Arc::new(GlobalLimitExec::new(Arc::new(RequireSinglePartitionExec::new(node, Some(order))), 0, Some(rows))))
+    let Some((order, limit)) = merge.map(|merge| merge.expr().clone()).zip(node.fetch()) else { return Ok(node) };
+    Ok(Arc::new(GlobalLimitExec::new(Arc::new(RequireSinglePartitionExec::new(node, Some(order))), 0, Some(limit))))
 }
 
 /// Puts a union branch in its own stage if it has one partition and contains a cross join or nested loop join.
@@ -99,9 +99,9 @@ fn as_broadcast_join(node: &PlanRef) -> Option<&HashJoinExec> {
 /// Returns whether a required ordering passes through a hash join, whose sides Ballista may swap once their sizes are
 /// known.
 ///
-/// `needed` is whether the parent relies on this node's output order.
-fn may_lose_ordering(node: &PlanRef, needed: bool) -> bool {
-    let propagates_order = needed && node.output_ordering().is_some() && !node.is::<SortExec>();
+/// `is_order_required` is whether the parent relies on this node's output order.
+fn may_lose_ordering(node: &PlanRef, is_order_required: bool) -> bool {
+    let propagates_order = is_order_required && node.output_ordering().is_some() && !node.is::<SortExec>();
     let mut inputs = node.children().into_iter().zip(node.required_input_ordering());
     (propagates_order && node.is::<HashJoinExec>())
         || inputs.any(|(input, order)| may_lose_ordering(input, propagates_order || order.is_some()))
@@ -127,7 +127,7 @@ fn may_lose_partitioning(node: &PlanRef, config: &ConfigOptions) -> bool {
 fn may_lose_constants(node: &PlanRef) -> Result<bool> {
     let has_constants = |node: &PlanRef| !node.equivalence_properties().constants().is_empty();
     let is_window = node.is::<WindowAggExec>() || node.is::<BoundedWindowAggExec>();
-    Ok(is_window && node.exists(|below| Ok(as_broadcast_join(below).is_some() && has_constants(below)))?)
+    Ok(is_window && node.exists(|descendant| Ok(as_broadcast_join(descendant).is_some() && has_constants(descendant)))?)
 }
 
 /// Returns an upper bound on the Ballista scheduler's size estimate for a join side, or `None` if it has no estimate.

@@ -116,11 +116,11 @@ impl Stream for CancellableStream {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let polled = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || this.input.poll_next_unpin(context));
-        if polled.is_pending() {
+        let poll = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || this.input.poll_next_unpin(context));
+        if poll.is_pending() {
             this.last_yield = Instant::now();
         }
-        polled
+        poll
     }
 }
 

@@ -28,13 +28,14 @@ use prost::bytes::BufMut;
 use sheaf_sql::blocking::run_blocking;
 
 /// Starts the payload of an extension node that holds a piece. No protobuf message starts like this.
-const PIECE: &[u8] = b"\xff\xffpiece:";
+const PIECE_PREFIX: &[u8] = b"\xff\xffpiece:";
 /// Operators and expressions per piece. Each takes two or three of prost's levels, and nested types need the rest.
 const PIECE_DEPTH: usize = 12;
 /// Maximum nesting depth of operators and expressions in one stage.
 const MAX_DEPTH: usize = 2_000;
 /// A conversion step continues on a new stack segment if less than this many bytes of stack are left.
 const STACK_RESERVE: usize = 512 << 10;
+/// The size of an additional stack segment, in bytes.
 const STACK_SEGMENT: usize = 8 << 20;
 
 /// Converts between plans and protobuf messages in pieces. It also reads messages that are not cut.
@@ -42,14 +43,14 @@ const STACK_SEGMENT: usize = 8 << 20;
 pub(crate) struct PieceConverter {
     depth: Cell<usize>,
     /// Whether anything has been deep enough to start a piece.
-    has_cut: Cell<bool>,
+    has_pieces: Cell<bool>,
 }
 
 impl PieceConverter {
     /// Returns the payload to send for the root of a stage: `payload` itself if the stage is shallow, and otherwise the
     /// whole stage in pieces. `inputs` are the root's inputs as this converter encoded them.
     pub(crate) fn stage_payload(&self, payload: Vec<u8>, inputs: Vec<PhysicalPlanNode>) -> Vec<u8> {
-        if self.has_cut.get() { encode_piece(&extension(payload, inputs)) } else { payload }
+        if self.has_pieces.get() { encode_piece(&extension(payload, inputs)) } else { payload }
     }
 
     /// Runs `convert` one level deeper, and tells it whether a piece starts at that level.
@@ -60,10 +61,10 @@ impl PieceConverter {
         }
         self.depth.set(depth);
         let starts_piece = depth.is_multiple_of(PIECE_DEPTH);
-        self.has_cut.set(self.has_cut.get() || starts_piece);
-        let converted = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || convert(starts_piece));
+        self.has_pieces.set(self.has_pieces.get() || starts_piece);
+        let result = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || convert(starts_piece));
         self.depth.set(depth - 1);
-        converted
+        result
     }
 }
 
@@ -125,12 +126,12 @@ fn extension(node: Vec<u8>, inputs: Vec<PhysicalPlanNode>) -> PhysicalPlanNode {
 }
 
 fn encode_piece(message: &impl Message) -> Vec<u8> {
-    [PIECE, &message.encode_to_vec()].concat()
+    [PIECE_PREFIX, &message.encode_to_vec()].concat()
 }
 
 /// Returns `None` for the payload of any other extension node.
 fn decode_piece<M: Message + Default>(payload: &[u8]) -> Result<Option<M>> {
-    payload.strip_prefix(PIECE).map(M::decode).transpose().map_err(|error| DataFusionError::External(Box::new(error)))
+    payload.strip_prefix(PIECE_PREFIX).map(M::decode).transpose().map_err(|error| DataFusionError::External(Box::new(error)))
 }
 
 /// The root of a serialized stage. It has the field numbers of `PhysicalPlanNode`, but skips the inputs.

@@ -32,7 +32,7 @@ pub(crate) fn stream_large_blocks(
     plan: Arc<dyn ExecutionPlan>,
     limit: usize,
     work_dir: &str,
-    relays: &FetchProxyPool,
+    fetch_proxies: &FetchProxyPool,
 ) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_up(|node| {
         let Some(reader) = node.downcast_ref::<ShuffleReaderExec>() else { return Ok(Transformed::no(node)) };
@@ -40,13 +40,19 @@ pub(crate) fn stream_large_blocks(
         let is_large = |block: &PartitionLocation| {
             decoded_bytes(block, row_bytes) > limit && !block.path(work_dir).is_ok_and(|path| path.exists())
         };
+        // Leave broadcast readers and readers without large blocks unchanged.
         if reader.broadcast || !reader.partition.iter().flatten().any(is_large) {
             return Ok(Transformed::no(node));
         }
-        let mut small = reader.clone();
-        let large = small.partition.iter_mut().map(|blocks| blocks.extract_if(.., |block| is_large(block)).collect()).collect();
-        let streaming = LargeBlocksExec { input: Arc::new(small), blocks: large, fetch_proxies: relays.clone() };
-        Ok(Transformed::yes(Arc::new(streaming) as Arc<dyn ExecutionPlan>))
+        let mut small_block_reader = reader.clone();
+        let large_blocks = small_block_reader
+            .partition
+            .iter_mut()
+            .map(|blocks| blocks.extract_if(.., |block| is_large(block)).collect())
+            .collect();
+        let large_blocks_exec =
+            LargeBlocksExec { input: Arc::new(small_block_reader), blocks: large_blocks, fetch_proxies: fetch_proxies.clone() };
+        Ok(Transformed::yes(Arc::new(large_blocks_exec) as Arc<dyn ExecutionPlan>))
     })?;
     Ok(rewritten.data)
 }
@@ -88,24 +94,25 @@ impl ExecutionPlan for LargeBlocksExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let small = self.input.execute(partition, context)?;
+        let small_block_rows = self.input.execute(partition, context)?;
         // Unread rows fill the flow-control window of a connection, so each block gets a connection of its own.
-        let relays = self.fetch_proxies.clone();
+        let fetch_proxies = self.fetch_proxies.clone();
         let blocks = futures::stream::iter(self.blocks[partition].clone())
-            .then(move |block| open_block(relays.with_separate_connections(), block));
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), small.chain(blocks.try_flatten()))))
+            .then(move |block| open_block(fetch_proxies.with_separate_connections(), block));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), small_block_rows.chain(blocks.try_flatten()))))
     }
 }
 
-async fn open_block(relays: FetchProxyPool, block: PartitionLocation) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+async fn open_block(fetch_proxies: FetchProxyPool, block: PartitionLocation) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let worker = &block.executor_meta;
     tracing::debug!(worker = worker.id, partition = block.partition_id.partition_id, "streaming a large shuffle block");
     let mut client =
-        relays.acquire(&worker.host, worker.port, &GrpcClientConfig::default(), None).await.map_err(external_error)?;
+        fetch_proxies.acquire(&worker.host, worker.port, &GrpcClientConfig::default(), None).await.map_err(external_error)?;
+    // Passing `false` for `flight_transport` fetches raw blocks instead of Flight record batches.
     let rows = client.fetch_partition(&worker.id, &block.partition_id, block.file_id, block.layout(), false).await;
     let rows = rows.map_err(external_error)?.map(move |batch| {
         // The connection must live until all rows are read.
-        let _connection = &relays;
+        let _connection = &fetch_proxies;
         batch
     });
     Ok(rows.boxed())

@@ -59,10 +59,10 @@ fn skip_noop_operators(mut node: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionP
 
 fn is_identity_projection(projection: &ProjectionExec) -> bool {
     let input = projection.input().schema();
-    let is_identity = |(at, (out, field)): (usize, (&ProjectionExpr, &Arc<Field>))| {
-        let cast = out.expr.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == field.data_type());
-        let column = cast.map_or(&out.expr, CastExpr::expr).downcast_ref::<Column>();
-        column.is_some_and(|column| column.index() == at) && out.alias == *field.name()
+    let is_identity = |(index, (output, field)): (usize, (&ProjectionExpr, &Arc<Field>))| {
+        let cast = output.expr.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == field.data_type());
+        let column = cast.map_or(&output.expr, CastExpr::expr).downcast_ref::<Column>();
+        column.is_some_and(|column| column.index() == index) && output.alias == *field.name()
     };
     projection.expr().len() == input.fields().len() && projection.expr().iter().zip(input.fields()).enumerate().all(is_identity)
 }
@@ -81,7 +81,7 @@ fn operator_summary(node: &dyn ExecutionPlan) -> String {
 fn operator_properties(node: &dyn ExecutionPlan) -> Result<Vec<(&'static str, String)>> {
     let columns: Vec<String> = node.schema().fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
     let order = node.output_ordering().map(ToString::to_string).unwrap_or_default();
-    let mut facts = vec![
+    let mut properties = vec![
         ("kind", operator_summary(node)),
         ("columns", columns.join(", ")),
         ("partitions", node.output_partitioning().partition_count().to_string()),
@@ -89,21 +89,21 @@ fn operator_properties(node: &dyn ExecutionPlan) -> Result<Vec<(&'static str, St
         ("expressions", describe_expressions(node)?),
     ];
     if let Some(node) = node.downcast_ref::<WindowAggExec>() {
-        facts.push(("window functions", describe_window_functions(node.window_expr())));
+        properties.push(("window functions", describe_window_functions(node.window_expr())));
     } else if let Some(node) = node.downcast_ref::<BoundedWindowAggExec>() {
-        facts.push(("window functions", describe_window_functions(node.window_expr())));
+        properties.push(("window functions", describe_window_functions(node.window_expr())));
     } else if let Some(node) = node.downcast_ref::<AggregateExec>() {
-        facts.push(("aggregates", describe_aggregates(node)));
+        properties.push(("aggregates", describe_aggregates(node)));
     } else if let Some(join) = node.downcast_ref::<HashJoinExec>() {
-        facts.push(("condition", describe_join_filter(join.filter())));
-        facts.push(("treatment of nulls", format!("{:?} {}", join.null_equality(), join.null_aware)));
+        properties.push(("condition", describe_join_filter(join.filter())));
+        properties.push(("treatment of nulls", format!("{:?} {}", join.null_equality(), join.null_aware)));
     } else if let Some(join) = node.downcast_ref::<SortMergeJoinExec>() {
-        facts.push(("condition", describe_join_filter(join.filter().as_ref())));
-        facts.push(("treatment of nulls", format!("{:?}", join.null_equality())));
+        properties.push(("condition", describe_join_filter(join.filter().as_ref())));
+        properties.push(("treatment of nulls", format!("{:?}", join.null_equality())));
     } else if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() {
-        facts.push(("condition", describe_join_filter(join.filter())));
+        properties.push(("condition", describe_join_filter(join.filter())));
     }
-    Ok(facts)
+    Ok(properties)
 }
 
 /// Formats all of an operator's expressions, adding details that their display omits: the types of literals and casts,
@@ -145,8 +145,8 @@ fn describe_window_function(function: &Arc<dyn WindowExpr>) -> String {
     let aggregate = aggregate
         .or_else(|| any.downcast_ref::<SlidingAggregateWindowExpr>().map(SlidingAggregateWindowExpr::get_aggregate_expr));
     if let Some(call) = aggregate {
-        let filtered = !format!("{function:?}").ends_with("filter: None }");
-        let flags = (call.is_distinct(), call.ignore_nulls(), call.is_reversed(), filtered);
+        let has_filter = !format!("{function:?}").ends_with("filter: None }");
+        let flags = (call.is_distinct(), call.ignore_nulls(), call.is_reversed(), has_filter);
         return format!("{} {flags:?} {order:?} {frame:?}", call.fun().name());
     }
     let standard = any.downcast_ref::<StandardWindowExpr>().map(StandardWindowExpr::get_standard_func_expr);

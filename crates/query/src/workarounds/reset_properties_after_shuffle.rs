@@ -46,7 +46,7 @@ impl PhysicalOptimizerRule for ResetPropertiesAfterShuffle {
         })?;
         // Remove the temporary wrappers.
         let unwrapped = sorted.data.transform_up(|node| match node.downcast_ref::<ResetPropertiesExec>() {
-            Some(exchanged) => Ok(Transformed::yes(Arc::clone(&exchanged.input))),
+            Some(wrapper) => Ok(Transformed::yes(Arc::clone(&wrapper.input))),
             None => Ok(Transformed::no(node)),
         });
         Ok(unwrapped?.data)
@@ -66,18 +66,22 @@ impl PhysicalOptimizerRule for ResetPropertiesAfterShuffle {
 /// DataFusion would skip the repartition for so few rows. Ballista's scheduler does not know the row count and would
 /// add a repartition inside the stage, so that each of the stage's tasks would return all rows.
 fn hide_small_row_counts(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
-    let needs = |node: &Arc<dyn ExecutionPlan>, is: fn(&Distribution) -> bool| {
-        node.input_distribution_requirements().per_child_distributions().any(is)
+    let requires_distribution = |node: &Arc<dyn ExecutionPlan>, predicate: fn(&Distribution) -> bool| {
+        node.input_distribution_requirements().per_child_distributions().any(predicate)
     };
-    let by_keys = needs(&node, |need| !matches!(need, Distribution::SinglePartition | Distribution::UnspecifiedDistribution));
-    if !by_keys || config.execution.target_partitions == 1 {
+    let requires_hash_partitioning = requires_distribution(&node, |distribution| {
+        !matches!(distribution, Distribution::SinglePartition | Distribution::UnspecifiedDistribution)
+    });
+    if !requires_hash_partitioning || config.execution.target_partitions == 1 {
         return Ok(Transformed::no(node));
     }
     node.map_children(|input| {
         let statistics = StatisticsContext::new().compute(input.as_ref(), &StatisticsArgs::new())?;
-        let hides = matches!(statistics.num_rows, Precision::Exact(rows) if rows <= config.execution.batch_size.get())
-            && input.exists(|below| Ok(needs(below, |need| matches!(need, Distribution::SinglePartition))))?;
-        Ok(if hides { Transformed::yes(Arc::new(ResetPropertiesExec::new(input)) as _) } else { Transformed::no(input) })
+        let should_hide = matches!(statistics.num_rows, Precision::Exact(rows) if rows <= config.execution.batch_size.get())
+            && input.exists(|descendant| {
+                Ok(requires_distribution(descendant, |distribution| matches!(distribution, Distribution::SinglePartition)))
+            })?;
+        Ok(if should_hide { Transformed::yes(Arc::new(ResetPropertiesExec::new(input)) as _) } else { Transformed::no(input) })
     })
 }
 
@@ -85,8 +89,8 @@ fn hide_small_row_counts(node: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -
 fn insert_missing_sorts(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let mut changed = false;
     let mut inputs = Vec::new();
-    for (input, needed) in node.children().into_iter().zip(node.required_input_ordering()) {
-        let order = needed.and_then(|needed| match needed {
+    for (input, requirement) in node.children().into_iter().zip(node.required_input_ordering()) {
+        let order = requirement.and_then(|requirement| match requirement {
             hard @ OrderingRequirements::Hard(_) => Some(hard.into_single()),
             OrderingRequirements::Soft(_) => None,
         });
@@ -96,8 +100,10 @@ fn insert_missing_sorts(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Executio
             None => Arc::clone(input),
             Some(order) => {
                 changed = true;
-                let parts = input.output_partitioning().partition_count() > 1;
-                Arc::new(SortExec::new(LexOrdering::from(order), Arc::clone(input)).with_preserve_partitioning(parts))
+                let preserve_partitioning = input.output_partitioning().partition_count() > 1;
+                Arc::new(
+                    SortExec::new(LexOrdering::from(order), Arc::clone(input)).with_preserve_partitioning(preserve_partitioning),
+                )
             }
         });
     }
@@ -175,14 +181,15 @@ mod tests {
         let text = |plan: &Arc<dyn ExecutionPlan>| displayable(plan.as_ref()).indent(false).to_string();
         let first = text(&plan);
         let state = context.state();
-        let again = state.physical_optimizers().iter().try_fold(plan, |plan, rule| rule.optimize(plan, state.config_options()));
-        [first, text(&again.unwrap())]
+        let reoptimized =
+            state.physical_optimizers().iter().try_fold(plan, |plan, rule| rule.optimize(plan, state.config_options()));
+        [first, text(&reoptimized.unwrap())]
     }
 
     /// Returns the line that follows each line starting with `start`.
     fn lines_after<'t>(text: &'t str, start: &str) -> Vec<&'t str> {
         let lines = || text.lines().map(str::trim);
-        lines().zip(lines().skip(1)).filter(|(line, _)| line.starts_with(start)).map(|(_, below)| below).collect()
+        lines().zip(lines().skip(1)).filter(|(line, _)| line.starts_with(start)).map(|(_, next_line)| next_line).collect()
     }
 
     const ROWS: &str = "(SELECT column1 AS a, column2 AS b FROM (VALUES (1, 2), (3, 4), (5, 6)))";

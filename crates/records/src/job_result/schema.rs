@@ -87,6 +87,7 @@ macro_rules! describe_enum {
     ($name:ident: $($variant:ident),+) => {
         impl JsonSchema for $name {
             fn describe(_: &mut SchemaDefinitions) -> Value {
+                // This pattern fails to compile if a variant is not listed.
                 let _exhaustive = |($($name::$variant)|+): $name| ();
                 json!({"enum": [$($name::$variant),+]})
             }
@@ -99,6 +100,7 @@ macro_rules! describe_struct {
     ($name:ident as $title:literal, $doc:literal, optional $optional:expr, { $($field:ident: $field_doc:literal,)+ }) => {
         impl JsonSchema for $name {
             fn describe(definitions: &mut SchemaDefinitions) -> Value {
+                // This constructor fails to compile if a field is not listed.
                 let _exhaustive = |value: $name| $name { $($field: value.$field),+ };
                 let optional: &[&str] = &$optional;
                 let fields = vec![$(FieldSchema {
@@ -132,6 +134,8 @@ describe_as! {
 impl<T: JsonSchema> JsonSchema for Option<T> {
     fn describe(definitions: &mut SchemaDefinitions) -> Value {
         let mut schema = T::describe(definitions);
+        // A schema without a single `type`, such as a reference or an enum, cannot be made nullable by extending that
+        // key.
         if !schema["type"].is_string() {
             return json!({"anyOf": [schema, {"type": "null"}]});
         }

@@ -1,5 +1,4 @@
-//! The categories of a column, and the mapping from a library's category codes to the category indices (slots) of a
-//! feature.
+//! The categories of a column, and the mapping from a library's category codes to the category indices of a feature.
 
 use std::collections::BTreeSet;
 
@@ -47,32 +46,34 @@ impl CategoryList {
         Self::new(values.iter().map(canonical_text).collect(), data_type)
     }
 
-    /// Creates the list of a column that holds the codes themselves. `spare` is what remains of [`DENSE_CODES`].
-    pub fn from_codes(used: &BTreeSet<u32>, spare: &mut usize) -> Self {
-        let count = used.last().map_or(0, |last| *last as usize + 1);
-        if count <= *spare {
-            *spare -= count;
+    /// Creates the list of a column that holds the codes themselves.
+    ///
+    /// `dense_code_budget` is what remains of [`DENSE_CODES`] for this model.
+    pub fn from_codes(used_codes: &BTreeSet<u32>, dense_code_budget: &mut usize) -> Self {
+        let count = used_codes.last().map_or(0, |last| *last as usize + 1);
+        if count <= *dense_code_budget {
+            *dense_code_budget -= count;
             return Self::new((0..count).map(|code| code.to_string()).collect(), FeatureType::Int(64));
         }
-        let names = used.iter().map(u32::to_string).collect();
-        Self { names, data_type: FeatureType::Int(64), sparse_codes: Some(used.iter().copied().collect()) }
+        let names = used_codes.iter().map(u32::to_string).collect();
+        Self { names, data_type: FeatureType::Int(64), sparse_codes: Some(used_codes.iter().copied().collect()) }
     }
 
-    /// Returns the slot of a code, unless no row can have that code.
-    pub fn slot(&self, code: u32) -> Option<u32> {
+    /// Returns the category index of a code, or `None` if no row can have that code.
+    pub fn category_index(&self, code: u32) -> Option<u32> {
         match &self.sparse_codes {
-            Some(codes) => codes.binary_search(&code).ok().map(|slot| slot as u32),
+            Some(codes) => codes.binary_search(&code).ok().map(|index| index as u32),
             None => ((code as usize) < self.names.len()).then_some(code),
         }
     }
 
-    /// Returns a feature with one slot for each category.
-    pub fn slot_column(&self, input: String) -> ImportedFeature {
-        ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::Slots(self.names.clone()))
+    /// Returns a categorical feature with one index for each category.
+    pub fn categorical_feature(&self, input: String) -> ImportedFeature {
+        ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::CategoryIndex(self.names.clone()))
     }
 
     /// Returns a numeric feature that holds the code of each category. Other categories become missing values.
-    pub fn code_column(&self, input: String) -> ImportedFeature {
+    pub fn code_feature(&self, input: String) -> ImportedFeature {
         let numbers = self.names.iter().enumerate().map(|(code, name)| (name.clone(), code as f64)).collect();
         ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::Table {
             numbers,

@@ -36,8 +36,8 @@ pub enum PreprocessingStep {
     MissingIndicator,
     /// Shifts and scales.
     Scale(AffineScaling),
-    /// Encodes each category as its index (slot) in this list.
-    Slots(Vec<String>),
+    /// Encodes each category as its index in this list.
+    CategoryIndex(Vec<String>),
     /// Maps categories to numbers with a lookup table.
     Table {
         /// Each category with its number.
@@ -59,34 +59,34 @@ impl ImportedFeature {
 
     /// Appends a step.
     #[must_use]
-    pub fn then(mut self, mut change: PreprocessingStep) -> Self {
+    pub fn then(mut self, mut step: PreprocessingStep) -> Self {
         // An imputer in front of an encoder becomes part of the encoder, which then reads the input without a copy.
         if let (Some(PreprocessingStep::Fill(value)), PreprocessingStep::Table { numbers, unseen, missing, .. }) =
-            (self.steps.last(), &mut change)
+            (self.steps.last(), &mut step)
         {
             *missing = numbers.iter().find(|(name, _)| name == value).map(|(_, number)| *number).or(*unseen);
             self.steps.pop();
         }
-        self.steps.push(change);
+        self.steps.push(step);
         self
     }
 
     /// Returns whether trees split this feature by sets of categories.
     pub fn is_categorical(&self) -> bool {
-        matches!(self.steps.last(), Some(PreprocessingStep::Slots(_)))
+        matches!(self.steps.last(), Some(PreprocessingStep::CategoryIndex(_)))
     }
 
     /// Returns the approximate size of a copy in bytes.
     pub fn estimate_bytes(&self) -> usize {
         let text_bytes = |text: &String| size_of::<(String, f64)>() + text.len();
-        let heap_bytes = |change: &PreprocessingStep| match change {
+        let heap_bytes = |step: &PreprocessingStep| match step {
             PreprocessingStep::Fill(value) => value.len(),
-            PreprocessingStep::Slots(names) => names.iter().map(text_bytes).sum(),
+            PreprocessingStep::CategoryIndex(names) => names.iter().map(text_bytes).sum(),
             PreprocessingStep::Table { numbers, .. } => numbers.iter().map(|(name, _)| text_bytes(name)).sum(),
             _ => 0,
         };
-        let changes: usize = self.steps.iter().map(|change| size_of::<PreprocessingStep>() + heap_bytes(change)).sum();
-        size_of::<Self>() + self.input.len() + changes
+        let step_bytes: usize = self.steps.iter().map(|step| size_of::<PreprocessingStep>() + heap_bytes(step)).sum();
+        size_of::<Self>() + self.input.len() + step_bytes
     }
 
     /// Returns the name of the feature if several come from one input.
@@ -104,15 +104,15 @@ impl ImportedFeature {
     /// Checks that each step accepts the type of its input, and that its parameters can be stored.
     ///
     /// # Errors
-    /// Returns an error if a string is used as a number, a step follows `OneHotOp`, or a parameter is not finite.
+    /// Returns an error if a string is used as a number, a step follows `CategoryIndex`, or a parameter is not finite.
     pub fn validate(&self) -> Result<(), ImportError> {
         let mut is_text = self.data_type == FeatureType::Text;
         let text_as_number = || {
             let message = format!("the model uses the string column `{}` as a number", self.input);
             ImportError::new(message, "encode the column in the pipeline, or convert it to numbers before training")
         };
-        for (at, change) in self.steps.iter().enumerate() {
-            let is_valid = match change {
+        for (index, step) in self.steps.iter().enumerate() {
+            let is_valid = match step {
                 PreprocessingStep::ZeroIsMissing | PreprocessingStep::MissingBetween(..) | PreprocessingStep::Scale(_)
                     if is_text =>
                 {
@@ -122,7 +122,7 @@ impl ImportedFeature {
                     is_text || self.data_type.can_represent(value) || FeatureType::Float64.can_represent(value)
                 }
                 PreprocessingStep::Scale(scaling) => scaling.shift.is_finite() && scaling.multiplier().is_finite(),
-                PreprocessingStep::Slots(_) => at + 1 == self.steps.len(),
+                PreprocessingStep::CategoryIndex(_) => index + 1 == self.steps.len(),
                 PreprocessingStep::Table { numbers, unseen, missing, .. } => {
                     numbers.iter().map(|(_, number)| number).chain(unseen).chain(missing).all(|number| number.is_finite())
                 }
@@ -131,9 +131,14 @@ impl ImportedFeature {
                 | PreprocessingStep::MissingIndicator => true,
             };
             if !is_valid {
-                return Err(ImportError::corrupt(format!("preprocessing step {} of column `{}` is invalid", at + 1, self.input)));
+                return Err(ImportError::corrupt(format!(
+                    "preprocessing step {} of column `{}` is invalid",
+                    index + 1,
+                    self.input
+                )));
             }
-            is_text &= matches!(change, PreprocessingStep::Fill(_));
+            // Every step except `Fill` outputs a number or a category index.
+            is_text &= matches!(step, PreprocessingStep::Fill(_));
         }
         if is_text { Err(text_as_number()) } else { Ok(()) }
     }
@@ -154,10 +159,11 @@ pub struct LoweredFeatures {
 /// # Errors
 /// Two features read one input as incompatible types.
 pub fn lower(columns: &[ImportedFeature]) -> Result<LoweredFeatures, ImportError> {
+    // The type of each input column, and the number of features that read it.
     let mut inputs: BTreeMap<&str, (FeatureType, usize)> = BTreeMap::new();
     for column in columns {
-        let (data_type, uses) = inputs.entry(&column.input).or_insert((column.data_type, 0));
-        *uses += 1;
+        let (data_type, use_count) = inputs.entry(&column.input).or_insert((column.data_type, 0));
+        *use_count += 1;
         if *data_type != column.data_type {
             if !(data_type.is_number() && column.data_type.is_number()) {
                 let (name, first, second) = (&column.input, data_type.name(), column.data_type.name());
@@ -167,44 +173,48 @@ pub fn lower(columns: &[ImportedFeature]) -> Result<LoweredFeatures, ImportError
             *data_type = FeatureType::Float64;
         }
     }
-    let mut out = LoweredFeatures { inputs: Vec::new(), ops: Vec::new(), names: Vec::new() };
-    let mut taken: BTreeMap<String, usize> = inputs.keys().map(|name| ((*name).to_owned(), 1)).collect();
-    let mut unchanged = BTreeSet::new();
+    let mut lowered = LoweredFeatures { inputs: Vec::new(), ops: Vec::new(), names: Vec::new() };
+    let mut used_names: BTreeMap<String, usize> = inputs.keys().map(|name| ((*name).to_owned(), 1)).collect();
+    let mut passthrough_inputs = BTreeSet::new();
     for column in columns {
-        let (mut data_type, uses) = inputs[column.input.as_str()];
-        let in_place = uses == 1 || (column.steps.is_empty() && unchanged.insert(&column.input));
-        let name = if in_place { column.input.clone() } else { reserve_name(column.derived_name(), &mut taken) };
+        let (mut data_type, use_count) = inputs[column.input.as_str()];
+        // A feature keeps its input's column if it is the only reader, or the first that reads it without
+        // preprocessing.
+        let in_place = use_count == 1 || (column.steps.is_empty() && passthrough_inputs.insert(&column.input));
+        let name = if in_place { column.input.clone() } else { reserve_name(column.derived_name(), &mut used_names) };
         let mut source = &column.input;
         // Only these steps can write to a different column than they read, so the others need a copy.
         if !in_place
             && !matches!(column.steps.first(), Some(PreprocessingStep::Table { .. } | PreprocessingStep::MissingIndicator))
         {
-            out.ops.push(copy_column(source, &name, data_type));
+            lowered.ops.push(copy_column(source, &name, data_type));
             source = &name;
         }
-        for change in &column.steps {
-            let op = lower_change(change, source, &name, data_type);
+        for step in &column.steps {
+            let op = lower_step(step, source, &name, data_type);
             (source, data_type) = (&name, op.output_type().unwrap_or(data_type));
-            out.ops.push(op);
+            lowered.ops.push(op);
         }
-        out.names.push(name);
+        lowered.names.push(name);
     }
-    out.inputs = inputs.into_iter().map(|(name, (data_type, _))| (name.to_owned(), data_type)).collect();
-    Ok(out)
+    lowered.inputs = inputs.into_iter().map(|(name, (data_type, _))| (name.to_owned(), data_type)).collect();
+    Ok(lowered)
 }
 
-/// Returns `name`, with a number appended if it is taken. `taken` holds the last number that was tried for each name.
-fn reserve_name(name: String, taken: &mut BTreeMap<String, usize>) -> String {
+/// Returns `name`, with a number appended if it is in use. `used_names` holds the last number that was tried for each
+/// name.
+fn reserve_name(name: String, used_names: &mut BTreeMap<String, usize>) -> String {
     let mut candidate = name.clone();
-    while taken.contains_key(&candidate) {
-        let number = taken.entry(name.clone()).or_insert(1);
+    while used_names.contains_key(&candidate) {
+        let number = used_names.entry(name.clone()).or_insert(1);
         *number += 1;
         candidate = format!("{name}_{number}");
     }
-    taken.insert(candidate.clone(), 1);
+    used_names.insert(candidate.clone(), 1);
     candidate
 }
 
+/// Returns an operation that copies a column. For f64, it is a product with one factor, which needs no SQL.
 fn copy_column(from: &str, to: &str, data_type: FeatureType) -> FeatureOp {
     match data_type {
         FeatureType::Float64 => FeatureOp::Product(ProductOp { output: to.to_owned(), factors: vec![(from.to_owned(), 1)] }),
@@ -226,9 +236,9 @@ fn sql_op(expression: String, from: &str, to: &str, data_type: FeatureType) -> F
     })
 }
 
-fn lower_change(change: &PreprocessingStep, from: &str, to: &str, data_type: FeatureType) -> FeatureOp {
+fn lower_step(step: &PreprocessingStep, from: &str, to: &str, data_type: FeatureType) -> FeatureOp {
     let column = from.to_owned();
-    match change {
+    match step {
         PreprocessingStep::Fill(value) => {
             let data_type = if data_type.can_represent(value) { data_type } else { FeatureType::Float64 };
             FeatureOp::Fill(FillOp { column, value: value.clone(), data_type })
@@ -236,6 +246,7 @@ fn lower_change(change: &PreprocessingStep, from: &str, to: &str, data_type: Fea
         PreprocessingStep::Scale(scaling) => {
             FeatureOp::Affine(AffineOp { column, shift: scaling.shift, scale: scaling.multiplier() })
         }
+        // LightGBM treats magnitudes up to 1e-35 as zero.
         PreprocessingStep::ZeroIsMissing => {
             let x = quote(from);
             sql_op(format!("CASE WHEN abs({x}) > 1e-35 THEN {x} END"), from, to, data_type)
@@ -246,7 +257,7 @@ fn lower_change(change: &PreprocessingStep, from: &str, to: &str, data_type: Fea
             sql_op(format!("CASE WHEN {is_present} THEN {x} END"), from, to, FeatureType::Float64)
         }
         PreprocessingStep::MissingIndicator => FeatureOp::Indicate { column, output: to.to_owned() },
-        PreprocessingStep::Slots(names) => {
+        PreprocessingStep::CategoryIndex(names) => {
             FeatureOp::Slots(OneHotOp { column, names: names.clone(), dropped: None, unknown: UnknownCategoryPolicy::Zero })
         }
         PreprocessingStep::Table { numbers, unseen, missing, strict } => {

@@ -14,7 +14,7 @@ use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::LinkFunction;
 use sheaf_learn::trees::tree::DecisionTree;
 
-use self::pandas::ColumnFacts;
+use self::pandas::ColumnStatistics;
 use super::categories::{CategoryList, DENSE_CODES};
 use super::columns::{ImportedFeature, PreprocessingStep};
 use super::nodes::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
@@ -57,77 +57,93 @@ impl<'a> KeyValues<'a> {
 struct TreeBlock {
     feature: Vec<u32>,
     threshold: Vec<f64>,
-    decision: Vec<u8>,
+    /// The `decision_type` of each split: its flags and missing type.
+    decision_type: Vec<u8>,
     left: Vec<i64>,
     right: Vec<i64>,
     gain: Vec<f64>,
-    rows: Vec<u64>,
-    value: Vec<f64>,
+    /// The number of training rows that reached each split.
+    split_rows: Vec<u64>,
+    leaf_value: Vec<f64>,
     leaf_rows: Vec<u64>,
-    /// The offset of each category set in `words`.
-    bounds: Vec<usize>,
+    /// The offset of each category set in `bitset_words`.
+    set_offsets: Vec<usize>,
     /// The category sets as bitsets, with 32 codes per word.
-    words: Vec<u32>,
+    bitset_words: Vec<u32>,
 }
 
 impl TreeBlock {
     fn read(lines: &KeyValues<'_>) -> Result<Self, ImportError> {
-        if lines.0.get("is_linear").is_some_and(|is| *is != "0") {
+        if lines.0.get("is_linear").is_some_and(|flag| *flag != "0") {
             let hint = "retrain without `linear_tree`, or score the model with LightGBM";
             return Err(ImportError::new("trees with linear models in their leaves are not supported", hint));
         }
-        let out = Self {
+        let block = Self {
             feature: lines.parse_list("split_feature")?,
             threshold: lines.parse_list("threshold")?,
-            decision: lines.parse_list("decision_type")?,
+            decision_type: lines.parse_list("decision_type")?,
             left: lines.parse_list("left_child")?,
             right: lines.parse_list("right_child")?,
             gain: lines.parse_list("split_gain")?,
-            rows: lines.parse_list("internal_count")?,
-            value: lines.parse_list("leaf_value")?,
+            split_rows: lines.parse_list("internal_count")?,
+            leaf_value: lines.parse_list("leaf_value")?,
             leaf_rows: lines.parse_list("leaf_count")?,
-            bounds: lines.parse_list("cat_boundaries")?,
-            words: lines.parse_list("cat_threshold")?,
+            set_offsets: lines.parse_list("cat_boundaries")?,
+            bitset_words: lines.parse_list("cat_threshold")?,
         };
-        let splits = out.feature.len();
-        let lists = [out.threshold.len(), out.decision.len(), out.left.len(), out.right.len(), out.value.len().wrapping_sub(1)];
-        if lists.iter().any(|length| *length != splits) {
+        let splits = block.feature.len();
+        // A tree has one more leaf than it has splits.
+        let lengths = [
+            block.threshold.len(),
+            block.decision_type.len(),
+            block.left.len(),
+            block.right.len(),
+            block.leaf_value.len().wrapping_sub(1),
+        ];
+        if lengths.iter().any(|length| *length != splits) {
             return Err(ImportError::corrupt("the arrays of a tree have different lengths"));
         }
         // Each categorical split has its own set, so the sets cannot be larger than the file allows.
-        let mut used = BTreeSet::new();
+        let mut used_sets = BTreeSet::new();
         let has_own_set = |split: usize| {
-            let number = out.threshold[split];
-            number >= 0.0 && number + 1.0 < out.bounds.len() as f64 && used.insert(number as usize)
+            // The threshold of a categorical split is the index of its category set.
+            let set_index = block.threshold[split];
+            set_index >= 0.0 && set_index + 1.0 < block.set_offsets.len() as f64 && used_sets.insert(set_index as usize)
         };
-        let are_bounds_valid = out.bounds.is_sorted() && out.bounds.last().is_none_or(|end| *end <= out.words.len());
+        let are_bounds_valid =
+            block.set_offsets.is_sorted() && block.set_offsets.last().is_none_or(|end| *end <= block.bitset_words.len());
         if !are_bounds_valid
-            || out.words.len() > MAX_WORDS
-            || !(0..splits).filter(|i| out.is_categorical_split(*i)).all(has_own_set)
+            || block.bitset_words.len() > MAX_WORDS
+            || !(0..splits).filter(|i| block.is_categorical_split(*i)).all(has_own_set)
         {
             return Err(ImportError::corrupt("the category sets of a tree are invalid"));
         }
-        Ok(out)
+        Ok(block)
     }
 
     /// Returns the category codes in the set of a categorical split.
     fn category_codes(&self, split: usize) -> Vec<u32> {
-        let number = self.threshold[split] as usize;
-        let words = self.bounds.get(number).zip(self.bounds.get(number + 1)).and_then(|(a, b)| self.words.get(*a..*b));
-        let bits = |(word, bits): (usize, &u32)| {
+        let set_index = self.threshold[split] as usize;
+        let words = self
+            .set_offsets
+            .get(set_index)
+            .zip(self.set_offsets.get(set_index + 1))
+            .and_then(|(start, end)| self.bitset_words.get(*start..*end));
+        // Bit `b` of word `w` stands for the code `32 * w + b`.
+        let bits = |(word_index, bits): (usize, &u32)| {
             let bits = *bits;
-            (0..32).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| word as u32 * 32 + bit)
+            (0..32).filter(move |bit| bits >> bit & 1 == 1).map(move |bit| word_index as u32 * 32 + bit)
         };
         words.unwrap_or_default().iter().enumerate().flat_map(bits).collect()
     }
 
     fn is_categorical_split(&self, split: usize) -> bool {
-        self.decision[split] & CATEGORICAL != 0
+        self.decision_type[split] & CATEGORICAL != 0
     }
 
     /// Returns the missing type of a numeric split.
     fn missing_type(&self, split: usize) -> u8 {
-        self.decision[split] >> 2 & 3
+        self.decision_type[split] >> 2 & 3
     }
 
     /// Builds the tree, with its leaf values multiplied by `factor`.
@@ -138,7 +154,8 @@ impl TreeBlock {
         let mut is_visited = vec![false; splits];
         nodes::build_tree(0, 2 * splits + 1, |id| {
             if let Some(leaf) = id.checked_sub(splits) {
-                let value = self.value.get(leaf).ok_or_else(|| ImportError::corrupt(format!("a tree has no leaf {leaf}")))?;
+                let value =
+                    self.leaf_value.get(leaf).ok_or_else(|| ImportError::corrupt(format!("a tree has no leaf {leaf}")))?;
                 let rows = self.leaf_rows.get(leaf).copied().unwrap_or(0);
                 return Ok(ImportedNode::Leaf { value: value * factor, cover: rows as f64, rows });
             }
@@ -149,19 +166,20 @@ impl TreeBlock {
                 (true, _) => {
                     let list = categories.get(self.feature[id] as usize).and_then(Option::as_ref);
                     (
-                        ImportedSplitRule::Among(
-                            self.category_codes(id).into_iter().filter_map(|code| list?.slot(code)).collect(),
+                        ImportedSplitRule::InCategories(
+                            self.category_codes(id).into_iter().filter_map(|code| list?.category_index(code)).collect(),
                         ),
                         false,
                     )
                 }
                 (false, MISSING_ZERO | MISSING_NAN) => {
-                    (ImportedSplitRule::AtMost(self.threshold[id]), self.decision[id] & DEFAULT_LEFT != 0)
+                    (ImportedSplitRule::AtMost(self.threshold[id]), self.decision_type[id] & DEFAULT_LEFT != 0)
                 }
+                // Without a missing type, LightGBM treats NaN as 0, so missing values go where 0 goes.
                 (false, _) => (ImportedSplitRule::AtMost(self.threshold[id]), 0.0 <= self.threshold[id]),
             };
             let gain = self.gain.get(id).copied().unwrap_or(0.0);
-            let cover = self.rows.get(id).copied().unwrap_or(0) as f64;
+            let cover = self.split_rows.get(id).copied().unwrap_or(0) as f64;
             let (left, right) = (node_index(self.left[id]), node_index(self.right[id]));
             Ok(ImportedNode::Split(ImportedSplit { feature: self.feature[id], rule, missing_left, left, right, gain, cover }))
         })
@@ -170,14 +188,16 @@ impl TreeBlock {
 
 /// Parses an objective, such as `binary sigmoid:1`, into its task, link function and sigmoid coefficient.
 fn parse_objective(text: &str) -> Option<(PredictionTask, LinkFunction, f64)> {
-    let mut words = text.split_whitespace();
-    let name = words.next()?;
-    let rest: Vec<&str> = words.collect();
-    let sigmoid = rest.iter().find_map(|word| word.strip_prefix("sigmoid:")?.parse().ok()).unwrap_or(1.0);
+    let mut tokens = text.split_whitespace();
+    let name = tokens.next()?;
+    let arguments: Vec<&str> = tokens.collect();
+    let sigmoid = arguments.iter().find_map(|word| word.strip_prefix("sigmoid:")?.parse().ok()).unwrap_or(1.0);
     Some(match name {
-        "regression" | "regression_l1" | "huber" | "fair" | "quantile" | "mape" => {
-            (PredictionTask::Regression, if rest.contains(&"sqrt") { LinkFunction::Square } else { LinkFunction::Identity }, 1.0)
-        }
+        "regression" | "regression_l1" | "huber" | "fair" | "quantile" | "mape" => (
+            PredictionTask::Regression,
+            if arguments.contains(&"sqrt") { LinkFunction::Square } else { LinkFunction::Identity },
+            1.0,
+        ),
         "poisson" | "gamma" | "tweedie" => (PredictionTask::Regression, LinkFunction::Log, 1.0),
         "cross_entropy" => (PredictionTask::Regression, LinkFunction::Logistic, 1.0),
         "cross_entropy_lambda" => (PredictionTask::Regression, LinkFunction::LogOnePlus, 1.0),
@@ -193,7 +213,7 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
     let text = std::str::from_utf8(bytes).map_err(|_| ImportError::corrupt("invalid UTF-8"))?;
     let (mut header, mut blocks, mut parameters) = (KeyValues::default(), Vec::new(), KeyValues::default());
     let mut is_average = false;
-    let (body, after) =
+    let (body, trailer) =
         text.split_once("end of trees").ok_or_else(|| ImportError::corrupt("the `end of trees` marker is missing"))?;
     for line in body.lines().map(str::trim) {
         match line.split_once('=') {
@@ -202,14 +222,14 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
             None => is_average |= line == "average_output",
         }
     }
-    for line in after.lines() {
+    for line in trailer.lines() {
         // The trailer has parameters in the form `[key: value]`, and one `pandas_categorical` line.
         let setting =
             line.trim().strip_prefix('[').and_then(|line| line.strip_suffix(']')).and_then(|line| line.split_once(": "));
         parameters.0.extend(setting.or_else(|| line.split_once(':').filter(|(key, _)| *key == "pandas_categorical")));
     }
     let objective_text = header.0.get("objective").copied().unwrap_or("custom");
-    let Some((task, link, steepness)) = parse_objective(objective_text) else {
+    let Some((task, link, sigmoid_coefficient)) = parse_objective(objective_text) else {
         let hint = "only LightGBM's built-in objectives can be imported, because the file does not contain the link function of \
              a custom one";
         return Err(ImportError::new(format!("unsupported objective `{objective_text}`"), hint));
@@ -226,20 +246,21 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
     }
     let blocks = blocks.iter().map(TreeBlock::read).collect::<Result<Vec<_>, _>>()?;
     let usage = collect_usage(&inputs, &blocks)?;
-    let (mut pandas_lists, notes) = read_pandas_lists(&inputs, &usage, &header, &parameters, options)?;
-    let (mut columns, mut categories, mut spare_codes) = (Vec::new(), Vec::new(), DENSE_CODES);
+    let (mut pandas_lists, warnings) = read_pandas_lists(&inputs, &usage, &header, &parameters, options)?;
+    let (mut columns, mut categories, mut dense_code_budget) = (Vec::new(), Vec::new(), DENSE_CODES);
+    // Take each column's categories from the user, else from the pandas lists, else from the codes in its splits.
     for (j, (name, usage)) in inputs.iter().cloned().zip(&usage).enumerate() {
-        let stored = pandas_lists.remove(&j);
-        let is_pandas_category = stored.is_some();
-        let list = match (options.category_list(&name), stored) {
+        let pandas_list = pandas_lists.remove(&j);
+        let is_pandas_category = pandas_list.is_some();
+        let list = match (options.category_list(&name), pandas_list) {
             // Prefer the stored list, because it has the data type of the categories and the command line does not.
-            (Some(given), Some(stored)) if given.names == stored.names => Some(stored),
-            (given, stored) => given.or(stored),
+            (Some(user_list), Some(pandas_list)) if user_list.names == pandas_list.names => Some(pandas_list),
+            (user_list, pandas_list) => user_list.or(pandas_list),
         };
-        let list = list.or_else(|| usage.codes.as_ref().map(|codes| CategoryList::from_codes(codes, &mut spare_codes)));
+        let list = list.or_else(|| usage.codes.as_ref().map(|codes| CategoryList::from_codes(codes, &mut dense_code_budget)));
         let mut column = match &list {
-            Some(list) if usage.by_number => list.code_column(name),
-            Some(list) => list.slot_column(name),
+            Some(list) if usage.has_numeric_split => list.code_feature(name),
+            Some(list) => list.categorical_feature(name),
             None => ImportedFeature::plain(name, FeatureType::Float64),
         };
         if usage.zero_is_missing {
@@ -249,14 +270,15 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
         categories.push(list);
     }
     let rounds = (blocks.len() / outputs).max(1);
-    let factor = if is_average { steepness / rounds as f64 } else { steepness };
+    // Fold the sigmoid coefficient and the averaging of a random forest into the leaf values.
+    let factor = if is_average { sigmoid_coefficient / rounds as f64 } else { sigmoid_coefficient };
     let trees = blocks.iter().map(|block| block.build_tree(factor, &categories)).collect::<Result<Vec<_>, _>>()?;
-    let model = TreeModel { task, link, base: vec![0.0; outputs], trees, single: false };
+    let model = TreeModel { task, link, base: vec![0.0; outputs], trees, single_precision: false };
     let library = match header.0.get("version") {
         Some(version) => format!("LightGBM (format {version})"),
         None => "LightGBM".to_owned(),
     };
-    Ok(ParsedModel { library, inputs, columns, model: Model::Trees(model), classes: Vec::new(), notes })
+    Ok(ParsedModel { library, inputs, columns, model: Model::Trees(model), classes: Vec::new(), warnings })
 }
 
 /// The ways in which the trees split one column.
@@ -264,17 +286,19 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
 struct ColumnUsage {
     /// The codes in its categorical splits, if it has any such split.
     codes: Option<BTreeSet<u32>>,
-    by_number: bool,
+    /// Whether it has a numeric split.
+    has_numeric_split: bool,
+    /// Whether any of its numeric splits treats 0 as missing.
     zero_is_missing: bool,
     /// Whether a threshold is not the midpoint of two integers.
     has_fractions: bool,
 }
 
 fn collect_usage(names: &[String], blocks: &[TreeBlock]) -> Result<Vec<ColumnUsage>, ImportError> {
-    let mut all = vec![ColumnUsage::default(); names.len()];
+    let mut usages = vec![ColumnUsage::default(); names.len()];
     for (block, split) in blocks.iter().flat_map(|block| (0..block.feature.len()).map(move |split| (block, split))) {
         let j = block.feature[split] as usize;
-        let Some(usage) = all.get_mut(j) else {
+        let Some(usage) = usages.get_mut(j) else {
             return Err(ImportError::corrupt(format!(
                 "a tree splits on feature {j}, but the model has {} features",
                 names.len()
@@ -283,16 +307,17 @@ fn collect_usage(names: &[String], blocks: &[TreeBlock]) -> Result<Vec<ColumnUsa
         if block.is_categorical_split(split) {
             usage.codes.get_or_insert_default().extend(block.category_codes(split));
         } else {
+            // A split between two integer codes has a threshold that is a multiple of 0.5.
             let doubled = 2.0 * block.threshold[split];
-            usage.by_number = true;
+            usage.has_numeric_split = true;
             usage.zero_is_missing |= block.missing_type(split) == MISSING_ZERO;
             usage.has_fractions |= (doubled - doubled.round()).abs() > 1e-6;
         }
-        if usage.by_number && usage.codes.is_some() {
+        if usage.has_numeric_split && usage.codes.is_some() {
             return Err(ImportError::corrupt(format!("column `{}` has both categorical and numeric splits", names[j])));
         }
     }
-    Ok(all)
+    Ok(usages)
 }
 
 /// Returns the pandas categories by column index, and a warning for each uncertain assignment.
@@ -307,34 +332,34 @@ fn read_pandas_lists(
     let lists: Option<Vec<Vec<serde_json::Value>>> =
         serde_json::from_str(text).map_err(|e| ImportError::corrupt(format!("invalid `pandas_categorical`: {e}")))?;
     let lists: Vec<CategoryList> = lists.iter().flatten().map(|values| CategoryList::from_json(values)).collect();
-    let declared = parameters.0.get("categorical_feature").copied().unwrap_or_default().split(',');
-    let declared: BTreeSet<usize> = declared.filter_map(|number| number.trim().parse().ok()).collect();
+    let declared_categorical = parameters.0.get("categorical_feature").copied().unwrap_or_default().split(',');
+    let declared_categorical: BTreeSet<usize> = declared_categorical.filter_map(|number| number.trim().parse().ok()).collect();
     let mut infos = header.0.get("feature_infos").copied().unwrap_or_default().split(' ');
     let facts = usage
         .iter()
         .enumerate()
-        .map(|(j, usage)| parse_feature_info(infos.next().unwrap_or("none"), declared.contains(&j), usage));
-    let given: Vec<Option<CategoryList>> = names.iter().map(|name| options.category_list(name)).collect();
-    let assignment = pandas::assign_lists(&lists, &facts.collect::<Vec<_>>(), &given)?;
-    let note = |list: &usize| {
-        let (column, first) = (&names[assignment.columns[*list]], lists[*list].names.first().map_or("", String::as_str));
+        .map(|(j, usage)| parse_feature_info(infos.next().unwrap_or("none"), declared_categorical.contains(&j), usage));
+    let user_lists: Vec<Option<CategoryList>> = names.iter().map(|name| options.category_list(name)).collect();
+    let assignment = pandas::assign_lists(&lists, &facts.collect::<Vec<_>>(), &user_lists)?;
+    let format_warning = |list: &usize| {
+        let (column, first_category) = (&names[assignment.columns[*list]], lists[*list].names.first().map_or("", String::as_str));
         format!(
-            "the file does not name the column whose pandas categories begin with `{first}`; its values best fit `{column}`. If \
+            "the file does not name the column whose pandas categories begin with `{first_category}`; its values best fit `{column}`. If \
              that is wrong, import the model again with `--categories`"
         )
     };
-    let notes = assignment.uncertain.iter().map(note).collect();
-    Ok((assignment.columns.into_iter().zip(lists).collect(), notes))
+    let warnings = assignment.uncertain_lists.iter().map(format_warning).collect();
+    Ok((assignment.columns.into_iter().zip(lists).collect(), warnings))
 }
 
 /// Parses an entry of `feature_infos`: `[min:max]` for numbers, `-1:0:1` for categories, or `none` for a constant column.
-fn parse_feature_info(info: &str, is_declared: bool, usage: &ColumnUsage) -> ColumnFacts {
+fn parse_feature_info(info: &str, is_declared: bool, usage: &ColumnUsage) -> ColumnStatistics {
     let is_range = info.starts_with('[');
     let values: Vec<f64> = info.trim_matches(['[', ']']).split(':').filter_map(|value| value.parse().ok()).collect();
     let split_codes = usage.codes.iter().filter_map(BTreeSet::last).map(|code| f64::from(*code));
-    ColumnFacts {
+    ColumnStatistics {
         is_categorical: !is_range && (is_declared || !values.is_empty() || usage.codes.is_some()),
         max_value: values.iter().copied().chain(split_codes).reduce(f64::max),
-        has_other_values: usage.has_fractions || (is_range && values.iter().any(|value| *value < 0.0 || value.fract() != 0.0)),
+        has_non_code_values: usage.has_fractions || (is_range && values.iter().any(|value| *value < 0.0 || value.fract() != 0.0)),
     }
 }

@@ -55,9 +55,11 @@ struct ModelFormat {
     name: &'static str,
     /// Detects the format from the first bytes of a file.
     detect: fn(&[u8]) -> bool,
+    /// Parses a file of this format.
     read: fn(&[u8], &ImportOptions) -> Result<ParsedModel, ImportError>,
 }
 
+/// The supported formats, in the order in which they are tried.
 const FORMATS: &[ModelFormat] = &[sklearn::JSON, xgboost::JSON, xgboost::UBJSON, lightgbm::TEXT, onnx::FILE];
 
 /// Common model formats that cannot be imported, each with its magic bytes, a description and a hint.
@@ -147,7 +149,7 @@ impl ImportOptions {
     /// Returns an input of a model. If the model takes numbers and categories were given, it gets their codes.
     fn input_column(&self, name: String, data_type: FeatureType) -> ImportedFeature {
         match self.category_list(&name).filter(|_| data_type.is_number()) {
-            Some(list) => list.code_column(name),
+            Some(list) => list.code_feature(name),
             None => ImportedFeature::plain(name, data_type),
         }
     }
@@ -157,10 +159,10 @@ impl ImportOptions {
     fn feature_names(&self, from_file: Vec<String>) -> Result<Vec<String>, ImportError> {
         let names = match self.columns.len() {
             0 => from_file,
-            given if given == from_file.len() => self.columns.clone(),
-            given => {
+            given_count if given_count == from_file.len() => self.columns.clone(),
+            given_count => {
                 return Err(ImportError::new(
-                    format!("the model has {} features, but {given} column names were given", from_file.len()),
+                    format!("the model has {} features, but {given_count} column names were given", from_file.len()),
                     "list the columns that the model was trained on, in order",
                 ));
             }
@@ -176,8 +178,8 @@ impl ImportOptions {
 }
 
 fn find_duplicate(names: &[String]) -> Option<&String> {
-    let mut seen = BTreeSet::new();
-    names.iter().find(|name| !seen.insert(*name))
+    let mut unique_names = BTreeSet::new();
+    names.iter().find(|name| !unique_names.insert(*name))
 }
 
 /// The contents of a model file.
@@ -192,7 +194,7 @@ struct ParsedModel {
     /// The class labels, if the file has them.
     classes: Vec<String>,
     /// Warnings for the user.
-    notes: Vec<String>,
+    warnings: Vec<String>,
 }
 
 /// A model that was trained by another library and converted to Sheaf's format.
@@ -209,22 +211,22 @@ pub struct ImportedModel {
     /// The values of each input column that are worth testing.
     pub probe_values: BTreeMap<String, ProbeValues>,
     /// Warnings for the user.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl ImportedModel {
-    /// Builds the registry record. `document` is the hash of the stored artifact, and `now` is an RFC 3339 time.
+    /// Builds the registry record. `artifact_hash` is the hash of the stored artifact, and `now` is an RFC 3339 time.
     ///
     /// # Errors
     /// Returns an error if the model cannot be hashed.
-    pub fn record(&self, origin: ImportOrigin, document: String, now: String) -> Result<ModelRecord, ExecutionError> {
+    pub fn record(&self, origin: ImportOrigin, artifact_hash: String, now: String) -> Result<ModelRecord, ExecutionError> {
         let ModelArtifact { pipeline, model, .. } = &self.artifact;
         let (intercept, coefficients) = model.kind().raw_coefficients(&pipeline.schema).unzip();
         Ok(ModelRecord {
             name: None,
             version: None,
             sha256: self.artifact.sha256()?,
-            artifact: document,
+            artifact: artifact_hash,
             // The registry gives an equal model its existing version. The file alone does not identify the model, which
             // also depends on the options and on the release that read it.
             job_id: format!("import-{}", ulid::Ulid::new()),
@@ -233,7 +235,7 @@ impl ImportedModel {
             data_fingerprint: String::new(),
             numeric_version: self.artifact.numeric_version,
             code_version: env!("CARGO_PKG_VERSION").to_owned(),
-            result: JobResult { task: Some(model.task()), warnings: Some(self.notes.clone()), ..JobResult::default() },
+            result: JobResult { task: Some(model.task()), warnings: Some(self.warnings.clone()), ..JobResult::default() },
             intercept: intercept.flatten(),
             coefficients,
             importances: model.kind().importances(&pipeline.schema),
@@ -269,11 +271,12 @@ pub fn import(bytes: &[u8], name: &str, options: &ImportOptions) -> Result<Impor
     let probe_values = probes::collect(&parsed.columns, &parsed.model);
     let target = resolve_target(&parsed, options)?;
     let LoweredFeatures { inputs, ops, names } = columns::lower(&parsed.columns)?;
-    let feature = |name| EncodedFeature { name, kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+    // Start with plain numeric features. They are replaced below by those that the finished pipeline encodes.
+    let numeric_feature = |name| EncodedFeature { name, kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let classes = target.as_ref().map(TargetSpec::classes).unwrap_or_default();
     let mut pipeline = FeaturePipeline {
-        steps: vec![FittedStep { id: IMPORT_STEP.to_owned(), place: IMPORT_STEP.to_owned(), ops }],
-        schema: EncodedSchema { features: names.into_iter().map(feature).collect(), classes },
+        steps: vec![FittedStep { id: IMPORT_STEP.to_owned(), key_path: IMPORT_STEP.to_owned(), ops }],
+        schema: EncodedSchema { features: names.into_iter().map(numeric_feature).collect(), classes },
         target,
         inputs: inputs.into_iter().map(|(name, ty)| (name, ty.name())).collect(),
         offset: None,
@@ -283,11 +286,12 @@ pub fn import(bytes: &[u8], name: &str, options: &ImportOptions) -> Result<Impor
     validation::check_coefficients(&parsed.model, &pipeline.schema)?;
     let columns = ColumnRoles { target: pipeline.target.as_ref().map(|target| target.column.clone()), ..ColumnRoles::default() };
     let job = Job { columns, tables: vec![TableSpec::from_path(TABLE, "")], ..Job::named(name) };
-    let ParsedModel { library, inputs, mut model, notes, .. } = parsed;
+    let ParsedModel { library, inputs, mut model, warnings: notes, .. } = parsed;
+    // A binary forest predicts by majority vote, so a tie must go to the negative class.
     if matches!(&model, Model::Trees(trees) if (trees.task, trees.link) == (PredictionTask::Binary, LinkFunction::Probability)) {
         model = with_calibration_and_threshold(&model, None, MAJORITY_THRESHOLD);
     }
-    Ok(ImportedModel { library, artifact: ModelArtifact::new(pipeline, model), job, inputs, probe_values, notes })
+    Ok(ImportedModel { library, artifact: ModelArtifact::new(pipeline, model), job, inputs, probe_values, warnings: notes })
 }
 
 /// Rejects options that do not apply to the model.
@@ -310,11 +314,11 @@ fn check_options(parsed: &ParsedModel, options: &ImportOptions) -> Result<(), Im
 }
 
 fn unsupported_format_error(bytes: &[u8]) -> ImportError {
-    match UNSUPPORTED_FORMATS.iter().find(|(begin, ..)| bytes.starts_with(begin)) {
-        Some((_, what, hint)) => ImportError::new(format!("cannot import the file: it is {what}"), *hint),
+    match UNSUPPORTED_FORMATS.iter().find(|(magic, ..)| bytes.starts_with(magic)) {
+        Some((_, description, hint)) => ImportError::new(format!("cannot import the file: it is {description}"), *hint),
         None => {
-            let known: Vec<&str> = FORMATS.iter().map(|format| format.name).collect();
-            ImportError::new("unrecognized model format", format!("supported formats: {}", known.join(", ")))
+            let format_names: Vec<&str> = FORMATS.iter().map(|format| format.name).collect();
+            ImportError::new("unrecognized model format", format!("supported formats: {}", format_names.join(", ")))
         }
     }
 }
@@ -322,7 +326,7 @@ fn unsupported_format_error(bytes: &[u8]) -> ImportError {
 /// Returns the target and its classes, or `None` if the model is not a classifier and no target name was given.
 fn resolve_target(parsed: &ParsedModel, options: &ImportOptions) -> Result<Option<TargetSpec>, ImportError> {
     let column = options.target.clone();
-    let count = match &parsed.model {
+    let class_count = match &parsed.model {
         model if !matches!(model.task(), PredictionTask::Binary | PredictionTask::Multiclass) => {
             if !options.classes.is_empty() {
                 let task = model.task().name();
@@ -334,19 +338,23 @@ fn resolve_target(parsed: &ParsedModel, options: &ImportOptions) -> Result<Optio
             let numeric_target = |column| TargetSpec { column, data_type: FeatureType::Float64, kind: TargetKind::Number };
             return Ok(column.map(numeric_target));
         }
+        // A binary model has one output for its two classes.
         Model::Trees(trees) => trees.outputs().max(2),
         Model::Softmax(linear) => linear.intercepts.len(),
         _ => 2,
     };
     let classes = match (options.classes.as_slice(), parsed.classes.as_slice()) {
-        ([], []) => (0..count).map(|class| class.to_string()).collect(),
+        ([], []) => (0..class_count).map(|class| class.to_string()).collect(),
         ([], from_file) => from_file.to_vec(),
         (options, _) => options.to_vec(),
     };
-    let given = classes.len();
-    if given != count {
+    let name_count = classes.len();
+    if name_count != class_count {
         let hint = "list every class in index order; for a binary model, the negative class comes first";
-        return Err(ImportError::new(format!("the model has {count} classes, but {given} class names were given"), hint));
+        return Err(ImportError::new(
+            format!("the model has {class_count} classes, but {name_count} class names were given"),
+            hint,
+        ));
     }
     if let Some(class) = find_duplicate(&classes) {
         return Err(ImportError::new(format!("duplicate class `{class}`"), "name each class once with `--classes`"));

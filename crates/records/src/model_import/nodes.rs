@@ -44,67 +44,69 @@ pub enum ImportedSplitRule {
     /// The value is at most this threshold.
     AtMost(f64),
     /// The category is one of these indices, which are in ascending order.
-    Among(Vec<u32>),
+    InCategories(Vec<u32>),
 }
 
-/// Builds the tree rooted at `root`, which has at most `count` nodes. `node` reads a node by its ID.
+/// Builds the tree rooted at `root`, which has at most `max_nodes` nodes. `read_node` reads a node by its ID.
 ///
 /// # Errors
 /// Returns an error if the nodes form a cycle or a node cannot be read.
 pub fn build_tree(
     root: usize,
-    count: usize,
-    mut node: impl FnMut(usize) -> Result<ImportedNode, ImportError>,
+    max_nodes: usize,
+    mut read_node: impl FnMut(usize) -> Result<ImportedNode, ImportError>,
 ) -> Result<DecisionTree, ImportError> {
-    let (mut out, mut visited) = (DecisionTree::default(), 0);
-    // Traverse breadth-first, so that children are stored after their parents.
+    let (mut tree, mut visited_count) = (DecisionTree::default(), 0);
+    // Traverse breadth-first, so that children are stored after their parents. Each entry has a node's ID and, except
+    // for the root, its parent's split index and whether it is the right child.
     let mut queue = VecDeque::from([(root, None)]);
     while let Some((id, parent)) = queue.pop_front() {
-        visited += 1;
-        if visited > count {
+        visited_count += 1;
+        if visited_count > max_nodes {
             return Err(ImportError::corrupt("the nodes of a tree form a cycle"));
         }
-        let child_ref = match node(id)? {
+        let child_ref = match read_node(id)? {
             ImportedNode::Leaf { value, cover, rows } => {
-                out.value.push(value);
-                out.leaf_cover.push(clean_statistic(cover));
-                out.leaf_rows.push(rows);
-                !(out.value.len() as i32 - 1)
+                tree.value.push(value);
+                tree.leaf_cover.push(clamp_statistic(cover));
+                tree.leaf_rows.push(rows);
+                // A leaf is referenced by the bitwise complement of its index, which is negative.
+                !(tree.value.len() as i32 - 1)
             }
             ImportedNode::Split(split) => {
-                let at = out.splits();
-                let (threshold, slots) = match split.rule {
+                let split_index = tree.splits();
+                let (threshold, category_indices) = match split.rule {
                     // JSON has no infinity, and trees clamp their inputs to the range of f32.
                     ImportedSplitRule::AtMost(threshold) if threshold.is_infinite() => {
                         (f64::from(f32::MAX).copysign(threshold), None)
                     }
                     ImportedSplitRule::AtMost(threshold) => (threshold, None),
-                    ImportedSplitRule::Among(slots) => (0.0, Some(slots)),
+                    ImportedSplitRule::InCategories(category_indices) => (0.0, Some(category_indices)),
                 };
-                out.feature.push(split.feature);
-                out.threshold.push(threshold);
-                out.categorical.push(slots.is_some());
-                out.slots.push(slots.unwrap_or_default());
-                out.missing_left.push(split.missing_left);
-                out.gain.push(clean_statistic(split.gain));
-                out.cover.push(clean_statistic(split.cover));
-                out.left.push(0);
-                out.right.push(0);
-                queue.extend([(split.left, Some((at, false))), (split.right, Some((at, true)))]);
-                at as i32
+                tree.feature.push(split.feature);
+                tree.threshold.push(threshold);
+                tree.categorical.push(category_indices.is_some());
+                tree.left_categories.push(category_indices.unwrap_or_default());
+                tree.missing_left.push(split.missing_left);
+                tree.gain.push(clamp_statistic(split.gain));
+                tree.cover.push(clamp_statistic(split.cover));
+                tree.left.push(0);
+                tree.right.push(0);
+                queue.extend([(split.left, Some((split_index, false))), (split.right, Some((split_index, true)))]);
+                split_index as i32
             }
         };
         match parent {
-            Some((at, false)) => out.left[at] = child_ref,
-            Some((at, true)) => out.right[at] = child_ref,
+            Some((split_index, false)) => tree.left[split_index] = child_ref,
+            Some((split_index, true)) => tree.right[split_index] = child_ref,
             None => {}
         }
     }
-    Ok(out)
+    Ok(tree)
 }
 
 /// Clamps a gain or cover, so that their sums are finite and can be stored. Predictions do not depend on these values.
-fn clean_statistic(value: f64) -> f64 {
+fn clamp_statistic(value: f64) -> f64 {
     if value.is_nan() { 0.0 } else { value.clamp(f64::from(f32::MIN), f64::from(f32::MAX)) }
 }
 
@@ -118,22 +120,23 @@ const MAX_PADDING: usize = 1 << 16;
 /// # Errors
 /// Returns an error if an output index is out of range, or if the padding would be excessive.
 pub fn interleave_outputs(trees: Vec<(usize, DecisionTree)>, outputs: usize) -> Result<Vec<DecisionTree>, ImportError> {
-    let count = trees.len();
+    let tree_count = trees.len();
     let mut per_output = vec![VecDeque::new(); outputs];
     for (output, tree) in trees {
-        let unknown = || ImportError::corrupt(format!("a tree belongs to output {output}, but the model has {outputs}"));
-        per_output.get_mut(output).ok_or_else(unknown)?.push_back(tree);
+        let out_of_range_error =
+            || ImportError::corrupt(format!("a tree belongs to output {output}, but the model has {outputs}"));
+        per_output.get_mut(output).ok_or_else(out_of_range_error)?.push_back(tree);
     }
     let rounds = per_output.iter().map(VecDeque::len).max().unwrap_or(0);
-    if rounds.saturating_mul(outputs) > 2 * count + MAX_PADDING {
-        return Err(ImportError::corrupt(format!("one of {outputs} outputs has {rounds} of the {count} trees")));
+    if rounds.saturating_mul(outputs) > 2 * tree_count + MAX_PADDING {
+        return Err(ImportError::corrupt(format!("one of {outputs} outputs has {rounds} of the {tree_count} trees")));
     }
     let zero_tree = DecisionTree { value: vec![0.0], leaf_cover: vec![0.0], leaf_rows: vec![0], ..DecisionTree::default() };
-    let mut out = Vec::with_capacity(rounds * outputs);
+    let mut interleaved = Vec::with_capacity(rounds * outputs);
     for _ in 0..rounds {
-        out.extend(per_output.iter_mut().map(|trees| trees.pop_front().unwrap_or_else(|| zero_tree.clone())));
+        interleaved.extend(per_output.iter_mut().map(|trees| trees.pop_front().unwrap_or_else(|| zero_tree.clone())));
     }
-    Ok(out)
+    Ok(interleaved)
 }
 
 #[cfg(test)]

@@ -38,38 +38,43 @@ pub(super) fn collect(columns: &[ImportedFeature], model: &Model) -> BTreeMap<St
                 .for_each(|(feature, threshold)| thresholds[*feature as usize].push(*threshold));
         }
     }
-    let mut out: BTreeMap<String, ProbeValues> = BTreeMap::new();
-    let mut listed = BTreeSet::new();
+    let mut probes: BTreeMap<String, ProbeValues> = BTreeMap::new();
+    let mut listed_categories = BTreeSet::new();
     for (column, thresholds) in columns.iter().zip(thresholds) {
-        let values = out.entry(column.input.clone()).or_default();
+        let values = probes.entry(column.input.clone()).or_default();
         values.is_pandas_category |= column.is_pandas_category;
         let names: Vec<&String> = match column.steps.as_slice() {
             // The fill value is a placeholder for missing values and never occurs in real rows.
-            [PreprocessingStep::Fill(missing), PreprocessingStep::Slots(names)] => {
+            [PreprocessingStep::Fill(missing), PreprocessingStep::CategoryIndex(names)] => {
                 names.iter().filter(|name| *name != missing).collect()
             }
-            [PreprocessingStep::Slots(names)] => names.iter().collect(),
+            [PreprocessingStep::CategoryIndex(names)] => names.iter().collect(),
             [PreprocessingStep::Table { numbers, .. }, ..] => numbers.iter().map(|(name, _)| name).collect(),
             _ => Vec::new(),
         };
-        values.categories.extend(names.into_iter().filter(|name| listed.insert((&column.input, *name))).cloned());
-        let is_encoded = |change: &PreprocessingStep| {
-            matches!(change, PreprocessingStep::Slots(_) | PreprocessingStep::Table { .. } | PreprocessingStep::MissingIndicator)
+        values.categories.extend(names.into_iter().filter(|name| listed_categories.insert((&column.input, *name))).cloned());
+        let is_encoder = |preprocessing_step: &PreprocessingStep| {
+            matches!(
+                preprocessing_step,
+                PreprocessingStep::CategoryIndex(_) | PreprocessingStep::Table { .. } | PreprocessingStep::MissingIndicator
+            )
         };
-        if column.data_type == FeatureType::Float64 && !column.steps.iter().any(is_encoded) {
+        // After an encoder, thresholds refer to codes or indicators, not to values of the input column.
+        if column.data_type == FeatureType::Float64 && !column.steps.iter().any(is_encoder) {
             values.thresholds.extend(thresholds);
-            if column.steps.iter().any(|change| matches!(change, PreprocessingStep::Scale(_))) {
+            if column.steps.iter().any(|preprocessing_step| matches!(preprocessing_step, PreprocessingStep::Scale(_))) {
                 values.typical.extend([-1.0, 0.0, 1.0].map(|scaled| unscale(column, scaled)).iter().filter(|x| x.is_finite()));
             }
         }
     }
-    for values in out.values_mut() {
+    for values in probes.values_mut() {
         values.thresholds.sort_by(f64::total_cmp);
         values.thresholds.dedup();
-        let step = values.thresholds.len().div_ceil(MAX_THRESHOLDS).max(1);
-        values.thresholds = values.thresholds.iter().copied().step_by(step).collect();
+        // Thin out the thresholds evenly to at most `MAX_THRESHOLDS`.
+        let stride = values.thresholds.len().div_ceil(MAX_THRESHOLDS).max(1);
+        values.thresholds = values.thresholds.iter().copied().step_by(stride).collect();
     }
-    out
+    probes
 }
 
 /// Returns the input that the column's scalers map to `scaled`.

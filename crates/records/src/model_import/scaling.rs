@@ -18,12 +18,12 @@ pub struct AffineScaling {
     /// Whether the factor is a divisor.
     pub divides: bool,
     /// Whether the input and each result are rounded to f32.
-    pub single: bool,
+    pub rounds_to_f32: bool,
 }
 
 impl AffineScaling {
     /// A cast to f32.
-    pub const CAST_TO_F32: Self = Self { shift: 0.0, factor: 1.0, divides: false, single: true };
+    pub const CAST_TO_F32: Self = Self { shift: 0.0, factor: 1.0, divides: false, rounds_to_f32: true };
 
     /// Returns the factor as a multiplier.
     pub fn multiplier(&self) -> f64 {
@@ -31,7 +31,7 @@ impl AffineScaling {
     }
 
     fn apply(&self, x: f64) -> f64 {
-        let round = |x: f64| if self.single { round_to_f32(x) } else { x };
+        let round = |x: f64| if self.rounds_to_f32 { round_to_f32(x) } else { x };
         let centered = round(round(x) - self.shift);
         round(if self.divides { centered / self.factor } else { centered * self.factor })
     }
@@ -49,16 +49,16 @@ const LARGEST_INPUT: f64 = f32::MAX as f64;
 ///
 /// The trees must already have been validated against these columns.
 pub fn fold_into_thresholds(columns: &mut [ImportedFeature], model: &mut TreeModel) {
-    let single = model.single;
+    let model_uses_f32 = model.single_precision;
     let chains: Vec<Vec<AffineOrFill>> = columns.iter_mut().map(take_trailing_scalers).collect();
     for tree in &mut model.trees {
         for split in 0..tree.splits() {
             let chain = &chains[tree.feature[split] as usize];
-            let Some(AffineOrFill::Affine(first)) = chain.first() else { continue };
+            let Some(AffineOrFill::Affine(first_scaler)) = chain.first() else { continue };
             let threshold = tree.threshold[split];
             let transform = |x: f64| {
                 let x = chain.iter().fold(x, |x, step| step.apply(x));
-                if single { round_to_f32(x) } else { x }
+                if model_uses_f32 { round_to_f32(x) } else { x }
             };
             // An imputer after the scaler determines where missing values go.
             let imputed = transform(f64::NAN);
@@ -66,9 +66,11 @@ pub fn fold_into_thresholds(columns: &mut [ImportedFeature], model: &mut TreeMod
                 tree.missing_left[split] = imputed <= threshold;
             }
             let low_goes_left = transform(-LARGEST_INPUT) <= threshold;
-            let raw = last_true(-LARGEST_INPUT, LARGEST_INPUT, |x| (transform(x) <= threshold) == low_goes_left);
+            let raw_threshold = last_true(-LARGEST_INPUT, LARGEST_INPUT, |x| (transform(x) <= threshold) == low_goes_left);
             // If both the scaler and the model round their input to f32, an f32 threshold is exact, and faster.
-            tree.threshold[split] = if single && first.single { round_to_f32(raw) } else { raw };
+            tree.threshold[split] =
+                if model_uses_f32 && first_scaler.rounds_to_f32 { round_to_f32(raw_threshold) } else { raw_threshold };
+            // A negative factor reverses the order, so the children trade places.
             if !low_goes_left {
                 std::mem::swap(&mut tree.left[split], &mut tree.right[split]);
                 tree.missing_left[split] = !tree.missing_left[split];
@@ -95,12 +97,12 @@ impl AffineOrFill {
 
 /// Removes and returns the longest trailing run of scalers and numeric imputers that begins with a scaler.
 fn take_trailing_scalers(column: &mut ImportedFeature) -> Vec<AffineOrFill> {
-    let foldable = |change: &PreprocessingStep| match change {
+    let to_foldable = |step: &PreprocessingStep| match step {
         PreprocessingStep::Scale(scaling) => Some(AffineOrFill::Affine(*scaling)),
         PreprocessingStep::Fill(value) => value.parse().ok().map(AffineOrFill::Fill),
         _ => None,
     };
-    let mut steps: Vec<AffineOrFill> = column.steps.iter().rev().map_while(foldable).collect();
+    let mut steps: Vec<AffineOrFill> = column.steps.iter().rev().map_while(to_foldable).collect();
     while matches!(steps.last(), Some(AffineOrFill::Fill(_))) {
         steps.pop();
     }
@@ -116,18 +118,19 @@ pub fn rounding_interval(value: f64) -> (f64, f64) {
     (-upper_end(-value), upper_end(value))
 }
 
-/// Returns the largest number up to `high` for which `holds` is true. It is true for `low`, and changes at most once.
-fn last_true(low: f64, high: f64, holds: impl Fn(f64) -> bool) -> f64 {
-    if holds(high) {
+/// Returns the largest number up to `high` that satisfies `predicate`, which must hold for `low` and change at most
+/// once.
+fn last_true(low: f64, high: f64, predicate: impl Fn(f64) -> bool) -> f64 {
+    if predicate(high) {
         return high;
     }
     // Flipping the magnitude bits of negative numbers orders floats as integers, and is its own inverse.
     let flip = |bits: i64| if bits < 0 { bits ^ i64::MAX } else { bits };
-    let number = |key: i64| f64::from_bits(flip(key) as u64);
+    let key_to_float = |key: i64| f64::from_bits(flip(key) as u64);
     let (mut low, mut high) = (flip(low.to_bits() as i64), flip(high.to_bits() as i64));
     while low.abs_diff(high) > 1 {
         let middle = low.midpoint(high);
-        if holds(number(middle)) { low = middle } else { high = middle }
+        if predicate(key_to_float(middle)) { low = middle } else { high = middle }
     }
-    number(low)
+    key_to_float(low)
 }

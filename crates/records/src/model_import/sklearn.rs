@@ -35,6 +35,7 @@ const VERSION: u32 = 1;
 
 #[derive(Deserialize)]
 struct FileHeader {
+    /// The format version.
     sheaf_sklearn: u32,
 }
 
@@ -49,6 +50,7 @@ struct PipelineFile {
 
 #[derive(Deserialize)]
 struct FeatureSpec {
+    /// The index of the input column.
     input: usize,
     suffix: Option<String>,
     steps: Vec<StepSpec>,
@@ -108,72 +110,75 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
     let mut columns = Vec::with_capacity(file.features.len());
     for FeatureSpec { input, suffix, steps } in file.features {
         let name = inputs.get(input).ok_or_else(|| ImportError::corrupt(format!("input index {input} is out of range")))?;
-        let start = options.input_column(name.clone(), file.inputs[input].1.unwrap_or(FeatureType::Float64));
-        budget.reserve(1, start.estimate_bytes())?;
-        columns
-            .push(ImportedFeature { suffix, ..steps.into_iter().map(StepSpec::into_change).fold(start, ImportedFeature::then) });
+        let base_feature = options.input_column(name.clone(), file.inputs[input].1.unwrap_or(FeatureType::Float64));
+        budget.reserve(1, base_feature.estimate_bytes())?;
+        columns.push(ImportedFeature {
+            suffix,
+            ..steps.into_iter().map(StepSpec::into_step).fold(base_feature, ImportedFeature::then)
+        });
     }
-    let (model, notes) = match file.model {
+    let (model, warnings) = match file.model {
         ModelSpec::Linear { task, intercepts, coefficients } => (build_linear(task, intercepts, coefficients)?, Vec::new()),
         ModelSpec::Trees { task, link, base, float32_inputs, trees } => {
             if !matches!(task, PredictionTask::Regression | PredictionTask::Binary | PredictionTask::Multiclass) {
                 return Err(ImportError::corrupt(format!("trees cannot have the task {}", task.name())));
             }
+            // scikit-learn casts the inputs of such trees to f32. The cast is folded into the thresholds later.
             for column in columns.iter_mut().filter(|column| float32_inputs && !column.is_categorical()) {
                 column.steps.push(PreprocessingStep::Scale(AffineScaling::CAST_TO_F32));
             }
             let trees = build_trees(&trees, check_output_count(base.len())?, &mut budget)?;
-            (Model::Trees(TreeModel { task, link, base, trees, single: false }), Vec::new())
+            (Model::Trees(TreeModel { task, link, base, trees, single_precision: false }), Vec::new())
         }
         ModelSpec::Xgboost { text, missing } => {
             // JSON has no infinity, which XGBoost allows as `missing`.
             let missing = missing.map(|text| text.parse()).transpose().map_err(ImportError::corrupt)?;
-            let inner = (xgboost::JSON.read)(text.as_bytes(), &ImportOptions { missing, ..ImportOptions::default() })?;
-            append_preprocessing(&mut columns, inner.columns)?;
-            (inner.model, inner.notes)
+            let embedded = (xgboost::JSON.read)(text.as_bytes(), &ImportOptions { missing, ..ImportOptions::default() })?;
+            append_preprocessing(&mut columns, embedded.columns)?;
+            (embedded.model, embedded.warnings)
         }
         ModelSpec::Lightgbm { text } => {
-            let inner = (lightgbm::TEXT.read)(text.as_bytes(), &ImportOptions::default())?;
-            append_preprocessing(&mut columns, inner.columns)?;
-            (inner.model, inner.notes)
+            let embedded = (lightgbm::TEXT.read)(text.as_bytes(), &ImportOptions::default())?;
+            append_preprocessing(&mut columns, embedded.columns)?;
+            (embedded.model, embedded.warnings)
         }
     };
-    Ok(ParsedModel { library: file.library, inputs, columns, model, classes: Vec::new(), notes })
+    Ok(ParsedModel { library: file.library, inputs, columns, model, classes: Vec::new(), warnings })
 }
 
 impl StepSpec {
-    fn into_change(self) -> PreprocessingStep {
+    fn into_step(self) -> PreprocessingStep {
         match self {
             Self::Fill(value) => PreprocessingStep::Fill(canonical_text(&value)),
             Self::MissingValue(0.0) => PreprocessingStep::MissingBetween(-0.0, 0.0),
             Self::MissingValue(value) => PreprocessingStep::MissingBetween(value, value),
             Self::MissingIndicator => PreprocessingStep::MissingIndicator,
             Self::Scale { shift, factor, divides } => {
-                PreprocessingStep::Scale(AffineScaling { shift, factor, divides, single: false })
+                PreprocessingStep::Scale(AffineScaling { shift, factor, divides, rounds_to_f32: false })
             }
             Self::Table { numbers, unseen, missing, strict } => {
                 let numbers = numbers.iter().map(|(category, number)| (canonical_text(category), *number)).collect();
                 PreprocessingStep::Table { numbers, unseen, missing, strict }
             }
-            Self::Slots(categories) => PreprocessingStep::Slots(categories.iter().map(canonical_text).collect()),
+            Self::Slots(categories) => PreprocessingStep::CategoryIndex(categories.iter().map(canonical_text).collect()),
         }
     }
 }
 
 /// Appends the preprocessing of an embedded model to the features of the pipeline that precedes it.
-fn append_preprocessing(columns: &mut [ImportedFeature], inner: Vec<ImportedFeature>) -> Result<(), ImportError> {
-    if columns.len() != inner.len() {
+fn append_preprocessing(columns: &mut [ImportedFeature], embedded: Vec<ImportedFeature>) -> Result<(), ImportError> {
+    if columns.len() != embedded.len() {
         return Err(ImportError::corrupt(format!(
             "the pipeline produces {} features, but the model expects {}",
             columns.len(),
-            inner.len()
+            embedded.len()
         )));
     }
-    for (column, inner) in columns.iter_mut().zip(inner) {
+    for (column, embedded) in columns.iter_mut().zip(embedded) {
         if column.steps.is_empty() {
-            (column.data_type, column.is_pandas_category) = (inner.data_type, inner.is_pandas_category);
+            (column.data_type, column.is_pandas_category) = (embedded.data_type, embedded.is_pandas_category);
         }
-        column.steps.extend(inner.steps);
+        column.steps.extend(embedded.steps);
     }
     Ok(())
 }
@@ -202,8 +207,8 @@ fn build_trees(specs: &[TreeSpec], outputs: usize, budget: &mut MemoryBudget) ->
 impl TreeSpec {
     fn build(&self, values: &[f64], budget: &mut MemoryBudget) -> Result<DecisionTree, ImportError> {
         let count = values.len();
-        let structure = [self.left.len(), self.right.len(), self.feature.len(), self.threshold.len(), self.missing_left.len()];
-        if structure != [count; 5] || [self.gain.len(), self.cover.len(), self.rows.len()] != [count; 3] {
+        let lengths = [self.left.len(), self.right.len(), self.feature.len(), self.threshold.len(), self.missing_left.len()];
+        if lengths != [count; 5] || [self.gain.len(), self.cover.len(), self.rows.len()] != [count; 3] {
             return Err(ImportError::corrupt("the arrays of a tree have different lengths"));
         }
         nodes::build_tree(0, count, |id| {
@@ -212,9 +217,9 @@ impl TreeSpec {
                 return Ok(ImportedNode::Leaf { value: values[id], cover, rows: self.rows[id] });
             };
             let rule = match self.categories.get(&id) {
-                Some(slots) => {
-                    budget.reserve(slots.len(), size_of::<u32>())?;
-                    ImportedSplitRule::Among(slots.clone())
+                Some(category_indices) => {
+                    budget.reserve(category_indices.len(), size_of::<u32>())?;
+                    ImportedSplitRule::InCategories(category_indices.clone())
                 }
                 None => ImportedSplitRule::AtMost(self.threshold[id]),
             };

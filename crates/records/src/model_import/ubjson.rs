@@ -24,9 +24,9 @@ struct UbjsonReader<'a> {
 
 impl UbjsonReader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], ImportError> {
-        let found = self.bytes.get(self.position..self.position + N).and_then(|slice| slice.try_into().ok());
+        let chunk = self.bytes.get(self.position..self.position + N).and_then(|slice| slice.try_into().ok());
         self.position += N;
-        found.ok_or_else(|| ImportError::corrupt("unexpected end of file"))
+        chunk.ok_or_else(|| ImportError::corrupt("unexpected end of file"))
     }
 
     fn byte(&mut self) -> Result<u8, ImportError> {
@@ -80,6 +80,7 @@ impl UbjsonReader<'_> {
 
     /// Reads the optional element type and element count at the start of an array or object.
     fn container_header(&mut self) -> Result<(Option<u8>, Option<usize>), ImportError> {
+        // The element type follows `$`, and the element count follows `#`.
         let mut header = (None, None);
         if self.bytes.get(self.position) == Some(&b'$') {
             self.position += 1;
@@ -98,32 +99,32 @@ impl UbjsonReader<'_> {
 
     fn list(&mut self, depth: usize) -> Result<Value, ImportError> {
         let (marker, count) = self.container_header()?;
-        let mut out = Vec::new();
-        while count.is_none_or(|count| out.len() < count) {
+        let mut elements = Vec::new();
+        while count.is_none_or(|count| elements.len() < count) {
             let marker = marker.map_or_else(|| self.byte(), Ok)?;
             if count.is_none() && marker == b']' {
                 break;
             }
-            out.push(self.value(marker, depth + 1)?);
+            elements.push(self.value(marker, depth + 1)?);
         }
-        Ok(Value::Array(out))
+        Ok(Value::Array(elements))
     }
 
     fn object(&mut self, depth: usize) -> Result<Value, ImportError> {
         let (marker, count) = self.container_header()?;
-        let mut out = Map::new();
-        let mut entries = 0;
-        while count.is_none_or(|count| entries < count) {
+        let mut object = Map::new();
+        let mut entry_count = 0;
+        while count.is_none_or(|count| entry_count < count) {
             if count.is_none() && self.bytes.get(self.position) == Some(&b'}') {
                 self.position += 1;
                 break;
             }
             let key = self.string()?;
             let marker = marker.map_or_else(|| self.byte(), Ok)?;
-            out.insert(key, self.value(marker, depth + 1)?);
-            entries += 1;
+            object.insert(key, self.value(marker, depth + 1)?);
+            entry_count += 1;
         }
-        Ok(Value::Object(out))
+        Ok(Value::Object(object))
     }
 }
 

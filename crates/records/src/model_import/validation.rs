@@ -28,12 +28,12 @@ pub fn check_output_count(count: usize) -> Result<usize, ImportError> {
     check_count(count, MAX_OUTPUTS, "outputs")
 }
 
-fn check_count(count: usize, limit: usize, what: &str) -> Result<usize, ImportError> {
+fn check_count(count: usize, limit: usize, noun: &str) -> Result<usize, ImportError> {
     if (1..=limit).contains(&count) {
         return Ok(count);
     }
-    let hint = format!("models with 1 to {limit} {what} can be imported; if the number is wrong, the file is corrupt");
-    Err(ImportError::new(format!("the model has {count} {what}"), hint))
+    let hint = format!("models with 1 to {limit} {noun} can be imported; if the number is wrong, the file is corrupt");
+    Err(ImportError::new(format!("the model has {count} {noun}"), hint))
 }
 
 /// Checks that the trees match their features and contain only finite numbers.
@@ -44,15 +44,15 @@ pub fn check_trees(model: &TreeModel, columns: &[ImportedFeature]) -> Result<(),
     if !model.base.iter().all(|base| base.is_finite()) {
         return Err(ImportError::corrupt("the base score is not finite"));
     }
-    for (number, tree) in model.trees.iter().enumerate() {
-        let corrupt = |what: String| Err(ImportError::corrupt(format!("tree {number} {what}")));
-        for ((feature, categorical), slots) in tree.feature.iter().zip(&tree.categorical).zip(&tree.slots) {
+    for (tree_index, tree) in model.trees.iter().enumerate() {
+        let corrupt = |problem: String| Err(ImportError::corrupt(format!("tree {tree_index} {problem}")));
+        for ((feature, categorical), category_indices) in tree.feature.iter().zip(&tree.categorical).zip(&tree.left_categories) {
             match columns.get(*feature as usize) {
                 None => return corrupt(format!("splits on feature {feature}, but the model has {} features", columns.len())),
                 Some(column) if column.is_categorical() != *categorical => {
                     return corrupt(format!("has a split that does not match the type of column `{}`", column.input));
                 }
-                Some(column) if !are_valid_slots(slots, column) => {
+                Some(column) if !are_valid_category_indices(category_indices, column) => {
                     return corrupt(format!("has an invalid set of categories of column `{}`", column.input));
                 }
                 Some(_) => {}
@@ -61,16 +61,17 @@ pub fn check_trees(model: &TreeModel, columns: &[ImportedFeature]) -> Result<(),
         if !tree.is_valid(columns.len()) {
             return corrupt("is not a binary tree".to_owned());
         }
-        if !tree.threshold.iter().chain(&tree.value).all(|number| number.is_finite()) {
+        if !tree.threshold.iter().chain(&tree.value).all(|tree_index| tree_index.is_finite()) {
             return corrupt("has a threshold or leaf value that is not finite".to_owned());
         }
     }
     Ok(())
 }
 
-fn are_valid_slots(slots: &[u32], column: &ImportedFeature) -> bool {
-    let count = if let Some(PreprocessingStep::Slots(names)) = column.steps.last() { names.len() } else { 0 };
-    slots.is_sorted() && slots.last().is_none_or(|last| (*last as usize) < count)
+/// Returns whether the category indices are sorted and within the range of the column's categories.
+fn are_valid_category_indices(indices: &[u32], column: &ImportedFeature) -> bool {
+    let count = if let Some(PreprocessingStep::CategoryIndex(names)) = column.steps.last() { names.len() } else { 0 };
+    indices.is_sorted() && indices.last().is_none_or(|last| (*last as usize) < count)
 }
 
 /// Checks that the coefficients of a linear model are finite, also on the scale of the input columns.

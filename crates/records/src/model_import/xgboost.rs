@@ -50,28 +50,31 @@ fn read_json(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, Impor
 /// Replaces the `NaN` and `Infinity` that XGBoost and Python write, and that JSON does not allow, by `null` and the largest f32.
 fn replace_non_finite(bytes: &[u8]) -> Cow<'_, [u8]> {
     const REPLACEMENTS: [(&[u8], &[u8]); 2] = [(b"NaN", b"null"), (b"Infinity", b"3.4028234e38")];
-    let (mut out, mut copied, mut at, mut in_string) = (Vec::new(), 0, 0, false);
-    while let Some(byte) = bytes.get(at) {
+    let (mut output, mut copied_up_to, mut position, mut in_string) = (Vec::new(), 0, 0, false);
+    while let Some(byte) = bytes.get(position) {
         match byte {
             b'"' => in_string = !in_string,
-            b'\\' => at += 1,
+            // Skip the escaped character, which may be a quote.
+            b'\\' => position += 1,
             b'N' | b'I' if !in_string => {
-                if let Some((word, replacement)) = REPLACEMENTS.iter().find(|(word, _)| bytes[at..].starts_with(word)) {
-                    out.extend_from_slice(&bytes[copied..at]);
-                    out.extend_from_slice(replacement);
-                    copied = at + word.len();
-                    at = copied - 1;
+                if let Some((literal, replacement)) =
+                    REPLACEMENTS.iter().find(|(literal, _)| bytes[position..].starts_with(literal))
+                {
+                    output.extend_from_slice(&bytes[copied_up_to..position]);
+                    output.extend_from_slice(replacement);
+                    copied_up_to = position + literal.len();
+                    position = copied_up_to - 1;
                 }
             }
             _ => {}
         }
-        at += 1;
+        position += 1;
     }
-    if copied == 0 {
+    if copied_up_to == 0 {
         return Cow::Borrowed(bytes);
     }
-    out.extend_from_slice(&bytes[copied..]);
-    Cow::Owned(out)
+    output.extend_from_slice(&bytes[copied_up_to..]);
+    Cow::Owned(output)
 }
 
 fn read_ubjson(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportError> {
@@ -129,10 +132,13 @@ struct BoosterModel {
     gbtree_model_param: BTreeMap<String, Value>,
     #[serde(default)]
     trees: Vec<TreeArrays>,
+    /// The output that each tree adds to.
     #[serde(default)]
     tree_info: Vec<usize>,
+    /// The index of the first tree of each boosting round.
     #[serde(default)]
     iteration_indptr: Vec<usize>,
+    /// The categories of each column, which only newer versions store.
     #[serde(default)]
     cats: Option<Categories>,
     /// The weights of a linear model: one row per feature, followed by the intercepts.
@@ -142,6 +148,7 @@ struct BoosterModel {
 
 #[derive(Deserialize)]
 struct Categories {
+    /// The encoding of each column.
     #[serde(default)]
     enc: Vec<CategoryEncoding>,
 }
@@ -169,10 +176,13 @@ struct TreeArrays {
     sum_hessian: Vec<f64>,
     #[serde(default)]
     split_type: Vec<u8>,
+    /// The concatenated category sets of all categorical splits.
     #[serde(default)]
     categories: Vec<u32>,
+    /// The node that each category set belongs to.
     #[serde(default)]
     categories_nodes: Vec<usize>,
+    /// The offset of each category set in `categories`.
     #[serde(default)]
     categories_segments: Vec<usize>,
     #[serde(default)]
@@ -248,27 +258,30 @@ impl XgboostFile {
                  of a custom one";
             return Err(ImportError::new(format!("unsupported objective `{}`", objective_spec.name), hint));
         };
-        let count = |text: &str| text.parse::<usize>().map_err(|_| ImportError::corrupt(format!("invalid number `{text}`")));
-        let (features, classes) = (check_feature_count(count(&params.num_feature)?)?, count(&params.num_class)?);
-        let outputs = if task == PredictionTask::Multiclass { check_output_count(classes.max(2))? } else { 1 };
+        let parse_count =
+            |text: &str| text.parse::<usize>().map_err(|_| ImportError::corrupt(format!("invalid number `{text}`")));
+        let (feature_count, class_count) =
+            (check_feature_count(parse_count(&params.num_feature)?)?, parse_count(&params.num_class)?);
+        let outputs = if task == PredictionTask::Multiclass { check_output_count(class_count.max(2))? } else { 1 };
         if params.num_target.as_deref().is_some_and(|targets| targets != "1") {
             return Err(ImportError::new("multi-target models are not supported", "train and import one model for each target"));
         }
         let mut base = base_scores(&params.base_score)?;
+        // A single base score applies to every output. XGBoost's default is 0.5.
         if base.len() != outputs {
             base = vec![base.first().copied().unwrap_or(0.5); outputs];
         }
         if is_prediction {
             base.iter_mut().for_each(|b| *b = base_margin(link, *b));
         }
-        let factors = gradient_booster.weight_drop;
+        let tree_weights = gradient_booster.weight_drop;
         let booster = gradient_booster.gbtree.and_then(|inner| inner.model).or(gradient_booster.model);
         let Some(mut booster) = booster else { return Err(ImportError::corrupt("it has no trees and no weights")) };
-        let file_names = match feature_names.len() == features {
+        let names_from_file = match feature_names.len() == feature_count {
             true => feature_names,
-            false => (0..features).map(|i| format!("f{i}")).collect(),
+            false => (0..feature_count).map(|i| format!("f{i}")).collect(),
         };
-        let inputs = options.feature_names(file_names)?;
+        let inputs = options.feature_names(names_from_file)?;
         let library = library_name(&self.version);
         // The scikit-learn estimators of XGBoost 1.x store their parameters. Later versions store only that they are
         // estimators.
@@ -282,62 +295,68 @@ impl XgboostFile {
                 .into_iter()
                 .fold(column, |column, (low, high)| column.then(PreprocessingStep::MissingBetween(low, high)))
         };
-        let mut notes = Vec::new();
+        let mut warnings = Vec::new();
+        // Only a `gblinear` booster has weights. A missing value contributes nothing to its score.
         if !booster.weights.is_empty() {
             let columns = inputs.iter().map(|name| numeric_column(name).then(PreprocessingStep::Fill("0".to_owned()))).collect();
             // `gblinear` adds the first class's base score to every class, even if the file has one for each.
-            let model = build_linear(task, link, &vec![base[0]; outputs], &booster.weights, features)?;
-            return Ok(ParsedModel { library, inputs, columns, model, classes: Vec::new(), notes });
+            let model = build_linear(task, link, &vec![base[0]; outputs], &booster.weights, feature_count)?;
+            return Ok(ParsedModel { library, inputs, columns, model, classes: Vec::new(), warnings });
         }
         booster.check_tree_count()?;
+        // A scikit-learn estimator predicts with the trees up to its best iteration only.
         if let (Some(estimator), Some(rounds)) = (&estimator, best_rounds(&attributes)) {
-            let end = booster.count_trees_of(rounds, outputs, estimator);
-            if end < booster.trees.len() {
-                notes.push(format!(
+            let tree_count = booster.count_trees_in_rounds(rounds, outputs, estimator);
+            if tree_count < booster.trees.len() {
+                warnings.push(format!(
                     "the best early-stopping result was at {rounds} rounds; later trees are dropped, as in XGBoost's `predict`"
                 ));
-                booster.trees.truncate(end);
+                booster.trees.truncate(tree_count);
             }
         }
-        let sets = booster.trees.iter().map(TreeArrays::category_sets).collect::<Result<Vec<_>, _>>()?;
+        let category_sets = booster.trees.iter().map(TreeArrays::category_sets).collect::<Result<Vec<_>, _>>()?;
         // XGBoost compares category codes with `missing` too.
         let missing_code = missing.filter(|missing| f64::from(*missing as u32) == *missing).map(|missing| missing as u32);
-        let mut codes = vec![BTreeSet::new(); features];
-        for (tree, sets) in booster.trees.iter().zip(&sets) {
-            for (node, set) in sets {
+        // Collect the codes that each feature's splits use, for columns whose categories have no names.
+        let mut codes = vec![BTreeSet::new(); feature_count];
+        for (tree, category_sets) in booster.trees.iter().zip(&category_sets) {
+            for (node, set) in category_sets {
                 if let Some(codes) = tree.split_indices.get(*node).and_then(|feature| codes.get_mut(*feature as usize)) {
                     codes.extend(set.iter().copied().chain(missing_code));
                 }
             }
         }
         let encodings = booster.cats.as_ref().map_or(&[][..], |cats| cats.enc.as_slice());
-        let (mut columns, mut categories, mut spare_codes) = (Vec::new(), Vec::new(), DENSE_CODES);
+        let (mut columns, mut categories, mut dense_code_budget) = (Vec::new(), Vec::new(), DENSE_CODES);
         for (j, name) in inputs.iter().enumerate() {
+            // XGBoost marks categorical features with the type `c`.
             if feature_types.get(j).is_none_or(|ty| ty != "c") {
                 columns.push(numeric_column(name));
                 categories.push(None);
                 continue;
             }
-            let stored = encodings.get(j).filter(|encoding| !encoding.values.is_empty());
-            let list = match (options.category_list(name), stored) {
-                (Some(given), _) => given,
+            let stored_encoding = encodings.get(j).filter(|encoding| !encoding.values.is_empty());
+            let list = match (options.category_list(name), stored_encoding) {
+                (Some(user_list), _) => user_list,
                 (None, Some(encoding)) => encoding.category_list(name)?,
-                (None, None) => CategoryList::from_codes(&codes[j], &mut spare_codes),
+                (None, None) => CategoryList::from_codes(&codes[j], &mut dense_code_budget),
             };
-            columns.push(ImportedFeature { is_pandas_category: stored.is_some(), ..categorical_column(name, &list) });
+            columns.push(ImportedFeature { is_pandas_category: stored_encoding.is_some(), ..categorical_column(name, &list) });
             categories.push(Some(list));
         }
-        let trees = booster.trees.iter().zip(&sets).enumerate().map(|(i, (nodes, sets))| {
-            let factor = match &factors {
-                Some(factors) => *factors.get(i).ok_or_else(|| ImportError::corrupt(format!("tree {i} has no weight")))?,
+        let trees = booster.trees.iter().zip(&category_sets).enumerate().map(|(i, (nodes, category_sets))| {
+            let factor = match &tree_weights {
+                Some(tree_weights) => {
+                    *tree_weights.get(i).ok_or_else(|| ImportError::corrupt(format!("tree {i} has no weight")))?
+                }
                 None => 1.0,
             };
             let output = if outputs == 1 { 0 } else { booster.tree_info.get(i).copied().unwrap_or(i % outputs) };
-            Ok((output, nodes.build_tree(factor, sets, &categories, missing_code)?))
+            Ok((output, nodes.build_tree(factor, category_sets, &categories, missing_code)?))
         });
         let trees = nodes::interleave_outputs(trees.collect::<Result<_, ImportError>>()?, outputs)?;
-        let model = Model::Trees(TreeModel { task, link, base, trees, single: true });
-        Ok(ParsedModel { library, inputs, columns, model, classes: Vec::new(), notes })
+        let model = Model::Trees(TreeModel { task, link, base, trees, single_precision: true });
+        Ok(ParsedModel { library, inputs, columns, model, classes: Vec::new(), warnings })
     }
 }
 
@@ -356,13 +375,13 @@ impl BoosterModel {
     }
 
     /// Returns the number of trees in the first `rounds` rounds.
-    fn count_trees_of(&self, rounds: usize, outputs: usize, estimator: &Value) -> usize {
+    fn count_trees_in_rounds(&self, rounds: usize, outputs: usize, estimator: &Value) -> usize {
         if !self.iteration_indptr.is_empty() {
             return self.iteration_indptr.get(rounds).copied().unwrap_or(self.trees.len());
         }
         // Version 1 does not list where rounds begin, and before 1.6 only the estimator knows the size of a round.
-        let of_estimator = || usize::try_from(estimator["num_parallel_tree"].as_u64()?).ok();
-        let parallel_trees = self.parameter("num_parallel_tree").or_else(of_estimator).unwrap_or(1).max(1);
+        let from_estimator = || usize::try_from(estimator["num_parallel_tree"].as_u64()?).ok();
+        let parallel_trees = self.parameter("num_parallel_tree").or_else(from_estimator).unwrap_or(1).max(1);
         rounds.saturating_mul(outputs).saturating_mul(parallel_trees)
     }
 }
@@ -380,8 +399,8 @@ fn best_rounds(attributes: &BTreeMap<String, String>) -> Option<usize> {
 /// Parses the base score, which is a single number or, since version 3.1, a list.
 fn base_scores(text: &str) -> Result<Vec<f64>, ImportError> {
     let numbers = text.trim_matches(['[', ']']).split(',');
-    let read = |number: &str| number.trim().parse::<f32>().map(f64::from);
-    numbers.map(read).collect::<Result<_, _>>().map_err(|_| ImportError::corrupt(format!("invalid base score `{text}`")))
+    let parse_number = |number: &str| number.trim().parse::<f32>().map(f64::from);
+    numbers.map(parse_number).collect::<Result<_, _>>().map_err(|_| ImportError::corrupt(format!("invalid base score `{text}`")))
 }
 
 /// Builds a linear model from the weights of a `gblinear` booster.
@@ -400,12 +419,12 @@ fn build_linear(
         )));
     }
     let weights_of = |output: usize| weights.iter().skip(output).step_by(outputs).map(|w| f64::from(*w)).collect::<Vec<_>>();
-    let parts = (0..outputs).map(|output| {
+    let linear_functions = (0..outputs).map(|output| {
         let mut row = weights_of(output);
         let intercept = row.pop().unwrap_or_default() + base[output];
         (intercept, row)
     });
-    let (intercepts, coefficients): (Vec<f64>, Vec<Vec<f64>>) = parts.unzip();
+    let (intercepts, coefficients): (Vec<f64>, Vec<Vec<f64>>) = linear_functions.unzip();
     match (task, link, coefficients.as_slice()) {
         (PredictionTask::Multiclass, ..) => Ok(Model::Softmax(SoftmaxModel { intercepts, coefficients })),
         (PredictionTask::Binary, LinkFunction::Logistic, [row]) | (PredictionTask::Regression, LinkFunction::Identity, [row]) => {
@@ -420,20 +439,23 @@ fn build_linear(
 
 /// Returns a feature with one index per category, and a last index for missing values.
 fn categorical_column(name: &str, list: &CategoryList) -> ImportedFeature {
-    let taken: BTreeSet<&String> = list.names.iter().collect();
+    let used_names: BTreeSet<&String> = list.names.iter().collect();
     let placeholder = |i: usize| match list.data_type {
         FeatureType::Text => format!("{}missing{}", "(".repeat(i + 1), ")".repeat(i + 1)),
         // These integers have the same canonical text as floats.
         _ => (i as i64 - (1 << 53)).to_string(),
     };
-    let missing = (0..=taken.len()).map(placeholder).find(|text| !taken.contains(text)).unwrap_or_default();
+    // There is one more candidate than there are categories, so one of them is unused.
+    let missing_placeholder = (0..=used_names.len()).map(placeholder).find(|text| !used_names.contains(text)).unwrap_or_default();
     let (data_type, mut names) = match list.data_type {
         // Booleans have no third value, so they are read as the numbers 0 and 1.
         FeatureType::Bool => (FeatureType::Float64, list.names.iter().map(|name| u8::from(name == "true").to_string()).collect()),
         data_type => (data_type, list.names.clone()),
     };
-    names.push(missing.clone());
-    ImportedFeature::plain(name, data_type).then(PreprocessingStep::Fill(missing)).then(PreprocessingStep::Slots(names))
+    names.push(missing_placeholder.clone());
+    ImportedFeature::plain(name, data_type)
+        .then(PreprocessingStep::Fill(missing_placeholder))
+        .then(PreprocessingStep::CategoryIndex(names))
 }
 
 impl CategoryEncoding {
@@ -451,11 +473,11 @@ impl CategoryEncoding {
                 format!("list them in the order used for training: `--categories {column}=FIRST,SECOND,...`"),
             ));
         }
-        let text = |ends: &[usize]| {
-            let name = bytes.get(ends[0]..ends[1]).and_then(|name| String::from_utf8(name.to_vec()).ok());
+        let decode_name = |bounds: &[usize]| {
+            let name = bytes.get(bounds[0]..bounds[1]).and_then(|name| String::from_utf8(name.to_vec()).ok());
             name.ok_or_else(|| ImportError::corrupt("the category names are not valid strings"))
         };
-        Ok(CategoryList::new(offsets.windows(2).map(text).collect::<Result<_, _>>()?, FeatureType::Text))
+        Ok(CategoryList::new(offsets.windows(2).map(decode_name).collect::<Result<_, _>>()?, FeatureType::Text))
     }
 }
 
@@ -463,13 +485,13 @@ impl TreeArrays {
     /// Returns the codes that go right, for each node with a categorical split.
     fn category_sets(&self) -> Result<BTreeMap<usize, &[u32]>, ImportError> {
         // Sets do not overlap, so together they cannot be larger than the file.
-        let mut unused = self.categories.len();
-        let set = |(number, node): (usize, &usize)| {
-            let (first, size) = (*self.categories_segments.get(number)?, *self.categories_sizes.get(number)?);
-            unused = unused.checked_sub(size)?;
-            Some((*node, self.categories.get(first..first.checked_add(size)?)?))
+        let mut remaining_codes = self.categories.len();
+        let read_set = |(set_index, node): (usize, &usize)| {
+            let (start, size) = (*self.categories_segments.get(set_index)?, *self.categories_sizes.get(set_index)?);
+            remaining_codes = remaining_codes.checked_sub(size)?;
+            Some((*node, self.categories.get(start..start.checked_add(size)?)?))
         };
-        let sets: Option<_> = self.categories_nodes.iter().enumerate().map(set).collect();
+        let sets: Option<_> = self.categories_nodes.iter().enumerate().map(read_set).collect();
         sets.ok_or_else(|| ImportError::corrupt("the category sets of a tree are invalid"))
     }
 
@@ -487,8 +509,8 @@ impl TreeArrays {
             ));
         }
         let count = self.left_children.len();
-        let lists = [self.right_children.len(), self.split_indices.len(), self.split_conditions.len(), self.default_left.len()];
-        if lists.iter().any(|length| *length != count) {
+        let lengths = [self.right_children.len(), self.split_indices.len(), self.split_conditions.len(), self.default_left.len()];
+        if lengths.iter().any(|length| *length != count) {
             return Err(ImportError::corrupt("the arrays of a tree have different lengths"));
         }
         let mut is_visited = vec![false; count];
@@ -499,23 +521,27 @@ impl TreeArrays {
             let cover = self.sum_hessian.get(id).copied().unwrap_or(0.0);
             let condition = self.split_conditions[id].unwrap_or(f32::NAN);
             let Ok(left) = usize::try_from(self.left_children[id]) else {
+                // In a leaf, the split condition holds the leaf's value.
                 return Ok(ImportedNode::Leaf { value: f64::from(condition * factor), cover, rows: 0 });
             };
             let (feature, right) = (self.split_indices[id], self.right_children[id] as usize);
             let missing_left = self.default_left[id].is_set();
             let gain = self.loss_changes.get(id).copied().flatten().unwrap_or(0.0);
+            // Split type 1 is a categorical split.
             let split = match (self.split_type.get(id) == Some(&1), categories.get(feature as usize)) {
                 (true, Some(Some(list))) => {
                     let codes = sets.get(&id).copied().unwrap_or_default().iter().filter(|code| Some(**code) != missing_code);
-                    let mut slots: BTreeSet<u32> = codes.filter_map(|code| list.slot(*code)).collect();
+                    let mut category_indices: BTreeSet<u32> = codes.filter_map(|code| list.category_index(*code)).collect();
+                    // Missing values have the index after the last category. They join the set if they go right.
                     if !missing_left {
-                        slots.insert(list.names.len() as u32);
-                        slots.extend(missing_code.and_then(|code| list.slot(code)));
+                        category_indices.insert(list.names.len() as u32);
+                        category_indices.extend(missing_code.and_then(|code| list.category_index(code)));
                     }
                     // XGBoost sends the set right and all other categories left, so swap the children.
-                    let rule = ImportedSplitRule::Among(slots.into_iter().collect());
+                    let rule = ImportedSplitRule::InCategories(category_indices.into_iter().collect());
                     ImportedSplit { feature, rule, missing_left: false, left: right, right: left, gain, cover }
                 }
+                // XGBoost tests `x < t`, which equals `x <= t.next_down()` for f32 values.
                 (false, Some(None)) => ImportedSplit {
                     feature,
                     rule: ImportedSplitRule::AtMost(f64::from(condition.next_down())),

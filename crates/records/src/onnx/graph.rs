@@ -88,18 +88,24 @@ impl OnnxGraphBuilder {
         self.constant(name, tensor)
     }
 
-    /// Adds the nodes that convert a categorical column of `features` to an index from 0 to `slots`.
+    /// Adds the nodes that convert a categorical column of `features` to an index from 0 to `category_count`.
     ///
-    /// Missing values and invalid codes map to the index `slots`.
-    pub fn category_index(&mut self, features: &TensorName, element_type: i32, column: usize, slots: usize) -> TensorName {
-        let at = self.integers(&format!("column_{column}"), &[1], vec![column as i64]);
-        let raw = self.node("Gather", &[features, &at], vec![int("axis", 1)], &format!("raw_{column}"));
+    /// Missing values and invalid codes map to the index `category_count`.
+    pub fn category_index(
+        &mut self,
+        features: &TensorName,
+        element_type: i32,
+        column: usize,
+        category_count: usize,
+    ) -> TensorName {
+        let column_index = self.integers(&format!("column_{column}"), &[1], vec![column as i64]);
+        let raw = self.node("Gather", &[features, &column_index], vec![int("axis", 1)], &format!("raw_{column}"));
         let zero = self.numbers(&format!("zero_{column}"), element_type, &[1], &[0.0]);
-        let end = self.numbers(&format!("end_{column}"), element_type, &[1], &[slots as f64]);
-        let from = self.node("GreaterOrEqual", &[&raw, &zero], Vec::new(), &format!("from_{column}"));
-        let below = self.node("Less", &[&raw, &end], Vec::new(), &format!("below_{column}"));
-        let known = self.node("And", &[&from, &below], Vec::new(), &format!("known_{column}"));
-        let code = self.node("Where", &[&known, &raw, &end], Vec::new(), &format!("code_{column}"));
+        let end = self.numbers(&format!("end_{column}"), element_type, &[1], &[category_count as f64]);
+        let is_non_negative = self.node("GreaterOrEqual", &[&raw, &zero], Vec::new(), &format!("from_{column}"));
+        let is_below_end = self.node("Less", &[&raw, &end], Vec::new(), &format!("below_{column}"));
+        let is_valid_code = self.node("And", &[&is_non_negative, &is_below_end], Vec::new(), &format!("known_{column}"));
+        let code = self.node("Where", &[&is_valid_code, &raw, &end], Vec::new(), &format!("code_{column}"));
         self.node("Cast", &[&code], vec![int("to", i64::from(element::INT64))], &format!("index_{column}"))
     }
 }

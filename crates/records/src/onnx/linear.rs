@@ -63,16 +63,18 @@ fn margins(
     let (shift, scale) = feature_shifts_and_scales(schema);
     let outputs = functions.len();
     // The weights are laid out by encoded feature index, and then by function.
-    let weight: Vec<f64> = scale.iter().enumerate().flat_map(|(j, s)| functions.iter().map(move |(_, c)| c[j] * s)).collect();
+    let scaled_weights: Vec<f64> =
+        scale.iter().enumerate().flat_map(|(j, s)| functions.iter().map(move |(_, c)| c[j] * s)).collect();
     let mut terms = Vec::new();
-    let (mut numeric, mut slots) = (Vec::new(), 0);
+    let (mut numeric_columns, mut feature_offset) = (Vec::new(), 0);
     for (column, feature) in schema.features.iter().enumerate() {
         let width = feature.kind.width();
         match &feature.kind {
-            FeatureKind::Numeric { .. } => numeric.push((column, slots)),
+            FeatureKind::Numeric { .. } => numeric_columns.push((column, feature_offset)),
             FeatureKind::Slots { names } => {
                 let index = graph.category_index(features, DOUBLE, column, names.len());
-                let mut table = weight[slots * outputs..(slots + width) * outputs].to_vec();
+                let mut table = scaled_weights[feature_offset * outputs..(feature_offset + width) * outputs].to_vec();
+                // Append a row of zeros for missing values and invalid codes.
                 table.resize(table.len() + outputs, 0.0);
                 let shape = [width + 1, outputs];
                 let table = graph.numbers(&format!("weights_{column}"), DOUBLE, &shape[..outputs.min(2)], &table);
@@ -81,47 +83,54 @@ fn margins(
                     1 => graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &name),
                     _ => {
                         // The indices have shape `[rows, 1]`, so `Gather` adds an axis that has to be removed.
-                        let found = graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &format!("weighed_{column}"));
+                        let gathered =
+                            graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &format!("weighed_{column}"));
                         let axis = graph.integers(&format!("row_{column}"), &[1], vec![1]);
-                        graph.node("Squeeze", &[&found, &axis], Vec::new(), &name)
+                        graph.node("Squeeze", &[&gathered, &axis], Vec::new(), &name)
                     }
                 });
             }
             FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => return Err(ExportError::hashed(&feature.name)),
         }
-        slots += width;
+        feature_offset += width;
     }
-    terms.extend(numeric_term(graph, &numeric, &shift, (&weight, outputs), features));
+    terms.extend(numeric_term(graph, &numeric_columns, &shift, (&scaled_weights, outputs), features));
     let mut terms = terms.into_iter();
-    let Some(first) = terms.next() else {
+    let Some(first_term) = terms.next() else {
         return Err(ExportError::empty());
     };
     let intercepts: Vec<f64> = functions.iter().map(|(intercept, _)| *intercept).collect();
     let intercept = graph.numbers("intercept", DOUBLE, &[outputs], &intercepts);
-    let start = graph.node("Add", &[&first, &intercept], Vec::new(), "sum_0");
-    Ok(terms.enumerate().fold(start, |sum, (i, term)| graph.node("Add", &[&sum, &term], Vec::new(), &format!("sum_{}", i + 1))))
+    let initial_sum = graph.node("Add", &[&first_term, &intercept], Vec::new(), "sum_0");
+    Ok(terms
+        .enumerate()
+        .fold(initial_sum, |sum, (i, term)| graph.node("Add", &[&sum, &term], Vec::new(), &format!("sum_{}", i + 1))))
 }
 
 /// Adds the nodes for the sum of `weight * (x - shift)` over the numeric columns.
 ///
-/// `numeric` holds pairs of input column and encoded feature index.
+/// `numeric_columns` holds pairs of input column and encoded feature index.
 fn numeric_term(
     graph: &mut OnnxGraphBuilder,
-    numeric: &[(usize, usize)],
+    numeric_columns: &[(usize, usize)],
     shift: &[f64],
     (weight, outputs): (&[f64], usize),
     features: &TensorName,
 ) -> Option<TensorName> {
-    if numeric.is_empty() {
+    if numeric_columns.is_empty() {
         return None;
     }
-    let shifts: Vec<f64> = numeric.iter().map(|&(_, slot)| shift[slot]).collect();
-    let weights: Vec<f64> =
-        numeric.iter().flat_map(|&(_, slot)| &weight[slot * outputs..(slot + 1) * outputs]).copied().collect();
-    let at = graph.integers("numeric", &[numeric.len()], numeric.iter().map(|&(column, _)| column as i64).collect());
-    let raw = graph.node("Gather", &[features, &at], vec![int("axis", 1)], "numbers");
-    let shift = graph.numbers("shift", DOUBLE, &[1, numeric.len()], &shifts);
-    let moved = graph.node("Sub", &[&raw, &shift], Vec::new(), "shifted");
-    let weight = graph.numbers("weights", DOUBLE, &[numeric.len(), outputs], &weights);
-    Some(graph.node("MatMul", &[&moved, &weight], Vec::new(), "product"))
+    let shifts: Vec<f64> = numeric_columns.iter().map(|&(_, feature_index)| shift[feature_index]).collect();
+    let weights: Vec<f64> = numeric_columns
+        .iter()
+        .flat_map(|&(_, feature_index)| &weight[feature_index * outputs..(feature_index + 1) * outputs])
+        .copied()
+        .collect();
+    let column_indices =
+        graph.integers("numeric", &[numeric_columns.len()], numeric_columns.iter().map(|&(column, _)| column as i64).collect());
+    let raw = graph.node("Gather", &[features, &column_indices], vec![int("axis", 1)], "numbers");
+    let shift = graph.numbers("shift", DOUBLE, &[1, numeric_columns.len()], &shifts);
+    let shifted = graph.node("Sub", &[&raw, &shift], Vec::new(), "shifted");
+    let weight = graph.numbers("weights", DOUBLE, &[numeric_columns.len(), outputs], &weights);
+    Some(graph.node("MatMul", &[&shifted, &weight], Vec::new(), "product"))
 }

@@ -113,37 +113,38 @@ fn exporter_for(model: &Model) -> Option<&dyn OnnxExport> {
 pub fn export(artifact: &ModelArtifact) -> Result<Vec<u8>, ExportError> {
     let schema = &artifact.pipeline.schema;
     artifact.model.check(schema).map_err(|e| ExportError(e.to_string()))?;
-    let Some(form) = exporter_for(&artifact.model) else {
+    let Some(exporter) = exporter_for(&artifact.model) else {
         let kind = artifact.model.base_model().kind_name().to_lowercase();
         return Err(ExportError(format!("{kind} models are not supported; use `sheaf predict` to score rows with them")));
     };
     if let Some(feature) = schema.features.iter().find(|feature| feature.kind.is_sparse()) {
         return Err(ExportError::hashed(&feature.name));
     }
-    let (mut graph, element_type) = (OnnxGraphBuilder::default(), form.score_type());
+    let (mut graph, element_type) = (OnnxGraphBuilder::default(), exporter.score_type());
     let doc = "numbers as they are, categories as their code, NaN where missing; columns in the order of `sheaf.features`";
-    let features = graph.input("features", form.input_type(), schema.features.len(), doc);
-    let scores = form.add_score_nodes(&mut graph, schema, &features)?;
+    let features = graph.input("features", exporter.input_type(), schema.features.len(), doc);
+    let scores = exporter.add_score_nodes(&mut graph, schema, &features)?;
     let scores = with_offset(&mut graph, artifact, element_type, scores);
-    match form.score_kind() {
+    match exporter.score_kind() {
         ScoreKind::Linked(link) => add_outputs(&mut graph, &artifact.model, link, schema, element_type, &scores)?,
         ScoreKind::PathLengths => {
             add_anomaly_outputs(&mut graph, artifact.model.kind().anomaly_threshold(), element_type, &scores)
         }
     }
-    let set = |domain: &str, version| OperatorSetIdProto { domain: domain.to_owned(), version };
+    let opset = |domain: &str, version| OperatorSetIdProto { domain: domain.to_owned(), version };
     let model = ModelProto {
         ir_version: IR_VERSION,
         producer_name: "sheaf".to_owned(),
         producer_version: env!("CARGO_PKG_VERSION").to_owned(),
         doc_string: String::new(),
         graph: Some(graph.finish("model")),
-        opset_import: vec![set("", OPSET_VERSION), set(ML_DOMAIN, ML_OPSET_VERSION)],
+        opset_import: vec![opset("", OPSET_VERSION), opset(ML_DOMAIN, ML_OPSET_VERSION)],
         metadata_props: metadata(artifact)?,
     };
     Ok(model.encode_to_vec())
 }
 
+/// Adds the `offset` input to the scores if the model has an offset column.
 fn with_offset(graph: &mut OnnxGraphBuilder, artifact: &ModelArtifact, element_type: i32, scores: TensorName) -> TensorName {
     let Some(column) = &artifact.pipeline.offset else { return scores };
     let offset = graph.input("offset", element_type, 1, &format!("column `{column}`, added to the score"));
@@ -167,9 +168,9 @@ fn add_outputs(
         }
         PredictionTask::Multiclass => {
             apply_link(graph, link, element_type, scores, schema.classes.len(), "probabilities");
-            let best = "probabilities".to_owned();
-            let best = graph.node("ArgMax", &[&best], vec![int("axis", 1), int("keepdims", 0)], "best");
-            add_class_outputs(graph, schema, element_type, &best);
+            let class_index = "probabilities".to_owned();
+            let class_index = graph.node("ArgMax", &[&class_index], vec![int("axis", 1), int("keepdims", 0)], "best");
+            add_class_outputs(graph, schema, element_type, &class_index);
             Ok(())
         }
         _ => {
@@ -230,28 +231,29 @@ fn apply_link(
         LinkFunction::Softmax => graph.node("Softmax", &[scores], vec![int("axis", 1)], name),
         LinkFunction::LogOnePlus => graph.node("Softplus", &[scores], Vec::new(), name),
         LinkFunction::Square => {
-            let size = graph.node("Abs", &[scores], Vec::new(), "size");
-            graph.node("Mul", &[scores, &size], Vec::new(), name)
+            let magnitude = graph.node("Abs", &[scores], Vec::new(), "size");
+            graph.node("Mul", &[scores, &magnitude], Vec::new(), name)
         }
         LinkFunction::Step => {
             let zero = graph.numbers("nothing", element_type, &[1], &[0.0]);
-            let above = graph.node("Greater", &[scores, &zero], Vec::new(), "above");
-            graph.node("Cast", &[&above], vec![int("to", i64::from(element_type))], name)
+            let is_positive = graph.node("Greater", &[scores, &zero], Vec::new(), "above");
+            graph.node("Cast", &[&is_positive], vec![int("to", i64::from(element_type))], name)
         }
         LinkFunction::Probability => {
             let low = graph.numbers("least", element_type, &[], &[0.0]);
             let high = graph.numbers("most", element_type, &[], &[1.0]);
             graph.node("Clip", &[scores, &low, &high], Vec::new(), name)
         }
+        // Normalize the non-negative scores to sum to 1. If their sum is 0, all classes are equally likely.
         LinkFunction::Shares => {
             let positive = graph.node("Relu", &[scores], Vec::new(), "positive");
             let axes = graph.integers("classes_axis", &[1], vec![1]);
             let sum = graph.node("ReduceSum", &[&positive, &axes], vec![int("keepdims", 1)], "sum_of_shares");
             let share = graph.node("Div", &[&positive, &sum], Vec::new(), "share");
             let zero = graph.numbers("nothing", element_type, &[1], &[0.0]);
-            let even = graph.numbers("even", element_type, &[1], &[1.0 / outputs as f64]);
-            let some = graph.node("Greater", &[&sum, &zero], Vec::new(), "some");
-            graph.node("Where", &[&some, &share, &even], Vec::new(), name)
+            let uniform = graph.numbers("even", element_type, &[1], &[1.0 / outputs as f64]);
+            let has_positive_sum = graph.node("Greater", &[&sum, &zero], Vec::new(), "some");
+            graph.node("Where", &[&has_positive_sum, &share, &uniform], Vec::new(), name)
         }
     }
 }
@@ -269,14 +271,14 @@ fn add_binary_outputs(
         return Err(ExportError(format!("it is a binary classifier, but its schema has {} classes", schema.classes.len())));
     }
     let one = graph.numbers("one", element_type, &[1], &[1.0]);
-    let other = graph.node("Sub", &[&one, probability], Vec::new(), "other_probability");
-    graph.node("Concat", &[&other, probability], vec![int("axis", 1)], "probabilities");
+    let negative_probability = graph.node("Sub", &[&one, probability], Vec::new(), "other_probability");
+    graph.node("Concat", &[&negative_probability, probability], vec![int("axis", 1)], "probabilities");
     let threshold_value = graph.numbers("half", element_type, &[1], &[threshold]);
     let positive = graph.node("GreaterOrEqual", &[probability, &threshold_value], Vec::new(), "positive");
-    let number = graph.node("Cast", &[&positive], vec![int("to", i64::from(element::INT64))], "number");
+    let class_index = graph.node("Cast", &[&positive], vec![int("to", i64::from(element::INT64))], "number");
     let axes = graph.integers("label_axis", &[1], vec![1]);
-    let number = graph.node("Squeeze", &[&number, &axes], Vec::new(), "class_number");
-    add_class_outputs(graph, schema, element_type, &number);
+    let class_index = graph.node("Squeeze", &[&class_index, &axes], Vec::new(), "class_number");
+    add_class_outputs(graph, schema, element_type, &class_index);
     Ok(())
 }
 
@@ -292,9 +294,9 @@ fn add_class_outputs(graph: &mut OnnxGraphBuilder, schema: &EncodedSchema, eleme
 fn metadata(artifact: &ModelArtifact) -> Result<Vec<StringStringEntryProto>, ExportError> {
     let schema = &artifact.pipeline.schema;
     let sha256 = artifact.sha256().map_err(|e| ExportError(e.to_string()))?;
-    let feature = |feature: &sheaf_learn::shard::EncodedFeature| match &feature.kind {
-        FeatureKind::Slots { names } => json!({"name": feature.name, "kind": "category", "values": names}),
-        _ => json!({"name": feature.name, "kind": "number"}),
+    let describe_feature = |describe_feature: &sheaf_learn::shard::EncodedFeature| match &describe_feature.kind {
+        FeatureKind::Slots { names } => json!({"name": describe_feature.name, "kind": "category", "values": names}),
+        _ => json!({"name": describe_feature.name, "kind": "number"}),
     };
     let model = json!({
         "sha256": sha256,
@@ -306,7 +308,7 @@ fn metadata(artifact: &ModelArtifact) -> Result<Vec<StringStringEntryProto>, Exp
     });
     let entries = [
         ("sheaf.model", model),
-        ("sheaf.features", Value::Array(schema.features.iter().map(feature).collect())),
+        ("sheaf.features", Value::Array(schema.features.iter().map(describe_feature).collect())),
         ("sheaf.classes", json!(schema.classes)),
     ];
     let entry = |(key, value): (&str, Value)| StringStringEntryProto { key: key.to_owned(), value: value.to_string() };

@@ -37,24 +37,25 @@ fn add_layers(
     features: &TensorName,
 ) -> Result<TensorName, ExportError> {
     let mut value = add_input_layer(graph, model, schema, features)?;
-    let shape = model.shape(schema);
+    let shape = model.layout(schema);
     let numbers =
         |range: &std::ops::Range<usize>| -> Vec<f64> { model.parameters[range.clone()].iter().map(|x| f64::from(*x)).collect() };
-    for (number, layer) in shape.layers.iter().enumerate() {
+    for (layer_index, layer) in shape.layers.iter().enumerate() {
         let weights =
-            graph.numbers(&format!("weights_{number}"), FLOAT, &[layer.inputs, layer.outputs], &numbers(&layer.weights));
-        let product = graph.node("MatMul", &[&value, &weights], Vec::new(), &format!("product_{number}"));
-        let biases = graph.numbers(&format!("biases_{number}"), FLOAT, &[layer.outputs], &numbers(&layer.biases));
-        value = graph.node("Add", &[&product, &biases], Vec::new(), &format!("layer_{number}"));
-        if number + 1 < shape.layers.len() {
-            value = add_activation(graph, model.activation, &value, number);
+            graph.numbers(&format!("weights_{layer_index}"), FLOAT, &[layer.inputs, layer.outputs], &numbers(&layer.weights));
+        let product = graph.node("MatMul", &[&value, &weights], Vec::new(), &format!("product_{layer_index}"));
+        let biases = graph.numbers(&format!("biases_{layer_index}"), FLOAT, &[layer.outputs], &numbers(&layer.biases));
+        value = graph.node("Add", &[&product, &biases], Vec::new(), &format!("layer_{layer_index}"));
+        if layer_index + 1 < shape.layers.len() {
+            value = add_activation(graph, model.activation, &value, layer_index);
         }
     }
-    let wide = graph.node("Cast", &[&value], vec![int("to", i64::from(DOUBLE))], "outputs");
-    let size = graph.numbers("target_size", DOUBLE, &[1], &model.target[1..]);
-    let sized = graph.node("Mul", &[&wide, &size], Vec::new(), "sized");
-    let centre = graph.numbers("target_centre", DOUBLE, &[1], &model.target[..1]);
-    Ok(graph.node("Add", &[&sized, &centre], Vec::new(), "scores"))
+    // Undo the standardization of the target. `model.target` holds its center and its scale.
+    let outputs_f64 = graph.node("Cast", &[&value], vec![int("to", i64::from(DOUBLE))], "outputs");
+    let target_scale = graph.numbers("target_size", DOUBLE, &[1], &model.target[1..]);
+    let scaled = graph.node("Mul", &[&outputs_f64, &target_scale], Vec::new(), "sized");
+    let target_center = graph.numbers("target_centre", DOUBLE, &[1], &model.target[..1]);
+    Ok(graph.node("Add", &[&scaled, &target_center], Vec::new(), "scores"))
 }
 
 /// Adds the input of the first layer: the standardized numeric features, followed by the embedding of each categorical
@@ -65,12 +66,12 @@ fn add_input_layer(
     schema: &EncodedSchema,
     features: &TensorName,
 ) -> Result<TensorName, ExportError> {
-    let (mut numeric, mut parts) = (Vec::new(), Vec::new());
-    let shape = model.shape(schema);
+    let (mut numeric_columns, mut parts) = (Vec::new(), Vec::new());
+    let shape = model.layout(schema);
     let mut tables = shape.embeddings.iter();
     for (column, feature) in schema.features.iter().enumerate() {
         match &feature.kind {
-            FeatureKind::Numeric { .. } => numeric.push(column as i64),
+            FeatureKind::Numeric { .. } => numeric_columns.push(column as i64),
             FeatureKind::Slots { names } => {
                 let Some(table) = tables.next() else { continue };
                 let index = graph.category_index(features, DOUBLE, column, names.len());
@@ -80,27 +81,27 @@ fn add_input_layer(
                 embeddings.resize(embeddings.len() + table.dimensions, 0.0);
                 let embeddings =
                     graph.numbers(&format!("embeddings_{column}"), FLOAT, &[table.categories + 1, table.dimensions], &embeddings);
-                let found = graph.node("Gather", &[&embeddings, &index], vec![int("axis", 0)], &format!("embedded_{column}"));
+                let gathered = graph.node("Gather", &[&embeddings, &index], vec![int("axis", 0)], &format!("embedded_{column}"));
                 let axis = graph.integers(&format!("row_{column}"), &[1], vec![1]);
-                parts.push(graph.node("Squeeze", &[&found, &axis], Vec::new(), &format!("category_{column}")));
+                parts.push(graph.node("Squeeze", &[&gathered, &axis], Vec::new(), &format!("category_{column}")));
             }
             FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => return Err(ExportError::hashed(&feature.name)),
         }
     }
-    if !numeric.is_empty() {
-        let width = numeric.len();
-        let at = graph.integers("numeric", &[width], numeric);
-        let raw = graph.node("Gather", &[features, &at], vec![int("axis", 1)], "numbers");
-        let centre = graph.numbers("centre", DOUBLE, &[1, width], &model.scales.centre);
-        let moved = graph.node("Sub", &[&raw, &centre], Vec::new(), "moved");
+    if !numeric_columns.is_empty() {
+        let width = numeric_columns.len();
+        let column_indices = graph.integers("numeric", &[width], numeric_columns);
+        let raw = graph.node("Gather", &[features, &column_indices], vec![int("axis", 1)], "numbers");
+        let centre = graph.numbers("centre", DOUBLE, &[1, width], &model.scales.center);
+        let centered = graph.node("Sub", &[&raw, &centre], Vec::new(), "moved");
         let factor = graph.numbers("factor", DOUBLE, &[1, width], &model.scales.factor);
-        let scaled = graph.node("Mul", &[&moved, &factor], Vec::new(), "scaled");
+        let scaled = graph.node("Mul", &[&centered, &factor], Vec::new(), "scaled");
         parts.insert(0, graph.node("Cast", &[&scaled], vec![int("to", i64::from(FLOAT))], "standardised"));
     }
     match parts.as_slice() {
         [] => Err(ExportError::empty()),
-        [one] => Ok(one.clone()),
-        many => Ok(graph.node("Concat", &many.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "inputs")),
+        [only_part] => Ok(only_part.clone()),
+        all_parts => Ok(graph.node("Concat", &all_parts.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "inputs")),
     }
 }
 
@@ -109,24 +110,26 @@ fn add_activation(graph: &mut OnnxGraphBuilder, activation: ActivationFunction, 
     match activation {
         ActivationFunction::Relu => graph.node("Relu", &[value], Vec::new(), &name),
         ActivationFunction::Tanh => graph.node("Tanh", &[value], Vec::new(), &name),
+        // The tanh approximation of GELU: `0.5 * x * (1 + tanh(sqrt(2 / pi) * (x + 0.044715 * x^3)))`.
         ActivationFunction::Gelu => {
             let number =
-                |graph: &mut OnnxGraphBuilder, what: &str, x: f64| graph.numbers(&format!("{what}_{layer}"), FLOAT, &[1], &[x]);
-            let node = |graph: &mut OnnxGraphBuilder, op: &str, a: &TensorName, b: &TensorName, what: &str| {
-                graph.node(op, &[a, b], Vec::new(), &format!("{what}_{layer}"))
+                |graph: &mut OnnxGraphBuilder, label: &str, x: f64| graph.numbers(&format!("{label}_{layer}"), FLOAT, &[1], &[x]);
+            let node = |graph: &mut OnnxGraphBuilder, op: &str, a: &TensorName, b: &TensorName, label: &str| {
+                graph.node(op, &[a, b], Vec::new(), &format!("{label}_{layer}"))
             };
             let (half, one) = (number(graph, "half", 0.5), number(graph, "unit", 1.0));
-            let [root, cube] = ActivationFunction::GELU;
-            let (root, cube) = (number(graph, "root", root), number(graph, "cube", cube));
+            let [sqrt_2_over_pi, cubic_coefficient] = ActivationFunction::GELU;
+            let (sqrt_2_over_pi, cubic_coefficient) =
+                (number(graph, "root", sqrt_2_over_pi), number(graph, "cube", cubic_coefficient));
             let square = node(graph, "Mul", value, value, "square");
             let cubed = node(graph, "Mul", &square, value, "cubed");
-            let cubed = node(graph, "Mul", &cubed, &cube, "cubed_share");
+            let cubed = node(graph, "Mul", &cubed, &cubic_coefficient, "cubed_share");
             let inner = node(graph, "Add", value, &cubed, "inner");
-            let inner = node(graph, "Mul", &inner, &root, "inner_root");
-            let curve = graph.node("Tanh", &[&inner], Vec::new(), &format!("curve_{layer}"));
-            let above = node(graph, "Add", &curve, &one, "above");
+            let inner = node(graph, "Mul", &inner, &sqrt_2_over_pi, "inner_root");
+            let tanh = graph.node("Tanh", &[&inner], Vec::new(), &format!("curve_{layer}"));
+            let one_plus_tanh = node(graph, "Add", &tanh, &one, "above");
             let halved = node(graph, "Mul", value, &half, "halved");
-            graph.node("Mul", &[&halved, &above], Vec::new(), &name)
+            graph.node("Mul", &[&halved, &one_plus_tanh], Vec::new(), &name)
         }
     }
 }

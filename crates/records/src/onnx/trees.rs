@@ -90,57 +90,58 @@ fn add_tree_ensemble(
     let sets = collect_category_sets(model);
     let thresholds = if needs_f64_input(model) { collect_thresholds(model) } else { Thresholds::new() };
     let (columns, derived_offsets) = add_derived_columns(graph, &sets, &thresholds, schema, features);
-    let mut lists = EnsembleArrays { thresholds, ..EnsembleArrays::default() };
+    let mut arrays = EnsembleArrays { thresholds, ..EnsembleArrays::default() };
     for (t, tree) in model.trees.iter().enumerate() {
-        lists.add_tree(t, tree, t % model.outputs(), &sets, &derived_offsets);
+        arrays.add_tree(t, tree, t % model.outputs(), &sets, &derived_offsets);
     }
+    // A model without trees gets one tree that predicts 0, so that the attribute arrays are not empty.
     if model.trees.is_empty() {
         let zero_tree = DecisionTree { value: vec![0.0], ..DecisionTree::default() };
-        lists.add_tree(0, &zero_tree, 0, &sets, &derived_offsets);
+        arrays.add_tree(0, &zero_tree, 0, &sets, &derived_offsets);
     }
     let base: Vec<f32> = model.base.iter().map(|&b| b as f32).collect();
-    if lists.weights.iter().chain(&base).any(|w| !w.is_finite()) {
+    if arrays.leaf_weights.iter().chain(&base).any(|w| !w.is_finite()) {
         return Err(ExportError("a leaf value exceeds the range of a 32-bit float; scale the target and retrain".to_owned()));
     }
-    Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], lists.attributes(model.outputs(), base), "scores"))
+    Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], arrays.attributes(model.outputs(), base), "scores"))
 }
 
 /// Collects the category sets of all categorical splits.
 fn collect_category_sets(model: &TreeModel) -> CategorySets<'_> {
-    let mut out = CategorySets::new();
+    let mut sets = CategorySets::new();
     for tree in &model.trees {
         for i in (0..tree.splits()).filter(|&i| tree.categorical[i]) {
-            let feature_sets = out.entry(tree.feature[i]).or_default();
-            let next = feature_sets.len();
-            feature_sets.entry(&tree.slots[i]).or_insert(next);
+            let feature_sets = sets.entry(tree.feature[i]).or_default();
+            let next_index = feature_sets.len();
+            feature_sets.entry(&tree.left_categories[i]).or_insert(next_index);
         }
     }
-    out
+    sets
 }
 
 /// Collects the thresholds of all numeric splits.
 fn collect_thresholds(model: &TreeModel) -> Thresholds {
-    let mut out = Thresholds::new();
+    let mut thresholds = Thresholds::new();
     for tree in &model.trees {
         for i in (0..tree.splits()).filter(|&i| !tree.categorical[i]) {
-            out.entry(tree.feature[i]).or_default().push(tree.threshold[i]);
+            thresholds.entry(tree.feature[i]).or_default().push(tree.threshold[i]);
         }
     }
-    for values in out.values_mut() {
+    for values in thresholds.values_mut() {
         values.sort_by(f64::total_cmp);
         values.dedup();
     }
-    out
+    thresholds
 }
 
 /// Adds the nodes that count the thresholds below a feature's value. NaN stays NaN.
 fn add_rank_column(graph: &mut OnnxGraphBuilder, features: &TensorName, feature: u32, thresholds: &[f64]) -> TensorName {
-    let name = |what: &str| format!("{what}_{feature}");
-    let at = graph.integers(&name("number"), &[1], vec![feature.into()]);
-    let value = graph.node("Gather", &[features, &at], vec![int("axis", 1)], &name("value"));
+    let name = |label: &str| format!("{label}_{feature}");
+    let column_index = graph.integers(&name("number"), &[1], vec![feature.into()]);
+    let value = graph.node("Gather", &[features, &column_index], vec![int("axis", 1)], &name("value"));
     let thresholds = graph.numbers(&name("thresholds"), element::DOUBLE, &[thresholds.len()], thresholds);
-    let above = graph.node("Greater", &[&value, &thresholds], Vec::new(), &name("above"));
-    let ones = graph.node("Cast", &[&above], vec![int("to", element::FLOAT.into())], &name("ones"));
+    let is_above = graph.node("Greater", &[&value, &thresholds], Vec::new(), &name("above"));
+    let ones = graph.node("Cast", &[&is_above], vec![int("to", element::FLOAT.into())], &name("ones"));
     let axes = graph.integers(&name("along"), &[1], vec![1]);
     let count = graph.node("ReduceSum", &[&ones, &axes], vec![int("keepdims", 1)], &name("count"));
     let is_missing = graph.node("IsNaN", &[&value], Vec::new(), &name("is_missing"));
@@ -158,29 +159,29 @@ fn add_derived_columns(
     schema: &EncodedSchema,
     features: &TensorName,
 ) -> (TensorName, BTreeMap<u32, usize>) {
-    let narrow = match thresholds.is_empty() {
+    let features_f32 = match thresholds.is_empty() {
         true => features.clone(),
         false => graph.node("Cast", &[features], vec![int("to", element::FLOAT.into())], "narrow_features"),
     };
-    let (mut names, mut derived_offsets) = (vec![narrow.clone()], BTreeMap::new());
-    let mut end = schema.features.len();
+    let (mut column_blocks, mut derived_offsets) = (vec![features_f32.clone()], BTreeMap::new());
+    let mut column_count = schema.features.len();
     for (&feature, entries) in sets {
-        let slots = match &schema.features[feature as usize].kind {
-            FeatureKind::Slots { names } => names.len(),
+        let category_count = match &schema.features[feature as usize].kind {
+            FeatureKind::Slots { names: column_blocks } => column_blocks.len(),
             _ => 0,
         };
-        names.push(add_category_set_columns(graph, &narrow, feature as usize, slots, entries));
-        derived_offsets.insert(feature, end);
-        end += entries.len();
+        column_blocks.push(add_category_set_columns(graph, &features_f32, feature as usize, category_count, entries));
+        derived_offsets.insert(feature, column_count);
+        column_count += entries.len();
     }
     for (&feature, entries) in thresholds {
-        names.push(add_rank_column(graph, features, feature, entries));
-        derived_offsets.insert(feature, end);
-        end += 1;
+        column_blocks.push(add_rank_column(graph, features, feature, entries));
+        derived_offsets.insert(feature, column_count);
+        column_count += 1;
     }
-    match names.as_slice() {
+    match column_blocks.as_slice() {
         [only] => (only.clone(), derived_offsets),
-        _ => (graph.node("Concat", &names.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "columns"), derived_offsets),
+        _ => (graph.node("Concat", &column_blocks.iter().collect::<Vec<_>>(), vec![int("axis", 1)], "columns"), derived_offsets),
     }
 }
 
@@ -192,27 +193,30 @@ fn add_category_set_columns(
     graph: &mut OnnxGraphBuilder,
     features: &TensorName,
     feature: usize,
-    slots: usize,
+    category_count: usize,
     feature_sets: &BTreeMap<&[u32], usize>,
 ) -> TensorName {
-    let mut right = vec![vec![true; feature_sets.len()]; slots];
-    for (set, &number) in feature_sets {
-        set.iter().filter(|&&slot| (slot as usize) < slots).for_each(|&slot| right[slot as usize][number] = false);
+    let mut goes_right = vec![vec![true; feature_sets.len()]; category_count];
+    for (set, &set_index) in feature_sets {
+        set.iter()
+            .filter(|&&category| (category as usize) < category_count)
+            .for_each(|&category| goes_right[category as usize][set_index] = false);
     }
     let mut groups: BTreeMap<&[bool], usize> = BTreeMap::new();
-    let mut group_of = Vec::with_capacity(slots + 1);
-    for row in &right {
-        let next = groups.len();
-        group_of.push(*groups.entry(row).or_insert(next) as i64);
+    let mut group_of = Vec::with_capacity(category_count + 1);
+    for row in &goes_right {
+        let next_group = groups.len();
+        group_of.push(*groups.entry(row).or_insert(next_group) as i64);
     }
+    // Missing values form a last group, whose row in the table stays NaN.
     group_of.push(groups.len() as i64);
     let mut table = vec![f64::NAN; (groups.len() + 1) * feature_sets.len()];
     for (row, group) in &groups {
-        let out = &mut table[group * feature_sets.len()..(group + 1) * feature_sets.len()];
-        out.iter_mut().zip(*row).for_each(|(o, &right)| *o = f64::from(u8::from(right)));
+        let table_row = &mut table[group * feature_sets.len()..(group + 1) * feature_sets.len()];
+        table_row.iter_mut().zip(*row).for_each(|(o, &goes_right)| *o = f64::from(u8::from(goes_right)));
     }
-    let index = graph.category_index(features, element::FLOAT, feature, slots);
-    let group_of = graph.integers(&format!("groups_{feature}"), &[slots + 1], group_of);
+    let index = graph.category_index(features, element::FLOAT, feature, category_count);
+    let group_of = graph.integers(&format!("groups_{feature}"), &[category_count + 1], group_of);
     let group = graph.node("Gather", &[&group_of, &index], vec![int("axis", 0)], &format!("group_{feature}"));
     let table = graph.numbers(&format!("table_{feature}"), element::FLOAT, &[groups.len() + 1, feature_sets.len()], &table);
     let rows = graph.node("Gather", &[&table, &group], vec![int("axis", 0)], &format!("rows_{feature}"));
@@ -225,36 +229,38 @@ fn add_category_set_columns(
 struct EnsembleArrays {
     /// The thresholds of the features whose splits compare ranks instead of values.
     thresholds: Thresholds,
-    trees: Vec<i64>,
-    nodes: Vec<i64>,
-    features: Vec<i64>,
-    values: Vec<f32>,
-    leaves: Vec<bool>,
+    tree_ids: Vec<i64>,
+    node_ids: Vec<i64>,
+    feature_ids: Vec<i64>,
+    split_values: Vec<f32>,
+    is_leaf: Vec<bool>,
     true_children: Vec<i64>,
     false_children: Vec<i64>,
-    missing: Vec<i64>,
-    leaf_trees: Vec<i64>,
-    leaf_nodes: Vec<i64>,
+    missing_tracks_true: Vec<i64>,
+    leaf_tree_ids: Vec<i64>,
+    leaf_node_ids: Vec<i64>,
     leaf_targets: Vec<i64>,
-    weights: Vec<f32>,
+    leaf_weights: Vec<f32>,
 }
 
 impl EnsembleArrays {
     /// Appends a tree. Its splits are numbered from 0, followed by its leaves.
     fn add_tree(
         &mut self,
-        number: usize,
+        tree_id: usize,
         tree: &DecisionTree,
         target: usize,
         sets: &CategorySets<'_>,
         derived_offsets: &BTreeMap<u32, usize>,
     ) {
         let splits = tree.splits();
-        let node = |child: i32| -> i64 { if child < 0 { (splits as i32 + !child).into() } else { child.into() } };
+        // A negative child is the bitwise complement of a leaf index.
+        let node_id = |child: i32| -> i64 { if child < 0 { (splits as i32 + !child).into() } else { child.into() } };
         for i in 0..splits {
             let feature = tree.feature[i];
+            // A split compares a category set's derived column, the feature's rank column, or the feature itself.
             let (column, threshold) = match tree.categorical[i] {
-                true => (derived_offsets[&feature] + sets[&feature][tree.slots[i].as_slice()], 0.5),
+                true => (derived_offsets[&feature] + sets[&feature][tree.left_categories[i].as_slice()], 0.5),
                 false => match self.thresholds.get(&feature) {
                     Some(values) if tree.threshold[i] < f32::MAX.into() => {
                         (derived_offsets[&feature], values.partition_point(|&t| t < tree.threshold[i]) as f32)
@@ -263,48 +269,49 @@ impl EnsembleArrays {
                     None => (feature as usize, unclamped_threshold(tree.threshold[i] as f32)),
                 },
             };
-            self.push(number, i, column, threshold, [node(tree.left[i]), node(tree.right[i])], tree.missing_left[i]);
-            self.leaves.push(false);
+            self.push(tree_id, i, column, threshold, [node_id(tree.left[i]), node_id(tree.right[i])], tree.missing_left[i]);
+            self.is_leaf.push(false);
         }
         for (leaf, &value) in tree.value.iter().enumerate() {
-            self.push(number, splits + leaf, 0, 0.0, [0, 0], false);
-            self.leaves.push(true);
-            self.leaf_trees.push(number as i64);
-            self.leaf_nodes.push((splits + leaf) as i64);
+            // A leaf also needs an entry in the node arrays, where its column, threshold and children are unused.
+            self.push(tree_id, splits + leaf, 0, 0.0, [0, 0], false);
+            self.is_leaf.push(true);
+            self.leaf_tree_ids.push(tree_id as i64);
+            self.leaf_node_ids.push((splits + leaf) as i64);
             self.leaf_targets.push(target as i64);
-            self.weights.push(value as f32);
+            self.leaf_weights.push(value as f32);
         }
     }
 
     fn push(&mut self, tree: usize, node: usize, column: usize, threshold: f32, children: [i64; 2], missing_left: bool) {
-        self.trees.push(tree as i64);
-        self.nodes.push(node as i64);
-        self.features.push(column as i64);
-        self.values.push(threshold);
+        self.tree_ids.push(tree as i64);
+        self.node_ids.push(node as i64);
+        self.feature_ids.push(column as i64);
+        self.split_values.push(threshold);
         self.true_children.push(children[0]);
         self.false_children.push(children[1]);
-        self.missing.push(missing_left.into());
+        self.missing_tracks_true.push(missing_left.into());
     }
 
     fn attributes(self, outputs: usize, base: Vec<f32>) -> Vec<AttributeProto> {
-        let modes = self.leaves.iter().map(|&leaf| if leaf { "LEAF" } else { "BRANCH_LEQ" }).collect();
+        let modes = self.is_leaf.iter().map(|&leaf| if leaf { "LEAF" } else { "BRANCH_LEQ" }).collect();
         vec![
             int("n_targets", outputs as i64),
             text("aggregate_function", "SUM"),
             text("post_transform", "NONE"),
             floats("base_values", base),
-            ints("nodes_treeids", self.trees),
-            ints("nodes_nodeids", self.nodes),
-            ints("nodes_featureids", self.features),
-            floats("nodes_values", self.values),
+            ints("nodes_treeids", self.tree_ids),
+            ints("nodes_nodeids", self.node_ids),
+            ints("nodes_featureids", self.feature_ids),
+            floats("nodes_values", self.split_values),
             texts("nodes_modes", modes),
             ints("nodes_truenodeids", self.true_children),
             ints("nodes_falsenodeids", self.false_children),
-            ints("nodes_missing_value_tracks_true", self.missing),
-            ints("target_treeids", self.leaf_trees),
-            ints("target_nodeids", self.leaf_nodes),
+            ints("nodes_missing_value_tracks_true", self.missing_tracks_true),
+            ints("target_treeids", self.leaf_tree_ids),
+            ints("target_nodeids", self.leaf_node_ids),
             ints("target_ids", self.leaf_targets),
-            floats("target_weights", self.weights),
+            floats("target_weights", self.leaf_weights),
         ]
     }
 }

@@ -28,16 +28,16 @@ pub struct DeltaCommitter {
 /// The prefix of the name of a run's directory.
 const RUN_PREFIX: &str = "run-";
 
-fn addition(target: &OutputTarget) -> DeltaWriteOptions {
+fn write_options(target: &OutputTarget) -> DeltaWriteOptions {
     DeltaWriteOptions { run: target.token.clone(), writer: target.writer.clone(), mode: target.mode }
 }
 
 /// Checks that an existing table may be written, or that the directory of a new table holds only the files of killed
 /// runs.
 pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
-    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     if write::is_table(stores, &location).await? {
-        return Ok(write::check_write(stores, &location, addition(target)).await?);
+        return Ok(write::check_write(stores, &location, write_options(target)).await?);
     }
     let existing = stores.list(&location).await?;
     let mut names = existing.iter().filter_map(|file| file.strip_prefix(&location)).map(|name| name.trim_start_matches('/'));
@@ -53,7 +53,7 @@ pub(super) async fn check_columns(
     columns: SchemaRef,
     is_complete: bool,
 ) -> Result<(), ExecutionError> {
-    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     match is_complete {
         true => Ok(write::plan_layout(stores, &location, columns).await.map(drop)?),
         false => Ok(write::check_columns(stores, &location, columns).await?),
@@ -64,20 +64,20 @@ pub(super) async fn find_committed(
     stores: &StoreRegistry,
     target: &OutputTarget,
 ) -> Result<Option<(String, u64)>, ExecutionError> {
-    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     Ok(write::find_committed_rows(stores, &location, &target.token).await?.map(|rows| (location, rows)))
 }
 
 impl DeltaCommitter {
     pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
         check(stores, target).await?;
-        let place = stores.canonical(&target.to).map_err(denied_to_job_error)?;
-        Ok(Self { stores: stores.clone(), location: place, target: target.clone(), layout: None })
+        let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
+        Ok(Self { stores: stores.clone(), location, target: target.clone(), layout: None })
     }
 
     /// Returns the layout of the files, or rejects rows that do not fit the table.
-    pub(super) async fn plan_layout(&mut self, rows: SchemaRef) -> Result<DeltaLayout, ExecutionError> {
-        let layout = write::plan_layout(&self.stores, &self.location, rows).await?;
+    pub(super) async fn plan_layout(&mut self, schema: SchemaRef) -> Result<DeltaLayout, ExecutionError> {
+        let layout = write::plan_layout(&self.stores, &self.location, schema).await?;
         self.layout = Some(Box::new(layout.clone()));
         Ok(layout)
     }
@@ -92,10 +92,10 @@ impl DeltaCommitter {
     }
 
     /// Returns the log entries of the files, after checking with one listing that they exist in the run's directory.
-    async fn locate(&self, files: Vec<StagedFile>) -> Result<Vec<NewDataFile>, ExecutionError> {
-        let (folder, staging) = (self.run_directory(), self.staging());
-        let listed = retry::with_store_retries(|| self.stores.list(&staging)).await?;
-        let names: HashSet<&str> = listed.iter().filter_map(|location| location.rsplit('/').next()).collect();
+    async fn describe_staged_files(&self, files: Vec<StagedFile>) -> Result<Vec<NewDataFile>, ExecutionError> {
+        let (run_directory, staging) = (self.run_directory(), self.staging());
+        let listing = retry::with_store_retries(|| self.stores.list(&staging)).await?;
+        let names: HashSet<&str> = listing.iter().filter_map(|location| location.rsplit('/').next()).collect();
         let convert = |StagedFile { name, rows, delta }| {
             if !names.contains(name.as_str()) {
                 let remedy = "the table must be on storage that the coordinator and all workers share";
@@ -106,24 +106,24 @@ impl DeltaCommitter {
             }
             let description =
                 delta.ok_or_else(|| ExecutionError::internal(format!("{name} was not written for a Delta table")))?;
-            Ok(NewDataFile { path: format!("{folder}/{name}"), rows, description })
+            Ok(NewDataFile { path: format!("{run_directory}/{name}"), rows, description })
         };
         files.into_iter().map(convert).collect()
     }
 
     pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
-        let files = match self.locate(files).await {
+        let files = match self.describe_staged_files(files).await {
             Ok(files) => files,
-            Err(fault) => {
+            Err(locate_error) => {
                 self.discard().await;
-                return Err(fault);
+                return Err(locate_error);
             }
         };
         let layout = self
             .layout
             .take()
             .ok_or_else(|| ExecutionError::internal("the files of a Delta table were written without a layout"))?;
-        match write::commit_files(&self.stores, &self.location, addition(&self.target), *layout, files).await {
+        match write::commit_files(&self.stores, &self.location, write_options(&self.target), *layout, files).await {
             Ok(()) => Ok(self.location),
             Err(error) => {
                 // After any other error the commit may have succeeded, and then the table needs the files.
@@ -147,7 +147,7 @@ impl DeltaCommitter {
                 return;
             }
         }
-        if let Err(error) = self.stores.delete_folder(&staging).await {
+        if let Err(error) = self.stores.delete_directory(&staging).await {
             tracing::warn!(folder = staging, %error, "failed to remove the files of an uncommitted Delta version");
         }
         remove_empty_directories(&self.stores, &staging);

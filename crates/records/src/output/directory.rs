@@ -20,26 +20,27 @@ pub struct DirectoryCommitter {
 }
 
 pub(super) fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
-    let folder = stores.resolve_local_path(&target.to).map_err(denied_to_job_error)?;
-    staging_path(stores, &folder, "check")?;
-    check_replaceable(&folder, &target.writer)
+    let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
+    // Only the validation of the path matters here, so the token is a placeholder.
+    staging_path(stores, &directory, "check")?;
+    check_replaceable(&directory, &target.writer)
 }
 
 pub(super) fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<(String, u64)>, ExecutionError> {
-    let folder = stores.resolve_local_path(&target.to).map_err(denied_to_job_error)?;
+    let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
     let marker =
-        read_marker(&folder.join(MARKER)).filter(|marker| marker.writer == target.writer && marker.token == target.token);
-    Ok(marker.map(|marker| (folder.to_string_lossy().into_owned(), marker.rows)))
+        read_marker(&directory.join(MARKER)).filter(|marker| marker.writer == target.writer && marker.token == target.token);
+    Ok(marker.map(|marker| (directory.to_string_lossy().into_owned(), marker.rows)))
 }
 
 impl DirectoryCommitter {
     pub(super) fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
-        let folder = stores.resolve_local_path(&target.to).map_err(denied_to_job_error)?;
-        check_replaceable(&folder, &target.writer)?;
-        let staging = staging_path(stores, &folder, &target.token)?;
+        let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
+        check_replaceable(&directory, &target.writer)?;
+        let staging = staging_path(stores, &directory, &target.token)?;
         std::fs::create_dir_all(&staging)
             .map_err(|e| ExecutionError::new(ExecutionErrorKind::Job, format!("failed to create {}: {e}", staging.display())))?;
-        Ok(Self { target: folder, staging, writer: target.writer.clone(), token: target.token.clone() })
+        Ok(Self { target: directory, staging, writer: target.writer.clone(), token: target.token.clone() })
     }
 
     /// Returns the staging directory.
@@ -54,9 +55,10 @@ impl DirectoryCommitter {
         for entry in std::fs::read_dir(&self.staging).map_err(io_error)? {
             let entry = entry.map_err(io_error)?;
             if !files.iter().any(|file| entry.file_name() == file.as_str()) {
-                let folder = entry.file_type().map_err(io_error)?.is_dir();
-                let removed = if folder { std::fs::remove_dir_all(entry.path()) } else { std::fs::remove_file(entry.path()) };
-                removed.map_err(io_error)?;
+                let is_directory = entry.file_type().map_err(io_error)?.is_dir();
+                let result =
+                    if is_directory { std::fs::remove_dir_all(entry.path()) } else { std::fs::remove_file(entry.path()) };
+                result.map_err(io_error)?;
             }
         }
         Ok(())
@@ -66,24 +68,25 @@ impl DirectoryCommitter {
     pub fn commit(self, rows: u64, files: Vec<String>) -> Result<PathBuf, ExecutionError> {
         self.remove_stray_files(&files)?;
         let marker = OutputMarker { writer: self.writer.clone(), token: self.token.clone(), rows, files };
-        let text = serde_json::to_vec_pretty(&marker).map_err(ExecutionError::internal)?;
+        let marker_json = serde_json::to_vec_pretty(&marker).map_err(ExecutionError::internal)?;
         let io_error =
             |path: &Path, e: std::io::Error| ExecutionError::internal(format!("failed to write {}: {e}", path.display()));
-        std::fs::write(self.staging.join(MARKER), text).map_err(|e| io_error(&self.staging, e))?;
+        std::fs::write(self.staging.join(MARKER), marker_json).map_err(|e| io_error(&self.staging, e))?;
+        // Check again, because the destination may have changed since the committer was opened.
         check_replaceable(&self.target, &self.writer)?;
-        let old = self.staging.with_extension("old");
+        let backup = self.staging.with_extension("old");
         if self.target.exists() {
-            remove_if_exists(&old)?;
-            std::fs::rename(&self.target, &old).map_err(|e| io_error(&old, e))?;
+            remove_if_exists(&backup)?;
+            std::fs::rename(&self.target, &backup).map_err(|e| io_error(&backup, e))?;
             if let Err(error) = std::fs::rename(&self.staging, &self.target) {
-                std::fs::rename(&old, &self.target).map_err(|e| io_error(&self.target, e))?;
+                std::fs::rename(&backup, &self.target).map_err(|e| io_error(&self.target, e))?;
                 return Err(io_error(&self.target, error));
             }
         } else {
             std::fs::rename(&self.staging, &self.target).map_err(|e| io_error(&self.target, e))?;
         }
         // The old output was renamed just now, or by an earlier attempt that was killed between the two renames.
-        remove_if_exists(&old)?;
+        remove_if_exists(&backup)?;
         Ok(self.target.clone())
     }
 }
@@ -117,17 +120,18 @@ fn read_marker(file: &Path) -> Option<OutputMarker> {
     std::fs::read(file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
 }
 
-fn remove_if_exists(folder: &Path) -> Result<(), ExecutionError> {
-    match std::fs::remove_dir_all(folder) {
+fn remove_if_exists(directory: &Path) -> Result<(), ExecutionError> {
+    match std::fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(ExecutionError::internal(format!("failed to remove {}: {error}", folder.display())))
+            Err(ExecutionError::internal(format!("failed to remove {}: {error}", directory.display())))
         }
         _ => Ok(()),
     }
 }
 
+/// Fails unless the directory is absent, is empty, or has commit markers that all name `writer` as the owner.
 fn check_replaceable(target: &Path, writer: &str) -> Result<(), ExecutionError> {
-    let reject = |why: String| Err(cannot_overwrite(&target.display().to_string(), &why));
+    let reject = |reason: String| Err(cannot_overwrite(&target.display().to_string(), &reason));
     let names: Vec<_> = match std::fs::read_dir(target) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(e) => return reject(e.to_string()),

@@ -32,7 +32,8 @@ struct CommitPlan {
     /// The file name of the commit marker.
     marker: String,
     /// The content of the commit marker.
-    written: OutputMarker,
+    #[serde(rename = "written")]
+    marker_content: OutputMarker,
     /// Pairs of a staged file name and its final name.
     moves: Vec<(String, String)>,
     /// The existing files that the commit deletes.
@@ -48,7 +49,7 @@ pub struct ObjectCommitter {
 }
 
 pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
-    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     if target.mode == WriteMode::Append {
         return Ok(());
     }
@@ -59,7 +60,7 @@ pub(super) async fn find_committed(
     stores: &StoreRegistry,
     target: &OutputTarget,
 ) -> Result<Option<(String, u64)>, ExecutionError> {
-    let location = stores.canonical(&target.to).map_err(denied_to_job_error)?;
+    let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     recover_commits(stores, &location).await?;
     let marker: Option<OutputMarker> = read(stores, &join(&location, &marker_name(target))).await?;
     let marker = marker.filter(|marker| marker.writer == target.writer && marker.token == target.token);
@@ -69,8 +70,8 @@ pub(super) async fn find_committed(
 impl ObjectCommitter {
     pub(super) async fn open(stores: &StoreRegistry, target: &OutputTarget) -> Result<Self, ExecutionError> {
         check(stores, target).await?;
-        let place = stores.canonical(&target.to).map_err(denied_to_job_error)?;
-        Ok(Self { stores: stores.clone(), location: place, target: target.clone() })
+        let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
+        Ok(Self { stores: stores.clone(), location, target: target.clone() })
     }
 
     pub(super) fn staging(&self) -> String {
@@ -90,9 +91,10 @@ impl ObjectCommitter {
             WriteMode::Append => Vec::new(),
             _ => replaceable_files(&self.stores, &self.location, &self.target.writer).await?,
         };
+        // A file that is overwritten under the same name must not be deleted afterward.
         let replaced = replaced.into_iter().filter(|old| !files.contains(old)).collect();
-        let written = OutputMarker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
-        let plan = CommitPlan { marker: marker_name(&self.target), written, moves, replaced };
+        let marker_content = OutputMarker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
+        let plan = CommitPlan { marker: marker_name(&self.target), marker_content, moves, replaced };
         write(&self.stores, &format!("{}/{PLAN_FILE}", self.staging()), &plan).await?;
         apply_plan(&self.stores, &self.location, &self.target.token, &plan).await?;
         Ok(self.location)
@@ -100,7 +102,7 @@ impl ObjectCommitter {
 
     pub(super) async fn discard(self) {
         let staging = self.staging();
-        if let Err(error) = self.stores.delete_folder(&staging).await {
+        if let Err(error) = self.stores.delete_directory(&staging).await {
             tracing::warn!(folder = staging, %error, "failed to remove the staging directory");
         }
         remove_empty_directories(&self.stores, &staging);
@@ -120,29 +122,30 @@ async fn replaceable_files(stores: &StoreRegistry, location: &str, writer: &str)
     let names =
         existing.iter().filter_map(|file| file.strip_prefix(location)).map(|name| name.trim_start_matches('/').to_owned());
     let (staged, names): (Vec<_>, Vec<_>) = names.partition(|name| name.starts_with(&format!("{TEMPORARY}/")));
-    let (markers, others): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_marker(name));
-    let (mut owned, mut written) = (BTreeSet::new(), Vec::new());
+    let (markers, data_files): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_marker(name));
+    let (mut owned_files, mut marker_contents) = (BTreeSet::new(), Vec::new());
     for name in markers {
-        written.extend(read::<OutputMarker>(stores, &join(location, &name)).await?);
-        owned.extend((name != MARKER).then_some(name));
+        marker_contents.extend(read::<OutputMarker>(stores, &join(location, &name)).await?);
+        // The markers of appends are deleted with their files. The main marker is overwritten instead.
+        owned_files.extend((name != MARKER).then_some(name));
     }
     // A run that was killed during its commit has a plan but no marker yet.
     for name in staged.iter().filter(|name| name.ends_with(&format!("/{PLAN_FILE}"))) {
         let Some(plan) = read::<CommitPlan>(stores, &join(location, name)).await? else { continue };
-        owned.extend(plan.replaced);
-        written.push(plan.written);
+        owned_files.extend(plan.replaced);
+        marker_contents.push(plan.marker_content);
     }
-    for marker in written {
+    for marker in marker_contents {
         if marker.writer != writer {
             return Err(cannot_overwrite(location, &format!("it was written by `{}`", marker.writer)));
         }
-        owned.extend(marker.files);
+        owned_files.extend(marker.files);
     }
     // Hidden files of other tools, such as `_SUCCESS`, hold no rows and are ignored.
-    let is_unowned = |name: &&String| !owned.contains(*name) && !name.starts_with(['_', '.']);
-    match others.iter().find(is_unowned) {
+    let is_unowned = |name: &&String| !owned_files.contains(*name) && !name.starts_with(['_', '.']);
+    match data_files.iter().find(is_unowned) {
         Some(_) => Err(cannot_overwrite(location, "it contains files that this job did not write")),
-        None => Ok(owned.into_iter().collect()),
+        None => Ok(owned_files.into_iter().collect()),
     }
 }
 
@@ -161,6 +164,7 @@ async fn recover_commits(stores: &StoreRegistry, location: &str) -> Result<(), E
     Ok(())
 }
 
+/// Copies the staged files, deletes the replaced ones, writes the marker and removes the staging directory.
 async fn apply_plan(stores: &StoreRegistry, location: &str, token: &str, plan: &CommitPlan) -> Result<(), ExecutionError> {
     let staging = format!("{location}/{TEMPORARY}/{token}");
     for batch in plan.moves.chunks(CONCURRENT_COPIES) {
@@ -170,7 +174,7 @@ async fn apply_plan(stores: &StoreRegistry, location: &str, token: &str, plan: &
         let old = join(location, old);
         retry::with_store_retries(|| stores.delete(&old)).await?;
     }
-    write(stores, &join(location, &plan.marker), &plan.written).await?;
+    write(stores, &join(location, &plan.marker), &plan.marker_content).await?;
     // Delete the plan last, so that an interrupted cleanup is resumed by the next run.
     let mut remaining = retry::with_store_retries(|| stores.list(&staging)).await?;
     remaining.sort_by_key(|file| file.ends_with(&format!("/{PLAN_FILE}")));
@@ -185,16 +189,16 @@ async fn copy_staged_file(stores: &StoreRegistry, from: String, to: String) -> R
     match retry::with_store_retries(|| stores.copy(&from, &to)).await {
         // Another process is applying the same plan and has already moved this file.
         Err(DataError::NotFound { .. }) if stores.size(&to).await?.is_some() => Ok(()),
-        moved => moved,
+        result => result,
     }
 }
 
 /// Removes a local staging directory and its parent if they are empty. Object stores have no directories.
 pub(super) fn remove_empty_directories(stores: &StoreRegistry, staging: &str) {
-    let Ok(folder) = stores.resolve_local_path(staging) else { return };
-    for folder in folder.ancestors().take(2) {
+    let Ok(directory) = stores.resolve_local_path(staging) else { return };
+    for directory in directory.ancestors().take(2) {
         // Ignore errors, because another run may be using the directory or may have removed it.
-        let _ = std::fs::remove_dir(folder);
+        let _ = std::fs::remove_dir(directory);
     }
 }
 

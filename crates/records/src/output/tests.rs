@@ -14,7 +14,7 @@ fn stores(folder: &Path) -> StoreRegistry {
 }
 
 fn target(to: &Path, mode: WriteMode, writer: &str, token: &str) -> OutputTarget {
-    OutputTarget { to: to.to_str().unwrap().into(), mode, format: None, writer: writer.into(), token: token.into() }
+    OutputTarget { location: to.to_str().unwrap().into(), mode, format: None, writer: writer.into(), token: token.into() }
 }
 
 /// Stages and commits files that contain `text`, as the workers and the driver do.

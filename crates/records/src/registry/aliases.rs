@@ -17,9 +17,11 @@ const LOOKBACK: u32 = 16;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AliasChangeReason {
     /// The operating system user, or the name of a job.
-    pub by: String,
+    #[serde(rename = "by")]
+    pub author: String,
     /// The reason, as free text.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub message: String,
     /// The ID of the job that makes the change.
     pub job: Option<String>,
     /// Whether the alias returns to a version that it pointed to before.
@@ -27,7 +29,7 @@ pub struct AliasChangeReason {
     /// A compare-and-swap precondition: the version that the alias must point to, or `Some(None)` if it must not exist
     /// yet.
     #[serde(skip)]
-    pub instead_of: Option<Option<u32>>,
+    pub expected_version: Option<Option<u32>>,
 }
 
 /// One entry in the history of a model's aliases.
@@ -38,9 +40,11 @@ pub struct AliasChange {
     /// The new version.
     pub version: u32,
     /// The previous version, if there was one.
-    pub before: Option<u32>,
+    #[serde(rename = "before")]
+    pub previous_version: Option<u32>,
     /// The time of the change, as RFC 3339 in UTC.
-    pub at: String,
+    #[serde(rename = "at")]
+    pub changed_at: String,
     /// The author and the reason.
     #[serde(flatten)]
     pub reason: AliasChangeReason,
@@ -51,8 +55,9 @@ struct AliasFile {
     /// The change that produced this file. Its key is not a valid alias name. Files from older releases do not have it.
     #[serde(rename = "@change", default)]
     change: Option<VersionedRecord<AliasChange>>,
+    // The version that each alias points to.
     #[serde(flatten)]
-    all: BTreeMap<String, u32>,
+    versions: BTreeMap<String, u32>,
 }
 
 /// Returns the versions that successive rollbacks of `alias` restore, as a stack whose last element is restored first.
@@ -60,8 +65,8 @@ pub fn rollback_stack(history: &[AliasChange], alias: &str) -> Vec<u32> {
     let mut stack = Vec::new();
     for change in history.iter().filter(|change| change.alias == alias) {
         match stack.iter().rposition(|version| *version == change.version).filter(|_| change.reason.rollback) {
-            Some(at) => stack.truncate(at),
-            None => stack.extend(change.before),
+            Some(position) => stack.truncate(position),
+            None => stack.extend(change.previous_version),
         }
     }
     stack
@@ -70,7 +75,7 @@ pub fn rollback_stack(history: &[AliasChange], alias: &str) -> Vec<u32> {
 impl ModelRegistry {
     /// Points an alias to a version. A job's update is applied at most once.
     ///
-    /// Returns `false` if the precondition [`AliasChangeReason::instead_of`] does not hold.
+    /// Returns `false` if the precondition [`AliasChangeReason::expected_version`] does not hold.
     pub async fn set_alias(
         &self,
         name: &str,
@@ -78,25 +83,31 @@ impl ModelRegistry {
         version: u32,
         reason: &AliasChangeReason,
     ) -> Result<bool, RegistryError> {
+        // Retry if a concurrent writer takes the next file number first.
         loop {
             let number = self.last_change(name).await?;
-            let mut all = self.aliases_at(name, number).await?.all;
-            let before = all.insert(alias.to_owned(), version);
-            let is_own = |change: &AliasChange| reason.job.is_some() && change.reason.job == reason.job && change.alias == alias;
-            if before == Some(version) || self.changes(name, number.saturating_sub(LOOKBACK), number).await?.iter().any(is_own) {
+            let mut versions = self.aliases_at(name, number).await?.versions;
+            let previous_version = versions.insert(alias.to_owned(), version);
+            let is_from_this_job =
+                |change: &AliasChange| reason.job.is_some() && change.reason.job == reason.job && change.alias == alias;
+            // There is nothing to do if the alias already points to the version, or if this job changed it before a
+            // crash.
+            if previous_version == Some(version)
+                || self.changes(name, number.saturating_sub(LOOKBACK), number).await?.iter().any(is_from_this_job)
+            {
                 return Ok(true);
             }
-            if reason.instead_of.is_some_and(|expected| expected != before) {
+            if reason.expected_version.is_some_and(|expected| expected != previous_version) {
                 return Ok(false);
             }
             let change = Some(VersionedRecord::new(AliasChange {
                 alias: alias.to_owned(),
                 version,
-                before,
-                at: crate::format_rfc3339(crate::now_ns()),
+                previous_version,
+                changed_at: crate::format_rfc3339(crate::now_ns()),
                 reason: reason.clone(),
             }));
-            if self.store.create(&alias_file(name, number + 1), &AliasFile { change, all }).await? {
+            if self.store.create(&alias_file(name, number + 1), &AliasFile { change, versions }).await? {
                 return Ok(true);
             }
         }
@@ -104,7 +115,7 @@ impl ModelRegistry {
 
     /// Returns the current aliases of a model.
     pub async fn aliases(&self, name: &str) -> Result<BTreeMap<String, u32>, RegistryError> {
-        Ok(self.aliases_at(name, self.last_change(name).await?).await?.all)
+        Ok(self.aliases_at(name, self.last_change(name).await?).await?.versions)
     }
 
     /// Returns the alias changes of a model, oldest first.
@@ -112,6 +123,7 @@ impl ModelRegistry {
         self.changes(name, 0, self.last_change(name).await?).await
     }
 
+    /// Returns the changes with numbers in `after + 1..=last`.
     async fn changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<AliasChange>, RegistryError> {
         let mut changes = Vec::new();
         for number in after + 1..=last {

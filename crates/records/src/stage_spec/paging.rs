@@ -44,19 +44,19 @@ impl StageSpecWriter {
     /// Stores the document that workers fetch for a stage, and returns its hash.
     pub async fn put(&self, documents: &DocumentStore, spec: &StageSpecification) -> Result<String, ExecutionError> {
         let mut spec = spec.clone();
-        let Some(dataset) = spec.find_dataset() else { return documents.put(&spec).await };
+        let Some(dataset) = spec.dataset_mut() else { return documents.put(&spec).await };
         let Some(index) = PageIndex::plan(dataset) else { return documents.put(&spec).await };
-        let mut written = self.0.lock().await;
-        let paged = match written.latest.take().filter(|latest| latest.dataset == *dataset) {
+        let mut written_pages = self.0.lock().await;
+        let paged = match written_pages.latest.take().filter(|latest| latest.dataset == *dataset) {
             Some(latest) => latest,
-            None => written.write(documents, dataset, index).await?,
+            None => written_pages.write(documents, dataset, index).await?,
         };
         // A worker cannot compute the fingerprint without the files.
         (dataset.files, dataset.units, dataset.origin) = (Vec::new(), Vec::new(), Some(paged.fingerprint.clone()));
         let index = paged.index.clone();
-        written.latest = Some(paged);
-        drop(written);
-        documents.put(&StageSpecification::Paged { work: Box::new(spec), index }).await
+        written_pages.latest = Some(paged);
+        drop(written_pages);
+        documents.put(&StageSpecification::Paged { spec: Box::new(spec), index }).await
     }
 }
 
@@ -98,7 +98,7 @@ fn encode<T: Serialize + ?Sized>(value: &T) -> Result<(String, Bytes), Execution
 }
 
 impl StageSpecification {
-    fn find_dataset(&mut self) -> Option<&mut Dataset> {
+    fn dataset_mut(&mut self) -> Option<&mut Dataset> {
         match self {
             StageSpecification::Count { dataset }
             | StageSpecification::Materialise { dataset, .. }

@@ -51,7 +51,7 @@ pub struct ConnectionOrigin {
     /// The remote address, for logging.
     pub address: String,
     /// The expiry time of the connection.
-    pub validity: ConnectionExpiry,
+    pub expiry: ConnectionExpiry,
 }
 
 /// The expiry time of a connection, which is that of the peer's certificate.
@@ -173,8 +173,8 @@ fn describe_denial(peer: &AuthenticatedPeer, access: Option<MethodAccess>, path:
     let names = |roles: &[PeerRole]| roles.iter().map(|r| r.name()).collect::<Vec<_>>().join(", ");
     match access {
         Some(MethodAccess::Roles(roles)) => {
-            let given = if peer.roles.is_empty() { "none".to_owned() } else { names(peer.roles) };
-            format!("{path} is for the role {}, but `{}` has {given}", names(roles), peer.name)
+            let peer_roles = if peer.roles.is_empty() { "none".to_owned() } else { names(peer.roles) };
+            format!("{path} is for the role {}, but `{}` has {peer_roles}", names(roles), peer.name)
         }
         Some(MethodAccess::Open) | None => format!("{path} is not an allowed method"),
     }
@@ -185,14 +185,14 @@ fn authenticate(auth: &AuthMethod, request: &http::Request<Body>) -> Option<Auth
     match auth {
         AuthMethod::Certificate => request.extensions().get::<ConnectionOrigin>()?.peer.clone(),
         AuthMethod::Secret(secrets) => {
-            let given = request.headers().get(http::header::AUTHORIZATION)?.as_bytes();
+            let credential = request.headers().get(http::header::AUTHORIZATION)?.as_bytes();
             // Compare against every secret, so that the timing does not reveal which one matched.
-            let all = secrets.cluster.matches(given).then_some(PeerRole::ALL);
+            let all_roles = secrets.cluster.matches(credential).then_some(PeerRole::ALL);
             let role = secrets.roles.iter().fold(None, |found, (role, secret)| {
-                let matches = secret.matches(given);
+                let matches = secret.matches(credential);
                 found.or(matches.then(|| role.as_slice()))
             });
-            Some(AuthenticatedPeer { name: "local".to_owned(), roles: all.or(role)? })
+            Some(AuthenticatedPeer { name: "local".to_owned(), roles: all_roles.or(role)? })
         }
     }
 }
@@ -215,11 +215,7 @@ mod tests {
             let value = http::HeaderValue::from_bytes(header.as_encoded_bytes()).unwrap();
             request.headers_mut().insert(http::header::AUTHORIZATION, value);
         }
-        request.extensions_mut().insert(ConnectionOrigin {
-            peer,
-            address: "here".to_owned(),
-            validity: ConnectionExpiry::never(),
-        });
+        request.extensions_mut().insert(ConnectionOrigin { peer, address: "here".to_owned(), expiry: ConnectionExpiry::never() });
         authorize(auth, &request).map_err(|status| status.code())
     }
 

@@ -30,10 +30,11 @@ impl LogRateLimiter {
 
     fn record_event_at(&self, now: Instant) -> LogDecision {
         let mut window = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let (began, used) = window.filter(|(began, _)| now.duration_since(*began) < WINDOW).unwrap_or((now, 0));
-        *window = Some((began, used.saturating_add(1)));
-        match used + 1 {
-            used if used < MAX_LINES => LogDecision::Log,
+        let (window_start, event_count) =
+            window.filter(|(window_start, _)| now.duration_since(*window_start) < WINDOW).unwrap_or((now, 0));
+        *window = Some((window_start, event_count.saturating_add(1)));
+        match event_count + 1 {
+            event_count if event_count < MAX_LINES => LogDecision::Log,
             MAX_LINES => LogDecision::LogLast,
             _ => LogDecision::Suppress,
         }

@@ -17,7 +17,7 @@ use tonic::codegen::http::uri::Authority;
 use super::ConnectError;
 use super::transport::TransportStream;
 use crate::role::PeerRole;
-use crate::tls::{CertificateInfo, TlsFiles, client_config, joining_config, peer_config};
+use crate::tls::{CertificateInfo, TlsFiles, client_config, enrollment_config, peer_config};
 
 /// The TCP connect timeout for each address that a host name resolves to.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ enum DialMode {
     /// TLS to a coordinator. The files are read for each connection, so that a renewed certificate is picked up.
     Tls(TlsFiles),
     /// TLS for enrollment, with a pinned certificate authority and no client certificate.
-    Joining(Arc<ClientConfig>),
+    Enrollment(Arc<ClientConfig>),
 }
 
 impl TransportDialer {
@@ -62,18 +62,18 @@ impl TransportDialer {
     }
 
     /// Creates a dialer that trusts the certificate authority with this fingerprint.
-    pub fn joining(address: &str, fingerprint: &str) -> Result<Self, ConnectError> {
-        Self::new(address, DialMode::Joining(Arc::new(joining_config(fingerprint)?)))
+    pub fn for_enrollment(address: &str, fingerprint: &str) -> Result<Self, ConnectError> {
+        Self::new(address, DialMode::Enrollment(Arc::new(enrollment_config(fingerprint)?)))
     }
 
-    fn new(address: &str, how: DialMode) -> Result<Self, ConnectError> {
+    fn new(address: &str, mode: DialMode) -> Result<Self, ConnectError> {
         let invalid = || ConnectError::Address(address.to_owned());
         let authority: Authority = address.parse().map_err(|_| invalid())?;
         let port = authority.port_u16().filter(|port| *port > 0).ok_or_else(invalid)?;
         if authority.host().is_empty() || authority.as_str().contains('@') {
             return Err(invalid());
         }
-        Ok(Self { authority, port, mode: how })
+        Ok(Self { authority, port, mode })
     }
 
     /// Returns the address as `HOST:PORT`.
@@ -89,12 +89,12 @@ impl TransportDialer {
     pub async fn dial(&self) -> Result<TokioIo<TransportStream>, ConnectError> {
         let stream = self.connect_tcp().await?;
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.perform_handshake(stream));
-        let wire = handshake.await.map_err(|_| {
+        let transport = handshake.await.map_err(|_| {
             let hint = if matches!(self.mode, DialMode::Plain) { "; check whether it requires TLS" } else { "" };
             let seconds = HANDSHAKE_TIMEOUT.as_secs();
             self.unreachable(format!("it accepted the connection but sent nothing for {seconds} s{hint}"))
         })?;
-        Ok(TokioIo::new(wire?))
+        Ok(TokioIo::new(transport?))
     }
 
     /// Tries each address of the host in turn, and returns the first TCP connection that succeeds.
@@ -123,7 +123,7 @@ impl TransportDialer {
             DialMode::Plain => return self.wait_for_server(TransportStream::plain(stream)).await,
             DialMode::Tls(files) => Arc::new(client_config(files)?),
             DialMode::Peer(files) => Arc::new(peer_config(files)?),
-            DialMode::Joining(config) => Arc::clone(config),
+            DialMode::Enrollment(config) => Arc::clone(config),
         };
         let name = ServerName::try_from(self.host().to_owned()).map_err(|_| ConnectError::Address(self.address().to_owned()))?;
         let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|e| self.classify_handshake_error(&e))?;
@@ -137,14 +137,14 @@ impl TransportDialer {
         self.wait_for_server(TransportStream::tls(stream)).await
     }
 
-    async fn wait_for_server(&self, mut wire: TransportStream) -> Result<TransportStream, ConnectError> {
-        wire.wait_for_first_bytes().await.map_err(|e| self.classify_handshake_error(&e))?;
-        Ok(wire)
+    async fn wait_for_server(&self, mut transport: TransportStream) -> Result<TransportStream, ConnectError> {
+        transport.wait_for_first_bytes().await.map_err(|e| self.classify_handshake_error(&e))?;
+        Ok(transport)
     }
 
     /// Converts an I/O error during the handshake to a [`ConnectError`].
     fn classify_handshake_error(&self, error: &std::io::Error) -> ConnectError {
-        let Some(tls) = error.get_ref().and_then(|e| e.downcast_ref::<Error>()) else {
+        let Some(tls_error) = error.get_ref().and_then(|e| e.downcast_ref::<Error>()) else {
             return self.unreachable(match error.kind() {
                 std::io::ErrorKind::UnexpectedEof => {
                     "it closed the connection immediately; check that both sides use TLS or that neither does".to_owned()
@@ -152,10 +152,10 @@ impl TransportDialer {
                 _ => error.to_string(),
             });
         };
-        match tls {
+        match tls_error {
             Error::InvalidCertificate(reason) => self.untrusted(format!("its certificate is invalid ({reason})")),
             Error::AlertReceived(alert) => self.refused(describe_alert(*alert)),
-            Error::InvalidMessage(_) => self.unreachable(format!("it does not use TLS ({tls})")),
+            Error::InvalidMessage(_) => self.unreachable(format!("it does not use TLS ({tls_error})")),
             other => self.unreachable(other.to_string()),
         }
     }

@@ -28,7 +28,7 @@ const NODE_FILE: &str = "node.pem";
 /// The file with the CA certificates.
 const CA_FILE: &str = "ca.pem";
 /// The maximum age of a certificate before it is renewed, in seconds.
-const DAY: i64 = 86_400;
+const MAX_AGE_BEFORE_RENEWAL_SECONDS: i64 = 86_400;
 /// The maximum time to sleep between checks of the wall clock, because the machine may be suspended in the meantime.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// The delay after a failed renewal. A tenth of the certificate's remaining lifetime is used if that is shorter.
@@ -89,21 +89,21 @@ impl JoinError {
 
 /// Returns a connection target that uses this node's certificate, enrolling with the join token if necessary.
 ///
-/// A valid certificate in the `state` directory is reused. A restart therefore needs no new token, and a used token
-/// file can be deleted.
-pub async fn join(address: &str, token_file: &Path, name: &str, state: &Path) -> Result<ConnectionTarget, JoinError> {
-    let files = TlsFiles { ca: state.join(CA_FILE), certificate: state.join(NODE_FILE), key: state.join(NODE_FILE) };
+/// A valid certificate in `state_dir` is reused. A restart therefore needs no new token, and a used token file can be
+/// deleted.
+pub async fn join(address: &str, token_file: &Path, name: &str, state_dir: &Path) -> Result<ConnectionTarget, JoinError> {
+    let files = TlsFiles { ca: state_dir.join(CA_FILE), certificate: state_dir.join(NODE_FILE), key: state_dir.join(NODE_FILE) };
     match std::fs::read_to_string(token_file) {
         Ok(text) => {
             let token = JoinToken::read(&text)?;
             if !has_valid_certificate(&files, &token)? {
-                enroll(address, &token, name, state, &files).await?;
+                enroll(address, &token, name, state_dir, &files).await?;
             }
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && files.check(PeerRole::Worker).is_ok() => {}
         Err(error) => return Err(JoinError::TokenFile { path: token_file.to_owned(), reason: error.to_string() }),
     }
-    Ok(ConnectionTarget { address: address.to_owned(), trust: ClusterCredentials::Tls(files) })
+    Ok(ConnectionTarget { address: address.to_owned(), credentials: ClusterCredentials::Tls(files) })
 }
 
 /// Calls [`join`], retrying with backoff while the coordinator is unavailable, so that a worker can start before its
@@ -112,14 +112,14 @@ pub async fn join_with_retry(
     address: &str,
     token_file: &Path,
     name: &str,
-    state: &Path,
+    state_dir: &Path,
     timeout: Option<Duration>,
 ) -> Result<ConnectionTarget, JoinError> {
     let mut backoff = ExponentialBackoff::new(Duration::from_millis(100), Duration::from_secs(2));
-    let began = Instant::now();
+    let start = Instant::now();
     loop {
-        match join(address, token_file, name, state).await {
-            Err(error) if error.is_retryable() && timeout.is_none_or(|limit| began.elapsed() < limit) => {
+        match join(address, token_file, name, state_dir).await {
+            Err(error) if error.is_retryable() && timeout.is_none_or(|limit| start.elapsed() < limit) => {
                 if backoff.tries() == 0 {
                     warn!(%error, "not enrolled yet; trying again");
                 }
@@ -145,7 +145,8 @@ fn has_valid_certificate(files: &TlsFiles, token: &JoinToken) -> Result<bool, Jo
     }
     match files.check(token.role()) {
         Ok(_) => Ok(true),
-        Err(error @ (TlsError::Read { .. } | TlsError::Exposed { .. })) => Err(PkiError::from(error).into()),
+        // The user must fix an unreadable or exposed file. Enrolling again would hide the problem.
+        Err(error @ (TlsError::Read { .. } | TlsError::InsecurePermissions { .. })) => Err(PkiError::from(error).into()),
         Err(error) => {
             info!(%error, "the stored certificate is not usable; enrolling with the token");
             Ok(false)
@@ -153,8 +154,8 @@ fn has_valid_certificate(files: &TlsFiles, token: &JoinToken) -> Result<bool, Jo
     }
 }
 
-async fn enroll(address: &str, token: &JoinToken, name: &str, state: &Path, files: &TlsFiles) -> Result<(), JoinError> {
-    create_private_dir(state)?;
+async fn enroll(address: &str, token: &JoinToken, name: &str, state_dir: &Path, files: &TlsFiles) -> Result<(), JoinError> {
+    create_private_dir(state_dir)?;
     let channel = connect_to_join(address, token.authority()).await?;
     let (key, request) = new_key()?;
     let request = EnrollNodeRequest { token: token.expose().to_owned(), request, name: name.to_owned() };
@@ -162,8 +163,9 @@ async fn enroll(address: &str, token: &JoinToken, name: &str, state: &Path, file
     let response = NodeServiceClient::new(channel).enroll_node(request).await;
     let response = response.map_err(|s| refused(s.message().to_owned(), s.code() == tonic::Code::Unavailable))?.into_inner();
     let authority = response.authority.as_bytes();
-    let pinned = CertificateDer::pem_slice_iter(authority).filter_map(Result::ok).any(|c| fingerprint(&c) == token.authority());
-    if !pinned {
+    let matches_token =
+        CertificateDer::pem_slice_iter(authority).filter_map(Result::ok).any(|c| fingerprint(&c) == token.authority());
+    if !matches_token {
         return Err(refused("its certificate authority does not match the token".to_owned(), false));
     }
     install_certificate(files, &response.authority, &response.certificate, &key, token.role())?;
@@ -188,13 +190,13 @@ fn install_certificate(
     key: &KeyPair,
     role: PeerRole,
 ) -> Result<CertificateInfo, PkiError> {
-    let (node, ca) = (files.certificate.with_extension("candidate"), files.ca.with_extension("candidate"));
-    let both = format!("{certificate}{}", key.serialize_pem());
-    write_atomically(&ca, 0o644, authority)?;
-    write_atomically(&node, 0o600, &both)?;
-    let candidate = TlsFiles { ca: ca.clone(), certificate: node.clone(), key: node.clone() };
+    let (node_candidate, ca_candidate) = (files.certificate.with_extension("candidate"), files.ca.with_extension("candidate"));
+    let certificate_and_key = format!("{certificate}{}", key.serialize_pem());
+    write_atomically(&ca_candidate, 0o644, authority)?;
+    write_atomically(&node_candidate, 0o600, &certificate_and_key)?;
+    let candidate = TlsFiles { ca: ca_candidate.clone(), certificate: node_candidate.clone(), key: node_candidate.clone() };
     let leaf = candidate.check(role)?.leaf;
-    for (from, to) in [(&ca, &files.ca), (&node, &files.certificate)] {
+    for (from, to) in [(&ca_candidate, &files.ca), (&node_candidate, &files.certificate)] {
         std::fs::rename(from, to).map_err(|e| PkiError::Write { path: to.clone(), reason: e.to_string() })?;
     }
     Ok(leaf)
@@ -244,23 +246,23 @@ async fn run_renewal_loop(files: TlsFiles, mut client: NodeServiceClient<Cluster
 
 async fn renew(
     files: &TlsFiles,
-    old: &CertificateInfo,
+    current: &CertificateInfo,
     client: &mut NodeServiceClient<ClusterChannel>,
 ) -> Result<CertificateInfo, String> {
     let (key, request) = new_key().map_err(|e| e.to_string())?;
     let response =
         client.renew_certificate(RenewCertificateRequest { request }).await.map_err(|s| s.message().to_owned())?.into_inner();
-    let role = old.role.ok_or_else(|| format!("the certificate of `{}` has no role", old.name))?;
+    let role = current.role.ok_or_else(|| format!("the certificate of `{}` has no role", current.name))?;
     install_certificate(files, &response.authority, &response.certificate, &key, role).map_err(|e| e.to_string())
 }
 
 /// Returns the time until renewal is due: after two thirds of the certificate's lifetime or after a day, whichever
 /// comes first.
 fn time_until_renewal(leaf: &CertificateInfo, now: i64) -> Duration {
-    let issued = leaf.not_before + BACKDATE_SECONDS;
-    let life = leaf.not_after - issued;
-    let at = (leaf.not_after - life / 3).min(issued + DAY);
-    Duration::from_secs(at.saturating_sub(now).max(0) as u64)
+    let issued_at = leaf.not_before + BACKDATE_SECONDS;
+    let lifetime = leaf.not_after - issued_at;
+    let renew_at = (leaf.not_after - lifetime / 3).min(issued_at + MAX_AGE_BEFORE_RENEWAL_SECONDS);
+    Duration::from_secs(renew_at.saturating_sub(now).max(0) as u64)
 }
 
 #[cfg(test)]
@@ -277,8 +279,11 @@ mod tests {
             not_after: life,
             serial: String::new(),
         };
-        assert_eq!(time_until_renewal(&leaf(14 * DAY), 400), Duration::from_secs(86_000));
+        assert_eq!(time_until_renewal(&leaf(14 * MAX_AGE_BEFORE_RENEWAL_SECONDS), 400), Duration::from_secs(86_000));
         assert_eq!(time_until_renewal(&leaf(900), 0), Duration::from_secs(600));
-        assert_eq!(time_until_renewal(&leaf(14 * DAY), 2 * DAY), Duration::ZERO);
+        assert_eq!(
+            time_until_renewal(&leaf(14 * MAX_AGE_BEFORE_RENEWAL_SECONDS), 2 * MAX_AGE_BEFORE_RENEWAL_SECONDS),
+            Duration::ZERO
+        );
     }
 }

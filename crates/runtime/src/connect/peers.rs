@@ -8,27 +8,29 @@ use crate::role::PeerRole;
 /// Opens connections to the workers of a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterPeers {
-    trust: ClusterCredentials,
+    credentials: ClusterCredentials,
 }
 
 impl ClusterPeers {
     /// Creates the connector of a worker, which presents its own credentials.
-    pub fn for_worker(trust: ClusterCredentials) -> Self {
-        Self { trust }
+    pub fn for_worker(credentials: ClusterCredentials) -> Self {
+        Self { credentials }
     }
 
     /// Creates the connector of a coordinator. Workers only know the secret of their role, so it derives that one from
     /// the cluster secret.
-    pub fn for_coordinator(trust: ClusterCredentials) -> Self {
-        match trust {
-            ClusterCredentials::Secret(secret) => Self { trust: ClusterCredentials::Secret(secret.for_role(PeerRole::Worker)) },
-            tls @ ClusterCredentials::Tls(_) => Self { trust: tls },
+    pub fn for_coordinator(credentials: ClusterCredentials) -> Self {
+        match credentials {
+            ClusterCredentials::Secret(secret) => {
+                Self { credentials: ClusterCredentials::Secret(secret.for_role(PeerRole::Worker)) }
+            }
+            tls @ ClusterCredentials::Tls(_) => Self { credentials: tls },
         }
     }
 
     /// Opens a connection to the worker at `HOST:PORT`.
     pub async fn open_channel(&self, address: &str) -> Result<ClusterChannel, Status> {
-        let target = ConnectionTarget { address: address.to_owned(), trust: self.trust.clone() };
+        let target = ConnectionTarget { address: address.to_owned(), credentials: self.credentials.clone() };
         connect_peer(&target).await.map_err(|error| Status::unavailable(describe_worker_error(&error)))
     }
 }

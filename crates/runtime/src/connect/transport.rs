@@ -36,13 +36,13 @@ impl TransportStream {
 
     /// Waits for the peer's first bytes, and buffers them for the next read.
     pub async fn wait_for_first_bytes(&mut self) -> io::Result<()> {
-        let mut first = vec![0; FIRST_BYTES];
-        let read = self.stream.read(&mut first).await?;
-        if read == 0 {
+        let mut first_bytes = vec![0; FIRST_BYTES];
+        let byte_count = self.stream.read(&mut first_bytes).await?;
+        if byte_count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        first.truncate(read);
-        self.buffered = first;
+        first_bytes.truncate(byte_count);
+        self.buffered = first_bytes;
         Ok(())
     }
 }
@@ -52,9 +52,9 @@ impl AsyncRead for TransportStream {
         if self.buffered.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
-        let take = self.buffered.len().min(buffer.remaining());
-        buffer.put_slice(&self.buffered[..take]);
-        self.buffered.drain(..take);
+        let byte_count = self.buffered.len().min(buffer.remaining());
+        buffer.put_slice(&self.buffered[..byte_count]);
+        self.buffered.drain(..byte_count);
         Poll::Ready(Ok(()))
     }
 }

@@ -98,22 +98,22 @@ impl ModelMonitorGauges {
     /// Exports an observation. Earlier series that it lacks are retained, unless the model version changed or there are
     /// too many.
     pub fn export(&self, model: &str, observation: &MonitoringObservation) {
-        let mut all = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
-        let (version, exported) = all.entry(model.to_owned()).or_default();
+        let mut exported_by_model = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
+        let (version, exported) = exported_by_model.entry(model.to_owned()).or_default();
         if std::mem::replace(version, observation.model.clone()) != observation.model || exported.len() > MAX_SERIES_PER_MODEL {
             for (column, name) in std::mem::take(exported) {
                 self.values.family.remove(&self.values.label_pairs([model, &column, &name]));
             }
         }
-        let figures = observation.figures.iter().flat_map(|(column, figures)| figures.iter().map(move |figure| (column, figure)));
-        for (column, (name, value)) in figures.take(MAX_SERIES_PER_MODEL) {
+        let metrics = observation.figures.iter().flat_map(|(column, metrics)| metrics.iter().map(move |metric| (column, metric)));
+        for (column, (name, value)) in metrics.take(MAX_SERIES_PER_MODEL) {
             self.values.with_labels([model, column, name]).set(*value);
             exported.insert((column.clone(), name.clone()));
         }
         self.violations.with_labels([model]).set(observation.standing.len() as i64);
         self.timestamp
             .with_labels([model])
-            .set(chrono::DateTime::parse_from_rfc3339(&observation.at).map_or(0, |at| at.timestamp()));
+            .set(chrono::DateTime::parse_from_rfc3339(&observation.at).map_or(0, |time| time.timestamp()));
     }
 }
 

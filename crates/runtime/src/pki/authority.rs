@@ -56,14 +56,14 @@ pub struct IssuedCertificate {
 /// A certificate authority with its private key loaded.
 pub struct CertificateAuthority {
     certificate: CertificateDer<'static>,
-    leaf: CertificateInfo,
+    info: CertificateInfo,
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
 impl std::fmt::Debug for CertificateAuthority {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authority").field("name", &self.leaf.name).finish_non_exhaustive()
+        f.debug_struct("Authority").field("name", &self.info.name).finish_non_exhaustive()
     }
 }
 
@@ -78,6 +78,7 @@ impl CertificateAuthority {
         create_private_dir(dir)?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = base_params(name, unix_now(), lifetime)?;
+        // The CA signs only node certificates, so it allows no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
@@ -89,31 +90,31 @@ impl CertificateAuthority {
     /// Loads and validates the CA in `dir`.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
         let invalid = |reason: String| PkiError::InvalidAuthority { path: dir.to_owned(), reason };
-        let mut found = read_pem_certificates("CA certificate", &dir.join(CA_CERTIFICATE))?;
-        if found.len() != 1 {
-            return Err(invalid(format!("{CA_CERTIFICATE} holds {} certificates instead of one", found.len())));
+        let mut certificates = read_pem_certificates("CA certificate", &dir.join(CA_CERTIFICATE))?;
+        if certificates.len() != 1 {
+            return Err(invalid(format!("{CA_CERTIFICATE} holds {} certificates instead of one", certificates.len())));
         }
-        let certificate = found.remove(0);
-        let leaf = CertificateInfo::read(&certificate).map_err(&invalid)?;
+        let certificate = certificates.remove(0);
+        let info = CertificateInfo::read(&certificate).map_err(&invalid)?;
         let der = read_private_key(&dir.join(CA_KEY))?;
-        let pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(|_| {
+        let key_pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(|_| {
             invalid(format!("{CA_KEY} is not an ECDSA P-256 key; create a certificate authority with `sheaf pki init`"))
         })?;
-        if public_key(&certificate).map_err(&invalid)? != pair.der_bytes() {
+        if public_key(&certificate).map_err(&invalid)? != key_pair.der_bytes() {
             return Err(invalid(format!("{CA_KEY} does not belong to {CA_CERTIFICATE}")));
         }
         let now = unix_now();
-        if now < leaf.not_before || now > leaf.not_after {
+        if now < info.not_before || now > info.not_after {
             return Err(invalid("its certificate has expired or is not valid yet; check this machine's clock".to_owned()));
         }
-        let issuer = Issuer::from_ca_cert_der(&certificate, pair)?;
+        let issuer = Issuer::from_ca_cert_der(&certificate, key_pair)?;
         let pem = pem(&certificate);
-        Ok(Self { certificate, leaf, issuer, pem })
+        Ok(Self { certificate, info, issuer, pem })
     }
 
     /// Returns the parsed CA certificate.
     pub fn leaf(&self) -> &CertificateInfo {
-        &self.leaf
+        &self.info
     }
 
     /// Returns the hex SHA-256 digest of the CA certificate, which join tokens pin.
@@ -162,7 +163,7 @@ impl CertificateAuthority {
             ));
         }
         // A certificate must not outlive the CA.
-        let remaining = Duration::from_secs((self.leaf.not_after - now).max(0) as u64);
+        let remaining = Duration::from_secs((self.info.not_after - now).max(0) as u64);
         let mut params = base_params(&spec.name, now, spec.lifetime.min(remaining))?;
         let role = format!("{ROLE_URI}{}", spec.role);
         params.subject_alt_names = spec.hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
@@ -224,17 +225,19 @@ fn to_asn1_time(seconds: i64) -> Result<ASN1Time, PkiError> {
     ASN1Time::from_timestamp(seconds).map_err(|e| PkiError::InvalidRequest(format!("the time {seconds} s is out of range: {e}")))
 }
 
+/// Converts an IP address or a DNS name, which may be a wildcard, to a subject alternative name.
 fn host_name(host: &str) -> Result<SanType, PkiError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(ip));
     }
-    let legal = |label: &str| {
+    // DNS limits a label to 63 bytes and a name to 253.
+    let is_valid_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
             && !label.starts_with('-')
     };
     let labels = host.strip_prefix("*.").unwrap_or(host);
-    if host.len() > 253 || !labels.split('.').all(legal) {
+    if host.len() > 253 || !labels.split('.').all(is_valid_label) {
         return Err(PkiError::InvalidRequest(format!("`{host}` is neither a DNS name nor an IP address (omit the port)")));
     }
     Ok(SanType::DnsName(host.try_into()?))
@@ -242,8 +245,8 @@ fn host_name(host: &str) -> Result<SanType, PkiError> {
 
 /// Checks that a name is safe to use in certificates, file names and logs.
 fn check_name(name: &str) -> Result<(), PkiError> {
-    let legal = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-    if (1..=63).contains(&name.len()) && name.bytes().all(legal) && !name.starts_with('.') {
+    let is_valid_byte = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
+    if (1..=63).contains(&name.len()) && name.bytes().all(is_valid_byte) && !name.starts_with('.') {
         return Ok(());
     }
     Err(PkiError::InvalidRequest(format!(

@@ -33,10 +33,14 @@ const CLOCK_SKEW: i64 = 300;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Payload {
+    /// A random value that makes each token unique.
     id: String,
     role: String,
+    /// The issue time, as a Unix time in seconds.
     issued: i64,
+    /// The expiry, as a Unix time in seconds.
     expires: i64,
+    /// The fingerprint of the CA.
     ca: String,
 }
 
@@ -91,9 +95,10 @@ impl JoinToken {
     /// Parses a token without verifying it.
     pub fn read(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
-        let (signed, _) = decode_parts(text).ok_or(TokenError::Malformed)?;
-        let payload: Payload = serde_json::from_slice(&signed).map_err(|_| TokenError::Malformed)?;
+        let (payload_bytes, _) = decode_parts(text).ok_or(TokenError::Malformed)?;
+        let payload: Payload = serde_json::from_slice(&payload_bytes).map_err(|_| TokenError::Malformed)?;
         let role = payload.role.parse().map_err(|_| TokenError::Malformed)?;
+        // The fingerprint is a SHA-256 digest in hex.
         if payload.ca.len() != 64 || !payload.ca.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Err(TokenError::Malformed);
         }
@@ -143,10 +148,10 @@ impl CertificateAuthority {
         self.issue_token_at(role, unix_now(), ttl)
     }
 
-    fn issue_token_at(&self, role: PeerRole, issued: i64, ttl: Duration) -> Result<JoinToken, PkiError> {
+    fn issue_token_at(&self, role: PeerRole, issued_at: i64, ttl: Duration) -> Result<JoinToken, PkiError> {
         let id: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a token id: {e}")))?;
-        let expires = issued.saturating_add(ttl.as_secs() as i64);
-        let payload = Payload { id: hex(&id), role: role.name().to_owned(), issued, expires, ca: self.fingerprint() };
+        let expires = issued_at.saturating_add(ttl.as_secs() as i64);
+        let payload = Payload { id: hex(&id), role: role.name().to_owned(), issued: issued_at, expires, ca: self.fingerprint() };
         let bytes = serde_json::to_vec(&payload).map_err(|e| PkiError::Library(e.to_string()))?;
         let signature = self.sign_bytes(&[DOMAIN_SEPARATOR, &bytes].concat())?;
         let text = format!("{PREFIX}.{}.{}", URL_SAFE_NO_PAD.encode(&bytes), URL_SAFE_NO_PAD.encode(signature));
@@ -164,8 +169,8 @@ impl CertificateAuthority {
         if token.payload.ca != self.fingerprint() {
             return Err(TokenError::OtherCluster { given: token.payload.ca, expected: self.fingerprint() });
         }
-        let (signed, signature) = decode_parts(&token.text).ok_or(TokenError::Malformed)?;
-        if !self.verify_signature(&[DOMAIN_SEPARATOR, &signed].concat(), &signature) {
+        let (payload_bytes, signature) = decode_parts(&token.text).ok_or(TokenError::Malformed)?;
+        if !self.verify_signature(&[DOMAIN_SEPARATOR, &payload_bytes].concat(), &signature) {
             return Err(TokenError::Forged);
         }
         if now >= token.payload.expires {
@@ -180,8 +185,8 @@ impl CertificateAuthority {
     fn verify_signature(&self, message: &[u8], signature: &[u8]) -> bool {
         let provider = provider();
         let schemes = provider.signature_verification_algorithms.mapping.iter();
-        let mut ours = schemes.filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
-        let algorithm = ours.next().and_then(|(_, algorithms)| algorithms.first());
+        let mut p256_schemes = schemes.filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
+        let algorithm = p256_schemes.next().and_then(|(_, algorithms)| algorithms.first());
         algorithm.is_some_and(|a| a.verify_signature(self.public_key(), message, signature).is_ok())
     }
 }
@@ -214,10 +219,10 @@ mod tests {
         let token = authority.issue_token_at(PeerRole::Worker, now, Duration::from_secs(60)).unwrap();
         let verified = authority.verify_token(&format!(" {}\n", token.expose())).unwrap();
         assert_eq!((verified.digest(), verified.role(), verified.expires()), (token.digest(), PeerRole::Worker, now + 60));
-        let late = authority.verify_token_at(token.expose(), now + 60 + 3 * 60).unwrap_err();
-        assert_eq!(late.to_string(), "the join token expired 3 min ago; make a new one with `sheaf pki token`");
-        let early = authority.verify_token_at(token.expose(), now - 7200).unwrap_err();
-        assert!(matches!(&early, TokenError::Clock { ahead } if ahead == "2 h"), "{early}");
+        let expired_error = authority.verify_token_at(token.expose(), now + 60 + 3 * 60).unwrap_err();
+        assert_eq!(expired_error.to_string(), "the join token expired 3 min ago; make a new one with `sheaf pki token`");
+        let future_error = authority.verify_token_at(token.expose(), now - 7200).unwrap_err();
+        assert!(matches!(&future_error, TokenError::Clock { ahead } if ahead == "2 h"), "{future_error}");
         for bad in ["", "sheaf1", "sheaf1.a.b", "sheaf2.e30.e30", &"x".repeat(9999)] {
             assert_eq!(authority.verify_token(bad).unwrap_err(), TokenError::Malformed, "{bad}");
         }
@@ -228,10 +233,10 @@ mod tests {
         let ((_a, ours), (_b, other)) = (authority(), authority());
         let token = ours.token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
         assert!(matches!(other.verify_token(token.expose()), Err(TokenError::OtherCluster { .. })));
-        let mut longer = token.payload.clone();
-        longer.expires += 3600;
+        let mut extended_payload = token.payload.clone();
+        extended_payload.expires += 3600;
         let signature = token.expose().rsplit('.').next().unwrap();
-        let payload = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&longer).unwrap());
+        let payload = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&extended_payload).unwrap());
         assert_eq!(ours.verify_token(&format!("{PREFIX}.{payload}.{signature}")).unwrap_err(), TokenError::Forged);
     }
 

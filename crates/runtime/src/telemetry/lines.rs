@@ -40,15 +40,15 @@ struct Fields(Vec<(String, Value)>);
 
 impl Fields {
     fn set(&mut self, name: &str, value: Value) {
-        match self.0.iter_mut().find(|(known, _)| known == name) {
+        match self.0.iter_mut().find(|(field_name, _)| field_name == name) {
             Some((_, old)) => *old = value,
             None => self.0.push((name.to_owned(), value)),
         }
     }
 
     fn take(&mut self, name: &str) -> Option<Value> {
-        let at = self.0.iter().position(|(known, _)| known == name)?;
-        Some(self.0.remove(at).1)
+        let position = self.0.iter().position(|(field_name, _)| field_name == name)?;
+        Some(self.0.remove(position).1)
     }
 }
 
@@ -153,8 +153,9 @@ fn format_text(ts: &str, level: &str, message: &str, fields: &Fields) -> String 
     // Replace control characters, so that an event always takes one line.
     line.extend(message.chars().map(|c| if c.is_control() { ' ' } else { c }));
     for (name, value) in &fields.0 {
-        let plain = |text: &&str| !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control() || c == '"');
-        match value.as_str().filter(plain) {
+        let needs_no_quotes =
+            |text: &&str| !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control() || c == '"');
+        match value.as_str().filter(needs_no_quotes) {
             Some(text) => line.extend([" ", name, "=", text]),
             None => line.extend([" ", name, "=", &value.to_string()]),
         }

@@ -66,8 +66,8 @@ impl TlsFiles {
         let authorities = read_pem_certificates("CA certificate", &self.ca)?;
         let chain = read_pem_certificates("certificate", &self.certificate)?;
         let key = read_private_key(&self.key)?;
-        let content = |reason| TlsError::Content { what: "certificate", path: self.certificate.clone(), reason };
-        let leaf = CertificateInfo::read(&chain[0]).map_err(content)?;
+        let content_error = |reason| TlsError::Content { what: "certificate", path: self.certificate.clone(), reason };
+        let leaf = CertificateInfo::read(&chain[0]).map_err(content_error)?;
         let roots = Arc::new(build_root_store(&self.ca, &authorities)?);
         self.verify(&chain, &roots, &leaf, now)?;
         match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
@@ -92,7 +92,7 @@ impl TlsFiles {
             return Err(TlsError::Expired { path, name, ago: format_duration(seconds - leaf.not_after) });
         }
         if seconds < leaf.not_before {
-            return Err(TlsError::NotYet { path, name, until: format_duration(leaf.not_before - seconds) });
+            return Err(TlsError::NotYetValid { path, name, until: format_duration(leaf.not_before - seconds) });
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider())
             .build()
@@ -140,31 +140,31 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
     read_pem_certificates("certificate", path)
 }
 
-/// Reads all certificates in a PEM file. Fails if there are none. `what` describes the file in errors.
-pub(crate) fn read_pem_certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read(what, path)?;
-    let content = |reason: String| TlsError::Content { what, path: path.to_owned(), reason };
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let found = found.map_err(|e| content(e.to_string()))?;
-    if found.is_empty() {
-        return Err(content("no section named CERTIFICATE".to_owned()));
+/// Reads all certificates in a PEM file. Fails if there are none. `file_kind` describes the file in errors.
+pub(crate) fn read_pem_certificates(file_kind: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let bytes = read(file_kind, path)?;
+    let content_error = |reason: String| TlsError::Content { what: file_kind, path: path.to_owned(), reason };
+    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    let certificates = certificates.map_err(|e| content_error(e.to_string()))?;
+    if certificates.is_empty() {
+        return Err(content_error("no section named CERTIFICATE".to_owned()));
     }
-    Ok(found)
+    Ok(certificates)
 }
 
 /// Reads a private key. Fails if other users can access the file.
 pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let what = "private key";
-    let metadata = std::fs::metadata(path).map_err(|e| read_error(what, path, &e))?;
+    let file_kind = "private key";
+    let metadata = std::fs::metadata(path).map_err(|e| read_error(file_kind, path, &e))?;
     let mode = metadata.mode() & 0o777;
     // A key that is owned by root may be group-readable, which is the usual way to give it to a service.
     let forbidden_bits = if metadata.uid() == 0 { 0o037 } else { 0o077 };
     if mode & forbidden_bits != 0 {
-        return Err(TlsError::Exposed { path: path.to_owned(), mode });
+        return Err(TlsError::InsecurePermissions { path: path.to_owned(), mode });
     }
-    let bytes = read(what, path)?;
+    let bytes = read(file_kind, path)?;
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|e| TlsError::Content {
-        what,
+        what: file_kind,
         path: path.to_owned(),
         reason: match e {
             rustls::pki_types::pem::Error::NoItemsFound => "no section named PRIVATE KEY".to_owned(),
@@ -173,18 +173,18 @@ pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Tl
     })
 }
 
-fn read(what: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
-    let file = std::fs::File::open(path).map_err(|e| read_error(what, path, &e))?;
+fn read(file_kind: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
+    let file = std::fs::File::open(path).map_err(|e| read_error(file_kind, path, &e))?;
     let mut bytes = Vec::new();
-    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| read_error(what, path, &e))?;
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| read_error(file_kind, path, &e))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(TlsError::Content { what, path: path.to_owned(), reason: "it is larger than 1 MiB".to_owned() });
+        return Err(TlsError::Content { what: file_kind, path: path.to_owned(), reason: "it is larger than 1 MiB".to_owned() });
     }
     Ok(bytes)
 }
 
-fn read_error(what: &'static str, path: &Path, error: &std::io::Error) -> TlsError {
-    TlsError::Read { what, path: path.to_owned(), reason: error.to_string() }
+fn read_error(file_kind: &'static str, path: &Path, error: &std::io::Error) -> TlsError {
+    TlsError::Read { what: file_kind, path: path.to_owned(), reason: error.to_string() }
 }
 
 #[cfg(test)]
@@ -229,11 +229,11 @@ mod tests {
     fn validity_period_is_checked() {
         let dir = tempfile::tempdir().unwrap();
         let (_, files) = files(dir.path());
-        let at = |seconds| files.load_at(UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
+        let load_at = |seconds| files.load_at(UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
         let now = UnixTime::now().as_secs();
-        let text = error_text(at(now + 2 * 86_400));
+        let text = error_text(load_at(now + 2 * 86_400));
         assert!(text.contains("of `w1` expired 24 h ago; issue a new one with `sheaf pki issue`, or correct"), "{text}");
-        let text = error_text(at(now - 3600));
+        let text = error_text(load_at(now - 3600));
         assert!(text.contains("is not valid for another 55 min; correct this machine's clock"), "{text}");
     }
 
@@ -266,8 +266,8 @@ mod tests {
     fn an_authority_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let (authority, _) = files(dir.path());
-        let again = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap_err().to_string();
-        assert!(again.contains("ca.key already exists; a certificate authority is never overwritten"), "{again}");
+        let message = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap_err().to_string();
+        assert!(message.contains("ca.key already exists; a certificate authority is never overwritten"), "{message}");
         assert_eq!(CertificateAuthority::open(&dir.path().join("pki")).unwrap().fingerprint(), authority.fingerprint());
         let mode = std::fs::metadata(dir.path().join("pki/ca.key")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -21,13 +21,13 @@ impl CertificatePolicy for SignedByAuthority {
     fn accept(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         now: UnixTime,
         provider: &Arc<CryptoProvider>,
     ) -> Result<(), Error> {
         let certificate = ParsedCertificate::try_from(certificate)?;
         let algorithms = provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &self.0, others, now, algorithms)
+        verify_server_cert_signed_by_trust_anchor(&certificate, &self.0, intermediates, now, algorithms)
     }
 }

@@ -32,17 +32,17 @@ impl CertificatePolicy for PinnedAuthority {
     fn accept(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         now: UnixTime,
         provider: &Arc<CryptoProvider>,
     ) -> Result<(), Error> {
-        let authority = others.iter().find(|c| fingerprint(c) == self.fingerprint);
+        let authority = intermediates.iter().find(|c| fingerprint(c) == self.fingerprint);
         let authority = authority.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
         let verifier = verifier.build().map_err(|e| Error::General(e.to_string()))?;
-        verifier.verify_server_cert(certificate, others, name, &[], now).map(drop)
+        verifier.verify_server_cert(certificate, intermediates, name, &[], now).map(drop)
     }
 }

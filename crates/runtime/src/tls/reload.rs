@@ -56,7 +56,7 @@ impl ServerTls {
     }
 
     fn from_files(files: ServerFiles) -> Result<Self, TlsError> {
-        let stamp = stamp(&files);
+        let stamp = read_stamps(&files);
         let config = Arc::new(files.config()?);
         Ok(Self { files, current: Mutex::new((stamp, config)) })
     }
@@ -67,9 +67,9 @@ impl ServerTls {
     /// logged per change.
     pub fn config(&self) -> Arc<ServerConfig> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = stamp(&self.files);
-        if current.0 != now {
-            current.0 = now;
+        let latest_stamps = read_stamps(&self.files);
+        if current.0 != latest_stamps {
+            current.0 = latest_stamps;
             match self.files.config() {
                 Ok(config) => {
                     info!(certificate = %self.files.paths()[0].display(), "certificate reloaded");
@@ -82,7 +82,7 @@ impl ServerTls {
     }
 }
 
-fn stamp(files: &ServerFiles) -> FileStamps {
-    let of = |path: &PathBuf| std::fs::metadata(path).and_then(|m| Ok((m.modified()?, m.len()))).ok();
-    files.paths().into_iter().map(of).collect()
+fn read_stamps(files: &ServerFiles) -> FileStamps {
+    let file_stamp = |path: &PathBuf| std::fs::metadata(path).and_then(|m| Ok((m.modified()?, m.len()))).ok();
+    files.paths().into_iter().map(file_stamp).collect()
 }

@@ -13,12 +13,12 @@ use super::provider;
 
 /// A policy for accepting server certificates.
 pub trait CertificatePolicy: Debug + Send + Sync {
-    /// Returns an error unless `certificate`, with the intermediates `others`, is valid for the server `name` at the
-    /// time `now`.
+    /// Returns an error unless `certificate`, with its `intermediates`, is valid for the server `name` at the time
+    /// `now`.
     fn accept(
         &self,
         certificate: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         now: UnixTime,
         provider: &Arc<CryptoProvider>,
@@ -34,8 +34,8 @@ pub struct PolicyVerifier<T> {
 
 impl<T: CertificatePolicy> PolicyVerifier<T> {
     /// Creates a verifier with the given policy.
-    pub fn new(trust: T) -> Self {
-        Self { policy: trust, provider: provider() }
+    pub fn new(policy: T) -> Self {
+        Self { policy, provider: provider() }
     }
 }
 

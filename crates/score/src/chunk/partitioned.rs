@@ -13,7 +13,7 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::output::StagedFile;
 use sheaf_records::retry;
 
-use super::{ChunkDestination, ChunkSummary, TemporaryFile, disk_fault, split_shard};
+use super::{ChunkDestination, ChunkSummary, TemporaryFile, disk_error, split_shard};
 
 /// The number of files that one task uploads at once.
 const CONCURRENT_UPLOADS: usize = 8;
@@ -27,20 +27,20 @@ pub(super) async fn write(
     chunk: u32,
     mut buffer: PartitionBuffer<'_>,
 ) -> Result<(Vec<StagedFile>, ChunkSummary), ExecutionError> {
-    let (mut files, mut tally) = (Vec::new(), rows.empty_tally());
+    let (mut files, mut drift_counts) = (Vec::new(), rows.empty_drift_counts());
     let mut stream = reader.shards(shards);
     while let Some(shard) = stream.next().await {
         let shard = shard?;
-        for piece in split_shard(&shard, rows.batch_rows()) {
-            buffer.push(&rows.transform_and_count(&piece, &mut tally)?).map_err(encoding_fault)?;
+        for slice in split_shard(&shard, rows.batch_rows()) {
+            buffer.push(&rows.transform_and_count(&slice, &mut drift_counts)?).map_err(encoding_error)?;
             if buffer.is_full() {
                 flush(&mut buffer, destination, chunk, &mut files).await?;
             }
         }
     }
     flush(&mut buffer, destination, chunk, &mut files).await?;
-    let count = files.iter().map(|file| file.rows).sum();
-    Ok((files, (count, tally)))
+    let row_count = files.iter().map(|file| file.rows).sum();
+    Ok((files, (row_count, drift_counts)))
 }
 
 /// Writes the buffered rows and appends their files to `files`.
@@ -51,7 +51,7 @@ async fn flush(
     files: &mut Vec<StagedFile>,
 ) -> Result<(), ExecutionError> {
     let mut uploads = FuturesUnordered::new();
-    while let Some(file) = buffer.pop_file().map_err(encoding_fault)? {
+    while let Some(file) = buffer.pop_file().map_err(encoding_error)? {
         let name = format!("part-{chunk:05}-{:05}.parquet", files.len());
         files.push(StagedFile { name: name.clone(), rows: file.rows, delta: Some(file.description.clone()) });
         uploads.push(store_file(destination, name, file));
@@ -65,10 +65,10 @@ async fn flush(
 
 async fn store_file(destination: &ChunkDestination, name: String, file: PartitionFile) -> Result<(), ExecutionError> {
     match destination {
-        ChunkDestination::Directory(folder) => {
+        ChunkDestination::Directory(directory) => {
             let temporary = TemporaryFile::new(destination, &name);
-            std::fs::write(&temporary.0, &file.bytes).map_err(|e| disk_fault(&temporary.0, e))?;
-            temporary.rename(&folder.join(&name))
+            std::fs::write(&temporary.0, &file.bytes).map_err(|e| disk_error(&temporary.0, e))?;
+            temporary.rename(&directory.join(&name))
         }
         ChunkDestination::Store { stores, location, .. } => {
             let object = join(location, &name);
@@ -77,6 +77,6 @@ async fn store_file(destination: &ChunkDestination, name: String, file: Partitio
     }
 }
 
-fn encoding_fault(error: ParquetError) -> ExecutionError {
+fn encoding_error(error: ParquetError) -> ExecutionError {
     ExecutionError::internal(format!("encode the files of a Delta table's partitions: {error}"))
 }

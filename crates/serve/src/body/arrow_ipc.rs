@@ -26,9 +26,9 @@ pub fn arrow_response(scored: &RecordBatch) -> Result<Response, ExecutionError> 
 
 /// Parses an Arrow IPC stream whose uncompressed size is at most `max_bytes`.
 pub fn from_arrow(bytes: &[u8], max_bytes: usize) -> Result<RequestRows, HttpError> {
-    let invalid = |why: &str| {
+    let invalid = |detail: &str| {
         bad_request(format!(
-            "the body is not a valid Arrow IPC stream, or it is truncated{why}; write it with pyarrow.ipc.new_stream"
+            "the body is not a valid Arrow IPC stream, or it is truncated{detail}; write it with pyarrow.ipc.new_stream"
         ))
     };
     let (rows, uncompressed) = declared_size(bytes).ok_or_else(|| invalid(""))?;
@@ -60,12 +60,14 @@ pub fn from_arrow(bytes: &[u8], max_bytes: usize) -> Result<RequestRows, HttpErr
 fn declared_size(mut bytes: &[u8]) -> Option<(usize, usize)> {
     let (size, mut rows, mut uncompressed) = (|n: i64| usize::try_from(n).ok(), 0_usize, 0_usize);
     while !bytes.is_empty() {
+        // A message has an optional continuation marker, the length of its metadata, the metadata, and a body.
         let (length, rest) = bytes.strip_prefix(&[0xff; 4]).unwrap_or(bytes).split_first_chunk()?;
-        let (head, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        if head.is_empty() {
+        let (metadata, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        // Empty metadata marks the end of the stream.
+        if metadata.is_empty() {
             return rest.is_empty().then_some((rows, uncompressed));
         }
-        let message = root_as_message(head).ok()?;
+        let message = root_as_message(metadata).ok()?;
         let body;
         (body, bytes) = rest.split_at_checked(size(message.bodyLength())?)?;
         rows = rows.checked_add(size(message.header_as_record_batch().map_or(0, |batch| batch.length()))?)?;
@@ -74,6 +76,7 @@ fn declared_size(mut bytes: &[u8]) -> Option<(usize, usize)> {
         };
         for buffer in batch.buffers()? {
             let buffer = body.get(size(buffer.offset())?..)?.get(..size(buffer.length())?)?;
+            // A compressed buffer starts with its uncompressed length, which is -1 if it was left uncompressed.
             let decompressed_length =
                 batch.compression().and(buffer.first_chunk()).and_then(|length| size(i64::from_le_bytes(*length)));
             uncompressed = uncompressed.checked_add(decompressed_length.unwrap_or(buffer.len()))?;

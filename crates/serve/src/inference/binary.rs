@@ -27,24 +27,27 @@ pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], 
 
 /// Decodes the raw data of the input `name`.
 pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, HttpError> {
-    fn fixed<const N: usize>(bytes: &[u8], read: impl Fn([u8; N]) -> Value) -> Result<Option<Vec<Value>>, HttpError> {
+    fn decode_fixed_width<const N: usize>(
+        bytes: &[u8],
+        read: impl Fn([u8; N]) -> Value,
+    ) -> Result<Option<Vec<Value>>, HttpError> {
         let (elements, rest) = bytes.as_chunks::<N>();
         check_request_size(1, elements.len())?;
         Ok(rest.is_empty().then(|| elements.iter().copied().map(read).collect()))
     }
 
     let values = match datatype {
-        "BOOL" => fixed(bytes, |[byte]| Value::from(byte != 0))?,
-        "INT8" => fixed(bytes, |raw| i8::from_le_bytes(raw).into())?,
-        "INT16" => fixed(bytes, |raw| i16::from_le_bytes(raw).into())?,
-        "INT32" => fixed(bytes, |raw| i32::from_le_bytes(raw).into())?,
-        "INT64" => fixed(bytes, |raw| i64::from_le_bytes(raw).into())?,
-        "UINT8" => fixed(bytes, |raw| u8::from_le_bytes(raw).into())?,
-        "UINT16" => fixed(bytes, |raw| u16::from_le_bytes(raw).into())?,
-        "UINT32" => fixed(bytes, |raw| u32::from_le_bytes(raw).into())?,
-        "UINT64" => fixed(bytes, |raw| u64::from_le_bytes(raw).into())?,
-        "FP32" => fixed(bytes, |raw| float_value(f32::from_le_bytes(raw).into()))?,
-        "FP64" => fixed(bytes, |raw| float_value(f64::from_le_bytes(raw)))?,
+        "BOOL" => decode_fixed_width(bytes, |[byte]| Value::from(byte != 0))?,
+        "INT8" => decode_fixed_width(bytes, |raw| i8::from_le_bytes(raw).into())?,
+        "INT16" => decode_fixed_width(bytes, |raw| i16::from_le_bytes(raw).into())?,
+        "INT32" => decode_fixed_width(bytes, |raw| i32::from_le_bytes(raw).into())?,
+        "INT64" => decode_fixed_width(bytes, |raw| i64::from_le_bytes(raw).into())?,
+        "UINT8" => decode_fixed_width(bytes, |raw| u8::from_le_bytes(raw).into())?,
+        "UINT16" => decode_fixed_width(bytes, |raw| u16::from_le_bytes(raw).into())?,
+        "UINT32" => decode_fixed_width(bytes, |raw| u32::from_le_bytes(raw).into())?,
+        "UINT64" => decode_fixed_width(bytes, |raw| u64::from_le_bytes(raw).into())?,
+        "FP32" => decode_fixed_width(bytes, |raw| float_value(f32::from_le_bytes(raw).into()))?,
+        "FP64" => decode_fixed_width(bytes, |raw| float_value(f64::from_le_bytes(raw)))?,
         "BYTES" => decode_strings(bytes),
         other => {
             return Err(bad_request(format!(

@@ -38,13 +38,17 @@ pub(super) struct CalculateFunc;
 
 /// Returns a `calculate` call that replaces `left operator right`, or `None` if DataFusion's operator is already
 /// correct for these types.
-pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (right, b): (&Expr, &DataType)) -> Option<Expr> {
+pub(crate) fn calculate(
+    operator: Operator,
+    (left, left_type): (&Expr, &DataType),
+    (right, right_type): (&Expr, &DataType),
+) -> Option<Expr> {
     static FUNCTION: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| Arc::new(ScalarUDF::from(CalculateFunc)));
-    let (sign, _, _) = OPERATORS.iter().find(|(_, candidate, _)| *candidate == operator)?;
-    let numbers = [a, b].into_iter().all(|kind| kind.is_integer() || kind.is_floating());
-    let both_integers = a.is_integer() && b.is_integer();
+    let (symbol, _, _) = OPERATORS.iter().find(|(_, candidate, _)| *candidate == operator)?;
+    let both_numeric = [left_type, right_type].into_iter().all(|data_type| data_type.is_integer() || data_type.is_floating());
+    let both_integers = left_type.is_integer() && right_type.is_integer();
     // DataFusion's integer division and modulo already report errors.
-    if !numbers || (both_integers && matches!(operator, Operator::Divide | Operator::Modulo)) {
+    if !both_numeric || (both_integers && matches!(operator, Operator::Divide | Operator::Modulo)) {
         return None;
     }
     // If the left operand is itself a `calculate` call, extend that call instead of nesting it.
@@ -52,23 +56,23 @@ pub(crate) fn calculate(operator: Operator, (left, a): (&Expr, &DataType), (righ
         Expr::ScalarFunction(ScalarFunction { func, args }) if func.inner().is::<CalculateFunc>() => Some(args),
         _ => None,
     };
-    let signs = chain.and_then(|args| match args.first() {
-        Some(Expr::Literal(ScalarValue::Utf8(Some(signs)), _)) => Some((format!("{signs}{sign}"), &args[1..])),
+    let symbols = chain.and_then(|args| match args.first() {
+        Some(Expr::Literal(ScalarValue::Utf8(Some(symbols)), _)) => Some((format!("{symbols}{symbol}"), &args[1..])),
         _ => None,
     });
-    let (signs, before) = signs.unwrap_or_else(|| (sign.to_string(), std::slice::from_ref(left)));
-    Some(FUNCTION.call([lit(signs)].into_iter().chain(before.iter().cloned()).chain([right.clone()]).collect()))
+    let (symbols, left_operands) = symbols.unwrap_or_else(|| (symbol.to_string(), std::slice::from_ref(left)));
+    Some(FUNCTION.call([lit(symbols)].into_iter().chain(left_operands.iter().cloned()).chain([right.clone()]).collect()))
 }
 
 /// Parses the operator string of a call, which must have one symbol for each value after the first.
-fn parse_operators(argument: Option<&ScalarValue>, values: usize) -> Result<Vec<&'static (char, Operator, Kernel)>> {
-    let Some(ScalarValue::Utf8(Some(signs))) = argument else {
+fn parse_operators(argument: Option<&ScalarValue>, operand_count: usize) -> Result<Vec<&'static (char, Operator, Kernel)>> {
+    let Some(ScalarValue::Utf8(Some(symbols))) = argument else {
         return plan_err!("calculate expects a string of operators, such as '+', followed by numbers");
     };
-    let found: Option<Vec<_>> = signs.chars().map(|sign| OPERATORS.iter().find(|(symbol, _, _)| *symbol == sign)).collect();
-    match found {
-        Some(found) if found.len() + 1 == values => Ok(found),
-        _ => plan_err!("calculate cannot apply the operators `{signs}` to {values} numbers"),
+    let operators: Option<Vec<_>> = symbols.chars().map(|sign| OPERATORS.iter().find(|(symbol, _, _)| *symbol == sign)).collect();
+    match operators {
+        Some(operators) if operators.len() + 1 == operand_count => Ok(operators),
+        _ => plan_err!("calculate cannot apply the operators `{symbols}` to {operand_count} numbers"),
     }
 }
 
@@ -94,12 +98,12 @@ impl ScalarUDFImpl for CalculateFunc {
         let Some((_, values)) = args.arg_fields.split_first() else {
             return plan_err!("calculate expects a string of operators followed by numbers");
         };
-        let signs = parse_operators(args.scalar_arguments.first().copied().flatten(), values.len())?;
-        let mut kind = values[0].data_type().clone();
-        for ((_, operator, _), value) in signs.into_iter().zip(&values[1..]) {
-            kind = result_type(&kind, *operator, value.data_type())?;
+        let operators = parse_operators(args.scalar_arguments.first().copied().flatten(), values.len())?;
+        let mut data_type = values[0].data_type().clone();
+        for ((_, operator, _), value) in operators.into_iter().zip(&values[1..]) {
+            data_type = result_type(&data_type, *operator, value.data_type())?;
         }
-        Ok(Arc::new(Field::new(self.name(), kind, values.iter().any(|value| value.is_nullable()))))
+        Ok(Arc::new(Field::new(self.name(), data_type, values.iter().any(|value| value.is_nullable()))))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -107,8 +111,8 @@ impl ScalarUDFImpl for CalculateFunc {
             return plan_err!("calculate expects a string of operators followed by numbers");
         };
         let mut result = values[0].clone();
-        for (sign, value) in parse_operators(Some(symbols), values.len())?.into_iter().zip(&values[1..]) {
-            result = apply_operator(&result, sign, value)?;
+        for (operator, value) in parse_operators(Some(symbols), values.len())?.into_iter().zip(&values[1..]) {
+            result = apply_operator(&result, operator, value)?;
         }
         Ok(result)
     }
@@ -119,27 +123,29 @@ fn apply_operator(
     (_, operator, kernel): &(char, Operator, Kernel),
     right: &ColumnarValue,
 ) -> Result<ColumnarValue> {
-    let to = result_type(&left.data_type(), *operator, &right.data_type())?;
-    let side = |value: &ColumnarValue| -> Result<Box<dyn Datum>> {
+    let output_type = result_type(&left.data_type(), *operator, &right.data_type())?;
+    let to_datum = |value: &ColumnarValue| -> Result<Box<dyn Datum>> {
         Ok(match value {
-            ColumnarValue::Array(values) => Box::new(cast_strict(values, &to)?),
-            ColumnarValue::Scalar(value) => Box::new(Scalar::new(cast_strict(&value.to_array()?, &to)?)),
+            ColumnarValue::Array(values) => Box::new(cast_strict(values, &output_type)?),
+            ColumnarValue::Scalar(value) => Box::new(Scalar::new(cast_strict(&value.to_array()?, &output_type)?)),
         })
     };
-    let found = match kernel(side(left)?.as_ref(), side(right)?.as_ref()) {
+    let result = match kernel(to_datum(left)?.as_ref(), to_datum(right)?.as_ref()) {
         // Mixed signed and unsigned 64-bit integers are coerced to decimals, and the kernels widen their precision.
-        Ok(found) if *found.data_type() != to => cast_strict(&found, &to)?,
-        Ok(found) => canonicalize_nans(found),
-        Err(ArrowError::ArithmeticOverflow(what)) => {
-            let wider = if to.primitive_width().is_some_and(|width| width < 8) { "BIGINT" } else { "DOUBLE" };
-            let what = what.trim_start_matches("Overflow happened on: ");
-            return exec_err!("overflow: {what} is out of range for type {to}; apply CAST(… AS {wider}) to one of the operands");
+        Ok(result) if *result.data_type() != output_type => cast_strict(&result, &output_type)?,
+        Ok(result) => canonicalize_nans(result),
+        Err(ArrowError::ArithmeticOverflow(expression)) => {
+            let wider_type = if output_type.primitive_width().is_some_and(|width| width < 8) { "BIGINT" } else { "DOUBLE" };
+            let expression = expression.trim_start_matches("Overflow happened on: ");
+            return exec_err!(
+                "overflow: {expression} is out of range for type {output_type}; apply CAST(… AS {wider_type}) to one of the operands"
+            );
         }
         Err(other) => return Err(other.into()),
     };
     Ok(match (left, right) {
-        (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)) => ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?),
-        _ => ColumnarValue::Array(found),
+        (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)) => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
+        _ => ColumnarValue::Array(result),
     })
 }
 
@@ -147,26 +153,26 @@ fn apply_operator(
 fn canonicalize_nans(values: ArrayRef) -> ArrayRef {
     fn replace_matching<T: ArrowPrimitiveType>(
         values: &ArrayRef,
-        other: fn(&T::Native) -> bool,
+        predicate: fn(&T::Native) -> bool,
         nan: T::Native,
     ) -> Option<PrimitiveArray<T>> {
         let values = values.as_primitive::<T>();
-        values.values().iter().any(other).then(|| values.unary(|value| if other(&value) { nan } else { value }))
+        values.values().iter().any(predicate).then(|| values.unary(|value| if predicate(&value) { nan } else { value }))
     }
-    let found = match values.data_type() {
+    let replaced = match values.data_type() {
         DataType::Float64 => {
-            let found: Option<Float64Array> =
+            let replaced: Option<Float64Array> =
                 replace_matching::<Float64Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f64::NAN);
-            found.map(|found| Arc::new(found) as ArrayRef)
+            replaced.map(|replaced| Arc::new(replaced) as ArrayRef)
         }
         DataType::Float32 => {
-            let found: Option<Float32Array> =
+            let replaced: Option<Float32Array> =
                 replace_matching::<Float32Type>(&values, |x| x.is_nan() && x.is_sign_negative(), f32::NAN);
-            found.map(|found| Arc::new(found) as ArrayRef)
+            replaced.map(|replaced| Arc::new(replaced) as ArrayRef)
         }
         _ => None,
     };
-    found.unwrap_or(values)
+    replaced.unwrap_or(values)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `as_trained(value, how)`: converts a column to the type that a model was trained with ([`sheaf_formats::convert`]).
+//! `as_trained(value, spec)`: converts a column to the type that a model was trained with ([`sheaf_formats::convert`]).
 //!
 //! Scoring adds this function to the model's SQL. It is not offered to users.
 
@@ -20,16 +20,16 @@ const NAME: &str = "as_trained";
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct AsTrainedFunc;
 
-/// Returns the SQL that converts the expression `value` to the type `kind` of a training column.
-pub(crate) fn call(value: &str, column: &str, kind: &str, csv_options: &CsvOptions) -> String {
-    let how = ConversionSpec { column: column.to_owned(), kind: kind.to_owned(), csv: csv_options.clone() };
-    format!("{NAME}({value}, '{}')", serde_json::json!(how).to_string().replace('\'', "''"))
+/// Returns the SQL that converts the expression `value` to the type `type_name` of a training column.
+pub(crate) fn call(value: &str, column: &str, type_name: &str, csv_options: &CsvOptions) -> String {
+    let spec = ConversionSpec { column: column.to_owned(), kind: type_name.to_owned(), csv: csv_options.clone() };
+    format!("{NAME}({value}, '{}')", serde_json::json!(spec).to_string().replace('\'', "''"))
 }
 
 fn parse_conversion_spec(argument: Option<&ScalarValue>) -> Result<(ConversionSpec, DataType)> {
     let text = argument.and_then(|argument| argument.try_as_str().flatten());
     let parsed = text.and_then(|text| serde_json::from_str::<ConversionSpec>(text).ok());
-    let typed = parsed.and_then(|how| types::parse(&how.kind).map(|kind| (how, kind)));
+    let typed = parsed.and_then(|spec| types::parse(&spec.kind).map(|kind| (spec, kind)));
     typed.ok_or_else(|| plan_datafusion_err!("{NAME} is an internal function; use CAST"))
 }
 
@@ -48,14 +48,15 @@ impl ScalarUDFImpl for AsTrainedFunc {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let (_, kind) = parse_conversion_spec(args.scalar_arguments.get(1).copied().flatten())?;
-        Ok(Arc::new(Field::new(NAME, kind, true)))
+        let (_, data_type) = parse_conversion_spec(args.scalar_arguments.get(1).copied().flatten())?;
+        Ok(Arc::new(Field::new(NAME, data_type, true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let [values, ColumnarValue::Scalar(how)] = args.args.as_slice() else { return exec_err!("{NAME} takes two arguments") };
-        let (how, kind) = parse_conversion_spec(Some(how))?;
-        let apply = |array: &ArrayRef| convert(&how.column, array, &kind, &how.csv).map_err(|e| exec_datafusion_err!("{e}"));
+        let [values, ColumnarValue::Scalar(spec)] = args.args.as_slice() else { return exec_err!("{NAME} takes two arguments") };
+        let (spec, data_type) = parse_conversion_spec(Some(spec))?;
+        let apply =
+            |array: &ArrayRef| convert(&spec.column, array, &data_type, &spec.csv).map_err(|e| exec_datafusion_err!("{e}"));
         Ok(match values {
             ColumnarValue::Array(array) => ColumnarValue::Array(apply(array)?),
             ColumnarValue::Scalar(value) => ColumnarValue::Scalar(ScalarValue::try_from_array(&apply(&value.to_array()?)?, 0)?),

@@ -16,9 +16,11 @@ pub struct SqlFunctionInfo {
     /// The call syntax.
     pub usage: String,
     /// A one-sentence description.
-    pub about: String,
+    #[serde(rename = "about")]
+    pub description: String,
     /// The function's aliases.
-    pub also: Vec<String>,
+    #[serde(rename = "also")]
+    pub aliases: Vec<String>,
 }
 
 /// Functions that are not listed, because they are rejected or only inserted by the SQL rewrite rules.
@@ -81,29 +83,30 @@ const SHEAF_FUNCTION_DOCS: &[(&str, &str, &str)] = &[
 
 /// Returns the functions that a user can call in a session, sorted by name.
 pub(crate) fn describe_functions(state: &SessionState) -> Vec<SqlFunctionInfo> {
-    let of = |name: &str, kind, aliases: &[String], doc: Option<&Documentation>| {
-        let ours = SHEAF_FUNCTION_DOCS.iter().find(|(own, ..)| *own == name);
-        let usage = ours.map(|(_, usage, _)| (*usage).to_owned()).or_else(|| doc.map(|doc| doc.syntax_example.clone()));
-        let about = ours.map(|(.., about)| (*about).to_owned()).or_else(|| doc.map(|doc| first_sentence(&doc.description)));
+    let describe = |name: &str, kind, aliases: &[String], doc: Option<&Documentation>| {
+        let sheaf_doc = SHEAF_FUNCTION_DOCS.iter().find(|(doc_name, ..)| *doc_name == name);
+        let usage = sheaf_doc.map(|(_, usage, _)| (*usage).to_owned()).or_else(|| doc.map(|doc| doc.syntax_example.clone()));
+        let about = sheaf_doc.map(|(.., about)| (*about).to_owned()).or_else(|| doc.map(|doc| first_sentence(&doc.description)));
         let (name, also) = (name.to_owned(), aliases.to_vec());
         SqlFunctionInfo {
             usage: usage.unwrap_or_else(|| format!("{name}(…)")),
-            about: about.unwrap_or_default(),
+            description: about.unwrap_or_default(),
             name,
             kind,
-            also,
+            aliases: also,
         }
     };
-    let scalar = state.scalar_functions().values().map(|f| of(f.name(), "scalar", f.aliases(), f.documentation()));
-    let aggregate = state.aggregate_functions().values().map(|f| of(f.name(), "aggregate", f.aliases(), f.documentation()));
-    let window = state.window_functions().values().map(|f| of(f.name(), "window", f.aliases(), f.documentation()));
-    let words = ["if", "year"].into_iter().map(|name| of(name, "scalar", &[], None));
-    let mut all: Vec<SqlFunctionInfo> = scalar.chain(aggregate).chain(window).chain(words).collect();
-    all.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM_FUNCTIONS.contains(&function.name.as_str()));
+    let scalar = state.scalar_functions().values().map(|f| describe(f.name(), "scalar", f.aliases(), f.documentation()));
+    let aggregate = state.aggregate_functions().values().map(|f| describe(f.name(), "aggregate", f.aliases(), f.documentation()));
+    let window = state.window_functions().values().map(|f| describe(f.name(), "window", f.aliases(), f.documentation()));
+    // These are accepted as SQL syntax rather than registered as functions.
+    let syntax_forms = ["if", "year"].into_iter().map(|name| describe(name, "scalar", &[], None));
+    let mut functions: Vec<SqlFunctionInfo> = scalar.chain(aggregate).chain(window).chain(syntax_forms).collect();
+    functions.retain(|function| !HIDDEN.contains(&function.name.as_str()) && !RANDOM_FUNCTIONS.contains(&function.name.as_str()));
     // A name can be registered more than once: as an alias, or as both an aggregate and a window function.
-    all.sort();
-    all.dedup_by(|a, b| a.name == b.name);
-    all
+    functions.sort();
+    functions.dedup_by(|a, b| a.name == b.name);
+    functions
 }
 
 fn first_sentence(text: &str) -> String {

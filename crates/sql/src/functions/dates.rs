@@ -9,8 +9,8 @@ use datafusion::common::{Result, ScalarValue, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use sheaf_formats::batches::cast_strict;
 
-const SECOND: i64 = 1_000_000;
-const DAY: i64 = 86_400 * SECOND;
+const MICROS_PER_SECOND: i64 = 1_000_000;
+const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
 /// The number of days per month that Spark uses for fractional months.
 const MONTH_DAYS: f64 = 31.0;
 
@@ -67,15 +67,15 @@ impl ScalarUDFImpl for DateFunc {
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
         let is_time = |ty: &DataType| matches!(ty, DataType::Date32 | DataType::Timestamp(..) | DataType::Null) || ty.is_string();
-        let (times, rest) = match self {
+        let (time_args, other_args) = match self {
             DateFunc::Diff => (&args[1..], &args[..1]),
             DateFunc::MonthsBetween | DateFunc::LastDay => (args, &args[..0]),
             _ => (&args[..1], &args[1..]),
         };
-        if let Some(other) = times.iter().find(|ty| !is_time(ty)) {
+        if let Some(other) = time_args.iter().find(|ty| !is_time(ty)) {
             return plan_err!("{} expects dates or timestamps, got {other}", self.name());
         }
-        match rest {
+        match other_args {
             [ty] if *self == DateFunc::Diff && !ty.is_string() => {
                 plan_err!("date_diff expects a unit as its first argument, as in date_diff('day', from, to)")
             }
@@ -94,11 +94,11 @@ impl ScalarUDFImpl for DateFunc {
         let all_scalars = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if all_scalars { 1 } else { args.number_rows };
         let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
-        let found = self.compute(&arrays)?;
+        let result = self.compute(&arrays)?;
         if all_scalars {
-            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?))
         } else {
-            Ok(ColumnarValue::Array(found))
+            Ok(ColumnarValue::Array(result))
         }
     }
 }
@@ -119,25 +119,27 @@ impl DateFunc {
             };
             return Ok(Arc::new((0..units.len()).map(count).collect::<Result<Int64Array>>()?));
         }
-        let first = to_epoch_micros(&args[0])?;
+        let timestamps = to_epoch_micros(&args[0])?;
         if self == DateFunc::MonthsBetween {
-            let pairs = first.into_iter().zip(to_epoch_micros(&args[1])?);
+            let pairs = timestamps.into_iter().zip(to_epoch_micros(&args[1])?);
             return Ok(Arc::new(
                 pairs.map(|(to, from)| months_between(to_datetime(to?)?, to_datetime(from?)?)).collect::<Float64Array>(),
             ));
         }
         let counts: Vec<Option<i64>> = match args.get(1) {
             Some(counts) => cast_strict(counts, &DataType::Int64)?.as_primitive::<Int64Type>().iter().collect(),
-            None => vec![Some(0); first.len()],
+            None => vec![Some(0); timestamps.len()],
         };
-        let moved = |(time, count): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
-            let (Some(day), Some(count)) = (time.and_then(to_datetime).map(|at| at.date()), count) else { return Ok(None) };
+        let shift_row = |(time, count): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
+            let (Some(day), Some(count)) = (time.and_then(to_datetime).map(|datetime| datetime.date()), count) else {
+                return Ok(None);
+            };
             match self.shift_date(day, count) {
                 Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
                 None => exec_err!("{}({day}, {count}) is outside the supported date range", self.name()),
             }
         };
-        Ok(Arc::new(first.into_iter().zip(counts).map(moved).collect::<Result<Date32Array>>()?))
+        Ok(Arc::new(timestamps.into_iter().zip(counts).map(shift_row).collect::<Result<Date32Array>>()?))
     }
 
     fn shift_date(self, day: NaiveDate, count: i64) -> Option<NaiveDate> {
@@ -148,6 +150,7 @@ impl DateFunc {
                 let months = Months::new(u32::try_from(count.unsigned_abs()).ok()?);
                 if count < 0 { day.checked_sub_months(months) } else { day.checked_add_months(months) }
             }
+            // `last_day`: the day before the first of the next month.
             _ => day.with_day(1)?.checked_add_months(Months::new(1))?.pred_opt(),
         }
     }
@@ -168,21 +171,22 @@ fn to_datetime(micros: i64) -> Option<NaiveDateTime> {
 /// epoch, and weeks start on Monday.
 fn period_index(unit: &str, micros: i64) -> Result<i64> {
     let lower = unit.trim().to_ascii_lowercase();
+    // Accept plural units, such as `days`.
     let name = lower.strip_suffix('s').filter(|name| name.len() > 2).unwrap_or(&lower);
     let fixed_length = |length: i64| Ok(micros.div_euclid(length));
     let months = || match to_datetime(micros) {
-        Some(at) => Ok(i64::from(at.year()) * 12 + i64::from(at.month0())),
+        Some(datetime) => Ok(i64::from(datetime.year()) * 12 + i64::from(datetime.month0())),
         None => exec_err!("timestamp is outside the supported date range"),
     };
     match name {
         "microsecond" => Ok(micros),
         "millisecond" => fixed_length(1_000),
-        "second" => fixed_length(SECOND),
-        "minute" => fixed_length(60 * SECOND),
-        "hour" => fixed_length(3_600 * SECOND),
-        "day" => fixed_length(DAY),
+        "second" => fixed_length(MICROS_PER_SECOND),
+        "minute" => fixed_length(60 * MICROS_PER_SECOND),
+        "hour" => fixed_length(3_600 * MICROS_PER_SECOND),
+        "day" => fixed_length(MICROS_PER_DAY),
         // The first of January 1970 was a Thursday.
-        "week" => Ok((micros + 3 * DAY).div_euclid(7 * DAY)),
+        "week" => Ok((micros + 3 * MICROS_PER_DAY).div_euclid(7 * MICROS_PER_DAY)),
         "month" => months(),
         "quarter" => Ok(months()?.div_euclid(3)),
         "year" => Ok(months()?.div_euclid(12)),
@@ -198,13 +202,15 @@ fn period_index(unit: &str, micros: i64) -> Result<i64> {
 /// The result is an integer if both are on the same day of the month or both are on the last day. Otherwise the
 /// fractional part assumes a 31-day month and is rounded to eight digits.
 fn months_between(to: NaiveDateTime, from: NaiveDateTime) -> Option<f64> {
-    let number = |at: NaiveDateTime| f64::from(at.year() * 12 + at.month0() as i32);
-    let is_last = |at: NaiveDateTime| at.date().succ_opt().is_none_or(|next| next.day() == 1);
-    let months = number(to) - number(from);
-    if to.day() == from.day() || (is_last(to) && is_last(from)) {
+    let month_index = |datetime: NaiveDateTime| f64::from(datetime.year() * 12 + datetime.month0() as i32);
+    let is_last_day = |datetime: NaiveDateTime| datetime.date().succ_opt().is_none_or(|next| next.day() == 1);
+    let months = month_index(to) - month_index(from);
+    if to.day() == from.day() || (is_last_day(to) && is_last_day(from)) {
         return Some(months);
     }
-    let days = |at: NaiveDateTime| f64::from(at.day()) + f64::from(chrono::Timelike::num_seconds_from_midnight(&at)) / 86_400.0;
+    let days = |datetime: NaiveDateTime| {
+        f64::from(datetime.day()) + f64::from(chrono::Timelike::num_seconds_from_midnight(&datetime)) / 86_400.0
+    };
     let exact = months + (days(to) - days(from)) / MONTH_DAYS;
     Some((exact * 1e8).round() / 1e8)
 }

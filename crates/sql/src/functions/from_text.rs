@@ -1,7 +1,7 @@
-//! `from_text(text, how)`: parses a field of a delimited text file into its column type.
+//! `from_text(text, spec)`: parses a field of a delimited text file into its column type.
 //!
 //! Scans apply this function to the strings that they read, so that queries see the same values as Sheaf's own readers.
-//! It also converts key and vector columns of Parquet files. `how` is a JSON [`ConversionSpec`].
+//! It also converts key and vector columns of Parquet files. `spec` is a JSON [`ConversionSpec`].
 
 use std::sync::{Arc, LazyLock};
 
@@ -39,13 +39,13 @@ pub(crate) struct ConversionSpec {
 
 impl ConversionSpec {
     fn parse(argument: Option<&ScalarValue>) -> Result<(ConversionSpec, DataType)> {
-        let Some(ScalarValue::Utf8(Some(how))) = argument else {
+        let Some(ScalarValue::Utf8(Some(spec))) = argument else {
             return plan_err!("from_text expects a string and a JSON conversion specification");
         };
-        let read = serde_json::from_str::<ConversionSpec>(how).ok().and_then(|how| Some((types::parse(&how.kind)?, how)));
-        match read {
-            Some((kind, how)) => Ok((how, kind)),
-            None => plan_err!("from_text got an invalid conversion specification: `{how}`"),
+        let parsed = serde_json::from_str::<ConversionSpec>(spec).ok().and_then(|spec| Some((types::parse(&spec.kind)?, spec)));
+        match parsed {
+            Some((data_type, spec)) => Ok((spec, data_type)),
+            None => plan_err!("from_text got an invalid conversion specification: `{spec}`"),
         }
     }
 }
@@ -65,32 +65,36 @@ impl ScalarUDFImpl for FromTextFunc {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
-        let (_, kind) = ConversionSpec::parse(args.scalar_arguments.get(1).copied().flatten())?;
-        Ok(Arc::new(Field::new(self.name(), kind, true)))
+        let (_, data_type) = ConversionSpec::parse(args.scalar_arguments.get(1).copied().flatten())?;
+        Ok(Arc::new(Field::new(self.name(), data_type, true)))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let [texts, ColumnarValue::Scalar(how)] = args.args.as_slice() else { return exec_err!("from_text takes two arguments") };
-        let (how, kind) = ConversionSpec::parse(Some(how))?;
-        let read = |texts: &ArrayRef| {
-            if let Some(vectors) = texts.as_struct_opt() {
-                return vectors::to_dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", how.column));
+        let [input, ColumnarValue::Scalar(spec)] = args.args.as_slice() else {
+            return exec_err!("from_text takes two arguments");
+        };
+        let (spec, data_type) = ConversionSpec::parse(Some(spec))?;
+        let convert_array = |input: &ArrayRef| {
+            if let Some(vectors) = input.as_struct_opt() {
+                return vectors::to_dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", spec.column));
             }
             // A binary column may contain bytes that are not valid UTF-8.
-            let Ok(texts) = cast_strict(texts, &DataType::Utf8) else {
+            let Ok(input) = cast_strict(input, &DataType::Utf8) else {
                 return exec_err!(
                     "column `{0}` contains bytes that are not valid UTF-8; drop it with SELECT * EXCLUDE ({0})",
-                    how.column
+                    spec.column
                 );
             };
-            match text::parse_column(&texts, &how.column, &kind, &how.csv) {
+            match text::parse_column(&input, &spec.column, &data_type, &spec.csv) {
                 Ok(values) => Ok(values),
                 Err((_, message)) => exec_err!("{message}"),
             }
         };
-        Ok(match texts {
-            ColumnarValue::Array(texts) => ColumnarValue::Array(read(texts)?),
-            ColumnarValue::Scalar(text) => ColumnarValue::Scalar(ScalarValue::try_from_array(&read(&text.to_array()?)?, 0)?),
+        Ok(match input {
+            ColumnarValue::Array(input) => ColumnarValue::Array(convert_array(input)?),
+            ColumnarValue::Scalar(text) => {
+                ColumnarValue::Scalar(ScalarValue::try_from_array(&convert_array(&text.to_array()?)?, 0)?)
+            }
         })
     }
 }

@@ -47,14 +47,14 @@ impl ScalarUDFImpl for HashRandomFunc {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let scalar = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
-        let rows = if scalar { 1 } else { args.number_rows };
+        let all_scalars = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
+        let rows = if all_scalars { 1 } else { args.number_rows };
         let [seed, keys @ ..] = args.args.as_slice() else { return exec_err!("hash_random takes a seed and a key") };
         let keys = keys.iter().map(|k| cast_key(k, rows)).collect::<Result<Vec<_>>>()?;
-        let drawn = sample_uniform(&cast_strict(&seed.to_array(rows)?, &DataType::Int64)?, &keys, rows)?;
-        match scalar {
-            true => Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&drawn, 0)?)),
-            false => Ok(ColumnarValue::Array(Arc::new(drawn))),
+        let samples = sample_uniform(&cast_strict(&seed.to_array(rows)?, &DataType::Int64)?, &keys, rows)?;
+        match all_scalars {
+            true => Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&samples, 0)?)),
+            false => Ok(ColumnarValue::Array(Arc::new(samples))),
         }
     }
 }
@@ -72,8 +72,9 @@ fn cast_key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
 fn sample_uniform(seeds: &ArrayRef, keys: &[ArrayRef], rows: usize) -> Result<Float64Array> {
     let values = RowValues::new(keys).map_err(|e| DataFusionError::External(Box::new(e)))?;
     let seeds = seeds.as_primitive::<Int64Type>();
+    // Cache the stream with its seed, which is usually the same in every row.
     let (mut hasher, mut stream) = (ValueHasher::new(), (0, RandomStream::new(0, PURPOSE, 0, 0)));
-    let number = |row: usize| {
+    let sample_row = |row: usize| {
         if seeds.is_null(row) {
             return None;
         }
@@ -83,7 +84,7 @@ fn sample_uniform(seeds: &ArrayRef, keys: &[ArrayRef], rows: usize) -> Result<Fl
         }
         Some(stream.1.uniform(values.hash(&mut hasher, row)))
     };
-    Ok((0..rows).map(number).collect())
+    Ok((0..rows).map(sample_row).collect())
 }
 
 #[cfg(test)]

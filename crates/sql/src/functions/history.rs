@@ -83,30 +83,35 @@ impl ScalarUDFImpl for HistoryFunction {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let misused = || exec_datafusion_err!("{} is internal to the `history` section, and needs constant options", self.name());
-        let constant = |at: usize| match args.args.get(at) {
+        let misuse_error =
+            || exec_datafusion_err!("{} is internal to the `history` section, and needs constant options", self.name());
+        let constant = |index: usize| match args.args.get(index) {
             Some(ColumnarValue::Scalar(value)) => Some(value),
             _ => None,
         };
-        let text = constant(1).and_then(ScalarValue::try_as_str).flatten().ok_or_else(misused)?;
+        let label_or_zone = constant(1).and_then(ScalarValue::try_as_str).flatten().ok_or_else(misuse_error)?;
         let values = args.args[0].to_array(args.number_rows)?;
-        let zone = || TimeZoneSpec::parse(text).ok_or_else(|| exec_datafusion_err!("unknown time zone `{text}`"));
+        let zone =
+            || TimeZoneSpec::parse(label_or_zone).ok_or_else(|| exec_datafusion_err!("unknown time zone `{label_or_zone}`"));
         let result: ArrayRef = match (self, constant(2)) {
-            (Self::Seconds, _) => check_seconds(values, text)?,
-            (Self::Key, _) => check_key(&values, text).map(|()| values)?,
-            (Self::Time, Some(ScalarValue::Boolean(Some(is_event)))) => Arc::new(convert_times(&values, text, *is_event)?),
+            (Self::Seconds, _) => check_seconds(values, label_or_zone)?,
+            (Self::Key, _) => check_key(&values, label_or_zone).map(|()| values)?,
+            (Self::Time, Some(ScalarValue::Boolean(Some(is_event)))) => {
+                Arc::new(convert_times(&values, label_or_zone, *is_event)?)
+            }
             (Self::Day | Self::Midnight, _) => {
                 let (zone, convert) = (zone()?, if *self == Self::Day { local_day } else { local_midnight });
-                let converted = |time: i64| convert(zone, time.div_euclid(SECOND_NS)).saturating_mul(SECOND_NS);
-                Arc::new(to_nanoseconds(&values)?.unary::<_, TimestampNanosecondType>(converted))
+                let convert_nanos = |time: i64| convert(zone, time.div_euclid(SECOND_NS)).saturating_mul(SECOND_NS);
+                Arc::new(to_nanoseconds(&values)?.unary::<_, TimestampNanosecondType>(convert_nanos))
             }
             (Self::Shift, Some(ScalarValue::Int64(Some(days)))) => {
-                let (zone, length) = (zone()?, days.saturating_mul(DAY_SECONDS));
-                let shift = |second: i64| i64::from(zone.utc_offset(second) - zone.utc_offset(second.saturating_sub(length)));
+                let (zone, window_seconds) = (zone()?, days.saturating_mul(DAY_SECONDS));
+                let shift =
+                    |second: i64| i64::from(zone.utc_offset(second) - zone.utc_offset(second.saturating_sub(window_seconds)));
                 let shifts: Int64Array = to_nanoseconds(&values)?.unary(|time| shift(time.div_euclid(SECOND_NS)));
                 Arc::new(shifts)
             }
-            _ => return Err(misused()),
+            _ => return Err(misuse_error()),
         };
         Ok(ColumnarValue::Array(result))
     }
@@ -150,8 +155,8 @@ fn check_seconds(times: ArrayRef, label: &str) -> Result<ArrayRef> {
             && (1..=31).contains(&day)
     };
     let supported = (RANGE_START / SECOND_NS) as f64..(RANGE_END / SECOND_NS) as f64;
-    let wide = cast(&times, &DataType::Float64)?;
-    let numbers = wide.as_primitive::<Float64Type>();
+    let as_f64 = cast(&times, &DataType::Float64)?;
+    let numbers = as_f64.as_primitive::<Float64Type>();
     for number in numbers.iter().flatten().filter(|number| !number.is_nan()) {
         let (problem, conversion) = if is_date(number) {
             ("looks like a date", "to_date(CAST(… AS VARCHAR), '%Y%m%d') for dates or to_timestamp_seconds(…) for seconds")
@@ -171,8 +176,8 @@ fn check_seconds(times: ArrayRef, label: &str) -> Result<ArrayRef> {
 /// Fails if a floating-point key is so large that adjacent integers round to the same value.
 fn check_key(keys: &ArrayRef, label: &str) -> Result<()> {
     let digits = if *keys.data_type() == DataType::Float64 { f64::MANTISSA_DIGITS } else { f32::MANTISSA_DIGITS };
-    let (limit, wide) = ((1_u64 << digits) as f64, cast(keys, &DataType::Float64)?);
-    match wide.as_primitive::<Float64Type>().iter().flatten().find(|key| key.is_finite() && key.abs() >= limit) {
+    let (limit, as_f64) = ((1_u64 << digits) as f64, cast(keys, &DataType::Float64)?);
+    match as_f64.as_primitive::<Float64Type>().iter().flatten().find(|key| key.is_finite() && key.abs() >= limit) {
         None => Ok(()),
         Some(key) => exec_err!(
             "{label} contains the key {key}, but one side of `history` has floating-point keys, which cannot distinguish \
@@ -189,7 +194,8 @@ fn local_day(zone: TimeZoneSpec, second: i64) -> i64 {
 /// Returns the first instant of a local date, which is given as its midnight in UTC. Both are in seconds.
 fn local_midnight(zone: TimeZoneSpec, day: i64) -> i64 {
     // Some zones change their clocks at midnight, which then occurs twice or not at all.
-    let [before, after] = [day - DAY_SECONDS, day + DAY_SECONDS].map(|second| day - i64::from(zone.utc_offset(second)));
-    let (early, late) = (before.min(after), before.max(after));
+    let [with_earlier_offset, with_later_offset] =
+        [day - DAY_SECONDS, day + DAY_SECONDS].map(|second| day - i64::from(zone.utc_offset(second)));
+    let (early, late) = (with_earlier_offset.min(with_later_offset), with_earlier_offset.max(with_later_offset));
     if local_day(zone, early) == day { early } else { late }
 }

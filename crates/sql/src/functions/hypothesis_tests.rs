@@ -240,8 +240,8 @@ impl Accumulator for HypothesisTestAccumulator {
     /// Returns null if the statistic is undefined, for example for an empty group.
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let rows: usize = self.rows.iter().map(Array::len).sum();
-        let tested = if rows == 0 { HypothesisTestResult { score: f64::NAN, p: f64::NAN } } else { self.run_test() };
-        let value = if self.test.returns_p_value { tested.p } else { tested.score };
+        let tested = if rows == 0 { HypothesisTestResult { statistic: f64::NAN, p_value: f64::NAN } } else { self.run_test() };
+        let value = if self.test.returns_p_value { tested.p_value } else { tested.statistic };
         Ok(ScalarValue::Float64((!value.is_nan()).then_some(value)))
     }
 

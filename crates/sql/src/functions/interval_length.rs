@@ -59,13 +59,13 @@ fn lengths_in_nanos(values: &ArrayRef) -> Result<ArrayRef> {
     let lengths: Decimal128Array = match values.data_type() {
         DataType::Null => Decimal128Array::new_null(values.len()),
         DataType::Duration(unit) => {
-            let ns = match unit {
+            let nanos_per_unit = match unit {
                 TimeUnit::Second => 1_000_000_000,
                 TimeUnit::Millisecond => 1_000_000,
                 TimeUnit::Microsecond => 1_000,
                 TimeUnit::Nanosecond => 1,
             };
-            cast_strict(values, &DataType::Int64)?.as_primitive::<Int64Type>().unary(|n| i128::from(n) * ns)
+            cast_strict(values, &DataType::Int64)?.as_primitive::<Int64Type>().unary(|n| i128::from(n) * nanos_per_unit)
         }
         DataType::Interval(_) => cast_strict(values, &DataType::Interval(IntervalUnit::MonthDayNano))?
             .as_primitive::<IntervalMonthDayNanoType>()

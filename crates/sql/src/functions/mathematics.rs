@@ -80,18 +80,18 @@ impl Hash for MathFunc {
 
 impl MathFunc {
     fn apply(&self, args: &[ArrayRef]) -> Result<Float64Array> {
-        let numbers = |x: &ArrayRef| x.as_primitive::<Float64Type>().clone();
+        let as_floats = |x: &ArrayRef| x.as_primitive::<Float64Type>().clone();
         match (args, self.unary_kernel, self.binary_kernel) {
-            ([x], Some(kernel), _) => Ok(kernel(&numbers(x))),
-            ([a, b], _, Some(kernel)) => Ok(kernel(&numbers(a), &numbers(b))?),
+            ([x], Some(kernel), _) => Ok(kernel(&as_floats(x))),
+            ([a, b], _, Some(kernel)) => Ok(kernel(&as_floats(a), &as_floats(b))?),
             _ => internal_err!("{} does not take {} arguments", self.name, args.len()),
         }
     }
 }
 
-fn float_signature(counts: &[usize]) -> Signature {
+fn float_signature(arities: &[usize]) -> Signature {
     let exact = |n: &usize| TypeSignature::Exact(vec![DataType::Float64; *n]);
-    Signature::one_of(counts.iter().map(exact).collect(), Volatility::Immutable)
+    Signature::one_of(arities.iter().map(exact).collect(), Volatility::Immutable)
 }
 
 impl ScalarUDFImpl for MathFunc {
@@ -121,9 +121,9 @@ impl ScalarUDFImpl for MathFunc {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let scalar = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
+        let all_scalars = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
         let result = self.apply(&ColumnarValue::values_to_arrays(&args.args)?)?;
-        match scalar {
+        match all_scalars {
             true => Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?)),
             false => Ok(ColumnarValue::Array(Arc::new(result))),
         }

@@ -34,8 +34,8 @@ pub fn max() -> Arc<AggregateUDF> {
     Arc::clone(&MAX)
 }
 
-fn wrap(theirs: Arc<AggregateUDF>) -> Arc<AggregateUDF> {
-    Arc::new(AggregateUDF::from(TotalOrderMinMax { builtin: theirs }))
+fn wrap(builtin: Arc<AggregateUDF>) -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(TotalOrderMinMax { builtin }))
 }
 
 impl AggregateUDFImpl for TotalOrderMinMax {
@@ -65,14 +65,14 @@ impl AggregateUDFImpl for TotalOrderMinMax {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let keys = match args.return_field.data_type() {
+        let codec = match args.return_field.data_type() {
             DataType::Float64 => FloatKeyCodec { float: DataType::Float64, key: DataType::Int64 },
             DataType::Float32 => FloatKeyCodec { float: DataType::Float32, key: DataType::Int32 },
             _ => return self.builtin.create_groups_accumulator(args),
         };
-        let field = Arc::new(args.return_field.as_ref().clone().with_data_type(keys.key.clone()));
+        let field = Arc::new(args.return_field.as_ref().clone().with_data_type(codec.key.clone()));
         let inner = self.builtin.create_groups_accumulator(AccumulatorArgs { return_field: field, ..args })?;
-        Ok(Box::new(SortKeyAccumulator { keys, inner }))
+        Ok(Box::new(SortKeyAccumulator { codec, inner }))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
@@ -148,6 +148,7 @@ pub(crate) fn from_sort_key(key: i64) -> f64 {
 
 /// Maps the bits of a float to an integer that sorts in IEEE 754 `totalOrder`. The mapping is its own inverse.
 fn flip64(bits: i64) -> i64 {
+    // For a negative float, invert all bits except the sign, so that larger magnitudes sort lower.
     bits ^ (((bits >> 63) as u64) >> 1) as i64
 }
 
@@ -157,34 +158,40 @@ fn flip32(bits: i32) -> i32 {
 
 /// Runs DataFusion's integer accumulator on the sort keys of floats.
 struct SortKeyAccumulator {
-    keys: FloatKeyCodec,
+    codec: FloatKeyCodec,
     inner: Box<dyn GroupsAccumulator>,
 }
 
 impl SortKeyAccumulator {
     fn encode_keys(&self, arrays: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
-        arrays.iter().map(|a| self.keys.to_key(a)).collect()
+        arrays.iter().map(|a| self.codec.to_key(a)).collect()
     }
 
     fn decode_keys(&self, arrays: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
-        arrays.iter().map(|a| self.keys.to_float(a)).collect()
+        arrays.iter().map(|a| self.codec.to_float(a)).collect()
     }
 }
 
 impl GroupsAccumulator for SortKeyAccumulator {
-    fn update_batch(&mut self, values: &[ArrayRef], groups: &[usize], filter: Option<&BooleanArray>, total: usize) -> Result<()> {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        group_indices: &[usize],
+        filter: Option<&BooleanArray>,
+        total_num_groups: usize,
+    ) -> Result<()> {
         let keys = self.encode_keys(values)?;
-        self.inner.update_batch(&keys, groups, filter, total)
+        self.inner.update_batch(&keys, group_indices, filter, total_num_groups)
     }
 
-    fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
+    fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
         let keys = self.encode_keys(values)?;
-        self.inner.merge_batch(&keys, groups, total)
+        self.inner.merge_batch(&keys, group_indices, total_num_groups)
     }
 
     fn evaluate(&mut self, emit: EmitTo) -> Result<ArrayRef> {
         let keys = self.inner.evaluate(emit)?;
-        self.keys.to_float(&keys)
+        self.codec.to_float(&keys)
     }
 
     fn state(&mut self, emit: EmitTo) -> Result<Vec<ArrayRef>> {

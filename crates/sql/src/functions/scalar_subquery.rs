@@ -52,7 +52,7 @@ impl AggregateUDFImpl for OnlyRow {
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match args.return_field.data_type() {
             DataType::List(field) => {
-                Ok(Box::new(OnlyRowAccumulator { value_type: field.data_type().clone(), seen: RowsSeen::None }))
+                Ok(Box::new(OnlyRowAccumulator { value_type: field.data_type().clone(), rows_seen: RowsSeen::None }))
             }
             other => exec_err!("only_row cannot return type {other}"),
         }
@@ -82,12 +82,12 @@ enum RowsSeen {
 #[derive(Debug)]
 struct OnlyRowAccumulator {
     value_type: DataType,
-    seen: RowsSeen,
+    rows_seen: RowsSeen,
 }
 
 impl OnlyRowAccumulator {
     fn add(&mut self, values: &ArrayRef) -> Result<()> {
-        self.seen = match (&self.seen, values.len()) {
+        self.rows_seen = match (&self.rows_seen, values.len()) {
             (_, 0) => return Ok(()),
             (RowsSeen::None, 1) => RowsSeen::One(ScalarValue::try_from_array(values, 0)?),
             _ => RowsSeen::Several,
@@ -104,7 +104,8 @@ impl Accumulator for OnlyRowAccumulator {
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         for rows in states[0].as_list::<i32>().iter().flatten() {
             match rows.len() {
-                0 => self.seen = RowsSeen::Several,
+                // An empty list is the state of an accumulator that has seen several rows.
+                0 => self.rows_seen = RowsSeen::Several,
                 _ => self.add(&rows)?,
             }
         }
@@ -112,7 +113,7 @@ impl Accumulator for OnlyRowAccumulator {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        match &self.seen {
+        match &self.rows_seen {
             RowsSeen::None => ScalarValue::try_from(&only_row_type(&self.value_type)),
             RowsSeen::One(value) => {
                 Ok(ScalarValue::List(ScalarValue::new_list_nullable(std::slice::from_ref(value), &self.value_type)))
@@ -126,7 +127,7 @@ impl Accumulator for OnlyRowAccumulator {
     }
 
     fn size(&self) -> usize {
-        let value_size = if let RowsSeen::One(value) = &self.seen { value.size() } else { 0 };
+        let value_size = if let RowsSeen::One(value) = &self.rows_seen { value.size() } else { 0 };
         size_of::<Self>() + value_size
     }
 }
@@ -174,10 +175,10 @@ impl ScalarUDFImpl for OnlyValue {
 fn extract_values(rows: &ArrayRef) -> Result<ArrayRef> {
     let rows = rows.as_list::<i32>();
     let mut indices = arrow::array::PrimitiveBuilder::<UInt32Type>::with_capacity(rows.len());
-    for (i, ends) in rows.value_offsets().windows(2).enumerate() {
-        match (rows.is_valid(i), ends[1] - ends[0]) {
+    for (i, offsets) in rows.value_offsets().windows(2).enumerate() {
+        match (rows.is_valid(i), offsets[1] - offsets[0]) {
             (false, _) => indices.append_null(),
-            (true, 1) => indices.append_value(ends[0] as u32),
+            (true, 1) => indices.append_value(offsets[0] as u32),
             (true, _) => {
                 return exec_err!(
                     "a scalar subquery returned more than one row; select one row with max, min or ORDER BY … LIMIT 1, or \
@@ -198,7 +199,7 @@ mod tests {
     use super::*;
 
     fn aggregate_partitions(parts: &[&[Option<i64>]]) -> ArrayRef {
-        let new = || OnlyRowAccumulator { value_type: DataType::Int64, seen: RowsSeen::None };
+        let new = || OnlyRowAccumulator { value_type: DataType::Int64, rows_seen: RowsSeen::None };
         let mut total = new();
         for part in parts {
             let mut rows = new();

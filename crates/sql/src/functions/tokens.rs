@@ -72,15 +72,15 @@ impl ScalarUDFImpl for TokenFunc {
         let all_scalars = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if all_scalars { 1 } else { args.number_rows };
         let arrays = args.args.iter().map(|arg| arg.to_array(rows)).collect::<Result<Vec<_>>>()?;
-        let found = match self {
+        let result = match self {
             TokenFunc::Tokenize => tokenize(&arrays)?,
             TokenFunc::Ngrams => ngrams(&arrays)?,
             TokenFunc::RemoveStopWords => remove_stop_words(&arrays)?,
         };
         if all_scalars {
-            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&found, 0)?))
+            Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?))
         } else {
-            Ok(ColumnarValue::Array(found))
+            Ok(ColumnarValue::Array(result))
         }
     }
 }
@@ -92,43 +92,44 @@ fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
     let texts = cast_strict(&args[0], &DataType::Utf8)?;
     let patterns = args.get(1).map(|patterns| cast_strict(patterns, &DataType::Utf8)).transpose()?;
     let patterns = patterns.as_ref().map(|patterns| patterns.as_string::<i32>());
-    let (mut analyzers, mut out) = (HashMap::<Option<&str>, TextAnalyzer>::new(), WordListBuilder::new(StringBuilder::new()));
+    let (mut analyzers, mut builder) = (HashMap::<Option<&str>, TextAnalyzer>::new(), WordListBuilder::new(StringBuilder::new()));
     for (row, text) in texts.as_string::<i32>().iter().enumerate() {
         let pattern = patterns.filter(|patterns| patterns.is_valid(row)).map(|patterns| patterns.value(row));
+        // The result is null if the text is null, or if a pattern argument is given and is null.
         let Some(text) = text.filter(|_| pattern.is_some() == patterns.is_some()) else {
-            out.append_null();
+            builder.append_null();
             continue;
         };
         let analyzer = match analyzers.entry(pattern) {
             Entry::Occupied(occupied) => occupied.into_mut(),
             Entry::Vacant(vacant) => {
-                let analysis = AnalyzerConfig { pattern: pattern.map(str::to_owned), ..AnalyzerConfig::default() };
-                vacant.insert(TextAnalyzer::new(&analysis).map_err(|e| exec_datafusion_err!("tokenize: {e}"))?)
+                let config = AnalyzerConfig { pattern: pattern.map(str::to_owned), ..AnalyzerConfig::default() };
+                vacant.insert(TextAnalyzer::new(&config).map_err(|e| exec_datafusion_err!("tokenize: {e}"))?)
             }
         };
-        analyzer.for_each_term(text, |word| out.values().append_value(word));
-        out.append(true);
+        analyzer.for_each_term(text, |word| builder.values().append_value(word));
+        builder.append(true);
     }
-    Ok(Arc::new(out.finish()))
+    Ok(Arc::new(builder.finish()))
 }
 
-/// Calls `each` to build the output list of every row. A row is null if its list is null or `is_valid` returns false
-/// for it.
+/// Calls `build_row` to build the output list of every row. A row is null if its list is null or `is_valid` returns
+/// false for it.
 fn map_word_lists(
     list: &ArrayRef,
     is_valid: impl Fn(usize) -> bool,
-    mut each: impl FnMut(usize, &StringArray, &mut WordListBuilder) -> Result<()>,
+    mut build_row: impl FnMut(usize, &StringArray, &mut WordListBuilder) -> Result<()>,
 ) -> Result<ArrayRef> {
     let list = cast_strict(list, &word_list_type())?;
-    let (list, mut out) = (list.as_list::<i32>(), WordListBuilder::new(StringBuilder::new()));
+    let (list, mut builder) = (list.as_list::<i32>(), WordListBuilder::new(StringBuilder::new()));
     for row in 0..list.len() {
         let is_valid = list.is_valid(row) && is_valid(row);
         if is_valid {
-            each(row, list.value(row).as_string::<i32>(), &mut out)?;
+            build_row(row, list.value(row).as_string::<i32>(), &mut builder)?;
         }
-        out.append(is_valid);
+        builder.append(is_valid);
     }
-    Ok(Arc::new(out.finish()))
+    Ok(Arc::new(builder.finish()))
 }
 
 fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
@@ -137,13 +138,13 @@ fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
     map_word_lists(
         &args[0],
         |row| lengths.is_valid(row),
-        |row, words, out| {
+        |row, words, builder| {
             let n = lengths.value(row);
             if !(1..=i64::from(MAX_NGRAM_WORDS)).contains(&n) {
                 return exec_err!("the n-gram length must be between 1 and {MAX_NGRAM_WORDS}, got {n}");
             }
             let words: Vec<&str> = words.iter().flatten().collect();
-            words.windows(n as usize).for_each(|run| out.values().append_value(run.join(" ")));
+            words.windows(n as usize).for_each(|ngram| builder.values().append_value(ngram.join(" ")));
             Ok(())
         },
     )
@@ -152,16 +153,17 @@ fn ngrams(args: &[ArrayRef]) -> Result<ArrayRef> {
 fn remove_stop_words(args: &[ArrayRef]) -> Result<ArrayRef> {
     let languages = cast_strict(&args[1], &DataType::Utf8)?;
     let languages = languages.as_string::<i32>();
-    let mut normalized = HashMap::<&str, HashSet<Cow<'static, str>>>::new();
+    let mut stop_words_by_language = HashMap::<&str, HashSet<Cow<'static, str>>>::new();
     map_word_lists(
         &args[0],
         |row| languages.is_valid(row),
-        |row, words, out| {
+        |row, words, builder| {
             let name = languages.value(row);
-            let Some(stop) = language_stop_words(name) else { return exec_err!("no stop word list for language `{name}`") };
-            let stop = normalized.entry(name).or_insert_with(|| stop.iter().copied().map(to_nfc).collect());
-            let remaining = words.iter().flatten().filter(|word| !stop.contains(&*to_nfc(&word.to_lowercase())));
-            remaining.for_each(|word| out.values().append_value(word));
+            let Some(stop_words) = language_stop_words(name) else { return exec_err!("no stop word list for language `{name}`") };
+            let stop_words =
+                stop_words_by_language.entry(name).or_insert_with(|| stop_words.iter().copied().map(to_nfc).collect());
+            let remaining = words.iter().flatten().filter(|word| !stop_words.contains(&*to_nfc(&word.to_lowercase())));
+            remaining.for_each(|word| builder.values().append_value(word));
             Ok(())
         },
     )

@@ -56,16 +56,16 @@ impl Dialect for CountingDialect {
         TypeId::of::<GenericDialect>()
     }
 
-    fn is_delimited_identifier_start(&self, letter: char) -> bool {
-        GenericDialect.is_delimited_identifier_start(letter)
+    fn is_delimited_identifier_start(&self, character: char) -> bool {
+        GenericDialect.is_delimited_identifier_start(character)
     }
 
-    fn is_identifier_start(&self, letter: char) -> bool {
-        GenericDialect.is_identifier_start(letter)
+    fn is_identifier_start(&self, character: char) -> bool {
+        GenericDialect.is_identifier_start(character)
     }
 
-    fn is_identifier_part(&self, letter: char) -> bool {
-        GenericDialect.is_identifier_part(letter)
+    fn is_identifier_part(&self, character: char) -> bool {
+        GenericDialect.is_identifier_part(character)
     }
 
     generic_flags! {

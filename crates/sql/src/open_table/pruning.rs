@@ -53,41 +53,42 @@ pub fn open_for_query<'a>(
 ) -> BoxFuture<'a, Result<NamedTables, DataError>> {
     // The future is boxed because it is large, and would otherwise be embedded in the future of every caller.
     Box::pin(async move {
-        let (mut open, mut pruned) = (NamedTables::new(), Vec::new());
+        let (mut open_tables, mut pruned_tables) = (NamedTables::new(), Vec::new());
         for table in tables {
             let pruner = FilePruner::for_table(table, query);
             let (opened, skipped) = open_pruned(stores, table, pruner.as_ref()).await?;
             if skipped > 0 {
-                pruned.push((open.len(), skipped));
+                pruned_tables.push((open_tables.len(), skipped));
             }
-            open.push((table.name.clone(), opened));
+            open_tables.push((table.name.clone(), opened));
         }
         // If the query does not plan cleanly with the schemas of the remaining files, open the pruned tables in full.
-        let is_enough = pruned.is_empty() || query.plans_cleanly(stores, &open).await;
-        for (index, skipped) in pruned {
-            let (name, table) = &mut open[index];
-            if is_enough {
-                let all = skipped + table.files.len();
-                let warning = format!("{skipped} of {all} files were skipped by partition pruning");
+        let schemas_suffice = pruned_tables.is_empty() || query.plans_cleanly(stores, &open_tables).await;
+        for (index, skipped) in pruned_tables {
+            let (name, table) = &mut open_tables[index];
+            if schemas_suffice {
+                let total_files = skipped + table.files.len();
+                let warning = format!("{skipped} of {total_files} files were skipped by partition pruning");
                 table.warnings.push(format!("tables.{name}: {warning}; column types are inferred from the other files only"));
             } else {
                 *table = super::open_table(stores, tables[index]).await?;
             }
         }
-        Ok(open)
+        Ok(open_tables)
     })
 }
 
 impl PruningQuery<'_> {
     /// Returns whether the query plans over these schemas without errors or warnings. A warning, such as one about
     /// integer division, might not apply to the types of all files.
-    async fn plans_cleanly(&self, stores: &StoreRegistry, open: &[(String, OpenTable)]) -> bool {
-        let mut shapes = Vec::new();
-        for (name, table) in open {
-            shapes.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
+    async fn plans_cleanly(&self, stores: &StoreRegistry, open_tables: &[(String, OpenTable)]) -> bool {
+        let mut schema_only_tables = Vec::new();
+        for (name, table) in open_tables {
+            schema_only_tables.push(SqlTable { name: name.clone(), schema: planning_schema(&table.columns), provider: None });
         }
         let session = create_session(stores, self.now_ns);
-        let planned = sql::plan_ad_hoc_query(&session, &shapes, self.views, self.sql, self.params, self.now_ns, "").await;
+        let planned =
+            sql::plan_ad_hoc_query(&session, &schema_only_tables, self.views, self.sql, self.params, self.now_ns, "").await;
         planned.is_ok_and(|query| query.warnings.is_empty() && session.state().optimize(&query.plan).is_ok())
     }
 }
@@ -97,8 +98,9 @@ impl PruningQuery<'_> {
 /// That requires that there are no warnings, no column is entirely null, no column is also a partition column, and
 /// every column from the model's training is present with the same type.
 pub(super) fn determines_schema(open: &OpenTable, table: &TableSpec, partition_columns: &[ColumnSpec]) -> bool {
-    let has =
-        |name: &str, kind: &str| open.columns.iter().chain(partition_columns).any(|own| own.name == name && own.kind == kind);
+    let has = |name: &str, kind: &str| {
+        open.columns.iter().chain(partition_columns).any(|candidate| candidate.name == name && candidate.kind == kind)
+    };
     open.warnings.is_empty()
         && !open.stats.null_counts(open.columns.len()).contains(&Some(open.rows()))
         && partition_columns.iter().all(|column| open.column(&column.name).is_none())
@@ -145,8 +147,9 @@ impl<'q> FilePruner<'q> {
         partitions: &TablePartitions,
         statistics: Option<&LogStatistics<'_>>,
     ) -> Option<BTreeSet<u64>> {
-        let count = statistics.map_or(partitions.values.len(), LogStatistics::num_containers);
-        if count < 2 {
+        let file_count = statistics.map_or(partitions.values.len(), LogStatistics::num_containers);
+        // At least one file is always opened, so there is nothing to skip.
+        if file_count < 2 {
             return None;
         }
         let columns = [statistics.map(LogStatistics::columns).unwrap_or_default(), partitions.columns.clone()].concat();
@@ -158,38 +161,39 @@ impl<'q> FilePruner<'q> {
             self.query.sql,
         )?;
         let files = self.partition_table(partitions).map(|files| [files]);
-        let mut needed = BTreeSet::new();
+        let mut needed_files = BTreeSet::new();
         // A reference needs the files that satisfy all of its predicates. The table needs the union over its
         // references.
         for TableMention { probes } in mentions {
-            let mut candidates: BTreeSet<u64> = (0..count as u64).collect();
+            let mut candidates: BTreeSet<u64> = (0..file_count as u64).collect();
             for probe in probes {
                 // A predicate that needs another column, or that fails, excludes nothing.
-                let mut found = match &files {
+                let mut matching_files = match &files {
                     Some(files) => self.run_probe(stores, files, &probe).await,
                     None => None,
                 };
-                if let (None, Some(statistics)) = (&found, statistics) {
-                    found = self.prune_by_statistics(stores, statistics, &probe).await;
+                if let (None, Some(statistics)) = (&matching_files, statistics) {
+                    matching_files = self.prune_by_statistics(stores, statistics, &probe).await;
                 }
-                if let Some(found) = found {
-                    candidates.retain(|index| found.contains(index));
+                if let Some(matching_files) = matching_files {
+                    candidates.retain(|index| matching_files.contains(index));
                 }
             }
-            needed.extend(candidates);
+            needed_files.extend(candidates);
         }
-        if needed.is_empty() {
-            needed.insert(0);
+        // Keep one file even if none matches, because the schema is read from it.
+        if needed_files.is_empty() {
+            needed_files.insert(0);
         }
-        (needed.len() < count).then_some(needed)
+        (needed_files.len() < file_count).then_some(needed_files)
     }
 
     /// Returns a table with one row per file: its partition values and its index.
     fn partition_table(&self, partitions: &TablePartitions) -> Option<SqlTable> {
         let (mut fields, mut columns) = (partitions.fields(), partitions.to_record_batch().ok()?.columns().to_vec());
-        let numbers: ArrayRef = Arc::new(UInt64Array::from_iter_values(0..partitions.values.len() as u64));
+        let file_indices: ArrayRef = Arc::new(UInt64Array::from_iter_values(0..partitions.values.len() as u64));
         fields.push(Arc::new(Field::new(FILE_INDEX_COLUMN, DataType::UInt64, false)));
-        columns.push(numbers);
+        columns.push(file_indices);
         let schema = Arc::new(Schema::new(fields));
         let rows = RecordBatch::try_new(Arc::clone(&schema), columns).ok()?;
         let provider: Arc<dyn TableProvider> = Arc::new(MemTable::try_new(Arc::clone(&schema), vec![vec![rows]]).ok()?);
@@ -203,11 +207,11 @@ impl<'q> FilePruner<'q> {
         let query =
             sql::plan_without_bundles(&session, files, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
         let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
-        let mut found = BTreeSet::new();
+        let mut matching_files = BTreeSet::new();
         for batch in collect(plan, session.task_ctx()).await.ok()? {
-            found.extend(batch.column(0).as_primitive_opt::<UInt64Type>()?.values().iter().copied());
+            matching_files.extend(batch.column(0).as_primitive_opt::<UInt64Type>()?.values().iter().copied());
         }
-        Some(found)
+        Some(matching_files)
     }
 
     /// Returns the files whose statistics allow a row that meets the probe's predicate, or `None` if they cannot decide it.
@@ -227,6 +231,7 @@ impl<'q> FilePruner<'q> {
         let query =
             sql::plan_without_bundles(&session, &table, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
         let plan = session.state().optimize(&query.plan).ok()?;
+        // Find the filter that is directly above the table scan.
         let mut node = &plan;
         let filter = loop {
             match node {

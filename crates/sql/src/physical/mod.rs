@@ -58,7 +58,7 @@ pub fn rules() -> PhysicalRules {
 /// Returns the position in `rules` just after join selection, where join modes are fixed but no sorts have been
 /// inserted yet.
 pub fn position_after_join_selection(rules: &PhysicalRules) -> usize {
-    rules.iter().position(|rule| rule.name() == JOIN_SELECTION_RULE).map_or(0, |at| at + 1)
+    rules.iter().position(|rule| rule.name() == JOIN_SELECTION_RULE).map_or(0, |index| index + 1)
 }
 
 /// Returns the estimated size of one output row of `node` in bytes.
@@ -67,8 +67,8 @@ pub fn estimate_row_bytes(node: &dyn ExecutionPlan) -> usize {
 }
 
 /// Returns the estimated size of one row with this schema in bytes.
-pub fn estimate_row_width(columns: &Schema) -> usize {
-    bundle_schema::flat_fields(columns).map(|field| field.data_type().primitive_width().unwrap_or(VARIABLE_WIDTH_BYTES)).sum()
+pub fn estimate_row_width(schema: &Schema) -> usize {
+    bundle_schema::flat_fields(schema).map(|field| field.data_type().primitive_width().unwrap_or(VARIABLE_WIDTH_BYTES)).sum()
 }
 
 /// Returns the estimated total output size of `node` in bytes. Without statistics, sums the estimates of its children.
@@ -80,8 +80,9 @@ pub fn estimate_output_bytes(node: &dyn ExecutionPlan) -> Result<usize> {
     if let Some(rows) = statistics.num_rows.get_value() {
         return Ok(rows.saturating_mul(estimate_row_bytes(node)));
     }
-    let below = node.children().into_iter().map(|child| estimate_output_bytes(child.as_ref())).collect::<Result<Vec<_>>>()?;
-    Ok(below.into_iter().fold(0, usize::saturating_add))
+    let child_bytes =
+        node.children().into_iter().map(|child| estimate_output_bytes(child.as_ref())).collect::<Result<Vec<_>>>()?;
+    Ok(child_bytes.into_iter().fold(0, usize::saturating_add))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ impl PhysicalOptimizerRule for SequentialUnionRule {
     }
 
     fn name(&self) -> &str {
-        "unions_in_turn"
+        "sequential_unions"
     }
 
     fn schema_check(&self) -> bool {
@@ -122,8 +122,8 @@ impl ExecutionPlan for SequentialUnionExec {
 
     fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let union = Arc::clone(&self.union);
-        let parts = stream::iter(0..union.output_partitioning().partition_count());
-        let rows = parts.map(move |part| union.execute(part, Arc::clone(&context))).try_flatten();
+        let partitions = stream::iter(0..union.output_partitioning().partition_count());
+        let rows = partitions.map(move |partition| union.execute(partition, Arc::clone(&context))).try_flatten();
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
     }
 }

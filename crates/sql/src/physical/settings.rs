@@ -19,7 +19,7 @@ const EXCLUSIVE: &str = "exclusive";
 pub struct QuerySettings {
     /// The directory for replicas of shuffle data, or empty to disable replication. With replicas, losing a worker
     /// loses only its running tasks.
-    pub copies: String,
+    pub replica_dir: String,
     /// The maximum size in bytes of a hash join's build side partition in memory. 0 selects sort-merge joins.
     pub build_bytes: usize,
     /// The size in bytes above which a shuffle block of another machine is streamed instead of buffered. 0 means no limit.
@@ -46,7 +46,7 @@ impl ExtensionOptions for QuerySettings {
     fn set(&mut self, key: &str, value: &str) -> Result<()> {
         let invalid = || DataFusionError::Configuration(format!("invalid value `{value}` for the query setting `{key}`"));
         match key {
-            COPIES => value.clone_into(&mut self.copies),
+            COPIES => value.clone_into(&mut self.replica_dir),
             BUILD_BYTES => self.build_bytes = value.parse().map_err(|_| invalid())?,
             BLOCK_BYTES => self.block_bytes = value.parse().map_err(|_| invalid())?,
             EXCLUSIVE => self.exclusive = value.parse().map_err(|_| invalid())?,
@@ -61,7 +61,7 @@ impl ExtensionOptions for QuerySettings {
             ConfigEntry { key, value: Some(value), description }
         };
         vec![
-            entry(COPIES, self.copies.clone(), "directory for replicas of shuffle data"),
+            entry(COPIES, self.replica_dir.clone(), "directory for replicas of shuffle data"),
             entry(BUILD_BYTES, self.build_bytes.to_string(), "largest build side partition of a join that is held in memory"),
             entry(BLOCK_BYTES, self.block_bytes.to_string(), "largest remote shuffle block that is buffered"),
             entry(EXCLUSIVE, self.exclusive.to_string(), "whether a task takes all query memory of its worker"),

@@ -32,8 +32,8 @@ type Expr = Arc<dyn PhysicalExpr>;
 pub(super) fn substitute_string_view_filter(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
     let Some((config, source)) = plain_scan(filter.input().as_ref()) else { return Ok(None) };
-    let (table, conditions) = (source.table_schema(), [Some(Arc::clone(filter.predicate())), source.filter()]);
-    let mut names = columns_only_compared_with_literals(conditions.iter().flatten())?;
+    let (table, predicates) = (source.table_schema(), [Some(Arc::clone(filter.predicate())), source.filter()]);
+    let mut names = columns_only_compared_with_literals(predicates.iter().flatten())?;
     names.retain(|name| table.file_schema().field_with_name(name).is_ok_and(|field| *field.data_type() == DataType::Utf8));
     if names.is_empty() {
         return Ok(None);
@@ -52,7 +52,9 @@ fn plain_scan(node: &dyn ExecutionPlan) -> Option<(&FileScanConfig, &ParquetSour
     let config = crate::scan::row_source::file_scan_config(node)?;
     let source = config.file_source().downcast_ref::<ParquetSource>()?;
     let mut columns = source.projection()?.iter();
-    let is_plain = columns.all(|given| given.expr.downcast_ref::<Column>().is_some_and(|column| column.name() == given.alias));
+    let is_plain = columns.all(|projected_column| {
+        projected_column.expr.downcast_ref::<Column>().is_some_and(|column| column.name() == projected_column.alias)
+    });
     (is_plain && source.table_schema().virtual_columns().is_empty()).then_some((config, source))
 }
 
@@ -70,29 +72,30 @@ fn scan_with_string_views(
     let partition_columns = source.table_schema().table_partition_cols().clone();
     let table = TableSchema::builder(Arc::new(Schema::new(fields))).with_table_partition_cols(partition_columns).build();
     let schema = Arc::clone(table.table_schema());
-    let mut views = ParquetSource::new(table).with_table_parquet_options(source.table_parquet_options().clone());
+    let mut view_source = ParquetSource::new(table).with_table_parquet_options(source.table_parquet_options().clone());
     if let Some(readers) = source.parquet_file_reader_factory() {
-        views = views.with_parquet_file_reader_factory(Arc::clone(readers));
+        view_source = view_source.with_parquet_file_reader_factory(Arc::clone(readers));
     }
-    if let Some(condition) = source.filter() {
-        views = views.with_predicate(rewrite_for_string_views(&condition, names, &schema)?);
+    if let Some(predicate) = source.filter() {
+        view_source = view_source.with_predicate(rewrite_for_string_views(&predicate, names, &schema)?);
     }
-    let views = source.projection().map(|columns| views.try_pushdown_projection(columns)).transpose()?.flatten();
-    Ok(views.map(|views| {
+    let view_source = source.projection().map(|columns| view_source.try_pushdown_projection(columns)).transpose()?.flatten();
+    Ok(view_source.map(|view_source| {
         let config = FileScanConfigBuilder::from(config.clone()).with_statistics(Statistics::new_unknown(&schema));
-        DataSourceExec::from_data_source(config.with_source(views).build()) as _
+        DataSourceExec::from_data_source(config.with_source(view_source).build()) as _
     }))
 }
 
 /// Returns the column name if `expr` only compares one column with string literals.
 fn compared_column(expr: &Expr) -> Option<&str> {
     use Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
-    let compares = expr.downcast_ref::<BinaryExpr>().is_some_and(|both| matches!(both.op(), Eq | NotEq | Lt | LtEq | Gt | GtEq));
-    if !(compares || expr.is::<InListExpr>() || expr.is::<LikeExpr>()) {
+    let is_comparison =
+        expr.downcast_ref::<BinaryExpr>().is_some_and(|binary| matches!(binary.op(), Eq | NotEq | Lt | LtEq | Gt | GtEq));
+    if !(is_comparison || expr.is::<InListExpr>() || expr.is::<LikeExpr>()) {
         return None;
     }
-    let parts = expr.children();
-    let (column, others) = parts.split_first()?;
+    let children = expr.children();
+    let (column, others) = children.split_first()?;
     let column = column.downcast_ref::<Column>()?;
     others.iter().all(|other| as_view(other).is_some()).then(|| column.name())
 }
@@ -104,36 +107,36 @@ fn as_view(expr: &Expr) -> Option<Expr> {
 }
 
 /// Returns the columns that the predicates compare with string literals and do not use in any other way.
-fn columns_only_compared_with_literals<'e>(conditions: impl Iterator<Item = &'e Expr>) -> Result<BTreeSet<String>> {
-    let (mut found, mut others) = (BTreeSet::new(), BTreeSet::new());
-    for condition in conditions {
-        condition.apply(|expr| {
+fn columns_only_compared_with_literals<'e>(predicates: impl Iterator<Item = &'e Expr>) -> Result<BTreeSet<String>> {
+    let (mut compared_columns, mut other_columns) = (BTreeSet::new(), BTreeSet::new());
+    for predicate in predicates {
+        predicate.apply(|expr| {
             if let Some(name) = compared_column(expr) {
-                found.insert(name.to_owned());
+                compared_columns.insert(name.to_owned());
                 return Ok(TreeNodeRecursion::Jump);
             }
-            others.extend(expr.downcast_ref::<Column>().map(|column| column.name().to_owned()));
+            other_columns.extend(expr.downcast_ref::<Column>().map(|column| column.name().to_owned()));
             Ok(TreeNodeRecursion::Continue)
         })?;
     }
-    Ok(&found - &others)
+    Ok(&compared_columns - &other_columns)
 }
 
 /// Rewrites a predicate for `schema`, in which the columns in `names` are string views.
-fn rewrite_for_string_views(condition: &Expr, names: &BTreeSet<String>, schema: &Schema) -> Result<Expr> {
-    let changed = Arc::clone(condition).transform_up(|expr| {
+fn rewrite_for_string_views(predicate: &Expr, names: &BTreeSet<String>, schema: &Schema) -> Result<Expr> {
+    let transformed = Arc::clone(predicate).transform_up(|expr| {
         if !compared_column(&expr).is_some_and(|name| names.contains(name)) {
             return Ok(Transformed::no(expr));
         }
-        let mut parts: Vec<Expr> =
-            expr.children().into_iter().map(|part| as_view(part).unwrap_or_else(|| Arc::clone(part))).collect();
+        let mut children: Vec<Expr> =
+            expr.children().into_iter().map(|child| as_view(child).unwrap_or_else(|| Arc::clone(child))).collect();
         Ok(Transformed::yes(match expr.downcast_ref::<InListExpr>() {
             // Rebuild the IN list, because `with_new_children` would keep the hash set of the old literals.
-            Some(list) => Arc::new(InListExpr::try_new(parts.remove(0), parts, list.negated(), schema)?),
-            None => expr.with_new_children(parts)?,
+            Some(list) => Arc::new(InListExpr::try_new(children.remove(0), children, list.negated(), schema)?),
+            None => expr.with_new_children(children)?,
         }))
     });
-    Ok(changed?.data)
+    Ok(transformed?.data)
 }
 
 /// Casts the output of a filter over string views back to the schema of the original filter.
@@ -172,8 +175,8 @@ impl ExecutionPlan for StringViewFilterExec {
         let rows = self.input.execute(partition, context)?.map(move |rows| -> Result<RecordBatch> {
             let rows = rows?;
             let columns = rows.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));
-            let count = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-            Ok(RecordBatch::try_new_with_options(Arc::clone(&schema), columns.collect::<Result<_, _>>()?, &count)?)
+            let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+            Ok(RecordBatch::try_new_with_options(Arc::clone(&schema), columns.collect::<Result<_, _>>()?, &options)?)
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)))
     }

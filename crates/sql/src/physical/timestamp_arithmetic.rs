@@ -34,10 +34,10 @@ const CALENDAR_SECONDS: i64 = 1_000_000_000_000;
 /// Returns a faster replacement for `node` if it is a projection with such a timestamp expression.
 pub(super) fn substitute_timestamp_arithmetic(node: &Arc<dyn ExecutionPlan>) -> Option<Arc<dyn ExecutionPlan>> {
     let projection = node.downcast_ref::<ProjectionExec>()?;
-    let (input, planned) = (Arc::clone(projection.input()), Arc::clone(node));
+    let (input, original) = (Arc::clone(projection.input()), Arc::clone(node));
     let exprs: Vec<_> = projection.expr().iter().map(|column| Arc::clone(&column.expr)).collect();
-    let shifts = exprs.iter().any(|expr| LinearTimestampExpr::from_expr(expr, &input.schema()).is_some());
-    shifts.then(|| Arc::new(TimestampArithmeticExec { input, planned, exprs }) as Arc<dyn ExecutionPlan>)
+    let has_timestamp_arithmetic = exprs.iter().any(|expr| LinearTimestampExpr::from_expr(expr, &input.schema()).is_some());
+    has_timestamp_arithmetic.then(|| Arc::new(TimestampArithmeticExec { input, original, exprs }) as Arc<dyn ExecutionPlan>)
 }
 
 /// A timestamp expression of the form `time * factor + offset`.
@@ -46,7 +46,7 @@ struct LinearTimestampExpr<'e> {
     factor: i64,
     offset: i64,
     /// The unit and time zone of the result.
-    kind: (TimeUnit, Option<Arc<str>>),
+    result_type: (TimeUnit, Option<Arc<str>>),
 }
 
 fn ticks_per_second(unit: TimeUnit) -> i64 {
@@ -74,7 +74,7 @@ impl<'e> LinearTimestampExpr<'e> {
             interval.months == 0 && sum.left().data_type(schema).ok()? == DataType::Timestamp(TimeUnit::Nanosecond, None);
         let offset = i64::from(interval.days).checked_mul(DAY_NS)?.checked_add(interval.nanoseconds)?;
         let (time, factor) = Self::from_cast(sum.left(), schema).map_or((sum.left(), 1), |cast| (cast.time, cast.factor));
-        is_fixed.then_some(Self { time, factor, offset, kind: (TimeUnit::Nanosecond, None) })
+        is_fixed.then_some(Self { time, factor, offset, result_type: (TimeUnit::Nanosecond, None) })
     }
 
     fn from_cast(expr: &'e Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<Self> {
@@ -86,12 +86,14 @@ impl<'e> LinearTimestampExpr<'e> {
             return None;
         };
         let is_utc = |zone: &Option<Arc<str>>| zone.as_deref().is_none_or(|zone| zone == UTC);
-        let (factor, kind) = (ticks_per_second(*to) / ticks_per_second(*from), (*to, zone.clone()));
+        let (factor, result_type) = (ticks_per_second(*to) / ticks_per_second(*from), (*to, zone.clone()));
+        // Accept only casts that change the type, do not lose precision (`factor` would be 0) and involve no time zone
+        // other than UTC.
         (factor > 0 && (from, from_zone) != (to, zone) && is_utc(from_zone) && is_utc(zone)).then_some(Self {
             time: cast.expr(),
             factor,
             offset: 0,
-            kind,
+            result_type,
         })
     }
 
@@ -99,24 +101,26 @@ impl<'e> LinearTimestampExpr<'e> {
     /// or of the calendar.
     fn evaluate(&self, rows: &RecordBatch) -> Result<Option<ArrayRef>> {
         let times = cast(&self.time.evaluate(rows)?.into_array(rows.num_rows())?, &DataType::Int64)?;
-        let (times, (unit, zone)) = (times.as_primitive::<Int64Type>(), self.kind.clone());
+        let (times, (unit, zone)) = (times.as_primitive::<Int64Type>(), self.result_type.clone());
         let max_result = CALENDAR_SECONDS.saturating_mul(ticks_per_second(unit)).saturating_sub(self.offset.saturating_abs());
         let (max_input, mut out_of_range) = ((max_result / self.factor) as u64, false);
-        let shifted = times.values().iter().map(|at| {
-            out_of_range |= at.unsigned_abs() >= max_input;
-            at.wrapping_mul(self.factor).wrapping_add(self.offset)
+        let results = times.values().iter().map(|timestamp| {
+            out_of_range |= timestamp.unsigned_abs() >= max_input;
+            timestamp.wrapping_mul(self.factor).wrapping_add(self.offset)
         });
-        let shifted = Int64Array::new(shifted.collect::<Vec<i64>>().into(), times.nulls().cloned());
-        let typed = shifted.into_data().into_builder().data_type(DataType::Timestamp(unit, zone));
-        Ok(if out_of_range { None } else { Some(make_array(typed.build()?)) })
+        let results = Int64Array::new(results.collect::<Vec<i64>>().into(), times.nulls().cloned());
+        let builder = results.into_data().into_builder().data_type(DataType::Timestamp(unit, zone));
+        Ok(if out_of_range { None } else { Some(make_array(builder.build()?)) })
     }
 }
 
 fn evaluate_column(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
-    let shifted =
-        LinearTimestampExpr::from_expr(expr, rows.schema_ref()).map(|shift| shift.evaluate(rows)).transpose()?.flatten();
+    let fast_result = LinearTimestampExpr::from_expr(expr, rows.schema_ref())
+        .map(|linear_expr| linear_expr.evaluate(rows))
+        .transpose()?
+        .flatten();
     // Fall back to DataFusion, which also reports the error for an out-of-range timestamp.
-    shifted.map_or_else(|| expr.evaluate(rows)?.into_array(rows.num_rows()), Ok)
+    fast_result.map_or_else(|| expr.evaluate(rows)?.into_array(rows.num_rows()), Ok)
 }
 
 /// Replaces a `ProjectionExec`, evaluating its timestamp expressions with integer arithmetic.
@@ -124,22 +128,22 @@ fn evaluate_column(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<A
 struct TimestampArithmeticExec {
     input: Arc<dyn ExecutionPlan>,
     /// The original projection.
-    planned: Arc<dyn ExecutionPlan>,
+    original: Arc<dyn ExecutionPlan>,
     exprs: Vec<Arc<dyn PhysicalExpr>>,
 }
 
 impl TimestampArithmeticExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
         let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-        let planned = Arc::clone(&self.planned).replace_children(vec![Arc::clone(&input)], mode)?;
-        Ok(Self { input, planned, exprs: self.exprs.clone() })
+        let original = Arc::clone(&self.original).replace_children(vec![Arc::clone(&input)], mode)?;
+        Ok(Self { input, original, exprs: self.exprs.clone() })
     }
 }
 
 impl DisplayAs for TimestampArithmeticExec {
-    fn fmt_as(&self, kind: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TimestampArithmeticExec: ")?;
-        self.planned.fmt_as(kind, f)
+        self.original.fmt_as(format, f)
     }
 }
 
@@ -147,7 +151,7 @@ impl ExecutionPlan for TimestampArithmeticExec {
     unary!();
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.planned.properties()
+        self.original.properties()
     }
 
     fn maintains_input_order(&self) -> Vec<bool> {
@@ -155,13 +159,13 @@ impl ExecutionPlan for TimestampArithmeticExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let (exprs, schema) = (self.exprs.clone(), self.planned.schema());
+        let (exprs, schema) = (self.exprs.clone(), self.original.schema());
         let rows = self.input.execute(partition, context)?.map(move |rows| -> Result<RecordBatch> {
             let rows = rows?;
             let columns = exprs.iter().map(|expr| evaluate_column(expr, &rows)).collect::<Result<Vec<_>>>()?;
             Ok(RecordBatch::try_new(Arc::clone(&schema), columns)?)
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.planned.schema(), rows)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.original.schema(), rows)))
     }
 }
 

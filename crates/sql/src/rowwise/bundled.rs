@@ -38,57 +38,62 @@ pub(super) fn compile(
     path: &str,
 ) -> Result<RowwiseQuery, DataError> {
     let output = plan.schema().as_arrow();
-    let wanted: Vec<String> = match columns {
+    let requested_names: Vec<String> = match columns {
         Some(names) => names.to_vec(),
         None => prepared_schema(&bundles::flat_schema(output), path)?.fields().iter().map(|f| f.name().clone()).collect(),
     };
     let members = output.fields().iter().filter_map(|field| bundle_schema::members(field)).flat_map(|fields| fields.iter());
-    let bundled: HashSet<&String> = members.map(|field| field.name()).collect();
-    let (passed, computed): (Vec<String>, Vec<String>) = wanted.iter().cloned().partition(|name| bundled.contains(name));
+    let bundled_names: HashSet<&String> = members.map(|field| field.name()).collect();
+    let (pass_through_names, computed_names): (Vec<String>, Vec<String>) =
+        requested_names.iter().cloned().partition(|name| bundled_names.contains(name));
 
-    let mut compiled = RowwiseQuery::compile_columns(session, plan, Some(&computed), path)?;
-    compiled.source = table.inner_positions(&compiled.source);
-    if compiled.source.len() != compiled.input.fields().len() {
+    let mut compiled = RowwiseQuery::compile_columns(session, plan, Some(&computed_names), path)?;
+    compiled.source_columns = table.inner_positions(&compiled.source_columns);
+    if compiled.source_columns.len() != compiled.input.fields().len() {
         return Err(DataError::internal(path, "a computed column reads a bundle"));
     }
-    if passed.is_empty() {
+    if pass_through_names.is_empty() {
         return Ok(compiled);
     }
 
-    let flat = table.inner_schema();
-    let in_table = types::index_by_name(&flat);
-    let positions: Option<Vec<usize>> = passed.iter().map(|name| in_table.get(name.as_str()).copied()).collect();
+    let flat_schema = table.inner_schema();
+    let table_positions = types::index_by_name(&flat_schema);
+    let positions: Option<Vec<usize>> =
+        pass_through_names.iter().map(|name| table_positions.get(name.as_str()).copied()).collect();
     let positions = positions.ok_or_else(|| DataError::internal(path, "a bundle has a column that its table lacks"))?;
-    let fields: Vec<FieldRef> = positions.iter().map(|at| Arc::clone(&flat.fields()[*at])).collect();
-    compiled.source.extend(positions);
-    let last = pass_through(&mut compiled, &fields);
+    let fields: Vec<FieldRef> = positions.iter().map(|index| Arc::clone(&flat_schema.fields()[*index])).collect();
+    compiled.source_columns.extend(positions);
+    let final_schema = pass_through(&mut compiled, &fields);
 
-    // The computed columns come first, and the passed ones last. Put them in the wanted order.
-    let first_passed = last.fields().len() - passed.len();
-    let places: HashMap<&String, usize> = computed.iter().zip(0..).chain(passed.iter().zip(first_passed..)).collect();
-    let order: Vec<usize> = wanted.iter().map(|name| places[name]).collect();
-    let ordered = Schema::new(order.iter().map(|at| Arc::clone(&last.fields()[*at])).collect::<Fields>());
-    compiled.schema = prepared_schema(&ordered, path)?;
-    compiled
-        .steps
-        .push(RowwiseStep::Project(order.iter().map(|at| column(last.field(*at).name(), *at)).collect(), Arc::new(ordered)));
+    // The computed columns come first, and the pass-through ones last. Put them in the requested order.
+    let pass_through_start = final_schema.fields().len() - pass_through_names.len();
+    let output_positions: HashMap<&String, usize> =
+        computed_names.iter().zip(0..).chain(pass_through_names.iter().zip(pass_through_start..)).collect();
+    let order: Vec<usize> = requested_names.iter().map(|name| output_positions[name]).collect();
+    let ordered_schema = Schema::new(order.iter().map(|index| Arc::clone(&final_schema.fields()[*index])).collect::<Fields>());
+    compiled.schema = prepared_schema(&ordered_schema, path)?;
+    compiled.steps.push(RowwiseStep::Project(
+        order.iter().map(|index| column(final_schema.field(*index).name(), *index)).collect(),
+        Arc::new(ordered_schema),
+    ));
     Ok(compiled)
 }
 
 /// Appends columns to the input and to every projection. Returns the schema after the last step.
 fn pass_through(compiled: &mut RowwiseQuery, fields: &[FieldRef]) -> SchemaRef {
-    let extended = |schema: &Schema| Arc::new(Schema::new(schema.fields().iter().chain(fields).cloned().collect::<Fields>()));
-    compiled.input = extended(&compiled.input);
-    let mut current = Arc::clone(&compiled.input);
+    let extend_schema =
+        |schema: &Schema| Arc::new(Schema::new(schema.fields().iter().chain(fields).cloned().collect::<Fields>()));
+    compiled.input = extend_schema(&compiled.input);
+    let mut current_schema = Arc::clone(&compiled.input);
     for step in &mut compiled.steps {
         if let RowwiseStep::Project(exprs, schema) = step {
-            let first = current.fields().len() - fields.len();
-            exprs.extend(fields.iter().zip(first..).map(|(field, at)| column(field.name(), at)));
-            *schema = extended(schema);
-            current = Arc::clone(schema);
+            let first_appended = current_schema.fields().len() - fields.len();
+            exprs.extend(fields.iter().zip(first_appended..).map(|(field, index)| column(field.name(), index)));
+            *schema = extend_schema(schema);
+            current_schema = Arc::clone(schema);
         }
     }
-    current
+    current_schema
 }
 
 fn column(name: &str, position: usize) -> Arc<dyn PhysicalExpr> {

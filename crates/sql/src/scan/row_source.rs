@@ -121,8 +121,8 @@ impl FileOpener for RowFileOpener {
 pub fn to_serializable_scan(node: &dyn ExecutionPlan) -> Option<(TableFormat, Arc<dyn ExecutionPlan>)> {
     let config = file_scan_config(node)?;
     let row_source = config.file_source().downcast_ref::<RowSource>()?;
-    let carrier = ArrowSource::new_file_source(row_source.table.clone());
-    Some((row_source.format, replace_source(config, &carrier, &row_source.projection.source).ok()?))
+    let placeholder_source = ArrowSource::new_file_source(row_source.table.clone());
+    Some((row_source.format, replace_source(config, &placeholder_source, &row_source.projection.source).ok()?))
 }
 
 /// Restores the scan that [`to_serializable_scan`] replaced.
@@ -148,7 +148,7 @@ fn replace_source(
     source: &dyn FileSource,
     projection: &ProjectionExprs,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let lost = || DataFusionError::Internal("the file source did not accept the scan's projection".to_owned());
-    let source = source.try_pushdown_projection(projection)?.ok_or_else(lost)?;
+    let projection_error = || DataFusionError::Internal("the file source did not accept the scan's projection".to_owned());
+    let source = source.try_pushdown_projection(projection)?.ok_or_else(projection_error)?;
     Ok(DataSourceExec::from_data_source(FileScanConfigBuilder::from(config.clone()).with_source(source).build()))
 }

@@ -28,12 +28,12 @@ pub(super) struct ScanProperties {
 
 /// Returns the properties of a scan of `columns`, of which the last `partition_columns` are partition columns.
 pub(super) fn scan_properties(
-    facts: &TableFileStats,
+    file_stats: &TableFileStats,
     columns: &[ColumnSpec],
     partition_columns: usize,
 ) -> Result<ScanProperties, DataError> {
     let schema = types::schema(columns);
-    match facts {
+    match file_stats {
         TableFileStats::Parquet(footers) if partition_columns == 0 => parquet_scan_properties(footers, &schema),
         TableFileStats::Parquet(footers) => Ok(ScanProperties::from_row_count(footers.rows(), &schema, true)),
         TableFileStats::Rows { rows } => Ok(ScanProperties::from_row_count(*rows, &schema, true)),
@@ -57,6 +57,7 @@ fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Resul
         false => Statistics::try_merge_iter(&per_file, schema),
     });
     let mut statistics = merged.map_err(|e| DataError::internal("footers of Parquet files", e.strip_backtrace()))?;
+    // Only a sample of the footers was read.
     if footers.iter().len() < footers.file_columns.len() {
         extrapolate(&mut statistics, footers);
     }
@@ -86,18 +87,22 @@ fn extrapolate(statistics: &mut Statistics, footers: &FooterSummary) {
 
 /// Returns the statistics of one file: the exact row count, and estimates for the columns whose statistics are usable.
 fn file_statistics(file: &ParquetFile, schema: &SchemaRef) -> Result<Statistics, DataFusionError> {
-    let found = DFParquetMetadata::statistics_from_parquet_metadata(file.metadata(), schema)?;
+    let footer_statistics = DFParquetMetadata::statistics_from_parquet_metadata(file.metadata(), schema)?;
     let estimate = |(i, column): (usize, ColumnStatistics)| {
-        let (kind, stored) = (schema.field(i).data_type(), file.schema().field(i).data_type());
-        match kind {
+        let (table_type, file_type) = (schema.field(i).data_type(), file.schema().field(i).data_type());
+        match table_type {
             DataType::Null => ColumnStatistics::new_unknown(),
             // Bounds that would have to be cast first are left out.
-            _ if kind.is_floating() || kind != stored => without_bounds(column).to_inexact(),
+            _ if table_type.is_floating() || table_type != file_type => without_bounds(column).to_inexact(),
             _ => with_valid_bounds(column).to_inexact(),
         }
     };
-    let column_statistics = found.column_statistics.into_iter().enumerate().map(estimate).collect();
-    Ok(Statistics { num_rows: found.num_rows, total_byte_size: found.total_byte_size.to_inexact(), column_statistics })
+    let column_statistics = footer_statistics.column_statistics.into_iter().enumerate().map(estimate).collect();
+    Ok(Statistics {
+        num_rows: footer_statistics.num_rows,
+        total_byte_size: footer_statistics.total_byte_size.to_inexact(),
+        column_statistics,
+    })
 }
 
 fn without_bounds(column: ColumnStatistics) -> ColumnStatistics {
@@ -108,6 +113,6 @@ fn without_bounds(column: ColumnStatistics) -> ColumnStatistics {
 /// unsigned integers as signed, so the minimum may exceed the maximum.
 fn with_valid_bounds(column: ColumnStatistics) -> ColumnStatistics {
     let bounds = column.min_value.get_value().zip(column.max_value.get_value());
-    let is_real = bounds.is_some_and(|(min, max)| !min.is_null() && !max.is_null() && min <= max);
-    if is_real { column } else { without_bounds(column) }
+    let is_valid = bounds.is_some_and(|(min, max)| !min.is_null() && !max.is_null() && min <= max);
+    if is_valid { column } else { without_bounds(column) }
 }

@@ -25,7 +25,7 @@ pub(crate) struct QueryScope {
     /// The state used for planning.
     pub(crate) state: SessionState,
     /// The name and schema of each table and view, without bundles.
-    pub(crate) columns: Vec<(String, SchemaRef)>,
+    pub(crate) table_schemas: Vec<(String, SchemaRef)>,
     /// The bundles that the tables have in place of some columns.
     pub(super) bundles: Option<ColumnBundles>,
     schema: Arc<MemorySchemaProvider>,
@@ -35,7 +35,7 @@ impl QueryScope {
     pub(super) fn new(session: &SessionContext, tables: &[SqlTable], bundles: Option<ColumnBundles>) -> Result<Self, JobError> {
         let schema = Arc::new(MemorySchemaProvider::new());
         let state = state_with_catalog(session, Arc::clone(&schema)).map_err(|e| JobError::at("tables", message(&e)))?;
-        let mut scope = Self { state, columns: Vec::new(), bundles, schema };
+        let mut scope = Self { state, table_schemas: Vec::new(), bundles, schema };
         for table in tables {
             let schema_only = || Arc::new(SchemaOnlyTable(Arc::clone(&table.schema))) as Arc<dyn TableProvider>;
             let mut provider = table.provider.clone().unwrap_or_else(schema_only);
@@ -60,7 +60,7 @@ impl QueryScope {
             }
         }
         if view.replaces_existing {
-            self.columns.retain(|(name, _)| *name != view.name);
+            self.table_schemas.retain(|(name, _)| *name != view.name);
             self.schema.deregister_table(&view.name).map_err(|e| JobError::at(&view.path, message(&e)))?;
         }
         self.add(&view.name, Arc::new(ViewTable::new(plan, None)), columns, &view.path)
@@ -70,19 +70,19 @@ impl QueryScope {
         if self.schema.table_exist(name) {
             return Err(JobError::at(path, "duplicate table name"));
         }
-        self.columns.push((name.to_owned(), columns));
-        let added = self.schema.register_table(name.to_owned(), provider);
-        added.map(|_| ()).map_err(|e| JobError::at(path, message(&e)))
+        self.table_schemas.push((name.to_owned(), columns));
+        let result = self.schema.register_table(name.to_owned(), provider);
+        result.map(|_| ()).map_err(|e| JobError::at(path, message(&e)))
     }
 }
 
 fn state_with_catalog(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryResult<SessionState> {
     let state = session.state();
-    let names = state.config_options().catalog.clone();
-    let (catalog, list) = (MemoryCatalogProvider::new(), MemoryCatalogProviderList::new());
-    catalog.register_schema(&names.default_schema, schema)?;
-    list.register_catalog(names.default_catalog, Arc::new(catalog));
-    let builder = SessionStateBuilder::new_from_existing(state).with_catalog_list(Arc::new(list));
+    let catalog_options = state.config_options().catalog.clone();
+    let (catalog, catalog_list) = (MemoryCatalogProvider::new(), MemoryCatalogProviderList::new());
+    catalog.register_schema(&catalog_options.default_schema, schema)?;
+    catalog_list.register_catalog(catalog_options.default_catalog, Arc::new(catalog));
+    let builder = SessionStateBuilder::new_from_existing(state).with_catalog_list(Arc::new(catalog_list));
     Ok(builder.with_relation_planners(vec![Arc::new(TrueDependencyPlanner)]).build())
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct ViewRegistry {
 /// The properties that a query inherits from a view that it reads.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ViewMetadata {
-    relations: u64,
+    table_reference_count: u64,
     pub(crate) uses_now: bool,
     pub(crate) params: BTreeSet<String>,
     pub(crate) warnings: Vec<String>,
@@ -105,7 +105,8 @@ impl ViewRegistry {
     pub(super) fn add(&mut self, view: &SqlView, planned: &PlannedStatement) {
         let query = &planned.query;
         let (params, warnings) = (query.params.clone(), query.warnings.clone());
-        let entry = ViewMetadata { relations: planned.relations, uses_now: query.uses_now, params, warnings };
+        let entry =
+            ViewMetadata { table_reference_count: planned.table_reference_count, uses_now: query.uses_now, params, warnings };
         self.views.insert(view.name.clone(), entry);
     }
 
@@ -115,19 +116,21 @@ impl ViewRegistry {
     }
 
     /// Returns the number of base table references that `name` expands to.
-    pub(crate) fn relations(&self, name: &str) -> u64 {
-        self.views.get(name).map_or(1, |v| v.relations)
+    pub(crate) fn table_reference_count(&self, name: &str) -> u64 {
+        self.views.get(name).map_or(1, |v| v.table_reference_count)
     }
 
     /// Returns the combined metadata of the views in `names`.
     pub(crate) fn combined_metadata(&self, names: &BTreeSet<String>) -> ViewMetadata {
-        let mut all = ViewMetadata::default();
+        let mut combined = ViewMetadata::default();
         for view in names.iter().filter_map(|n| self.views.get(n)) {
-            all.uses_now |= view.uses_now;
-            all.params.extend(view.params.iter().cloned());
-            all.warnings.extend(view.warnings.iter().filter(|w| !all.warnings.contains(w)).cloned().collect::<Vec<_>>());
+            combined.uses_now |= view.uses_now;
+            combined.params.extend(view.params.iter().cloned());
+            combined
+                .warnings
+                .extend(view.warnings.iter().filter(|w| !combined.warnings.contains(w)).cloned().collect::<Vec<_>>());
         }
-        all
+        combined
     }
 }
 

@@ -43,18 +43,18 @@ pub(super) fn rewrite_dialect_alias(expr: &mut Expr) {
     let Some(mut args) = plain_arguments(call) else { return };
     let rewritten = match (name.as_str(), args.len()) {
         ("if" | "iff" | "iif", 3) => {
-            let otherwise = args.pop().map(Box::new);
+            let else_expr = args.pop().map(Box::new);
             let (result, condition) = (args.remove(1), args.remove(0));
             let conditions = vec![CaseWhen { condition, result }];
             let (case_token, end_token) = (AttachedToken::empty(), AttachedToken::empty());
-            Expr::Case { case_token, end_token, operand: None, conditions, else_result: otherwise }
+            Expr::Case { case_token, end_token, operand: None, conditions, else_result: else_expr }
         }
         // DuckDB, Redshift: unit, from, to. BigQuery: to, from, unit.
         ("date_diff" | "datediff" | "timestampdiff" | "timestamp_diff" | "datetime_diff", 3) => {
-            let Some(at) = args.iter().position(|arg| parse_unit(arg).is_some()) else { return };
-            let last = at == 2;
-            let unit = args.remove(at);
-            if last {
+            let Some(unit_index) = args.iter().position(|arg| parse_unit(arg).is_some()) else { return };
+            let unit_is_last = unit_index == 2;
+            let unit = args.remove(unit_index);
+            if unit_is_last {
                 args.reverse();
             }
             args.insert(0, unit_literal(&unit));
@@ -115,11 +115,11 @@ fn plain_arguments(call: &Function) -> Option<Vec<Expr>> {
     if call.over.is_some() || call.filter.is_some() || !list.clauses.is_empty() || list.duplicate_treatment.is_some() {
         return None;
     }
-    let plain = |arg: &FunctionArg| match arg {
+    let positional_expr = |arg: &FunctionArg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr.clone()),
         _ => None,
     };
-    list.args.iter().map(plain).collect()
+    list.args.iter().map(positional_expr).collect()
 }
 
 /// Returns the time unit that an argument names, if any.

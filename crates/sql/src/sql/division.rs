@@ -9,12 +9,13 @@ use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Ope
 
 /// Returns one warning for each distinct integer division in the plan as written.
 pub(super) fn warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
-    let mut found = BTreeSet::new();
+    let mut divisions = BTreeSet::new();
     // Expressions whose type cannot be determined are reported elsewhere.
     let _ = plan.apply_with_subqueries(|node| {
-        let below = node.inputs().iter().try_fold(DFSchema::empty(), |all, input| all.join(input.schema()));
-        let schema = below.map_or_else(|_| Arc::clone(node.schema()), Arc::new);
-        node.apply_expressions(|expr| collect_integer_divisions(expr, &schema, &mut found))
+        let input_schema =
+            node.inputs().iter().try_fold(DFSchema::empty(), |schema_so_far, input| schema_so_far.join(input.schema()));
+        let schema = input_schema.map_or_else(|_| Arc::clone(node.schema()), Arc::new);
+        node.apply_expressions(|expr| collect_integer_divisions(expr, &schema, &mut divisions))
     });
     let to_warning = |division: String| {
         format!(
@@ -22,21 +23,21 @@ pub(super) fn warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
              or CAST(… AS BIGINT) to the result if this is intended"
         )
     };
-    found.into_iter().map(to_warning).collect()
+    divisions.into_iter().map(to_warning).collect()
 }
 
-fn collect_integer_divisions(expr: &Expr, schema: &DFSchema, found: &mut BTreeSet<String>) -> Result<TreeNodeRecursion> {
+fn collect_integer_divisions(expr: &Expr, schema: &DFSchema, divisions: &mut BTreeSet<String>) -> Result<TreeNodeRecursion> {
     expr.apply(|expr| {
-        let is_integer = |expr: &Expr| expr.get_type(schema).is_ok_and(|kind| kind.is_integer());
+        let is_integer = |expr: &Expr| expr.get_type(schema).is_ok_and(|data_type| data_type.is_integer());
         match expr {
             // An explicit cast to an integer shows that the truncation is intended.
             Expr::Cast(cast) if cast.field.data_type().is_integer() => return Ok(TreeNodeRecursion::Jump),
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Divide, right }) if is_integer(left) && is_integer(right) => {
-                let plain = |side: &Expr| match side {
+                let display_operand = |side: &Expr| match side {
                     Expr::Column(column) => column.name.clone(),
                     other => other.human_display().to_string(),
                 };
-                found.insert(format!("{} / {}", plain(left), plain(right)));
+                divisions.insert(format!("{} / {}", display_operand(left), display_operand(right)));
             }
             _ => {}
         }

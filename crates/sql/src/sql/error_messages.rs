@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use datafusion::common::{DataFusionError, SchemaError, TableReference};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
-use sheaf_formats::types::OPAQUE;
+use sheaf_formats::types::OPAQUE_KEY;
 use sheaf_job::{ErrorKind, JobError};
 use sheaf_learn::suggest::closest_name;
 
@@ -24,15 +24,16 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &
     if let DataFusionError::SchemaError(inner, _) = error.find_root()
         && let SchemaError::FieldNotFound { field, .. } = inner.as_ref()
     {
-        let columns: Vec<_> = scope.columns.iter().flat_map(|(_, s)| s.fields().iter().map(|f| f.name().as_str())).collect();
-        let at = path_with_position(path, sql, field.relation.as_ref().map(TableReference::table), field.name());
-        return JobError::at(at, format!("column `{}` not found", field.flat_name()))
+        let columns: Vec<_> =
+            scope.table_schemas.iter().flat_map(|(_, s)| s.fields().iter().map(|f| f.name().as_str())).collect();
+        let location = path_with_position(path, sql, field.relation.as_ref().map(TableReference::table), field.name());
+        return JobError::at(location, format!("column `{}` not found", field.flat_name()))
             .with_kind(ErrorKind::UnknownColumn(field.name.clone()))
             .hint(column_hint(field.name(), &columns));
     }
     if let Some(rest) = text.strip_prefix("table '") {
         let name = rest.split('\'').next().unwrap_or(rest).trim_start_matches("datafusion.public.");
-        let names: Vec<_> = scope.columns.iter().map(|(name, _)| name.as_str()).collect();
+        let names: Vec<_> = scope.table_schemas.iter().map(|(name, _)| name.as_str()).collect();
         return JobError::at(path_with_position(path, sql, None, name), format!("table `{name}` not found"))
             .hint(format!("known tables: {}", names.join(", ")));
     }
@@ -41,8 +42,8 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &
         return JobError::at(path, format!("two columns or expressions have the same name `{name}`"))
             .hint("generated names ignore casts and parentheses; compute one of them in a subquery and rename it there with AS");
     }
-    if let Some(unreadable) = unsupported_column_error(scope, sql, path) {
-        return unreadable;
+    if let Some(column_error) = unsupported_column_error(scope, sql, path) {
+        return column_error;
     }
     let original = error.find_root().to_string();
     if let Some(function) = original.split_once("error: Function '").and_then(|(_, rest)| rest.split('\'').next())
@@ -50,6 +51,7 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &
     {
         return string_argument_error(function, scope, path);
     }
+    // The first letter is omitted so that the pattern matches in either case.
     if let Some(name) = text.split_once("nvalid function '").and_then(|(_, rest)| rest.split('\'').next()) {
         return unknown_function(name, scope, path_with_position(path, sql, None, name));
     }
@@ -63,27 +65,31 @@ fn path_with_position(path: &str, sql: &str, table: Option<&str>, name: &str) ->
         return path.to_owned();
     }
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap_or_default();
-    let word = |at: usize| match &tokens.get(at)?.token {
-        Token::Word(word) => Some(word.value.as_str()),
+    let word_at = |index: usize| match &tokens.get(index)?.token {
+        Token::Word(word_at) => Some(word_at.value.as_str()),
         _ => None,
     };
-    let of_table =
-        |at: usize| table.is_none_or(|table| at >= 2 && word(at - 2) == Some(table) && tokens[at - 1].token == Token::Period);
-    let found = |by_table: bool| (0..tokens.len()).find(|at| word(*at) == Some(name) && (!by_table || of_table(*at)));
-    match found(true).or_else(|| found(false)) {
-        Some(at) => format!("{path}[{}:{}]", tokens[at].span.start.line, tokens[at].span.start.column),
+    let of_table = |index: usize| {
+        table.is_none_or(|table| index >= 2 && word_at(index - 2) == Some(table) && tokens[index - 1].token == Token::Period)
+    };
+    let find_name = |require_qualifier: bool| {
+        (0..tokens.len()).find(|index| word_at(*index) == Some(name) && (!require_qualifier || of_table(*index)))
+    };
+    // Prefer an occurrence that has the table qualifier.
+    match find_name(true).or_else(|| find_name(false)) {
+        Some(index) => format!("{path}[{}:{}]", tokens[index].span.start.line, tokens[index].span.start.column),
         None => path.to_owned(),
     }
 }
 
-fn unknown_function(name: &str, scope: &QueryScope, at: String) -> JobError {
-    let known: Vec<String> = describe_functions(&scope.state)
+fn unknown_function(name: &str, scope: &QueryScope, location: String) -> JobError {
+    let function_names: Vec<String> = describe_functions(&scope.state)
         .into_iter()
-        .flat_map(|function| std::iter::once(function.name).chain(function.also))
+        .flat_map(|function| std::iter::once(function.name).chain(function.aliases))
         .collect();
-    let error = JobError::at(at, format!("unknown function `{name}`"));
-    match closest_name(name, known.iter().map(String::as_str)) {
-        Some(near) => error.hint(format!("did you mean `{near}`? `sheaf sql --functions` lists all functions")),
+    let error = JobError::at(location, format!("unknown function `{name}`"));
+    match closest_name(name, function_names.iter().map(String::as_str)) {
+        Some(suggestion) => error.hint(format!("did you mean `{suggestion}`? `sheaf sql --functions` lists all functions")),
         None => error.hint("`sheaf sql --functions` lists all functions"),
     }
 }
@@ -91,19 +97,22 @@ fn unknown_function(name: &str, scope: &QueryScope, at: String) -> JobError {
 /// Returns an error if `sql` names a column of an unsupported type. The planner sees such a column as `NULL`.
 fn unsupported_column_error(scope: &QueryScope, sql: &str, path: &str) -> Option<JobError> {
     let words: BTreeSet<&str> = sql.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
-    let mut fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
-    let (field, kind) =
-        fields.find_map(|f| Some((f, f.metadata().get(OPAQUE)?)).filter(|(f, _)| words.contains(f.name().as_str())))?;
-    let error = JobError::at(path, format!("column `{}` has the type {kind}, which is not supported", field.name()));
+    let mut fields = scope.table_schemas.iter().flat_map(|(_, schema)| schema.fields());
+    let (field, type_name) =
+        fields.find_map(|f| Some((f, f.metadata().get(OPAQUE_KEY)?)).filter(|(f, _)| words.contains(f.name().as_str())))?;
+    let error = JobError::at(path, format!("column `{}` has the type {type_name}, which is not supported", field.name()));
     Some(error.hint("flatten it into separate columns before reading the table"))
 }
 
 /// Returns the error for a numeric function that was called with a string.
 fn string_argument_error(function: &str, scope: &QueryScope, path: &str) -> JobError {
-    let fields = scope.columns.iter().flat_map(|(_, schema)| schema.fields());
-    let texts: Vec<String> = fields.filter(|f| f.data_type().is_string()).map(|f| format!("`{}`", f.name())).take(10).collect();
-    let error =
-        JobError::at(path, format!("{function} expects a number, but got a string; the string columns are {}", texts.join(", ")));
+    let fields = scope.table_schemas.iter().flat_map(|(_, schema)| schema.fields());
+    let string_columns: Vec<String> =
+        fields.filter(|f| f.data_type().is_string()).map(|f| format!("`{}`", f.name())).take(10).collect();
+    let error = JobError::at(
+        path,
+        format!("{function} expects a number, but got a string; the string columns are {}", string_columns.join(", ")),
+    );
     error.hint(
         "cast the column, declare its type in the table's `schema`, or set its null markers with `csv: {null: …}` if the \
          table is a text file",
@@ -117,17 +126,17 @@ fn column_hint(name: &str, columns: &[&str]) -> String {
              qualifier is correct"
         );
     }
-    if let Some(same) = columns.iter().find(|c| c.eq_ignore_ascii_case(name)) {
-        return format!("names are case-sensitive: `{same}`");
+    if let Some(case_variant) = columns.iter().find(|c| c.eq_ignore_ascii_case(name)) {
+        return format!("names are case-sensitive: `{case_variant}`");
     }
-    if let Some(near) = closest_name(name, columns.iter().copied()) {
-        return format!("did you mean `{near}`?");
+    if let Some(suggestion) = closest_name(name, columns.iter().copied()) {
+        return format!("did you mean `{suggestion}`?");
     }
-    let mut seen = BTreeSet::new();
-    let columns: Vec<_> = columns.iter().copied().filter(|c| seen.insert(*c)).collect();
-    let shown: Vec<_> = columns.iter().take(40).copied().collect();
-    let more = if columns.len() > shown.len() { ", …" } else { "" };
-    format!("known columns: {}{more}", shown.join(", "))
+    let mut unique_names = BTreeSet::new();
+    let columns: Vec<_> = columns.iter().copied().filter(|c| unique_names.insert(*c)).collect();
+    let listed_columns: Vec<_> = columns.iter().take(40).copied().collect();
+    let ellipsis = if columns.len() > listed_columns.len() { ", …" } else { "" };
+    format!("known columns: {}{ellipsis}", listed_columns.join(", "))
 }
 
 /// Returns the message of a DataFusion error in Sheaf's style: lower case, without the error kind prefix or a final
@@ -143,57 +152,62 @@ pub fn message(error: &DataFusionError) -> String {
 
 /// Normalizes a DataFusion error message that is available only as a string, and replaces known cryptic messages.
 pub fn normalize_error_message(text: &str) -> String {
-    let first = text.split("\nbacktrace:").next().unwrap_or(text).trim();
-    let first = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
+    let error_text = text.split("\nbacktrace:").next().unwrap_or(text).trim();
+    let error_text = ["Error during planning: ", "Schema error: ", "Arrow error: ", "sql parser error: "]
         .iter()
-        .fold(first, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
-    if first.contains("does not support logical expression")
-        && ["Subquery", "Exists", "OuterReference"].iter().any(|name| first.contains(name))
+        .fold(error_text, |t, prefix| t.strip_prefix(prefix).unwrap_or(t));
+    // Some of the patterns below omit their first letter so that they match in either case.
+    if error_text.contains("does not support logical expression")
+        && ["Subquery", "Exists", "OuterReference"].iter().any(|name| error_text.contains(name))
     {
         return "a subquery that refers to the outer query in this way is not supported yet: write it as a join, or with a window"
             .to_owned();
     }
-    if let Some(function) = first.strip_prefix("[return_type] ").and_then(|t| t.strip_suffix(" not supported for Null")) {
+    if let Some(function) = error_text.strip_prefix("[return_type] ").and_then(|t| t.strip_suffix(" not supported for Null")) {
         return format!("{}(NULL) has no type: write {0}(CAST(NULL AS DOUBLE))", function.to_lowercase());
     }
-    let compares_duration = first.contains("annot infer common argument type for comparison") && first.contains("Duration(");
-    if compares_duration || first.contains("Only intervals with the same data type are comparable") {
+    let compares_duration =
+        error_text.contains("annot infer common argument type for comparison") && error_text.contains("Duration(");
+    if compares_duration || error_text.contains("Only intervals with the same data type are comparable") {
         return "a difference of timestamps is not a number; compare it with an interval, as in `> INTERVAL '3' DAY`".to_owned();
     }
-    if first.contains("Accumulator for (Null") {
+    if error_text.contains("Accumulator for (Null") {
         return "the average of an untyped NULL has no type; use avg(CAST(… AS DOUBLE))".to_owned();
     }
-    if first.contains("onflicting ordering requirements in aggregate functions") {
+    if error_text.contains("onflicting ordering requirements in aggregate functions") {
         return "these aggregates cannot have different ORDER BY in one SELECT yet: write \
                 array_to_string(array_agg(x ORDER BY …), ',') for string_agg, or compute each in a separate subquery"
             .to_owned();
     }
-    if let Some((_, found)) = first.split_once("xpected: ), found: ")
-        && let Some(word) = ["UNION", "INTERSECT", "EXCEPT"].into_iter().find(|word| found.to_uppercase().starts_with(*word))
+    if let Some((_, found_token)) = error_text.split_once("xpected: ), found: ")
+        && let Some(set_operator) = ["UNION", "INTERSECT", "EXCEPT"]
+            .into_iter()
+            .find(|set_operator| found_token.to_uppercase().starts_with(*set_operator))
     {
         return format!(
-            "expected: ), found: {found}; if a subquery begins with a parenthesis, write (SELECT * FROM ((…) {word} …))"
+            "expected: ), found: {found_token}; if a subquery begins with a parenthesis, write (SELECT * FROM ((…) {set_operator} …))"
         );
     }
-    let type_mismatch = first.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
+    let type_mismatch = error_text.split_once("Function '").and_then(|(_, rest)| rest.split_once("' returned value of type"));
     if let Some((function, _)) = type_mismatch {
         return format!(
             "`{function}` of decimals with different precision or scale is not supported yet; apply CAST(… AS DECIMAL(p, \
              s)) to each argument"
         );
     }
-    if let Some(text) = signature_mismatch_message(first) {
+    if let Some(text) = signature_mismatch_message(error_text) {
         return text;
     }
-    if first == "recursion limit exceeded" {
+    if error_text == "recursion limit exceeded" {
         return format!("more than {MAX_SQL_DEPTH} levels of parentheses and subqueries: move the inner ones into a WITH clause");
     }
-    let mut chars = first.trim_end_matches('.').chars();
+    let mut chars = error_text.trim_end_matches('.').chars();
     match chars.next() {
-        Some(head) if chars.as_str().starts_with(|c: char| c.is_lowercase() || c == ' ') => {
-            head.to_lowercase().chain(chars).collect()
+        // Lowercase the first letter, unless it begins an acronym or a keyword.
+        Some(first_char) if chars.as_str().starts_with(|c: char| c.is_lowercase() || c == ' ') => {
+            first_char.to_lowercase().chain(chars).collect()
         }
-        Some(head) => std::iter::once(head).chain(chars).collect(),
+        Some(first_char) => std::iter::once(first_char).chain(chars).collect(),
         None => String::new(),
     }
 }
@@ -204,12 +218,12 @@ const CASTS: [(&str, &str); 5] =
 
 /// Rewrites the error for a call that matches no signature, to suggest a cast and list the accepted signatures.
 fn signature_mismatch_message(text: &str) -> Option<String> {
-    let (why, rest) = text.split_once(". No function matches the given name and argument types '")?;
+    let (cause, rest) = text.split_once(". No function matches the given name and argument types '")?;
     let (call, rest) = rest.split_once("'. You might")?;
     if call.starts_with("map_extract(") && !call.starts_with("map_extract(Map") {
         return Some("`element_at` and `map_extract` take a map: write list[1] for the first element of a list".to_owned());
     }
-    if let Some((_, reason)) = why.split_once("user-defined coercion failed with: ") {
+    if let Some((_, reason)) = cause.split_once("user-defined coercion failed with: ") {
         // DataFusion reports some arguments of the wrong type as its own bug.
         let reason =
             reason.split("\nThis issue was likely caused").next().unwrap_or(reason).trim_start_matches("Internal error: ");
@@ -217,10 +231,10 @@ fn signature_mismatch_message(text: &str) -> Option<String> {
     }
     let signatures: Vec<&str> = rest.split_once("Candidate functions:")?.1.trim().lines().map(str::trim).collect();
     let cast = CASTS.iter().find_map(|(type_name, sql_type)| {
-        let (_, given) = why.split_once(&format!("requires {type_name}, but received "))?;
-        Some(format!("apply CAST(… AS {sql_type}) to the {} argument", given.split_once(" (DataType")?.0))
+        let (_, received_type) = cause.split_once(&format!("requires {type_name}, but received "))?;
+        Some(format!("apply CAST(… AS {sql_type}) to the {} argument", received_type.split_once(" (DataType")?.0))
     });
-    let remedy =
+    let hint =
         cast.as_deref().unwrap_or("pass arguments that match one of its signatures, using CAST(… AS …) where a type differs");
-    Some(format!("invalid arguments in `{call}`: {remedy}; accepted signatures: {}", signatures.join(", ")))
+    Some(format!("invalid arguments in `{call}`: {hint}; accepted signatures: {}", signatures.join(", ")))
 }

@@ -18,32 +18,36 @@ use super::catalog::QueryScope;
 /// Returns the SQL to plan for a view, and any warnings. Other views keep their SQL.
 pub(super) fn specialize_view<'a>(sql: &'a str, scope: &QueryScope) -> Result<(Cow<'a, str>, Vec<String>), JobError> {
     let Some(spec) = HistorySpec::from_view(sql)? else { return Ok((Cow::Borrowed(sql), Vec::new())) };
-    let typed = spec.to_sql(&|table, column| {
-        let (_, schema) = scope.columns.iter().find(|(name, _)| name == table)?;
+    let specialized_view = spec.to_sql(&|table, column| {
+        let (_, schema) = scope.table_schemas.iter().find(|(name, _)| name == table)?;
         Some(schema.field_with_name(column).ok()?.data_type().clone())
     })?;
-    Ok((Cow::Owned(typed.sql), typed.warnings))
+    Ok((Cow::Owned(specialized_view.sql), specialized_view.warnings))
 }
 
 /// Returns warnings about time zones and local midnights in a job's `history` section, based on Parquet footers.
 pub fn zone_warnings(job: &Job, tables: &[(String, OpenTable)]) -> Result<Vec<String>, JobError> {
     let stored_type = |table: &str, column: &str| {
-        let (_, open) = tables.iter().find(|(name, _)| name == table)?;
-        let in_footer = match &open.stats {
+        let (_, open_table) = tables.iter().find(|(name, _)| name == table)?;
+        let footer_field = match &open_table.stats {
             TableFileStats::Parquet(files) => files.first().and_then(|file| file.schema().field_with_name(column).ok()),
             _ => None,
         };
-        let declared = || types::parse(&open.columns.iter().find(|spec| spec.name == column)?.kind);
-        in_footer.map(|field| field.data_type().clone()).or_else(declared)
+        let declared_type = || types::parse(&open_table.columns.iter().find(|spec| spec.name == column)?.kind);
+        footer_field.map(|field| field.data_type().clone()).or_else(declared_type)
     };
-    let bounds = |table: &str, column: &str| match tables.iter().find(|(name, _)| name == table).map(|(_, open)| &open.stats) {
+    let bounds = |table: &str, column: &str| match tables
+        .iter()
+        .find(|(name, _)| name == table)
+        .map(|(_, open_table)| &open_table.stats)
+    {
         Some(TableFileStats::Parquet(files)) => {
             files.iter().map(|file| read_time_bounds(file, column)).collect::<Option<Vec<_>>>().unwrap_or_default().concat()
         }
         _ => Vec::new(),
     };
     let mut warnings = Vec::new();
-    for sql in job.tables.iter().filter(|table| !table.again).filter_map(|table| table.sql.as_deref()) {
+    for sql in job.tables.iter().filter(|table| !table.replaces_existing).filter_map(|table| table.sql.as_deref()) {
         warnings.extend(HistorySpec::from_view(sql)?.iter().flat_map(|spec| spec.file_warnings(&stored_type, &bounds)));
     }
     Ok(warnings)

@@ -25,7 +25,7 @@ const MAX_HEIGHT: usize = 1_000;
 /// The maximum number of columns of one plan node.
 pub(super) const MAX_COLUMNS: usize = 20_000;
 /// The maximum total number of columns of all plan nodes.
-const MAX_ALL_COLUMNS: usize = 1_000_000;
+const MAX_TOTAL_COLUMNS: usize = 1_000_000;
 /// The maximum total number of columns of all joins, counting both sides. Optimizer time is quadratic in it.
 const MAX_JOINED_COLUMNS: usize = 50_000;
 /// The maximum nesting of operators and calls. Evaluating and printing use a few KiB of stack per level.
@@ -33,33 +33,32 @@ const MAX_DEPTH: u64 = 250;
 /// The maximum number of operators, calls and columns in one expression.
 const MAX_TERMS: u64 = 20_000;
 /// The maximum number of operators, calls and columns in all expressions of a plan.
-const MAX_ALL_TERMS: u64 = 2_000_000;
+const MAX_TOTAL_TERMS: u64 = 2_000_000;
 
 /// Returns an error if the plan exceeds a limit.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
-    let failed = |e| JobError::at(path, message(&e));
+    let to_job_error = |e| JobError::at(path, message(&e));
     check_size(plan, path)?;
     let mut visitor = InlinedSizeVisitor::default();
-    plan.visit_with_subqueries(&mut visitor).map_err(failed)?;
+    plan.visit_with_subqueries(&mut visitor).map_err(to_job_error)?;
     if let Some(height) = visitor.heights.pop().filter(|height| *height > MAX_HEIGHT) {
-        let what = format!(
+        let problem = format!(
             "the query nests {height} joins, subqueries, aggregates, windows and sorts, at most {MAX_HEIGHT} are allowed"
         );
-        return Err(
-            JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs")
-        );
+        return Err(JobError::at(path, problem)
+            .hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs"));
     }
-    let SizeSummary { depth, terms, total_terms: all } = visitor.summary;
-    let remedy = "compute some of the expressions in a separate job that writes its result";
+    let SizeSummary { depth, terms, total_terms: total } = visitor.summary;
+    let hint = "compute some of the expressions in a separate job that writes its result";
     if depth > MAX_DEPTH {
-        let what = format!("too many nested operators after inlining subqueries and views ({depth}, at most {MAX_DEPTH})");
-        return Err(JobError::at(path, what).hint(remedy));
+        let problem = format!("too many nested operators after inlining subqueries and views ({depth}, at most {MAX_DEPTH})");
+        return Err(JobError::at(path, problem).hint(hint));
     }
-    if terms > MAX_TERMS || all > MAX_ALL_TERMS {
-        let what =
+    if terms > MAX_TERMS || total > MAX_TOTAL_TERMS {
+        let problem =
             format!("an expression has {terms} terms after inlining subqueries and views, at most {MAX_TERMS} are allowed");
-        let all = format!("the query's expressions have {all} terms, at most {MAX_ALL_TERMS} are allowed");
-        return Err(JobError::at(path, if terms > MAX_TERMS { what } else { all }).hint(remedy));
+        let total = format!("the query's expressions have {total} terms, at most {MAX_TOTAL_TERMS} are allowed");
+        return Err(JobError::at(path, if terms > MAX_TERMS { problem } else { total }).hint(hint));
     }
     Ok(())
 }
@@ -67,34 +66,36 @@ pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
 /// Rejects a SELECT with more different windows than a plan may stack. This cannot wait for the plan: each window gets an
 /// operator with all earlier columns, so planning 20,000 of them would take more than 10 GB.
 pub(super) fn check_windows(statement: &mut ast::Statement, path: &str) -> Result<(), JobError> {
-    if walk(statement, &mut WindowCounter { open: vec![HashSet::new()] }).is_continue() {
+    if walk(statement, &mut WindowCounter { window_stack: vec![HashSet::new()] }).is_continue() {
         return Ok(());
     }
-    let what = format!("a SELECT has more than {MAX_HEIGHT} different windows, at most {MAX_HEIGHT} are allowed");
-    Err(JobError::at(path, what).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs"))
+    let problem = format!("a SELECT has more than {MAX_HEIGHT} different windows, at most {MAX_HEIGHT} are allowed");
+    Err(JobError::at(path, problem).hint("each window with its own PARTITION BY or ORDER BY counts: split it into several jobs"))
 }
 
 /// Stops as soon as one SELECT exceeds the window limit.
 struct WindowCounter {
     /// The windows outside any SELECT, and those of each SELECT that is being visited, without their frames.
-    open: Vec<HashSet<String>>,
+    window_stack: Vec<HashSet<String>>,
 }
 
 impl VisitorMut for WindowCounter {
     type Break = ();
 
     fn pre_visit_select(&mut self, _: &mut ast::Select) -> ControlFlow<()> {
-        self.open.push(HashSet::new());
+        self.window_stack.push(HashSet::new());
         ControlFlow::Continue(())
     }
 
     fn post_visit_select(&mut self, _: &mut ast::Select) -> ControlFlow<()> {
-        self.open.pop();
+        self.window_stack.pop();
         ControlFlow::Continue(())
     }
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
-        let (ast::Expr::Function(call), Some(windows)) = (expr, self.open.last_mut()) else { return ControlFlow::Continue(()) };
+        let (ast::Expr::Function(call), Some(windows)) = (expr, self.window_stack.last_mut()) else {
+            return ControlFlow::Continue(());
+        };
         windows.extend(call.over.as_ref().map(|window| match window {
             WindowType::WindowSpec(spec) => WindowSpec { window_frame: None, ..spec.clone() }.to_string(),
             WindowType::NamedWindow(name) => name.to_string(),
@@ -106,27 +107,30 @@ impl VisitorMut for WindowCounter {
 /// Checks the node and column counts, stopping as soon as a limit is exceeded. This runs first, because a plan with
 /// shared subplans may be a small graph with very many paths.
 fn check_size(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
-    let (mut nodes, mut widest, mut columns, mut joined) = (0, 0, 0, 0);
-    let walk = plan.apply_with_subqueries(|node| {
+    let (mut nodes, mut max_width, mut columns, mut join_columns) = (0, 0, 0, 0);
+    let traversal = plan.apply_with_subqueries(|node| {
         let width = bundle_schema::flat_fields(node.schema().as_arrow()).count();
-        (nodes, widest, columns) = (nodes + 1, width.max(widest), columns + width);
-        joined += if matches!(node, LogicalPlan::Join(_)) { width } else { 0 };
-        let is_exceeded = nodes > MAX_NODES || widest > MAX_COLUMNS || columns > MAX_ALL_COLUMNS || joined > MAX_JOINED_COLUMNS;
+        (nodes, max_width, columns) = (nodes + 1, width.max(max_width), columns + width);
+        join_columns += if matches!(node, LogicalPlan::Join(_)) { width } else { 0 };
+        let is_exceeded =
+            nodes > MAX_NODES || max_width > MAX_COLUMNS || columns > MAX_TOTAL_COLUMNS || join_columns > MAX_JOINED_COLUMNS;
         Ok(if is_exceeded { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
-    walk.map_err(|e| JobError::at(path, message(&e)))?;
-    let what = match () {
+    traversal.map_err(|e| JobError::at(path, message(&e)))?;
+    let problem = match () {
         () if nodes > MAX_NODES => format!("the query plan has more than {MAX_NODES} nodes"),
-        () if widest > MAX_COLUMNS => format!("a node of the query plan has {widest} columns, at most {MAX_COLUMNS} are allowed"),
-        () if columns > MAX_ALL_COLUMNS => {
-            format!("the nodes of the query plan have more than {MAX_ALL_COLUMNS} columns in total")
+        () if max_width > MAX_COLUMNS => {
+            format!("a node of the query plan has {max_width} columns, at most {MAX_COLUMNS} are allowed")
         }
-        () if joined > MAX_JOINED_COLUMNS => {
+        () if columns > MAX_TOTAL_COLUMNS => {
+            format!("the nodes of the query plan have more than {MAX_TOTAL_COLUMNS} columns in total")
+        }
+        () if join_columns > MAX_JOINED_COLUMNS => {
             format!("the joins of the query have more than {MAX_JOINED_COLUMNS} columns in total")
         }
         () => return Ok(()),
     };
-    Err(JobError::at(path, what).hint("split it into several jobs, or select fewer columns early"))
+    Err(JobError::at(path, problem).hint("split it into several jobs, or select fewer columns early"))
 }
 
 /// The size of an expression after the columns that it reads are inlined.
@@ -148,11 +152,11 @@ struct SizeSummary {
 #[derive(Default)]
 struct InlinedSizeVisitor {
     /// The column sizes of each visited node whose parent has not been finished.
-    done: Vec<Vec<InlinedSize>>,
+    completed_sizes: Vec<Vec<InlinedSize>>,
     /// The heights of the same nodes, counted as for [`MAX_HEIGHT`].
     heights: Vec<usize>,
-    /// For each node being visited, the length of `done` when it was entered.
-    open: Vec<usize>,
+    /// For each node being visited, the length of `completed_sizes` when it was entered.
+    child_offsets: Vec<usize>,
     summary: SizeSummary,
 }
 
@@ -160,32 +164,33 @@ impl<'n> TreeNodeVisitor<'n> for InlinedSizeVisitor {
     type Node = LogicalPlan;
 
     fn f_down(&mut self, _node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
-        self.open.push(self.done.len());
+        self.child_offsets.push(self.completed_sizes.len());
         Ok(TreeNodeRecursion::Continue)
     }
 
     fn f_up(&mut self, node: &'n LogicalPlan) -> Result<TreeNodeRecursion> {
-        let first = self.open.pop().unwrap_or_default();
-        let below = self.done.split_off(first);
+        let first_child = self.child_offsets.pop().unwrap_or_default();
+        let child_sizes = self.completed_sizes.split_off(first_child);
         // Each subquery becomes a join below this node.
-        let subqueries = below.len().saturating_sub(node.inputs().len());
-        let merges = matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_));
-        let highest = self.heights.drain(first..).max();
-        self.heights.push(highest.map_or(0, |highest| highest + subqueries + usize::from(!merges)));
+        let subqueries = child_sizes.len().saturating_sub(node.inputs().len());
+        let is_mergeable = matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_));
+        let max_child_height = self.heights.drain(first_child..).max();
+        self.heights
+            .push(max_child_height.map_or(0, |max_child_height| max_child_height + subqueries + usize::from(!is_mergeable)));
         // Subqueries are visited before inputs. They are skipped here, because each is read as a single value.
-        let inputs = &below[subqueries..];
-        let joined: Vec<InlinedSize> = inputs.iter().flatten().copied().collect();
+        let inputs = &child_sizes[subqueries..];
+        let input_sizes: Vec<InlinedSize> = inputs.iter().flatten().copied().collect();
         let schema = joined_schema(node)?;
         let exprs = node.expressions();
         let mut sizes = Vec::with_capacity(exprs.len());
         for expr in &exprs {
-            let size = inlined_size(expr, &schema, &joined)?;
+            let size = inlined_size(expr, &schema, &input_sizes)?;
             self.summary.depth = self.summary.depth.max(size.depth);
             self.summary.terms = self.summary.terms.max(size.terms);
             self.summary.total_terms = self.summary.total_terms.saturating_add(size.terms);
             sizes.push(size);
         }
-        self.done.push(output_sizes(node, sizes, inputs, joined));
+        self.completed_sizes.push(output_sizes(node, sizes, inputs, input_sizes));
         Ok(TreeNodeRecursion::Continue)
     }
 }
@@ -194,22 +199,23 @@ impl<'n> TreeNodeVisitor<'n> for InlinedSizeVisitor {
 /// each counts as one term.
 fn output_sizes(
     node: &LogicalPlan,
-    exprs: Vec<InlinedSize>,
+    expr_sizes: Vec<InlinedSize>,
     inputs: &[Vec<InlinedSize>],
-    joined: Vec<InlinedSize>,
+    input_sizes: Vec<InlinedSize>,
 ) -> Vec<InlinedSize> {
     let width = node.schema().fields().len();
     let mut columns = match node {
-        LogicalPlan::Projection(_) => exprs,
-        LogicalPlan::Aggregate(aggregate) => exprs.into_iter().take(aggregate.group_expr.len()).collect(),
+        LogicalPlan::Projection(_) => expr_sizes,
+        LogicalPlan::Aggregate(aggregate) => expr_sizes.into_iter().take(aggregate.group_expr.len()).collect(),
         LogicalPlan::Union(_) => {
             let max_over_inputs = |i: usize| {
-                let all = inputs.iter().filter_map(|input| input.get(i));
-                all.fold(InlinedSize::default(), |a, b| InlinedSize { depth: a.depth.max(b.depth), terms: a.terms.max(b.terms) })
+                let column_sizes = inputs.iter().filter_map(|input| input.get(i));
+                column_sizes
+                    .fold(InlinedSize::default(), |a, b| InlinedSize { depth: a.depth.max(b.depth), terms: a.terms.max(b.terms) })
             };
             (0..width).map(max_over_inputs).collect()
         }
-        _ => joined,
+        _ => input_sizes,
     };
     columns.resize(width, InlinedSize { depth: 0, terms: 1 });
     columns
@@ -225,17 +231,17 @@ fn joined_schema(node: &LogicalPlan) -> Result<DFSchema> {
 
 /// Returns the inlined size of `expr`, given the sizes of the columns of `schema`.
 fn inlined_size(expr: &Expr, schema: &DFSchema, columns: &[InlinedSize]) -> Result<InlinedSize> {
-    struct Walk<'a> {
+    struct ExprSizeVisitor<'a> {
         schema: &'a DFSchema,
         columns: &'a [InlinedSize],
         current_depth: u64,
-        found: InlinedSize,
+        size: InlinedSize,
     }
-    impl<'n> TreeNodeVisitor<'n> for Walk<'_> {
+    impl<'n> TreeNodeVisitor<'n> for ExprSizeVisitor<'_> {
         type Node = Expr;
 
         fn f_down(&mut self, expr: &'n Expr) -> Result<TreeNodeRecursion> {
-            let inner = match expr {
+            let leaf_size = match expr {
                 Expr::Column(column) => {
                     let column_size = self.schema.maybe_index_of_column(column).and_then(|i| self.columns.get(i));
                     column_size.copied().unwrap_or(InlinedSize { depth: 0, terms: 1 })
@@ -246,8 +252,8 @@ fn inlined_size(expr: &Expr, schema: &DFSchema, columns: &[InlinedSize]) -> Resu
                     InlinedSize { depth: 0, terms: 1 }
                 }
             };
-            self.found.depth = self.found.depth.max(self.current_depth.saturating_add(inner.depth));
-            self.found.terms = self.found.terms.saturating_add(inner.terms);
+            self.size.depth = self.size.depth.max(self.current_depth.saturating_add(leaf_size.depth));
+            self.size.terms = self.size.terms.saturating_add(leaf_size.terms);
             Ok(TreeNodeRecursion::Continue)
         }
 
@@ -258,7 +264,7 @@ fn inlined_size(expr: &Expr, schema: &DFSchema, columns: &[InlinedSize]) -> Resu
             Ok(TreeNodeRecursion::Continue)
         }
     }
-    let mut walk = Walk { schema, columns, current_depth: 0, found: InlinedSize::default() };
-    expr.visit(&mut walk)?;
-    Ok(walk.found)
+    let mut visitor = ExprSizeVisitor { schema, columns, current_depth: 0, size: InlinedSize::default() };
+    expr.visit(&mut visitor)?;
+    Ok(visitor.size)
 }

@@ -72,13 +72,13 @@ pub struct SqlView {
 
 /// Converts the views of a dataset document to the form that the planner takes.
 pub fn to_sql_views(views: &[sheaf_formats::source::StoredView]) -> Vec<SqlView> {
-    let text = |view: &sheaf_formats::source::StoredView| SqlView {
+    let to_sql_view = |view: &sheaf_formats::source::StoredView| SqlView {
         name: view.name.clone(),
         sql: view.sql.clone(),
         path: format!("tables.{}.sql", view.name),
-        replaces_existing: view.again,
+        replaces_existing: view.replaces_existing,
     };
-    views.iter().map(text).collect()
+    views.iter().map(to_sql_view).collect()
 }
 
 /// Classifies a query by how it can be executed.
@@ -124,11 +124,12 @@ pub async fn plan(
     tables: &[SqlTable],
     views: &[SqlView],
     sql: &str,
-    values: &BTreeMap<String, JobParam>,
+    job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
 ) -> Result<PlannedQuery, JobError> {
-    plan_request(&PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: false }, true).await
+    // The final `true` allows column bundles.
+    plan_request(&PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false }, true).await
 }
 
 /// Plans a query like [`plan`], but without bundles, for callers that need each column separately.
@@ -137,11 +138,12 @@ pub(crate) async fn plan_without_bundles(
     tables: &[SqlTable],
     views: &[SqlView],
     sql: &str,
-    values: &BTreeMap<String, JobParam>,
+    job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
 ) -> Result<PlannedQuery, JobError> {
-    plan_request(&PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: false }, false).await
+    plan_request(&PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false }, false)
+        .await
 }
 
 /// Plans an ad-hoc query like [`plan`]. Its result is only displayed, so a top-level LIMIT does not require an ORDER
@@ -151,11 +153,12 @@ pub async fn plan_ad_hoc_query(
     tables: &[SqlTable],
     views: &[SqlView],
     sql: &str,
-    values: &BTreeMap<String, JobParam>,
+    job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
 ) -> Result<PlannedQuery, JobError> {
-    plan_request(&PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: true }, true).await
+    // The final `true` allows column bundles.
+    plan_request(&PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: true }, true).await
 }
 
 /// The arguments of [`plan`].
@@ -164,7 +167,7 @@ struct PlanRequest<'a> {
     tables: &'a [SqlTable],
     views: &'a [SqlView],
     sql: &'a str,
-    values: &'a BTreeMap<String, JobParam>,
+    job_params: &'a BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &'a str,
     /// Whether a top-level LIMIT without ORDER BY is allowed.
@@ -191,19 +194,21 @@ fn plan_request<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture
 
 /// Plans the views and then the query. Returns `None` if one of them cannot be planned with the bundles.
 async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>) -> Result<Option<PlannedQuery>, JobError> {
-    let &PlanRequest { session, tables, views, sql, values, now_ns, path, allow_unordered_limit: any_rows } = request;
+    let &PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: allow_top_level_limit } =
+        request;
     let mut scope = QueryScope::new(session, tables, bundles)?;
-    let mut view_info = ViewRegistry::default();
+    let mut view_registry = ViewRegistry::default();
     for view in views {
         let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
-        let planned = plan_statement(&scope, &view_info, &view_sql, values, now_ns, (&view.path, false)).await?;
-        let Some(PlannedStatement { mut query, relations }) = planned else { return Ok(None) };
+        // The `false` is `allow_unordered_limit`: in a view, LIMIT always requires ORDER BY.
+        let planned = plan_statement(&scope, &view_registry, &view_sql, job_params, now_ns, (&view.path, false)).await?;
+        let Some(PlannedStatement { mut query, table_reference_count: relations }) = planned else { return Ok(None) };
         query.warnings.extend(warnings);
-        let planned = PlannedStatement { query: query.without_ordering(&view.path), relations };
-        view_info.add(view, &planned);
+        let planned = PlannedStatement { query: query.without_ordering(&view.path), table_reference_count: relations };
+        view_registry.add(view, &planned);
         scope.add_view(view, planned.query.plan)?;
     }
-    let planned = plan_statement(&scope, &view_info, sql, values, now_ns, (path, any_rows)).await?;
+    let planned = plan_statement(&scope, &view_registry, sql, job_params, now_ns, (path, allow_top_level_limit)).await?;
     let Some(PlannedStatement { mut query, .. }) = planned else { return Ok(None) };
     if scope.bundles.is_some() {
         query.plan = bundles::normalize_compared_bundles(query.plan).map_err(|e| JobError::at(path, message(&e)))?;
@@ -215,43 +220,43 @@ async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>
 struct PlannedStatement {
     query: PlannedQuery,
     /// The number of base table references, counting repeats.
-    relations: u64,
+    table_reference_count: u64,
 }
 
 /// Parses, binds and plans one statement, without applying Sheaf's rules.
 async fn plan_as_written(
     scope: &QueryScope,
-    view_info: &ViewRegistry,
+    view_registry: &ViewRegistry,
     sql: &str,
-    values: &BTreeMap<String, JobParam>,
+    job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
 ) -> Result<(LogicalPlan, parse::StatementReferences, params::UsedParams), JobError> {
-    let (plan, seen, used) = plan_of_any_size(scope, view_info, sql, values, now_ns, path).await?;
+    let (plan, references, used_params) = plan_without_size_check(scope, view_registry, sql, job_params, now_ns, path).await?;
     limits::check(&plan, path)?;
-    Ok((plan, seen, used))
+    Ok((plan, references, used_params))
 }
 
 /// Does the same as [`plan_as_written`], without checking the size of the plan.
-async fn plan_of_any_size(
+async fn plan_without_size_check(
     scope: &QueryScope,
-    view_info: &ViewRegistry,
+    view_registry: &ViewRegistry,
     sql: &str,
-    values: &BTreeMap<String, JobParam>,
+    job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     path: &str,
 ) -> Result<(LogicalPlan, parse::StatementReferences, params::UsedParams), JobError> {
     // Aggregate name collisions are resolved only if planning fails without that, because it changes column names.
     let mut disambiguate = false;
-    let (plan, seen, used) = loop {
+    let (plan, references, used_params) = loop {
         let mut statement = parse::parse(sql, path)?;
         if let Some(bundles) = &scope.bundles {
             bundles.bundle_select_lists(&mut statement);
         }
-        let seen = parse::inspect(&mut statement, view_info, path)?;
+        let references = parse::inspect(&mut statement, view_registry, path)?;
         limits::check_windows(&mut statement, path)?;
         planning_cost::check_statement(&mut statement, path)?;
-        let used = params::bind(&mut statement, values, now_ns, path)?;
+        let used_params = params::bind(&mut statement, job_params, now_ns, path)?;
         if disambiguate {
             crate::workarounds::aggregate_name_collisions::disambiguate_aggregates(&mut statement, scope);
         }
@@ -259,7 +264,7 @@ async fn plan_of_any_size(
         let is_wide = wide_table::replace_wildcard(&mut statement, scope);
         let plan = scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await;
         match if is_wide { plan.and_then(wide_table::remove_projection) } else { plan } {
-            Ok(plan) => break (plan, seen, used),
+            Ok(plan) => break (plan, references, used_params),
             Err(e) if !disambiguate && crate::workarounds::aggregate_name_collisions::is_name_collision(&e) => {
                 disambiguate = true
             }
@@ -270,7 +275,7 @@ async fn plan_of_any_size(
     if plan.schema().fields().is_empty() {
         return Err(JobError::at(path, "the SELECT has no columns").hint("use SELECT * to select all columns"));
     }
-    Ok((plan, seen, used))
+    Ok((plan, references, used_params))
 }
 
 /// Returns whether an error is about a column that no table has, so that planning without bundles would give it too.
@@ -278,22 +283,24 @@ fn is_unknown_everywhere(error: &JobError, scope: &QueryScope) -> bool {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return false };
     // DataFusion renames a repeated column `a` of a subquery to `a:1`.
     let is_generated = name.starts_with(crate::bundle_schema::PREFIX) || name.contains(':');
-    !is_generated && scope.columns.iter().all(|(_, schema)| schema.column_with_name(name).is_none())
+    !is_generated && scope.table_schemas.iter().all(|(_, schema)| schema.column_with_name(name).is_none())
 }
 
 /// Plans one statement and applies Sheaf's rules. Returns `None` if the scope has bundles and the statement needs their columns.
 async fn plan_statement(
     scope: &QueryScope,
-    view_info: &ViewRegistry,
+    view_registry: &ViewRegistry,
     sql: &str,
-    values: &BTreeMap<String, JobParam>,
+    job_params: &BTreeMap<String, JobParam>,
     now_ns: i64,
     (path, allow_unordered_limit): (&str, bool),
 ) -> Result<Option<PlannedStatement>, JobError> {
     let needs_columns = |plan: &LogicalPlan| scope.bundles.is_some() && !bundles::only_passes_bundles(plan);
-    let (plan, seen, used) = match plan_of_any_size(scope, view_info, sql, values, now_ns, path).await {
+    let (plan, references, used_params) = match plan_without_size_check(scope, view_registry, sql, job_params, now_ns, path).await
+    {
+        // The bundles may have caused the error, so let the caller plan again without them.
         Err(error) if scope.bundles.is_some() && !is_unknown_everywhere(&error, scope) => return Ok(None),
-        written => written?,
+        result => result?,
     };
     // The limits count the columns in bundles, so a plan without bundles would exceed them too.
     limits::check(&plan, path)?;
@@ -301,26 +308,27 @@ async fn plan_statement(
     if needs_columns(&plan) {
         return Ok(None);
     }
-    let divisions = division::warnings(&plan, path);
+    let division_warnings = division::warnings(&plan, path);
     syntax::check(&plan, path)?;
     let plan = rules::enforce_sql_semantics(plan, path)?;
+    // The rewrite can enlarge the plan, so check the limits again.
     limits::check(&plan, path)?;
     let plan = rules::apply(plan, scope.state.config_options(), path, allow_unordered_limit)?;
     if needs_columns(&plan) {
         return Ok(None);
     }
-    let inherited = view_info.combined_metadata(&seen.views);
+    let inherited = view_registry.combined_metadata(&references.views);
     let mut query = PlannedQuery {
         shape: shape::classify_plan(&plan),
         tables: base_tables(&plan).map_err(|e| JobError::at(path, message(&e)))?,
         plan,
-        uses_now: seen.uses_clock || used.clock || inherited.uses_now,
+        uses_now: references.uses_clock || used_params.uses_now || inherited.uses_now,
         params: inherited.params,
         warnings: inherited.warnings,
     };
-    query.params.extend(used.names);
-    query.warnings.extend(divisions);
-    Ok(Some(PlannedStatement { query, relations: seen.relations }))
+    query.params.extend(used_params.names);
+    query.warnings.extend(division_warnings);
+    Ok(Some(PlannedStatement { query, table_reference_count: references.table_reference_count }))
 }
 
 impl PlannedQuery {

@@ -22,7 +22,7 @@ pub(crate) struct UsedParams {
     /// Names of the job parameters.
     pub(crate) names: BTreeSet<String>,
     /// Whether the built-in `$now` is used.
-    pub(crate) clock: bool,
+    pub(crate) uses_now: bool,
 }
 
 /// Replaces every placeholder with its value. `path` locates the SQL in error messages.
@@ -32,37 +32,38 @@ pub(crate) fn bind(
     now_ns: i64,
     path: &str,
 ) -> Result<UsedParams, JobError> {
-    let mut used = UsedParams::default();
-    let flow = visit_expressions(statement, |expr| match replacement(expr, params, now_ns, &mut used) {
+    let mut used_params = UsedParams::default();
+    let flow = visit_expressions(statement, |expr| match replacement(expr, params, now_ns, &mut used_params) {
         Ok(None) => ControlFlow::Continue(()),
-        Ok(Some(bound)) => {
-            *expr = bound;
+        Ok(Some(value_expr)) => {
+            *expr = value_expr;
             ControlFlow::Continue(())
         }
         Err(e) => ControlFlow::Break(e),
     });
     match flow {
-        ControlFlow::Continue(()) => Ok(used),
+        ControlFlow::Continue(()) => Ok(used_params),
         ControlFlow::Break((message, hint)) => Err(JobError::at(path, message).hint(hint)),
     }
 }
 
+/// Returns the literal that replaces `expr` if it is a placeholder. An error consists of a message and a hint.
 fn replacement(
     expr: &Expr,
     params: &BTreeMap<String, JobParam>,
     now_ns: i64,
-    used: &mut UsedParams,
+    used_params: &mut UsedParams,
 ) -> Result<Option<Expr>, (String, String)> {
     let Expr::Value(value) = expr else { return Ok(None) };
     let Value::Placeholder(id) = &value.value else { return Ok(None) };
     let name = id.trim_start_matches(['$', ':', '@']);
     match params.get(name) {
         Some(param) => {
-            used.names.insert(name.to_owned());
+            used_params.names.insert(name.to_owned());
             literal(param).map(Some).map_err(|m| (format!("parameter `${name}`: {m}"), "fix the parameter".into()))
         }
         None if name == NOW => {
-            used.clock = true;
+            used_params.uses_now = true;
             let now = DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(SecondsFormat::Nanos, true);
             Ok(Some(cast(now, DataType::Timestamp(None, TimezoneInfo::None))))
         }

@@ -36,18 +36,18 @@ pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
     nesting_limit::check(sql, path)?;
     let mut parser = distinct_from_precedence::parser(sql).map_err(|e| JobError::at(path, message(&e)))?;
     let mut statements = parser.parse_statements().map_err(|e| syntax_error(sql, message(&e), path))?;
-    let first = statements.pop_front().ok_or_else(|| JobError::at(path, "the SQL is empty"))?;
+    let statement = statements.pop_front().ok_or_else(|| JobError::at(path, "the SQL is empty"))?;
     if !statements.is_empty() {
         return Err(JobError::at(path, "more than one SQL statement").hint("use a single SELECT"));
     }
-    match first {
+    match statement {
         Statement::Statement(mut inner) if matches!(*inner, ast::Statement::Query(_)) => {
             distinct_from_precedence::restore(inner.as_mut());
             Ok(*inner)
         }
         other => {
-            let word = other.to_string().split_whitespace().next().unwrap_or("this").to_ascii_uppercase();
-            Err(JobError::at(path, format!("{word} is not allowed")).hint("the SQL must be one SELECT"))
+            let keyword = other.to_string().split_whitespace().next().unwrap_or("this").to_ascii_uppercase();
+            Err(JobError::at(path, format!("{keyword} is not allowed")).hint("the SQL must be one SELECT"))
         }
     }
 }
@@ -78,56 +78,56 @@ pub(super) struct StatementReferences {
     /// The views that the statement may read.
     pub(super) views: BTreeSet<String>,
     /// The number of base table references, counting repeats.
-    pub(super) relations: u64,
+    pub(super) table_reference_count: u64,
 }
 
 /// Collects a statement's references, and rejects syntax that DataFusion would ignore or misinterpret. Also rewrites
 /// FETCH to LIMIT and translates functions from other dialects.
 pub(super) fn inspect(
     statement: &mut ast::Statement,
-    view_info: &ViewRegistry,
+    view_registry: &ViewRegistry,
     path: &str,
 ) -> Result<StatementReferences, JobError> {
-    let mut visit = StatementInspector {
-        view_info,
+    let mut inspector = StatementInspector {
+        view_registry,
         uses_clock: false,
         views: BTreeSet::new(),
         cte_relations: BTreeMap::new(),
-        defined: Vec::new(),
-        open: vec![0],
+        cte_definitions: Vec::new(),
+        reference_count_stack: vec![0],
     };
-    if let ControlFlow::Break(what) = walk(statement, &mut visit) {
-        return Err(unsupported(path, what).hint(unsupported::hint(what)));
+    if let ControlFlow::Break(feature) = walk(statement, &mut inspector) {
+        return Err(unsupported(path, feature).hint(unsupported::hint(feature)));
     }
-    let relations = visit.open.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
+    let relations = inspector.reference_count_stack.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
     if relations > MAX_RELATIONS {
         let error = JobError::at(path, format!("the query reads {relations} tables, at most {MAX_RELATIONS} are allowed"));
         return Err(error.hint(
             "views and WITH queries count each time they are referenced; split the job, or write one of them to files first",
         ));
     }
-    Ok(StatementReferences { uses_clock: visit.uses_clock, views: visit.views, relations })
+    Ok(StatementReferences { uses_clock: inspector.uses_clock, views: inspector.views, table_reference_count: relations })
 }
 
 struct StatementInspector<'a> {
-    view_info: &'a ViewRegistry,
+    view_registry: &'a ViewRegistry,
     uses_clock: bool,
     views: BTreeSet<String>,
     /// The number of table references of each CTE seen so far, by name. If several CTEs share a name, this is the
     /// maximum.
     cte_relations: BTreeMap<String, u64>,
     /// The address of each query that defines a CTE, with the CTE's name.
-    defined: Vec<(*const ast::Query, String)>,
+    cte_definitions: Vec<(*const ast::Query, String)>,
     /// The number of table references counted in each query that is being visited.
-    open: Vec<u64>,
+    reference_count_stack: Vec<u64>,
 }
 
 impl VisitorMut for StatementInspector<'_> {
     type Break = &'static str;
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<Self::Break> {
-        if let Some(what) = unsupported::unsupported_expression(expr) {
-            return ControlFlow::Break(what);
+        if let Some(feature) = unsupported::unsupported_expression(expr) {
+            return ControlFlow::Break(feature);
         }
         ignore_nulls_placement::hoist_null_treatment(expr);
         dialect_aliases::rewrite_dialect_alias(expr);
@@ -148,39 +148,40 @@ impl VisitorMut for StatementInspector<'_> {
     }
 
     fn pre_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<Self::Break> {
-        self.open.push(0);
+        self.reference_count_stack.push(0);
         if let Some(with) = &query.with {
-            let parts =
-                with.cte_tables.iter().map(|part| (std::ptr::from_ref(part.query.as_ref()), part.alias.name.value.clone()));
-            self.defined.extend(parts);
+            let definitions =
+                with.cte_tables.iter().map(|cte| (std::ptr::from_ref(cte.query.as_ref()), cte.alias.name.value.clone()));
+            self.cte_definitions.extend(definitions);
         }
-        if let Some(what) = unsupported_clause(query) {
-            return ControlFlow::Break(what);
+        if let Some(feature) = unsupported_clause(query) {
+            return ControlFlow::Break(feature);
         }
         fetch_as_limit(query)
     }
 
     fn post_visit_query(&mut self, query: &mut ast::Query) -> ControlFlow<Self::Break> {
-        let count = self.open.pop().unwrap_or_default();
+        let count = self.reference_count_stack.pop().unwrap_or_default();
         let address = std::ptr::from_ref(query);
-        match self.defined.iter().rposition(|(defined, _)| std::ptr::eq(*defined, address)) {
+        // A CTE's references count where the CTE is used. Those of any other query count toward its parent.
+        match self.cte_definitions.iter().rposition(|(cte_query, _)| std::ptr::eq(*cte_query, address)) {
             Some(i) => {
-                let (_, name) = self.defined.swap_remove(i);
+                let (_, name) = self.cte_definitions.swap_remove(i);
                 let max_count = self.cte_relations.entry(name).or_default();
                 *max_count = count.max(*max_count);
             }
-            None => self.count(count),
+            None => self.add_references(count),
         }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<Self::Break> {
-        let Some(name) = relation.0.last().and_then(|part| part.as_ident()) else { return ControlFlow::Continue(()) };
-        if self.view_info.contains(&name.value) {
+        let Some(name) = relation.0.last().and_then(|cte_count| cte_count.as_ident()) else { return ControlFlow::Continue(()) };
+        if self.view_registry.contains(&name.value) {
             self.views.insert(name.value.clone());
         }
-        let part = self.cte_relations.get(&name.value).copied().unwrap_or_default();
-        self.count(part.max(self.view_info.relations(&name.value)));
+        let cte_count = self.cte_relations.get(&name.value).copied().unwrap_or_default();
+        self.add_references(cte_count.max(self.view_registry.table_reference_count(&name.value)));
         ControlFlow::Continue(())
     }
 
@@ -203,9 +204,9 @@ impl VisitorMut for StatementInspector<'_> {
 }
 
 impl StatementInspector<'_> {
-    fn count(&mut self, relations: u64) {
-        if let Some(open) = self.open.last_mut() {
-            *open = open.saturating_add(relations);
+    fn add_references(&mut self, relations: u64) {
+        if let Some(current_count) = self.reference_count_stack.last_mut() {
+            *current_count = current_count.saturating_add(relations);
         }
     }
 }
@@ -213,7 +214,7 @@ impl StatementInspector<'_> {
 /// Returns the name of a clause that DataFusion would parse and then ignore, or that might not terminate.
 fn unsupported_clause(query: &ast::Query) -> Option<&'static str> {
     let select = query.body.as_select();
-    let found = [
+    let clauses = [
         (!query.locks.is_empty(), "FOR UPDATE"),
         (query.for_clause.is_some(), "FOR XML, JSON or BROWSE"),
         (query.settings.is_some(), "SETTINGS"),
@@ -226,7 +227,7 @@ fn unsupported_clause(query: &ast::Query) -> Option<&'static str> {
         (select.is_some_and(|s| s.value_table_mode.is_some()), "SELECT AS STRUCT or VALUE"),
         (select.is_some_and(|s| has_group_by_modifier(&s.group_by)), unsupported::GROUP_BY_MODIFIER),
     ];
-    found.into_iter().find(|(is_present, _)| *is_present).map(|(_, what)| what)
+    clauses.into_iter().find(|(is_present, _)| *is_present).map(|(_, clause)| clause)
 }
 
 /// Returns whether `body` contains EXCEPT ALL or INTERSECT ALL. DataFusion would not preserve their duplicate counts.
@@ -265,7 +266,7 @@ fn fetch_as_limit(query: &mut ast::Query) -> ControlFlow<&'static str> {
 }
 
 /// Returns the error for an unsupported feature.
-pub(super) fn unsupported(path: &str, what: &str) -> JobError {
-    let verb = if what.ends_with('s') { "are" } else { "is" };
-    JobError::at(path, format!("{what} {verb} not supported yet"))
+pub(super) fn unsupported(path: &str, feature: &str) -> JobError {
+    let verb = if feature.ends_with('s') { "are" } else { "is" };
+    JobError::at(path, format!("{feature} {verb} not supported yet"))
 }

@@ -37,11 +37,12 @@ pub(crate) fn find_table_mentions(
     if views.iter().any(|view| view.name == table) {
         return None;
     }
-    let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, found: Vec::new() };
+    let mut finder = MentionFinder { table, columns, has_fixed_schema, reference_count: 0, mentions: Vec::new() };
     for sql in views.iter().map(|view| view.sql.as_str()).chain([sql]) {
         walk(&mut parse::parse(sql, "").ok()?, &mut finder).continue_value()?;
     }
-    (finder.reference_count > 0 && finder.reference_count == finder.found.len()).then_some(finder.found)
+    // Pruning is safe only if every reference to the table was recognized as filtered.
+    (finder.reference_count > 0 && finder.reference_count == finder.mentions.len()).then_some(finder.mentions)
 }
 
 struct MentionFinder<'l> {
@@ -50,7 +51,7 @@ struct MentionFinder<'l> {
     has_fixed_schema: bool,
     /// The number of references to the table anywhere in the SQL.
     reference_count: usize,
-    found: Vec<TableMention>,
+    mentions: Vec<TableMention>,
 }
 
 impl MentionFinder<'_> {
@@ -59,16 +60,16 @@ impl MentionFinder<'_> {
     }
 
     /// Returns the probe query for a predicate, or `None` if it has a subquery or names none of the columns.
-    fn probe(&self, table: &TableFactor, condition: &Expr) -> Option<String> {
-        let written = condition.to_string();
-        let names_column = self.columns.iter().any(|column| written.contains(&column.name));
-        if !names_column || walk(&mut condition.clone(), &mut SubqueryDetector).is_break() {
+    fn probe(&self, table: &TableFactor, predicate: &Expr) -> Option<String> {
+        let predicate_sql = predicate.to_string();
+        let names_column = self.columns.iter().any(|column| predicate_sql.contains(&column.name));
+        if !names_column || walk(&mut predicate.clone(), &mut SubqueryDetector).is_break() {
             return None;
         }
-        let probe = format!("SELECT \"{FILE_INDEX_COLUMN}\" FROM {table} WHERE {written}");
+        let probe = format!("SELECT \"{FILE_INDEX_COLUMN}\" FROM {table} WHERE {predicate_sql}");
         // Not every expression survives printing and parsing, so check the round trip.
         let Statement::Query(query) = parse::parse(&probe, "").ok()? else { return None };
-        matches!(query.body.as_ref(), SetExpr::Select(reparsed) if reparsed.selection.as_ref() == Some(condition))
+        matches!(query.body.as_ref(), SetExpr::Select(reparsed) if reparsed.selection.as_ref() == Some(predicate))
             .then_some(probe)
     }
 }
@@ -77,8 +78,8 @@ impl VisitorMut for MentionFinder<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        let is_hidden = query.with.iter().flat_map(|with| &with.cte_tables).any(|part| part.alias.name.value == self.table);
-        if is_hidden { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        let is_shadowed = query.with.iter().flat_map(|with| &with.cte_tables).any(|cte| cte.alias.name.value == self.table);
+        if is_shadowed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
@@ -89,14 +90,14 @@ impl VisitorMut for MentionFinder<'_> {
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
         let is_named = |item: &SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
         let names_columns = self.has_fixed_schema || (!select.projection.is_empty() && select.projection.iter().all(is_named));
-        let Some(condition) = select.selection.as_ref().filter(|_| names_columns) else { return ControlFlow::Continue(()) };
+        let Some(predicate) = select.selection.as_ref().filter(|_| names_columns) else { return ControlFlow::Continue(()) };
         for table in select.from.iter().flat_map(directly_filtered_tables) {
             if let TableFactor::Table { name, alias, args: None, sample: None, .. } = table
                 && self.is_table(name)
                 && alias.as_ref().is_none_or(|alias| alias.columns.is_empty())
             {
-                let probes = conjuncts(condition).into_iter().filter_map(|one| self.probe(table, one)).collect();
-                self.found.push(TableMention { probes });
+                let probes = conjuncts(predicate).into_iter().filter_map(|conjunct| self.probe(table, conjunct)).collect();
+                self.mentions.push(TableMention { probes });
             }
         }
         ControlFlow::Continue(())
@@ -128,8 +129,8 @@ fn directly_filtered_tables(from: &TableWithJoins) -> Vec<&TableFactor> {
     tables
 }
 
-fn conjuncts(condition: &Expr) -> Vec<&Expr> {
-    match condition {
+fn conjuncts(predicate: &Expr) -> Vec<&Expr> {
+    match predicate {
         Expr::BinaryOp { left, op: BinaryOperator::And, right } => [conjuncts(left), conjuncts(right)].concat(),
         Expr::Nested(inner) => conjuncts(inner),
         other => vec![other],

@@ -30,7 +30,7 @@ pub(super) fn check_statement(statement: &mut Statement, path: &str) -> Result<(
 /// Checks a plan whose views are inlined and whose wildcards are expanded.
 pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
     let (mut widths, mut unions, mut subqueries) = (NodeWidths::default(), 0, 0);
-    let visit = plan.apply_with_subqueries(|node| {
+    let traversal = plan.apply_with_subqueries(|node| {
         match node {
             LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Distinct(_) => {
                 widths.add(node.schema().fields().len());
@@ -41,14 +41,14 @@ pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError>
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    visit.map_err(|e| JobError::at(path, message(&e)))?;
-    for (count, what, remedy) in [
+    traversal.map_err(|e| JobError::at(path, message(&e)))?;
+    for (count, construct, hint) in [
         (unions, "UNION operators", "write constant rows as one VALUES list, or put them into a file"),
         (subqueries, "subqueries in expressions", "compute the values in one subquery, and join it"),
     ] {
         if count > MAX_BRANCHES {
             return Err(
-                JobError::at(path, format!("the query has {count} {what}, at most {MAX_BRANCHES} are allowed")).hint(remedy)
+                JobError::at(path, format!("the query has {count} {construct}, at most {MAX_BRANCHES} are allowed")).hint(hint)
             );
         }
     }
@@ -57,30 +57,30 @@ pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError>
 
 #[derive(Default)]
 struct NodeWidths {
-    widest: usize,
+    max_width: usize,
     sum_of_squares: u64,
 }
 
 impl NodeWidths {
     fn add(&mut self, width: usize) {
-        self.widest = self.widest.max(width);
+        self.max_width = self.max_width.max(width);
         self.sum_of_squares = self.sum_of_squares.saturating_add((width as u64).saturating_pow(2));
     }
 
     fn check(&self, path: &str) -> Result<(), JobError> {
-        let Self { widest, sum_of_squares } = *self;
-        let what = if widest > MAX_COLUMNS {
-            format!("a node of the query plan has {widest} columns, at most {MAX_COLUMNS} are allowed")
+        let Self { max_width, sum_of_squares } = *self;
+        let problem = if max_width > MAX_COLUMNS {
+            format!("a node of the query plan has {max_width} columns, at most {MAX_COLUMNS} are allowed")
         } else if sum_of_squares > MAX_SQUARED_COLUMNS {
             format!(
-                "the query is too wide to plan: it handles up to {widest} columns individually, and the squares of the widths of \
+                "the query is too wide to plan: it handles up to {max_width} columns individually, and the squares of the widths of \
                  its plan nodes add up to {sum_of_squares}, at most {MAX_SQUARED_COLUMNS} is allowed"
             )
         } else {
             return Ok(());
         };
-        let remedy = "select fewer columns, pass columns on unchanged with `*`, or transform them with feature steps";
-        Err(JobError::at(path, what).hint(remedy))
+        let hint = "select fewer columns, pass columns on unchanged with `*`, or transform them with feature steps";
+        Err(JobError::at(path, problem).hint(hint))
     }
 }
 

@@ -34,31 +34,33 @@ pub fn first_changed_column<'a>(old: &Job, new: &Job, mut columns: impl Iterator
     let same_views = old.tables.iter().all(|table| view(old, &table.name) == view(new, &table.name));
     // An imported model has no SQL to compare.
     let (old, new) = (PrepareQueryParts::from_job(old)?, PrepareQueryParts::from_job(new)?);
-    columns.find(|column| !same_views || old.rest != new.rest || old.column_definition(column) != new.column_definition(column))
+    columns.find(|column| {
+        !same_views || old.remaining_sql != new.remaining_sql || old.column_definition(column) != new.column_definition(column)
+    })
 }
 
 /// A `prepare` query, split into its outermost SELECT list and the rest, without the outermost WHERE clause.
 struct PrepareQueryParts {
-    list: Vec<SelectItem>,
-    rest: String,
+    select_list: Vec<SelectItem>,
+    remaining_sql: String,
 }
 
 impl PrepareQueryParts {
     fn from_job(job: &Job) -> Option<Self> {
         let sql = job.prepare.clone().or_else(|| Some(select_all_sql(&job.tables.last()?.name)))?;
-        let Some(mut query) = parse_query(&sql) else { return Some(Self { list: Vec::new(), rest: sql }) };
+        let Some(mut query) = parse_query(&sql) else { return Some(Self { select_list: Vec::new(), remaining_sql: sql }) };
         let list = outermost_select(&mut query).map(|select| {
             select.selection = None;
             std::mem::take(&mut select.projection)
         });
-        Some(Self { list: list.unwrap_or_default(), rest: query.to_string().replace('"', "") })
+        Some(Self { select_list: list.unwrap_or_default(), remaining_sql: query.to_string().replace('"', "") })
     }
 
     /// Returns the expressions and renames that define a column. The result is empty if the column is passed through
     /// unchanged.
     fn column_definition(&self, name: &str) -> Vec<String> {
         let mut definitions = Vec::new();
-        for item in &self.list {
+        for item in &self.select_list {
             match item {
                 SelectItem::ExprWithAlias { expr, alias } if alias.value.eq_ignore_ascii_case(name) => {
                     definitions.push(expr.to_string())
@@ -67,9 +69,9 @@ impl PrepareQueryParts {
                     definitions.push(expr.to_string())
                 }
                 SelectItem::Wildcard(options) | SelectItem::QualifiedWildcard(_, options) => {
-                    let replaced = options.opt_replace.iter().flat_map(|replace| &replace.items);
+                    let replacements = options.opt_replace.iter().flat_map(|replace| &replace.items);
                     definitions.extend(
-                        replaced
+                        replacements
                             .filter(|item| item.column_name.value.eq_ignore_ascii_case(name))
                             .map(|item| item.expr.to_string()),
                     );

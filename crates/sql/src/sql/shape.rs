@@ -7,9 +7,9 @@ use super::QueryShape;
 
 /// Returns the [`QueryShape`] of a plan.
 pub(super) fn classify_plan(plan: &LogicalPlan) -> QueryShape {
-    let mut walk = RowWiseChecker::default();
-    match (walk.check_node(plan), walk.table) {
-        (Ok(()), Some(table)) => QueryShape::RowWise { table, filtered: walk.filtered },
+    let mut checker = RowWiseChecker::default();
+    match (checker.check_node(plan), checker.table) {
+        (Ok(()), Some(table)) => QueryShape::RowWise { table, filtered: checker.filtered },
         _ => QueryShape::General,
     }
 }
@@ -80,7 +80,7 @@ fn operation_name(plan: &LogicalPlan) -> &'static str {
 
 fn check_row_wise_expr(expr: &Expr) -> Result<(), &'static str> {
     let mut unsupported = None;
-    let walk = expr.apply(|node| {
+    let traversal = expr.apply(|node| {
         unsupported = match node {
             Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_) => Some("subqueries"),
             Expr::AggregateFunction(_) => Some("aggregates"),
@@ -90,8 +90,8 @@ fn check_row_wise_expr(expr: &Expr) -> Result<(), &'static str> {
         };
         Ok(if unsupported.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
-    match (walk, unsupported) {
+    match (traversal, unsupported) {
         (Ok(_), None) => Ok(()),
-        (_, what) => Err(what.unwrap_or("this kind of query")),
+        (_, operation) => Err(operation.unwrap_or("this kind of query")),
     }
 }

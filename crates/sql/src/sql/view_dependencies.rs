@@ -11,17 +11,17 @@ use super::{SqlView, parse};
 /// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
 /// view counts as a use of that view.
 pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
-    let mut wanted = referenced_names(sql);
-    let mut found = Vec::new();
+    let mut pending_names = referenced_names(sql);
+    let mut dependencies = Vec::new();
     // A view can read only earlier views, so a single backward pass finds them all.
     for view in views.iter().rev() {
-        if wanted.remove(&view.name) {
-            wanted.extend(referenced_names(&view.sql));
-            found.push(view.clone());
+        if pending_names.remove(&view.name) {
+            pending_names.extend(referenced_names(&view.sql));
+            dependencies.push(view.clone());
         }
     }
-    found.reverse();
-    found
+    dependencies.reverse();
+    dependencies
 }
 
 /// Returns the table and view names in `sql`, with their case preserved as sessions do. Returns no names if the SQL

@@ -21,9 +21,9 @@ pub(crate) fn walk<V: VisitorMut>(sql: &mut impl VisitMut, visitor: &mut V) -> C
 
 /// Calls `visit` on every expression, innermost first.
 pub(crate) fn visit_expressions<B>(sql: &mut impl VisitMut, visit: impl FnMut(&mut Expr) -> ControlFlow<B>) -> ControlFlow<B> {
-    struct Each<F>(F);
+    struct ExprVisitor<F>(F);
 
-    impl<B, F: FnMut(&mut Expr) -> ControlFlow<B>> VisitorMut for Each<F> {
+    impl<B, F: FnMut(&mut Expr) -> ControlFlow<B>> VisitorMut for ExprVisitor<F> {
         type Break = B;
 
         fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<B> {
@@ -31,7 +31,7 @@ pub(crate) fn visit_expressions<B>(sql: &mut impl VisitMut, visit: impl FnMut(&m
         }
     }
 
-    walk(sql, &mut Each(visit))
+    walk(sql, &mut ExprVisitor(visit))
 }
 
 /// Adapts a visitor to `Break = ()` by storing its break value.

@@ -22,15 +22,15 @@ pub(crate) fn is_name_collision(error: &DataFusionError) -> bool {
 
 /// Adds a distinct FILTER to all but the first of each set of colliding calls. Identical calls stay identical.
 pub(crate) fn disambiguate_aggregates(statement: &mut Statement, scope: &QueryScope) {
-    let mut seen: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut calls_by_key: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let _ = visit_expressions(statement, |expr| {
         if let Expr::Function(call) = expr
             && accepts_filter(call, scope)
         {
-            let (texts, text) = (seen.entry(collision_key(call)).or_default(), call.to_string());
-            let index = texts.iter().position(|other| *other == text).unwrap_or(texts.len());
-            if index == texts.len() {
-                texts.push(text);
+            let (distinct_calls, call_sql) = (calls_by_key.entry(collision_key(call)).or_default(), call.to_string());
+            let index = distinct_calls.iter().position(|other| *other == call_sql).unwrap_or(distinct_calls.len());
+            if index == distinct_calls.len() {
+                distinct_calls.push(call_sql);
             }
             if index > 0 {
                 add_unique_filter(call, index);
@@ -43,8 +43,8 @@ pub(crate) fn disambiguate_aggregates(statement: &mut Statement, scope: &QuerySc
 fn accepts_filter(call: &Function, scope: &QueryScope) -> bool {
     let Some(name) = call.name.0.last().and_then(ObjectNamePart::as_ident) else { return false };
     let name = name.value.to_ascii_lowercase();
-    let not_over_windows = name == "array_agg" || scope.state.window_functions().contains_key(&name);
-    scope.state.aggregate_functions().contains_key(&name) && !(call.over.is_some() && not_over_windows)
+    let rejects_filter_in_window = name == "array_agg" || scope.state.window_functions().contains_key(&name);
+    scope.state.aggregate_functions().contains_key(&name) && !(call.over.is_some() && rejects_filter_in_window)
 }
 
 /// Returns a key that colliding calls share: the call without casts, parentheses, qualifiers or quotes.
@@ -67,9 +67,9 @@ fn collision_key(call: &Function) -> String {
 /// Adds the always-true condition `index = index` to the FILTER of a call.
 fn add_unique_filter(call: &mut Function, index: usize) {
     let number = || Box::new(Expr::value(Value::Number(index.to_string(), false)));
-    let always = Box::new(Expr::BinaryOp { left: number(), op: BinaryOperator::Eq, right: number() });
+    let always_true = Box::new(Expr::BinaryOp { left: number(), op: BinaryOperator::Eq, right: number() });
     call.filter = Some(match call.filter.take() {
-        Some(left) => Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right: always }),
-        None => always,
+        Some(left) => Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right: always_true }),
+        None => always_true,
     });
 }

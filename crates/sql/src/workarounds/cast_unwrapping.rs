@@ -61,17 +61,17 @@ fn rewrite_casts(
         LogicalPlan::TableScan(scan) => DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())?,
         other => merge_schema(&other.inputs()),
     };
-    let names = NamePreserver::new(&node);
-    let keeping_name = |expr: Expr| -> Result<Transformed<Expr>> {
+    let name_preserver = NamePreserver::new(&node);
+    let rewrite_preserving_name = |expr: Expr| -> Result<Transformed<Expr>> {
         if !has_cast(&expr)? {
             return Ok(Transformed::no(expr));
         }
-        let name = names.save(&expr);
-        Ok(rewrite(expr, &schema)?.update_data(|expr| name.restore(expr)))
+        let saved_name = name_preserver.save(&expr);
+        Ok(rewrite(expr, &schema)?.update_data(|expr| saved_name.restore(expr)))
     };
     node.map_expressions(|expr| match &expr {
-        Expr::GroupingSet(_) => expr.map_children(keeping_name),
-        _ => keeping_name(expr),
+        Expr::GroupingSet(_) => expr.map_children(rewrite_preserving_name),
+        _ => rewrite_preserving_name(expr),
     })
 }
 
@@ -79,30 +79,31 @@ fn hide_inexact_casts(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>
     // The argument of a call is visited right after the call.
     let mut is_hidden = false;
     expr.transform_down(|expr| {
-        let hides = !is_hidden && is_inexact_cast(&expr, schema);
-        is_hidden = hides || unwrap_keep_cast(&expr).is_some();
-        Ok(if hides { Transformed::yes(keep_cast(expr)) } else { Transformed::no(expr) })
+        let should_hide = !is_hidden && is_inexact_cast(&expr, schema);
+        is_hidden = should_hide || unwrap_keep_cast(&expr).is_some();
+        Ok(if should_hide { Transformed::yes(keep_cast(expr)) } else { Transformed::no(expr) })
     })
 }
 
 /// Returns whether the expression is a cast that DataFusion would unwrap wrongly for some literal.
 fn is_inexact_cast(expr: &Expr, schema: &DFSchema) -> bool {
     let (Expr::Cast(Cast { expr: input, field }) | Expr::TryCast(TryCast { expr: input, field })) = expr else { return false };
-    let (Ok(from), to) = (input.get_type(schema), field.data_type()) else { return false };
-    if let (DataType::Timestamp(from_unit, _), DataType::Timestamp(to_unit, _)) = (&from, to) {
-        return to_unit > from_unit || shifts_time(&from, to);
+    let (Ok(source_type), target_type) = (input.get_type(schema), field.data_type()) else { return false };
+    if let (DataType::Timestamp(from_unit, _), DataType::Timestamp(to_unit, _)) = (&source_type, target_type) {
+        return to_unit > from_unit || shifts_time(&source_type, target_type);
     }
     // DataFusion leaves casts from and to floats alone, and those between dates and timestamps.
-    let is_exact_number = |kind: &DataType| kind.is_numeric() && !kind.is_floating();
-    let may_unwrap =
-        (is_exact_number(&from) && (is_exact_number(to) || to.is_temporal())) || (from.is_temporal() && is_exact_number(to));
-    may_unwrap && from != *to && (matches!(expr, Expr::TryCast(_)) || scale(to) < scale(&from))
+    let is_exact_number = |data_type: &DataType| data_type.is_numeric() && !data_type.is_floating();
+    let may_unwrap = (is_exact_number(&source_type) && (is_exact_number(target_type) || target_type.is_temporal()))
+        || (source_type.is_temporal() && is_exact_number(target_type));
+    // The cast is inexact if it can return null or drops decimal digits.
+    may_unwrap && source_type != *target_type && (matches!(expr, Expr::TryCast(_)) || scale(target_type) < scale(&source_type))
 }
 
 /// Returns the number of digits after the decimal point.
-fn scale(kind: &DataType) -> i8 {
+fn scale(data_type: &DataType) -> i8 {
     use DataType as T;
-    match kind {
+    match data_type {
         T::Decimal32(_, scale) | T::Decimal64(_, scale) | T::Decimal128(_, scale) | T::Decimal256(_, scale) => *scale,
         _ => 0,
     }
@@ -120,17 +121,17 @@ fn unwrap_timestamp_casts(expr: Expr, schema: &DFSchema) -> Result<Transformed<E
             // DataFusion decorrelates an aggregate only on a column or a bare cast of one. Exposing the cast is safe
             // here, because the other side is not a literal.
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) if left.contains_outer() || right.contains_outer() => {
-                let reveal = |side: &Expr, other: &Expr| unwrap_keep_cast(side).filter(|_| other.contains_outer()).cloned();
-                let on_the_left = reveal(left, right).map(|cast| cast.eq(right.as_ref().clone()));
-                on_the_left.or_else(|| reveal(right, left).map(|cast| left.as_ref().clone().eq(cast)))
+                let expose_cast = |side: &Expr, other: &Expr| unwrap_keep_cast(side).filter(|_| other.contains_outer()).cloned();
+                let left_exposed = expose_cast(left, right).map(|cast| cast.eq(right.as_ref().clone()));
+                left_exposed.or_else(|| expose_cast(right, left).map(|cast| left.as_ref().clone().eq(cast)))
             }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 let compare =
                     |cast: &Expr, op: Operator, literal: &Expr| CoarseTimestamp::from_expr(cast, schema)?.compare(op, literal);
                 compare(left, *op, right).or_else(|| compare(right, op.swap()?, left))
             }
-            Expr::InList(test) => {
-                CoarseTimestamp::from_expr(&test.expr, schema).and_then(|time| time.in_list(&test.list, test.negated))
+            Expr::InList(in_list) => {
+                CoarseTimestamp::from_expr(&in_list.expr, schema).and_then(|time| time.in_list(&in_list.list, in_list.negated))
             }
             _ => None,
         };
@@ -148,9 +149,13 @@ struct CoarseTimestamp<'a> {
 impl<'a> CoarseTimestamp<'a> {
     fn from_expr(expr: &'a Expr, schema: &DFSchema) -> Option<Self> {
         let Expr::Cast(cast) = unwrap_keep_cast(expr)? else { return None };
-        let (from, to) = (cast.expr.get_type(schema).ok()?, cast.field.data_type());
-        let (DataType::Timestamp(unit, zone), DataType::Timestamp(to_unit, _)) = (&from, to) else { return None };
-        (to_unit > unit && !shifts_time(&from, to)).then(|| Self { input: &cast.expr, unit: *unit, zone: zone.clone() })
+        let (source_type, target_type) = (cast.expr.get_type(schema).ok()?, cast.field.data_type());
+        let (DataType::Timestamp(unit, zone), DataType::Timestamp(to_unit, _)) = (&source_type, target_type) else { return None };
+        (to_unit > unit && !shifts_time(&source_type, target_type)).then(|| Self {
+            input: &cast.expr,
+            unit: *unit,
+            zone: zone.clone(),
+        })
     }
 
     /// Rounds a timestamp literal down to the input's unit. Also returns whether that kept its value.
@@ -183,7 +188,7 @@ impl<'a> CoarseTimestamp<'a> {
             // The literal lies strictly between two values that the input can have.
             O::Lt | O::LtEq => input.lt_eq(floor),
             O::Gt | O::GtEq => input.gt(floor),
-            O::Eq | O::NotEq => self.unless_null(op == O::NotEq),
+            O::Eq | O::NotEq => self.constant_unless_null(op == O::NotEq),
             O::IsDistinctFrom | O::IsNotDistinctFrom => lit(op == O::IsDistinctFrom),
             _ => return None,
         })
@@ -192,12 +197,16 @@ impl<'a> CoarseTimestamp<'a> {
     /// Returns `cast [NOT] IN (list)` without the cast, if the list has only literals.
     fn in_list(&self, list: &[Expr], negated: bool) -> Option<Expr> {
         let floors: Vec<(Expr, bool)> = list.iter().map(|literal| self.floor(literal)).collect::<Option<_>>()?;
-        let exact: Vec<Expr> = floors.into_iter().filter_map(|(floor, is_exact)| is_exact.then_some(floor)).collect();
-        Some(if exact.is_empty() { self.unless_null(negated) } else { self.input.clone().in_list(exact, negated) })
+        let exact_values: Vec<Expr> = floors.into_iter().filter_map(|(floor, is_exact)| is_exact.then_some(floor)).collect();
+        Some(if exact_values.is_empty() {
+            self.constant_unless_null(negated)
+        } else {
+            self.input.clone().in_list(exact_values, negated)
+        })
     }
 
     /// Returns an expression that is null where the input is, and `value` elsewhere.
-    fn unless_null(&self, value: bool) -> Expr {
+    fn constant_unless_null(&self, value: bool) -> Expr {
         let (input, null) = (self.input.clone(), lit(ScalarValue::Boolean(None)));
         if value { input.is_not_null().or(null) } else { input.is_null().and(null) }
     }

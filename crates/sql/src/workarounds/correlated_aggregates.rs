@@ -25,7 +25,7 @@ use crate::workarounds::decorrelation::{DuplicateRows, columns, is_correlated, i
 const LATERAL: &str = "__lateral";
 
 /// Aggregates that return their argument if there is one row, and null if there is none.
-const IDENTITIES: [&str; 8] = ["any_value", "avg", "bool_and", "bool_or", "max", "median", "min", "sum"];
+const IDENTITY_AGGREGATES: [&str; 8] = ["any_value", "avg", "bool_and", "bool_or", "max", "median", "min", "sum"];
 
 /// A subquery with at most one row, as expressions over the results of one aggregate node and the outer query.
 struct SingleRow<'a> {
@@ -47,38 +47,38 @@ pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<E
     };
     let plan = Arc::clone(&subquery.subquery);
     // DataFusion reports a subquery with the wrong number of columns.
-    let fits = plan.schema().fields().len() == 1 || matches!(expr, Expr::Exists(_));
-    if !fits || !is_correlated(&plan) || is_plain_aggregate(&plan, outer) {
+    let has_valid_width = plan.schema().fields().len() == 1 || matches!(expr, Expr::Exists(_));
+    if !has_valid_width || !is_correlated(&plan) || is_plain_aggregate(&plan, outer) {
         return Ok(Transformed::no(expr));
     }
     let Some(row) = SingleRow::from_plan(&plan)? else {
         let subquery = subquery_of(lift_predicates(plan.as_ref().clone(), duplicates, outer)?);
         return Ok(Transformed::yes(match expr {
             Expr::Exists(exists) => Expr::Exists(Exists { subquery, ..exists }),
-            Expr::InSubquery(is_in) => Expr::InSubquery(InSubquery { subquery, ..is_in }),
+            Expr::InSubquery(in_subquery) => Expr::InSubquery(InSubquery { subquery, ..in_subquery }),
             Expr::SetComparison(comparison) => Expr::SetComparison(SetComparison { subquery, ..comparison }),
             _ => Expr::ScalarSubquery(subquery),
         }));
     };
     let input = row.lifted_input(outer)?;
-    let result = |index: usize| {
+    let aggregate_result = |index: usize| {
         let function = row.aggregate.aggr_expr[index].clone().unalias().alias(result_column(index).name);
         let plan = Aggregate::try_new(Arc::clone(&input), Vec::new(), vec![function])?;
         Ok(Expr::ScalarSubquery(subquery_of(LogicalPlan::Aggregate(plan))))
     };
-    let condition = row.condition.as_ref().map(|condition| row.resolve(condition, outer, &result)).transpose()?;
-    let value = || row.resolve(&row.columns[0], outer, &result);
-    let if_present = |present: Expr, absent: bool| match condition.clone() {
-        Some(condition) => when(condition, present).otherwise(lit(absent)),
-        None => Ok(present),
+    let condition = row.condition.as_ref().map(|condition| row.resolve(condition, outer, &aggregate_result)).transpose()?;
+    let value = || row.resolve(&row.columns[0], outer, &aggregate_result);
+    let if_row_exists = |value_if_present: Expr, value_if_absent: bool| match condition.clone() {
+        Some(condition) => when(condition, value_if_present).otherwise(lit(value_if_absent)),
+        None => Ok(value_if_present),
     };
     let rewritten = match expr {
-        Expr::Exists(Exists { negated, .. }) => if_present(lit(!negated), negated)?,
+        Expr::Exists(Exists { negated, .. }) => if_row_exists(lit(!negated), negated)?,
         Expr::InSubquery(InSubquery { expr, negated, .. }) => {
-            if_present(binary_expr(*expr, if negated { Operator::NotEq } else { Operator::Eq }, value()?), negated)?
+            if_row_exists(binary_expr(*expr, if negated { Operator::NotEq } else { Operator::Eq }, value()?), negated)?
         }
         Expr::SetComparison(SetComparison { expr, op, quantifier, .. }) => {
-            if_present(binary_expr(*expr, op, value()?), quantifier == SetQuantifier::All)?
+            if_row_exists(binary_expr(*expr, op, value()?), quantifier == SetQuantifier::All)?
         }
         _ => null_unless(condition.as_ref(), value()?)?,
     };
@@ -119,9 +119,10 @@ fn join_single_row(join: &Join, row: &SingleRow<'_>) -> Result<LogicalPlan> {
         right = LogicalPlan::Subquery(subquery_of(right));
     }
     let right = Arc::new(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(Arc::new(right), LATERAL)?));
-    let (constraint, nulls) = (JoinConstraint::On, NullEquality::NullEqualsNothing);
-    let bare = Join::try_new(Arc::clone(&join.left), right, Vec::new(), None, JoinType::Inner, constraint, nulls, false)?;
-    let mut plan = LogicalPlan::Join(bare);
+    let (constraint, null_equality) = (JoinConstraint::On, NullEquality::NullEqualsNothing);
+    let aggregate_join =
+        Join::try_new(Arc::clone(&join.left), right, Vec::new(), None, JoinType::Inner, constraint, null_equality, false)?;
+    let mut plan = LogicalPlan::Join(aggregate_join);
 
     let result = |index: usize| Ok(Expr::Column(result_column(index).with_relation(LATERAL.into())));
     let values = row.columns.iter().map(|column| row.resolve(column, outer, &result)).collect::<Result<Vec<_>>>()?;
@@ -144,11 +145,11 @@ fn join_single_row(join: &Join, row: &SingleRow<'_>) -> Result<LogicalPlan> {
 fn is_plain_aggregate(plan: &LogicalPlan, outer: &DFSchema) -> bool {
     let LogicalPlan::Projection(projection) = plan else { return false };
     let LogicalPlan::Aggregate(aggregate) = projection.input.as_ref() else { return false };
-    let is_other = |expr: &Expr| match expr {
+    let is_non_arithmetic = |expr: &Expr| match expr {
         Expr::ScalarFunction(call) => call.name() != "calculate",
         other => !matches!(other, Expr::Alias(_) | Expr::Cast(_) | Expr::Column(_) | Expr::Literal(..)),
     };
-    let is_arithmetic = |expr: &Expr| expr.any_column_refs() && matches!(expr.exists(|e| Ok(is_other(e))), Ok(false));
+    let is_arithmetic = |expr: &Expr| expr.any_column_refs() && matches!(expr.exists(|e| Ok(is_non_arithmetic(e))), Ok(false));
     aggregate.group_expr.is_empty() && projection.expr.iter().all(is_arithmetic) && is_simple(&aggregate.input, &[plan], outer)
 }
 
@@ -156,9 +157,10 @@ impl<'a> SingleRow<'a> {
     /// Returns `None` for a plan that may have several rows, or that cannot be written as expressions.
     fn from_plan(plan: &'a LogicalPlan) -> Result<Option<Self>> {
         let [input] = plan.inputs()[..] else { return Ok(None) };
-        let below =
+        // Stop at an aggregate whose input is uncorrelated. Otherwise, look for an aggregate further down.
+        let input_row =
             if is_correlated(input) || !matches!(plan, LogicalPlan::Aggregate(_)) { Self::from_plan(input)? } else { None };
-        let Some(mut row) = below else {
+        let Some(mut row) = input_row else {
             let LogicalPlan::Aggregate(aggregate) = plan else { return Ok(None) };
             let columns = (0..aggregate.aggr_expr.len()).map(|index| Expr::Column(result_column(index))).collect();
             return Ok(aggregate.group_expr.is_empty().then_some(Self { aggregate, columns, condition: None }));
@@ -166,23 +168,26 @@ impl<'a> SingleRow<'a> {
         if plan.expressions().iter().any(has_correlated_subquery) {
             return Ok(None);
         }
-        let over_row = |expr: &Expr| substitute(&expr.clone().unalias(), input.schema(), &row.columns);
+        let inline_row_columns = |expr: &Expr| substitute(&expr.clone().unalias(), input.schema(), &row.columns);
         match plan {
-            LogicalPlan::Projection(projection) => row.columns = projection.expr.iter().map(over_row).collect::<Result<_>>()?,
+            LogicalPlan::Projection(projection) => {
+                row.columns = projection.expr.iter().map(inline_row_columns).collect::<Result<_>>()?
+            }
             LogicalPlan::Filter(filter) => {
-                let term = over_row(&filter.predicate)?;
+                let term = inline_row_columns(&filter.predicate)?;
                 row.condition = and_optional(row.condition, term);
             }
             LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty() => {
                 let mut results = Vec::new();
                 for (function, field) in aggregate.aggr_expr.iter().zip(aggregate.schema.fields()) {
-                    let Expr::AggregateFunction(call) = over_row(function)? else { return Ok(None) };
+                    let Expr::AggregateFunction(call) = inline_row_columns(function)? else { return Ok(None) };
                     let Some(result) = aggregate_one_row(call, row.condition.clone())? else { return Ok(None) };
                     results.push(cast(result, field.data_type().clone()));
                 }
                 (row.columns, row.condition) = (results, None);
             }
             LogicalPlan::Limit(limit) => match (limit.get_skip_type()?, limit.get_fetch_type()?) {
+                // Without OFFSET, any limit but 0 keeps the row. Every other constant limit removes it.
                 (SkipType::Literal(0), FetchType::Literal(None | Some(1..))) => {}
                 (SkipType::Literal(_), FetchType::Literal(_)) => row.condition = Some(lit(false)),
                 _ => return Ok(None),
@@ -221,12 +226,12 @@ fn aggregate_one_row(call: AggregateFunction, mut condition: Option<Expr>) -> Re
     let value = null_unless(condition.as_ref(), argument.clone())?;
     Ok(match call.func.name() {
         "count" => Some(when(value.is_null(), lit(0_i64)).otherwise(lit(1_i64))?),
-        name => IDENTITIES.contains(&name).then_some(value),
+        name => IDENTITY_AGGREGATES.contains(&name).then_some(value),
     })
 }
 
 fn has_correlated_subquery(expr: &Expr) -> bool {
-    let found = expr.exists(|expr| {
+    let search = expr.exists(|expr| {
         Ok(match expr {
             Expr::ScalarSubquery(subquery)
             | Expr::Exists(Exists { subquery, .. })
@@ -235,7 +240,7 @@ fn has_correlated_subquery(expr: &Expr) -> bool {
             _ => false,
         })
     });
-    found.unwrap_or(true)
+    search.unwrap_or(true)
 }
 
 /// Replaces the columns of `schema` in an expression by `values`, which has one expression per column.

@@ -38,29 +38,30 @@ pub(crate) fn is_correlated(plan: &LogicalPlan) -> bool {
     !matches!(plan, LogicalPlan::Subquery(_)) && (plan.contains_outer_reference() || plan.inputs().into_iter().any(is_correlated))
 }
 
-/// Returns whether DataFusion decorrelates a plan correctly as it is: projections over one filter, without name clashes.
-/// `above` lists the nodes between the plan and the top of its subquery, and `outer` is the schema of the outer query.
-pub(crate) fn is_simple(plan: &LogicalPlan, above: &[&LogicalPlan], outer: &DFSchema) -> bool {
+/// Returns whether DataFusion decorrelates a plan correctly as it is: projections over one filter, without name
+/// clashes. `ancestors` lists the nodes between the plan and the top of its subquery, and `outer` is the schema of the
+/// outer query.
+pub(crate) fn is_simple(plan: &LogicalPlan, ancestors: &[&LogicalPlan], outer: &DFSchema) -> bool {
     let filter = match plan {
-        LogicalPlan::Projection(projection) => return is_simple(&projection.input, &[above, &[plan]].concat(), outer),
+        LogicalPlan::Projection(projection) => return is_simple(&projection.input, &[ancestors, &[plan]].concat(), outer),
         LogicalPlan::Filter(filter) if !is_correlated(&filter.input) => filter,
         _ => return false,
     };
-    let mut terms = split_conjunction(&filter.predicate);
-    terms.retain(|term| term.contains_outer());
-    let keys: Vec<&Column> = terms.iter().flat_map(|term| term.column_refs()).collect();
+    let mut correlated_conjuncts = split_conjunction(&filter.predicate);
+    correlated_conjuncts.retain(|term| term.contains_outer());
+    let keys: Vec<&Column> = correlated_conjuncts.iter().flat_map(|term| term.column_refs()).collect();
     let is_computed = |term: &&Expr| inner_operand(term).is_some_and(|operand| !matches!(operand, Expr::Column(_)));
     let is_shadowed =
         |expr: &Expr| matches!(expr, Expr::OuterReferenceColumn(_, column) if filter.input.schema().has_column(column));
-    let clashes = |key: &&Column| {
+    let has_name_clash = |key: &&Column| {
         let has_same_name = |expr: &Expr| expr.qualified_name().1 == key.name && expr.try_as_col() != Some(*key);
         keys.iter().any(|other| other.name == key.name && other != key)
             || outer.iter().any(|(table, field)| table.is_none() && *field.name() == key.name)
-            || above.iter().any(|node| node.expressions().iter().any(has_same_name))
+            || ancestors.iter().any(|node| node.expressions().iter().any(has_same_name))
     };
-    !terms.iter().any(is_computed)
+    !correlated_conjuncts.iter().any(is_computed)
         && !find_out_reference_exprs(&filter.predicate).iter().any(is_shadowed)
-        && !keys.iter().any(clashes)
+        && !keys.iter().any(has_name_clash)
 }
 
 /// Returns an equivalent plan whose correlated predicates DataFusion can turn into a join condition, or an error if
@@ -70,12 +71,12 @@ pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, oute
         return Ok(plan);
     }
     // A subquery has fewer nodes than any query that contains it, so nested subqueries get different key names.
-    let mut nodes = 0;
+    let mut node_count = 0;
     plan.apply_with_subqueries(|_| {
-        nodes += 1;
+        node_count += 1;
         Ok(TreeNodeRecursion::Continue)
     })?;
-    let lifted = KeyNamer { nodes, keys: 0 }.lift(&plan, duplicates)?;
+    let lifted = KeyNamer { node_count, key_count: 0 }.lift(&plan, duplicates)?;
     let Some(predicate) = conjunction(lifted.predicates) else { return Ok(plan) };
     let filter = LogicalPlan::Filter(Filter::try_new(predicate, Arc::new(lifted.plan))?);
     project(filter, columns(&plan))
@@ -83,7 +84,7 @@ pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, oute
 
 /// Returns whether a reference to the outer query is in a place where DataFusion does not decorrelate it.
 fn is_rejected_later(plan: &LogicalPlan) -> bool {
-    let here = match plan {
+    let is_rejected_here = match plan {
         _ if !is_correlated(plan) => return false,
         LogicalPlan::Filter(filter) => {
             split_conjunction(&filter.predicate).into_iter().any(|term| term.contains_outer() && contains_subquery(term))
@@ -91,7 +92,7 @@ fn is_rejected_later(plan: &LogicalPlan) -> bool {
         LogicalPlan::Limit(_) | LogicalPlan::Union(_) => true,
         other => other.contains_outer_reference(),
     };
-    here || plan.inputs().into_iter().any(is_rejected_later)
+    is_rejected_here || plan.inputs().into_iter().any(is_rejected_later)
 }
 
 /// Returns the inner operand of an equality between the inner and the outer query.
@@ -114,8 +115,9 @@ struct LiftedPlan {
 
 /// Names the key columns of one subquery.
 struct KeyNamer {
-    nodes: usize,
-    keys: usize,
+    /// The number of plan nodes in the subquery, which distinguishes its key names from those of nested subqueries.
+    node_count: usize,
+    key_count: usize,
 }
 
 impl KeyNamer {
@@ -131,14 +133,14 @@ impl KeyNamer {
         let duplicates = if counts_rows { DuplicateRows::Matter } else { duplicates };
         let mut inputs = Vec::new();
         for input in plan.inputs() {
-            let below = self.lift(input, duplicates)?;
-            lifted.predicates.extend(below.predicates);
-            lifted.keys.extend(below.keys);
-            lifted.selects_one_group &= below.selects_one_group;
-            inputs.push(below.plan);
+            let lifted_input = self.lift(input, duplicates)?;
+            lifted.predicates.extend(lifted_input.predicates);
+            lifted.keys.extend(lifted_input.keys);
+            lifted.selects_one_group &= lifted_input.selects_one_group;
+            inputs.push(lifted_input.plan);
         }
         let can_group = lifted.selects_one_group || duplicates == DuplicateRows::Ignored;
-        if let Some(obstacle) = obstacle(plan, can_group) {
+        if let Some(obstacle) = lift_obstacle(plan, can_group) {
             return reject(
                 format!("a subquery that refers to the outer query below {obstacle} is not supported yet"),
                 "write it as a join with a subquery that does not refer to the outer query",
@@ -153,27 +155,27 @@ impl KeyNamer {
 
     /// Moves the correlated terms of a predicate into `lifted`, and returns the filtered input with their keys.
     fn lift_filter(&mut self, predicate: &Expr, input: LogicalPlan, lifted: &mut LiftedPlan) -> Result<LogicalPlan> {
-        let (correlated, local): (Vec<&Expr>, Vec<&Expr>) =
+        let (correlated_conjuncts, local_conjuncts): (Vec<&Expr>, Vec<&Expr>) =
             split_conjunction(predicate).into_iter().partition(|e| e.contains_outer());
         let mut exprs = columns(&input);
-        for term in correlated {
+        for term in correlated_conjuncts {
             let operand = inner_operand(term);
             lifted.selects_one_group &= operand.is_some() || !term.any_column_refs();
-            let over_keys = term.clone().transform_down(|expr| {
+            let keyed_predicate = term.clone().transform_down(|expr| {
                 if Some(&expr) != operand && !matches!(expr, Expr::Column(_)) {
                     return Ok(Transformed::no(expr));
                 }
-                self.keys += 1;
-                let name = format!("__key_{}_{}", self.nodes, self.keys);
+                self.key_count += 1;
+                let name = format!("__key_{}_{}", self.node_count, self.key_count);
                 exprs.push(expr.alias(&name));
                 let key = Expr::Column(Column::new_unqualified(name));
                 lifted.keys.push(key.clone());
                 Ok(Transformed::new(key, true, TreeNodeRecursion::Jump))
             })?;
-            lifted.predicates.push(over_keys.data);
+            lifted.predicates.push(keyed_predicate.data);
         }
-        let filtered = match conjunction(local.into_iter().cloned()) {
-            Some(local) => LogicalPlanBuilder::from(input).filter(local)?.build()?,
+        let filtered = match conjunction(local_conjuncts.into_iter().cloned()) {
+            Some(local_conjuncts) => LogicalPlanBuilder::from(input).filter(local_conjuncts)?.build()?,
             None => input,
         };
         project(filtered, exprs)
@@ -182,7 +184,7 @@ impl KeyNamer {
 
 /// Returns a description of the operator if predicates cannot be moved above it. `can_group` is true if it may be
 /// evaluated per key value.
-fn obstacle(plan: &LogicalPlan, can_group: bool) -> Option<&'static str> {
+fn lift_obstacle(plan: &LogicalPlan, can_group: bool) -> Option<&'static str> {
     match plan {
         LogicalPlan::Aggregate(aggregate) => match aggregate.group_expr[..] {
             [] => Some("an aggregate that is joined, grouped or ranked again"),
@@ -219,14 +221,15 @@ fn with_keys(plan: &LogicalPlan, mut inputs: Vec<LogicalPlan>, keys: &[Expr]) ->
             Aggregate::try_new(Arc::new(inputs.remove(0)), groups, aggregate.aggr_expr.clone()).map(LogicalPlan::Aggregate)
         }
         LogicalPlan::Window(window) => {
-            let per_key = |expr: &Expr| match expr.clone().unalias() {
+            let partition_by_keys = |expr: &Expr| match expr.clone().unalias() {
                 Expr::WindowFunction(mut call) => {
                     call.params.partition_by = [keys, &call.params.partition_by[..]].concat();
                     Expr::WindowFunction(call).alias(expr.schema_name().to_string())
                 }
                 _ => expr.clone(),
             };
-            Window::try_new(window.window_expr.iter().map(per_key).collect(), Arc::new(inputs.remove(0))).map(LogicalPlan::Window)
+            Window::try_new(window.window_expr.iter().map(partition_by_keys).collect(), Arc::new(inputs.remove(0)))
+                .map(LogicalPlan::Window)
         }
         // There is no LIMIT above it, so the order has no meaning.
         LogicalPlan::Sort(_) => Ok(inputs.remove(0)),

@@ -30,24 +30,25 @@ const OPERATORS: [(&str, &[Keyword]); 2] = [
 /// Returns a parser for `sql`. Its output must pass through [`restore`] before it is planned.
 pub(crate) fn parser(sql: &str) -> Result<DFParser<'static>> {
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;
-    let mut replaced = Vec::with_capacity(tokens.len());
+    let mut rewritten_tokens = Vec::with_capacity(tokens.len());
     let mut rest = &tokens[..];
     while let Some(first) = rest.first() {
         let operator = OPERATORS.iter().find_map(|(name, keywords)| Some((*name, matched_length(rest, keywords)?)));
-        replaced.push(match operator {
+        rewritten_tokens.push(match operator {
             Some((name, _)) => TokenWithSpan::new(Token::CustomBinaryOperator(name.to_owned()), first.span),
             None => first.clone(),
         });
         rest = &rest[operator.map_or(1, |(_, length)| length)..];
     }
-    DFParserBuilder::new(replaced).with_recursion_limit(MAX_SQL_DEPTH).build()
+    DFParserBuilder::new(rewritten_tokens).with_recursion_limit(MAX_SQL_DEPTH).build()
 }
 
 /// Returns how many tokens the keywords take at the start of `tokens`, with the spaces and comments between them.
 fn matched_length(tokens: &[TokenWithSpan], keywords: &[Keyword]) -> Option<usize> {
-    let mut words = tokens.iter().enumerate().filter(|(at, next)| *at == 0 || !matches!(next.token, Token::Whitespace(_)));
+    let mut words =
+        tokens.iter().enumerate().filter(|(index, token)| *index == 0 || !matches!(token.token, Token::Whitespace(_)));
     keywords.iter().try_fold(0, |_, keyword| match words.next()? {
-        (at, TokenWithSpan { token: Token::Word(word), .. }) if word.keyword == *keyword => Some(at + 1),
+        (index, TokenWithSpan { token: Token::Word(word), .. }) if word.keyword == *keyword => Some(index + 1),
         _ => None,
     })
 }

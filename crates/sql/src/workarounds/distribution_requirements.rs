@@ -32,10 +32,10 @@ pub(crate) struct DeclareRequirementsRule;
 
 impl PhysicalOptimizerRule for DeclareRequirementsRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let limit = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
+        let max_build_bytes = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
         let rewritten = plan.transform_up(|node| {
             if node.is::<NestedLoopJoinExec>() {
-                fix_nested_loop_join(node, limit)
+                fix_nested_loop_join(node, max_build_bytes)
             } else if node.is::<GlobalLimitExec>() {
                 require_limit_ordering(node)
             } else {
@@ -46,7 +46,7 @@ impl PhysicalOptimizerRule for DeclareRequirementsRule {
     }
 
     fn name(&self) -> &str {
-        "state_needs"
+        "distribution_requirements"
     }
 
     fn schema_check(&self) -> bool {
@@ -57,9 +57,9 @@ impl PhysicalOptimizerRule for DeclareRequirementsRule {
 /// Makes a nested loop join safe to distribute.
 ///
 /// Each task has the entire left side and a part of the right side. If the output for a left row depends on the entire
-/// right side, the sides are swapped when the right one fits in `limit` bytes. Otherwise the join runs as a single
+/// right side, the sides are swapped when the right one fits in `max_build_bytes`. Otherwise the join runs as a single
 /// task.
-fn fix_nested_loop_join(node: Arc<dyn ExecutionPlan>, limit: usize) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
+fn fix_nested_loop_join(node: Arc<dyn ExecutionPlan>, max_build_bytes: usize) -> Result<Transformed<Arc<dyn ExecutionPlan>>> {
     let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() else { return Ok(Transformed::no(node)) };
     let is_safe_per_partition = matches!(
         join.join_type(),
@@ -68,7 +68,7 @@ fn fix_nested_loop_join(node: Arc<dyn ExecutionPlan>, limit: usize) -> Result<Tr
     if is_safe_per_partition {
         return Ok(Transformed::no(node));
     }
-    if *join.join_type() != JoinType::Full && estimate_output_bytes(join.right().as_ref())? <= limit {
+    if *join.join_type() != JoinType::Full && estimate_output_bytes(join.right().as_ref())? <= max_build_bytes {
         return Ok(Transformed::yes(join.swap_inputs()?));
     }
     let inputs = vec![Arc::clone(join.left()), require_single_partition(join.right(), None)];
@@ -98,8 +98,8 @@ fn require_ordering(input: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Exe
     if let Some(sort) = input.downcast_ref::<SortExec>() {
         return Ok(Some(require_single_partition(input, Some(sort.expr().clone()))));
     }
-    if let (true, [below]) = (input.is::<ProjectionExec>(), &input.children()[..]) {
-        return require_ordering(below)?.map(|below| with_inputs(Arc::clone(input), vec![below])).transpose();
+    if let (true, [child]) = (input.is::<ProjectionExec>(), &input.children()[..]) {
+        return require_ordering(child)?.map(|child| with_inputs(Arc::clone(input), vec![child])).transpose();
     }
     Ok(input.output_ordering().cloned().map(|order| require_single_partition(input, Some(order))))
 }

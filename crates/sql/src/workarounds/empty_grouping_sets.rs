@@ -17,11 +17,11 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(node));
     }
     // Each set has a row even if the query has no aggregate function, so add a placeholder.
-    let computed = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
-    let global_aggregate = || Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), computed.clone());
-    let mut all = LogicalPlanBuilder::from(LogicalPlan::Aggregate(global_aggregate()?));
+    let aggregate_exprs = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
+    let global_aggregate = || Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), aggregate_exprs.clone());
+    let mut builder = LogicalPlanBuilder::from(LogicalPlan::Aggregate(global_aggregate()?));
     for _ in 1..sets.len() {
-        all = all.union(LogicalPlan::Aggregate(global_aggregate()?))?;
+        builder = builder.union(LogicalPlan::Aggregate(global_aggregate()?))?;
     }
-    Ok(Transformed::yes(all.build()?))
+    Ok(Transformed::yes(builder.build()?))
 }

@@ -37,8 +37,8 @@ impl OptimizerRule for WithTrueDependencies {
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         // A rule without an order is called once for the whole plan. The others read dependencies at these nodes only.
-        let reads = self.apply_order().is_none() || matches!(plan, LogicalPlan::Sort(_) | LogicalPlan::Distinct(_));
-        self.0.rewrite(if reads { remove_false_dependencies(plan)? } else { plan }, config)
+        let reads_dependencies = self.apply_order().is_none() || matches!(plan, LogicalPlan::Sort(_) | LogicalPlan::Distinct(_));
+        self.0.rewrite(if reads_dependencies { remove_false_dependencies(plan)? } else { plan }, config)
     }
 }
 
@@ -106,6 +106,7 @@ fn may_derive_false_dependency(node: &LogicalPlan) -> bool {
             let position = |key: String| names.iter().position(|name| *name == key);
             let keys: Vec<Option<usize>> =
                 aggregate.group_expr.iter().map(|key| position(key.schema_name().to_string())).collect();
+            // A dependency becomes false if the group keys include its source but it does not determine all of them.
             let is_false = |dependency: &FunctionalDependence| {
                 let is_determined =
                     |key: usize| dependency.source_indices.contains(&key) || dependency.target_indices.contains(&key);

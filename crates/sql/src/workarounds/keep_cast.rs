@@ -47,8 +47,8 @@ impl ScalarUDFImpl for KeepCast {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let [kind] = take_function_args(NAME, args)?;
-        Ok(kind.clone())
+        let [data_type] = take_function_args(NAME, args)?;
+        Ok(data_type.clone())
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {

@@ -38,8 +38,8 @@ impl ScalarUDFImpl for NullFields {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let [kind] = take_function_args(self.name(), args)?;
-        Ok(kind.clone())
+        let [data_type] = take_function_args(self.name(), args)?;
+        Ok(data_type.clone())
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {

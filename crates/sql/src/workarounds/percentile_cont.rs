@@ -61,7 +61,7 @@ impl AggregateUDFImpl for PercentileCont {
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         Ok(Box::new(GroupedPercentiles {
             call: PercentileCall::from_args(&args)?,
-            values: self.builtin.create_groups_accumulator(args)?,
+            inner: self.builtin.create_groups_accumulator(args)?,
         }))
     }
 
@@ -103,13 +103,13 @@ impl PercentileCall {
         let order = |a: &f64, b: &f64| if self.descending { b.total_cmp(a) } else { a.total_cmp(b) };
         let rank = self.fraction * values.len().checked_sub(1)? as f64;
         let weight = rank.fract();
-        let (_, &mut before, later) = values.select_nth_unstable_by(rank as usize, order);
-        let Some(after) = later.iter().copied().min_by(order).filter(|after| weight > 0.0 && *after != before) else {
-            return Some(before);
+        let (_, &mut lower, remaining_values) = values.select_nth_unstable_by(rank as usize, order);
+        let Some(upper) = remaining_values.iter().copied().min_by(order).filter(|upper| weight > 0.0 && *upper != lower) else {
+            return Some(lower);
         };
         // The difference is not finite if it overflows or an end is infinite.
-        let step = after - before;
-        Some(if step.is_finite() { before + step * weight } else { before * (1.0 - weight) + after * weight })
+        let difference = upper - lower;
+        Some(if difference.is_finite() { lower + difference * weight } else { lower * (1.0 - weight) + upper * weight })
     }
 
     fn cast_result(&self, values: Float64Array) -> Result<ArrayRef> {
@@ -145,11 +145,11 @@ impl Accumulator for PercentileAccumulator {
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let mut leaving: HashMap<u64, usize> = HashMap::default();
+        let mut retracted_counts: HashMap<u64, usize> = HashMap::default();
         for value in non_null_f64s(&values[0])? {
-            *leaving.entry(value.to_bits()).or_default() += 1;
+            *retracted_counts.entry(value.to_bits()).or_default() += 1;
         }
-        self.values.retain(|value| match leaving.get_mut(&value.to_bits()) {
+        self.values.retain(|value| match retracted_counts.get_mut(&value.to_bits()) {
             Some(count) if *count > 0 => {
                 *count -= 1;
                 false
@@ -188,7 +188,7 @@ impl Accumulator for PercentileAccumulator {
 /// Lets DataFusion's accumulator collect the values of many groups, and evaluates its state.
 struct GroupedPercentiles {
     call: PercentileCall,
-    values: Box<dyn GroupsAccumulator>,
+    inner: Box<dyn GroupsAccumulator>,
 }
 
 impl GroupsAccumulator for GroupedPercentiles {
@@ -197,34 +197,34 @@ impl GroupsAccumulator for GroupedPercentiles {
         values: &[ArrayRef],
         indices: &[usize],
         filter: Option<&BooleanArray>,
-        groups: usize,
+        group_count: usize,
     ) -> Result<()> {
-        self.values.update_batch(values, indices, filter, groups)
+        self.inner.update_batch(values, indices, filter, group_count)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let state = self.values.state(emit_to)?;
-        let of_group = |values: Option<ArrayRef>| match values {
+        let state = self.inner.state(emit_to)?;
+        let group_percentile = |values: Option<ArrayRef>| match values {
             Some(values) => Ok(self.call.interpolate(&mut non_null_f64s(&values)?)),
             None => Ok(None),
         };
-        self.call.cast_result(state[0].as_list::<i32>().iter().map(of_group).collect::<Result<Float64Array>>()?)
+        self.call.cast_result(state[0].as_list::<i32>().iter().map(group_percentile).collect::<Result<Float64Array>>()?)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.values.state(emit_to)
+        self.inner.state(emit_to)
     }
 
-    fn merge_batch(&mut self, values: &[ArrayRef], indices: &[usize], groups: usize) -> Result<()> {
-        self.values.merge_batch(values, indices, groups)
+    fn merge_batch(&mut self, values: &[ArrayRef], indices: &[usize], group_count: usize) -> Result<()> {
+        self.inner.merge_batch(values, indices, group_count)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
         // DataFusion's method asserts that it is not given the percentile argument.
-        self.values.convert_to_state(&values[..1], filter)
+        self.inner.convert_to_state(&values[..1], filter)
     }
 
     fn size(&self) -> usize {
-        self.values.size()
+        self.inner.size()
     }
 }

@@ -30,21 +30,21 @@ pub(crate) const FILTER_PUSHDOWN_PREFIX: &str = "FilterPushdown";
 
 type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
-/// Runs `rule` with the operators that match `hides` wrapped in [`HiddenExec`].
+/// Runs `rule` with the operators that match `should_hide` wrapped in [`HiddenExec`].
 #[derive(Debug)]
 struct GuardedPushdownRule {
     rule: Rule,
-    hides: fn(&dyn ExecutionPlan) -> bool,
+    should_hide: fn(&dyn ExecutionPlan) -> bool,
 }
 
 /// Wraps a pushdown rule in its guard. Other rules are returned unchanged.
 pub(crate) fn guard_pushdown(rule: Rule) -> Rule {
-    let hides = match rule.name() {
+    let should_hide = match rule.name() {
         PROJECTION_PUSHDOWN_RULE => is_filtered_sort_merge_join,
         name if name.starts_with(FILTER_PUSHDOWN_PREFIX) => has_duplicate_input_names,
         _ => return rule,
     };
-    Arc::new(GuardedPushdownRule { rule, hides })
+    Arc::new(GuardedPushdownRule { rule, should_hide })
 }
 
 fn is_filtered_sort_merge_join(node: &dyn ExecutionPlan) -> bool {
@@ -53,8 +53,8 @@ fn is_filtered_sort_merge_join(node: &dyn ExecutionPlan) -> bool {
 
 fn has_duplicate_input_names(node: &dyn ExecutionPlan) -> bool {
     node.children().into_iter().any(|input| {
-        let mut seen = HashSet::new();
-        !input.schema().fields().iter().all(|field| seen.insert(field.name().clone()))
+        let mut unique_names = HashSet::new();
+        !input.schema().fields().iter().all(|field| unique_names.insert(field.name().clone()))
     })
 }
 
@@ -67,7 +67,7 @@ impl PhysicalOptimizerRule for GuardedPushdownRule {
             return Ok(plan);
         }
         let hidden = plan.transform_up(|node| {
-            Ok(if (self.hides)(node.as_ref()) {
+            Ok(if (self.should_hide)(node.as_ref()) {
                 Transformed::yes(Arc::new(HiddenExec { node }) as _)
             } else {
                 Transformed::no(node)

@@ -44,10 +44,10 @@ struct ResetPropertiesRule(Rule);
 
 impl PhysicalOptimizerRule for ResetPropertiesRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let marked = plan.transform_up(|node| {
+        let wrapped = plan.transform_up(|node| {
             // When a stage is optimized again its operators are already wrapped, so remove the duplicate wrapper.
             let node = match node.downcast_ref::<ResetEquivalencesExec>() {
-                Some(marked) if marked.input.is::<ResetEquivalencesExec>() => Arc::clone(&marked.input),
+                Some(wrapped) if wrapped.input.is::<ResetEquivalencesExec>() => Arc::clone(&wrapped.input),
                 _ => node,
             };
             let has_wrong_properties = is_union_or_grouping_sets(node.as_ref())
@@ -55,7 +55,7 @@ impl PhysicalOptimizerRule for ResetPropertiesRule {
                 || (is_outer_join(node.as_ref()) && !node.equivalence_properties().constants().is_empty());
             Ok(Transformed::yes(if has_wrong_properties { Arc::new(ResetEquivalencesExec::new(node)?) } else { node }))
         })?;
-        self.0.optimize(marked.data, config)
+        self.0.optimize(wrapped.data, config)
     }
 
     fn name(&self) -> &str {
@@ -68,14 +68,14 @@ impl PhysicalOptimizerRule for ResetPropertiesRule {
 }
 
 fn is_outer_join(node: &dyn ExecutionPlan) -> bool {
-    let hash = node.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
-    let kind = hash.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type));
-    let kind = kind.copied().or_else(|| node.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type));
-    matches!(kind, Some(JoinType::Left | JoinType::Right | JoinType::Full))
+    let hash_join_type = node.downcast_ref::<HashJoinExec>().map(HashJoinExec::join_type);
+    let join_type = hash_join_type.or_else(|| node.downcast_ref::<NestedLoopJoinExec>().map(NestedLoopJoinExec::join_type));
+    let join_type = join_type.copied().or_else(|| node.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type));
+    matches!(join_type, Some(JoinType::Left | JoinType::Right | JoinType::Full))
 }
 
 fn is_union_or_grouping_sets(node: &dyn ExecutionPlan) -> bool {
-    let has_sets = node.downcast_ref::<AggregateExec>().is_some_and(|groups| groups.group_expr().has_grouping_set());
+    let has_sets = node.downcast_ref::<AggregateExec>().is_some_and(|aggregate| aggregate.group_expr().has_grouping_set());
     has_sets || node.is::<UnionExec>() || node.is::<InterleaveExec>()
 }
 

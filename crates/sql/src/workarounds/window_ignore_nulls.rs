@@ -49,8 +49,8 @@ pub fn from_name_and_flags(name: &str, flags: WindowFlags) -> Option<Arc<WindowU
         .map(|function| with_flags(function, flags))
 }
 
-fn with_flags(function: Arc<WindowUDF>, ways: WindowFlags) -> Arc<WindowUDF> {
-    Arc::new(WindowUDF::from(FlaggedWindowFunc { function, flags: ways }))
+fn with_flags(function: Arc<WindowUDF>, flags: WindowFlags) -> Arc<WindowUDF> {
+    Arc::new(WindowUDF::from(FlaggedWindowFunc { function, flags }))
 }
 
 impl FlaggedWindowFunc {
@@ -96,10 +96,10 @@ impl WindowUDFImpl for FlaggedWindowFunc {
     }
 
     fn reverse_expr(&self) -> ReversedUDWF {
-        let ways = WindowFlags { reversed: !self.flags.reversed, ..self.flags };
+        let reversed_flags = WindowFlags { reversed: !self.flags.reversed, ..self.flags };
         match self.function.reverse_expr() {
-            ReversedUDWF::Reversed(function) => ReversedUDWF::Reversed(with_flags(function, ways)),
-            same => same,
+            ReversedUDWF::Reversed(function) => ReversedUDWF::Reversed(with_flags(function, reversed_flags)),
+            other => other,
         }
     }
 

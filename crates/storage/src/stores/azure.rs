@@ -11,7 +11,7 @@ use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend
 use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: StoreBackend =
+pub(super) static BACKEND: StoreBackend =
     StoreBackend { scheme: "az", scheme_aliases: &["azure", "abfs", "abfss", "wasb", "wasbs"], is_web: false, open };
 
 /// The connection settings of a container.
@@ -58,16 +58,22 @@ pub(super) fn convert_hadoop_authority(authority: &str) -> Option<String> {
     Some(format!("{container}.{account}"))
 }
 
-fn open(authority: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
-    let settings: AzureSettings = access.parse_as()?;
+fn open(authority: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    let settings: AzureSettings = store_settings.parse_as()?;
     let uses_environment = settings.credentials.is_some();
     let account_from_env = || environment("AZURE_STORAGE_ACCOUNT").or_else(|| environment("AZURE_STORAGE_ACCOUNT_NAME"));
-    let (container, in_location) =
+    let (container, location_account) =
         authority.split_once('.').map_or((authority, None), |(container, account)| (container, Some(account)));
-    if let Some((located, set)) = in_location.zip(settings.account.as_deref()).filter(|(located, set)| located != set) {
-        return Err(format!("the location names the account `{located}`, but `account` is `{set}`; remove the setting"));
+    if let Some((url_account, configured_account)) = location_account
+        .zip(settings.account.as_deref())
+        .filter(|(url_account, configured_account)| url_account != configured_account)
+    {
+        return Err(format!(
+            "the location names the account `{url_account}`, but `account` is `{configured_account}`; remove the setting"
+        ));
     }
-    let account = in_location.map(str::to_owned).or(settings.account).or_else(|| account_from_env().filter(|_| uses_environment));
+    let account =
+        location_account.map(str::to_owned).or(settings.account).or_else(|| account_from_env().filter(|_| uses_environment));
     let account = account.ok_or("the storage account is not set; set `account`, or AZURE_STORAGE_ACCOUNT in the environment")?;
     let mut builder = MicrosoftAzureBuilder::new()
         .with_container_name(container)
@@ -84,8 +90,8 @@ fn open(authority: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> 
         (None, Some(token), None) => builder.with_config(AzureConfigKey::SasKey, token),
         (None, None, Some(credentials)) if credentials == CredentialSource::Role || is_secret_set => {
             // `credentials: role` ignores account keys and SAS tokens.
-            let first = if credentials == CredentialSource::Role { ACCOUNT_KEY_VAR_COUNT } else { 0 };
-            for (name, key) in AZURE_ENV_VARS.into_iter().skip(first) {
+            let first_variable = if credentials == CredentialSource::Role { ACCOUNT_KEY_VAR_COUNT } else { 0 };
+            for (name, key) in AZURE_ENV_VARS.into_iter().skip(first_variable) {
                 if let Some(value) = environment(name) {
                     builder = builder.with_config(key, value);
                 }
@@ -94,10 +100,13 @@ fn open(authority: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> 
         }
         // Without explicit credentials, object_store would request a managed identity.
         (None, None, _) => {
-            let none = StaticCredentialProvider::new(AzureCredential::BearerToken(String::new()));
+            let empty_credentials = StaticCredentialProvider::new(AzureCredential::BearerToken(String::new()));
             let remedy = "set AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, or give the container `credentials: role` in \
                           SHEAF_STORES to use the machine's managed identity";
-            builder.with_credentials(Arc::new(none)).with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
+            builder
+                .with_credentials(Arc::new(empty_credentials))
+                .with_skip_signature(true)
+                .with_http_connector(UnsignedConnector { remedy })
         }
         _ => return Err("`access_key`, `sas_token` and `credentials` are mutually exclusive; set only one".to_owned()),
     };

@@ -29,11 +29,11 @@ pub(super) struct StoreBackend {
 pub(super) type OpenStoreResult = Result<Arc<dyn ObjectStore>, String>;
 
 /// All backends.
-pub(super) static BACKENDS: [&StoreBackend; 5] = [&s3::KIND, &gcs::KIND, &azure::KIND, &web::HTTPS, &web::HTTP];
+pub(super) static BACKENDS: [&StoreBackend; 5] = [&s3::BACKEND, &gcs::BACKEND, &azure::BACKEND, &web::HTTPS, &web::HTTP];
 
 /// Returns the backend for a URL scheme.
 pub(super) fn backend_for_scheme(scheme: &str) -> Option<&'static StoreBackend> {
-    BACKENDS.iter().copied().find(|kind| kind.scheme == scheme || kind.scheme_aliases.contains(&scheme))
+    BACKENDS.iter().copied().find(|backend| backend.scheme == scheme || backend.scheme_aliases.contains(&scheme))
 }
 
 /// A function that looks up an environment variable.

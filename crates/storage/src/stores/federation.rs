@@ -67,22 +67,22 @@ impl fmt::Debug for FederatedCredentials {
 impl FederatedCredentials {
     /// Reads a credential file. Returns `None` if the file has another type.
     pub(super) fn from_file(path: &str) -> Result<Option<Self>, String> {
-        let invalid = |error: &dyn fmt::Display| format!("cannot read the credential file {path}: {error}");
-        let bytes = std::fs::read(path).map_err(|e| invalid(&e))?;
-        let document: Value = serde_json::from_slice(&bytes).map_err(|e| invalid(&e))?;
+        let invalid_file_message = |error: &dyn fmt::Display| format!("cannot read the credential file {path}: {error}");
+        let bytes = std::fs::read(path).map_err(|e| invalid_file_message(&e))?;
+        let document: Value = serde_json::from_slice(&bytes).map_err(|e| invalid_file_message(&e))?;
         if document["type"] != "external_account" {
             return Ok(None);
         }
-        let account: ExternalAccount = serde_json::from_value(document).map_err(|e| invalid(&e))?;
+        let account: ExternalAccount = serde_json::from_value(document).map_err(|e| invalid_file_message(&e))?;
         let source = &account.credential_source;
         if source.environment_id.is_some() || (source.file.is_none() && source.url.is_none()) {
-            return Err(invalid(
+            return Err(invalid_file_message(
                 &"AWS, executable and certificate credential sources are not supported; use a `credential_source` with a \
                   token `file` or `url`, or the key of a service account",
             ));
         }
         let client = reqwest::Client::builder().timeout(IDLE_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
-        Ok(Some(Self { account, client: client.map_err(|e| invalid(&e))?, cached: Mutex::new(None) }))
+        Ok(Some(Self { account, client: client.map_err(|e| invalid_file_message(&e))?, cached: Mutex::new(None) }))
     }
 
     /// Returns the identity provider's current token.
@@ -116,24 +116,24 @@ impl FederatedCredentials {
         if let Some(project) = &account.workforce_pool_user_project {
             form.push(("options", json!({"userProject": project}).to_string()));
         }
-        let exchanged = parse(&send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
-        let token = string_field(&exchanged, "access_token")?;
+        let exchange_response = parse(&send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
+        let token = string_field(&exchange_response, "access_token")?;
         let Some(url) = &account.service_account_impersonation_url else {
-            return Ok((token, exchanged["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS)));
+            return Ok((token, exchange_response["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS)));
         };
         let body = json!({"scope": [SCOPE], "lifetime": format!("{LIFETIME_SECONDS}s")}).to_string();
         let request = self.client.post(url).bearer_auth(token).header("content-type", "application/json").body(body);
-        let impersonated = parse(&send(request, "service account impersonation").await?)?;
-        Ok((string_field(&impersonated, "accessToken")?, LIFETIME_SECONDS))
+        let impersonation_response = parse(&send(request, "service account impersonation").await?)?;
+        Ok((string_field(&impersonation_response, "accessToken")?, LIFETIME_SECONDS))
     }
 }
 
 /// Sends a request and returns the body of a successful response.
 async fn send(request: RequestBuilder, service: &str) -> Result<String, String> {
-    let failed = |error: reqwest::Error| format!("the request to {service} failed: {error}");
-    let response = request.send().await.map_err(failed)?;
+    let to_message = |error: reqwest::Error| format!("the request to {service} failed: {error}");
+    let response = request.send().await.map_err(to_message)?;
     let status = response.status();
-    let body = response.text().await.map_err(failed)?;
+    let body = response.text().await.map_err(to_message)?;
     if status.is_success() { Ok(body) } else { Err(format!("{service} returned {status}: {body}")) }
 }
 
@@ -154,10 +154,12 @@ impl CredentialProvider for FederatedCredentials {
         if let Some((_, credential)) = cached.as_ref().filter(|(expiry, _)| Instant::now() < *expiry) {
             return Ok(Arc::clone(credential));
         }
-        let exchanged = self.exchange_token().await;
-        let (bearer, seconds) = exchanged.map_err(|why| object_store::Error::Generic { store: "GCS", source: why.into() })?;
+        let exchange_result = self.exchange_token().await;
+        let (bearer, lifetime_seconds) =
+            exchange_result.map_err(|reason| object_store::Error::Generic { store: "GCS", source: reason.into() })?;
         let credential = Arc::new(GcpCredential { bearer });
-        *cached = Some((Instant::now() + Duration::from_secs(seconds.min(LIFETIME_SECONDS) / 2), Arc::clone(&credential)));
+        *cached =
+            Some((Instant::now() + Duration::from_secs(lifetime_seconds.min(LIFETIME_SECONDS) / 2), Arc::clone(&credential)));
         Ok(credential)
     }
 }

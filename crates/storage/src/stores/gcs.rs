@@ -12,7 +12,7 @@ use super::federation::FederatedCredentials;
 use super::idle_timeout::IdleTimeoutConnector;
 use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: StoreBackend = StoreBackend { scheme: "gs", scheme_aliases: &["gcs"], is_web: false, open };
+pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "gs", scheme_aliases: &["gcs"], is_web: false, open };
 
 /// The connection settings of a bucket.
 #[derive(Debug, Default, Deserialize)]
@@ -27,8 +27,8 @@ struct GcsSettings {
     allow_http: bool,
 }
 
-fn open(bucket: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
-    let settings: GcsSettings = access.parse_as()?;
+fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    let settings: GcsSettings = store_settings.parse_as()?;
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
         .with_retry(retry_config())
@@ -37,13 +37,13 @@ fn open(bucket: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> Ope
     if let Some(endpoint) = &settings.endpoint {
         builder = builder.with_base_url(endpoint);
     }
-    let key = match (settings.key_file, settings.credentials) {
+    let key_file = match (settings.key_file, settings.credentials) {
         (Some(_), Some(_)) => return Err("`key_file` and `credentials` are mutually exclusive; set only one".to_owned()),
         (Some(file), None) => Some(file),
         (None, Some(CredentialSource::Environment)) => default_credentials_file(environment),
         (None, _) => None,
     };
-    builder = match (key, settings.credentials) {
+    builder = match (key_file, settings.credentials) {
         (Some(file), _) => match FederatedCredentials::from_file(&file)? {
             Some(federated) => builder.with_credentials(Arc::new(federated)),
             None => builder.with_application_credentials(file),
@@ -51,10 +51,13 @@ fn open(bucket: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> Ope
         (None, Some(CredentialSource::Role)) => builder,
         // Without explicit credentials, object_store would search for some by itself.
         (None, _) => {
-            let none = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
+            let empty_credentials = StaticCredentialProvider::new(GcpCredential { bearer: String::new() });
             let remedy = "set GOOGLE_APPLICATION_CREDENTIALS, or give the bucket `credentials: role` in SHEAF_STORES to use the \
                           machine's service account";
-            builder.with_credentials(Arc::new(none)).with_skip_signature(true).with_http_connector(UnsignedConnector { remedy })
+            builder
+                .with_credentials(Arc::new(empty_credentials))
+                .with_skip_signature(true)
+                .with_http_connector(UnsignedConnector { remedy })
         }
     };
     Ok(Arc::new(builder.build().map_err(|e| e.to_string())?))

@@ -153,11 +153,11 @@ mod tests {
 
     async fn send_request(
         idle_timeout: Duration,
-        slow: SlowServer,
+        server: SlowServer,
         upload_bytes: usize,
         read_delay: Duration,
     ) -> Result<usize, HttpError> {
-        let client = HttpClient::new(IdleTimeoutClient { client: HttpClient::new(slow), idle_timeout });
+        let client = HttpClient::new(IdleTimeoutClient { client: HttpClient::new(server), idle_timeout });
         let response = client.execute(HttpRequest::new(vec![0; upload_bytes].into())).await?;
         sleep(read_delay).await;
         Ok(response.into_body().bytes().await?.len())
@@ -167,17 +167,21 @@ mod tests {
     async fn only_idle_requests_time_out() {
         const NONE: Duration = Duration::ZERO;
         let ms = Duration::from_millis;
-        let long = SlowServer { response_delay: NONE, chunks: 150, pause: ms(20) };
-        assert_eq!(send_request(ms(2000), long, 0, NONE).await.unwrap(), 150, "a download may take longer than the idle timeout");
-        let sending = SlowServer { response_delay: ms(300), chunks: 1, pause: NONE };
-        assert_eq!(send_request(ms(10), sending, 50_000_000, NONE).await.unwrap(), 1, "a large upload extends the timeout");
+        let long_download = SlowServer { response_delay: NONE, chunks: 150, pause: ms(20) };
         assert_eq!(
-            send_request(ms(1000), SlowServer { response_delay: NONE, ..sending }, 0, ms(1500)).await.unwrap(),
+            send_request(ms(2000), long_download, 0, NONE).await.unwrap(),
+            150,
+            "a download may take longer than the idle timeout"
+        );
+        let slow_response = SlowServer { response_delay: ms(300), chunks: 1, pause: NONE };
+        assert_eq!(send_request(ms(10), slow_response, 50_000_000, NONE).await.unwrap(), 1, "a large upload extends the timeout");
+        assert_eq!(
+            send_request(ms(1000), SlowServer { response_delay: NONE, ..slow_response }, 0, ms(1500)).await.unwrap(),
             1,
             "a slow consumer does not time out"
         );
         for stalled in [
-            SlowServer { response_delay: Duration::MAX, ..sending },
+            SlowServer { response_delay: Duration::MAX, ..slow_response },
             SlowServer { response_delay: NONE, chunks: 1, pause: Duration::MAX },
         ] {
             assert_eq!(send_request(ms(50), stalled, 0, NONE).await.unwrap_err().kind(), HttpErrorKind::Timeout);

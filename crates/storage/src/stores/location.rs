@@ -16,7 +16,7 @@ pub(super) struct RemoteLocation {
 }
 
 /// The characters that are percent-encoded in an HTTP URL.
-const ESCAPED: &AsciiSet =
+const URL_ESCAPE_SET: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`').add(b'{').add(b'}');
 
 /// Returns whether a location is in a remote store. All others are local paths or `file://` URLs.
@@ -28,17 +28,17 @@ pub fn is_remote(location: &str) -> bool {
 pub(super) fn parse(location: &str) -> Result<RemoteLocation, String> {
     let (scheme, rest) = location.split_once("://").ok_or("not a URL")?;
     let backend = backends::backend_for_scheme(scheme).ok_or_else(|| {
-        let known: Vec<String> = backends::BACKENDS.iter().map(|backend| format!("{}://", backend.scheme)).collect();
-        format!("{scheme}:// is not supported; use a path, file://, {}", known.join(", "))
+        let schemes: Vec<String> = backends::BACKENDS.iter().map(|backend| format!("{}://", backend.scheme)).collect();
+        format!("{scheme}:// is not supported; use a path, file://, {}", schemes.join(", "))
     })?;
     if backend.is_web {
         return parse_web_url(backend, location);
     }
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
-    let converted = (backend.scheme == azure::KIND.scheme).then(|| azure::convert_hadoop_authority(bucket)).flatten();
+    let converted = (backend.scheme == azure::BACKEND.scheme).then(|| azure::convert_hadoop_authority(bucket)).flatten();
     let bucket = converted.as_deref().unwrap_or(bucket);
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-    if bucket.is_empty() || !bucket.chars().all(plain) {
+    let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+    if bucket.is_empty() || !bucket.chars().all(is_valid_char) {
         return Err(format!("`{bucket}` is not a valid bucket name; expected {}://BUCKET/PATH", backend.scheme));
     }
     let path = Path::parse(key).map_err(|e| e.to_string())?;
@@ -74,9 +74,9 @@ pub fn bucket_root(location: &str) -> Option<String> {
 pub fn canonical_location(sibling: &str, path: &Path) -> String {
     match bucket_root(sibling) {
         Some(root)
-            if backends::backend_for_scheme(root.split(':').next().unwrap_or_default()).is_some_and(|kind| kind.is_web) =>
+            if backends::backend_for_scheme(root.split(':').next().unwrap_or_default()).is_some_and(|backend| backend.is_web) =>
         {
-            format!("{root}/{}", utf8_percent_encode(path.as_ref(), ESCAPED))
+            format!("{root}/{}", utf8_percent_encode(path.as_ref(), URL_ESCAPE_SET))
         }
         Some(root) => format!("{root}/{path}"),
         None => format!("/{path}"),
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn locations_are_canonicalized() {
-        for (given, expected) in [
+        for (location, expected) in [
             ("s3://bucket/a/b.csv", "s3://bucket/a/b.csv"),
             ("s3a://bucket/a/", "s3://bucket/a"),
             ("gcs://bucket/a b", "gs://bucket/a b"),
@@ -104,14 +104,14 @@ mod tests {
             ("https://Data.Example.org:443/my%20file.csv", "https://data.example.org/my%20file.csv"),
             ("http://127.0.0.1:8000/100%25/ü.csv", "http://127.0.0.1:8000/100%25/%C3%BC.csv"),
         ] {
-            assert_eq!(canonical(given).unwrap(), expected);
+            assert_eq!(canonical(location).unwrap(), expected);
             assert_eq!(canonical(expected).unwrap(), expected, "canonicalization is idempotent");
         }
     }
 
     #[test]
     fn invalid_locations_are_rejected_with_a_reason() {
-        for (given, expected) in [
+        for (location, expected) in [
             ("hdfs://n/x", "hdfs:// is not supported; use a path, file://, s3://"),
             ("s3:///x", "is not a valid bucket name"),
             ("s3://me@bucket/x", "is not a valid bucket name"),
@@ -119,8 +119,8 @@ mod tests {
             ("https://host/x.csv?token=1", "with a `?`"),
             ("https://host/a/../b", "`..` is not allowed"),
         ] {
-            let error = canonical(given).unwrap_err();
-            assert!(error.contains(expected), "{given}: {error}");
+            let error = canonical(location).unwrap_err();
+            assert!(error.contains(expected), "{location}: {error}");
         }
     }
 }

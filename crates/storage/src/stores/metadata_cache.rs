@@ -50,8 +50,8 @@ impl<T: ?Sized> MetadataCache<T> {
         while entries.bytes + bytes > self.limit {
             // Keys are digests, so the next key is unrelated to the order of use.
             let next = entries.values.range(key..).chain(&entries.values).next().map(|(key, _)| *key);
-            let Some((_, freed)) = next.and_then(|key| entries.values.remove(&key)) else { break };
-            entries.bytes -= freed;
+            let Some((_, freed_bytes)) = next.and_then(|key| entries.values.remove(&key)) else { break };
+            entries.bytes -= freed_bytes;
         }
         entries.bytes += bytes;
         entries.values.insert(key, (value, bytes));
@@ -90,7 +90,7 @@ mod tests {
 
     fn create_key(location: &str, etag: Option<&str>) -> Option<ContentKey> {
         let (location, etag) = (location.to_owned(), etag.map(str::to_owned));
-        ContentKey::of_files(&[PinnedFile { path: String::new(), location, size: 1, etag, modified_ns: 0, packing: None }])
+        ContentKey::from_files(&[PinnedFile { path: String::new(), location, size: 1, etag, modified_ns: 0, decoding: None }])
     }
 
     #[test]

@@ -14,26 +14,26 @@ pub struct ObjectEntry {
     /// The size in bytes.
     pub bytes: u64,
     /// The modification time in milliseconds since the Unix epoch, by the store's clock.
-    pub written_ms: i64,
+    pub modified_ms: i64,
 }
 
 impl StoreRegistry {
     /// Lists all objects under a directory, sorted by name. A missing directory is empty.
-    pub async fn list_entries(&self, folder: &str) -> Result<Vec<ObjectEntry>, DataError> {
-        let (store, path) = self.resolve(folder)?;
-        let root = canonical_location(folder, &path);
+    pub async fn list_entries(&self, directory: &str) -> Result<Vec<ObjectEntry>, DataError> {
+        let (store, path) = self.resolve(directory)?;
+        let root = canonical_location(directory, &path);
         let entries = store.list(Some(&path)).map_ok(|meta| {
-            let location = canonical_location(folder, &meta.location);
+            let location = canonical_location(directory, &meta.location);
             let name = location.strip_prefix(&root).unwrap_or(&location).trim_start_matches('/').to_owned();
-            ObjectEntry { name, bytes: meta.size, written_ms: meta.last_modified.timestamp_millis() }
+            ObjectEntry { name, bytes: meta.size, modified_ms: meta.last_modified.timestamp_millis() }
         });
-        let mut found: Vec<ObjectEntry> = entries.try_collect().await.map_err(|e| DataError::store("list", folder, e))?;
-        found.sort();
-        Ok(found)
+        let mut objects: Vec<ObjectEntry> = entries.try_collect().await.map_err(|e| DataError::store("list", directory, e))?;
+        objects.sort();
+        Ok(objects)
     }
 
     /// Returns the modification time of an object in milliseconds since the Unix epoch, or `None` if it does not exist.
-    pub async fn written_ms(&self, location: &str) -> Result<Option<i64>, DataError> {
+    pub async fn modified_ms(&self, location: &str) -> Result<Option<i64>, DataError> {
         let (store, path) = self.resolve(location)?;
         match store.head(&path).await {
             Ok(meta) => Ok(Some(meta.last_modified.timestamp_millis())),

@@ -37,28 +37,32 @@ pub(super) struct ProfileCredentials {
 
 /// Returns the named profile, else the one in `AWS_PROFILE`, else `default`. Only `default` may be missing.
 pub(super) fn load_profile(name: Option<&str>, environment: EnvLookup<'_>) -> Result<AwsProfile, String> {
-    let named = name.map(str::to_owned).or_else(|| environment("AWS_PROFILE"));
+    let explicit_name = name.map(str::to_owned).or_else(|| environment("AWS_PROFILE"));
     let home = || PathBuf::from(environment("HOME").unwrap_or_default()).join(".aws");
     let file =
         |variable: &str, default_name: &str| environment(variable).map_or_else(|| home().join(default_name), PathBuf::from);
     let files = [file("AWS_SHARED_CREDENTIALS_FILE", "credentials"), file("AWS_CONFIG_FILE", "config")];
-    let wanted = named.clone().unwrap_or_else(|| "default".to_owned());
-    let entries = read_profile_entries(&files, &wanted);
-    if let Some(name) = named.filter(|_| entries.is_empty()) {
+    let profile_name = explicit_name.clone().unwrap_or_else(|| "default".to_owned());
+    let entries = read_profile_entries(&files, &profile_name);
+    if let Some(name) = explicit_name.filter(|_| entries.is_empty()) {
         return Err(format!("AWS profile `{name}` not found in {} or {}", files[0].display(), files[1].display()));
     }
     let (region, endpoint) = (entries.get("region").cloned(), entries.get("endpoint_url").cloned());
     let has_credentials = entries.keys().any(|key| key.starts_with("aws_") || INDIRECT_CREDENTIALS.contains(&key.as_str()));
-    let first = has_credentials.then(|| static_credentials(&wanted, &entries)).transpose();
-    let keys = first.map(|first| {
-        first.map(|first| ProfileCredentials { name: wanted, files, cached: Mutex::new((Instant::now(), Arc::new(first))) })
+    let initial_credentials = has_credentials.then(|| static_credentials(&profile_name, &entries)).transpose();
+    let keys = initial_credentials.map(|initial_credentials| {
+        initial_credentials.map(|initial_credentials| ProfileCredentials {
+            name: profile_name,
+            files,
+            cached: Mutex::new((Instant::now(), Arc::new(initial_credentials))),
+        })
     });
     Ok(AwsProfile { keys, region, endpoint })
 }
 
 /// Returns the entries of a profile in both files. The first file takes precedence.
 fn read_profile_entries(files: &[PathBuf; 2], name: &str) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+    let mut entries = BTreeMap::new();
     for file in files {
         // A missing or unreadable file has no profiles.
         let text = std::fs::read_to_string(file).unwrap_or_default();
@@ -69,11 +73,11 @@ fn read_profile_entries(files: &[PathBuf; 2], name: &str) -> BTreeMap<String, St
             } else if let Some((key, value)) =
                 line.split_once('=').filter(|_| in_profile && !line.starts_with(['#', ';', ' ', '\t']))
             {
-                found.entry(key.trim().to_ascii_lowercase()).or_insert_with(|| value.trim().to_owned());
+                entries.entry(key.trim().to_ascii_lowercase()).or_insert_with(|| value.trim().to_owned());
             }
         }
     }
-    found
+    entries
 }
 
 fn static_credentials(name: &str, entries: &BTreeMap<String, String>) -> Result<AwsCredential, String> {
@@ -92,14 +96,14 @@ impl CredentialProvider for ProfileCredentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let mut last = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.0.elapsed() > REFRESH_INTERVAL {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.0.elapsed() > REFRESH_INTERVAL {
             // If the keys were removed from the files, keep using the old ones until the store rejects them.
             let refreshed = static_credentials(&self.name, &read_profile_entries(&self.files, &self.name))
-                .map_or_else(|_| Arc::clone(&last.1), Arc::new);
-            *last = (Instant::now(), refreshed);
+                .map_or_else(|_| Arc::clone(&cached.1), Arc::new);
+            *cached = (Instant::now(), refreshed);
         }
-        Ok(Arc::clone(&last.1))
+        Ok(Arc::clone(&cached.1))
     }
 }
 
@@ -110,8 +114,8 @@ mod tests {
 
     #[tokio::test]
     async fn aws_profiles_are_parsed_and_refreshed() {
-        let folder = tempfile::tempdir().unwrap();
-        let aws = folder.path().join(".aws");
+        let home_dir = tempfile::tempdir().unwrap();
+        let aws = home_dir.path().join(".aws");
         std::fs::create_dir(&aws).unwrap();
         let credentials = "# mine\n[default]\naws_access_key_id = one\naws_secret_access_key=a+b/c==\n\n[work]\naws_access_key_id = two\n\
                            aws_secret_access_key = s\naws_session_token = t\n";
@@ -119,11 +123,11 @@ mod tests {
         let config = "[default]\nregion = eu-west-1\n[profile work]\nregion = us-west-2\ns3 =\n  addressing_style = virtual\n\
                       endpoint_url = http://127.0.0.1:9000\n[profile sso]\nsso_session = x\n";
         std::fs::write(aws.join("config"), config).unwrap();
-        let home = folder.path().to_str().unwrap().to_owned();
-        let load = |name: Option<&str>, chosen: Option<&str>| {
+        let home = home_dir.path().to_str().unwrap().to_owned();
+        let load = |name: Option<&str>, env_profile: Option<&str>| {
             let environment = |variable: &str| match variable {
                 "HOME" => Some(home.clone()),
-                "AWS_PROFILE" => chosen.map(str::to_owned),
+                "AWS_PROFILE" => env_profile.map(str::to_owned),
                 _ => None,
             };
             load_profile(name, &environment)

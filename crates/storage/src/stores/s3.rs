@@ -12,7 +12,7 @@ use super::idle_timeout::IdleTimeoutConnector;
 use super::profile;
 use super::unsigned::UnsignedConnector;
 
-pub(super) static KIND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
+pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
 
 /// The connection settings of a bucket.
 #[derive(Debug, Default, Deserialize)]
@@ -48,8 +48,8 @@ const ROLE_ENV_VARS: [&str; 9] = [
     "AWS_IMDSV1_FALLBACK",
 ];
 
-fn open(bucket: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
-    let store = configure_builder(bucket, access.parse_as()?, environment)?.build().map_err(|e| e.to_string())?;
+fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult {
+    let store = configure_builder(bucket, store_settings.parse_as()?, environment)?.build().map_err(|e| e.to_string())?;
     Ok(Arc::new(store))
 }
 
@@ -81,14 +81,15 @@ fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<
             allow_http |= is_truthy(environment("AWS_ALLOW_HTTP"));
             with_static_keys(builder, key, secret, environment("AWS_SESSION_TOKEN"))
         }
+        // Use the named profile, or the default one if the environment has no keys.
         (None, None, _, name) => {
             region = region.or_else(|| region_from_env(environment));
             endpoint = endpoint.or_else(|| endpoint_from_env(environment));
             allow_http |= is_truthy(environment("AWS_ALLOW_HTTP"));
-            let found = profile::load_profile(name.as_deref(), environment)?;
-            region = region.or(found.region);
-            endpoint = endpoint.or(found.endpoint);
-            match found.keys {
+            let aws_profile = profile::load_profile(name.as_deref(), environment)?;
+            region = region.or(aws_profile.region);
+            endpoint = endpoint.or(aws_profile.endpoint);
+            match aws_profile.keys {
                 Ok(Some(keys)) => builder.with_credentials(Arc::new(keys)),
                 _ if name.is_none() && has_role_variables(environment) => use_role(builder, environment),
                 Ok(None) => use_no_credentials(builder),
@@ -206,11 +207,11 @@ mod tests {
     #[test]
     fn settings_select_the_credential_source() {
         // Ignore the AWS profiles of the user who runs the tests.
-        let nowhere = [("AWS_SHARED_CREDENTIALS_FILE", "/nowhere"), ("AWS_CONFIG_FILE", "/nowhere")];
+        let no_profiles = [("AWS_SHARED_CREDENTIALS_FILE", "/nowhere"), ("AWS_CONFIG_FILE", "/nowhere")];
         let shell =
             [("AWS_ACCESS_KEY_ID", "env"), ("AWS_SECRET_ACCESS_KEY", "s"), ("AWS_SESSION_TOKEN", "t"), ("AWS_REGION", "r")];
-        let given = json!({"access_key": "k", "secret_key": "s", "session_token": "t", "endpoint": "https://h"});
-        assert_eq!(resolved_config(given, &shell), expected_config(["k", "t", "us-east-1", "https://h", "false", ""]));
+        let static_keys = json!({"access_key": "k", "secret_key": "s", "session_token": "t", "endpoint": "https://h"});
+        assert_eq!(resolved_config(static_keys, &shell), expected_config(["k", "t", "us-east-1", "https://h", "false", ""]));
         assert_eq!(
             resolved_config(json!({}), &shell),
             expected_config(["", "", "us-east-1", "", "true", ""]),
@@ -221,7 +222,7 @@ mod tests {
             expected_config(["env", "t", "r", "", "false", ""])
         );
         assert_eq!(
-            resolved_config(json!({"credentials": "environment"}), &nowhere),
+            resolved_config(json!({"credentials": "environment"}), &no_profiles),
             expected_config(["", "", "us-east-1", "", "true", ""])
         );
         let pod = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn"), ("AWS_ACCESS_KEY_ID", "env")];
@@ -231,7 +232,7 @@ mod tests {
         );
         // A web identity is used without `credentials: role`, but only if both of its variables are set.
         let from_environment =
-            |variables| resolved_config(json!({"credentials": "environment"}), &[&nowhere[..], variables].concat());
+            |variables| resolved_config(json!({"credentials": "environment"}), &[&no_profiles[..], variables].concat());
         assert_eq!(from_environment(&pod[..2]), expected_config(["", "", "us-east-1", "", "false", "/token"]));
         assert_eq!(from_environment(&pod[..1]), expected_config(["", "", "us-east-1", "", "true", ""]));
     }

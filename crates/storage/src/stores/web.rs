@@ -30,16 +30,16 @@ struct WebSettings {
     token: Option<String>,
 }
 
-fn open_https(server: &str, access: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
-    open("https", server, access)
+fn open_https(server: &str, store_settings: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
+    open("https", server, store_settings)
 }
 
-fn open_http(server: &str, access: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
-    open("http", server, access)
+fn open_http(server: &str, store_settings: &StoreSettings, _: EnvLookup<'_>) -> OpenStoreResult {
+    open("http", server, store_settings)
 }
 
-fn open(scheme: &str, server: &str, access: &StoreSettings) -> OpenStoreResult {
-    let settings: WebSettings = access.parse_as()?;
+fn open(scheme: &str, server: &str, store_settings: &StoreSettings) -> OpenStoreResult {
+    let settings: WebSettings = store_settings.parse_as()?;
     let mut options = client_options(scheme == "http");
     if let Some(token) = settings.token {
         let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|e| format!("token: {e}"))?;
@@ -62,10 +62,10 @@ struct SameOriginConnector;
 
 impl HttpConnector for SameOriginConnector {
     fn connect(&self, options: &ClientOptions) -> Result<HttpClient> {
-        let failed = |source: reqwest::Error| Error::Generic { store: "web", source: Box::new(source) };
+        let to_store_error = |source: reqwest::Error| Error::Generic { store: "web", source: Box::new(source) };
         let same_origin_only = |attempt: reqwest::redirect::Attempt<'_>| {
-            let same = attempt.previous().last().is_some_and(|from| from.origin() == attempt.url().origin());
-            if same && attempt.previous().len() <= MAX_REDIRECTS { attempt.follow() } else { attempt.stop() }
+            let is_same_origin = attempt.previous().last().is_some_and(|from| from.origin() == attempt.url().origin());
+            if is_same_origin && attempt.previous().len() <= MAX_REDIRECTS { attempt.follow() } else { attempt.stop() }
         };
         let client = reqwest::Client::builder()
             .default_headers(options.get_default_headers().cloned().unwrap_or_default())
@@ -76,7 +76,7 @@ impl HttpConnector for SameOriginConnector {
             .no_deflate()
             .redirect(reqwest::redirect::Policy::custom(same_origin_only))
             .build()
-            .map_err(failed)?;
+            .map_err(to_store_error)?;
         let client = HttpClient::new(RedirectReporter(HttpClient::new(client)));
         Ok(HttpClient::new(IdleTimeoutClient { client, idle_timeout: IDLE_TIMEOUT }))
     }
@@ -132,7 +132,7 @@ fn not_supported<T>(reason: &str) -> Result<T> {
 }
 
 const READ_ONLY: &str = "HTTP and HTTPS locations are read-only";
-const NO_FOLDERS: &str = "directories on a web server cannot be listed; give the URL of a file";
+const LISTING_UNSUPPORTED: &str = "directories on a web server cannot be listed; give the URL of a file";
 
 #[async_trait]
 impl ObjectStore for WebStore {
@@ -152,11 +152,11 @@ impl ObjectStore for WebStore {
     }
 
     fn list(&self, _: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        stream::once(async { not_supported(NO_FOLDERS) }).boxed()
+        stream::once(async { not_supported(LISTING_UNSUPPORTED) }).boxed()
     }
 
     async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
-        not_supported(NO_FOLDERS)
+        not_supported(LISTING_UNSUPPORTED)
     }
 
     async fn put_opts(&self, _: &Path, _: PutPayload, _: PutOptions) -> Result<PutResult> {

@@ -35,7 +35,7 @@ impl JoinType {
 
 impl QueryGenerator {
     /// Generates the body of a `FROM` clause, with one to three relations.
-    pub(super) fn from_clause(&mut self) -> (SqlFragment, Scope) {
+    pub(super) fn generate_from_clause(&mut self) -> (SqlFragment, Scope) {
         let count = self.choose_weighted(&[(5, 1), (5, 2), (1, 3)]);
         let mut joined = self.relation(MAX_JOIN_ROWS);
         for _ in 1..count {

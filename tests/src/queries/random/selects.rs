@@ -91,7 +91,7 @@ impl QueryGenerator {
 
     /// Generates one `SELECT`. Also returns an upper bound on its row count.
     pub(super) fn select(&mut self, kinds: &[GeneratedType], list_id: u64) -> (SqlFragment, u64) {
-        let (from, mut scope) = self.from_clause();
+        let (from, mut scope) = self.generate_from_clause();
         let filter = self.where_clause(&scope);
         let (mut group, mut windows, mut qualify) = (SqlFragment::empty(), SqlFragment::empty(), SqlFragment::empty());
         let grouped = self.rng.chance(300);

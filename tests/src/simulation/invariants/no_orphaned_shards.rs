@@ -50,15 +50,15 @@ impl NoOrphanedShards {
         let Some(step) = open.step.as_ref() else { return Ok(()) };
         let unassigned: Vec<usize> =
             (0..step.counts.len()).filter(|shard| step.counts[*shard] == 0 && step.owners[*shard].is_empty()).collect();
-        if unassigned.len() != progress.waiting as usize {
-            let waiting = progress.waiting;
+        if unassigned.len() != progress.unassigned_shards as usize {
+            let waiting = progress.unassigned_shards;
             return Err(format!(
                 "shards {unassigned:?} of {stage} step {} are unassigned, but the scheduler reports {waiting} waiting",
                 step.step
             ));
         }
         let workers = engine.workers();
-        let any_reserved = workers.iter().any(|worker| worker.reserved.is_some());
+        let any_reserved = workers.iter().any(|worker| worker.reserved_for.is_some());
         // A worker only counts as loading if the scheduler and the reference model agree.
         let is_loading =
             |id: &WorkerId| workers.iter().any(|worker| worker.worker == *id && worker.preloading) && leases.is_loading(*id);

@@ -49,7 +49,7 @@ fn without_speculation_shards_are_neither_duplicated_nor_rebalanced() {
         );
         now += 9_001;
     }
-    assert!(script.0.workers().iter().all(|worker| worker.pace == 1_024));
+    assert!(script.0.workers().iter().all(|worker| worker.relative_throughput == 1_024));
     // The shards of a lost worker are still reassigned.
     script.check_at(now, ready(0, 4), &assignments(4).each_ref().map(String::as_str));
     script.check_at(now, lost(3), &["compute 1 a/0#4 1.3 [5..6]", "compute 2 a/0#4 1.3 [6..8]"]);

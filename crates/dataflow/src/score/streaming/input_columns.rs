@@ -30,8 +30,8 @@ impl InputColumns {
     /// A value does not fit the type of its column.
     pub fn read(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let rows = flatten_structs(rows)?;
-        let column = |(at, field): (&usize, &Arc<Field>)| {
-            convert(field.name(), rows.column(*at), field.data_type(), &self.parse_options)
+        let column = |(index, field): (&usize, &Arc<Field>)| {
+            convert(field.name(), rows.column(*index), field.data_type(), &self.parse_options)
                 .map_err(|e| FitError::Data(e.to_string()))
         };
         let columns = self.positions.iter().zip(self.schema.fields()).map(column).collect::<Result<_, _>>()?;
@@ -39,13 +39,13 @@ impl InputColumns {
     }
 }
 
-/// Returns the type that SQL would see if the column came from a file, or `None` if it is not supported. A column of the
-/// type null, as pandas gives for a column of `None`, has the type `trained`.
-pub(super) fn sql_type(field: &Field, trained: Option<DataType>) -> Option<DataType> {
+/// Returns the type that SQL would see if the column came from a file, or `None` if it is not supported. A column of
+/// the type null, as pandas gives for a column of `None`, gets `training_type`.
+pub(super) fn sql_type(field: &Field, training_type: Option<DataType>) -> Option<DataType> {
     match field.data_type() {
-        DataType::Null => trained.or(Some(DataType::Float64)),
-        DataType::Dictionary(_, values) if values.is_null() => trained.or(Some(DataType::Float64)),
-        _ => types::parse(&types::field_type_name(field)).or(trained),
+        DataType::Null => training_type.or(Some(DataType::Float64)),
+        DataType::Dictionary(_, values) if values.is_null() => training_type.or(Some(DataType::Float64)),
+        _ => types::parse(&types::field_type_name(field)).or(training_type),
     }
 }
 
@@ -67,8 +67,9 @@ pub fn flatten_structs(rows: &RecordBatch) -> Result<RecordBatch, FitError> {
             return Ok(());
         };
         for (child, values) in records.fields().iter().zip(records.columns()) {
-            let has_gaps = records.null_count() > 0 && !values.data_type().is_null();
-            let values = if has_gaps { nullif(values, &is_null(records)?)? } else { Arc::clone(values) };
+            // A field is null wherever its parent struct is null.
+            let needs_parent_nulls = records.null_count() > 0 && !values.data_type().is_null();
+            let values = if needs_parent_nulls { nullif(values, &is_null(records)?)? } else { Arc::clone(values) };
             push(Field::new(format!("{}_{}", field.name(), child.name()), child.data_type().clone(), true), values, flat)?;
         }
         Ok(())

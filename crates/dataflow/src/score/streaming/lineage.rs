@@ -24,7 +24,7 @@ use sheaf_sql::physical;
 use sheaf_sql::sql::bundles;
 
 /// Prefix of the names of row number columns.
-const PREFIX: &str = "__sheaf_input_row_";
+const ROW_NUMBER_PREFIX: &str = "__sheaf_input_row_";
 
 /// The result of a query, with the origin of its rows.
 pub(super) struct TracedRows {
@@ -43,23 +43,24 @@ pub(super) fn run_traced<'a>(
     input: &'a RecordBatch,
 ) -> BoxFuture<'a, Result<TracedRows>> {
     Box::pin(async move {
-        let scanned = bundles::bundle_rows(&plan, input)?;
+        let bundled_input = bundles::bundle_rows(&plan, input)?;
         // Scans in subquery expressions only need the rows. The others are then replaced again, with row numbers.
         let plan = plan.transform_up_with_subqueries(|node| match node {
-            LogicalPlan::TableScan(scan) => scan_batch(&scan, scanned.clone()).map(Transformed::yes),
+            LogicalPlan::TableScan(scan) => scan_batch(&scan, bundled_input.clone()).map(Transformed::yes),
             other => Ok(Transformed::no(other)),
         })?;
-        let mut tracer = RowTracer { input: &scanned, columns: 0 };
+        let mut tracer = RowTracer { input: &bundled_input, name_count: 0 };
         let plan = plan.data.transform_up(|node| tracer.rewrite(node).map(Transformed::yes))?.data;
-        let operators = physical::substitute_operators(session.state().create_physical_plan(&plan).await?)?;
-        let schema = operators.schema();
-        let output = concat_batches(&schema, &collect(operators, session.task_ctx()).await?)?;
-        let (numbers, own): (Vec<usize>, Vec<usize>) =
-            (0..schema.fields().len()).partition(|at| schema.field(*at).name().starts_with(PREFIX));
-        let rows = bundles::expand_rows(&output.project(&own)?)?;
-        let candidates = numbers.into_iter().filter_map(|at| output.column(at).as_primitive_opt::<UInt64Type>());
+        let physical_plan = physical::substitute_operators(session.state().create_physical_plan(&plan).await?)?;
+        let schema = physical_plan.schema();
+        let output = concat_batches(&schema, &collect(physical_plan, session.task_ctx()).await?)?;
+        let (row_number_columns, query_columns): (Vec<usize>, Vec<usize>) =
+            (0..schema.fields().len()).partition(|index| schema.field(*index).name().starts_with(ROW_NUMBER_PREFIX));
+        let rows = bundles::expand_rows(&output.project(&query_columns)?)?;
+        let candidates = row_number_columns.into_iter().filter_map(|index| output.column(index).as_primitive_opt::<UInt64Type>());
         let positions = match choose_origin(candidates, input, &rows) {
             Some(origin) => Some(invert(origin, input.num_rows())),
+            // An empty result is unambiguous: every input row was dropped.
             None => (rows.num_rows() == 0).then(|| UInt64Array::new_null(input.num_rows())),
         };
         Ok(TracedRows { rows, positions })
@@ -70,13 +71,13 @@ pub(super) fn run_traced<'a>(
 struct RowTracer<'a> {
     input: &'a RecordBatch,
     /// Number of column names that have been given out.
-    columns: usize,
+    name_count: usize,
 }
 
 impl RowTracer<'_> {
     fn next_name(&mut self) -> String {
-        self.columns += 1;
-        format!("{PREFIX}{}", self.columns)
+        self.name_count += 1;
+        format!("{ROW_NUMBER_PREFIX}{}", self.name_count)
     }
 
     fn rewrite(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
@@ -111,17 +112,17 @@ impl RowTracer<'_> {
 
     /// Rebuilds an aggregate. A group keeps a row number only if all its rows have the same one.
     fn aggregate(&mut self, input: Arc<LogicalPlan>, keys: Vec<Expr>, mut aggregates: Vec<Expr>) -> Result<LogicalPlan> {
-        let mut numbers = Vec::new();
-        for number in split_columns(&input).0 {
-            let (low, high) = (self.next_name(), self.next_name());
-            aggregates.push(min_max_total_order::min().call(vec![number.clone()]).alias(&low));
-            aggregates.push(min_max_total_order::max().call(vec![number]).alias(&high));
-            let [low, high] = [low, high].map(|name| Expr::Column(Column::from_name(name)));
-            numbers.push(when(low.clone().eq(high), low).end()?.alias(self.next_name()));
+        let mut row_numbers = Vec::new();
+        for row_number in split_columns(&input).0 {
+            let (min, max) = (self.next_name(), self.next_name());
+            aggregates.push(min_max_total_order::min().call(vec![row_number.clone()]).alias(&min));
+            aggregates.push(min_max_total_order::max().call(vec![row_number]).alias(&max));
+            let [min, max] = [min, max].map(|name| Expr::Column(Column::from_name(name)));
+            row_numbers.push(when(min.clone().eq(max), min).end()?.alias(self.next_name()));
         }
         let plan = LogicalPlan::Aggregate(Aggregate::try_new(input, keys, aggregates)?);
         let mut columns = split_columns(&plan).1;
-        columns.extend(numbers);
+        columns.extend(row_numbers);
         project(columns, Arc::new(plan))
     }
 
@@ -130,15 +131,15 @@ impl RowTracer<'_> {
         let width = union.inputs.iter().map(|input| split_columns(input).0.len()).max().unwrap_or(0);
         let names: Vec<String> = (0..width).map(|_| self.next_name()).collect();
         let pad = |input: Arc<LogicalPlan>| {
-            let (numbers, mut columns) = split_columns(&input);
-            let numbers = numbers.into_iter().chain(std::iter::repeat(lit(ScalarValue::UInt64(None))));
-            columns.extend(numbers.zip(&names).map(|(number, name)| number.alias(name)));
+            let (row_numbers, mut columns) = split_columns(&input);
+            let row_numbers = row_numbers.into_iter().chain(std::iter::repeat(lit(ScalarValue::UInt64(None))));
+            columns.extend(row_numbers.zip(&names).map(|(number, name)| number.alias(name)));
             project(columns, input).map(Arc::new)
         };
         let inputs = union.inputs.into_iter().map(pad).collect::<Result<Vec<_>>>()?;
         // The columns of the query keep the types that the planner gave them.
-        let added = names.iter().map(|name| Field::new(name, DataType::UInt64, true)).collect::<Vec<_>>();
-        let schema = union.schema.join(&DFSchema::try_from(Schema::new(added))?)?;
+        let row_number_fields = names.iter().map(|name| Field::new(name, DataType::UInt64, true)).collect::<Vec<_>>();
+        let schema = union.schema.join(&DFSchema::try_from(Schema::new(row_number_fields))?)?;
         Ok(LogicalPlan::Union(Union { inputs, schema: Arc::new(schema) }))
     }
 }
@@ -154,8 +155,8 @@ fn project(columns: Vec<Expr>, input: Arc<LogicalPlan>) -> Result<LogicalPlan> {
 
 /// Returns the row number columns of a plan, and its other columns.
 fn split_columns(plan: &LogicalPlan) -> (Vec<Expr>, Vec<Expr>) {
-    let is_number = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name.starts_with(PREFIX));
-    plan.schema().columns().into_iter().map(Expr::Column).partition(is_number)
+    let is_row_number = |expr: &Expr| matches!(expr, Expr::Column(column) if column.name.starts_with(ROW_NUMBER_PREFIX));
+    plan.schema().columns().into_iter().map(Expr::Column).partition(is_row_number)
 }
 
 /// Returns the row numbers that identify the output rows, if that is unambiguous.
@@ -167,24 +168,27 @@ fn choose_origin<'a>(
     input: &RecordBatch,
     output: &RecordBatch,
 ) -> Option<&'a UInt64Array> {
-    let mut distinct: Vec<&UInt64Array> = Vec::new();
+    let mut unique_candidates: Vec<&UInt64Array> = Vec::new();
     for candidate in candidates {
         let is_unique = || candidate.values().iter().collect::<HashSet<_>>().len() == candidate.len();
-        if candidate.null_count() == 0 && is_unique() && !distinct.contains(&candidate) {
-            distinct.push(candidate);
+        if candidate.null_count() == 0 && is_unique() && !unique_candidates.contains(&candidate) {
+            unique_candidates.push(candidate);
         }
     }
-    if distinct.len() > 1 {
-        distinct.retain(|candidate| has_same_values(candidate, input, output));
+    if unique_candidates.len() > 1 {
+        unique_candidates.retain(|candidate| has_same_values(candidate, input, output));
     }
-    if let [origin] = distinct[..] { Some(origin) } else { None }
+    if let [origin] = unique_candidates[..] { Some(origin) } else { None }
 }
 
 /// Returns whether each output column that has the name and type of an input column holds the values of the rows `origin`.
 fn has_same_values(origin: &UInt64Array, input: &RecordBatch, output: &RecordBatch) -> bool {
-    let is_same = |(field, after): (&Arc<Field>, &ArrayRef)| {
-        let before = input.column_by_name(field.name()).filter(|before| before.data_type() == after.data_type());
-        before.is_none_or(|before| take(before.as_ref(), origin, None).is_ok_and(|taken| taken.to_data() == after.to_data()))
+    let is_same = |(field, output_column): (&Arc<Field>, &ArrayRef)| {
+        let input_column =
+            input.column_by_name(field.name()).filter(|input_column| input_column.data_type() == output_column.data_type());
+        input_column.is_none_or(|input_column| {
+            take(input_column.as_ref(), origin, None).is_ok_and(|taken| taken.to_data() == output_column.to_data())
+        })
     };
     output.schema_ref().fields().iter().zip(output.columns()).all(is_same)
 }

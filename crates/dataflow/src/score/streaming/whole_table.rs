@@ -32,10 +32,10 @@ impl WholeTable {
     pub async fn prepare(job: &Job, rows: &RecordBatch, session: &SessionContext, now_ns: i64) -> Result<Self, FitError> {
         // Columns of unsupported types are left out. The planner reports them as missing if the query reads them.
         let rows = flatten_structs(rows)?;
-        let is_readable = |at: &usize| sql_type(rows.schema_ref().field(*at), None).is_some();
-        let readable: Vec<usize> = (0..rows.num_columns()).filter(is_readable).collect();
-        let rows = rows.project(&readable).map_err(|e| read_error(&e.into()))?;
-        let PlannedTable { all, query, path } = plan_table(job, rows.schema_ref(), session, now_ns).await?;
+        let is_readable = |index: &usize| sql_type(rows.schema_ref().field(*index), None).is_some();
+        let readable_columns: Vec<usize> = (0..rows.num_columns()).filter(is_readable).collect();
+        let rows = rows.project(&readable_columns).map_err(|e| read_error(&e.into()))?;
+        let PlannedTable { table_schema: all, query, path } = plan_table(job, rows.schema_ref(), session, now_ns).await?;
         let input =
             InputColumns { positions: (0..rows.num_columns()).collect(), schema: all, parse_options: default_parse_options() }
                 .read(&rows)?;

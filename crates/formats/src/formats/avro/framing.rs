@@ -27,7 +27,8 @@ pub(super) enum BlockPosition {
 impl BlockPosition {
     fn advance(mut self, mut bytes: &[u8]) -> Self {
         while let Some(&byte) = bytes.first() {
-            let (is_last, mut used) = (byte < 0x80, 1);
+            // The high bit of a varint byte is set if more bytes follow.
+            let (is_last, mut consumed) = (byte < 0x80, 1);
             self = match self {
                 Self::Header => return self,
                 Self::Start | Self::Count if is_last => Self::Size { bits: 0, shift: 0 },
@@ -35,14 +36,15 @@ impl BlockPosition {
                 Self::Size { bits, shift } => {
                     // The decoder rejects sizes that are negative or too long.
                     let bits = bits | u64::from(byte & 0x7f).checked_shl(shift).unwrap_or(0);
+                    // The zigzag encoding of a non-negative number is twice its value.
                     if is_last { Self::Body(bits / 2 + SYNC_MARKER_BYTES) } else { Self::Size { bits, shift: shift + 7 } }
                 }
                 Self::Body(remaining) => {
-                    used = remaining.min(bytes.len() as u64) as usize;
-                    if remaining == used as u64 { Self::Start } else { Self::Body(remaining - used as u64) }
+                    consumed = remaining.min(bytes.len() as u64) as usize;
+                    if remaining == consumed as u64 { Self::Start } else { Self::Body(remaining - consumed as u64) }
                 }
             };
-            bytes = &bytes[used..];
+            bytes = &bytes[consumed..];
         }
         self
     }

@@ -12,10 +12,10 @@ use super::{JsonObject, JsonString, MAX_RECORD_BYTES};
 type Field<'a> = (JsonString<'a>, &'a RawValue);
 
 /// The column for a non-default pandas index. pandas uses the same name in Parquet files.
-const INDEX: &str = "\"__index_level_0__\"";
+const INDEX_COLUMN: &str = "\"__index_level_0__\"";
 
 /// Why a record was not rewritten as a table.
-enum NoTable {
+enum RewriteFailure {
     /// It is an ordinary record.
     Record,
     /// Repeating the column names in every row would take too much memory.
@@ -30,45 +30,50 @@ enum NoTable {
 pub(super) fn table_to_records(record: &JsonObject<'_>) -> Result<Option<String>, String> {
     match rewrite(record) {
         Ok(table) => Ok(Some(table)),
-        Err(NoTable::Record) => Ok(None),
-        Err(NoTable::TooLarge) => Err("the table is too large to be read from a single JSON object; write one record per line, \
+        Err(RewriteFailure::Record) => Ok(None),
+        Err(RewriteFailure::TooLarge) => {
+            Err("the table is too large to be read from a single JSON object; write one record per line, \
             in pandas with `to_json(path, orient=\"records\", lines=True)`"
-            .to_owned()),
+                .to_owned())
+        }
     }
 }
 
 /// Rejects a table whose column names, repeated in every row, exceed the size limit of a record.
-fn check_size<'a>(names: impl Iterator<Item = &'a String>, rows: usize) -> Result<(), NoTable> {
+fn check_size<'a>(names: impl Iterator<Item = &'a String>, rows: usize) -> Result<(), RewriteFailure> {
     let bytes = names.map(String::len).sum::<usize>().saturating_mul(rows);
-    if bytes > MAX_RECORD_BYTES { Err(NoTable::TooLarge) } else { Ok(()) }
+    if bytes > MAX_RECORD_BYTES { Err(RewriteFailure::TooLarge) } else { Ok(()) }
 }
 
-fn rewrite(record: &JsonObject<'_>) -> Result<String, NoTable> {
+fn rewrite(record: &JsonObject<'_>) -> Result<String, RewriteFailure> {
     let fields = &record.0;
     let field_value = |name: &str| fields.iter().find(|(JsonString(key), _)| key == name).map(|(_, value)| value.get());
-    let is_list = |text: &str| text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
+    let is_record_array = |text: &str| text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
     match &fields[..] {
         // A single field that wraps an array of records.
-        [(_, list)] if is_list(list.get()) => return Ok(list.get().to_owned()),
+        [(_, list)] if is_record_array(list.get()) => return Ok(list.get().to_owned()),
+        // GeoJSON.
         _ if field_value("type") == Some("\"FeatureCollection\"") => {
-            return field_value("features").map(str::to_owned).ok_or(NoTable::Record);
+            return field_value("features").map(str::to_owned).ok_or(RewriteFailure::Record);
         }
         // pandas' `orient="table"`.
         _ if field_value("schema").is_some_and(|text| text.starts_with('{')) && fields.len() == 2 => {
-            return field_value("data").map(str::to_owned).ok_or(NoTable::Record);
+            return field_value("data").map(str::to_owned).ok_or(RewriteFailure::Record);
         }
         _ => {}
     }
+    // pandas' `orient="split"`.
     if let (Some(columns), Some(data)) = (field_value("columns"), field_value("data"))
         && fields.iter().all(|(JsonString(key), _)| ["columns", "index", "data"].contains(&key.as_ref()))
     {
         return from_split_orient(columns, data);
     }
+    // In the remaining pandas layouts, every value is an object.
     if fields.is_empty() || !fields.iter().all(|(_, value)| value.get().starts_with('{')) {
-        return Err(NoTable::Record);
+        return Err(RewriteFailure::Record);
     }
     if has_integer_keys(fields) {
-        return from_index_orient(fields).ok_or(NoTable::Record);
+        return from_index_orient(fields).ok_or(RewriteFailure::Record);
     }
     from_columns_orient(fields)
 }
@@ -85,48 +90,48 @@ fn is_integer_key(key: &str) -> bool {
 
 /// Returns the index label of each row, or `None` for every row if the index is the default `0, 1, 2, ...`.
 fn index_labels<'a>(rows: &'a [Field<'_>]) -> impl Iterator<Item = Option<&'a str>> {
-    let is_default_index = rows.iter().enumerate().all(|(at, (JsonString(key), _))| *key == at.to_string());
+    let is_default_index = rows.iter().enumerate().all(|(position, (JsonString(key), _))| *key == position.to_string());
     rows.iter().map(move |(JsonString(key), _)| (!is_default_index).then_some(&**key))
 }
 
 /// Rewrites pandas' `orient="index"`: `{"0": {"a": 1, "b": 3}, "1": {"a": 2, "b": 4}}`.
 fn from_index_orient(fields: &[Field<'_>]) -> Option<String> {
-    let row = |((_, value), number): (&Field<'_>, Option<&str>)| {
+    let row = |((_, value), label): (&Field<'_>, Option<&str>)| {
         let row: JsonObject<'_> = serde_json::from_str(value.get()).ok()?;
         let names = row.0.iter().map(|(name, _)| quoted(&name.0)).collect::<Option<Vec<_>>>()?;
-        Some(format_record(names.iter().map(String::as_str).zip(row.0.iter().map(|(_, value)| value.get())), number))
+        Some(format_record(names.iter().map(String::as_str).zip(row.0.iter().map(|(_, value)| value.get())), label))
     };
     fields.iter().zip(index_labels(fields)).map(row).collect()
 }
 
 /// Rewrites pandas' `orient="columns"`: `{"a": {"0": 1, "1": 2}, "b": {"0": 3, "1": 4}}`.
-fn from_columns_orient(fields: &[Field<'_>]) -> Result<String, NoTable> {
+fn from_columns_orient(fields: &[Field<'_>]) -> Result<String, RewriteFailure> {
     let columns =
         fields.iter().map(|(name, value)| Some((quoted(&name.0)?, serde_json::from_str::<JsonObject<'_>>(value.get()).ok()?)));
-    let columns: Vec<(String, JsonObject<'_>)> = columns.collect::<Option<_>>().ok_or(NoTable::Record)?;
-    let rows = &columns.first().ok_or(NoTable::Record)?.1.0;
+    let columns: Vec<(String, JsonObject<'_>)> = columns.collect::<Option<_>>().ok_or(RewriteFailure::Record)?;
+    let rows = &columns.first().ok_or(RewriteFailure::Record)?.1.0;
     let has_same_index =
         |column: &JsonObject<'_>| rows.iter().map(|(name, _)| &name.0).eq(column.0.iter().map(|(name, _)| &name.0));
     if !has_integer_keys(rows) || !columns.iter().all(|(_, column)| has_same_index(column)) {
-        return Err(NoTable::Record);
+        return Err(RewriteFailure::Record);
     }
     check_size(columns.iter().map(|(name, _)| name), rows.len())?;
-    let row = |(at, number): (usize, Option<&str>)| {
-        format_record(columns.iter().map(|(name, column)| (name.as_str(), column.0[at].1.get())), number)
+    let row = |(position, label): (usize, Option<&str>)| {
+        format_record(columns.iter().map(|(name, column)| (name.as_str(), column.0[position].1.get())), label)
     };
     Ok(index_labels(rows).enumerate().map(row).collect())
 }
 
 /// Rewrites pandas' `orient="split"`: `{"columns": ["a"], "data": [[1], [2]]}`.
-fn from_split_orient(columns: &str, data: &str) -> Result<String, NoTable> {
-    let names: Vec<&RawValue> = serde_json::from_str(columns).map_err(|_| NoTable::Record)?;
+fn from_split_orient(columns: &str, data: &str) -> Result<String, RewriteFailure> {
+    let names: Vec<&RawValue> = serde_json::from_str(columns).map_err(|_| RewriteFailure::Record)?;
     let names: Vec<String> = names
         .iter()
         .map(|name| if name.get().starts_with('"') { name.get().to_owned() } else { format!("{:?}", name.get()) })
         .collect();
-    let rows: Vec<Vec<&RawValue>> = serde_json::from_str(data).map_err(|_| NoTable::Record)?;
+    let rows: Vec<Vec<&RawValue>> = serde_json::from_str(data).map_err(|_| RewriteFailure::Record)?;
     if rows.iter().any(|row| row.len() != names.len()) {
-        return Err(NoTable::Record);
+        return Err(RewriteFailure::Record);
     }
     check_size(names.iter(), rows.len())?;
     Ok(rows
@@ -140,10 +145,10 @@ fn quoted(name: &str) -> Option<String> {
 }
 
 /// Formats one JSON line from quoted names and raw values, with the index label as a last field if there is one.
-fn format_record<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>, number: Option<&'a str>) -> String {
+fn format_record<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>, label: Option<&'a str>) -> String {
     let mut text = String::from("{");
-    for (at, (name, value)) in fields.chain(number.map(|number| (INDEX, number))).enumerate() {
-        let comma = if at > 0 { "," } else { "" };
+    for (position, (name, value)) in fields.chain(label.map(|label| (INDEX_COLUMN, label))).enumerate() {
+        let comma = if position > 0 { "," } else { "" };
         // Writing to a `String` cannot fail.
         let _ = write!(text, "{comma}{name}:{value}");
     }
@@ -153,27 +158,30 @@ fn format_record<'a>(fields: impl Iterator<Item = (&'a str, &'a str)>, number: O
 /// Replaces Python's bare `NaN` with `null`, and `Infinity` and `-Infinity` with strings. `text` must start outside a
 /// JSON string. Returns `None` if there is nothing to replace.
 pub(super) fn replace_non_finite_literals(text: &[u8]) -> Option<Vec<u8>> {
-    const WORDS: [(&[u8], &[u8]); 3] = [(b"NaN", b"null"), (b"-Infinity", b"\"-Infinity\""), (b"Infinity", b"\"Infinity\"")];
-    let (mut out, mut from, mut at, mut in_string) = (Vec::new(), 0, 0, false);
-    while at < text.len() {
-        match text[at] {
-            b'\\' if in_string => at += 1,
+    const REPLACEMENTS: [(&[u8], &[u8]); 3] =
+        [(b"NaN", b"null"), (b"-Infinity", b"\"-Infinity\""), (b"Infinity", b"\"Infinity\"")];
+    let (mut output, mut copied_until, mut position, mut in_string) = (Vec::new(), 0, 0, false);
+    while position < text.len() {
+        match text[position] {
+            b'\\' if in_string => position += 1,
             b'"' => in_string = !in_string,
             b'N' | b'-' | b'I' if !in_string => {
-                if let Some((word, new)) = WORDS.iter().find(|(word, _)| text[at..].starts_with(word)) {
-                    out.extend_from_slice(&text[from..at]);
-                    out.extend_from_slice(new);
-                    at += word.len();
-                    from = at;
+                if let Some((literal, replacement)) =
+                    REPLACEMENTS.iter().find(|(literal, _)| text[position..].starts_with(literal))
+                {
+                    output.extend_from_slice(&text[copied_until..position]);
+                    output.extend_from_slice(replacement);
+                    position += literal.len();
+                    copied_until = position;
                     continue;
                 }
             }
             _ => {}
         }
-        at += 1;
+        position += 1;
     }
-    out.extend_from_slice(&text[from..]);
-    (from > 0).then_some(out)
+    output.extend_from_slice(&text[copied_until..]);
+    (copied_until > 0).then_some(output)
 }
 
 /// Returns whether the buffer ends with an incomplete `NaN`, `Infinity` or `-Infinity`.

@@ -14,10 +14,10 @@ const UNSUPPORTED: [(&[&str], &str, &str); 7] = [
 ];
 
 /// Returns an error for the first of the paths whose extension is that of an unsupported format.
-pub(super) fn find_unsupported<'a>(mut paths: impl Iterator<Item = &'a str>, at: &str) -> Option<JobError> {
+pub(super) fn find_unsupported<'a>(mut paths: impl Iterator<Item = &'a str>, job_path: &str) -> Option<JobError> {
     paths.find_map(|path| {
         let extension = path.rsplit_once('.')?.1.to_ascii_lowercase();
-        let (_, what, fix) = UNSUPPORTED.iter().find(|(extensions, _, _)| extensions.contains(&extension.as_str()))?;
-        Some(JobError::at(at, format!("{path} is {what}")).hint(*fix))
+        let (_, description, fix) = UNSUPPORTED.iter().find(|(extensions, _, _)| extensions.contains(&extension.as_str()))?;
+        Some(JobError::at(job_path, format!("{path} is {description}")).hint(*fix))
     })
 }

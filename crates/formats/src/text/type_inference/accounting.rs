@@ -11,7 +11,8 @@ const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
 pub(super) struct FormattedAmounts {
     count: u64,
     /// The first amount that is negative in accounting notation.
-    negative: Option<String>,
+    #[serde(rename = "negative")]
+    negative_example: Option<String>,
 }
 
 impl FormattedAmounts {
@@ -25,34 +26,34 @@ impl FormattedAmounts {
             && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b','));
         if is_amount {
             self.count += 1;
-            if negated.is_some() && self.negative.is_none() {
-                self.negative = Some(value.to_owned());
+            if negated.is_some() && self.negative_example.is_none() {
+                self.negative_example = Some(value.to_owned());
             }
         }
     }
 
     /// Combines the counts of two consecutive parts of a column.
     pub(super) fn merge(self, next: Self) -> Self {
-        Self { count: self.count + next.count, negative: self.negative.or(next.negative) }
+        Self { count: self.count + next.count, negative_example: self.negative_example.or(next.negative_example) }
     }
 
     /// Returns the warning for a column of `total` values, of which `numbers` are plain numbers. There is none unless most of
     /// the values are amounts and one of them is in accounting notation.
     pub(super) fn warning(&self, column: &str, numbers: u64, total: u64) -> Option<String> {
-        let example = self.negative.as_deref().filter(|_| 2 * (numbers + self.count) > total)?;
+        let example = self.negative_example.as_deref().filter(|_| 2 * (numbers + self.count) > total)?;
         // The last separator is a decimal comma if a point precedes it, or if it is not followed by a group of three digits.
-        let has_decimal_comma = example.rsplit_once(',').is_some_and(|(whole, rest)| {
-            !rest.contains('.') && (whole.contains('.') || rest.bytes().take_while(u8::is_ascii_digit).count() != 3)
+        let has_decimal_comma = example.rsplit_once(',').is_some_and(|(integer_part, rest)| {
+            !rest.contains('.') && (integer_part.contains('.') || rest.bytes().take_while(u8::is_ascii_digit).count() != 3)
         });
         let currencies: String = CURRENCIES.iter().collect();
-        let (point, plain) = match has_decimal_comma {
+        let (separator_name, cleanup_sql) = match has_decimal_comma {
             true => ("comma", format!("replace(regexp_replace(\"{column}\", '[. {currencies}]', '', 'g'), ',', '.')")),
             false => ("point", format!("regexp_replace(\"{column}\", '[, {currencies}]', '', 'g')")),
         };
-        let number = format!(r"CAST(regexp_replace({plain}, '^[(](.*)[)]$|^(.*)-$', '-\1\2') AS DOUBLE)");
+        let cast_sql = format!(r"CAST(regexp_replace({cleanup_sql}, '^[(](.*)[)]$|^(.*)-$', '-\1\2') AS DOUBLE)");
         Some(format!(
             "column `{column}` is text: `{example}` looks like a negative number in accounting notation; if it is one, with a \
-             decimal {point}, write {number} in the query"
+             decimal {separator_name}, write {cast_sql} in the query"
         ))
     }
 }

@@ -5,8 +5,8 @@ use super::literals::is_plain_float;
 
 /// Returns whether a value is a label that spreadsheets put in a totals row.
 pub(super) fn is_totals_label(value: &str) -> bool {
-    const WORDS: [&str; 8] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "totaal"];
-    WORDS.iter().any(|word| word.eq_ignore_ascii_case(value.trim().trim_end_matches(':')))
+    const LABELS: [&str; 8] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "totaal"];
+    LABELS.iter().any(|word| word.eq_ignore_ascii_case(value.trim().trim_end_matches(':')))
 }
 
 /// Returns whether a value is a number with a space as its thousands separator, as in `2 944`, or with a unit, as in
@@ -24,20 +24,22 @@ pub(super) fn conversion_hint(value: &str, column: &str) -> Option<String> {
     let number = value.trim_matches(|c: char| UNIT_SYMBOLS.contains(&c) || c.is_whitespace());
     if number.len() < value.trim().len() && is_plain_float(&number.replace(',', "")) {
         let sign = value.chars().find(|c| UNIT_SYMBOLS.contains(c))?;
-        let mut plain = format!("replace(\"{column}\", '{sign}', '')");
+        let mut cleanup_sql = format!("replace(\"{column}\", '{sign}', '')");
         if number.contains(',') {
-            plain = format!("replace({plain}, ',', '')");
+            cleanup_sql = format!("replace({cleanup_sql}, ',', '')");
         }
-        return Some(format!("if it is meant as a number, use CAST({plain} AS DOUBLE) in the query"));
+        return Some(format!("if it is meant as a number, use CAST({cleanup_sql} AS DOUBLE) in the query"));
     }
     if is_spaced_number(value) {
-        let plain = format!("regexp_replace(\"{column}\", '[^0-9.-]', '', 'g')");
-        return Some(format!("if it is meant as a number, use CAST({plain} AS DOUBLE) in the query"));
+        let cleanup_sql = format!("regexp_replace(\"{column}\", '[^0-9.-]', '', 'g')");
+        return Some(format!("if it is meant as a number, use CAST({cleanup_sql} AS DOUBLE) in the query"));
     }
     let lower = value.to_ascii_lowercase();
     let words: Vec<&str> = lower.split(|c: char| !c.is_ascii_alphabetic()).filter(|word| !word.is_empty()).collect();
-    let month = words.iter().any(|word| MONTHS.iter().any(|month| word.starts_with(month) && word.len() <= 9));
-    let is_date = month && words.len() <= 3 && lower.bytes().filter(u8::is_ascii_digit).count() >= 3;
+    // The longest month name has 9 letters.
+    let has_month_name =
+        words.iter().any(|word| MONTHS.iter().any(|has_month_name| word.starts_with(has_month_name) && word.len() <= 9));
+    let is_date = has_month_name && words.len() <= 3 && lower.bytes().filter(u8::is_ascii_digit).count() >= 3;
     // `%b` also accepts full month names.
     let formats = ["%d %b %Y", "%d-%b-%Y", "%d/%b/%Y", "%d. %b %Y", "%d%b%Y", "%b %d, %Y", "%b %d %Y", "%Y-%b-%d", "%d %b, %Y"];
     let fits = |format: &&&str| chrono::NaiveDate::parse_from_str(value.trim(), format).is_ok();

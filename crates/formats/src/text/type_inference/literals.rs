@@ -41,10 +41,10 @@ pub(super) fn is_plain_decimal(value: &str) -> bool {
 /// Returns whether a value is a float, including NaN and infinity, and not an integer with leading zeros.
 pub(super) fn is_plain_float(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let code = digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
-    let number = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
+    let is_zero_padded = digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
+    let starts_like_number = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
     let word = || ["nan", "inf", "infinity"].iter().any(|word| word.eq_ignore_ascii_case(digits));
-    !code && (number || word()) && value.parse::<f64>().is_ok()
+    !is_zero_padded && (starts_like_number || word()) && value.parse::<f64>().is_ok()
 }
 
 pub(super) fn is_iso_date(value: &str) -> bool {

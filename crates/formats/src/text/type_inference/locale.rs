@@ -8,41 +8,47 @@ use super::{CommaEvidence, DateEvidence, TypeInference};
 ///
 /// If the delimiter is a comma, a value with commas may also be a list, so stronger evidence is required.
 pub(in crate::text) fn infer_locale(options: &CsvOptions, names: &[String], inferences: &[TypeInference]) -> CsvOptions {
-    let mut out = options.clone();
+    let mut resolved = options.clone();
     if !options.lenient {
-        return out;
+        return resolved;
     }
     let may_be_list = options.delimiter == Some(',');
-    let non_empty = || inferences.iter().filter(|inference| inference.seen);
-    let is_sure = |commas: CommaEvidence| commas.all && if may_be_list { commas.is_single } else { commas.is_sure };
-    let sure = |evidence: fn(&TypeInference) -> CommaEvidence| {
-        non_empty().filter(|inference| !inference.float).any(|inference| is_sure(evidence(inference)))
+    let non_empty = || inferences.iter().filter(|inference| inference.has_values);
+    let is_conclusive =
+        |commas: CommaEvidence| commas.all_valid && if may_be_list { commas.is_not_list } else { commas.is_unambiguous };
+    let any_column_proves = |evidence: fn(&TypeInference) -> CommaEvidence| {
+        non_empty().filter(|inference| !inference.float).any(|inference| is_conclusive(evidence(inference)))
     };
-    let decimals = sure(|inference| inference.decimals);
+    let has_decimal_commas = any_column_proves(|inference| inference.decimal_commas);
     // A column with decimal points shows that commas are not the table's decimal separator.
-    let points = non_empty().any(|inference| inference.float && !inference.decimals.all);
+    let has_decimal_points = non_empty().any(|inference| inference.float && !inference.decimal_commas.all_valid);
     match (options.decimal, options.thousands) {
-        (None, None) if decimals && !points => out.decimal = Some(','),
-        (None | Some('.'), None) if sure(|inference| inference.groups) && !decimals => out.thousands = Some(','),
+        (None, None) if has_decimal_commas && !has_decimal_points => resolved.decimal = Some(','),
+        (None | Some('.'), None) if any_column_proves(|inference| inference.thousands_commas) && !has_decimal_commas => {
+            resolved.thousands = Some(',')
+        }
         _ => {}
     }
-    if out.decimal == Some(',') && out.thousands.is_none() {
-        let has_points = |inference: &TypeInference| inference.seen && inference.float && !inference.decimals.all;
+    // Columns that use decimal points are recorded as exceptions to the table's decimal comma.
+    if resolved.decimal == Some(',') && resolved.thousands.is_none() {
+        let has_points =
+            |inference: &TypeInference| inference.has_values && inference.float && !inference.decimal_commas.all_valid;
         let columns =
-            names.iter().zip(inferences).filter(|(name, inference)| has_points(inference) && !out.points.contains(name));
+            names.iter().zip(inferences).filter(|(name, inference)| has_points(inference) && !resolved.points.contains(name));
         let columns: Vec<String> = columns.map(|(name, _)| name.clone()).collect();
-        out.points.extend(columns);
+        resolved.points.extend(columns);
     }
     if options.dates.is_none() {
-        let only =
-            |evidence: fn(DateEvidence) -> bool| non_empty().any(|inference| inference.days.turned && evidence(inference.days));
-        out.dates = match (only(|d| d.dmy && !d.mdy), only(|d| d.mdy && !d.dmy)) {
+        let only = |evidence: fn(DateEvidence) -> bool| {
+            non_empty().any(|inference| inference.dates.has_year_last && evidence(inference.dates))
+        };
+        resolved.dates = match (only(|d| d.dmy && !d.mdy), only(|d| d.mdy && !d.dmy)) {
             (true, false) => Some(DateOrder::Dmy),
             (false, true) => Some(DateOrder::Mdy),
             _ => None,
         };
     }
-    out
+    resolved
 }
 
 /// Returns a warning for each column whose points are read as thousands separators only because the table uses decimal
@@ -54,16 +60,16 @@ pub(in crate::text) fn thousands_point_warnings(
 ) -> Vec<String> {
     if !options.lenient
         || options.decimal != Some(',')
-        || inferences.iter().any(|inference| inference.decimals.all && inference.both)
+        || inferences.iter().any(|inference| inference.decimal_commas.all_valid && inference.has_point_and_comma)
     {
         return Vec::new();
     }
     let columns = names
         .iter()
         .zip(inferences)
-        .filter(|(name, inference)| inference.float && inference.decimals.all && !options.points.contains(name));
+        .filter(|(name, inference)| inference.float && inference.decimal_commas.all_valid && !options.points.contains(name));
     let warning_for = |(name, inference): (&String, &TypeInference)| {
-        let example = inference.pointed.as_ref()?;
+        let example = inference.point_example.as_ref()?;
         let parsed = example.replace('.', "");
         Some(format!(
             "column `{name}`: `{example}` is read as {parsed} because the table uses decimal commas; if the point is a \

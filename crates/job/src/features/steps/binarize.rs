@@ -7,13 +7,16 @@ use super::bucketize;
 use crate::features::plan::FeaturePlanner;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
-const ANY: ParameterRange = ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
+const ANY_NUMBER: ParameterRange = ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "binarize",
     doc: "maps values above a threshold to 1 and all other values to 0",
     syntax: StepSyntax::Keys(
-        &[COLUMNS, parameter_row("threshold", ANY, ParameterDefault::Fixed("0"), "values at or below this threshold become 0")],
+        &[
+            COLUMNS,
+            parameter_row("threshold", ANY_NUMBER, ParameterDefault::Fixed("0"), "values at or below this threshold become 0"),
+        ],
         store_unchanged,
     ),
     aliases: &["Binarizer"],

@@ -40,7 +40,7 @@ struct Bucketize {
 fn validate_edges(args: ParsedArguments) -> Result<Value, ArgumentError> {
     let edges = args.get("edges").and_then(|edges| serde_json::from_value::<Vec<f64>>(edges.clone()).ok());
     match edges {
-        Some(edges) if !edges.is_empty() && edges.windows(2).all(|two| two[0] < two[1]) => Ok(Value::Object(args)),
+        Some(edges) if !edges.is_empty() && edges.windows(2).all(|pair| pair[0] < pair[1]) => Ok(Value::Object(args)),
         _ => Err((
             "edges",
             "`edges` must be a list of strictly increasing numbers",
@@ -57,8 +57,8 @@ impl StepArguments for Bucketize {
 
 /// Plans binning with the given edges.
 pub fn plan(planner: &mut FeaturePlanner<'_>, columns: &[String], edges: &[f64]) -> Vec<StepAction> {
-    let bins = |column: &String| FeatureOp::Bins(BinningOp { column: column.clone(), edges: edges.to_vec() });
-    vec![StepAction::Ready(select_for_binning(planner, columns).iter().map(bins).collect())]
+    let binning_op = |column: &String| FeatureOp::Bins(BinningOp { column: column.clone(), edges: edges.to_vec() });
+    vec![StepAction::Ready(select_for_binning(planner, columns).iter().map(binning_op).collect())]
 }
 
 /// Resolves the columns to bin, changes their type to integer, and returns their names.

@@ -52,20 +52,20 @@ impl StepArguments for Categorize {
         for name in &names {
             planner.encode(name, FeatureColumnKind::Slots);
         }
-        let unfitted =
+        let unfitted_op =
             |column: &String| FeatureOp::Slots(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
-        let ops = names.iter().map(unfitted).collect();
+        let ops = names.iter().map(unfitted_op).collect();
         vec![StepAction::fit_constants(
             "categorize",
             FeatureStatistic::LowCardinalityValues(max_categories),
             names,
             ops,
-            |op, facts| {
-                let FeatureOp::Slots(slots) = op else { return Ok(()) };
-                slots.names = facts.low_cardinality_values(&slots.column)?;
+            |op, statistics| {
+                let FeatureOp::Slots(one_hot) = op else { return Ok(()) };
+                one_hot.names = statistics.low_cardinality_values(&one_hot.column)?;
                 // The column has too many distinct values, so pass it through unchanged.
-                if slots.names.is_empty() {
-                    let column = slots.column.clone();
+                if one_hot.names.is_empty() {
+                    let column = one_hot.column.clone();
                     *op = FeatureOp::Affine(AffineOp { column, shift: 0.0, scale: 1.0 });
                 }
                 Ok(())

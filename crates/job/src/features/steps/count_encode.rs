@@ -36,6 +36,7 @@ pub const STEP: StepDefinition = StepDefinition {
 #[serde(deny_unknown_fields)]
 struct CountEncode {
     columns: Vec<String>,
+    /// Whether to divide the counts by the number of training rows.
     #[serde(default)]
     share: bool,
 }
@@ -49,13 +50,14 @@ impl StepArguments for CountEncode {
         let unfitted =
             |column: &String| CategoryLookupOp { unseen: Some(0.0), missing: Some(0.0), ..CategoryLookupOp::unfitted(column) };
         let ops = names.iter().map(|column| FeatureOp::Table(unfitted(column))).collect();
-        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, advice: None };
-        vec![StepAction::fit_constants("count_encode", statistic, names, ops, move |op, facts| {
+        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, hint: None };
+        vec![StepAction::fit_constants("count_encode", statistic, names, ops, move |op, statistics| {
             if let FeatureOp::Table(table) = op {
-                let seen = facts.values(&table.column)?;
-                let number = |rows: u64| if share { rows as f64 / seen.rows as f64 } else { rows as f64 };
-                (table.names, table.numbers) = seen.values.iter().map(|(value, rows)| (value.clone(), number(*rows))).unzip();
-                table.missing = Some(number(seen.nulls));
+                let value_counts = statistics.values(&table.column)?;
+                let encode_count = |rows: u64| if share { rows as f64 / value_counts.rows as f64 } else { rows as f64 };
+                (table.names, table.numbers) =
+                    value_counts.values.iter().map(|(value, rows)| (value.clone(), encode_count(*rows))).unzip();
+                table.missing = Some(encode_count(value_counts.nulls));
             }
             Ok(())
         })]

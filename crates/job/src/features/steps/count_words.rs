@@ -69,6 +69,7 @@ struct CountWords(TextStepArgs);
 
 impl StepArguments for CountWords {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        // Plain counts have no term weights.
         plan_vocabulary(&self.0, planner, "count_words", |_, _| None)
     }
 }
@@ -90,24 +91,28 @@ pub(super) fn plan_vocabulary(
         FeatureStatistic::Words(term_selection(args, analysis)),
         columns,
         ops,
-        move |op, facts| {
-            if let FeatureOp::Words(words) = op {
-                let vocabulary = facts.words(&words.column)?;
-                let weights: Option<Vec<f64>> =
-                    vocabulary.terms.iter().map(|(_, texts)| weight(vocabulary.texts as f64, *texts as f64)).collect();
-                words.weights = weights.unwrap_or_default();
-                words.terms = TermIndex::Known(vocabulary.terms.iter().map(|(term, _)| term.clone()).collect());
+        move |op, statistics| {
+            if let FeatureOp::Words(bag_of_words) = op {
+                let vocabulary = statistics.words(&bag_of_words.column)?;
+                let weights: Option<Vec<f64>> = vocabulary
+                    .terms
+                    .iter()
+                    .map(|(_, document_frequency)| weight(vocabulary.documents as f64, *document_frequency as f64))
+                    .collect();
+                bag_of_words.weights = weights.unwrap_or_default();
+                bag_of_words.terms = TermIndex::Known(vocabulary.terms.iter().map(|(term, _)| term.clone()).collect());
             }
             Ok(())
         },
     )]
 }
 
+/// Returns the criteria for including a term in the vocabulary.
 fn term_selection(args: &TextStepArgs, analysis: AnalyzerConfig) -> TermSelection {
     TermSelection {
         analysis,
-        least_texts: args.min_texts.unwrap_or(1),
-        most_share: args.max_share.unwrap_or(1.0),
-        most_terms: args.max_terms.unwrap_or(DEFAULT_MAX_TERMS),
+        min_df: args.min_texts.unwrap_or(1),
+        max_df: args.max_share.unwrap_or(1.0),
+        max_features: args.max_terms.unwrap_or(DEFAULT_MAX_TERMS),
     }
 }

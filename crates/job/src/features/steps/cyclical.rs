@@ -56,30 +56,31 @@ fn first_value_and_period(part: DatePart) -> Option<(u32, u32)> {
 impl StepArguments for Cyclical {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let is_time = |c: &FeatureColumn| matches!(c.ty(), Some(FeatureType::Date | FeatureType::Timestamp));
+        // Role columns are allowed (the last argument), because the step only reads its input.
         let names = planner.select(&self.columns, is_time, is_time, "date and timestamp columns", true);
         let (mut ops, zone) = (Vec::new(), validate_zone(self.zone, planner));
         for name in &names {
             for part in &self.parts {
-                if part.needs_time() && planner.frame.get(name).and_then(FeatureColumn::ty) == Some(FeatureType::Date) {
+                if part.needs_time() && planner.schema.get(name).and_then(FeatureColumn::ty) == Some(FeatureType::Date) {
                     let message = format!("`{name}` is a date and has no {}", part.name());
                     planner.error("parts", message, "remove the part, or list only timestamp columns");
                     continue;
                 }
-                let Some((first, count)) = first_value_and_period(*part) else { continue };
+                let Some((first, period)) = first_value_and_period(*part) else { continue };
                 // The extracted part is an intermediate column, not a feature.
-                let number = format!("{name}_{}_on_circle", part.name());
-                ops.push(FeatureOp::Part { column: name.clone(), part: *part, zone: zone.clone(), output: number.clone() });
-                planner.add(FeatureColumn::plain(&number, FeatureType::Int(32)));
+                let part_column = format!("{name}_{}_on_circle", part.name());
+                ops.push(FeatureOp::Part { column: name.clone(), part: *part, zone: zone.clone(), output: part_column.clone() });
+                planner.add(FeatureColumn::plain(&part_column, FeatureType::Int(32)));
                 for function in ["sin", "cos"] {
                     let column = format!("{name}_{}_{function}", part.name());
                     planner.add(FeatureColumn::plain(&column, FeatureType::Float64));
-                    let angle = TAU / f64::from(count);
-                    let quoted = number.replace('"', "\"\"");
-                    let expression = format!("{function}((CAST(\"{quoted}\" AS DOUBLE) - {first}) * {angle:?})");
-                    let (params, reads, data_type) = (BTreeMap::new(), vec![number.clone()], FeatureType::Float64);
+                    let radians_per_unit = TAU / f64::from(period);
+                    let escaped_name = part_column.replace('"', "\"\"");
+                    let expression = format!("{function}((CAST(\"{escaped_name}\" AS DOUBLE) - {first}) * {radians_per_unit:?})");
+                    let (params, reads, data_type) = (BTreeMap::new(), vec![part_column.clone()], FeatureType::Float64);
                     ops.push(FeatureOp::Sql(SqlColumn { column, expression, params, reads, data_type }));
                 }
-                planner.consume(&number);
+                planner.consume(&part_column);
             }
             planner.consume(name);
         }

@@ -49,7 +49,7 @@ impl StepArguments for DateParts {
         let ops = stored::date_parts(&names, &self.parts, zone.as_deref());
         for op in &ops {
             let FeatureOp::Part { column, part, output, .. } = op else { continue };
-            if part.needs_time() && planner.frame.get(column).and_then(FeatureColumn::ty) == Some(FeatureType::Date) {
+            if part.needs_time() && planner.schema.get(column).and_then(FeatureColumn::ty) == Some(FeatureType::Date) {
                 let message = format!("`{column}` is a date and has no {}", part.name());
                 planner.error("parts", message, "remove the part, or list only timestamp columns");
             }

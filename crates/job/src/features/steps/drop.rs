@@ -28,10 +28,10 @@ impl StepArguments for DropArgs {
 /// Marks columns as removed for all later steps. This needs no row operations.
 pub fn remove(planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Vec<StepAction> {
     for name in columns {
-        let by = planner.step_path.clone();
-        planner.note(name, format!("removed by {by}"));
-        if let Some(col) = planner.frame.get_mut(name) {
-            col.gone = Some(by);
+        let step_path = planner.step_path.clone();
+        planner.note(name, format!("removed by {step_path}"));
+        if let Some(col) = planner.schema.get_mut(name) {
+            col.removed_by = Some(step_path);
         }
     }
     Vec::new()

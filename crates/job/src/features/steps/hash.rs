@@ -48,6 +48,7 @@ struct HashArgs {
     output: String,
 }
 
+/// Converts the arguments to their stored form, in which `as` is named `output`.
 fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
     Ok(json!({"columns": args.get("columns"), "size": args.get("size"), "output": args.get("as")}))
 }
@@ -55,6 +56,7 @@ fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
 impl StepArguments for HashArgs {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let HashArgs { columns, size, output } = self;
+        // Role columns are allowed (the last argument), because the step only reads its input.
         let columns = planner.select_categorical(&columns, true);
         if size == 0 || size > 1 << 24 {
             planner.error(
@@ -66,13 +68,14 @@ impl StepArguments for HashArgs {
         for name in &columns {
             planner.consume(name);
         }
-        let name_taken = planner.frame.get(&output).is_some_and(|c| !columns.contains(&c.name) || c.role.is_some());
+        // The output may reuse the name of an input column, unless that column has a role.
+        let name_taken = planner.schema.get(&output).is_some_and(|c| !columns.contains(&c.name) || c.role.is_some());
         if name_taken || output.is_empty() {
             let message = format!("output column `{output}` already exists, or the name is empty");
             planner.error("output", message, "choose another name");
         } else {
             planner
-                .frame
+                .schema
                 .put(FeatureColumn { kind: FeatureColumnKind::Sparse(size), ..FeatureColumn::plain(&output, FeatureType::Text) });
         }
         vec![StepAction::Ready(vec![FeatureOp::Hash(HashOp { columns, size, output })])]

@@ -77,8 +77,8 @@ struct Impute {
 }
 
 fn validate_fill_value(args: ParsedArguments) -> Result<Value, ArgumentError> {
-    let given = args.get("fill_value").is_some_and(|value| !value.is_null());
-    match (args.get("strategy").and_then(Value::as_str) == Some("constant"), given) {
+    let has_fill_value = args.get("fill_value").is_some_and(|value| !value.is_null());
+    match (args.get("strategy").and_then(Value::as_str) == Some("constant"), has_fill_value) {
         (true, false) => Err(("fill_value", "`strategy: constant` requires a fill value", "set `fill_value`")),
         (false, true) => Err((
             "fill_value",
@@ -97,16 +97,17 @@ impl StepArguments for Impute {
             return Vec::new();
         };
         let value = self.fill_value.as_ref();
-        let averages = matches!(strategy, ImputeStrategy::Mean | ImputeStrategy::Median);
+        let is_average = matches!(strategy, ImputeStrategy::Mean | ImputeStrategy::Median);
         let is_supported = |c: &FeatureColumn| c.ty().is_some_and(|ty| supports_type(strategy, constant.as_deref(), value, ty));
+        // For the mean and median, wildcards skip categorical and boolean columns. They can still be listed by name.
         let matches_wildcard =
-            |c: &FeatureColumn| is_supported(c) && !(averages && (c.categorical || c.ty() == Some(FeatureType::Bool)));
+            |c: &FeatureColumn| is_supported(c) && !(is_average && (c.categorical || c.ty() == Some(FeatureType::Bool)));
         let names =
             planner.select(&self.columns, matches_wildcard, is_supported, describe_supported_types(strategy, value), false);
         let mut ops = Vec::new();
         for column in &names {
-            let Some(ty) = planner.frame.get(column).and_then(FeatureColumn::ty) else { continue };
-            let data_type = filled_type(averages, constant.as_deref(), ty);
+            let Some(ty) = planner.schema.get(column).and_then(FeatureColumn::ty) else { continue };
+            let data_type = filled_type(is_average, constant.as_deref(), ty);
             planner.replace(column, FeatureColumnKind::Plain(data_type));
             if self.indicator {
                 let output = format!("{column}_missing");
@@ -120,7 +121,7 @@ impl StepArguments for Impute {
             ImputeStrategy::Mean => ("mean", FeatureStatistic::Moments),
             ImputeStrategy::Median => ("median", FeatureStatistic::Quantiles(vec![0.5])),
             ImputeStrategy::MostFrequent => {
-                ("most_frequent", FeatureStatistic::Values { limit: MAX_DISTINCT_VALUES, advice: None })
+                ("most_frequent", FeatureStatistic::Values { limit: MAX_DISTINCT_VALUES, hint: None })
             }
         };
         vec![StepAction::fit_constants(format!("impute ({strategy_name})"), statistic, names, ops, move |op, facts| {
@@ -153,6 +154,8 @@ impl Impute {
     }
 }
 
+/// Returns whether a column of type `ty` can be imputed. `value` is the job's `fill_value`, and `constant` is its
+/// string form.
 fn supports_type(strategy: ImputeStrategy, constant: Option<&str>, value: Option<&Value>, ty: FeatureType) -> bool {
     match (strategy, constant, value) {
         (ImputeStrategy::Mean | ImputeStrategy::Median, _, _) => ty.is_numeric_feature(),
@@ -177,32 +180,35 @@ fn describe_supported_types(strategy: ImputeStrategy, value: Option<&Value>) -> 
 
 /// Returns the column's type after imputation. Means and medians are floats. Other fill values preserve the type if it
 /// can represent them.
-fn filled_type(averages: bool, constant: Option<&str>, ty: FeatureType) -> FeatureType {
-    let keeps = !averages && !matches!(ty, FeatureType::Decimal(..)) && constant.is_none_or(|text| ty.can_represent(text));
-    if keeps { ty } else { FeatureType::Float64 }
+fn filled_type(is_average: bool, constant: Option<&str>, ty: FeatureType) -> FeatureType {
+    let preserves_type =
+        !is_average && !matches!(ty, FeatureType::Decimal(..)) && constant.is_none_or(|text| ty.can_represent(text));
+    if preserves_type { ty } else { FeatureType::Float64 }
 }
 
 /// Computes the fill value from the statistics of the training rows.
-fn fit_fill_value(strategy: ImputeStrategy, fill: &FillOp, facts: &StepStatistics<'_>) -> Result<String, FeatureFitError> {
+fn fit_fill_value(strategy: ImputeStrategy, fill: &FillOp, statistics: &StepStatistics<'_>) -> Result<String, FeatureFitError> {
     match strategy {
-        ImputeStrategy::Mean => Ok(canonical_float(facts.moments(&fill.column)?.mean)),
-        ImputeStrategy::Median => Ok(canonical_float(facts.quantiles(&fill.column)?[0])),
-        ImputeStrategy::MostFrequent | ImputeStrategy::Constant => Ok(most_frequent(facts.values(&fill.column)?, fill.data_type)),
+        ImputeStrategy::Mean => Ok(canonical_float(statistics.moments(&fill.column)?.mean)),
+        ImputeStrategy::Median => Ok(canonical_float(statistics.quantiles(&fill.column)?[0])),
+        ImputeStrategy::MostFrequent | ImputeStrategy::Constant => {
+            Ok(most_frequent(statistics.values(&fill.column)?, fill.data_type))
+        }
     }
 }
 
 /// Returns the most frequent value. Ties go to the smallest value, compared numerically for numeric columns and
 /// bytewise otherwise.
-fn most_frequent(seen: &DistinctValueCounts, ty: FeatureType) -> String {
-    let top = seen.values.iter().map(|(_, n)| *n).max().unwrap_or_default();
-    let tied = seen.values.iter().filter(|(_, n)| *n == top).map(|(v, _)| v);
+fn most_frequent(value_counts: &DistinctValueCounts, ty: FeatureType) -> String {
+    let max_count = value_counts.values.iter().map(|(_, n)| *n).max().unwrap_or_default();
+    let tied_values = value_counts.values.iter().filter(|(_, n)| *n == max_count).map(|(v, _)| v);
     let best = if ty.is_integer() {
-        tied.min_by_key(|v| v.parse::<i128>().unwrap_or(i128::MAX))
+        tied_values.min_by_key(|v| v.parse::<i128>().unwrap_or(i128::MAX))
     } else if ty.is_number() {
-        let number = |v: &String| v.parse::<f64>().unwrap_or(f64::INFINITY);
-        tied.min_by(|a, b| number(a).total_cmp(&number(b)))
+        let parse_number = |v: &String| v.parse::<f64>().unwrap_or(f64::INFINITY);
+        tied_values.min_by(|a, b| parse_number(a).total_cmp(&parse_number(b)))
     } else {
-        tied.min()
+        tied_values.min()
     };
     best.cloned().unwrap_or_default()
 }

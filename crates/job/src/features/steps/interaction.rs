@@ -36,6 +36,7 @@ struct Interaction {
 
 impl StepArguments for Interaction {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
+        // A maximum exponent of 1 restricts the products to distinct columns.
         polynomial::plan(planner, &self.columns, self.degree, 1)
     }
 }

@@ -20,8 +20,9 @@ struct Keep(ColumnsArgs);
 
 impl StepArguments for Keep {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let kept = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
-        let others: Vec<String> = planner.frame.features().filter(|c| !kept.contains(&c.name)).map(|c| c.name.clone()).collect();
-        remove(planner, &others)
+        let selected_columns = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
+        let other_columns: Vec<String> =
+            planner.schema.features().filter(|c| !selected_columns.contains(&c.name)).map(|c| c.name.clone()).collect();
+        remove(planner, &other_columns)
     }
 }

@@ -22,10 +22,11 @@ struct MaxAbs(ColumnsArgs);
 
 impl StepArguments for MaxAbs {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        scaling::plan(planner, "max_abs", &self.0.columns, FeatureStatistic::Moments, |facts, column| {
-            let m = facts.moments(column)?;
-            let largest = m.min.abs().max(m.max.abs());
-            Ok((0.0, if largest > 0.0 { 1.0 / largest } else { 0.0 }))
+        scaling::plan(planner, "max_abs", &self.0.columns, FeatureStatistic::Moments, |statistics, column| {
+            let moments = statistics.moments(column)?;
+            let max_abs = moments.min.abs().max(moments.max.abs());
+            // Return the shift and the scale. An all-zero column gets scale 0, to avoid dividing by zero.
+            Ok((0.0, if max_abs > 0.0 { 1.0 / max_abs } else { 0.0 }))
         })
     }
 }

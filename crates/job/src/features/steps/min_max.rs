@@ -41,13 +41,14 @@ struct MinMax {
     range: [f64; 2],
 }
 
+/// Returns the default output range.
 fn unit() -> [f64; 2] {
     [0.0, 1.0]
 }
 
 fn validate_range(args: ParsedArguments) -> Result<Value, ArgumentError> {
-    let ends = args.get("range").and_then(|range| serde_json::from_value::<[f64; 2]>(range.clone()).ok());
-    match ends {
+    let bounds = args.get("range").and_then(|range| serde_json::from_value::<[f64; 2]>(range.clone()).ok());
+    match bounds {
         Some([low, high]) if low < high => Ok(Value::Object(args)),
         _ => Err(("range", "`range` must be two numbers in increasing order", "for example `range: [-1, 1]`")),
     }
@@ -56,9 +57,11 @@ fn validate_range(args: ParsedArguments) -> Result<Value, ArgumentError> {
 impl StepArguments for MinMax {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let [low, high] = self.range;
-        scaling::plan_from_moments(planner, "min_max", &self.columns, move |m| {
-            let scale = (high - low) / (m.max - m.min);
-            (if low == 0.0 { m.min } else { m.min - low / scale }, scale)
+        scaling::plan_from_moments(planner, "min_max", &self.columns, move |moments| {
+            let scale = (high - low) / (moments.max - moments.min);
+            // Return the shift and the scale for which `(x - shift) * scale` maps the minimum to `low` and the maximum
+            // to `high`.
+            (if low == 0.0 { moments.min } else { moments.min - low / scale }, scale)
         })
     }
 }

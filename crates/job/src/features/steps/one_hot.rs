@@ -54,6 +54,7 @@ struct OneHot {
     unknown: UnknownCategoryPolicy,
 }
 
+/// Converts the arguments to their stored form, in which `drop: first` becomes the flag `drop_first`.
 fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
     let drop_first = args.get("drop").is_some_and(|drop| !drop.is_null());
     Ok(json!({"columns": args.get("columns"), "drop_first": drop_first, "unknown": args.get("unknown")}))
@@ -74,22 +75,23 @@ pub fn plan_native_categories(label: &str, columns: Vec<String>) -> StepAction {
     plan_one_hot(label, columns, Some(TOO_MANY_CATEGORIES_HINT), false, UnknownCategoryPolicy::Zero)
 }
 
+/// Plans a one-hot encoding. `limit_hint` is the hint to show if a column has too many categories.
 fn plan_one_hot(
     label: &str,
     columns: Vec<String>,
-    advice: Option<&'static str>,
+    limit_hint: Option<&'static str>,
     drop_first: bool,
     unknown: UnknownCategoryPolicy,
 ) -> StepAction {
-    let unfitted =
+    let unfitted_op =
         |column: &String| FeatureOp::Slots(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
-    let ops = columns.iter().map(unfitted).collect();
-    let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, advice };
-    StepAction::fit_constants(label, statistic, columns, ops, move |op, facts| {
-        if let FeatureOp::Slots(slots) = op {
-            slots.names = facts.values(&slots.column)?.values.iter().map(|(value, _)| value.clone()).collect();
-            slots.names.sort_unstable();
-            slots.dropped = drop_first.then(|| slots.names.remove(0));
+    let ops = columns.iter().map(unfitted_op).collect();
+    let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, hint: limit_hint };
+    StepAction::fit_constants(label, statistic, columns, ops, move |op, statistics| {
+        if let FeatureOp::Slots(one_hot) = op {
+            one_hot.names = statistics.values(&one_hot.column)?.values.iter().map(|(value, _)| value.clone()).collect();
+            one_hot.names.sort_unstable();
+            one_hot.dropped = drop_first.then(|| one_hot.names.remove(0));
         }
         Ok(())
     })

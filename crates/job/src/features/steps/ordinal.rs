@@ -16,7 +16,7 @@ use crate::features::step::{
 };
 use crate::features::types::{FeatureType, canonical_float};
 
-const LIST: ParameterRange = ParameterRange::Other(
+const CATEGORY_ORDER: ParameterRange = ParameterRange::Other(
     "a list of categories, or frequency",
     r#"{"oneOf": [{"const": "frequency"}, {"type": "array", "items": {"type": ["string", "number", "boolean"]}, "minItems": 1, "uniqueItems": true}]}"#,
 );
@@ -29,7 +29,7 @@ pub const STEP: StepDefinition = StepDefinition {
             COLUMNS,
             parameter_row(
                 "order",
-                LIST,
+                CATEGORY_ORDER,
                 ParameterDefault::Depends("numeric order for integers, byte order otherwise"),
                 "the categories in order, starting with the one encoded as 0; `frequency` puts the most frequent first",
             )
@@ -57,6 +57,7 @@ struct Ordinal {
     unknown: UnseenPolicy,
 }
 
+/// The `order` parameter: an explicit list of categories, or an order to fit from the training rows.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum CategoryOrder {
@@ -70,6 +71,7 @@ enum FittedOrder {
     Frequency,
 }
 
+/// How to encode a category that was not seen in training.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum UnseenPolicy {
@@ -80,8 +82,8 @@ enum UnseenPolicy {
 
 /// Validates `order` and converts its categories to canonical strings.
 fn normalize_order(mut args: ParsedArguments) -> Result<Value, ArgumentError> {
-    let text = |value: &Value| match value {
-        Value::String(text) => Some(text.clone()),
+    let canonical_string = |value: &Value| match value {
+        Value::String(canonical_string) => Some(canonical_string.clone()),
         Value::Bool(flag) => Some(flag.to_string()),
         Value::Number(number) if number.is_f64() => number.as_f64().map(canonical_float),
         Value::Number(number) => Some(number.to_string()),
@@ -90,12 +92,13 @@ fn normalize_order(mut args: ParsedArguments) -> Result<Value, ArgumentError> {
     let error =
         ("order", "`order` must be a list of distinct categories, or `frequency`", "for example `order: [low, middle, high]`");
     if let Some(order) = args.get_mut("order").filter(|order| !order.is_null() && order.as_str() != Some("frequency")) {
-        let texts: Option<Vec<String>> = order.as_array().and_then(|all| all.iter().map(text).collect());
-        let texts = texts.filter(|all| !all.is_empty()).ok_or(error)?;
-        if (1..texts.len()).any(|i| texts[..i].contains(&texts[i])) {
+        let categories: Option<Vec<String>> = order.as_array().and_then(|items| items.iter().map(canonical_string).collect());
+        let categories = categories.filter(|items| !items.is_empty()).ok_or(error)?;
+        // Reject duplicate categories.
+        if (1..categories.len()).any(|i| categories[..i].contains(&categories[i])) {
             return Err(error);
         }
-        *order = texts.into();
+        *order = categories.into();
     }
     Ok(Value::Object(args))
 }
@@ -104,28 +107,30 @@ impl StepArguments for Ordinal {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let names = planner.select_categorical(&self.columns, false);
         let types: Vec<(String, Option<FeatureType>)> =
-            names.iter().map(|name| (name.clone(), planner.frame.get(name).and_then(FeatureColumn::ty))).collect();
+            names.iter().map(|name| (name.clone(), planner.schema.get(name).and_then(FeatureColumn::ty))).collect();
         for name in &names {
             planner.encode(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
         let by_frequency = matches!(self.order, Some(CategoryOrder::Learnt(FittedOrder::Frequency)));
         let order = if let Some(CategoryOrder::Given(order)) = &self.order { order.clone() } else { Vec::new() };
         let strict = self.unknown == UnseenPolicy::Error;
-        let table = |column: &String| CategoryLookupOp {
+        let lookup_op = |column: &String| CategoryLookupOp {
             numbers: ordinal_codes(&order),
             names: order.clone(),
             strict,
             ..CategoryLookupOp::unfitted(column)
         };
-        let ops = names.iter().map(|column| FeatureOp::Table(table(column))).collect();
+        let ops = names.iter().map(|column| FeatureOp::Table(lookup_op(column))).collect();
+        // An explicit category order needs no fitting.
         if self.order.is_some() && !by_frequency {
             return vec![StepAction::Ready(ops)];
         }
-        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, advice: None };
-        vec![StepAction::fit_constants("ordinal", statistic, names, ops, move |op, facts| {
-            if let FeatureOp::Table(table) = op {
-                let mut categories = facts.values(&table.column)?.values.clone();
-                let is_integer = types.iter().any(|(name, ty)| *name == table.column && ty.is_some_and(FeatureType::is_integer));
+        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, hint: None };
+        vec![StepAction::fit_constants("ordinal", statistic, names, ops, move |op, statistics| {
+            if let FeatureOp::Table(lookup_op) = op {
+                let mut categories = statistics.values(&lookup_op.column)?.values.clone();
+                let is_integer =
+                    types.iter().any(|(name, ty)| *name == lookup_op.column && ty.is_some_and(FeatureType::is_integer));
                 match is_integer {
                     true => categories.sort_by_key(|(name, _)| name.parse::<i128>().unwrap_or(i128::MAX)),
                     false => categories.sort_unstable(),
@@ -134,8 +139,8 @@ impl StepArguments for Ordinal {
                     // The sort is stable, so equally frequent categories stay in sorted order.
                     categories.sort_by_key(|(_, rows)| Reverse(*rows));
                 }
-                table.names = categories.into_iter().map(|(name, _)| name).collect();
-                table.numbers = ordinal_codes(&table.names);
+                lookup_op.names = categories.into_iter().map(|(name, _)| name).collect();
+                lookup_op.numbers = ordinal_codes(&lookup_op.names);
             }
             Ok(())
         })]
@@ -143,5 +148,5 @@ impl StepArguments for Ordinal {
 }
 
 fn ordinal_codes(names: &[String]) -> Vec<f64> {
-    (0..names.len()).map(|at| at as f64).collect()
+    (0..names.len()).map(|index| index as f64).collect()
 }

@@ -50,6 +50,7 @@ struct Pca {
     columns: Vec<String>,
     components: usize,
     whiten: bool,
+    /// Prefix of the output column names.
     r#as: String,
 }
 
@@ -76,13 +77,13 @@ impl StepArguments for Pca {
             planner.add(FeatureColumn::plain(output, FeatureType::Float64));
         }
         let op = FeatureOp::Project(ProjectionOp { columns: names.clone(), means: Vec::new(), outputs });
-        vec![StepAction::fit_constants("pca", FeatureStatistic::Covariance, names, vec![op], move |op, facts| {
-            if let FeatureOp::Project(project) = op {
-                let (means, components) = facts.components(&project.columns)?;
-                project.means = means;
-                for ((_, factors), (variance, vector)) in project.outputs.iter_mut().zip(components) {
+        vec![StepAction::fit_constants("pca", FeatureStatistic::Covariance, names, vec![op], move |op, statistics| {
+            if let FeatureOp::Project(projection) = op {
+                let (means, components) = statistics.components(&projection.columns)?;
+                projection.means = means;
+                for ((_, coefficients), (variance, eigenvector)) in projection.outputs.iter_mut().zip(components) {
                     let scale = if whiten && variance > 0.0 { 1.0 / variance.sqrt() } else { 1.0 };
-                    *factors = vector.into_iter().map(|x| x * scale).collect();
+                    *coefficients = eigenvector.into_iter().map(|x| x * scale).collect();
                 }
             }
             Ok(())

@@ -48,16 +48,17 @@ impl StepArguments for Polynomial {
 /// Plans all products with a total degree from 2 to `degree` in which no exponent exceeds `max_exponent`.
 pub fn plan(planner: &mut FeaturePlanner<'_>, columns: &[String], degree: u32, max_exponent: u32) -> Vec<StepAction> {
     let names = planner.select_numeric(columns);
+    // Each product is a list of (column, exponent) factors. Start with the empty product.
     let mut products: Vec<Vec<(String, u32)>> = vec![Vec::new()];
     // Extend each product built so far with every allowed power of the next column.
     for name in &names {
-        let so_far = products.len();
-        for at in 0..so_far {
-            let used: u32 = products[at].iter().map(|(_, exponent)| exponent).sum();
-            for exponent in 1..=max_exponent.min(degree - used) {
-                let mut longer = products[at].clone();
-                longer.push((name.clone(), exponent));
-                products.push(longer);
+        let product_count = products.len();
+        for index in 0..product_count {
+            let current_degree: u32 = products[index].iter().map(|(_, exponent)| exponent).sum();
+            for exponent in 1..=max_exponent.min(degree - current_degree) {
+                let mut extended_product = products[index].clone();
+                extended_product.push((name.clone(), exponent));
+                products.push(extended_product);
             }
         }
         if products.len() > MAX_PRODUCTS {
@@ -66,6 +67,7 @@ pub fn plan(planner: &mut FeaturePlanner<'_>, columns: &[String], degree: u32, m
             return Vec::new();
         }
     }
+    // Drop the empty product and the input columns themselves.
     products.retain(|factors| factors.iter().map(|(_, exponent)| exponent).sum::<u32>() > 1);
     let ops = products.into_iter().map(|factors| {
         let output = factors.iter().map(factor_name).collect::<Vec<_>>().join("_x_");

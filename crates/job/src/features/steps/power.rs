@@ -54,32 +54,33 @@ impl StepArguments for PowerStep {
         }
         let ops = |name: &String| {
             let power = FeatureOp::Power(PowerTransformOp { column: name.clone(), family: method, lambda: 1.0, origin: None });
-            let scaled = standardize.then(|| FeatureOp::Affine(AffineOp { column: name.clone(), shift: 0.0, scale: 1.0 }));
-            std::iter::once(power).chain(scaled)
+            let standardize_op =
+                standardize.then(|| FeatureOp::Affine(AffineOp { column: name.clone(), shift: 0.0, scale: 1.0 }));
+            std::iter::once(power).chain(standardize_op)
         };
         let ops = names.iter().flat_map(ops).collect();
-        vec![StepAction::fit_constants("power", FeatureStatistic::Power(method), names, ops, move |op, facts| {
+        vec![StepAction::fit_constants("power", FeatureStatistic::Power(method), names, ops, move |op, statistics| {
             match op {
                 FeatureOp::Power(power) => {
-                    let found = facts.power(&power.column)?;
+                    let power_fit = statistics.power(&power.column)?;
                     // Standardizing cancels the origin. Otherwise the origin affects the output, so it is used only if
                     // needed.
-                    let needs_origin = !standardize && found.loses_precision(method);
-                    (power.lambda, power.origin) = (found.lambda, found.origin.filter(|_| standardize || needs_origin));
+                    let needs_origin = !standardize && power_fit.loses_precision(method);
+                    (power.lambda, power.origin) = (power_fit.lambda, power_fit.origin.filter(|_| standardize || needs_origin));
                     if let Some(origin) = power.origin.filter(|_| needs_origin) {
                         let warning = format!(
                             "would be nearly constant after the power transformation with exponent {:.2}, so the result is \
                              shifted and rescaled to be 0 at {origin}; set `standardize: true` to get mean 0 and variance 1",
                             power.lambda
                         );
-                        facts.warn(&power.column, &warning);
+                        statistics.warn(&power.column, &warning);
                     }
                 }
                 FeatureOp::Affine(affine) => {
-                    let found = facts.power(&affine.column)?;
-                    affine.shift = found.mean;
-                    affine.scale = if found.variance > 0.0 { 1.0 / found.variance.sqrt() } else { 0.0 };
-                    facts.ensure_finite(&affine.column, &[affine.shift, affine.scale])?;
+                    let power_fit = statistics.power(&affine.column)?;
+                    affine.shift = power_fit.mean;
+                    affine.scale = if power_fit.variance > 0.0 { 1.0 / power_fit.variance.sqrt() } else { 0.0 };
+                    statistics.ensure_finite(&affine.column, &[affine.shift, affine.scale])?;
                 }
                 _ => {}
             }

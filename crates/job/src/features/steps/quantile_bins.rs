@@ -45,17 +45,23 @@ impl StepArguments for QuantileBins {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let names = bucketize::select_for_binning(planner, &self.columns);
         let ops = names.iter().map(|column| FeatureOp::Bins(BinningOp { column: column.clone(), edges: Vec::new() })).collect();
-        let probabilities = (0..=self.bins).map(|at| f64::from(at) / f64::from(self.bins)).collect();
-        vec![StepAction::fit_constants("quantile_bins", FeatureStatistic::Quantiles(probabilities), names, ops, |op, facts| {
-            if let FeatureOp::Bins(bins) = op {
-                let all = facts.quantiles(&bins.column)?;
-                let mut edges: Vec<f64> =
-                    all.windows(2).filter(|two| two[1] - two[0] > MIN_BIN_WIDTH).map(|two| two[1]).collect();
-                // The last edge is the maximum, which belongs in the last bin.
-                edges.pop();
-                bins.edges = edges;
-            }
-            Ok(())
-        })]
+        let probabilities = (0..=self.bins).map(|index| f64::from(index) / f64::from(self.bins)).collect();
+        vec![StepAction::fit_constants(
+            "quantile_bins",
+            FeatureStatistic::Quantiles(probabilities),
+            names,
+            ops,
+            |op, statistics| {
+                if let FeatureOp::Bins(bins) = op {
+                    let quantiles = statistics.quantiles(&bins.column)?;
+                    let mut edges: Vec<f64> =
+                        quantiles.windows(2).filter(|pair| pair[1] - pair[0] > MIN_BIN_WIDTH).map(|pair| pair[1]).collect();
+                    // The last edge is the maximum, which belongs in the last bin.
+                    edges.pop();
+                    bins.edges = edges;
+                }
+                Ok(())
+            },
+        )]
     }
 }

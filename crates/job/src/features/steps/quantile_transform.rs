@@ -44,6 +44,7 @@ pub const STEP: StepDefinition = StepDefinition {
 struct QuantileTransform {
     columns: Vec<String>,
     quantiles: u32,
+    /// The output distribution: `uniform` or `normal`.
     output: String,
 }
 
@@ -54,19 +55,19 @@ impl StepArguments for QuantileTransform {
             planner.replace(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
         let normal = self.output == "normal";
-        let unfitted =
+        let unfitted_op =
             |column: &String| FeatureOp::Quantiles(QuantileTransformOp { column: column.clone(), edges: Vec::new(), normal });
-        let ops = names.iter().map(unfitted).collect();
-        let last = f64::from(self.quantiles - 1);
-        let probabilities = (0..self.quantiles).map(|i| f64::from(i) / last).collect();
+        let ops = names.iter().map(unfitted_op).collect();
+        let last_index = f64::from(self.quantiles - 1);
+        let probabilities = (0..self.quantiles).map(|i| f64::from(i) / last_index).collect();
         vec![StepAction::fit_constants(
             "quantile_transform",
             FeatureStatistic::Quantiles(probabilities),
             names,
             ops,
-            |op, facts| {
+            |op, statistics| {
                 if let FeatureOp::Quantiles(quantiles) = op {
-                    quantiles.edges = facts.quantiles(&quantiles.column)?;
+                    quantiles.edges = statistics.quantiles(&quantiles.column)?;
                 }
                 Ok(())
             },

@@ -20,34 +20,37 @@ pub const STEP: StepDefinition = StepDefinition {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Rename {
+    /// Pairs of old and new column names.
     names: Vec<(String, String)>,
 }
 
 impl StepArguments for Rename {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let names = self.names;
-        let mut moved: Vec<(usize, String)> = Vec::new();
-        let mut taken = BTreeSet::new();
+        // Collect the column positions first and rename afterward, so that names can be swapped.
+        let mut renames: Vec<(usize, String)> = Vec::new();
+        let mut new_names = BTreeSet::new();
         for (old, new) in &names {
-            let place = format!("{}.{old}", planner.step_path);
-            if !planner.validate_column(&place, old, |_| true, "feature columns", false) {
+            let key_path = format!("{}.{old}", planner.step_path);
+            if !planner.validate_column(&key_path, old, |_| true, "feature columns", false) {
                 continue;
             }
-            if new.is_empty() || !taken.insert(new.as_str()) {
+            if new.is_empty() || !new_names.insert(new.as_str()) {
                 planner.errors.push(JobError::at(
-                    &place,
+                    &key_path,
                     format!("invalid new name `{new}`: it must not be empty or be used for two columns"),
                 ));
-            } else if planner.frame.get(new).is_some() && !names.iter().any(|(o, _)| o == new) {
-                let error = JobError::at(&place, format!("column `{new}` already exists"));
+            } else if planner.schema.get(new).is_some() && !names.iter().any(|(o, _)| o == new) {
+                // The new name belongs to a column that is not itself being renamed.
+                let error = JobError::at(&key_path, format!("column `{new}` already exists"));
                 planner.errors.push(error.hint("drop it first, or choose another name"));
-            } else if let Some(at) = planner.frame.position(old) {
-                moved.push((at, new.clone()));
+            } else if let Some(position) = planner.schema.position(old) {
+                renames.push((position, new.clone()));
             }
         }
-        for (at, new) in moved {
+        for (position, new) in renames {
             let description = format!("renamed to `{new}` by {}", planner.step_path);
-            let old = std::mem::replace(&mut planner.frame.cols[at].name, new);
+            let old = std::mem::replace(&mut planner.schema.cols[position].name, new);
             planner.note(&old, description);
         }
         vec![StepAction::Ready(vec![FeatureOp::Rename(names)])]

@@ -49,8 +49,8 @@ struct Robust {
 }
 
 fn validate_quantiles(args: ParsedArguments) -> Result<Value, ArgumentError> {
-    let two = args.get("quantiles").and_then(|two| serde_json::from_value::<[f64; 2]>(two.clone()).ok());
-    match two {
+    let quantiles = args.get("quantiles").and_then(|quantiles| serde_json::from_value::<[f64; 2]>(quantiles.clone()).ok());
+    match quantiles {
         Some([low, high]) if 0.0 <= low && low < high && high <= 1.0 => Ok(Value::Object(args)),
         _ => Err((
             "quantiles",
@@ -63,11 +63,17 @@ fn validate_quantiles(args: ParsedArguments) -> Result<Value, ArgumentError> {
 impl StepArguments for Robust {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let Robust { columns, quantiles: [low, high], center, scale } = self;
-        scaling::plan(planner, "robust", &columns, FeatureStatistic::Quantiles(vec![low, 0.5, high]), move |facts, column| {
-            let found = facts.quantiles(column)?;
-            let (median, distance) = (found[1], found[2] - found[0]);
-            // If the quantile range is 0 because most values are equal, do not scale the column.
-            Ok((if center { median } else { 0.0 }, if scale && distance > 0.0 { 1.0 / distance } else { 1.0 }))
-        })
+        scaling::plan(
+            planner,
+            "robust",
+            &columns,
+            FeatureStatistic::Quantiles(vec![low, 0.5, high]),
+            move |statistics, column| {
+                let quantile_values = statistics.quantiles(column)?;
+                let (median, quantile_range) = (quantile_values[1], quantile_values[2] - quantile_values[0]);
+                // If the quantile range is 0 because most values are equal, do not scale the column.
+                Ok((if center { median } else { 0.0 }, if scale && quantile_range > 0.0 { 1.0 / quantile_range } else { 1.0 }))
+            },
+        )
     }
 }

@@ -92,11 +92,12 @@ fn validate_criterion(args: ParsedArguments) -> Result<Value, ArgumentError> {
         .into_iter()
         .filter(|key| args.get(*key).is_some_and(|v| !v.is_null()))
         .collect();
+    // The criteria that start with `f` (`fpr`, `fdr` and `fwe`) are thresholds on p-values.
     let needs_p_values = criteria.iter().any(|key| key.starts_with('f'));
-    let by = args.get("by").and_then(Value::as_str);
+    let score_function = args.get("by").and_then(Value::as_str);
     match criteria.len() {
         0 => Err(("columns", "no selection criterion is set", "add `top: 10`, or one of share, fpr, fdr, fwe, above")),
-        1 if needs_p_values && by != Some("test") => {
+        1 if needs_p_values && score_function != Some("test") => {
             Err(("by", "this scoring function does not produce p-values", "use `top`, `share` or `above`"))
         }
         1 => Ok(Value::Object(args)),
@@ -108,12 +109,19 @@ fn validate_criterion(args: ParsedArguments) -> Result<Value, ArgumentError> {
 #[serde(deny_unknown_fields)]
 struct Select {
     columns: Vec<String>,
+    /// The scoring function: `test`, `mutual_information` or `variance`.
     by: String,
+    /// Number of columns to keep.
     top: Option<usize>,
+    /// Fraction of the columns to keep.
     share: Option<f64>,
+    /// False positive rate.
     fpr: Option<f64>,
+    /// False discovery rate.
     fdr: Option<f64>,
+    /// Family-wise error rate.
     fwe: Option<f64>,
+    /// Score that a column must exceed to be kept.
     above: Option<f64>,
     target_type: Option<String>,
 }
@@ -123,37 +131,38 @@ type ScoredColumn = (String, f64, f64);
 
 impl StepArguments for Select {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let fits = |ty: FeatureType| ty.is_numeric_feature() || ty.is_category();
+        let is_supported_type = |ty: FeatureType| ty.is_numeric_feature() || ty.is_category();
         let expected = "numeric or categorical columns that are not encoded yet";
-        let is_supported = |column: &FeatureColumn| column.ty().is_some_and(fits);
+        let is_supported = |column: &FeatureColumn| column.ty().is_some_and(is_supported_type);
         let names = planner.select(&self.columns, is_supported, is_supported, expected, false);
-        let reminder = if self.by == "variance" { None } else { self.check_target(planner) };
-        let is_text = |name: &&String| {
-            let column = planner.frame.get(name);
+        let target_warning = if self.by == "variance" { None } else { self.check_target(planner) };
+        let is_categorical = |name: &&String| {
+            let column = planner.schema.get(name);
             column.is_some_and(|c| c.categorical || c.ty().is_some_and(|ty| !ty.is_numeric_feature()))
         };
-        let texts: Vec<String> = match self.by.as_str() {
+        // Mutual information treats every column as categorical.
+        let categorical_columns: Vec<String> = match self.by.as_str() {
             "mutual_information" => names.clone(),
-            _ => names.iter().filter(is_text).cloned().collect(),
+            _ => names.iter().filter(is_categorical).cloned().collect(),
         };
-        if self.by == "variance" && !texts.is_empty() {
+        if self.by == "variance" && !categorical_columns.is_empty() {
             planner.error(
                 "columns",
-                format!("cannot compute the variance of non-numeric column `{}`", texts[0]),
+                format!("cannot compute the variance of non-numeric column `{}`", categorical_columns[0]),
                 "list only numeric columns",
             );
         }
         let statistic = if self.by == "variance" {
             FeatureStatistic::Moments
         } else {
-            FeatureStatistic::Relations { limit: MAX_CATEGORIES, texts }
+            FeatureStatistic::Relations { limit: MAX_CATEGORIES, categorical_columns }
         };
         let (label, columns) = (format!("select ({})", self.by), names.clone());
-        let change = move |facts: &mut StepStatistics<'_>| {
-            if let Some(reminder) = &reminder {
-                facts.warn_step(reminder);
+        let change = move |statistics: &mut StepStatistics<'_>| {
+            if let Some(target_warning) = &target_warning {
+                statistics.warn_step(target_warning);
             }
-            Ok(FeatureSetChange { excluded: self.rejected_columns(&names, facts)?, ..FeatureSetChange::default() })
+            Ok(FeatureSetChange { excluded: self.rejected_columns(&names, statistics)?, ..FeatureSetChange::default() })
         };
         vec![StepAction::fit_schema(label, statistic, columns, change)]
     }
@@ -162,11 +171,12 @@ impl StepArguments for Select {
 impl Select {
     /// Checks that the target suits the test. Returns a warning if it is only assumed to be continuous.
     fn check_target(&self, planner: &mut FeaturePlanner<'_>) -> Option<String> {
-        let categorical = self.target_type.as_deref().map(|word| word == "categorical");
+        let categorical = self.target_type.as_deref().map(|target_type| target_type == "categorical");
         let needs_classes = self.by == "mutual_information";
         let preferred = if categorical.unwrap_or(needs_classes) { TargetType::Multiclass } else { TargetType::Numbers };
         let continuous = planner.resolve_target("by", preferred)? == TargetType::Numbers;
         let name = planner.job.columns.target.clone()?;
+        // The explicit `target_type` contradicts the resolved type.
         if categorical == Some(continuous) {
             let actual = if continuous { "continuous" } else { "categorical" };
             let message = format!("target `{name}` is {actual}, according to the task, its type or an earlier step");
@@ -175,20 +185,21 @@ impl Select {
             let message = format!("mutual information needs class labels, and target `{name}` is continuous");
             planner.error("by", message, "use `by: test`");
         }
-        let assumed = continuous && categorical.is_none() && planner.job.train.is_none();
-        assumed.then(|| format!("treats target `{name}` as continuous; set `target_type: categorical` if it holds class labels"))
+        let is_assumed_continuous = continuous && categorical.is_none() && planner.job.train.is_none();
+        is_assumed_continuous
+            .then(|| format!("treats target `{name}` as continuous; set `target_type: categorical` if it holds class labels"))
     }
 
     /// Scores the columns and returns those that are not selected.
-    fn rejected_columns(&self, names: &[String], facts: &mut StepStatistics<'_>) -> Result<Vec<String>, FeatureFitError> {
+    fn rejected_columns(&self, names: &[String], statistics: &mut StepStatistics<'_>) -> Result<Vec<String>, FeatureFitError> {
         let mut scored: Vec<ScoredColumn> = Vec::with_capacity(names.len());
         for name in names {
             scored.push(match self.by.as_str() {
-                "variance" => (name.clone(), facts.moments(name)?.variance, 0.0),
-                "mutual_information" => (name.clone(), facts.relation(name)?.mutual_information().unwrap_or(0.0), 0.0),
+                "variance" => (name.clone(), statistics.moments(name)?.variance, 0.0),
+                "mutual_information" => (name.clone(), statistics.relation(name)?.mutual_information().unwrap_or(0.0), 0.0),
                 _ => {
-                    let tested = facts.relation(name)?.test();
-                    (name.clone(), tested.score, if tested.p.is_nan() { 1.0 } else { tested.p })
+                    let test_result = statistics.relation(name)?.test();
+                    (name.clone(), test_result.statistic, if test_result.p_value.is_nan() { 1.0 } else { test_result.p_value })
                 }
             });
         }
@@ -197,41 +208,46 @@ impl Select {
             let by_score = b.1.total_cmp(&a.1);
             if self.above.is_some() { by_score } else { a.2.total_cmp(&b.2).then(by_score) }
         });
-        let kept = self.selected_count(&scored);
-        if kept == 0 {
+        let selected_count = self.selected_count(&scored);
+        if selected_count == 0 {
             let best =
                 scored.first().map(|(name, score, p)| format!("the best is `{name}` with a score of {score:.4} and p = {p:.4}"));
-            return Err(facts.step_error(&format!("no column was selected: {}", best.unwrap_or_default())));
+            return Err(statistics.step_error(&format!("no column was selected: {}", best.unwrap_or_default())));
         }
-        let out: Vec<String> = scored.drain(kept..).map(|(name, _, _)| name).collect();
-        if !out.is_empty() {
-            let more = if out.len() > MAX_NAMES_IN_WARNING {
-                format!(" and {} more", out.len() - MAX_NAMES_IN_WARNING)
+        let rejected_names: Vec<String> = scored.drain(selected_count..).map(|(name, _, _)| name).collect();
+        if !rejected_names.is_empty() {
+            let overflow_suffix = if rejected_names.len() > MAX_NAMES_IN_WARNING {
+                format!(" and {} more", rejected_names.len() - MAX_NAMES_IN_WARNING)
             } else {
                 String::new()
             };
-            facts.warn_step(&format!("dropped {}{more}", out[..out.len().min(MAX_NAMES_IN_WARNING)].join(", ")));
+            statistics.warn_step(&format!(
+                "dropped {}{overflow_suffix}",
+                rejected_names[..rejected_names.len().min(MAX_NAMES_IN_WARNING)].join(", ")
+            ));
         }
-        Ok(out)
+        Ok(rejected_names)
     }
 
     /// Returns the number of columns to keep. `scored` must be sorted with the best column first.
     fn selected_count(&self, scored: &[ScoredColumn]) -> usize {
-        let all = scored.len();
-        let below = |limit: f64| scored.iter().filter(|(_, _, p)| *p < limit).count();
+        let column_count = scored.len();
+        let count_below = |limit: f64| scored.iter().filter(|(_, _, p)| *p < limit).count();
         if let Some(top) = self.top {
-            return top.min(all);
+            return top.min(column_count);
         }
         if let Some(share) = self.share {
-            return ((all as f64 * share) as usize).max(1);
+            return ((column_count as f64 * share) as usize).max(1);
         }
         if let Some(fdr) = self.fdr {
-            let passes = |i: &usize| scored[*i].2 <= fdr * (*i + 1) as f64 / all as f64;
-            return (0..all).rev().find(passes).map_or(0, |last| last + 1);
+            // Benjamini-Hochberg: keep all columns up to the largest rank k whose p-value is at most `fdr * k / n`.
+            let passes = |i: &usize| scored[*i].2 <= fdr * (*i + 1) as f64 / column_count as f64;
+            return (0..column_count).rev().find(passes).map_or(0, |last| last + 1);
         }
         if let Some(above) = self.above {
             return scored.iter().filter(|(_, score, _)| *score > above).count();
         }
-        self.fpr.map_or(0, below) + self.fwe.map_or(0, |fwe| below(fwe / all as f64))
+        // Exactly one of `fpr` and `fwe` is set here. The latter applies the Bonferroni correction.
+        self.fpr.map_or(0, count_below) + self.fwe.map_or(0, |fwe| count_below(fwe / column_count as f64))
     }
 }

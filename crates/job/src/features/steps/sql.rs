@@ -21,6 +21,7 @@ pub const STEP: StepDefinition = StepDefinition {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SqlStepArgs {
+    /// Pairs of output column name and SQL expression, in evaluation order.
     expressions: Vec<(String, String)>,
 }
 
@@ -38,8 +39,8 @@ fn plan_expression(planner: &mut FeaturePlanner<'_>, column: &str, expression: &
         planner.errors.push(JobError::at(path, "the column name is empty"));
         return None;
     }
-    let planned = match planner.sql.plan(&path, expression, &planner.frame.inputs(), &planner.job.params) {
-        Ok(planned) => planned,
+    let expression_plan = match planner.sql.plan(&path, expression, &planner.schema.inputs(), &planner.job.params) {
+        Ok(expression_plan) => expression_plan,
         Err(error) => {
             let error = refine_unknown_column_error(planner, &path, error);
             planner.errors.push(error);
@@ -48,24 +49,24 @@ fn plan_expression(planner: &mut FeaturePlanner<'_>, column: &str, expression: &
             return None;
         }
     };
-    reject_target_reads(planner, &path, &planned.reads);
-    put_output_column(planner, &path, column, planned.ty);
-    let params = planned.params.iter().filter_map(|p| Some((p.clone(), planner.job.params.get(p)?.clone()))).collect();
+    reject_target_reads(planner, &path, &expression_plan.reads);
+    put_output_column(planner, &path, column, expression_plan.ty);
+    let params = expression_plan.params.iter().filter_map(|p| Some((p.clone(), planner.job.params.get(p)?.clone()))).collect();
     Some(FeatureOp::Sql(SqlColumn {
         column: column.to_string(),
         expression: expression.to_string(),
         params,
-        reads: planned.reads,
-        data_type: planned.ty,
+        reads: expression_plan.reads,
+        data_type: expression_plan.ty,
     }))
 }
 
 /// Replaces a "not found" error with a more precise one if the column was removed or encoded.
 fn refine_unknown_column_error(planner: &FeaturePlanner<'_>, path: &str, error: JobError) -> JobError {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return error };
-    let Some(col) = planner.frame.cols.iter().find(|c| c.name == *name) else { return error };
-    match (&col.gone, &col.kind) {
-        (Some(_), _) => planner.frame.unknown_column_error(path, name),
+    let Some(col) = planner.schema.cols.iter().find(|c| c.name == *name) else { return error };
+    match (&col.removed_by, &col.kind) {
+        (Some(_), _) => planner.schema.unknown_column_error(path, name),
         (None, FeatureColumnKind::Plain(_)) => error,
         (None, kind) => JobError::at(path, format!("column `{name}` is {} and cannot be read by an expression", kind.name()))
             .hint("move the expression before the step that encodes it"),
@@ -74,20 +75,22 @@ fn refine_unknown_column_error(planner: &FeaturePlanner<'_>, path: &str, error: 
 
 fn reject_target_reads(planner: &mut FeaturePlanner<'_>, path: &str, reads: &[String]) {
     for name in reads {
-        if planner.frame.get(name).and_then(|c| c.role.as_deref()) == Some("target") {
+        if planner.schema.get(name).and_then(|c| c.role.as_deref()) == Some("target") {
             let error = JobError::at(path, format!("the expression reads the target `{name}`"));
             planner.errors.push(error.hint("a feature derived from the target cannot be computed when scoring"));
         }
     }
 }
 
+/// Adds or replaces the output column. Records an error if it would replace a role column.
 fn put_output_column(planner: &mut FeaturePlanner<'_>, path: &str, column: &str, ty: FeatureType) {
-    let old = planner.frame.get(column);
-    if let Some(role) = old.and_then(|c| c.role.clone()) {
+    let existing_column = planner.schema.get(column);
+    if let Some(role) = existing_column.and_then(|c| c.role.clone()) {
         let error = JobError::at(path, format!("`{column}` has the role {role} and cannot be replaced by a feature"));
         planner.errors.push(error.hint("give the new column another name"));
         return;
     }
-    let categorical = old.is_some_and(|c| c.categorical) && ty.is_integer();
-    planner.frame.put(FeatureColumn { categorical, ..FeatureColumn::plain(column, ty) });
+    // A replaced column stays categorical only if its new values are integers.
+    let categorical = existing_column.is_some_and(|c| c.categorical) && ty.is_integer();
+    planner.schema.put(FeatureColumn { categorical, ..FeatureColumn::plain(column, ty) });
 }

@@ -34,6 +34,7 @@ struct Standardize {
     scale: bool,
 }
 
+/// Returns the default of `center` and `scale`.
 fn yes() -> bool {
     true
 }
@@ -41,8 +42,9 @@ fn yes() -> bool {
 impl StepArguments for Standardize {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let Standardize { columns, center, scale } = self;
-        scaling::plan_from_moments(planner, "standardize", &columns, move |m| {
-            (if center { m.mean } else { 0.0 }, if scale { 1.0 / m.variance.sqrt() } else { 1.0 })
+        scaling::plan_from_moments(planner, "standardize", &columns, move |moments| {
+            // Return the shift and the scale.
+            (if center { moments.mean } else { 0.0 }, if scale { 1.0 / moments.variance.sqrt() } else { 1.0 })
         })
     }
 }

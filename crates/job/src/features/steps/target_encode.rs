@@ -64,6 +64,7 @@ struct TargetEncode {
     suffix: Option<String>,
 }
 
+/// Returns the default number of folds.
 fn five() -> u32 {
     5
 }
@@ -97,28 +98,33 @@ pub(super) fn plan(
     }
     let seed = planner.job.seed;
     // In a time-based split, a row is encoded from the earlier folds. Otherwise it is encoded from all other folds.
-    let cuts = match &planner.job.split {
+    let time_boundaries = match &planner.job.split {
         Some(SplitSpec::Time(split)) => split.cuts(folds),
         _ => Vec::new(),
     };
-    let folds = if cuts.is_empty() { folds.max(2) } else { cuts.len() as u32 + 1 };
-    let group = planner.job.columns.split_group().filter(|_| cuts.is_empty()).map(str::to_owned);
-    let statistic = FeatureStatistic::Targets { limit: MAX_CATEGORIES, folds, seed, cuts: cuts.clone() };
-    vec![StepAction::fit_constants(label, statistic, names, ops, move |op, facts| {
+    let folds = if time_boundaries.is_empty() { folds.max(2) } else { time_boundaries.len() as u32 + 1 };
+    // Rows of the same group share a fold, unless the folds are time-based.
+    let group_column = planner.job.columns.split_group().filter(|_| time_boundaries.is_empty()).map(str::to_owned);
+    let statistic = FeatureStatistic::Targets { limit: MAX_CATEGORIES, folds, seed, cuts: time_boundaries.clone() };
+    vec![StepAction::fit_constants(label, statistic, names, ops, move |op, statistics| {
         if let FeatureOp::Table(table) = op {
-            let (targets, by_time) = (facts.targets(&table.column)?, !cuts.is_empty());
+            let (targets, is_time_based) = (statistics.targets(&table.column)?, !time_boundaries.is_empty());
             let full_encoding = encode_from_folds(targets, &|_| true, &encode);
             table.names = targets.values.iter().map(|(value, _)| String::from_utf8_lossy(&value.0).into_owned()).collect();
-            (table.numbers, table.unseen, table.missing) = (full_encoding.of, full_encoding.unseen, full_encoding.missing);
-            let others = |fold: usize| move |other: usize| if by_time { other < fold } else { other != fold };
-            let folds = (0..targets.all.0.len()).map(|fold| encode_from_folds(targets, &others(fold), &encode)).collect();
-            table.crossed = Some(CrossFitting { seed, folds, cuts: cuts.clone(), group: group.clone() });
-            if let Some(group) = group.as_ref().filter(|_| targets.all.0.iter().filter(|fold| fold.weight > 0.0).count() < 2) {
+            (table.numbers, table.unseen, table.missing) = (full_encoding.values, full_encoding.unseen, full_encoding.missing);
+            let source_folds = |fold: usize| move |other: usize| if is_time_based { other < fold } else { other != fold };
+            let folds =
+                (0..targets.overall.0.len()).map(|fold| encode_from_folds(targets, &source_folds(fold), &encode)).collect();
+            table.cross_fitting = Some(CrossFitting { seed, folds, cuts: time_boundaries.clone(), group: group_column.clone() });
+            // Cross-fitting needs at least two non-empty folds.
+            if let Some(group_column) =
+                group_column.as_ref().filter(|_| targets.overall.0.iter().filter(|fold| fold.weight > 0.0).count() < 2)
+            {
                 let warning = format!(
-                    "is encoded as a constant in the training rows, because all groups of `{group}` lie in one fold; raise \
+                    "is encoded as a constant in the training rows, because all groups of `{group_column}` lie in one fold; raise \
                      `folds`, or group by a column with more distinct values"
                 );
-                facts.warn(&table.column, &warning);
+                statistics.warn(&table.column, &warning);
             }
         }
         Ok(())
@@ -161,19 +167,19 @@ fn encode_from_folds(
     encode: &dyn Fn(WeightedMoments, WeightedMoments) -> f64,
 ) -> FoldEncoding {
     let sum = |folds: &MomentsByFold| -> WeightedMoments {
-        folds.0.iter().enumerate().filter(|(fold, _)| use_fold(*fold)).map(|(_, tally)| *tally).sum()
+        folds.0.iter().enumerate().filter(|(fold, _)| use_fold(*fold)).map(|(_, moments)| *moments).sum()
     };
-    let mut all = sum(&targets.all);
-    if all.weight == 0.0 {
+    let mut overall = sum(&targets.overall);
+    if overall.weight == 0.0 {
         // The selected folds are empty. This happens if all rows are in one fold, and for the first fold of a
         // time-based split. All categories then get the same mean, taken from the first non-empty fold.
-        all = targets.all.0.iter().copied().find(|tally| tally.weight > 0.0).unwrap_or_default();
+        overall = targets.overall.0.iter().copied().find(|moments| moments.weight > 0.0).unwrap_or_default();
     }
-    let number = |folds: &MomentsByFold| encode(sum(folds), all);
+    let encode_category = |folds: &MomentsByFold| encode(sum(folds), overall);
     FoldEncoding {
-        of: targets.values.iter().map(|(_, folds)| number(folds)).collect(),
-        unseen: Some(encode(WeightedMoments::default(), all)),
-        missing: Some(number(&targets.missing)),
+        values: targets.values.iter().map(|(_, folds)| encode_category(folds)).collect(),
+        unseen: Some(encode(WeightedMoments::default(), overall)),
+        missing: Some(encode_category(&targets.missing)),
     }
 }
 
@@ -188,8 +194,8 @@ fn smoothed_mean(category: WeightedMoments, overall: WeightedMoments, smoothing:
     let category_weight = match smoothing {
         Some(rows) => category.weight / (category.weight + rows),
         None => {
-            let between = overall.deviation / overall.weight * category.weight;
-            between / (between + category.deviation / category.weight)
+            let scaled_overall_variance = overall.squared_deviations / overall.weight * category.weight;
+            scaled_overall_variance / (scaled_overall_variance + category.squared_deviations / category.weight)
         }
     };
     // The weight is NaN if the target is constant, because both variances are then 0.

@@ -53,10 +53,12 @@ impl StepArguments for TfIdf {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         // Sources: scikit-learn's user guide, 7.2.3.4; Spark's `IDF`.
         let weight: fn(f64, f64) -> f64 = match self.0.idf.as_deref() {
-            Some("plain") => |texts, containing| math::ln(texts / containing) + 1.0,
-            Some("spark") => |texts, containing| math::ln((1.0 + texts) / (1.0 + containing)),
-            _ => |texts, containing| math::ln((1.0 + texts) / (1.0 + containing)) + 1.0,
+            Some("plain") => |document_count, document_frequency| math::ln(document_count / document_frequency) + 1.0,
+            Some("spark") => |document_count, document_frequency| math::ln((1.0 + document_count) / (1.0 + document_frequency)),
+            _ => |document_count, document_frequency| math::ln((1.0 + document_count) / (1.0 + document_frequency)) + 1.0,
         };
-        plan_vocabulary(&self.0, planner, "tf_idf", move |texts, containing| Some(weight(texts, containing)))
+        plan_vocabulary(&self.0, planner, "tf_idf", move |document_count, document_frequency| {
+            Some(weight(document_count, document_frequency))
+        })
     }
 }

@@ -57,7 +57,9 @@ struct Woe {
 impl StepArguments for Woe {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let supervised = !target_encode::reject_unsupervised(planner);
-        if supervised && planner.resolve_target("columns", TargetType::Binary).is_some_and(|found| found != TargetType::Binary) {
+        if supervised
+            && planner.resolve_target("columns", TargetType::Binary).is_some_and(|target_type| target_type != TargetType::Binary)
+        {
             planner.error(
                 "columns",
                 "weight of evidence requires a binary target",
@@ -77,9 +79,10 @@ fn weight_of_evidence(category: WeightedMoments, overall: WeightedMoments, regul
     if category.weight == 0.0 {
         return 0.0;
     }
-    let share = |category: f64, overall: f64| (category + regularization) / (overall + 2.0 * regularization);
-    let positives = share(category.weight * category.mean, overall.weight * overall.mean);
-    let negatives = share(category.weight * (1.0 - category.mean), overall.weight * (1.0 - overall.mean));
+    let smoothed_fraction = |category: f64, overall: f64| (category + regularization) / (overall + 2.0 * regularization);
+    // The target is 0 or 1, so a mean is the fraction of positive rows.
+    let positives = smoothed_fraction(category.weight * category.mean, overall.weight * overall.mean);
+    let negatives = smoothed_fraction(category.weight * (1.0 - category.mean), overall.weight * (1.0 - overall.mean));
     // Without regularization, a category with only one class would be infinite, so clamp both fractions.
     math::ln(positives.max(f64::MIN_POSITIVE)) - math::ln(negatives.max(f64::MIN_POSITIVE))
 }

@@ -94,9 +94,12 @@ struct Word2Vec {
     stop_words: Option<OneOrMany<String>>,
     vector_size: usize,
     window: u32,
+    /// Minimum number of occurrences of a word.
     min_count: u64,
     max_terms: Option<usize>,
+    /// Number of negative samples per context word.
     negative: u32,
+    /// Relative frequency above which a word is downsampled.
     sample: f64,
     epochs: u32,
     learning_rate: f64,
@@ -105,14 +108,17 @@ struct Word2Vec {
 impl StepArguments for Word2Vec {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let columns = select_text_columns(planner, &self.columns);
+        // Embeddings are trained on single words, so the n-gram range is (1, 1).
         let analysis = build_analysis(planner, self.lowercase, self.pattern, self.stop_words, (1, 1));
-        let capacity = MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / self.vector_size.saturating_mul(columns.len()).max(1));
-        let (most_words, limit_is_explicit) = (self.max_terms.unwrap_or(capacity), self.max_terms.is_some());
-        if most_words > capacity {
+        // All columns of the step share the budget of `MAX_VECTOR_COMPONENTS` embedding values.
+        let max_vocabulary_size =
+            MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / self.vector_size.saturating_mul(columns.len()).max(1));
+        let (max_words, limit_is_explicit) = (self.max_terms.unwrap_or(max_vocabulary_size), self.max_terms.is_some());
+        if max_words > max_vocabulary_size {
             let message = format!(
-                "the embeddings of {most_words} words per column would exceed the limit of {MAX_VECTOR_COMPONENTS} values"
+                "the embeddings of {max_words} words per column would exceed the limit of {MAX_VECTOR_COMPONENTS} values"
             );
-            planner.error("max_terms", message, format!("set it to at most {capacity}, or lower `vector_size`"));
+            planner.error("max_terms", message, format!("set it to at most {max_vocabulary_size}, or lower `vector_size`"));
         }
         let mut actions = Vec::new();
         for column in columns {
@@ -127,8 +133,8 @@ impl StepArguments for Word2Vec {
                 size: self.vector_size,
                 window: self.window,
                 negative: self.negative,
-                least_times: self.min_count,
-                most_words,
+                min_count: self.min_count,
+                max_words,
                 sample: self.sample,
                 epochs: self.epochs,
                 learning_rate: self.learning_rate,
@@ -140,8 +146,8 @@ impl StepArguments for Word2Vec {
                 vectors: Arc::default(),
                 outputs,
             });
-            actions.push(StepAction::fit_constants("word2vec", statistic, vec![column], vec![op], move |op, facts| {
-                fit(op, facts, limit_is_explicit)
+            actions.push(StepAction::fit_constants("word2vec", statistic, vec![column], vec![op], move |op, statistics| {
+                fit(op, statistics, limit_is_explicit)
             }));
         }
         actions
@@ -150,17 +156,17 @@ impl StepArguments for Word2Vec {
 
 /// Stores the trained embeddings in the operation. Warns if the vocabulary was truncated, unless the job set
 /// `max_terms` itself.
-fn fit(op: &mut FeatureOp, facts: &mut StepStatistics<'_>, limit_is_explicit: bool) -> Result<(), FeatureFitError> {
+fn fit(op: &mut FeatureOp, statistics: &mut StepStatistics<'_>, limit_is_explicit: bool) -> Result<(), FeatureFitError> {
     let FeatureOp::Embed(embed) = op else { return Ok(()) };
-    let found = facts.word_vectors(&embed.column)?;
-    let (kept, left_out) = (found.vectors.words().len(), found.left_out);
-    embed.vectors = Arc::new(found.vectors.clone());
-    if left_out > 0 && !limit_is_explicit {
+    let trained_embeddings = statistics.word_vectors(&embed.column)?;
+    let (vocabulary_size, omitted_words) = (trained_embeddings.vectors.words().len(), trained_embeddings.dropped_words);
+    embed.vectors = Arc::new(trained_embeddings.vectors.clone());
+    if omitted_words > 0 && !limit_is_explicit {
         let warning = format!(
-            "has embeddings for {kept} words, and {left_out} rarer words exceeded the size limit; lower `vector_size` \
+            "has embeddings for {vocabulary_size} words, and {omitted_words} rarer words exceeded the size limit; lower `vector_size` \
                  to include more"
         );
-        facts.warn(&embed.column, &warning);
+        statistics.warn(&embed.column, &warning);
     }
     Ok(())
 }

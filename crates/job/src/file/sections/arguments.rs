@@ -24,54 +24,60 @@ pub fn read_arguments(
     owner: &ArgumentOwner,
     params: &'static [ParameterSpec],
     node: &YamlNode,
-    at: &str,
+    key_path: &str,
 ) -> Option<ParsedArguments> {
-    let before = reader.diagnostics.len();
+    let initial_error_count = reader.diagnostics.len();
     let mut args = ParsedArguments::new();
     if let YamlValue::Map(_) = node.value {
-        for entry in reader.entries(node, at)?.iter().filter(|entry| !entry.value.is_null()) {
-            let Some(row) = find_parameter(reader, owner, params, entry, at) else { continue };
-            let canonical_path = join(at, row.name);
-            if let Some(place) = reader.spans.get(&join(at, &entry.key)) {
-                reader.spans.insert(&canonical_path, place);
+        for entry in reader.entries(node, key_path)?.iter().filter(|entry| !entry.value.is_null()) {
+            let Some(parameter) = find_parameter(reader, owner, params, entry, key_path) else { continue };
+            let canonical_path = join(key_path, parameter.name);
+            if let Some(span) = reader.spans.get(&join(key_path, &entry.key)) {
+                reader.spans.insert(&canonical_path, span);
             }
-            if let Some(value) = read_value(reader, row, &entry.value, &canonical_path)
-                && args.insert(row.name.into(), value).is_some()
+            if let Some(value) = read_value(reader, parameter, &entry.value, &canonical_path)
+                && args.insert(parameter.name.into(), value).is_some()
             {
-                let message = format!("`{}` and another key both set `{}`", shorten(&entry.key), row.name);
-                reader.error(entry.place, &canonical_path, message).help("keep one of them");
+                let message = format!("`{}` and another key both set `{}`", shorten(&entry.key), parameter.name);
+                reader.error(entry.span, &canonical_path, message).set_hint("keep one of them");
             }
         }
     } else if matches!(params[0].default, ParameterDefault::Depends(_)) {
-        let keys: Vec<&str> = params.iter().map(|row| row.name).collect();
-        reader.expected(node, at, "a map").help(format!("valid keys: {}", keys.join(", ")));
-    } else if let Some(value) = read_value(reader, &params[0], node, at) {
+        let keys: Vec<&str> = params.iter().map(|parameter| parameter.name).collect();
+        reader.report_expected(node, key_path, "a map").set_hint(format!("valid keys: {}", keys.join(", ")));
+    } else if let Some(value) = read_value(reader, &params[0], node, key_path) {
         args.insert(params[0].name.into(), value);
     }
     // The coordinator's errors refer to the `as` key of `hash` by its stored name, `output`.
-    if let Some(place) = reader.spans.get(&join(at, "as")) {
-        reader.spans.insert(join(at, "output"), place);
+    if let Some(span) = reader.spans.get(&join(key_path, "as")) {
+        reader.spans.insert(join(key_path, "output"), span);
     }
-    if reader.diagnostics.len() > before {
+    if reader.diagnostics.len() > initial_error_count {
         return None;
     }
     // Fill in defaults, and report missing required parameters.
-    for row in params {
-        match row.default.value() {
-            _ if args.contains_key(row.name) => {}
-            Some(value) => drop(args.insert(row.name.into(), value)),
-            None if row.default == ParameterDefault::Required => {
-                let needed = params.iter().filter(|row| row.default == ParameterDefault::Required);
-                let keys: Vec<String> = needed.map(|row| format!("{}: …", row.name)).collect();
-                let place = reader.place(at, node);
-                let what = if row.range == ParameterRange::Columns { row.doc.to_owned() } else { row.range.describe() };
-                let hint = format!("write `{}: {{{}}}`, with {what}", owner.name, keys.join(", "));
-                reader.error(place, &join(at, row.name), format!("`{at}` requires `{}`", row.name)).help(hint);
+    for parameter in params {
+        match parameter.default.value() {
+            _ if args.contains_key(parameter.name) => {}
+            Some(value) => drop(args.insert(parameter.name.into(), value)),
+            None if parameter.default == ParameterDefault::Required => {
+                let required_parameters = params.iter().filter(|parameter| parameter.default == ParameterDefault::Required);
+                let keys: Vec<String> = required_parameters.map(|parameter| format!("{}: …", parameter.name)).collect();
+                let span = reader.span_of(key_path, node);
+                let description = if parameter.range == ParameterRange::Columns {
+                    parameter.doc.to_owned()
+                } else {
+                    parameter.range.describe()
+                };
+                let hint = format!("write `{}: {{{}}}`, with {description}", owner.name, keys.join(", "));
+                reader
+                    .error(span, &join(key_path, parameter.name), format!("`{key_path}` requires `{}`", parameter.name))
+                    .set_hint(hint);
             }
-            None => drop(args.insert(row.name.into(), Value::Null)),
+            None => drop(args.insert(parameter.name.into(), Value::Null)),
         }
     }
-    (reader.diagnostics.len() == before).then_some(args)
+    (reader.diagnostics.len() == initial_error_count).then_some(args)
 }
 
 /// Finds the parameter that a key refers to by name or alias. Records an error if there is none.
@@ -80,67 +86,72 @@ fn find_parameter(
     owner: &ArgumentOwner,
     params: &'static [ParameterSpec],
     entry: &YamlEntry,
-    at: &str,
+    key_path: &str,
 ) -> Option<&'static ParameterSpec> {
-    let (name, at) = (shorten(&entry.key), join(at, &entry.key));
-    if let Some(row) = params.iter().find(|row| row.name == entry.key) {
-        return Some(row);
+    let (name, key_path) = (shorten(&entry.key), join(key_path, &entry.key));
+    if let Some(parameter) = params.iter().find(|parameter| parameter.name == entry.key) {
+        return Some(parameter);
     }
-    if let Some(row) = params.iter().find(|row| row.matches_name(&entry.key)) {
-        reader.note(entry.place, &at, format!("`{name}` is treated as `{}`", row.name));
-        return Some(row);
+    if let Some(parameter) = params.iter().find(|parameter| parameter.matches_name(&entry.key)) {
+        reader.note(entry.span, &key_path, format!("`{name}` is treated as `{}`", parameter.name));
+        return Some(parameter);
     }
-    if let Some((_, hint)) = owner.migration_hints.iter().find(|(known, _)| normalize_name(known) == normalize_name(&entry.key)) {
-        reader.error(entry.place, &at, format!("`{}` has no key `{name}`", owner.name)).help(*hint);
+    if let Some((_, hint)) =
+        owner.migration_hints.iter().find(|(foreign_key, _)| normalize_name(foreign_key) == normalize_name(&entry.key))
+    {
+        reader.error(entry.span, &key_path, format!("`{}` has no key `{name}`", owner.name)).set_hint(*hint);
     } else if owner.reserved.contains(&entry.key.as_str()) {
-        reader.not_supported_yet(entry.place, &at, &format!("`{name}` of `{}`", owner.name));
+        reader.not_supported_yet(entry.span, &key_path, &format!("`{name}` of `{}`", owner.name));
     } else {
-        let names: Vec<&str> = params.iter().map(|row| row.name).collect();
-        reader.error(entry.place, &at, format!("`{}` has no key `{name}`", owner.name)).help(did_you_mean(&entry.key, &names));
+        let names: Vec<&str> = params.iter().map(|parameter| parameter.name).collect();
+        reader
+            .error(entry.span, &key_path, format!("`{}` has no key `{name}`", owner.name))
+            .set_hint(did_you_mean(&entry.key, &names));
     }
     None
 }
 
 /// Reads the value of a parameter and validates it against the parameter's range.
-pub fn read_value(reader: &mut JobFileReader<'_>, param: &ParameterSpec, node: &YamlNode, at: &str) -> Option<Value> {
+pub fn read_value(reader: &mut JobFileReader<'_>, param: &ParameterSpec, node: &YamlNode, key_path: &str) -> Option<Value> {
     match param.range {
-        ParameterRange::Columns => read_column_patterns(reader, node, at),
-        ParameterRange::Text(_) => reader.name(node, at).map(Value::from),
-        ParameterRange::Sql => reader.sql(node, at).map(Value::from),
-        ParameterRange::Boolean => reader.boolean(node, at).map(Value::from),
-        ParameterRange::OneOf(words) => reader.keyword(node, at, words, &[]).map(Value::from),
-        ParameterRange::AnyOf(words) => {
-            reader.names(node, at)?;
-            let items = reader.items(node, at);
-            let read: Vec<_> = items.iter().map(|(at, item)| reader.keyword(item, at, words, &[]).map(Value::from)).collect();
-            read.into_iter().collect::<Option<Vec<Value>>>().map(Value::Array)
+        ParameterRange::Columns => read_column_patterns(reader, node, key_path),
+        ParameterRange::Text(_) => reader.name(node, key_path).map(Value::from),
+        ParameterRange::Sql => reader.sql(node, key_path).map(Value::from),
+        ParameterRange::Boolean => reader.boolean(node, key_path).map(Value::from),
+        ParameterRange::OneOf(keywords) => reader.keyword(node, key_path, keywords, &[]).map(Value::from),
+        ParameterRange::AnyOf(keywords) => {
+            reader.names(node, key_path)?;
+            let items = reader.items(node, key_path);
+            let values: Vec<_> =
+                items.iter().map(|(key_path, item)| reader.keyword(item, key_path, keywords, &[]).map(Value::from)).collect();
+            values.into_iter().collect::<Option<Vec<Value>>>().map(Value::Array)
         }
-        ParameterRange::Integer(least, most) => {
-            let value = reader.integer(node, at, least.into(), most.into())?;
+        ParameterRange::Integer(min, max) => {
+            let value = reader.integer(node, key_path, min.into(), max.into())?;
             u64::try_from(value).ok().map(Value::from)
         }
         ParameterRange::Number(..) | ParameterRange::Scalar | ParameterRange::Other(..) => {
-            let value = reader.json(node, at)?;
+            let value = reader.json(node, key_path)?;
             if param.range.accepts(&value) {
                 return Some(value);
             }
-            reader.expected(node, at, &param.range.describe());
+            reader.report_expected(node, key_path, &param.range.describe());
             None
         }
     }
 }
 
 /// Reads column patterns: names, `*`, `prefix_*` and `-name`.
-fn read_column_patterns(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<Value> {
-    let columns = reader.names(node, at)?;
-    let items = reader.items(node, at);
-    for (pattern, (at, item)) in columns.iter().zip(&items) {
+fn read_column_patterns(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<Value> {
+    let columns = reader.names(node, key_path)?;
+    let items = reader.items(node, key_path);
+    for (pattern, (key_path, item)) in columns.iter().zip(&items) {
         let body = pattern.strip_prefix('-').unwrap_or(pattern);
         if body.is_empty() || body.trim_end_matches('*').contains('*') || body.ends_with("**") {
-            let place = reader.place(at, item);
+            let span = reader.span_of(key_path, item);
             reader
-                .error(place, at, format!("`{}` is not a valid column pattern", shorten(pattern)))
-                .help("use a name, \"*\", \"prefix_*\" or \"-name\"; a wildcard is allowed only at the end");
+                .error(span, key_path, format!("`{}` is not a valid column pattern", shorten(pattern)))
+                .set_hint("use a name, \"*\", \"prefix_*\" or \"-name\"; a wildcard is allowed only at the end");
             return None;
         }
     }
@@ -151,12 +162,16 @@ fn read_column_patterns(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &st
 /// Returns the JSON Schema for a list of parameters. If no parameter other than the first is required, its value may be
 /// given without the key.
 pub fn arguments_schema(params: &[ParameterSpec]) -> Value {
-    let required: Vec<&str> = params.iter().filter(|row| row.default == ParameterDefault::Required).map(|row| row.name).collect();
-    let long =
+    let required: Vec<&str> = params
+        .iter()
+        .filter(|parameter| parameter.default == ParameterDefault::Required)
+        .map(|parameter| parameter.name)
+        .collect();
+    let long_form =
         json!({"type": "object", "required": required, "additionalProperties": false, "properties": schema_properties(params)});
     match required.as_slice() {
-        [first] if *first == params[0].name => json!({"oneOf": [{"type": "string"}, {"type": "array"}, long]}),
-        [] if matches!(params[0].default, ParameterDefault::Fixed(_)) => json!({"oneOf": [params[0].range.schema(), long]}),
-        _ => long,
+        [first] if *first == params[0].name => json!({"oneOf": [{"type": "string"}, {"type": "array"}, long_form]}),
+        [] if matches!(params[0].default, ParameterDefault::Fixed(_)) => json!({"oneOf": [params[0].range.schema(), long_form]}),
+        _ => long_form,
     }
 }

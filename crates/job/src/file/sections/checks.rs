@@ -52,27 +52,29 @@ fn grammar() -> MapGrammar {
 /// Reads the section.
 pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<CheckSpec> {
     if !matches!(node.value, YamlValue::List(_)) {
-        reader.expected(node, "checks", "a list of checks").help("start each with a dash: `- {not_null: [column]}`");
+        reader.report_expected(node, "checks", "a list of checks").set_hint("start each with a dash: `- {not_null: [column]}`");
         return Vec::new();
     }
-    let mut taken: Vec<(String, SourceSpan)> = Vec::new();
-    let mut unnamed = Vec::new();
+    let mut used_names: Vec<(String, SourceSpan)> = Vec::new();
+    let mut unnamed_indices = Vec::new();
     let mut checks = Vec::new();
-    for (at, item) in reader.items(node, "checks") {
-        let Some((check, name)) = read_check(reader, item, &at) else { continue };
+    for (key_path, item) in reader.items(node, "checks") {
+        let Some((check, name)) = read_check(reader, item, &key_path) else { continue };
         match name {
-            Some(place) => register_explicit_name(reader, &check.name, place, &at, &mut taken),
-            None => unnamed.push(checks.len()),
+            Some(place) => register_explicit_name(reader, &check.name, place, &key_path, &mut used_names),
+            None => unnamed_indices.push(checks.len()),
         }
         checks.push(check);
     }
     // Make the default names unique by appending a number.
-    for index in unnamed {
+    for index in unnamed_indices {
         let base = checks[index].name.clone();
-        let free = (1..).map(|n| if n == 1 { base.clone() } else { format!("{base} #{n}") });
-        let name =
-            free.into_iter().find(|n| taken.iter().all(|(t, _)| t != n)).expect("the sequence of candidate names is infinite");
-        taken.push((name.clone(), SourceSpan::default()));
+        let candidates = (1..).map(|n| if n == 1 { base.clone() } else { format!("{base} #{n}") });
+        let name = candidates
+            .into_iter()
+            .find(|n| used_names.iter().all(|(t, _)| t != n))
+            .expect("the sequence of candidate names is infinite");
+        used_names.push((name.clone(), SourceSpan::default()));
         checks[index].name = name;
     }
     checks
@@ -81,21 +83,21 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<CheckSpec> {
 fn register_explicit_name(
     reader: &mut JobFileReader<'_>,
     name: &str,
-    place: SourceSpan,
-    at: &str,
-    taken: &mut Vec<(String, SourceSpan)>,
+    span: SourceSpan,
+    key_path: &str,
+    used_names: &mut Vec<(String, SourceSpan)>,
 ) {
-    if let Some((_, first)) = taken.iter().find(|(t, _)| t == name) {
-        let message = format!("duplicate check name `{}`; it is first used on line {}", shorten(name), first.line);
-        reader.error(place, &format!("{at}.name"), message).help("give each check a unique name");
+    if let Some((_, first_span)) = used_names.iter().find(|(t, _)| t == name) {
+        let message = format!("duplicate check name `{}`; it is first used on line {}", shorten(name), first_span.line);
+        reader.error(span, &format!("{key_path}.name"), message).set_hint("give each check a unique name");
     }
-    taken.push((name.to_owned(), place));
+    used_names.push((name.to_owned(), span));
 }
 
 /// Parses one check. Also returns the location of its name, if the name was given explicitly.
-fn read_check(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<(CheckSpec, Option<SourceSpan>)> {
+fn read_check(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<(CheckSpec, Option<SourceSpan>)> {
     let node = &expand_shorthand(node);
-    let fields = reader.fields(node, at, &grammar())?;
+    let fields = reader.fields(node, key_path, &grammar())?;
     let severity = match fields.get("severity").map(|n| reader.keyword(n, &fields.path_of("severity"), &["fail", "warn"], &[])) {
         None | Some(Some("fail")) => Some(CheckSeverity::Fail),
         Some(Some(_)) => Some(CheckSeverity::Warn),
@@ -103,16 +105,16 @@ fn read_check(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Opti
     };
     let filter = fields.get("where").map(|n| reader.sql(n, &fields.path_of("where")));
     let table = fields.get("table").map(|n| reader.name(n, &fields.path_of("table")));
-    let name = fields.get("name").map(|n| (reader.name(n, &fields.path_of("name")), reader.place(&fields.path_of("name"), n)));
+    let name = fields.get("name").map(|n| (reader.name(n, &fields.path_of("name")), reader.span_of(&fields.path_of("name"), n)));
     let rule = read_rule(reader, &fields)?;
-    let (name, named_at) = match name {
+    let (name, name_span) = match name {
         Some((name, place)) => (name?, Some(place)),
         None => (default_name(&rule), None),
     };
     let (filter, table) = (valid_or_absent(filter)?, valid_or_absent(table)?);
     // Omit the default table, so that the stored job is the same as before `table` was introduced.
     let table = table.filter(|table| table != "prepared");
-    Some((CheckSpec { name, severity: severity?, filter, table, rule }, named_at))
+    Some((CheckSpec { name, severity: severity?, filter, table, rule }, name_span))
 }
 
 /// Returns whether a check can be written without arguments.
@@ -125,8 +127,8 @@ fn expand_shorthand(node: &YamlNode) -> YamlNode {
     let YamlValue::Scalar { text, .. } = &node.value else { return node.clone() };
     match find_check(text).filter(|kind| allows_no_arguments(kind)) {
         Some(_) => {
-            let nothing = YamlNode { value: YamlValue::Map(Vec::new()), ..node.clone() };
-            let entry = YamlEntry { key: text.clone(), place: node.place, value: nothing };
+            let empty_arguments = YamlNode { value: YamlValue::Map(Vec::new()), ..node.clone() };
+            let entry = YamlEntry { key: text.clone(), span: node.span, value: empty_arguments };
             YamlNode { value: YamlValue::Map(vec![entry]), ..node.clone() }
         }
         None => node.clone(),
@@ -139,14 +141,14 @@ pub fn add_implicit_checks(reader: &mut JobFileReader<'_>, job: &mut Job) {
     let is_look_ahead = |check: &CheckSpec| check.rule.kind == no_look_ahead::NAME;
     let configured = job.checks.iter().any(is_look_ahead);
     job.checks.retain(|check| !(is_look_ahead(check) && no_look_ahead::is_disabled(&check.rule.args)));
-    let timed = job.tables.iter().any(|table| table.time.is_some());
-    if configured || !timed || job.train.is_none() || job.model.is_some() {
+    let has_time_column = job.tables.iter().any(|table| table.time.is_some());
+    if configured || !has_time_column || job.train.is_none() || job.model.is_some() {
         return;
     }
     if job.columns.key.is_empty() {
-        let place = reader.spans.get("tables").unwrap_or_default();
+        let span = reader.spans.get("tables").unwrap_or_default();
         reader.note(
-            place,
+            span,
             "tables",
             "the check for look-ahead leakage is skipped because no key column is set (`columns: {key: …}`)",
         );
@@ -159,9 +161,9 @@ pub fn add_implicit_checks(reader: &mut JobFileReader<'_>, job: &mut Job) {
 }
 
 /// Returns `None` if an optional value was given but is invalid.
-fn valid_or_absent(given: Option<Option<String>>) -> Option<Option<String>> {
-    match given {
-        Some(given) => given.map(Some),
+fn valid_or_absent(value: Option<Option<String>>) -> Option<Option<String>> {
+    match value {
+        Some(value) => value.map(Some),
         None => Some(None),
     }
 }
@@ -178,30 +180,30 @@ fn read_rule(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<C
             if !fields.has_rejected_key {
                 let message = format!("`{}` does not specify a kind of check", fields.path);
                 let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
-                reader.error(fields.place, &fields.path, message).help(format!("one of: {}", names.join(", ")));
+                reader.error(fields.span, &fields.path, message).set_hint(format!("one of: {}", names.join(", ")));
             }
             return None;
         }
         [(_, first), (_, second), ..] => {
             let message = format!("`{}` has two kinds of check, `{}` and `{}`", fields.path, first.name, second.name);
-            reader.error(fields.place, &fields.path, message).help("write two checks");
+            reader.error(fields.span, &fields.path, message).set_hint("write two checks");
             return None;
         }
     };
-    let at = fields.path_of(kind.name);
+    let key_path = fields.path_of(kind.name);
     if entry.key != kind.name {
-        reader.note(entry.place, &at, format!("`{}` is treated as `{}`", shorten(&entry.key), kind.name));
-        let place = reader.spans.get(&fields.path_of(&entry.key)).unwrap_or(entry.place);
-        reader.spans.insert(&at, place);
+        reader.note(entry.span, &key_path, format!("`{}` is treated as `{}`", shorten(&entry.key), kind.name));
+        let span = reader.spans.get(&fields.path_of(&entry.key)).unwrap_or(entry.span);
+        reader.spans.insert(&key_path, span);
     }
     let node = merge_sibling_keys(reader, fields, entry, kind)?;
     let owner = ArgumentOwner { name: kind.name, migration_hints: &[], reserved: &[] };
-    match (kind.normalize)(read_arguments(reader, &owner, kind.keys, &node, &at)?) {
+    match (kind.normalize)(read_arguments(reader, &owner, kind.keys, &node, &key_path)?) {
         Ok(args) => Some(CheckRule { kind: kind.name.to_owned(), args }),
         Err((key, message, hint)) => {
-            let at = join(&at, key);
-            let place = reader.spans.nearest(&at).unwrap_or(fields.place);
-            reader.error(place, &at, message).help(hint);
+            let key_path = join(&key_path, key);
+            let span = reader.spans.nearest(&key_path).unwrap_or(fields.span);
+            reader.error(span, &key_path, message).set_hint(hint);
             None
         }
     }
@@ -217,22 +219,23 @@ fn merge_sibling_keys(
 ) -> Option<YamlNode> {
     let mut siblings: Vec<YamlEntry> = Vec::new();
     for name in HIDDEN_KEYS.iter().filter(|name| find_check(name).is_none()) {
-        let Some(found) = fields.entry(name).filter(|found| siblings.iter().all(|known| known.key != found.key)) else {
+        let Some(sibling) = fields.entry(name).filter(|sibling| siblings.iter().all(|existing| existing.key != sibling.key))
+        else {
             continue;
         };
         if kind.keys.iter().all(|key| key.name != *name) {
             let message = format!("`{name}` is not a parameter of `{}`", kind.name);
             let keys: Vec<&str> = kind.keys.iter().map(|key| key.name).collect();
-            reader.error(found.place, &fields.path_of(name), message).help(format!("valid keys: {}", keys.join(", ")));
+            reader.error(sibling.span, &fields.path_of(name), message).set_hint(format!("valid keys: {}", keys.join(", ")));
             return None;
         }
-        siblings.push(found.clone());
+        siblings.push(sibling.clone());
     }
     let mut node = entry.value.clone();
     if !siblings.is_empty() {
         let mut entries = match node.value {
             YamlValue::Map(entries) => entries,
-            _ => vec![YamlEntry { key: kind.keys[0].name.to_owned(), place: entry.place, value: entry.value.clone() }],
+            _ => vec![YamlEntry { key: kind.keys[0].name.to_owned(), span: entry.span, value: entry.value.clone() }],
         };
         entries.append(&mut siblings);
         node.value = YamlValue::Map(entries);
@@ -242,12 +245,12 @@ fn merge_sibling_keys(
 
 /// Returns the default name of a check, such as `range(amount, balance)` or `row_count`.
 fn default_name(rule: &CheckRule) -> String {
-    let named = |key: &str| match rule.args.get(key) {
+    let column_names = |key: &str| match rule.args.get(key) {
         Some(Value::Array(columns)) => Some(columns.iter().filter_map(Value::as_str).collect::<Vec<_>>()),
         Some(Value::String(column)) => Some(vec![column.as_str()]),
         _ => None,
     };
-    let columns = named("columns").or_else(|| named("column"));
+    let columns = column_names("columns").or_else(|| column_names("column"));
     columns.map_or_else(|| rule.kind.clone(), |columns| format!("{}({})", rule.kind, columns.join(", ")))
 }
 
@@ -273,7 +276,7 @@ pub fn schema() -> Value {
         "where": {"type": "string", "description": "Row-wise SQL condition that selects the rows to check"}
     });
     properties.extend(common.as_object().cloned().unwrap_or_default());
-    let alone: Vec<&str> = KINDS.iter().filter(|kind| allows_no_arguments(kind)).map(|kind| kind.name).collect();
+    let argumentless_kinds: Vec<&str> = KINDS.iter().filter(|kind| allows_no_arguments(kind)).map(|kind| kind.name).collect();
     let full_form = json!({"type": "object", "oneOf": kinds, "additionalProperties": false, "properties": properties});
-    json!({"type": "array", "items": {"anyOf": [full_form, {"enum": alone}]}})
+    json!({"type": "array", "items": {"anyOf": [full_form, {"enum": argumentless_kinds}]}})
 }

@@ -66,8 +66,8 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> ColumnRoles {
     let Some(fields) = reader.fields(node, "columns", &COLUMNS) else { return ColumnRoles::default() };
     let roles = ColumnRoles {
         target: read_single_role(reader, &fields, "target"),
-        target_transform: fields.get("target_transform").and_then(|n| target_transform(reader, n)),
-        positive: fields.get("positive").and_then(|n| positive(reader, n)),
+        target_transform: fields.get("target_transform").and_then(|n| read_target_transform(reader, n)),
+        positive: fields.get("positive").and_then(|n| read_positive_class(reader, n)),
         key: read_list_role(reader, &fields, "key"),
         time: read_single_role(reader, &fields, "time"),
         group: read_single_role(reader, &fields, "group"),
@@ -89,15 +89,15 @@ fn read_list_role(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, role: 
     fields.get(role).and_then(|n| reader.names(n, &fields.path_of(role))).unwrap_or_default()
 }
 
-fn target_transform(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<TargetTransform> {
+fn read_target_transform(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<TargetTransform> {
     let name = reader.keyword(node, "columns.target_transform", &TargetTransform::ALL.map(TargetTransform::name), &[])?;
     TargetTransform::ALL.into_iter().find(|transform| transform.name() == name)
 }
 
-fn positive(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<Value> {
+fn read_positive_class(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<Value> {
     let value = reader.json(node, "columns.positive")?;
     if value.is_object() || value.is_array() {
-        reader.expected(node, "columns.positive", "a single value of the target");
+        reader.report_expected(node, "columns.positive", "a single value of the target");
         return None;
     }
     Some(value)
@@ -105,37 +105,38 @@ fn positive(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<Value> {
 
 /// Records an error if the target, weight or offset column also has another role.
 pub fn validate_role_conflicts(reader: &mut JobFileReader<'_>, roles: &ColumnRoles) {
-    let singles = [("target", &roles.target), ("weight", &roles.weight), ("offset", &roles.offset)];
-    let others = [("time", &roles.time), ("group", &roles.group), ("query", &roles.query)];
-    let lists = [("key", &roles.key), ("ignore", &roles.ignore), ("categorical", &roles.categorical)];
-    for (i, (role, column)) in singles.iter().enumerate() {
+    let exclusive_roles = [("target", &roles.target), ("weight", &roles.weight), ("offset", &roles.offset)];
+    let other_roles = [("time", &roles.time), ("group", &roles.group), ("query", &roles.query)];
+    let list_roles = [("key", &roles.key), ("ignore", &roles.ignore), ("categorical", &roles.categorical)];
+    for (i, (role, column)) in exclusive_roles.iter().enumerate() {
         let Some(column) = column else { continue };
-        let single = singles[i + 1..].iter().chain(&others).filter(|(_, c)| c.as_ref() == Some(column)).map(|(r, _)| *r);
-        let list = lists.iter().filter(|(_, l)| l.contains(column)).map(|(r, _)| *r);
-        for other in single.chain(list) {
+        let single_conflicts =
+            exclusive_roles[i + 1..].iter().chain(&other_roles).filter(|(_, c)| c.as_ref() == Some(column)).map(|(r, _)| *r);
+        let list_conflicts = list_roles.iter().filter(|(_, l)| l.contains(column)).map(|(r, _)| *r);
+        for other in single_conflicts.chain(list_conflicts) {
             let path = format!("columns.{other}");
-            let place = reader.spans.get(&path).unwrap_or_default();
-            reader.error(place, &path, format!("`{column}` cannot be both {role} and {other}"));
+            let span = reader.spans.get(&path).unwrap_or_default();
+            reader.error(span, &path, format!("`{column}` cannot be both {role} and {other}"));
         }
     }
 }
 
 /// JSON Schema of the section.
 pub fn schema() -> Value {
-    let one = json!({"type": "string", "minLength": 1});
+    let column_name = json!({"type": "string", "minLength": 1});
     json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
-            "target": one,
+            "target": column_name,
             "target_transform": {"enum": TargetTransform::ALL.map(TargetTransform::name)},
             "positive": {"type": ["string", "number", "boolean"]},
             "key": columns_schema(),
-            "time": one,
-            "group": one,
-            "query": one,
-            "weight": one,
-            "offset": one,
+            "time": column_name,
+            "group": column_name,
+            "query": column_name,
+            "weight": column_name,
+            "offset": column_name,
             "categorical": columns_schema(),
             "ignore": columns_schema()
         }

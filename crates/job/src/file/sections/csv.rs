@@ -44,8 +44,8 @@ const CSV: MapGrammar = MapGrammar {
 };
 
 /// Reads the section.
-pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<CsvOptions> {
-    let fields = reader.fields(node, at, &CSV)?;
+pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<CsvOptions> {
+    let fields = reader.fields(node, key_path, &CSV)?;
     let mut options = CsvOptions::default();
     if let Some(header) = fields.get("header").and_then(|n| reader.boolean(n, &fields.path_of("header"))) {
         options.header = header;
@@ -72,62 +72,71 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option
     options.thousands =
         read_character(reader, &fields, "thousands", "a valid thousands separator", "one character, such as \",\" or \" \"");
     if let Some(node) = fields.get("skip") {
-        let at = fields.path_of("skip");
-        match reader.number(node, &at) {
+        let key_path = fields.path_of("skip");
+        match reader.number(node, &key_path) {
             Some(lines) if lines >= 0.0 && lines.fract() == 0.0 && lines <= 1e6 => options.skip = Some(lines as u32),
-            Some(_) => drop(reader.expected(node, &at, "a number of lines")),
+            Some(_) => drop(reader.report_expected(node, &key_path, "a number of lines")),
             None => {}
         }
     }
     options.encoding = fields.get("encoding").and_then(|node| reader.text(node, &fields.path_of("encoding")));
-    if let Some(word) = fields.get("dates").and_then(|node| reader.keyword(node, &fields.path_of("dates"), DATES, &[])) {
-        options.dates = [DateOrder::Dmy, DateOrder::Mdy].into_iter().find(|order| order.name() == word);
+    if let Some(order_name) = fields.get("dates").and_then(|node| reader.keyword(node, &fields.path_of("dates"), DATES, &[])) {
+        options.dates = [DateOrder::Dmy, DateOrder::Mdy].into_iter().find(|order| order.name() == order_name);
     }
     if options.decimal.is_some() && options.decimal == options.thousands {
-        let place = reader.place(at, node);
-        reader.error(place, at, "`decimal` and `thousands` are the same").help("use different characters for the two separators");
+        let span = reader.span_of(key_path, node);
+        reader
+            .error(span, key_path, "`decimal` and `thousands` are the same")
+            .set_hint("use different characters for the two separators");
     }
     Some(options)
 }
 
 /// Reads one or more scalars as their source text, so that `null: -999` is the string `-999`.
-fn read_raw_strings(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Vec<String> {
+fn read_raw_strings(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Vec<String> {
     let scalar = |node: &YamlNode| match &node.value {
         YamlValue::Scalar { text, .. } => Some(text.clone()),
         YamlValue::List(_) | YamlValue::Map(_) => None,
     };
-    let found = match &node.value {
+    let strings = match &node.value {
         YamlValue::List(items) => items.iter().map(scalar).collect::<Option<Vec<_>>>(),
         _ => scalar(node).map(|text| vec![text]),
     };
-    found.unwrap_or_else(|| {
-        reader.expected(node, at, "a string or a list of strings");
+    strings.unwrap_or_else(|| {
+        reader.report_expected(node, key_path, "a string or a list of strings");
         Vec::new()
     })
 }
 
-fn read_character(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str, what: &str, help: &str) -> Option<char> {
+/// Reads an option that is a single character. `expectation` and `help` are used in the error for an invalid value.
+fn read_character(
+    reader: &mut JobFileReader<'_>,
+    fields: &MapFields<'_>,
+    key: &str,
+    expectation: &str,
+    help: &str,
+) -> Option<char> {
     let node = fields.get(key)?;
-    let at = fields.path_of(key);
-    let text = reader.text(node, &at)?;
+    let key_path = fields.path_of(key);
+    let text = reader.text(node, &key_path)?;
     let mut characters = text.chars();
-    if let (Some(one), None) = (characters.next(), characters.next())
-        && is_valid_character(key, one)
+    if let (Some(character), None) = (characters.next(), characters.next())
+        && is_valid_character(key, character)
     {
-        return Some(one);
+        return Some(character);
     }
-    let place = reader.place(&at, node);
-    reader.error(place, &at, format!("`{}` is not {what}", shorten(&text))).help(help);
+    let span = reader.span_of(&key_path, node);
+    reader.error(span, &key_path, format!("`{}` is not {expectation}", shorten(&text))).set_hint(help);
     None
 }
 
-fn is_valid_character(key: &str, one: char) -> bool {
-    let ascii = one.is_ascii() && !matches!(one, '\n' | '\r');
+fn is_valid_character(key: &str, character: char) -> bool {
+    let is_inline_ascii = character.is_ascii() && !matches!(character, '\n' | '\r');
     match key {
-        "delimiter" => ascii && one != '"',
-        "decimal" => matches!(one, '.' | ','),
-        "thousands" => !one.is_ascii_digit() && !matches!(one, '-' | '+' | '\n' | '\r'),
-        _ => ascii,
+        "delimiter" => is_inline_ascii && character != '"',
+        "decimal" => matches!(character, '.' | ','),
+        "thousands" => !character.is_ascii_digit() && !matches!(character, '-' | '+' | '\n' | '\r'),
+        _ => is_inline_ascii,
     }
 }
 

@@ -33,8 +33,8 @@ const COSTS: MapGrammar = MapGrammar {
 };
 
 pub fn read_calibration(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<CalibrationMethod> {
-    let word = reader.keyword(node, "evaluate.calibrate", CALIBRATIONS, &[])?;
-    Some(if word == "isotonic" { CalibrationMethod::Isotonic } else { CalibrationMethod::Platt })
+    let method_name = reader.keyword(node, "evaluate.calibrate", CALIBRATIONS, &[])?;
+    Some(if method_name == "isotonic" { CalibrationMethod::Isotonic } else { CalibrationMethod::Platt })
 }
 
 pub fn read_threshold(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &EvaluateSpec) -> Option<ThresholdCriterion> {
@@ -45,46 +45,51 @@ pub fn read_threshold(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate:
     let [entry] = &entries[..] else {
         reader
             .error_at(THRESHOLD_PATH, "`evaluate.threshold` must have exactly one criterion")
-            .help(format!("write one of: {}", THRESHOLD.keys.join(", ")));
+            .set_hint(format!("write one of: {}", THRESHOLD.keys.join(", ")));
         return None;
     };
-    let (node, at) = (&entry.value, &fields.path_of(&entry.key));
+    let (node, key_path) = (&entry.value, &fields.path_of(&entry.key));
     match entry.key.as_str() {
-        "maximize" => read_threshold_metric(reader, node, at, evaluate).map(ThresholdCriterion::Maximize),
-        "minimize" => read_threshold_metric(reader, node, at, evaluate).map(ThresholdCriterion::Minimize),
-        "precision" => read_fraction(reader, node, at).map(ThresholdCriterion::Precision),
-        "recall" => read_fraction(reader, node, at).map(ThresholdCriterion::Recall),
-        _ => costs(reader, node, at),
+        "maximize" => read_threshold_metric(reader, node, key_path, evaluate).map(ThresholdCriterion::Maximize),
+        "minimize" => read_threshold_metric(reader, node, key_path, evaluate).map(ThresholdCriterion::Minimize),
+        "precision" => read_fraction(reader, node, key_path).map(ThresholdCriterion::Precision),
+        "recall" => read_fraction(reader, node, key_path).map(ThresholdCriterion::Recall),
+        _ => read_costs(reader, node, key_path),
     }
 }
 
-fn read_fraction(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<f64> {
-    let share = Some(reader.number(node, at)?).filter(|share| (0.0..=1.0).contains(share));
-    if share.is_none() {
-        reader.expected(node, at, "a number from 0 to 1");
+fn read_fraction(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<f64> {
+    let fraction = Some(reader.number(node, key_path)?).filter(|fraction| (0.0..=1.0).contains(fraction));
+    if fraction.is_none() {
+        reader.report_expected(node, key_path, "a number from 0 to 1");
     }
-    share
+    fraction
 }
 
 /// Reads the name of a metric, which must depend on the decision threshold.
-fn read_threshold_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, evaluate: &EvaluateSpec) -> Option<String> {
-    let name = read_metric_name(reader, node, at, evaluate)?;
-    let known: Vec<&str> =
+fn read_threshold_metric(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    key_path: &str,
+    evaluate: &EvaluateSpec,
+) -> Option<String> {
+    let name = read_metric_name(reader, node, key_path, evaluate)?;
+    let threshold_metrics: Vec<&str> =
         metrics::metrics_for_task(PredictionTask::Binary).filter(|m| m.confusion_fn().is_some()).map(|m| m.name).collect();
-    if evaluate.is_built_in(&name) && !known.contains(&name.as_str()) {
-        let hint = format!("use a custom metric, or one of: {}", known.join(", "));
-        reader.error_at(at, format!("`{name}` does not depend on the decision threshold")).help(hint);
+    if evaluate.is_built_in(&name) && !threshold_metrics.contains(&name.as_str()) {
+        let hint = format!("use a custom metric, or one of: {}", threshold_metrics.join(", "));
+        reader.error_at(key_path, format!("`{name}` does not depend on the decision threshold")).set_hint(hint);
     }
     Some(name)
 }
 
-fn costs(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<ThresholdCriterion> {
-    let fields = reader.fields(node, at, &COSTS).filter(|fields| !fields.has_rejected_key)?;
+fn read_costs(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<ThresholdCriterion> {
+    let fields = reader.fields(node, key_path, &COSTS).filter(|fields| !fields.has_rejected_key)?;
     let mut cost = |key: &str| {
         let cost = fields.get(key).map_or(Some(0.0), |node| reader.number(node, &fields.path_of(key)))?;
         if cost <= 0.0 {
             let hint = "write `costs: {false_positive: 5, false_negative: 40}`";
-            reader.error_at(&fields.path_of(key), format!("`{key}` must be a cost greater than 0")).help(hint);
+            reader.error_at(&fields.path_of(key), format!("`{key}` must be a cost greater than 0")).set_hint(hint);
         }
         Some(cost)
     };
@@ -94,28 +99,29 @@ fn costs(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<Th
 /// Checks that calibration and threshold settings appear only in a job that trains a model, and that there are held-out
 /// rows to fit them on.
 pub fn validate_job(reader: &mut JobFileReader<'_>, job: &Job) {
-    let at = match (&job.evaluate.calibrate, &job.evaluate.threshold) {
+    let key_path = match (&job.evaluate.calibrate, &job.evaluate.threshold) {
         (Some(_), _) => "evaluate.calibrate",
         (None, Some(_)) => THRESHOLD_PATH,
         (None, None) => return,
     };
     if job.model.is_some() {
         reader
-            .error_at(at, format!("`{at}` cannot be used with `model`, because an existing model cannot be changed"))
-            .help("set it in the job that trains the model");
+            .error_at(key_path, format!("`{key_path}` cannot be used with `model`, because an existing model cannot be changed"))
+            .set_hint("set it in the job that trains the model");
     } else if job.evaluate.needs_holdout() && job.folds().is_none() && !job.split.as_ref().is_some_and(SplitSpec::has_validation)
     {
-        let message = format!("`{at}` requires validation rows or cross-validation folds, but the job has neither");
-        reader.error_at(at, message).help("add `validation: 0.1` or `folds: 5` to `split`");
+        let message = format!("`{key_path}` requires validation rows or cross-validation folds, but the job has neither");
+        reader.error_at(key_path, message).set_hint("add `validation: 0.1` or `folds: 5` to `split`");
     }
 }
 
 /// Returns the JSON Schema of `evaluate.threshold`.
 pub fn schema() -> Value {
-    let (share, cost) = (json!({"type": "number", "minimum": 0, "maximum": 1}), json!({"type": "number", "exclusiveMinimum": 0}));
+    let (fraction, cost) =
+        (json!({"type": "number", "minimum": 0, "maximum": 1}), json!({"type": "number", "exclusiveMinimum": 0}));
     let costs = json!({"type": "object", "required": COSTS.keys, "additionalProperties": false,
         "properties": {"false_positive": cost, "false_negative": cost}});
-    json!({"oneOf": [share, {"type": "object", "minProperties": 1, "maxProperties": 1, "additionalProperties": false, "properties": {
-        "maximize": {"type": "string"}, "minimize": {"type": "string"}, "precision": share, "recall": share, "costs": costs
+    json!({"oneOf": [fraction, {"type": "object", "minProperties": 1, "maxProperties": 1, "additionalProperties": false, "properties": {
+        "maximize": {"type": "string"}, "minimize": {"type": "string"}, "precision": fraction, "recall": fraction, "costs": costs
     }}]})
 }

@@ -15,7 +15,7 @@ use crate::file::read::{JobFileReader, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
-const SEGMENTS: &[&str] = &["train", "validation", "test"];
+const DATA_SPLITS: &[&str] = &["train", "validation", "test"];
 
 const EVALUATE: MapGrammar = MapGrammar {
     description: "`evaluate`",
@@ -38,13 +38,13 @@ const EVALUATE: MapGrammar = MapGrammar {
 
 /// Returns the distinct names of the metrics of all tasks.
 pub(super) fn all_metrics() -> Vec<&'static str> {
-    let mut all: Vec<&str> = Vec::new();
+    let mut names: Vec<&str> = Vec::new();
     for metric in metrics::all_metrics() {
-        if !all.contains(&metric.name) {
-            all.push(metric.name);
+        if !names.contains(&metric.name) {
+            names.push(metric.name);
         }
     }
-    all
+    names
 }
 
 /// Reads the section.
@@ -54,31 +54,36 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
     if let Some(node) = fields.get("metrics") {
         read_metrics(reader, node, &mut evaluate);
     }
-    evaluate.segments = fields.get("segments").map(|n| segment_names(reader, n)).unwrap_or_default();
+    evaluate.splits = fields.get("segments").map(|n| read_split_names(reader, n)).unwrap_or_default();
     evaluate.calibrate = fields.get("calibrate").and_then(|n| decisions::read_calibration(reader, n));
     evaluate.threshold = fields.get("threshold").and_then(|n| decisions::read_threshold(reader, n, &evaluate));
-    evaluate.slices = fields.get("slices").map(|n| model_analysis::slices(reader, n, "evaluate.slices")).unwrap_or_default();
-    evaluate.fairness = fields.get("fairness").and_then(|n| model_analysis::fairness(reader, n));
-    evaluate.confidence = fields.get("confidence").and_then(|n| model_analysis::confidence(reader, n));
-    evaluate.explain = fields.get("explain").and_then(|n| model_analysis::explain(reader, n));
-    evaluate.limits = fields.get("limits").map(|n| limits::read(reader, n, &evaluate)).unwrap_or_default();
-    for (i, limit) in evaluate.limits.iter().enumerate().filter(|(_, limit)| !evaluate.evaluates_split(&limit.segment)) {
-        let at = format!("evaluate.limits[{i}]");
-        let place = reader.spans.get(&at).unwrap_or_default();
-        let (segment, metric) = (&limit.segment, &limit.metric);
-        let message = format!("the threshold on `{segment}.{metric}` cannot be checked, because `segments` excludes `{segment}`");
-        reader.error(place, &at, message).help(format!("add `{segment}` to `evaluate.segments`"));
+    evaluate.slices = fields.get("slices").map(|n| model_analysis::read_slices(reader, n, "evaluate.slices")).unwrap_or_default();
+    evaluate.fairness = fields.get("fairness").and_then(|n| model_analysis::read_fairness(reader, n));
+    evaluate.confidence = fields.get("confidence").and_then(|n| model_analysis::read_confidence(reader, n));
+    evaluate.explain = fields.get("explain").and_then(|n| model_analysis::read_explain(reader, n));
+    evaluate.metric_thresholds = fields.get("limits").map(|n| limits::read(reader, n, &evaluate)).unwrap_or_default();
+    for (i, threshold) in
+        evaluate.metric_thresholds.iter().enumerate().filter(|(_, threshold)| !evaluate.evaluates_split(&threshold.split))
+    {
+        let key_path = format!("evaluate.limits[{i}]");
+        let span = reader.spans.get(&key_path).unwrap_or_default();
+        let (data_split, metric) = (&threshold.split, &threshold.metric);
+        let message =
+            format!("the threshold on `{data_split}.{metric}` cannot be checked, because `segments` excludes `{data_split}`");
+        reader.error(span, &key_path, message).set_hint(format!("add `{data_split}` to `evaluate.segments`"));
     }
     evaluate
 }
 
-fn segment_names(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<String> {
-    let at = "evaluate.segments";
-    let Some(names) = reader.names(node, at) else { return Vec::new() };
-    let items = reader.items(node, at);
-    for (name, (at, item)) in names.iter().zip(&items).filter(|(name, _)| !SEGMENTS.contains(&name.as_str())) {
-        let place = reader.place(at, item);
-        reader.error(place, at, format!("`{}` is not a data split", shorten(name))).help(did_you_mean(name, SEGMENTS));
+fn read_split_names(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<String> {
+    let key_path = "evaluate.segments";
+    let Some(names) = reader.names(node, key_path) else { return Vec::new() };
+    let items = reader.items(node, key_path);
+    for (name, (key_path, item)) in names.iter().zip(&items).filter(|(name, _)| !DATA_SPLITS.contains(&name.as_str())) {
+        let span = reader.span_of(key_path, item);
+        reader
+            .error(span, key_path, format!("`{}` is not a data split", shorten(name)))
+            .set_hint(did_you_mean(name, DATA_SPLITS));
     }
     names
 }
@@ -87,38 +92,40 @@ fn segment_names(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<String>
 fn read_metrics(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &mut EvaluateSpec) {
     let items = reader.items(node, "evaluate.metrics");
     if items.is_empty() {
-        reader.error_at("evaluate.metrics", "`evaluate.metrics` is empty").help("list at least one metric, or remove the key");
+        reader
+            .error_at("evaluate.metrics", "`evaluate.metrics` is empty")
+            .set_hint("list at least one metric, or remove the key");
     }
-    for (at, item) in items {
+    for (key_path, item) in items {
         if let YamlValue::Map(_) = item.value {
             let entries = reader.entries(item, "evaluate.metrics").unwrap_or_default();
             entries.iter().filter(|entry| !entry.value.is_null()).for_each(|entry| read_custom_metric(reader, entry, evaluate));
             continue;
         }
-        let place = reader.place(&at, item);
+        let span = reader.span_of(&key_path, item);
         // Later errors index into the list of built-in metrics only, so record the location under that index.
-        reader.spans.insert(format!("evaluate.metrics[{}]", evaluate.metrics.len()), place);
-        match reader.name(item, &at).and_then(|name| resolve_metric(reader, &name, place, &at)) {
+        reader.spans.insert(format!("evaluate.metrics[{}]", evaluate.metrics.len()), span);
+        match reader.name(item, &key_path).and_then(|name| resolve_metric(reader, &name, span, &key_path)) {
             Some(canonical) if evaluate.metrics.contains(&canonical) => {
-                reader.error(place, &at, format!("`{canonical}` is listed twice"));
+                reader.error(span, &key_path, format!("`{canonical}` is listed twice"));
             }
-            found => evaluate.metrics.extend(found),
+            metric_name => evaluate.metrics.extend(metric_name),
         }
     }
 }
 
 fn read_custom_metric(reader: &mut JobFileReader<'_>, entry: &YamlEntry, evaluate: &mut EvaluateSpec) {
-    let (name, at) = (&entry.key, join("evaluate.metrics", &entry.key));
+    let (name, key_path) = (&entry.key, join("evaluate.metrics", &entry.key));
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
         reader
-            .error(entry.place, &at, format!("`{}` is not a valid metric name", shorten(name)))
-            .help("use letters, digits and underscores");
+            .error(entry.span, &key_path, format!("`{}` is not a valid metric name", shorten(name)))
+            .set_hint("use letters, digits and underscores");
     } else if !evaluate.is_built_in(name) || all_metrics().contains(&metrics::canonical_name(name)) {
         reader
-            .error(entry.place, &at, format!("a metric named `{name}` already exists"))
-            .help("choose another name for the custom metric");
-    } else if let Some(sql) = reader.sql(&entry.value, &at) {
-        evaluate.own.insert(name.clone(), sql);
+            .error(entry.span, &key_path, format!("a metric named `{name}` already exists"))
+            .set_hint("choose another name for the custom metric");
+    } else if let Some(sql) = reader.sql(&entry.value, &key_path) {
+        evaluate.custom_metrics.insert(name.clone(), sql);
     }
 }
 
@@ -126,11 +133,11 @@ fn read_custom_metric(reader: &mut JobFileReader<'_>, entry: &YamlEntry, evaluat
 pub(super) fn read_metric_name(
     reader: &mut JobFileReader<'_>,
     node: &YamlNode,
-    at: &str,
+    key_path: &str,
     evaluate: &EvaluateSpec,
 ) -> Option<String> {
-    let (name, place) = (reader.name(node, at)?, reader.place(at, node));
-    if evaluate.own.contains_key(&name) { Some(name) } else { resolve_metric(reader, &name, place, at) }
+    let (name, span) = (reader.name(node, key_path)?, reader.span_of(key_path, node));
+    if evaluate.custom_metrics.contains_key(&name) { Some(name) } else { resolve_metric(reader, &name, span, key_path) }
 }
 
 /// Resolves a metric name or alias to its canonical name. Records an error if it is unknown.
@@ -138,40 +145,41 @@ pub(super) fn resolve_metric(
     reader: &mut JobFileReader<'_>,
     name: &str,
     place: crate::file::SourceSpan,
-    at: &str,
+    key_path: &str,
 ) -> Option<String> {
-    let known = all_metrics();
-    if known.contains(&name) {
+    let known_metrics = all_metrics();
+    if known_metrics.contains(&name) {
         return Some(name.to_owned());
     }
     let canonical = metrics::canonical_name(name);
-    if known.contains(&canonical) {
-        reader.note(place, at, format!("`{}` is treated as `{canonical}`", shorten(name)));
+    if known_metrics.contains(&canonical) {
+        reader.note(place, key_path, format!("`{}` is treated as `{canonical}`", shorten(name)));
         return Some(canonical.to_owned());
     }
     if metrics::UNIMPLEMENTED_METRICS.contains(&name) {
-        reader.not_supported_yet(place, at, &format!("`{name}`"));
+        reader.not_supported_yet(place, key_path, &format!("`{name}`"));
         return None;
     }
     // Strip the arguments from a scikit-learn call such as `f1_score(average="macro")`.
     let function_name = name.split('(').next().unwrap_or(name).trim();
     let canonical = metrics::canonical_name(function_name);
-    let kinds: Vec<&str> = known.iter().copied().filter(|known| is_variant_of(known, function_name)).collect();
+    let variants: Vec<&str> =
+        known_metrics.iter().copied().filter(|known_metrics| is_variant_of(known_metrics, function_name)).collect();
     let hint = match metrics::find_negated_metric(function_name) {
         Some(metric) => format!("write `{}`: it is not negated here, so bound it with `max` instead of `min`", metric.name),
-        None if known.contains(&canonical) => metric_name_hint(canonical),
-        None if !kinds.is_empty() => format!("write one of: {}", kinds.join(", ")),
-        None => did_you_mean(name, &known),
+        None if known_metrics.contains(&canonical) => metric_name_hint(canonical),
+        None if !variants.is_empty() => format!("write one of: {}", variants.join(", ")),
+        None => did_you_mean(name, &known_metrics),
     };
-    reader.error(place, at, format!("unknown metric `{}`", shorten(name))).help(hint);
+    reader.error(place, key_path, format!("unknown metric `{}`", shorten(name))).set_hint(hint);
     None
 }
 
-/// Returns whether `known` is a variant of `name`. For example, `lift@10` is a variant of `lift` and of `lift@7`, and
-/// `gamma_deviance` is a variant of `deviance`.
-fn is_variant_of(known: &str, name: &str) -> bool {
+/// Returns whether `candidate` is a variant of `name`. For example, `lift@10` is a variant of `lift` and of `lift@7`,
+/// and `gamma_deviance` is a variant of `deviance`.
+fn is_variant_of(candidate: &str, name: &str) -> bool {
     let family = name.split('@').next().unwrap_or(name);
-    known.starts_with(&format!("{family}@")) || known.ends_with(&format!("_{family}"))
+    candidate.starts_with(&format!("{family}@")) || candidate.ends_with(&format!("_{family}"))
 }
 
 /// Returns the multiclass averages of a binary classification metric.
@@ -200,14 +208,15 @@ pub fn validate_metrics_for_task(
     params: &BTreeMap<String, Value>,
 ) {
     let Some(task) = (learner.task)(params) else { return };
-    let named = evaluate.metrics.iter().enumerate().map(|(i, m)| (format!("evaluate.metrics[{i}]"), m));
-    let limited = evaluate.limits.iter().enumerate().map(|(i, l)| (format!("evaluate.limits[{i}]"), &l.metric));
-    for (at, metric) in named.chain(limited).filter(|(_, metric)| evaluate.is_built_in(metric)) {
+    let requested_metrics = evaluate.metrics.iter().enumerate().map(|(i, m)| (format!("evaluate.metrics[{i}]"), m));
+    let threshold_metrics =
+        evaluate.metric_thresholds.iter().enumerate().map(|(i, l)| (format!("evaluate.limits[{i}]"), &l.metric));
+    for (key_path, metric) in requested_metrics.chain(threshold_metrics).filter(|(_, metric)| evaluate.is_built_in(metric)) {
         if MetricDefinition::parse(task, metric).is_err() {
-            let place = reader.spans.nearest(&at).unwrap_or_default();
+            let span = reader.spans.nearest(&key_path).unwrap_or_default();
             let alternatives = metrics::suggest_metrics(task, metric);
             let message = format!("metric `{metric}` does not apply to `{}`", learner.name);
-            reader.error(place, &at, message).help(format!("available metrics: {}", alternatives.join(", ")));
+            reader.error(span, &key_path, message).set_hint(format!("available metrics: {}", alternatives.join(", ")));
         }
     }
 }
@@ -225,8 +234,8 @@ pub fn schema() -> Value {
                 custom
             ]},
             "segments": {"oneOf": [
-                {"enum": SEGMENTS},
-                {"type": "array", "items": {"enum": SEGMENTS}, "minItems": 1, "uniqueItems": true}
+                {"enum": DATA_SPLITS},
+                {"type": "array", "items": {"enum": DATA_SPLITS}, "minItems": 1, "uniqueItems": true}
             ]},
             "calibrate": {"enum": decisions::CALIBRATIONS},
             "threshold": decisions::schema(),

@@ -40,134 +40,138 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<FeatureStep>
     if let YamlValue::Map(entries) = &node.value
         && let Some(from) = entries.iter().find(|e| e.key == "from")
     {
-        reader.not_supported_yet(from.place, "features.from", "`features: {from: …}`").help("write the steps as a list");
+        reader.not_supported_yet(from.span, "features.from", "`features: {from: …}`").set_hint("write the steps as a list");
         return Vec::new();
     }
     if !matches!(node.value, YamlValue::List(_)) {
-        reader.expected(node, "features", "a list of steps").help("start each with a dash: `- standardize: \"*\"`");
+        reader.report_expected(node, "features", "a list of steps").set_hint("start each with a dash: `- standardize: \"*\"`");
         return Vec::new();
     }
-    let mut taken: BTreeMap<String, SourceSpan> = BTreeMap::new();
-    let mut unnamed = Vec::new();
-    let mut read = Vec::new();
-    for (at, item) in reader.items(node, "features") {
-        let Some((name, args, id)) = read_step(reader, item, &at) else { continue };
+    let mut used_ids: BTreeMap<String, SourceSpan> = BTreeMap::new();
+    let mut unnamed_indices = Vec::new();
+    let mut feature_steps = Vec::new();
+    for (key_path, item) in reader.items(node, "features") {
+        let Some((name, args, id)) = read_step(reader, item, &key_path) else { continue };
         match &id {
-            Some((id, place)) => register_explicit_id(reader, id, *place, &at, &mut taken),
-            None => unnamed.push(read.len()),
+            Some((id, place)) => register_explicit_id(reader, id, *place, &key_path, &mut used_ids),
+            None => unnamed_indices.push(feature_steps.len()),
         }
-        read.push(FeatureStep { id: id.map_or_else(|| name.to_owned(), |(id, _)| id), name: name.to_owned(), args });
+        feature_steps.push(FeatureStep { id: id.map_or_else(|| name.to_owned(), |(id, _)| id), name: name.to_owned(), args });
     }
     // Each kind of step continues from its last number, so that thousands of steps take linear time.
     let mut last_numbers: BTreeMap<String, usize> = BTreeMap::new();
-    for index in unnamed {
-        let base = read[index].id.clone();
+    for index in unnamed_indices {
+        let base = feature_steps[index].id.clone();
         let number = last_numbers.entry(base.clone()).or_default();
-        read[index].id = loop {
+        feature_steps[index].id = loop {
             *number += 1;
             let id = if *number == 1 { base.clone() } else { format!("{base}_{number}") };
-            if !taken.contains_key(&id) {
+            if !used_ids.contains_key(&id) {
                 break id;
             }
         };
-        taken.insert(read[index].id.clone(), SourceSpan::default());
+        used_ids.insert(feature_steps[index].id.clone(), SourceSpan::default());
     }
-    read
+    feature_steps
 }
 
 fn register_explicit_id(
     reader: &mut JobFileReader<'_>,
     id: &str,
-    place: SourceSpan,
-    at: &str,
-    taken: &mut BTreeMap<String, SourceSpan>,
+    span: SourceSpan,
+    key_path: &str,
+    used_ids: &mut BTreeMap<String, SourceSpan>,
 ) {
-    if let Some(first) = taken.get(id) {
-        let message = format!("duplicate step id `{}`; it is first used on line {}", shorten(id), first.line);
-        reader.error(place, &format!("{at}.id"), message).help("give each step a unique id");
+    if let Some(first_span) = used_ids.get(id) {
+        let message = format!("duplicate step id `{}`; it is first used on line {}", shorten(id), first_span.line);
+        reader.error(span, &format!("{key_path}.id"), message).set_hint("give each step a unique id");
     } else {
-        taken.insert(id.to_owned(), place);
+        used_ids.insert(id.to_owned(), span);
     }
 }
 
 /// A step's name, its arguments, and its explicit ID with the ID's location.
 type ParsedStep = (&'static str, Value, Option<(String, SourceSpan)>);
 
-fn read_step(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<ParsedStep> {
+fn read_step(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<ParsedStep> {
     if let YamlValue::Scalar { text, .. } = &node.value {
         let hint = format!("write `- {}: \"*\"`, or name the columns", shorten(text));
-        reader.expected(node, at, "a map with one step").help(hint);
+        reader.report_expected(node, key_path, "a map with one step").set_hint(hint);
         return None;
     }
-    let before = reader.diagnostics.len();
-    let entries = reader.entries(node, at)?;
+    let initial_error_count = reader.diagnostics.len();
+    let entries = reader.entries(node, key_path)?;
     let mut id = None;
-    let mut found: Vec<(&'static StepDefinition, &YamlEntry)> = Vec::new();
+    let mut step_entries: Vec<(&'static StepDefinition, &YamlEntry)> = Vec::new();
     for entry in entries.iter().filter(|entry| !entry.value.is_null()) {
         if entry.key == "id" {
-            let at = join(at, "id");
-            let place = reader.place(&at, &entry.value);
-            id = self::read_step_id(reader, &entry.value, &at).map(|id| (id, place));
+            let key_path = join(key_path, "id");
+            let span = reader.span_of(&key_path, &entry.value);
+            id = self::read_step_id(reader, &entry.value, &key_path).map(|id| (id, span));
         } else {
-            found.extend(resolve_step(reader, entry, &join(at, &entry.key)).map(|step| (step, entry)));
+            step_entries.extend(resolve_step(reader, entry, &join(key_path, &entry.key)).map(|step| (step, entry)));
         }
     }
-    let place = reader.place(at, node);
-    match found.as_slice() {
+    let span = reader.span_of(key_path, node);
+    match step_entries.as_slice() {
         [(step, entry)] => {
-            let canonical_path = join(at, step.name);
-            if let Some(place) = reader.spans.get(&join(at, &entry.key)) {
-                reader.spans.insert(&canonical_path, place);
+            let canonical_path = join(key_path, step.name);
+            if let Some(span) = reader.spans.get(&join(key_path, &entry.key)) {
+                reader.spans.insert(&canonical_path, span);
             }
             let args = steps::read(reader, step, &entry.value, &canonical_path)?;
-            (reader.diagnostics.len() == before).then_some((step.name, args, id))
+            (reader.diagnostics.len() == initial_error_count).then_some((step.name, args, id))
         }
         [] => {
-            if reader.diagnostics.len() == before {
+            if reader.diagnostics.len() == initial_error_count {
                 let names: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
-                reader.error(place, at, format!("`{at}` has no step")).help(format!("one of: {}", names.join(", ")));
+                reader
+                    .error(span, key_path, format!("`{key_path}` has no step"))
+                    .set_hint(format!("one of: {}", names.join(", ")));
             }
             None
         }
         [(first, _), (second, _), ..] => {
-            let message = format!("`{at}` has two steps, `{}` and `{}`", first.name, second.name);
-            reader.error(place, at, message).help("make each step a separate list item, with its own dash");
+            let message = format!("`{key_path}` has two steps, `{}` and `{}`", first.name, second.name);
+            reader.error(span, key_path, message).set_hint("make each step a separate list item, with its own dash");
             None
         }
     }
 }
 
 /// Finds the step that a key refers to by name or alias. Records an error if there is none.
-fn resolve_step(reader: &mut JobFileReader<'_>, entry: &YamlEntry, at: &str) -> Option<&'static StepDefinition> {
+fn resolve_step(reader: &mut JobFileReader<'_>, entry: &YamlEntry, key_path: &str) -> Option<&'static StepDefinition> {
     let name = shorten(&entry.key);
-    let found = steps::find_step(&entry.key);
-    if let Some(step) = found {
+    let definition = steps::find_step(&entry.key);
+    if let Some(step) = definition {
         if step.name != entry.key {
-            reader.note(entry.place, at, format!("`{name}` is treated as `{}`", step.name));
+            reader.note(entry.span, key_path, format!("`{name}` is treated as `{}`", step.name));
         }
-        return found;
+        return definition;
     }
     let migration_hint = MIGRATION_HINTS
         .iter()
-        .find(|(known, _)| normalize_name(known) == normalize_name(&entry.key))
+        .find(|(foreign_name, _)| normalize_name(foreign_name) == normalize_name(&entry.key))
         .map(|(_, migration_hint)| *migration_hint);
-    if RESERVED_STEPS.iter().any(|later| normalize_name(later) == normalize_name(&entry.key)) {
-        reader.not_supported_yet(entry.place, at, &format!("`{name}`")).hint = migration_hint.map(str::to_owned);
+    if RESERVED_STEPS.iter().any(|reserved_name| normalize_name(reserved_name) == normalize_name(&entry.key)) {
+        reader.not_supported_yet(entry.span, key_path, &format!("`{name}`")).hint = migration_hint.map(str::to_owned);
         return None;
     }
     let names: Vec<&str> = ["id"].into_iter().chain(STEPS.iter().map(|step| step.name)).collect();
     let hint = migration_hint.map_or_else(|| did_you_mean(&entry.key, &names), str::to_owned);
-    reader.error(entry.place, at, format!("unknown feature step `{name}`")).help(hint);
+    reader.error(entry.span, key_path, format!("unknown feature step `{name}`")).set_hint(hint);
     None
 }
 
-fn read_step_id(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<String> {
-    let id = reader.name(node, at)?;
+fn read_step_id(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<String> {
+    let id = reader.name(node, key_path)?;
     if id.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
         return Some(id);
     }
-    let place = reader.place(at, node);
-    reader.error(place, at, format!("`{}` is not a valid step id", shorten(&id))).help("use letters, digits and underscores");
+    let span = reader.span_of(key_path, node);
+    reader
+        .error(span, key_path, format!("`{}` is not a valid step id", shorten(&id)))
+        .set_hint("use letters, digits and underscores");
     None
 }
 

@@ -24,6 +24,7 @@ struct EventFunction {
     argument: FunctionArgument,
 }
 
+/// The kind of argument that an event function takes in the job file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FunctionArgument {
     /// Takes `true`, and counts the events in each window.
@@ -72,40 +73,40 @@ const EVENTS: MapGrammar = MapGrammar {
 
 /// Section-level settings that each event table inherits unless it overrides them.
 struct SectionDefaults {
-    by: Vec<String>,
+    entity_columns: Vec<String>,
     windows: Vec<LookbackWindow>,
 }
 
 /// Parses the section into a view. `tables` are the job's tables.
-pub fn read(reader: &mut JobFileReader<'_>, place: SourceSpan, node: &YamlNode, tables: &[TableSpec]) -> Option<TableSpec> {
+pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, tables: &[TableSpec]) -> Option<TableSpec> {
     let entries = reader.entries(node, NAME)?;
     if tables.iter().any(|table| table.name == NAME) {
         reader
-            .error(place, NAME, "a table named `history` already exists")
-            .help("rename the table: this section creates a view with that name");
+            .error(span, NAME, "a table named `history` already exists")
+            .set_hint("rename the table: this section creates a view with that name");
         return None;
     }
     let find = |key: &str| entries.iter().find(|entry| entry.key == key && !entry.value.is_null());
-    let mut needed = |key: &str, example: &str| {
-        let found = find(key);
-        if found.is_none() {
-            reader.error(place, &join(NAME, key), format!("`history.{key}` is missing")).help(example);
+    let mut require_key = |key: &str, example: &str| {
+        let key_entry = find(key);
+        if key_entry.is_none() {
+            reader.error(span, &join(NAME, key), format!("`history.{key}` is missing")).set_hint(example);
         }
-        found
+        key_entry
     };
-    let (rows, by) = (
-        needed(ROWS, "set the table to compute features for: `rows: customers`"),
-        needed(BY, "set the columns that identify the entity: `by: customer_id`"),
+    let (rows, entity_key) = (
+        require_key(ROWS, "set the table to compute features for: `rows: customers`"),
+        require_key(BY, "set the columns that identify the entity: `by: customer_id`"),
     );
-    let (rows, by) = (rows?, by?);
+    let (rows, entity_key) = (rows?, entity_key?);
     let name = reader.name(&rows.value, &join(NAME, ROWS))?;
-    let (rows, time) = find_timed_table(reader, rows.place, &join(NAME, ROWS), &name, tables)?;
-    let by = reader.names(&by.value, &join(NAME, BY))?;
+    let (rows, time) = find_timed_table(reader, rows.span, &join(NAME, ROWS), &name, tables)?;
+    let entity_key = reader.names(&entity_key.value, &join(NAME, BY))?;
     let windows = match find(WINDOWS) {
         Some(entry) => read_windows(reader, &entry.value, &join(NAME, WINDOWS), true)?,
         None => vec![LookbackWindow::all()],
     };
-    let common = SectionDefaults { by, windows };
+    let defaults = SectionDefaults { entity_columns: entity_key, windows };
     // An event table may also be named `zone`. In that case the value is a map.
     let is_zone = |entry: &YamlEntry| entry.key == ZONE && !matches!(entry.value.value, YamlValue::Map(_));
     let zone = match find(ZONE).filter(|entry| is_zone(entry)) {
@@ -115,31 +116,31 @@ pub fn read(reader: &mut JobFileReader<'_>, place: SourceSpan, node: &YamlNode, 
     let is_source =
         |entry: &&YamlEntry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !is_zone(entry) && !entry.value.is_null();
     let sources: Vec<_> =
-        entries.iter().filter(is_source).map(|entry| read_event_source(reader, entry, &common, tables)).collect();
+        entries.iter().filter(is_source).map(|entry| read_event_source(reader, entry, &defaults, tables)).collect();
     if sources.is_empty() {
         reader
-            .error(place, NAME, "`history` has no event tables")
-            .help("add an event table and its features: `sessions: {count: true}`");
+            .error(span, NAME, "`history` has no event tables")
+            .set_hint("add an event table and its features: `sessions: {count: true}`");
         return None;
     }
-    reader.spans.insert(join("tables", NAME), place);
-    let rows = TimedTable { name: rows.name.clone(), time: time.to_owned(), by: common.by };
+    reader.spans.insert(join("tables", NAME), span);
+    let rows = TimedTable { name: rows.name.clone(), time: time.to_owned(), by: defaults.entity_columns };
     let spec = HistorySpec { rows, zone, sources: sources.into_iter().collect::<Option<_>>()? };
     match spec.to_view() {
         Ok(view) => Some(view),
         Err(error) => {
-            reader.error(place, NAME, error.message);
+            reader.error(span, NAME, error.message);
             None
         }
     }
 }
 
 fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<String> {
-    let at = join(NAME, ZONE);
-    let zone = reader.name(node, &at)?;
+    let key_path = join(NAME, ZONE);
+    let zone = reader.name(node, &key_path)?;
     if TimeZoneSpec::parse(&zone).is_none() {
-        let place = reader.place(&at, node);
-        reader.error(place, &at, format!("unknown time zone `{}`", shorten(&zone))).help(suggest_zone(&zone));
+        let span = reader.span_of(&key_path, node);
+        reader.error(span, &key_path, format!("unknown time zone `{}`", shorten(&zone))).set_hint(suggest_zone(&zone));
         return None;
     }
     Some(zone)
@@ -148,72 +149,85 @@ fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<String> 
 /// Looks up a table and its `time` column. Records an error if either is missing.
 fn find_timed_table<'t>(
     reader: &mut JobFileReader<'_>,
-    place: SourceSpan,
-    at: &str,
+    span: SourceSpan,
+    key_path: &str,
     name: &str,
     tables: &'t [TableSpec],
 ) -> Option<(&'t TableSpec, &'t str)> {
     let Some(table) = tables.iter().find(|table| table.name == name) else {
-        let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-        let hint = did_you_mean(name, &known);
-        reader.error(place, at, format!("unknown table `{}`", shorten(name))).help(hint);
+        let table_names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+        let hint = did_you_mean(name, &table_names);
+        reader.error(span, key_path, format!("unknown table `{}`", shorten(name))).set_hint(hint);
         return None;
     };
     let Some(time) = &table.time else {
         let example = if table.sql.is_some() { "sql: …" } else { "path: …" };
         reader
-            .error(place, at, format!("table `{name}` has no `time` column that records when its rows became known"))
-            .help(format!("set the column: `tables: {{{name}: {{{example}, time: COLUMN}}}}`"));
+            .error(span, key_path, format!("table `{name}` has no `time` column that records when its rows became known"))
+            .set_hint(format!("set the column: `tables: {{{name}: {{{example}, time: COLUMN}}}}`"));
         return None;
     };
     Some((table, time))
 }
 
-/// Reads a list of durations. `may_be_all` also allows the unbounded window `all`.
-fn read_windows(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, may_be_all: bool) -> Option<Vec<LookbackWindow>> {
-    let names = reader.names(node, at)?;
-    let mut out = Vec::new();
+/// Reads a list of durations. `allow_unbounded` also allows the unbounded window `all`.
+fn read_windows(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    key_path: &str,
+    allow_unbounded: bool,
+) -> Option<Vec<LookbackWindow>> {
+    let names = reader.names(node, key_path)?;
+    let mut windows = Vec::new();
     for name in names {
-        let all = (may_be_all && name == "all").then(LookbackWindow::all);
-        let Some(window) = all.or_else(|| LookbackWindow::parse(&name)) else {
-            let place = reader.place(at, node);
-            let examples =
-                if may_be_all { "write `30d`, `12h`, `15min`, `90s`, `2w` or `all`" } else { "write `7d`, `12h` or `15min`" };
-            reader.error(place, at, format!("`{}` is not a valid duration", shorten(&name))).help(examples);
+        let unbounded = (allow_unbounded && name == "all").then(LookbackWindow::all);
+        let Some(window) = unbounded.or_else(|| LookbackWindow::parse(&name)) else {
+            let span = reader.span_of(key_path, node);
+            let examples = if allow_unbounded {
+                "write `30d`, `12h`, `15min`, `90s`, `2w` or `all`"
+            } else {
+                "write `7d`, `12h` or `15min`"
+            };
+            reader.error(span, key_path, format!("`{}` is not a valid duration", shorten(&name))).set_hint(examples);
             return None;
         };
-        super::split::note_minutes(reader, node, at, &name);
-        out.push(window);
+        super::split::note_minutes(reader, node, key_path, &name);
+        windows.push(window);
     }
-    Some(out)
+    Some(windows)
 }
 
 /// Reads a table of events and its features.
 fn read_event_source(
     reader: &mut JobFileReader<'_>,
     entry: &YamlEntry,
-    common: &SectionDefaults,
+    defaults: &SectionDefaults,
     tables: &[TableSpec],
 ) -> Option<EventSource> {
-    let at = join(NAME, &entry.key);
-    let (table, time) = find_timed_table(reader, entry.place, &at, &entry.key, tables)?;
-    let fields = reader.fields(&entry.value, &at, &EVENTS)?;
-    let by = match fields.get(BY) {
+    let key_path = join(NAME, &entry.key);
+    let (table, time) = find_timed_table(reader, entry.span, &key_path, &entry.key, tables)?;
+    let fields = reader.fields(&entry.value, &key_path, &EVENTS)?;
+    let entity_columns = match fields.get(BY) {
         Some(node) => reader.names(node, &fields.path_of(BY))?,
-        None => common.by.clone(),
+        None => defaults.entity_columns.clone(),
     };
-    if by.len() != common.by.len() {
-        let place = reader.place(&fields.path_of(BY), &entry.value);
+    if entity_columns.len() != defaults.entity_columns.len() {
+        let span = reader.span_of(&fields.path_of(BY), &entry.value);
         reader.error(
-            place,
+            span,
             &fields.path_of(BY),
-            format!("`{}` is a list of {} columns, but `history.by` has {}", by.join(", "), by.len(), common.by.len()),
+            format!(
+                "`{}` is a list of {} columns, but `history.by` has {}",
+                entity_columns.join(", "),
+                entity_columns.len(),
+                defaults.entity_columns.len()
+            ),
         );
         return None;
     }
     let windows = match fields.get(WINDOWS) {
         Some(node) => read_windows(reader, node, &fields.path_of(WINDOWS), true)?,
-        None => common.windows.clone(),
+        None => defaults.windows.clone(),
     };
     let filter = match fields.get("where") {
         Some(node) => Some(reader.sql(node, &fields.path_of("where"))?),
@@ -228,11 +242,15 @@ fn read_event_source(
     if !has_function {
         let names: Vec<&str> = FUNCTIONS.iter().map(|function| function.name).collect();
         reader
-            .error(entry.place, &at, format!("no features are requested for table `{}`", table.name))
-            .help(format!("add one of {}", names.join(", ")));
+            .error(entry.span, &key_path, format!("no features are requested for table `{}`", table.name))
+            .set_hint(format!("add one of {}", names.join(", ")));
         return None;
     }
-    Some(EventSource { table: TimedTable { name: table.name.clone(), time: time.to_owned(), by }, filter, features })
+    Some(EventSource {
+        table: TimedTable { name: table.name.clone(), time: time.to_owned(), by: entity_columns },
+        filter,
+        features,
+    })
 }
 
 /// Reads the argument of one function and appends the resulting features.
@@ -244,15 +262,15 @@ fn read_function(
     windows: &[LookbackWindow],
     features: &mut Vec<EventFeature>,
 ) -> Option<()> {
-    let at = fields.path_of(function.name);
+    let key_path = fields.path_of(function.name);
     match function.argument {
-        FunctionArgument::Events if reader.boolean(node, &at)? => {
+        FunctionArgument::Events if reader.boolean(node, &key_path)? => {
             features.extend(windows.iter().cloned().map(EventFeature::Count))
         }
-        FunctionArgument::Since if reader.boolean(node, &at)? => features.push(EventFeature::Since),
+        FunctionArgument::Since if reader.boolean(node, &key_path)? => features.push(EventFeature::Since),
         FunctionArgument::Events | FunctionArgument::Since => {}
         FunctionArgument::Columns => {
-            for column in reader.names(node, &at)? {
+            for column in reader.names(node, &key_path)? {
                 features.extend(windows.iter().map(|window| EventFeature::Aggregate {
                     function: function.name.to_owned(),
                     column: column.clone(),
@@ -260,15 +278,18 @@ fn read_function(
                 }));
             }
         }
-        FunctionArgument::Latest => features.extend(reader.names(node, &at)?.into_iter().map(EventFeature::Last)),
+        FunctionArgument::Latest => features.extend(reader.names(node, &key_path)?.into_iter().map(EventFeature::Last)),
         FunctionArgument::Lags => {
             if !matches!(node.value, YamlValue::Map(_)) {
-                reader.expected(node, &at, "a map from columns to lag durations").help("write `lag: {units: [1d, 7d]}`");
+                reader
+                    .report_expected(node, &key_path, "a map from columns to lag durations")
+                    .set_hint("write `lag: {units: [1d, 7d]}`");
                 return None;
             }
-            for column in reader.entries(node, &at)? {
-                let lags = self::read_windows(reader, &column.value, &join(&at, &column.key), false)?;
-                features.extend(lags.into_iter().map(|by| EventFeature::Lag { column: column.key.clone(), by }));
+            for column in reader.entries(node, &key_path)? {
+                // A lag cannot be the unbounded window `all`.
+                let lags = self::read_windows(reader, &column.value, &join(&key_path, &column.key), false)?;
+                features.extend(lags.into_iter().map(|lag| EventFeature::Lag { column: column.key.clone(), by: lag }));
             }
         }
     }

@@ -100,12 +100,12 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         node if fields.entry("model").is_some() => tables::read_with_existing_model(reader, node),
         Some(node) => tables::read(reader, node),
         None => {
-            reader.missing(&fields, "tables").help("declare at least one table: `tables: {rows: data/rows.parquet}`");
+            reader.report_missing(&fields, "tables").set_hint("declare at least one table: `tables: {rows: data/rows.parquet}`");
             Vec::new()
         }
     };
     if let Some(entry) = fields.entry("history") {
-        tables.extend(history::read(reader, entry.place, &entry.value, &tables));
+        tables.extend(history::read(reader, entry.span, &entry.value, &tables));
     }
     let prepare = fields.get("prepare").and_then(|n| reader.sql(n, "prepare"));
     let mut columns = fields.get("columns").map(|n| columns::read(reader, n)).unwrap_or_default();
@@ -152,15 +152,15 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
 
 fn read_version(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<u32> {
     let Some(node) = fields.get("version") else {
-        reader.missing(fields, "version").help("write `version: 1`");
+        reader.report_missing(fields, "version").set_hint("write `version: 1`");
         return None;
     };
     let version = reader.integer(node, "version", 0, i128::from(u32::MAX))?;
     if version != 1 {
-        let place = reader.place("version", node);
+        let span = reader.span_of("version", node);
         reader
-            .error(place, "version", format!("unsupported job file version {version}"))
-            .help("this build supports `version: 1`");
+            .error(span, "version", format!("unsupported job file version {version}"))
+            .set_hint("this build supports `version: 1`");
         return None;
     }
     Some(1)
@@ -168,9 +168,9 @@ fn read_version(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Optio
 
 fn required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<String> {
     match fields.get("name") {
-        Some(node) => publish::registry_name(reader, node, "name"),
+        Some(node) => publish::read_registry_name(reader, node, "name"),
         None => {
-            reader.missing(fields, "name").help("name the experiment: it is also the model's name in the registry");
+            reader.report_missing(fields, "name").set_hint("name the experiment: it is also the model's name in the registry");
             None
         }
     }
@@ -178,7 +178,7 @@ fn required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Opti
 
 /// Validates constraints that involve several sections. Runs only if every section is valid by itself.
 fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
-    let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
+    let key_span = |key: &str| fields.entry(key).map(|e| e.span).unwrap_or_default();
     predict::validate_job(reader, fields, job);
     decisions::validate_job(reader, job);
     limits::validate_job(reader, job);
@@ -186,65 +186,71 @@ fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Jo
         return;
     }
     if job.columns.positive.is_some() && job.columns.target.is_none() {
-        let place = reader.spans.get("columns.positive").unwrap_or_default();
+        let span = reader.spans.get("columns.positive").unwrap_or_default();
         reader
-            .error(place, "columns.positive", "`columns.positive` requires a target")
-            .help("set the target column: `columns: {target: …}`");
+            .error(span, "columns.positive", "`columns.positive` requires a target")
+            .set_hint("set the target column: `columns: {target: …}`");
     }
     if let Some(train) = &job.train {
         if let Ok(learner) = registry::learner(&train.algorithm) {
             if job.columns.target.is_none() && learner.needs_target() {
                 reader
-                    .error(at("train"), "columns.target", format!("`{}` needs a target", train.algorithm))
-                    .help("set the target column: `columns: {target: …}`");
+                    .error(key_span("train"), "columns.target", format!("`{}` needs a target", train.algorithm))
+                    .set_hint("set the target column: `columns: {target: …}`");
             }
             evaluate::validate_metrics_for_task(reader, &job.evaluate, learner, &train.params);
         }
     } else {
         if fields.get("evaluate").is_some() {
-            reader.error(at("evaluate"), "evaluate", "`evaluate` requires `train`").help("add `train`, or remove the section");
+            reader
+                .error(key_span("evaluate"), "evaluate", "`evaluate` requires `train`")
+                .set_hint("add `train`, or remove the section");
         }
         if job.split.is_some() && job.write.features.is_none() {
             reader
-                .error(at("split"), "split", "`split` has no effect without `train`")
-                .help("add `train` or `write: {features: DIR}`, or remove the section");
+                .error(key_span("split"), "split", "`split` has no effect without `train`")
+                .set_hint("add `train` or `write: {features: DIR}`, or remove the section");
         }
         if job.publish.is_some() {
             reader
-                .not_supported_yet(at("publish"), "publish", "`publish` without `train`")
-                .help("add `train`, or remove `publish`");
+                .not_supported_yet(key_span("publish"), "publish", "`publish` without `train`")
+                .set_hint("add `train`, or remove `publish`");
         }
     }
-    for (i, limit) in job.evaluate.limits.iter().enumerate() {
-        if let Some(reason) = empty_split_reason(job.split.as_ref(), &limit.segment) {
+    for (i, threshold) in job.evaluate.metric_thresholds.iter().enumerate() {
+        if let Some(reason) = empty_split_reason(job.split.as_ref(), &threshold.split) {
             let path = format!("evaluate.limits[{i}]");
-            let place = reader.spans.get(&path).unwrap_or_default();
-            let segment = &limit.segment;
-            let help = match segment == FOLDS {
+            let span = reader.spans.get(&path).unwrap_or_default();
+            let data_split = &threshold.split;
+            let help = match data_split == FOLDS {
                 true => "enable cross-validation: `split: {folds: 5}`".to_owned(),
-                false => format!("assign rows to the split, as in `split: {{by: random, {segment}: 0.2}}`"),
+                false => format!("assign rows to the split, as in `split: {{by: random, {data_split}: 0.2}}`"),
             };
             reader
-                .error(place, &path, format!("the threshold on `{segment}.{}` has no rows to evaluate: {reason}", limit.metric))
-                .help(help);
+                .error(
+                    span,
+                    &path,
+                    format!("the threshold on `{data_split}.{}` has no rows to evaluate: {reason}", threshold.metric),
+                )
+                .set_hint(help);
         }
     }
 }
 
 /// Returns the reason why a split has no rows, if the job file alone implies that.
-fn empty_split_reason(split: Option<&SplitSpec>, segment: &str) -> Option<String> {
-    match (split, segment) {
+fn empty_split_reason(split: Option<&SplitSpec>, data_split: &str) -> Option<String> {
+    match (split, data_split) {
         (_, "train") => None,
         (None, _) => Some("without `split`, all rows are training rows".into()),
         (Some(SplitSpec::Random { folds: Some(_), .. } | SplitSpec::Time(TimeSplit { folds: Some(_), .. })), FOLDS) => None,
         (Some(SplitSpec::Column { folds: Some(_), .. }), FOLDS) => None,
         (_, FOLDS) => Some("`split` does not set `folds`".into()),
         (Some(SplitSpec::Random { test: 0.0, .. }), "test") | (Some(SplitSpec::Random { validation: 0.0, .. }), "validation") => {
-            Some(format!("`split` assigns no rows to {segment}"))
+            Some(format!("`split` assigns no rows to {data_split}"))
         }
         (Some(SplitSpec::Time(TimeSplit { test: None, .. })), "test")
         | (Some(SplitSpec::Time(TimeSplit { validation: None, .. })), "validation") => {
-            Some(format!("`split` assigns no rows to {segment}"))
+            Some(format!("`split` assigns no rows to {data_split}"))
         }
         _ => None,
     }

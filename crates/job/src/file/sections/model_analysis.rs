@@ -33,45 +33,45 @@ const REPLICATES: (u32, u32) = (20, 10_000);
 const REPEATS: (u32, u32) = (3, 100);
 
 /// Reads slice columns. A nested list slices by the combination of its columns.
-pub fn slices(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Vec<Vec<String>> {
-    let items = reader.items(node, at);
+pub fn read_slices(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Vec<Vec<String>> {
+    let items = reader.items(node, key_path);
     if items.is_empty() {
-        reader.error_at(at, format!("`{at}` is empty")).help("list at least one column, or remove the key");
+        reader.error_at(key_path, format!("`{key_path}` is empty")).set_hint("list at least one column, or remove the key");
     }
-    items.into_iter().filter_map(|(at, item)| reader.names(item, &at)).collect()
+    items.into_iter().filter_map(|(key_path, item)| reader.names(item, &key_path)).collect()
 }
 
-pub fn fairness(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<FairnessSpec> {
-    let at = "evaluate.fairness";
+pub fn read_fairness(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<FairnessSpec> {
+    let key_path = "evaluate.fairness";
     if !matches!(node.value, YamlValue::Map(_)) {
-        return Some(FairnessSpec { columns: slices(reader, node, at), favorable: true.to_string() });
+        return Some(FairnessSpec { columns: read_slices(reader, node, key_path), favorable: true.to_string() });
     }
-    let fields = reader.fields(node, at, &FAIRNESS).filter(|fields| !fields.has_rejected_key)?;
+    let fields = reader.fields(node, key_path, &FAIRNESS).filter(|fields| !fields.has_rejected_key)?;
     let Some(columns) = fields.get("columns") else {
-        reader.missing(&fields, "columns").help("list the columns that define the groups: `columns: [sex]`");
+        reader.report_missing(&fields, "columns").set_hint("list the columns that define the groups: `columns: [sex]`");
         return None;
     };
     let favorable = fields.get("favorable").map_or(Some(Value::Bool(true)), |n| reader.json(n, &fields.path_of("favorable")))?;
     let favorable = favorable.as_str().map_or_else(|| favorable.to_string(), str::to_owned);
-    Some(FairnessSpec { columns: slices(reader, columns, &fields.path_of("columns")), favorable })
+    Some(FairnessSpec { columns: read_slices(reader, columns, &fields.path_of("columns")), favorable })
 }
 
-pub fn confidence(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<ConfidenceSpec> {
-    let (at, defaults) = ("evaluate.confidence", ConfidenceSpec::default());
-    let level = |reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str| match reader.scalar(node, at)? {
-        YamlScalar::Bool(is_wanted) => is_wanted.then_some(defaults.level),
+pub fn read_confidence(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<ConfidenceSpec> {
+    let (key_path, defaults) = ("evaluate.confidence", ConfidenceSpec::default());
+    let level = |reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str| match reader.scalar(node, key_path)? {
+        YamlScalar::Bool(enabled) => enabled.then_some(defaults.level),
         YamlScalar::Float(level) if (0.5..1.0).contains(&level) => Some(level),
         other => {
             reader
-                .invalid_value(node, at, "a confidence level of at least 0.5 and less than 1", &other)
-                .help("write 0.95 for 95 %");
+                .invalid_value(node, key_path, "a confidence level of at least 0.5 and less than 1", &other)
+                .set_hint("write 0.95 for 95 %");
             None
         }
     };
     if !matches!(node.value, YamlValue::Map(_)) {
-        return Some(ConfidenceSpec { level: level(reader, node, at)?, ..defaults });
+        return Some(ConfidenceSpec { level: level(reader, node, key_path)?, ..defaults });
     }
-    let fields = reader.fields(node, at, &CONFIDENCE)?;
+    let fields = reader.fields(node, key_path, &CONFIDENCE)?;
     let replicates = fields
         .get("replicates")
         .and_then(|n| reader.integer(n, &fields.path_of("replicates"), REPLICATES.0.into(), REPLICATES.1.into()));
@@ -79,12 +79,16 @@ pub fn confidence(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<Con
     Some(ConfidenceSpec { level, replicates: replicates.map_or(defaults.replicates, |count| count as u32) })
 }
 
-pub fn explain(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<ExplanationSpec> {
-    let at = "evaluate.explain";
+pub fn read_explain(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<ExplanationSpec> {
+    let key_path = "evaluate.explain";
     if !matches!(node.value, YamlValue::Map(_)) {
-        return reader.boolean(node, at)?.then(|| ExplanationSpec { metric: None, repeats: REPEATS.0, dependence: Vec::new() });
+        return reader.boolean(node, key_path)?.then(|| ExplanationSpec {
+            metric: None,
+            repeats: REPEATS.0,
+            dependence: Vec::new(),
+        });
     }
-    let fields = reader.fields(node, at, &EXPLAIN)?;
+    let fields = reader.fields(node, key_path, &EXPLAIN)?;
     let repeats = fields.get("repeats").and_then(|n| reader.integer(n, &fields.path_of("repeats"), 1, REPEATS.1.into()));
     Some(ExplanationSpec {
         metric: fields

@@ -41,7 +41,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Optio
     if job.train.is_none() && job.model.is_none() && reader.diagnostics.is_empty() {
         reader
             .error_at("monitor", "`monitor` requires a model")
-            .help("add `train`, or name an existing model: `model: NAME@production`");
+            .set_hint("add `train`, or name an existing model: `model: NAME@production`");
     }
     if !matches!(node.value, YamlValue::Map(_)) {
         return reader.boolean(node, "monitor")?.then(MonitorSpec::default);
@@ -49,7 +49,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Optio
     let fields = reader.fields(node, "monitor", &MONITOR)?;
     let [drift, prediction, fairness, quality] = ["drift", "prediction", "fairness", "quality"].map(|key| {
         let items = fields.get(key).map(|node| reader.items(node, &fields.path_of(key))).unwrap_or_default();
-        items.into_iter().filter_map(|(at, item)| read_threshold(reader, item, &at, key, &job.evaluate)).collect()
+        items.into_iter().filter_map(|(key_path, item)| read_threshold(reader, item, &key_path, key, &job.evaluate)).collect()
     });
     let favorable = fields.get("favorable").and_then(|n| reader.json(n, &fields.path_of("favorable")));
     let favorable = favorable.map(|class| class.as_str().map_or_else(|| class.to_string(), str::to_owned));
@@ -57,14 +57,14 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Optio
     if false_alarms.is_some_and(|rate| rate <= 0.0 || rate > 1.0) {
         reader
             .error_at("monitor.false_alarms", "`false_alarms` must be greater than 0 and at most 1")
-            .help("write 0.01 to allow a false alarm in one of a hundred monitoring runs");
+            .set_hint("write 0.01 to allow a false alarm in one of a hundred monitoring runs");
     }
     let labels = fields.get("labels").and_then(|n| reader.name(n, &fields.path_of("labels")));
     if let Some(name) = labels.as_ref().filter(|name| job.model.is_none() && job.tables.iter().all(|table| table.name != **name))
     {
         reader
             .error_at("monitor.labels", format!("unknown table `{}`", shorten(name)))
-            .help("use a table that is declared in `tables`");
+            .set_hint("use a table that is declared in `tables`");
     }
     let min_rows = fields.get("min_rows").and_then(|n| reader.integer(n, &fields.path_of("min_rows"), 1, u32::MAX.into()));
     Some(MonitorSpec {
@@ -84,19 +84,19 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Optio
 fn read_threshold(
     reader: &mut JobFileReader<'_>,
     node: &YamlNode,
-    at: &str,
+    key_path: &str,
     key: &str,
     evaluate: &EvaluateSpec,
 ) -> Option<MonitorThreshold> {
     let is_group_metric = matches!(key, "fairness" | "quality");
     let fields = reader
-        .fields(node, at, if is_group_metric { &GROUP_THRESHOLD } else { &COLUMN_THRESHOLD })
+        .fields(node, key_path, if is_group_metric { &GROUP_THRESHOLD } else { &COLUMN_THRESHOLD })
         .filter(|fields| !fields.has_rejected_key)?;
     let metric = match fields.get("metric") {
         Some(node) if key == "quality" => evaluate::read_metric_name(reader, node, &fields.path_of("metric"), evaluate)?,
         Some(node) => read_monitor_metric(reader, node, &fields.path_of("metric"), key)?.to_owned(),
         None if is_group_metric => {
-            reader.missing(&fields, "metric");
+            reader.report_missing(&fields, "metric");
             return None;
         }
         None => DRIFT_METRICS[0].name.to_owned(),
@@ -106,25 +106,30 @@ fn read_threshold(
     let [columns, except] =
         ["columns", "except"].map(|key| fields.get(key).and_then(|n| reader.names(n, &fields.path_of(key))).unwrap_or_default());
     if key == "fairness" && fields.get("columns").is_none() {
-        reader.missing(&fields, "columns").help("list the columns that define the groups: `columns: [sex]`");
+        reader.report_missing(&fields, "columns").set_hint("list the columns that define the groups: `columns: [sex]`");
     }
     let (min, max) = (min?, max?);
     limits::validate_bounds(reader, &fields, min, max).then_some(MonitorThreshold { metric, min, max, columns, except })
 }
 
-fn read_monitor_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, key: &str) -> Option<&'static str> {
-    let name = reader.name(node, at)?;
-    let (found, known): (_, Vec<_>) = match key {
+fn read_monitor_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, key: &str) -> Option<&'static str> {
+    let name = reader.name(node, key_path)?;
+    let (metric, candidates): (_, Vec<_>) = match key {
         "fairness" => (
-            fairness::find_fairness_metric(&name).map(|found| found.name),
-            FAIRNESS_METRICS.iter().map(|known| known.name).collect(),
+            fairness::find_fairness_metric(&name).map(|metric| metric.name),
+            FAIRNESS_METRICS.iter().map(|candidates| candidates.name).collect(),
         ),
-        _ => (drift::find_drift_metric(&name).map(|found| found.name), DRIFT_METRICS.iter().map(|known| known.name).collect()),
+        _ => (
+            drift::find_drift_metric(&name).map(|metric| metric.name),
+            DRIFT_METRICS.iter().map(|candidates| candidates.name).collect(),
+        ),
     };
-    if found.is_none() {
-        reader.error_at(at, format!("`{}` is not a metric of `{key}`", shorten(&name))).help(did_you_mean(&name, &known));
+    if metric.is_none() {
+        reader
+            .error_at(key_path, format!("`{}` is not a metric of `{key}`", shorten(&name)))
+            .set_hint(did_you_mean(&name, &candidates));
     }
-    found
+    metric
 }
 
 /// JSON Schema of the section.

@@ -68,7 +68,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<PredictSe
         Some(node) => read_output_directory(reader, node, &fields.path_of("to")),
         None => {
             if !fields.has_rejected_key {
-                reader.missing(&fields, "to").help("set the output directory for the predictions: `to: scored/`");
+                reader.report_missing(&fields, "to").set_hint("set the output directory for the predictions: `to: scored/`");
             }
             None
         }
@@ -81,26 +81,28 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<PredictSe
 fn read_mode(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> WriteMode {
     let Some(node) = fields.get("mode") else { return WriteMode::default() };
     let names = WriteMode::ALL.map(|(name, _)| name);
-    let chosen = reader.keyword(node, &fields.path_of("mode"), &names, &[]);
-    WriteMode::ALL.into_iter().find(|(name, _)| chosen == Some(*name)).map_or_else(WriteMode::default, |(_, mode)| mode)
+    let mode_name = reader.keyword(node, &fields.path_of("mode"), &names, &[]);
+    WriteMode::ALL.into_iter().find(|(name, _)| mode_name == Some(*name)).map_or_else(WriteMode::default, |(_, mode)| mode)
 }
 
 /// Supported output formats.
 const OUTPUT_FORMATS: [TableFormat; 2] = [TableFormat::Parquet, TableFormat::Delta];
 
 fn read_format(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<TableFormat> {
-    let chosen = reader.keyword(fields.get("format")?, &fields.path_of("format"), &OUTPUT_FORMATS.map(TableFormat::name), &[])?;
-    OUTPUT_FORMATS.into_iter().find(|format| format.name() == chosen)
+    let format_name =
+        reader.keyword(fields.get("format")?, &fields.path_of("format"), &OUTPUT_FORMATS.map(TableFormat::name), &[])?;
+    OUTPUT_FORMATS.into_iter().find(|format| format.name() == format_name)
 }
 
 /// Reads the additional outputs to write with the predictions.
 fn read_details(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> PredictionDetails {
-    let mut number = |key: &str, max: u32| fields.get(key).and_then(|n| read_flag_or_count(reader, n, &fields.path_of(key), max));
-    let (explain, staged) = (number("explain", MAX_CONTRIBUTIONS as u32), number("staged", MAX_STAGE_INTERVAL));
+    let mut read_count =
+        |key: &str, max: u32| fields.get(key).and_then(|n| read_flag_or_count(reader, n, &fields.path_of(key), max));
+    let (explain, staged) = (read_count("explain", MAX_CONTRIBUTIONS as u32), read_count("staged", MAX_STAGE_INTERVAL));
     PredictionDetails {
         explain: explain.map(|count| count.map_or(ContributionOutput::All, ContributionOutput::Largest)),
         leaves: fields.get("leaves").and_then(|n| reader.boolean(n, &fields.path_of("leaves"))).unwrap_or(false),
-        staged: staged.map(|step| step.unwrap_or(1)),
+        staged: staged.map(|interval| interval.unwrap_or(1)),
         margins: false,
     }
 }
@@ -111,7 +113,7 @@ const MAX_STAGE_INTERVAL: u32 = 100_000;
 /// Reads a boolean or a count. Returns `Some(None)` for `true`, and `None` for `false` or an invalid value.
 fn read_flag_or_count(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str, max: u32) -> Option<Option<u32>> {
     match reader.scalar(node, path)? {
-        YamlScalar::Bool(on) => on.then_some(None),
+        YamlScalar::Bool(enabled) => enabled.then_some(None),
         YamlScalar::Int(number) if (1..=i128::from(max)).contains(&number) => Some(u32::try_from(number).ok()),
         other => {
             reader.invalid_value(node, path, &format!("true, false or an integer from 1 to {max}"), &other);
@@ -123,13 +125,13 @@ fn read_flag_or_count(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &st
 /// Reads the section `write`.
 pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec {
     let Some(fields) = reader.fields(node, "write", &WRITE) else { return WriteSpec::default() };
-    let mut one = |key: &str| fields.get(key).and_then(|n| read_output_directory(reader, n, &fields.path_of(key)));
-    let (prepared, features) = (one("prepared"), one("features"));
+    let mut read_directory = |key: &str| fields.get(key).and_then(|n| read_output_directory(reader, n, &fields.path_of(key)));
+    let (prepared, features) = (read_directory("prepared"), read_directory("features"));
     let write = WriteSpec { prepared, features, mode: read_mode(reader, &fields), format: read_format(reader, &fields) };
     if fields.get("prepared").is_none() && fields.get("features").is_none() && !fields.has_rejected_key {
         reader
-            .error(fields.place, "write", "`write` does not specify anything to write")
-            .help("write `prepared: DIR`, `features: DIR` or both");
+            .error(fields.span, "write", "`write` does not specify anything to write")
+            .set_hint("write `prepared: DIR`, `features: DIR` or both");
     }
     write
 }
@@ -137,34 +139,38 @@ pub fn read_write(reader: &mut JobFileReader<'_>, node: &YamlNode) -> WriteSpec 
 /// Reads the model reference in the top-level key `model`.
 pub fn read_model(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<String> {
     let text = reader.name(node, "model")?;
-    let plain = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
-    let (name, wanted) = text.split_once('@').unwrap_or((&text, "latest"));
-    if plain(name) && plain(wanted) {
+    let is_valid_part = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+    let (name, selector) = text.split_once('@').unwrap_or((&text, "latest"));
+    if is_valid_part(name) && is_valid_part(selector) {
         return Some(text);
     }
-    let place = reader.place("model", node);
+    let span = reader.span_of("model", node);
     reader
-        .error(place, "model", format!("`{}` is not a valid model reference", shorten(&text)))
-        .help("write NAME@VERSION, NAME@ALIAS or NAME@latest, as in `card-fraud@production`");
+        .error(span, "model", format!("`{}` is not a valid model reference", shorten(&text)))
+        .set_hint("write NAME@VERSION, NAME@ALIAS or NAME@latest, as in `card-fraud@production`");
     None
 }
 
 /// Reads the path of an output directory and makes it absolute.
-fn read_output_directory(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<String> {
-    let text = reader.output_path(node, at)?;
-    let place = reader.place(at, node);
+fn read_output_directory(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<String> {
+    let text = reader.output_path(node, key_path)?;
+    let span = reader.span_of(key_path, node);
     if text.chars().any(char::is_control) {
-        reader.error(place, at, "the path contains a control character");
+        reader.error(span, key_path, "the path contains a control character");
         return None;
     }
     if text.contains(['*', '?']) {
-        reader.error(place, at, format!("`{}` is a glob pattern, but the output must be a single directory", shorten(&text)));
+        reader.error(
+            span,
+            key_path,
+            format!("`{}` is a glob pattern, but the output must be a single directory", shorten(&text)),
+        );
         return None;
     }
     if text.starts_with("http://") || text.starts_with("https://") {
         reader
-            .error(place, at, "cannot write to an HTTP URL")
-            .help("use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`");
+            .error(span, key_path, "cannot write to an HTTP URL")
+            .set_hint("use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`");
         return None;
     }
     Some(reader.absolute(&text))
@@ -172,34 +178,34 @@ fn read_output_directory(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &s
 
 /// Validates `model`, `predict` and `write` against the rest of the job.
 pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
-    let at = |key: &str| fields.entry(key).map(|e| e.place).unwrap_or_default();
+    let key_span = |key: &str| fields.entry(key).map(|e| e.span).unwrap_or_default();
     if job.model.is_some() {
         for key in ["split", "features", "train", "publish"] {
             if fields.entry(key).is_some() {
                 let message = format!(
                     "`{key}` cannot be used with `model`: an existing model is not changed, and all rows are `test` rows"
                 );
-                reader.error(at(key), key, message).help(format!("remove `{key}`, or remove `model`"));
+                reader.error(key_span(key), key, message).set_hint(format!("remove `{key}`, or remove `model`"));
             }
         }
         if !job.evaluate.evaluates_split("test") {
-            let place = reader.spans.get("evaluate.segments").unwrap_or_default();
+            let span = reader.spans.get("evaluate.segments").unwrap_or_default();
             let message = "there is nothing to evaluate: with `model`, all rows are `test` rows";
-            reader.error(place, "evaluate.segments", message).help("remove `segments`");
+            reader.error(span, "evaluate.segments", message).set_hint("remove `segments`");
         }
-        for (i, limit) in job.evaluate.limits.iter().enumerate().filter(|(_, l)| l.segment != "test") {
+        for (i, threshold) in job.evaluate.metric_thresholds.iter().enumerate().filter(|(_, l)| l.split != "test") {
             let path = format!("evaluate.limits[{i}]");
-            let place = reader.spans.get(&path).unwrap_or_default();
+            let span = reader.spans.get(&path).unwrap_or_default();
             let message = format!(
                 "the threshold on `{}.{}` has no rows to evaluate: with `model`, all rows are `test` rows",
-                limit.segment, limit.metric
+                threshold.split, threshold.metric
             );
-            reader.error(place, &path, message).help(format!("write `test.{}`", limit.metric));
+            reader.error(span, &path, message).set_hint(format!("write `test.{}`", threshold.metric));
         }
     } else if job.predict.is_some() && job.train.is_none() {
         reader
-            .error(at("predict"), "predict", "`predict` requires a model")
-            .help("add `train`, or name an existing model: `model: NAME@latest`");
+            .error(key_span("predict"), "predict", "`predict` requires a model")
+            .set_hint("add `train`, or name an existing model: `model: NAME@latest`");
     }
     if let (Some(predict), None) = (&job.predict, &job.model) {
         validate_table_references(reader, job, predict);
@@ -208,15 +214,17 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
 }
 
 fn validate_table_references(reader: &mut JobFileReader<'_>, job: &Job, predict: &PredictSection) {
-    let known: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
-    for table in predict.tables.iter().filter(|t| !known.contains(&t.name.as_str())) {
+    let table_names: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
+    for table in predict.tables.iter().filter(|t| !table_names.contains(&t.name.as_str())) {
         let path = join("predict.tables", &table.name);
-        let place = reader.spans.get(&path).unwrap_or_default();
-        reader.error(place, &path, format!("the job has no table `{}`", table.name)).help(did_you_mean(&table.name, &known));
+        let span = reader.spans.get(&path).unwrap_or_default();
+        reader
+            .error(span, &path, format!("the job has no table `{}`", table.name))
+            .set_hint(did_you_mean(&table.name, &table_names));
     }
-    if let Some(from) = predict.from.as_deref().filter(|from| !known.contains(from)) {
-        let place = reader.spans.get("predict.from").unwrap_or_default();
-        reader.error(place, "predict.from", format!("the job has no table `{from}`")).help(did_you_mean(from, &known));
+    if let Some(from) = predict.from.as_deref().filter(|from| !table_names.contains(from)) {
+        let span = reader.spans.get("predict.from").unwrap_or_default();
+        reader.error(span, "predict.from", format!("the job has no table `{from}`")).set_hint(did_you_mean(from, &table_names));
     }
 }
 
@@ -228,35 +236,35 @@ fn validate_output_directories(reader: &mut JobFileReader<'_>, job: &Job) {
         ("write.features", job.write.features.as_deref()),
     ]
     .into_iter()
-    .filter_map(|(path, to)| Some((path, to?)))
+    .filter_map(|(path, directory)| Some((path, directory?)))
     .collect();
-    for (i, (path, to)) in outputs.iter().enumerate() {
-        let place = reader.spans.get(path).unwrap_or_default();
-        let clash = outputs[..i].iter().find(|(_, other)| contains_path(to, other) || contains_path(other, to));
-        if let Some((other, _)) = clash {
+    for (i, (path, directory)) in outputs.iter().enumerate() {
+        let span = reader.spans.get(path).unwrap_or_default();
+        let overlap = outputs[..i].iter().find(|(_, other)| contains_path(directory, other) || contains_path(other, directory));
+        if let Some((other, _)) = overlap {
             let message = format!("`{path}` and `{other}` are the same directory, or one is inside the other");
-            reader.error(place, path, message).help("use a separate directory for each output");
+            reader.error(span, path, message).set_hint("use a separate directory for each output");
         }
-        let scored = job.predict.iter().flat_map(|p| &p.tables);
-        let read = job
+        let prediction_tables = job.predict.iter().flat_map(|p| &p.tables);
+        let reading_table = job
             .tables
             .iter()
-            .chain(scored)
-            .find(|t| t.sql.is_none() && !t.path.contains(['*', '?', '[']) && contains_path(&t.path, to));
-        if let Some(table) = read {
+            .chain(prediction_tables)
+            .find(|t| t.sql.is_none() && !t.path.contains(['*', '?', '[']) && contains_path(&t.path, directory));
+        if let Some(table) = reading_table {
             let message = format!(
                 "`{path}` is inside the directory of table `{}`, so the next run would read the output as input",
                 table.name
             );
-            reader.error(place, path, message).help("write to a directory that no table reads");
+            reader.error(span, path, message).set_hint("write to a directory that no table reads");
         }
     }
 }
 
 /// Returns whether `outer` equals or contains `inner`, comparing the paths lexically.
 fn contains_path(outer: &str, inner: &str) -> bool {
-    let plain = |path: &str| path.strip_prefix("file://").unwrap_or(path).to_owned();
-    Path::new(&plain(inner)).starts_with(plain(outer))
+    let strip_file_scheme = |path: &str| path.strip_prefix("file://").unwrap_or(path).to_owned();
+    Path::new(&strip_file_scheme(inner)).starts_with(strip_file_scheme(outer))
 }
 
 /// JSON Schema of `predict`.
@@ -288,12 +296,12 @@ pub fn schema() -> Value {
 
 /// JSON Schema of `write`.
 pub fn write_schema() -> Value {
-    let folder = json!({"type": "string", "minLength": 1});
+    let directory = json!({"type": "string", "minLength": 1});
     json!({
         "type": "object",
         "minProperties": 1,
         "additionalProperties": false,
-        "properties": {"prepared": folder, "features": folder, "mode": mode_schema(), "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name)}}
+        "properties": {"prepared": directory, "features": directory, "mode": mode_schema(), "format": {"enum": OUTPUT_FORMATS.map(TableFormat::name)}}
     })
 }
 

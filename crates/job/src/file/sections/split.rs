@@ -79,15 +79,15 @@ pub fn read(
     match read_split_kind(reader, node)? {
         "column" => {
             let fields = reader.fields(node, "split", &COLUMN)?;
-            column(reader, &fields)
+            read_column_split(reader, &fields)
         }
         "time" => {
             let fields = reader.fields(node, "split", &TIME)?;
-            time(reader, &fields, columns)
+            read_time_split(reader, &fields, columns)
         }
         "tables" => {
             let fields = reader.fields(node, "split", &TABLES)?;
-            by_tables(reader, &fields, tables)
+            read_table_split(reader, &fields, tables)
         }
         "group" => {
             let fields = reader.fields(node, "split", &GROUP)?;
@@ -96,33 +96,33 @@ pub fn read(
             }
             if columns.group.is_none() && !fields.has_rejected_key {
                 reader
-                    .missing(&fields, "column")
-                    .help("set the prepared column that identifies each row's group: `column: customer_id`");
+                    .report_missing(&fields, "column")
+                    .set_hint("set the prepared column that identifies each row's group: `column: customer_id`");
                 return None;
             }
-            random(reader, &fields)
+            read_random_split(reader, &fields)
         }
         "stratified" => {
             let fields = reader.fields(node, "split", &STRATIFIED)?;
-            stratified(reader, &fields, columns)
+            read_stratified_split(reader, &fields, columns)
         }
         _ => {
             let fields = reader.fields(node, "split", &RANDOM)?;
-            random(reader, &fields)
+            read_random_split(reader, &fields)
         }
     }
 }
 
 /// Parses a stratified split: a random split that preserves the class proportions.
-fn stratified(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
+fn read_stratified_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
     let column = match fields.get("column") {
         Some(node) => Some(reader.name(node, "split.column")?),
         None => None,
     };
     if column.is_none() && columns.target.is_none() && !fields.has_rejected_key {
         reader
-            .missing(fields, "column")
-            .help("set the prepared column that holds the classes; it defaults to the target, if there is one");
+            .report_missing(fields, "column")
+            .set_hint("set the prepared column that holds the classes; it defaults to the target, if there is one");
         return None;
     }
     if let Some((role, name)) =
@@ -131,14 +131,14 @@ fn stratified(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &
         let name = name.as_deref().unwrap_or_default();
         reader
             .error(
-                fields.place,
+                fields.span,
                 "split.by",
                 format!("rows with the same `{name}` must stay together, but a stratified split would separate them"),
             )
-            .help(format!("write `by: group`, or remove `columns.{role}`"));
+            .set_hint(format!("write `by: group`, or remove `columns.{role}`"));
         return None;
     }
-    let SplitSpec::Random { test, validation, seed, folds, .. } = random(reader, fields)? else { return None };
+    let SplitSpec::Random { test, validation, seed, folds, .. } = read_random_split(reader, fields)? else { return None };
     Some(SplitSpec::Random {
         test,
         validation,
@@ -152,32 +152,32 @@ fn stratified(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &
 /// Reads the start of the test or validation period in a time-based split.
 fn read_period_start(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<Option<PeriodStart>> {
     let Some(node) = fields.get(key) else { return Some(None) };
-    let at = fields.path_of(key);
-    let since = match reader.scalar(node, &at)? {
-        YamlScalar::Float(share) if share > 0.0 && share < 1.0 => Some(PeriodStart::Share(share)),
+    let key_path = fields.path_of(key);
+    let period_start = match reader.scalar(node, &key_path)? {
+        YamlScalar::Float(fraction) if fraction > 0.0 && fraction < 1.0 => Some(PeriodStart::Share(fraction)),
         YamlScalar::Text(text) => {
-            note_minutes(reader, node, &at, &text);
-            let ago = JobDuration::parse(&text).map(|length| PeriodStart::Ago(length.seconds));
-            ago.or_else(|| params::parse_instant(&text).map(PeriodStart::From))
+            note_minutes(reader, node, &key_path, &text);
+            let relative_start = JobDuration::parse(&text).map(|length| PeriodStart::Ago(length.seconds));
+            relative_start.or_else(|| params::parse_instant(&text).map(PeriodStart::From))
         }
         _ => None,
     };
-    if since.is_none() {
+    if period_start.is_none() {
         let help = "`30d` counts back from the most recent row, `2026-06-01` is a date, and `0.2` is a fraction of all rows";
-        reader.expected(node, &at, "a duration, a date or a fraction").help(help);
+        reader.report_expected(node, &key_path, "a duration, a date or a fraction").set_hint(help);
     }
-    since.map(Some)
+    period_start.map(Some)
 }
 
 /// Adds a note if a duration in minutes may have been meant as months.
-pub(super) fn note_minutes(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, text: &str) {
+pub(super) fn note_minutes(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, text: &str) {
     if let Some(note) = JobDuration::month_note(text) {
-        let place = reader.place(at, node);
-        reader.note(place, at, note);
+        let span = reader.span_of(key_path, node);
+        reader.note(span, key_path, note);
     }
 }
 
-fn time(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
+fn read_time_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
     let (test, validation) = (read_period_start(reader, fields, "test")?, read_period_start(reader, fields, "validation")?);
     let gap = match fields.get("gap") {
         None => 0,
@@ -186,12 +186,12 @@ fn time(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &Column
             note_minutes(reader, node, "split.gap", &text);
             let length = JobDuration::parse(&text);
             if length.is_none() {
-                reader.expected(node, "split.gap", "a duration").help("write `30d`, `12h` or `2w`");
+                reader.report_expected(node, "split.gap", "a duration").set_hint("write `30d`, `12h` or `2w`");
             }
             length?.seconds
         }
     };
-    let folds = folds(reader, fields)?;
+    let folds = read_folds(reader, fields)?;
     let column = match fields.get("column") {
         Some(node) => Some(reader.name(node, "split.column")?),
         None => None,
@@ -201,14 +201,16 @@ fn time(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &Column
     }
     if column.is_none() && columns.time.is_none() {
         reader
-            .missing(fields, "column")
-            .help("set the prepared column that holds each row's time, either here or as `columns: {time: …}`");
+            .report_missing(fields, "column")
+            .set_hint("set the prepared column that holds each row's time, either here or as `columns: {time: …}`");
         return None;
     }
+    // A test period is required, unless there is a validation period and no folds. Folds take their length from the
+    // test period.
     if test.is_none() && (validation.is_none() || folds.is_some()) {
         reader
-            .missing(fields, "test")
-            .help("write `test: 30d` to test on the most recent 30 days; each fold has the same length");
+            .report_missing(fields, "test")
+            .set_hint("write `test: 30d` to test on the most recent 30 days; each fold has the same length");
         return None;
     }
     if folds.is_some() && validation.is_some() {
@@ -219,44 +221,48 @@ fn time(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &Column
 }
 
 /// Parses `by: tables`, and appends a view that is the union of the tables with the split as a column.
-fn by_tables(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tables: &mut Vec<TableSpec>) -> Option<SplitSpec> {
+fn read_table_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tables: &mut Vec<TableSpec>) -> Option<SplitSpec> {
     let folds = read_folds_without_validation(reader, fields)?;
-    let mut parts = Vec::new();
-    for segment in ["train", "validation", "test"] {
-        let Some(node) = fields.get(segment) else { continue };
-        let at = fields.path_of(segment);
-        let name = reader.name(node, &at)?;
+    let mut selects = Vec::new();
+    for data_split in ["train", "validation", "test"] {
+        let Some(node) = fields.get(data_split) else { continue };
+        let key_path = fields.path_of(data_split);
+        let name = reader.name(node, &key_path)?;
         if tables.iter().all(|table| table.name != name) {
-            let known: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
-            let place = reader.place(&at, node);
-            reader.error(place, &at, format!("unknown table `{}`", shorten(&name))).help(did_you_mean(&name, &known));
+            let table_names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
+            let span = reader.span_of(&key_path, node);
+            reader
+                .error(span, &key_path, format!("unknown table `{}`", shorten(&name)))
+                .set_hint(did_you_mean(&name, &table_names));
             return None;
         }
-        parts.push(format!("SELECT *, '{segment}' AS {} FROM \"{name}\"", VIEW.1));
+        selects.push(format!("SELECT *, '{data_split}' AS {} FROM \"{name}\"", VIEW.1));
     }
-    if parts.len() < 2 && !fields.has_rejected_key {
-        reader.missing(fields, "train").help("set a table for each split: `{by: tables, train: old_rows, test: new_rows}`");
+    if selects.len() < 2 && !fields.has_rejected_key {
+        reader
+            .report_missing(fields, "train")
+            .set_hint("set a table for each split: `{by: tables, train: old_rows, test: new_rows}`");
         return None;
     }
     if tables.iter().any(|table| table.name == VIEW.0) {
         let message = format!("a table named `{}` already exists", VIEW.0);
-        reader.error(fields.place, "split", message).help("rename the table: `by: tables` creates a view with that name");
+        reader.error(fields.span, "split", message).set_hint("rename the table: `by: tables` creates a view with that name");
         return None;
     }
-    reader.spans.insert(join("tables", VIEW.0), fields.place);
-    tables.push(TableSpec::view(VIEW.0, parts.join("\nUNION ALL BY NAME\n")));
+    reader.spans.insert(join("tables", VIEW.0), fields.span);
+    tables.push(TableSpec::view(VIEW.0, selects.join("\nUNION ALL BY NAME\n")));
     Some(SplitSpec::Column {
         column: VIEW.1.to_owned(),
         train: None,
         validation: None,
         test: None,
         folds,
-        joined: false,
+        train_on_validation: false,
         groups: Vec::new(),
     })
 }
 
-fn folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Option<u32>> {
+fn read_folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Option<u32>> {
     match fields.get("folds") {
         Some(node) => Some(Some(reader.integer(node, "split.folds", FOLDS.0, FOLDS.1)? as u32)),
         None => Some(None),
@@ -265,7 +271,7 @@ fn folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Optio
 
 /// Reads `folds`, and rejects it if `validation` is also set.
 fn read_folds_without_validation(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Option<u32>> {
-    let folds = folds(reader, fields)?;
+    let folds = read_folds(reader, fields)?;
     if folds.is_some() && fields.get("validation").is_some() {
         reject_validation_with_folds(reader, fields);
         return None;
@@ -274,38 +280,40 @@ fn read_folds_without_validation(reader: &mut JobFileReader<'_>, fields: &MapFie
 }
 
 fn reject_validation_with_folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) {
-    let place = reader.spans.get("split.validation").unwrap_or(fields.place);
+    let span = reader.spans.get("split.validation").unwrap_or(fields.span);
     reader
-        .error(place, "split.validation", "`folds` and `validation` cannot be used together")
-        .help("remove `validation`: each fold validates a model that is trained on the other folds");
+        .error(span, "split.validation", "`folds` and `validation` cannot be used together")
+        .set_hint("remove `validation`: each fold validates a model that is trained on the other folds");
 }
 
 /// Reads the kind of split. The rest of the section is parsed only if the kind is valid.
 fn read_split_kind(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static str> {
     let YamlValue::Map(entries) = &node.value else {
-        reader.expected(node, "split", "a map").help("write `split: {by: random, test: 0.2}`");
+        reader.report_expected(node, "split", "a map").set_hint("write `split: {by: random, test: 0.2}`");
         return None;
     };
     let Some(entry) = entries.iter().find(|e| e.key == "by") else {
         return Some(if entries.iter().any(|e| e.key == "column") { "column" } else { "random" });
     };
-    let place = entry.value.place;
-    let word = reader.name(&entry.value, "split.by")?;
-    let kind = KINDS.iter().find(|k| **k == word);
+    let span = entry.value.span;
+    let kind_name = reader.name(&entry.value, "split.by")?;
+    let kind = KINDS.iter().find(|k| **k == kind_name);
     if kind.is_none() {
-        reader.error(place, "split.by", format!("`split.by` cannot be `{}`", shorten(&word))).help(did_you_mean(&word, KINDS));
+        reader
+            .error(span, "split.by", format!("`split.by` cannot be `{}`", shorten(&kind_name)))
+            .set_hint(did_you_mean(&kind_name, KINDS));
     }
     kind.copied()
 }
 
-fn random(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
-    let test = fraction(reader, fields, "test");
-    let validation = fraction(reader, fields, "validation");
+fn read_random_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
+    let test = read_fraction(reader, fields, "test");
+    let validation = read_fraction(reader, fields, "validation");
     let seed = match fields.get("seed") {
         Some(node) => Some(reader.integer(node, "split.seed", 0, i128::from(u64::MAX))?),
         None => None,
     };
-    let folds = folds(reader, fields)?;
+    let folds = read_folds(reader, fields)?;
     let (test, validation) = (test?, validation?);
     if folds.is_some() && validation > 0.0 {
         reject_validation_with_folds(reader, fields);
@@ -313,13 +321,13 @@ fn random(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Spli
     }
     if test + validation >= 1.0 {
         let message = format!("test {test} and validation {validation} leave no rows for training");
-        reader.error(fields.place, "split", message).help("their sum must be less than 1");
+        reader.error(fields.span, "split", message).set_hint("their sum must be less than 1");
         return None;
     }
     if test + validation == 0.0 && folds.is_none() && !fields.has_rejected_key {
         reader
-            .error(fields.place, "split", "the split has neither test nor validation rows")
-            .help("write `test: 0.2` or `folds: 5`, or remove `split` to train on all rows");
+            .error(fields.span, "split", "the split has neither test nor validation rows")
+            .set_hint("write `test: 0.2` or `folds: 5`, or remove `split` to train on all rows");
         return None;
     }
     Some(SplitSpec::Random {
@@ -332,22 +340,23 @@ fn random(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Spli
     })
 }
 
-fn fraction(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<f64> {
+fn read_fraction(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<f64> {
     let Some(node) = fields.get(key) else { return Some(0.0) };
-    let at = fields.path_of(key);
-    let value = reader.number(node, &at)?;
+    let key_path = fields.path_of(key);
+    let value = reader.number(node, &key_path)?;
     if (0.0..1.0).contains(&value) {
         return Some(value);
     }
-    let place = reader.place(&at, node);
-    let error = reader.error(place, &at, format!("`{at}` is {value}; it must be a fraction of all rows, 0 ≤ f < 1"));
+    let span = reader.span_of(&key_path, node);
+    let error = reader.error(span, &key_path, format!("`{key_path}` is {value}; it must be a fraction of all rows, 0 ≤ f < 1"));
+    // The user probably gave a percentage.
     if (1.0..100.0).contains(&value) {
-        error.help(format!("{value} percent is {}", value / 100.0));
+        error.set_hint(format!("{value} percent is {}", value / 100.0));
     }
     None
 }
 
-fn column(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
+fn read_column_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
     let value = |reader: &mut JobFileReader<'_>, key: &str| match fields.get(key) {
         Some(node) => reader.name(node, &fields.path_of(key)).map(Some),
         None => Some(None),
@@ -355,16 +364,19 @@ fn column(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Spli
     let (train, validation, test) = (value(reader, "train")?, value(reader, "validation")?, value(reader, "test")?);
     let Some(node) = fields.get("column") else {
         if !fields.has_rejected_key {
-            reader.missing(fields, "column").help("set the prepared column whose values are train, validation or test");
+            reader
+                .report_missing(fields, "column")
+                .set_hint("set the prepared column whose values are train, validation or test");
         }
         return None;
     };
     let column = reader.name(node, "split.column")?;
-    let words = [("train", &train), ("validation", &validation), ("test", &test)];
-    let words = words.map(|(segment, word)| word.clone().unwrap_or_else(|| segment.to_owned()));
-    if words[0] == words[1] || words[0] == words[2] || words[1] == words[2] {
-        let message = format!("two splits have the same value: {}", words.join(", "));
-        reader.error(fields.place, "split", message).help("train, validation and test need different values");
+    let split_values = [("train", &train), ("validation", &validation), ("test", &test)];
+    let split_values =
+        split_values.map(|(data_split, explicit_value)| explicit_value.clone().unwrap_or_else(|| data_split.to_owned()));
+    if split_values[0] == split_values[1] || split_values[0] == split_values[2] || split_values[1] == split_values[2] {
+        let message = format!("two splits have the same value: {}", split_values.join(", "));
+        reader.error(fields.span, "split", message).set_hint("train, validation and test need different values");
         return None;
     }
     Some(SplitSpec::Column {
@@ -373,7 +385,7 @@ fn column(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Spli
         validation,
         test,
         folds: read_folds_without_validation(reader, fields)?,
-        joined: false,
+        train_on_validation: false,
         groups: Vec::new(),
     })
 }
@@ -388,14 +400,16 @@ pub fn note_leakage_risks(reader: &mut JobFileReader<'_>, job: &Job) {
     if !matches!(job.split, Some(SplitSpec::Random { .. })) {
         return;
     }
-    let place = reader.spans.get("split").unwrap_or_default();
+    let span = reader.spans.get("split").unwrap_or_default();
     if let Some(time) = time {
         let message = format!(
             "a random split trains on rows with a later `{time}` than some test rows, which can leak the future; `by: \
                  time` tests on the most recent rows"
         );
-        reader.note(place, "split", message);
+        reader.note(span, "split", message);
     }
+    // An entity can repeat only if the key has both entity and time columns. A group or query column already keeps its
+    // rows together.
     if group.is_some() || query.is_some() || entity.is_empty() || entity.len() == key.len() {
         return;
     }
@@ -404,15 +418,15 @@ pub fn note_leakage_risks(reader: &mut JobFileReader<'_>, job: &Job) {
         "a random split puts rows of the same `{entity}` at different times in both the training and the test data; `by: \
          time` tests on later rows, and `by: group` on other entities"
     );
-    reader.note(place, "split", message);
+    reader.note(span, "split", message);
 }
 
 /// JSON Schema of the section.
 pub fn schema() -> Value {
     let fraction = json!({"type": "number", "minimum": 0, "exclusiveMaximum": 1, "default": 0});
-    let word = json!({"type": "string", "minLength": 1});
+    let name = json!({"type": "string", "minLength": 1});
     let folds = json!({"type": "integer", "minimum": FOLDS.0 as i64, "maximum": FOLDS.1 as i64});
-    let since = json!({
+    let period_start = json!({
         "description": "A duration before the most recent row (30d), a date (2026-06-01), or a fraction of all rows (0.2)",
         "type": ["string", "number"]
     });
@@ -421,13 +435,13 @@ pub fn schema() -> Value {
             "type": "object",
             "required": ["by"],
             "additionalProperties": false,
-            "properties": {"by": {"const": "time"}, "column": word, "test": since, "validation": since, "gap": word, "folds": folds}
+            "properties": {"by": {"const": "time"}, "column": name, "test": period_start, "validation": period_start, "gap": name, "folds": folds}
         },
         {
             "type": "object",
             "required": ["by"],
             "additionalProperties": false,
-            "properties": {"by": {"const": "tables"}, "train": word, "validation": word, "test": word, "folds": folds}
+            "properties": {"by": {"const": "tables"}, "train": name, "validation": name, "test": name, "folds": folds}
         },
         {
             "type": "object",
@@ -447,7 +461,7 @@ pub fn schema() -> Value {
             "type": "object",
             "required": ["column"],
             "additionalProperties": false,
-            "properties": {"by": {"const": "column"}, "column": word, "train": word, "validation": word, "test": word, "folds": folds}
+            "properties": {"by": {"const": "column"}, "column": name, "train": name, "validation": name, "test": name, "folds": folds}
         }
     ]})
 }

@@ -35,27 +35,27 @@ const RESERVED_KEYS: &[&str] = &["clip", "max_categories", "min_frequency", "alt
 
 /// Looks up a step by name or alias.
 pub fn find_step(name: &str) -> Option<&'static StepDefinition> {
-    let alike = |step: &&StepDefinition| {
-        std::iter::once(&step.name).chain(step.aliases).any(|known| normalize_name(known) == normalize_name(name))
+    let matches_alias = |step: &&StepDefinition| {
+        std::iter::once(&step.name).chain(step.aliases).any(|candidate| normalize_name(candidate) == normalize_name(name))
     };
-    STEPS.iter().find(|step| step.name == name).or_else(|| STEPS.iter().find(alike))
+    STEPS.iter().find(|step| step.name == name).or_else(|| STEPS.iter().find(matches_alias))
 }
 
 /// Reads the arguments of one step.
-pub fn read(reader: &mut JobFileReader<'_>, step: &'static StepDefinition, node: &YamlNode, at: &str) -> Option<Value> {
+pub fn read(reader: &mut JobFileReader<'_>, step: &'static StepDefinition, node: &YamlNode, key_path: &str) -> Option<Value> {
     match &step.syntax {
-        StepSyntax::Expressions => Some(json!({"expressions": pairs(reader, node, at, true)?})),
-        StepSyntax::Renames => rename(reader, node, at),
-        StepSyntax::Keys(rows, keep) => {
+        StepSyntax::Expressions => Some(json!({"expressions": read_pairs(reader, node, key_path, true)?})),
+        StepSyntax::Renames => read_renames(reader, node, key_path),
+        StepSyntax::Keys(parameters, keep) => {
             let owner = ArgumentOwner { name: step.name, migration_hints: MIGRATION_HINTS, reserved: RESERVED_KEYS };
-            let args = read_arguments(reader, &owner, rows, node, at)?;
-            reader.steps.insert(at.to_owned(), args.clone());
+            let args = read_arguments(reader, &owner, parameters, node, key_path)?;
+            reader.steps.insert(key_path.to_owned(), args.clone());
             match keep(args) {
                 Ok(stored) => Some(stored),
                 Err((key, message, hint)) => {
-                    let at = join(at, key);
-                    let place = reader.spans.nearest(&at).unwrap_or(node.place);
-                    reader.error(place, &at, message).help(hint);
+                    let key_path = join(key_path, key);
+                    let span = reader.spans.nearest(&key_path).unwrap_or(node.span);
+                    reader.error(span, &key_path, message).set_hint(hint);
                     None
                 }
             }
@@ -64,39 +64,39 @@ pub fn read(reader: &mut JobFileReader<'_>, step: &'static StepDefinition, node:
 }
 
 /// Reads a map from column names to strings or SQL expressions, in file order.
-fn pairs(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, sql: bool) -> Option<Vec<(String, String)>> {
-    let entries = reader.entries(node, at)?;
+fn read_pairs(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, is_sql: bool) -> Option<Vec<(String, String)>> {
+    let entries = reader.entries(node, key_path)?;
     if entries.is_empty() {
-        let place = reader.place(at, node);
-        reader.error(place, at, format!("`{at}` is empty"));
+        let span = reader.span_of(key_path, node);
+        reader.error(span, key_path, format!("`{key_path}` is empty"));
         return None;
     }
     let mut pairs = Vec::new();
     for entry in entries {
-        let at = join(at, &entry.key);
+        let key_path = join(key_path, &entry.key);
         if entry.key.trim().is_empty() {
-            reader.error(entry.place, &at, "the column name is empty");
+            reader.error(entry.span, &key_path, "the column name is empty");
             continue;
         }
         let value = if entry.value.is_null() {
             None
-        } else if sql {
-            reader.sql(&entry.value, &at)
+        } else if is_sql {
+            reader.sql(&entry.value, &key_path)
         } else {
-            reader.name(&entry.value, &at)
+            reader.name(&entry.value, &key_path)
         };
         pairs.extend(value.map(|v| (entry.key.clone(), v)));
     }
     (pairs.len() == entries.len()).then_some(pairs)
 }
 
-fn rename(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str) -> Option<Value> {
-    let names = pairs(reader, node, at, false)?;
+fn read_renames(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<Value> {
+    let names = read_pairs(reader, node, key_path, false)?;
     for (i, (old, new)) in names.iter().enumerate() {
-        let path = join(at, old);
-        let place = reader.spans.get(&path).unwrap_or(node.place);
+        let path = join(key_path, old);
+        let span = reader.spans.get(&path).unwrap_or(node.span);
         if names[..i].iter().any(|(_, n)| n == new) {
-            reader.error(place, &path, format!("two columns would be named `{}`", shorten(new)));
+            reader.error(span, &path, format!("two columns would be named `{}`", shorten(new)));
             return None;
         }
     }
@@ -112,7 +112,7 @@ pub fn schema() -> Map<String, Value> {
         StepSyntax::Renames => {
             json!({"type": "object", "minProperties": 1, "additionalProperties": {"type": "string", "minLength": 1}})
         }
-        StepSyntax::Keys(rows, _) => arguments_schema(rows),
+        StepSyntax::Keys(parameters, _) => arguments_schema(parameters),
     };
     let with_doc = |step: &StepDefinition| {
         let mut schema = arguments_of(step);

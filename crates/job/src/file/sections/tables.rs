@@ -64,11 +64,13 @@ const TABLE: MapGrammar = MapGrammar {
 pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<TableSpec> {
     let tables = read_table_map(reader, node, "tables");
     let YamlValue::Map(entries) = &node.value else { return tables };
-    let known: Vec<&str> = entries.iter().map(|e| e.key.as_str()).collect();
+    let table_names: Vec<&str> = entries.iter().map(|e| e.key.as_str()).collect();
     for (name, _) in &reader.overrides.tables {
-        if !known.contains(&name.as_str()) {
-            let hint = did_you_mean(name, &known);
-            reader.error(SourceSpan::default(), "tables", format!("--table {name}: the job has no table `{name}`")).help(hint);
+        if !table_names.contains(&name.as_str()) {
+            let hint = did_you_mean(name, &table_names);
+            reader
+                .error(SourceSpan::default(), "tables", format!("--table {name}: the job has no table `{name}`"))
+                .set_hint(hint);
         }
     }
     tables.into_iter().filter_map(|table| apply_override(reader, table)).collect()
@@ -89,62 +91,62 @@ pub fn read_with_existing_model(reader: &mut JobFileReader<'_>, node: Option<&Ya
 pub fn read_table_map(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Vec<TableSpec> {
     let Some(entries) = reader.entries(node, path) else { return Vec::new() };
     if entries.is_empty() {
-        let place = reader.place(path, node);
+        let span = reader.span_of(path, node);
         reader
-            .error(place, path, format!("`{path}` is empty"))
-            .help("declare at least one table, as in `rows: data/rows.parquet`");
+            .error(span, path, format!("`{path}` is empty"))
+            .set_hint("declare at least one table, as in `rows: data/rows.parquet`");
     }
     entries.iter().filter(|e| !e.value.is_null()).filter_map(|e| read_table(reader, e, path)).collect()
 }
 
 /// Applies the last `--table` override for this table, if any.
 fn apply_override(reader: &mut JobFileReader<'_>, table: TableSpec) -> Option<TableSpec> {
-    let given = reader.overrides.tables.iter().rev().find(|(name, _)| *name == table.name).map(|(_, path)| path.clone());
-    let Some(path) = given else { return Some(table) };
-    let at = join("tables", &table.name);
+    let override_path = reader.overrides.tables.iter().rev().find(|(name, _)| *name == table.name).map(|(_, path)| path.clone());
+    let Some(path) = override_path else { return Some(table) };
+    let key_path = join("tables", &table.name);
     if path.is_empty() {
-        reader.error(SourceSpan::default(), &at, format!("--table {}: the path is empty", table.name));
+        reader.error(SourceSpan::default(), &key_path, format!("--table {}: the path is empty", table.name));
         return None;
     }
     let table = table.replaced_by(&TableSpec::from_path(&table.name, reader.absolute(&path)));
-    check_path(reader, SourceSpan::default(), &at, &table);
+    check_path(reader, SourceSpan::default(), &key_path, &table);
     Some(table)
 }
 
 fn read_table(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str) -> Option<TableSpec> {
-    let at = join(path, &entry.key);
-    let name_is_valid = validate_table_name(reader, entry, &at);
+    let key_path = join(path, &entry.key);
+    let name_is_valid = validate_table_name(reader, entry, &key_path);
     let mut table = TableSpec::from_path(&entry.key, "");
     match &entry.value.value {
-        YamlValue::Scalar { .. } => table.path = reader.name(&entry.value, &at)?,
-        YamlValue::List(_) | YamlValue::Map(_) => read_table_options(reader, &entry.value, &at, &mut table)?,
+        YamlValue::Scalar { .. } => table.path = reader.name(&entry.value, &key_path)?,
+        YamlValue::List(_) | YamlValue::Map(_) => read_table_options(reader, &entry.value, &key_path, &mut table)?,
     }
     if table.sql.is_none() {
-        let place = reader.spans.get(&join(&at, "path")).or_else(|| reader.spans.get(&at)).unwrap_or(entry.place);
+        let span = reader.spans.get(&join(&key_path, "path")).or_else(|| reader.spans.get(&key_path)).unwrap_or(entry.span);
         table.path = reader.absolute(&table.path);
-        check_path(reader, place, &at, &table);
+        check_path(reader, span, &key_path, &table);
     }
     name_is_valid.then_some(table)
 }
 
-fn validate_table_name(reader: &mut JobFileReader<'_>, entry: &YamlEntry, at: &str) -> bool {
+fn validate_table_name(reader: &mut JobFileReader<'_>, entry: &YamlEntry, key_path: &str) -> bool {
     let name = entry.key.as_str();
     if RESERVED.contains(&name) {
-        reader.error(entry.place, at, format!("`{name}` is a reserved table name")).help("choose another name");
+        reader.error(entry.span, key_path, format!("`{name}` is a reserved table name")).set_hint("choose another name");
         return false;
     }
     let valid = name.starts_with(|c: char| c.is_ascii_lowercase() || c == '_')
         && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
     if !valid {
-        reader.error(entry.place, at, format!("`{}` is not a valid table name", shorten(name))).help(
+        reader.error(entry.span, key_path, format!("`{}` is not a valid table name", shorten(name))).set_hint(
             "use lower-case letters, digits and underscores, not starting with a digit: SQL reads unquoted names in lower case",
         );
     }
     valid
 }
 
-fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, table: &mut TableSpec) -> Option<()> {
-    let fields = reader.fields(node, at, &TABLE)?;
+fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, table: &mut TableSpec) -> Option<()> {
+    let fields = reader.fields(node, key_path, &TABLE)?;
     if let Some(node) = fields.get("time") {
         table.time = Some(reader.name(node, &fields.path_of("time"))?);
     }
@@ -153,26 +155,27 @@ fn read_table_options(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str,
     }
     if let Some(node) = fields.get("format") {
         let names: Vec<&str> = TableFormat::all().map(TableFormat::name).collect();
-        let other = match &node.value {
+        // Accept file extensions as format names. Otherwise read a keyword, which reports invalid values.
+        let parsed_format = match &node.value {
             YamlValue::Scalar { text, .. } => TableFormat::from_name(text),
             YamlValue::List(_) | YamlValue::Map(_) => None,
         };
-        table.format = other
+        table.format = parsed_format
             .or_else(|| TableFormat::from_name(reader.keyword(node, &fields.path_of("format"), &names, UNSUPPORTED_FORMATS)?));
     }
     if let Some(node) = fields.get("csv") {
         read_csv_options(reader, node, &fields, table);
     }
     if let Some(node) = fields.get("schema") {
-        schema_types(reader, node, &fields.path_of("schema"), table);
+        read_column_types(reader, node, &fields.path_of("schema"), table);
     }
     match fields.get("path") {
         Some(node) => table.path = reader.name(node, &fields.path_of("path"))?,
         None => {
             if !fields.has_rejected_key {
                 reader
-                    .missing(&fields, "path")
-                    .help("set a file, directory or glob pattern relative to the job file, or define a view with `sql`");
+                    .report_missing(&fields, "path")
+                    .set_hint("set a file, directory or glob pattern relative to the job file, or define a view with `sql`");
             }
             return None;
         }
@@ -186,8 +189,8 @@ fn read_view(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFields
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` cannot be used with `sql`, because a view has no files");
             reader
-                .error(entry.place, &fields.path_of(key), message)
-                .help("remove one of them: a table is either files or a SQL view");
+                .error(entry.span, &fields.path_of(key), message)
+                .set_hint("remove one of them: a table is either files or a SQL view");
         }
     }
     table.sql = Some(reader.sql(node, &fields.path_of("sql"))?);
@@ -195,14 +198,14 @@ fn read_view(reader: &mut JobFileReader<'_>, node: &YamlNode, fields: &MapFields
 }
 
 fn read_csv_options(reader: &mut JobFileReader<'_>, node: &YamlNode, table_fields: &MapFields<'_>, table: &mut TableSpec) {
-    let at = table_fields.path_of("csv");
+    let key_path = table_fields.path_of("csv");
     if let Some(format) = table.format.filter(|format| *format != TableFormat::Csv) {
-        let place = reader.place(&at, node);
+        let span = reader.span_of(&key_path, node);
         let message = format!("`csv` options do not apply to a {} table", format.title());
-        reader.error(place, &at, message).help("remove `csv`, or write `format: csv`");
+        reader.error(span, &key_path, message).set_hint("remove `csv`, or write `format: csv`");
         return;
     }
-    if let Some(options) = csv::read(reader, node, &at) {
+    if let Some(options) = csv::read(reader, node, &key_path) {
         table.csv = options;
     }
     if table_fields.get("format").is_none() {
@@ -210,44 +213,44 @@ fn read_csv_options(reader: &mut JobFileReader<'_>, node: &YamlNode, table_field
     }
 }
 
-fn schema_types(reader: &mut JobFileReader<'_>, node: &YamlNode, at: &str, table: &mut TableSpec) {
-    let Some(entries) = reader.entries(node, at) else { return };
+fn read_column_types(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, table: &mut TableSpec) {
+    let Some(entries) = reader.entries(node, key_path) else { return };
     for entry in entries.iter().filter(|e| !e.value.is_null()) {
-        let at = join(at, &entry.key);
-        let peer = match &entry.value.value {
+        let key_path = join(key_path, &entry.key);
+        let type_hint = match &entry.value.value {
             YamlValue::Scalar { text, .. } => TYPE_NAME_HINTS.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)),
             YamlValue::List(_) | YamlValue::Map(_) => None,
         };
-        if let Some((name, canonical)) = peer {
-            let place = reader.place(&at, &entry.value);
-            reader.error(place, &at, format!("unknown type `{name}`")).help(format!("write `{canonical}`"));
-        } else if let Some(word) = reader.keyword(&entry.value, &at, TYPES, UNSUPPORTED_TYPES) {
-            table.schema.insert(entry.key.clone(), word.to_owned());
+        if let Some((name, canonical)) = type_hint {
+            let span = reader.span_of(&key_path, &entry.value);
+            reader.error(span, &key_path, format!("unknown type `{name}`")).set_hint(format!("write `{canonical}`"));
+        } else if let Some(type_name) = reader.keyword(&entry.value, &key_path, TYPES, UNSUPPORTED_TYPES) {
+            table.schema.insert(entry.key.clone(), type_name.to_owned());
         }
     }
 }
 
 /// Validates a table's path without accessing it.
-fn check_path(reader: &mut JobFileReader<'_>, place: SourceSpan, at: &str, table: &TableSpec) {
+fn check_path(reader: &mut JobFileReader<'_>, span: SourceSpan, key_path: &str, table: &TableSpec) {
     let path = &table.path;
     if path.chars().any(char::is_control) {
-        reader.error(place, at, "the path contains a control character");
+        reader.error(span, key_path, "the path contains a control character");
     }
     let authority = path.split_once("://").map(|(_, rest)| rest.split('/').next().unwrap_or_default());
     if authority.is_some_and(|a| a.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))) {
         reader
-            .error(place, at, "the URL contains credentials")
-            .help("the operator configures credentials per URL prefix; do not put them in a job file");
+            .error(span, key_path, "the URL contains credentials")
+            .set_hint("the operator configures credentials per URL prefix; do not put them in a job file");
     }
-    let lower = path.to_ascii_lowercase();
-    let ending = UNSUPPORTED_EXTENSIONS.iter().find(|e| lower.ends_with(**e));
-    if let (None, Some(ending)) = (table.format, ending) {
+    let lowercase_path = path.to_ascii_lowercase();
+    let extension = UNSUPPORTED_EXTENSIONS.iter().find(|e| lowercase_path.ends_with(**e));
+    if let (None, Some(extension)) = (table.format, extension) {
         reader
-            .not_supported_yet(place, at, &format!("`*{ending}`"))
-            .help("convert the data to Parquet, or set `format:` if the file extension is misleading");
+            .not_supported_yet(span, key_path, &format!("`*{extension}`"))
+            .set_hint("convert the data to Parquet, or set `format:` if the file extension is misleading");
     }
-    if table.format == Some(TableFormat::Csv) && lower.ends_with(".parquet") {
-        reader.error(place, at, "`csv` options do not apply to a `.parquet` file").help("remove `csv` and `format`");
+    if table.format == Some(TableFormat::Csv) && lowercase_path.ends_with(".parquet") {
+        reader.error(span, key_path, "`csv` options do not apply to a `.parquet` file").set_hint("remove `csv` and `format`");
     }
 }
 

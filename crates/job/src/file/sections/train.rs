@@ -28,17 +28,17 @@ fn algorithms() -> Vec<&'static str> {
 pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut ColumnRoles) -> Vec<TrainSpec> {
     let items = reader.items(node, "train");
     if items.is_empty() {
-        reader.error_at("train", "`train` is empty").help("write `train: {algorithm: …}`");
+        reader.error_at("train", "`train` is empty").set_hint("write `train: {algorithm: …}`");
     }
     items.into_iter().filter_map(|(_, item)| read_learner(reader, item, roles)).collect()
 }
 
 fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut ColumnRoles) -> Option<TrainSpec> {
     let entries = reader.entries(node, "train")?;
-    let before = reader.diagnostics.len();
+    let initial_error_count = reader.diagnostics.len();
     let algorithm = entries.iter().find(|e| e.key == "algorithm" && !e.value.is_null());
-    let learner = algorithm.and_then(|e| self::algorithm(reader, &e.value));
-    let said = learner.map(|learner| read_task_params(learner, entries)).unwrap_or_default();
+    let learner = algorithm.and_then(|e| self::read_algorithm(reader, &e.value));
+    let task_params = learner.map(|learner| read_task_params(learner, entries)).unwrap_or_default();
     let mut params = BTreeMap::new();
     for entry in entries.iter().filter(|e| !e.value.is_null()) {
         match entry.key.as_str() {
@@ -46,48 +46,50 @@ fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut Col
             "target" => read_role_shorthand(reader, entry, &mut roles.target),
             "weight" => read_role_shorthand(reader, entry, &mut roles.weight),
             _ => {
-                if let Some((name, value)) = read_parameter(reader, entry, learner, &said)
+                if let Some((name, value)) = read_parameter(reader, entry, learner, &task_params)
                     && params.insert(name.to_owned(), value).is_some()
                 {
                     let message = format!("`{}` and another key both set `{name}`", shorten(&entry.key));
-                    reader.error(entry.place, &join("train", &entry.key), message).help("keep one of them");
+                    reader.error(entry.span, &join("train", &entry.key), message).set_hint("keep one of them");
                 }
             }
         }
     }
     columns::validate_role_conflicts(reader, roles);
-    if !entries.iter().any(|e| e.key == "algorithm") && reader.diagnostics.len() == before {
-        let place = reader.place("train", node);
+    if !entries.iter().any(|e| e.key == "algorithm") && reader.diagnostics.len() == initial_error_count {
+        let span = reader.span_of("train", node);
         reader
-            .error(place, "train.algorithm", "`train.algorithm` is missing")
-            .help(format!("one of: {}", algorithms().join(", ")));
+            .error(span, "train.algorithm", "`train.algorithm` is missing")
+            .set_hint(format!("one of: {}", algorithms().join(", ")));
     }
     let learner = learner?;
-    if reader.diagnostics.len() == before {
+    if reader.diagnostics.len() == initial_error_count {
         validate_combination(reader, node, learner, &params);
     }
     Some(TrainSpec { algorithm: learner.name.to_owned(), params })
 }
 
-fn algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static Learner> {
-    let at = "train.algorithm";
-    let name = reader.name(node, at)?;
-    let place = reader.place(at, node);
-    let unknown = format!("unknown algorithm `{}`", shorten(&name));
+fn read_algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static Learner> {
+    let key_path = "train.algorithm";
+    let name = reader.name(node, key_path)?;
+    let span = reader.span_of(key_path, node);
+    let unknown_message = format!("unknown algorithm `{}`", shorten(&name));
     match registry::lookup_learner(&name) {
         LearnerLookup::Learner(learner) => return Some(learner),
         LearnerLookup::Alias(learner) => {
-            reader.note(place, at, format!("`{}` is treated as `{}`", shorten(&name), learner.name));
+            reader.note(span, key_path, format!("`{}` is treated as `{}`", shorten(&name), learner.name));
             return Some(learner);
         }
-        LearnerLookup::WithHint(learner, more) => {
-            reader.error(place, at, unknown).help(format!("write `{}` {more}", learner.name))
+        LearnerLookup::WithHint(learner, hint) => {
+            reader.error(span, key_path, unknown_message).set_hint(format!("write `{}` {hint}", learner.name))
         }
         LearnerLookup::Reserved => {
-            let shown = format!("`{}`", shorten(&name));
-            reader.not_supported_yet(place, at, &shown).help(format!("available algorithms: {}", algorithms().join(", ")));
+            let quoted_name = format!("`{}`", shorten(&name));
+            reader
+                .not_supported_yet(span, key_path, &quoted_name)
+                .set_hint(format!("available algorithms: {}", algorithms().join(", ")));
         }
-        LearnerLookup::Unknown => reader.error(place, at, unknown).help(did_you_mean(&name, &algorithms())),
+        LearnerLookup::Unknown => reader.error(span, key_path, unknown_message).set_hint(did_you_mean(&name, &algorithms())),
     }
     None
 }
@@ -95,7 +97,7 @@ fn algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static
 /// Returns the `task` and `objective` parameters, which are needed to validate the others. Their own errors are
 /// reported separately.
 fn read_task_params(learner: &Learner, entries: &[YamlEntry]) -> BTreeMap<String, Value> {
-    let word = |e: &YamlEntry| {
+    let task_param = |e: &YamlEntry| {
         let (ParameterLookup::Param(param) | ParameterLookup::Alias(param)) = learner.lookup_parameter(&e.key) else {
             return None;
         };
@@ -103,7 +105,7 @@ fn read_task_params(learner: &Learner, entries: &[YamlEntry]) -> BTreeMap<String
         let selects_task = ["task", "objective"].contains(&param.name) && !text.contains('$');
         selects_task.then(|| (param.name.to_owned(), Value::String(text.clone())))
     };
-    entries.iter().filter_map(word).collect()
+    entries.iter().filter_map(task_param).collect()
 }
 
 /// Reads one parameter and returns its canonical name and value. If the algorithm is unknown, only the value's syntax
@@ -114,25 +116,26 @@ fn read_parameter(
     learner: Option<&Learner>,
     task_params: &BTreeMap<String, Value>,
 ) -> Option<(&'static str, Value)> {
-    let at = join("train", &entry.key);
+    let key_path = join("train", &entry.key);
     let Some(learner) = learner else {
-        reader.json(&entry.value, &at);
+        reader.json(&entry.value, &key_path);
         return None;
     };
-    let name = resolve_parameter(reader, entry, learner, &at)?.name;
-    if let Some(place) = reader.spans.get(&at) {
+    let name = resolve_parameter(reader, entry, learner, &key_path)?.name;
+    if let Some(span) = reader.spans.get(&key_path) {
         // Later errors refer to the parameter by its canonical name.
-        reader.spans.insert(join("train", name), place);
-        reader.spans.insert(join("train.params", name), place);
+        reader.spans.insert(join("train", name), span);
+        reader.spans.insert(join("train.params", name), span);
     }
-    let value = reader.json(&entry.value, &at)?;
-    let mut isolated = task_params.clone();
-    isolated.insert(name.to_owned(), value.clone());
+    let value = reader.json(&entry.value, &key_path)?;
+    let mut params_to_check = task_params.clone();
+    params_to_check.insert(name.to_owned(), value.clone());
     // Ignore errors about other parameters here. They are reported once all parameters have been read.
-    let concerns_this_param = |error: &LearnError| !matches!(error, LearnError::Param { name: wrong, .. } if wrong != name);
-    if let Some(error) = (learner.check)(&isolated).err().filter(concerns_this_param) {
-        let place = reader.place(&at, &entry.value);
-        report_learn_error(reader, place, &at, &error);
+    let concerns_this_param =
+        |error: &LearnError| !matches!(error, LearnError::Param { name: invalid_name, .. } if invalid_name != name);
+    if let Some(error) = (learner.check)(&params_to_check).err().filter(concerns_this_param) {
+        let span = reader.span_of(&key_path, &entry.value);
+        report_learn_error(reader, span, &key_path, &error);
         return None;
     }
     Some((name, value))
@@ -143,27 +146,29 @@ pub fn resolve_parameter(
     reader: &mut JobFileReader<'_>,
     entry: &YamlEntry,
     learner: &Learner,
-    at: &str,
+    key_path: &str,
 ) -> Option<&'static ParameterSpec> {
     let key = shorten(&entry.key);
     match learner.lookup_parameter(&entry.key) {
         ParameterLookup::Param(param) => return Some(param),
         ParameterLookup::Alias(param) => {
-            reader.note(entry.place, at, format!("`{key}` is treated as `{}`", param.name));
+            reader.note(entry.span, key_path, format!("`{key}` is treated as `{}`", param.name));
             return Some(param);
         }
         ParameterLookup::External(migration_hint) => {
-            reader.error(entry.place, at, format!("`{key}` is not a parameter of `{}`", learner.name)).help(migration_hint);
+            reader
+                .error(entry.span, key_path, format!("`{key}` is not a parameter of `{}`", learner.name))
+                .set_hint(migration_hint);
         }
         ParameterLookup::Reserved => {
             let hint = format!("run `sheaf algorithms {}` to list the supported parameters", learner.name);
-            reader.not_supported_yet(entry.place, at, &format!("`{key}` of `{}`", learner.name)).help(hint);
+            reader.not_supported_yet(entry.span, key_path, &format!("`{key}` of `{}`", learner.name)).set_hint(hint);
         }
         ParameterLookup::Unknown => {
             let names: Vec<&str> = learner.params.iter().map(|param| param.name).collect();
             reader
-                .error(entry.place, at, format!("`{key}` is not a parameter of `{}`", learner.name))
-                .help(did_you_mean(&entry.key, &names));
+                .error(entry.span, key_path, format!("`{key}` is not a parameter of `{}`", learner.name))
+                .set_hint(did_you_mean(&entry.key, &names));
         }
     }
     None
@@ -172,37 +177,37 @@ pub fn resolve_parameter(
 /// Validates the parameters in combination.
 fn validate_combination(reader: &mut JobFileReader<'_>, node: &YamlNode, learner: &Learner, params: &BTreeMap<String, Value>) {
     if let Err(error) = (learner.check)(params) {
-        let at = match &error {
+        let key_path = match &error {
             LearnError::Param { name, .. } => join("train", name),
             LearnError::Data(_) | LearnError::Malformed { .. } => "train".to_owned(),
         };
-        let place = reader.spans.nearest(&at).unwrap_or(node.place);
-        report_learn_error(reader, place, &at, &error);
+        let span = reader.spans.nearest(&key_path).unwrap_or(node.span);
+        report_learn_error(reader, span, &key_path, &error);
     }
 }
 
-fn report_learn_error(reader: &mut JobFileReader<'_>, place: SourceSpan, at: &str, error: &LearnError) {
+fn report_learn_error(reader: &mut JobFileReader<'_>, span: SourceSpan, key_path: &str, error: &LearnError) {
     match error {
         LearnError::Param { message, hint, .. } => {
-            reader.error(place, at, format!("`{at}`: {message}")).hint.clone_from(hint);
+            reader.error(span, key_path, format!("`{key_path}`: {message}")).hint.clone_from(hint);
         }
-        other => drop(reader.error(place, at, other.to_string())),
+        other => drop(reader.error(span, key_path, other.to_string())),
     }
 }
 
 fn read_role_shorthand(reader: &mut JobFileReader<'_>, entry: &YamlEntry, role: &mut Option<String>) {
-    let at = join("train", &entry.key);
-    let long = join("columns", &entry.key);
-    let Some(name) = reader.name(&entry.value, &at) else { return };
+    let key_path = join("train", &entry.key);
+    let column_key_path = join("columns", &entry.key);
+    let Some(name) = reader.name(&entry.value, &key_path) else { return };
     if role.is_some() {
-        let first = reader.spans.get(&long).unwrap_or_default();
-        let message = format!("`{at}` and `{long}` (line {}) both set the {}", first.line, entry.key);
-        let place = reader.place(&at, &entry.value);
-        reader.error(place, &at, message).help("keep one of them");
+        let first_span = reader.spans.get(&column_key_path).unwrap_or_default();
+        let message = format!("`{key_path}` and `{column_key_path}` (line {}) both set the {}", first_span.line, entry.key);
+        let span = reader.span_of(&key_path, &entry.value);
+        reader.error(span, &key_path, message).set_hint("keep one of them");
         return;
     }
-    if let Some(place) = reader.spans.get(&at) {
-        reader.spans.insert(&long, place);
+    if let Some(span) = reader.spans.get(&key_path) {
+        reader.spans.insert(&column_key_path, span);
     }
     *role = Some(name);
 }

@@ -53,9 +53,9 @@ pub fn copy_folds_to_split(reader: &mut JobFileReader<'_>, root: &mut YamlNode) 
     let folds_of = |section: &str| root.entry(section)?.value.entry("folds").cloned();
     let Some(folds) = folds_of("tune") else { return };
     if folds_of("split").is_some() {
-        reader.error(folds.place, "tune.folds", "`folds` is set in both `tune` and `split`").help("keep one of them");
+        reader.error(folds.span, "tune.folds", "`folds` is set in both `tune` and `split`").set_hint("keep one of them");
     } else if let Err((message, _)) = overrides::set_at_path(root, "", "split.folds", folds.value) {
-        reader.error(folds.place, "tune.folds", message);
+        reader.error(folds.span, "tune.folds", message);
     }
 }
 
@@ -73,7 +73,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: V
         return;
     };
     let Some(task) = learners.first().and_then(task_of) else {
-        return reader.error_at("tune", "`tune` requires `train`").help("add `train`, or remove the section");
+        return reader.error_at("tune", "`tune` requires `train`").set_hint("add `train`, or remove the section");
     };
     let (metric, maximize) = read_objective(reader, &fields, job, task).unwrap_or_default();
     let mut tune = TuneSpec {
@@ -86,9 +86,9 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: V
         steps: BTreeMap::new(),
         prune: false,
         refit: fields.get("refit").and_then(|n| reader.boolean(n, "tune.refit")).unwrap_or(true),
-        budget_s: fields.get("budget").and_then(|n| budget(reader, n)),
+        budget_s: fields.get("budget").and_then(|n| read_budget(reader, n)),
         seed: fields.get("seed").and_then(|n| reader.integer(n, "tune.seed", 0, u64::MAX.into())).map(|seed| seed as u64),
-        only: None,
+        fixed_candidate: None,
     };
     if let Some(node) = fields.get("space") {
         search_space::read(reader, node, job, &mut tune);
@@ -112,37 +112,40 @@ pub(super) fn read_objective(
     job: &Job,
     task: PredictionTask,
 ) -> Option<(String, bool)> {
-    let given: Vec<_> = ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
-    let (key, name) = match given[..] {
+    let objective_keys: Vec<_> =
+        ["metric", "maximize", "minimize"].into_iter().filter_map(|key| Some((key, fields.get(key)?))).collect();
+    let (key, name) = match objective_keys[..] {
         [] => ("metric", job.evaluate.metric_names(task).into_iter().next()?),
         [(key, node)] => (key, evaluate::read_metric_name(reader, node, &fields.path_of(key), &job.evaluate)?),
         _ => {
             reader
                 .error_at(&fields.path, "only one metric can be optimized")
-                .help("keep one of `metric`, `maximize` and `minimize`");
+                .set_hint("keep one of `metric`, `maximize` and `minimize`");
             return None;
         }
     };
-    let at = &fields.path_of(key);
+    let key_path = &fields.path_of(key);
     match (MetricDefinition::parse(task, &name), key) {
         (Ok(metric), "metric") => return Some((name, metric.higher_is_better)),
         (Err(_), _) if job.evaluate.is_built_in(&name) => {
             let hint = format!("write one of: {}", metrics::suggest_metrics(task, &name).join(", "));
-            reader.error_at(at, format!("`{name}` is not a metric of {} models", task.name())).help(hint);
+            reader.error_at(key_path, format!("`{name}` is not a metric of {} models", task.name())).set_hint(hint);
         }
         (Err(_), "metric") => {
             let hint = format!("write `maximize: {name}` or `minimize: {name}`");
-            reader.error_at(at, format!("cannot tell whether higher or lower values of `{name}` are better")).help(hint);
+            reader
+                .error_at(key_path, format!("cannot tell whether higher or lower values of `{name}` are better"))
+                .set_hint(hint);
         }
         _ => {}
     }
     Some((name, key == "maximize"))
 }
 
-fn budget(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<u64> {
+fn read_budget(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<u64> {
     let length = reader.json(node, "tune.budget")?.as_str().and_then(JobDuration::parse);
     if length.is_none() {
-        reader.expected(node, "tune.budget", "a duration").help("write `90s`, `30min` or `2h`");
+        reader.report_expected(node, "tune.budget", "a duration").set_hint("write `90s`, `30min` or `2h`");
     }
     Some(length?.seconds)
 }
@@ -151,10 +154,10 @@ fn budget(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<u64> {
 /// finite and `trials` is not set, and TPE otherwise.
 fn read_search_method(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tune: &mut TuneSpec) {
     let trials = fields.get("trials").and_then(|n| reader.integer(n, "tune.trials", 1, MAX_TRIALS as i128)).map(|n| n as usize);
-    let word = fields.get("search").and_then(|n| reader.keyword(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
+    let method_name = fields.get("search").and_then(|n| reader.keyword(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
     let size = tune.space().size();
     let default_method = if size.is_some() && trials.is_none() { SearchMethod::Grid } else { SearchMethod::Tpe };
-    tune.search = METHODS.into_iter().find(|(name, _)| Some(*name) == word).map_or(default_method, |(_, method)| method);
+    tune.search = METHODS.into_iter().find(|(name, _)| Some(*name) == method_name).map_or(default_method, |(_, method)| method);
     let prune = fields.get("prune").and_then(|n| reader.boolean(n, "tune.prune"));
     tune.prune = prune.unwrap_or(matches!(tune.search, SearchMethod::Random | SearchMethod::Tpe));
     let max_trials = trials.unwrap_or(if tune.search == SearchMethod::Grid { MAX_TRIALS } else { DEFAULT_TRIALS });
@@ -163,15 +166,16 @@ fn read_search_method(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tu
         |train: &TrainSpec| registry::learner(&train.algorithm).is_ok_and(|learner| learner.budget_parameter().is_some());
     match (tune.search, size) {
         (SearchMethod::Grid, None) => {
-            let range = tune.space.iter().position(|axis| matches!(axis.domain, SearchDomain::Range(_))).unwrap_or_default();
+            let range_index =
+                tune.space.iter().position(|axis| matches!(axis.domain, SearchDomain::Range(_))).unwrap_or_default();
             reader
-                .error_at(&format!("tune.space[{range}]"), "grid search cannot enumerate a range")
-                .help("add `steps: 10` to the range, or write `search: tpe`");
+                .error_at(&format!("tune.space[{range_index}]"), "grid search cannot enumerate a range")
+                .set_hint("add `steps: 10` to the range, or write `search: tpe`");
         }
         (SearchMethod::Grid, Some(size)) if size > max_trials => {
             reader
                 .error_at("tune.space", format!("the grid has {size} trials, more than {max_trials}"))
-                .help("list fewer values, or write `search: tpe`");
+                .set_hint("list fewer values, or write `search: tpe`");
         }
         (SearchMethod::Halving, _) if !tune.learners.iter().all(has_rounds) => {
             let hint = "write `search: random`, which prunes poor trials after their first folds";
@@ -180,7 +184,7 @@ fn read_search_method(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tu
                     "tune.search",
                     "successive halving varies the number of trees or epochs, but one of the learners has neither",
                 )
-                .help(hint);
+                .set_hint(hint);
         }
         _ => {}
     }
@@ -190,11 +194,11 @@ fn validate_search(reader: &mut JobFileReader<'_>, job: &Job, tune: &TuneSpec) {
     if tune.space.is_empty() && tune.learners.len() < 2 {
         reader
             .error_at("tune", "there is nothing to search")
-            .help("write `space: {train.l2: {log: [1e-6, 1]}}`, or list learners in `train`");
+            .set_hint("write `space: {train.l2: {log: [1e-6, 1]}}`, or list learners in `train`");
     }
     if job.folds().is_none() && !job.split.as_ref().is_some_and(SplitSpec::has_validation) {
         let message = "comparing candidates requires validation rows or cross-validation folds, but the job has neither";
-        reader.error_at("tune", message).help("add `folds: 5` or `validation: 0.2` to `split`");
+        reader.error_at("tune", message).set_hint("add `folds: 5` or `validation: 0.2` to `split`");
     }
 }
 
@@ -218,22 +222,25 @@ fn validate_candidates(reader: &mut JobFileReader<'_>, job: &Job, tune: &TuneSpe
         }
         _ => Ok(()),
     };
-    for (number, train) in tune.learners.iter().enumerate() {
+    for (index, train) in tune.learners.iter().enumerate() {
         if let Err(error) = check_learner(train) {
-            reader.error_at(&format!("train[{number}]"), error.message).hint = error.hint;
+            reader.error_at(&format!("train[{index}]"), error.message).hint = error.hint;
             return;
         }
     }
-    for (number, axis) in tune.space.iter().enumerate() {
-        for (learner, value) in
-            axis.learners.iter().flat_map(|at| axis.domain.boundary_values().into_iter().map(|value| (*at, value)))
+    for (index, axis) in tune.space.iter().enumerate() {
+        for (learner, value) in axis
+            .learners
+            .iter()
+            .flat_map(|learner_index| axis.domain.boundary_values().into_iter().map(|value| (*learner_index, value)))
         {
-            let tried = tune.space().validation_candidates(learner, axis, &value).into_iter();
-            let mut tried = tried.map(|candidate| {
+            let candidates = tune.space().validation_candidates(learner, axis, &value).into_iter();
+            let mut candidates = candidates.map(|candidate| {
                 job.with_candidate(&candidate).and_then(|learner_task| learner_task.train.iter().try_for_each(check_learner))
             });
-            if let (Some(Err(error)), false) = (tried.next(), tried.any(|other| other.is_ok())) {
-                reader.error_at(&format!("tune.space[{number}]"), format!("`{}`: {}", error.path, error.message)).hint =
+            // Report the first error only if the value fails in every combination.
+            if let (Some(Err(error)), false) = (candidates.next(), candidates.any(|other| other.is_ok())) {
+                reader.error_at(&format!("tune.space[{index}]"), format!("`{}`: {}", error.path, error.message)).hint =
                     error.hint;
             }
         }

@@ -62,9 +62,9 @@ type Parameters = BTreeMap<String, Value>;
 /// Returns the parameters that models must share to be trained in the same passes, or `None` if the learner does not
 /// support this.
 pub fn shared_parameters(algorithm: &str, params: &Parameters) -> Option<Parameters> {
-    let others = params.iter().filter(|(name, _)| !PENALTIES.contains(&name.as_str()));
+    let other_params = params.iter().filter(|(name, _)| !PENALTIES.contains(&name.as_str()));
     let is_linear = [linear_regression::ENTRY.name, logistic_regression::ENTRY.name].contains(&algorithm);
-    is_linear.then(|| others.map(|(name, value)| (name.clone(), value.clone())).collect())
+    is_linear.then(|| other_params.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
 /// Returns the maximum number of models that can share a pass. It is limited because each model has its own sums.
@@ -76,6 +76,7 @@ pub fn max_models_per_pass(schema: &EncodedSchema) -> usize {
 #[serde(deny_unknown_fields)]
 struct PathParams {
     algorithm: String,
+    /// The parameters of each model.
     each: Vec<Parameters>,
 }
 
@@ -85,27 +86,27 @@ struct PathParams {
 ///
 /// # Errors
 /// Returns an error if the parameters are invalid or differ in more than the penalties.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let PathParams { algorithm, each } = crate::statistics::parse_params(spec)?;
-    let first = each.first().and_then(|params| shared_parameters(&algorithm, params));
-    if first.is_none() || each.iter().any(|params| shared_parameters(&algorithm, params) != first) {
+pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+    let PathParams { algorithm, each: model_params } = crate::statistics::parse_params(spec)?;
+    let common_params = model_params.first().and_then(|params| shared_parameters(&algorithm, params));
+    if common_params.is_none() || model_params.iter().any(|params| shared_parameters(&algorithm, params) != common_params) {
         return Err(LearnError::param(NAME, "the models must be linear and differ only in their penalties"));
     }
     let create_learner = |params: &Parameters| match registry::task(&algorithm, params) {
-        Some(PredictionTask::Regression) => linear_regression::from_params(params, spec, level).ok(),
-        Some(PredictionTask::Binary) => logistic_regression::from_params(params, spec, level).ok(),
+        Some(PredictionTask::Regression) => linear_regression::from_params(params, spec, simd_level).ok(),
+        Some(PredictionTask::Binary) => logistic_regression::from_params(params, spec, simd_level).ok(),
         _ => None,
     };
     let is_narrow = spec.schema.width() <= MAX_HESSIAN_WIDTH && !spec.schema.is_sparse();
     // The result of a fit that stops early depends on its starting point, so it cannot be warm-started.
-    let runs_to_convergence = ["max_iterations", "tolerance"].iter().all(|name| !each[0].contains_key(*name));
-    let by_newton =
+    let runs_to_convergence = ["max_iterations", "tolerance"].iter().all(|name| !model_params[0].contains_key(*name));
+    let newton_learner =
         |params| create_learner(params).filter(|glm| is_narrow && runs_to_convergence && glm.solver == GlmSolver::Newton);
-    let Some(models) = each.iter().map(by_newton).collect::<Option<Vec<GlmLearner>>>() else {
-        let parts: Vec<Value> = each.iter().map(|params| json!({"name": algorithm, "params": params})).collect();
-        return shared_scan::build(&ProgramSpec { params: json!({"parts": parts}), ..spec.clone() }, level);
+    let Some(models) = model_params.iter().map(newton_learner).collect::<Option<Vec<GlmLearner>>>() else {
+        let parts: Vec<Value> = model_params.iter().map(|params| json!({"name": algorithm, "params": params})).collect();
+        return shared_scan::build(&ProgramSpec { params: json!({"parts": parts}), ..spec.clone() }, simd_level);
     };
-    let strength = |at: &usize| models[*at].l1 + models[*at].l2.unwrap_or(0.0);
+    let strength = |index: &usize| models[*index].l1 + models[*index].l2.unwrap_or(0.0);
     let leader = (0..models.len()).min_by(|a, b| strength(a).total_cmp(&strength(b))).unwrap_or(0);
     Ok(Box::new(ErasedAlgorithm(RegularizationPath { models, leader })))
 }
@@ -119,48 +120,58 @@ struct RegularizationPath {
 /// The unpenalized loss, gradient and Hessian at a point.
 #[derive(Clone, Serialize, Deserialize)]
 struct PointEvaluation {
-    at: Vec<f64>,
+    #[serde(rename = "at")]
+    point: Vec<f64>,
     loss: f64,
     gradient: Vec<f64>,
     hessian: SymmetricMatrix,
     /// The relative error of the Hessian, as estimated from the last step.
-    stale: f64,
+    #[serde(rename = "stale")]
+    hessian_error: f64,
     /// Steps since the Hessian was computed.
     age: u32,
 }
 
 impl PointEvaluation {
     fn is_well_conditioned(&self) -> bool {
-        let (dependent, pivot) = detect_dependent_columns(&self.hessian, &vec![0.0; self.at.len()]);
+        let (dependent, pivot) = detect_dependent_columns(&self.hessian, &vec![0.0; self.point.len()]);
         self.loss.is_finite() && self.hessian.is_finite() && !dependent.contains(&true) && pivot >= WELL_CONDITIONED
     }
 
     fn step_to(&self, point: &[f64]) -> Vec<f64> {
-        point.iter().zip(&self.at).map(|(to, from)| to - from).collect()
+        point.iter().zip(&self.point).map(|(to, from)| to - from).collect()
     }
 
     /// Estimates the loss at a new point from both gradients with the trapezoidal rule, and uses that estimate if it is
     /// within the f32 error of `loss`. Otherwise rounding noise would hide the improvement of a small step.
-    fn smoothed_loss(&self, at: &[f64], loss: f64, gradient: &[f64]) -> f64 {
-        let step = self.step_to(at);
-        let smooth = self.loss + 0.5 * (dot(&self.gradient, &step) + dot(gradient, &step));
-        if (smooth - loss).abs() <= F32_LOSS_ERROR * loss { smooth } else { loss }
+    fn smoothed_loss(&self, point: &[f64], loss: f64, gradient: &[f64]) -> f64 {
+        let step = self.step_to(point);
+        let estimate = self.loss + 0.5 * (dot(&self.gradient, &step) + dot(gradient, &step));
+        if (estimate - loss).abs() <= F32_LOSS_ERROR * loss { estimate } else { loss }
     }
 
     /// Returns the evaluation at a new point, with a BFGS update of this Hessian (Nocedal and Wright 2006, formula
     /// 6.19).
-    fn bfgs_update(&self, at: Vec<f64>, loss: f64, gradient: Vec<f64>) -> Self {
-        let (step, mut hessian) = (self.step_to(&at), self.hessian.clone());
+    fn bfgs_update(&self, point: Vec<f64>, loss: f64, gradient: Vec<f64>) -> Self {
+        let (step, mut hessian) = (self.step_to(&point), self.hessian.clone());
         let predicted_change = hessian.multiply_vector(&step);
         let gradient_change: Vec<f64> = gradient.iter().zip(&self.gradient).map(|(new, old)| new - old).collect();
         let prediction_error: Vec<f64> = gradient_change.iter().zip(&predicted_change).map(|(a, b)| a - b).collect();
         let curvatures = [dot(&gradient_change, &step), dot(&predicted_change, &step)];
+        // The update requires positive curvature. Without it, keep the Hessian and mark it as due for recomputation.
         if !curvatures.iter().all(|curvature| curvature.is_normal() && *curvature > 0.0) {
-            return Self { at, loss, gradient, hessian, stale: 1.0, age: MAX_SECANT_STEPS };
+            return Self { point, loss, gradient, hessian, hessian_error: 1.0, age: MAX_SECANT_STEPS };
         }
         hessian.add_outer_product(&gradient_change, 1.0 / curvatures[0]);
         hessian.add_outer_product(&predicted_change, -1.0 / curvatures[1]);
-        Self { at, loss, gradient, hessian, stale: norm(&prediction_error) / norm(&gradient_change), age: self.age + 1 }
+        Self {
+            point,
+            loss,
+            gradient,
+            hessian,
+            hessian_error: norm(&prediction_error) / norm(&gradient_change),
+            age: self.age + 1,
+        }
     }
 }
 
@@ -169,15 +180,20 @@ struct PathState {
     /// The training state of each model. It is empty until the statistics pass is done.
     fits: Vec<Fit>,
     /// The last evaluation of each model, or its best one while it waits for the leader.
-    known: Vec<Option<PointEvaluation>>,
+    #[serde(rename = "known")]
+    evaluations: Vec<Option<PointEvaluation>>,
     /// The gradient norm at the leader's starting point.
-    reference: Option<f64>,
+    #[serde(rename = "reference")]
+    initial_gradient_norm: Option<f64>,
     /// The dataset statistics, present while the rows are evaluated in f32. They allow a restart in f64 if that
     /// precision is insufficient.
-    rough: Option<GlmPartial>,
-    sight: SamplingPhase,
+    #[serde(rename = "rough")]
+    f32_statistics: Option<GlmPartial>,
+    #[serde(rename = "sight")]
+    sampling_phase: SamplingPhase,
     /// The number of passes in the current sampling phase.
-    glances: u32,
+    #[serde(rename = "glances")]
+    phase_passes: u32,
 }
 
 /// The fraction of the rows that the leader reads in f32 mode.
@@ -187,6 +203,7 @@ enum SamplingPhase {
     Far,
     /// The gradient uses all rows, and the Hessian uses a sample.
     Near,
+    /// The gradient and the Hessian use all rows.
     #[default]
     Whole,
 }
@@ -205,57 +222,65 @@ impl SamplingPhase {
 /// The input of one step: the evaluations that the active models need.
 #[derive(Serialize, Deserialize)]
 struct PathStepInput {
-    each: Vec<GlmStepInput>,
+    #[serde(rename = "each")]
+    model_inputs: Vec<GlmStepInput>,
     /// The feature scales and the sampling phase, if f32 precision is sufficient.
-    rough: Option<(Vec<f64>, SamplingPhase)>,
+    #[serde(rename = "rough")]
+    f32_settings: Option<(Vec<f64>, SamplingPhase)>,
 }
 
 impl RegularizationPath {
     /// Returns the models that need an evaluation in this step.
     fn active_models(&self, state: &PathState) -> Vec<usize> {
-        let is_running = |at: &usize| state.fits[*at].status == OptimizerStatus::Continue;
+        let is_running = |model_index: &usize| state.fits[*model_index].status == OptimizerStatus::Continue;
         if is_running(&self.leader) { vec![self.leader] } else { (0..state.fits.len()).filter(is_running).collect() }
     }
 
     /// Initializes all models in the leader's coordinates. Newton's method is invariant to the choice of coordinates.
-    fn initialize(&self, state: &mut PathState, survey: Option<GlmPartial>) -> Result<(), LearnError> {
+    fn initialize(&self, state: &mut PathState, statistics: Option<GlmPartial>) -> Result<(), LearnError> {
         let leader = &self.models[self.leader];
         let mut fit = leader.start()?;
-        leader.update(&mut fit, survey)?;
+        leader.update(&mut fit, statistics)?;
         let initial_state = |model: &GlmLearner| {
             let scaling = fit.scaling.clone().map(|scaling| FeatureScaling { l2: model.l2.unwrap_or(0.0), ..scaling });
             Fit { scaling, ..fit.clone() }
         };
         state.fits = self.models.iter().map(initial_state).collect();
-        state.known = vec![None; self.models.len()];
+        state.evaluations = vec![None; self.models.len()];
         Ok(())
     }
 
     /// Computes each model's partial for a shard in f32, in the format of a single fit.
     fn compute_f32_partials(
         &self,
-        each: &[GlmStepInput],
+        model_inputs: &[GlmStepInput],
         scale: &[f64],
-        sight: SamplingPhase,
+        sampling_phase: SamplingPhase,
         shard: &EncodedShard,
     ) -> Result<Vec<GlmPartial>, LearnError> {
-        let (leader, mut requests, mut any) = (&self.models[self.leader], Vec::new(), None);
-        let [every, for_hessian] = sight.sampling_strides();
-        for message in each {
-            let (GlmStepInput::Gradient(point) | GlmStepInput::SecondOrder { point, .. }) = message else { continue };
-            let slots = point.weight.iter().zip(scale).map(|(weight, scale)| weight / scale);
-            let hessian_of = matches!(message, GlmStepInput::SecondOrder { .. }).then_some(for_hessian);
+        let (leader, mut requests, mut last_point) = (&self.models[self.leader], Vec::new(), None);
+        let [row_stride, hessian_row_stride] = sampling_phase.sampling_strides();
+        for step_input in model_inputs {
+            let (GlmStepInput::Gradient(point) | GlmStepInput::SecondOrder { point, .. }) = step_input else { continue };
+            let scaled_weights = point.weight.iter().zip(scale).map(|(weight, scale)| weight / scale);
+            let stride_if_needed = matches!(step_input, GlmStepInput::SecondOrder { .. }).then_some(hessian_row_stride);
             requests.push(logistic_f32::LogisticRequest {
-                coefficients: std::iter::once(point.intercept).chain(slots).collect(),
-                hessian_stride: hessian_of,
+                coefficients: std::iter::once(point.intercept).chain(scaled_weights).collect(),
+                hessian_stride: stride_if_needed,
             });
-            any = Some(point);
+            last_point = Some(point);
         }
-        let point = any.filter(|point| [point.shift.len(), scale.len()] == [leader.schema.width(); 2]);
+        let point = last_point.filter(|point| [point.shift.len(), scale.len()] == [leader.schema.width(); 2]);
         let point = point.ok_or_else(|| LearnError::Data("the step input does not match the training schema".into()))?;
         let (design, rows) = leader.read_rows(shard, shard.range(DataSplit::Train), point.class_weight)?;
-        let sums =
-            logistic_f32::logistic(leader.level, &design, AffineTransform { shift: &point.shift, scale }, rows, every, &requests);
+        let sums = logistic_f32::logistic(
+            leader.simd_level,
+            &design,
+            AffineTransform { shift: &point.shift, scale },
+            rows,
+            row_stride,
+            &requests,
+        );
         let partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
             if !hessian.is_empty() {
                 return GlmPartial::SecondOrder { loss, gradient, hessian };
@@ -271,29 +296,31 @@ impl RegularizationPath {
     fn pooled_statistics(&self, shard: &EncodedShard) -> Option<GlmPartial> {
         let leader = &self.models[self.leader];
         let (design, rows) = leader.read_rows(shard, shard.range(DataSplit::Train), None).ok()?;
-        let is_enough = leader.loss == GlmLoss::Logistic && leader.class_weight == ClassWeight::None && design.rows > 0;
-        is_enough.then(|| statistics::pooled(leader.level, &design, rows)).flatten().map(GlmPartial::Survey)
+        let can_pool = leader.loss == GlmLoss::Logistic && leader.class_weight == ClassWeight::None && design.rows > 0;
+        can_pool.then(|| statistics::pooled(leader.simd_level, &design, rows)).flatten().map(GlmPartial::Survey)
     }
 
     /// Returns whether f32 evaluation is worth trying. The scales and the total weight must be well within the range of
     /// f32.
-    fn can_use_f32(&self, state: &PathState, survey: &GlmPartial) -> bool {
-        let (GlmPartial::Survey(survey), Some(scaling)) = (survey, &state.fits[self.leader].scaling) else { return false };
+    fn can_use_f32(&self, state: &PathState, statistics: &GlmPartial) -> bool {
+        let (GlmPartial::Survey(statistics), Some(scaling)) = (statistics, &state.fits[self.leader].scaling) else {
+            return false;
+        };
         let GlmLearner { loss, schema, .. } = &self.models[self.leader];
         *loss == GlmLoss::Logistic
-            && survey.rows >= MIN_ROWS_PER_COEFFICIENT * (schema.width() as u64 + 1)
+            && statistics.rows >= MIN_ROWS_PER_COEFFICIENT * (schema.width() as u64 + 1)
             && !numeric_feature_mask(schema).contains(&false)
-            && scaling.factor.iter().chain(&[scaling.weight]).all(|size| (1e-12..1e18).contains(size))
+            && scaling.factor.iter().chain(&[scaling.weight]).all(|magnitude| (1e-12..1e18).contains(magnitude))
     }
 
     /// Returns the leader's first sampling phase. It skips subsampling if a sample would contain too few rows of the
     /// minority class.
     fn initial_sampling_phase(&self, state: &PathState) -> SamplingPhase {
-        let Some(GlmPartial::Survey(survey)) = &state.rough else { return SamplingPhase::Whole };
+        let Some(GlmPartial::Survey(survey)) = &state.f32_statistics else { return SamplingPhase::Whole };
         let total_weight = survey.classes[0].weight + survey.classes[1].weight;
         let min_events = MIN_EVENTS_PER_COEFFICIENT * (self.models[self.leader].schema.width() + 1) as f64;
-        let has_many = survey.classes.iter().all(|class| class.weight / total_weight * survey.rows as f64 >= min_events);
-        if has_many { SamplingPhase::Far } else { SamplingPhase::Near }
+        let has_enough_events = survey.classes.iter().all(|class| class.weight / total_weight * survey.rows as f64 >= min_events);
+        if has_enough_events { SamplingPhase::Far } else { SamplingPhase::Near }
     }
 
     /// Moves to the next sampling phase once the leader's step is short. Evaluations on a sample are discarded, because
@@ -302,59 +329,61 @@ impl RegularizationPath {
         &self,
         state: &mut PathState,
         evaluation: &PointEvaluation,
-        reference: f64,
+        initial_gradient_norm: f64,
     ) -> Result<(), LearnError> {
         let fit = &mut state.fits[self.leader];
         let (has_finished, (scaling, optimizer)) = (fit.status != OptimizerStatus::Continue, initialized_state(fit)?);
-        state.glances += 1;
-        if !has_finished && norm(&evaluation.step_to(optimizer.ask())) > SHORT_STEP && state.glances < MAX_PASSES_PER_PHASE {
+        state.phase_passes += 1;
+        if !has_finished && norm(&evaluation.step_to(optimizer.ask())) > SHORT_STEP && state.phase_passes < MAX_PASSES_PER_PHASE {
             return Ok(());
         }
-        let is_far = state.sight == SamplingPhase::Far;
+        let is_far = state.sampling_phase == SamplingPhase::Far;
         if is_far {
             let newton = create_newton(&self.models[self.leader], scaling, optimizer.ask());
-            *optimizer = GlmOptimizer::Newton(newton.resume_from(optimizer.iterations(), reference));
-            (fit.status, state.known[self.leader]) = (OptimizerStatus::Continue, None);
+            *optimizer = GlmOptimizer::Newton(newton.resume_from(optimizer.iterations(), initial_gradient_norm));
+            (fit.status, state.evaluations[self.leader]) = (OptimizerStatus::Continue, None);
         }
-        (state.sight, state.glances) = (if is_far { SamplingPhase::Near } else { SamplingPhase::Whole }, 0);
+        (state.sampling_phase, state.phase_passes) = (if is_far { SamplingPhase::Near } else { SamplingPhase::Whole }, 0);
         Ok(())
     }
 
-    /// Converts the total of a step into the evaluation of model `at`.
+    /// Converts the total of a step into the evaluation of the model at `model_index`.
     fn read_evaluation(
         &self,
         state: &mut PathState,
-        at: usize,
+        model_index: usize,
         total: Option<GlmPartial>,
     ) -> Result<PointEvaluation, LearnError> {
-        let (model, is_partial) = (&self.models[at], state.sight != SamplingPhase::Whole);
-        let (scaling, optimizer) = initialized_state(&mut state.fits[at])?;
+        let (model, is_sampled) = (&self.models[model_index], state.sampling_phase != SamplingPhase::Whole);
+        let (scaling, optimizer) = initialized_state(&mut state.fits[model_index])?;
         let total = total.filter(|total| total.matches_dimensions(model.schema.features.len(), model.schema.width()));
         let point = optimizer.ask().to_vec();
-        match (total, &state.known[at]) {
+        match (total, &state.evaluations[model_index]) {
             (Some(GlmPartial::SecondOrder { loss, gradient, hessian }), _) => {
                 let (gradient, hessian) = model.mean_gradient_and_hessian(scaling, &gradient, hessian);
-                let (stale, age) = if is_partial { (1.0, MAX_SECANT_STEPS) } else { (0.0, 0) };
-                Ok(PointEvaluation { at: point, loss: loss / scaling.weight, gradient, hessian, stale, age })
+                // A Hessian from a sample is marked as inaccurate, so that it is not reused.
+                let (relative_error, age) = if is_sampled { (1.0, MAX_SECANT_STEPS) } else { (0.0, 0) };
+                Ok(PointEvaluation { point, loss: loss / scaling.weight, gradient, hessian, hessian_error: relative_error, age })
             }
             (Some(GlmPartial::Gradient { loss, residual, sums }), Some(last)) => {
                 Ok(last.bfgs_update(point, loss / scaling.weight, model.mean_gradient(scaling, residual, &sums)))
             }
-            (Some(GlmPartial::Fault(fault)), _) => Err(LearnError::Data(fault)),
+            (Some(GlmPartial::Fault(message)), _) => Err(LearnError::Data(message)),
             _ => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
 
     /// Passes an evaluation to a model's optimizer, then keeps stepping for as long as the Taylor expansion around it
     /// is accurate enough.
-    fn advance_model(&self, state: &mut PathState, at: usize, evaluation: PointEvaluation) -> Result<(), LearnError> {
-        let (model, fit) = (&self.models[at], &mut state.fits[at]);
+    fn advance_model(&self, state: &mut PathState, model_index: usize, evaluation: PointEvaluation) -> Result<(), LearnError> {
+        let (model, fit) = (&self.models[model_index], &mut state.fits[model_index]);
         model.tell_mean_loss(fit, evaluation.loss, evaluation.gradient.clone(), evaluation.hessian.clone())?;
         while fit.status == OptimizerStatus::Continue {
             let step = evaluation.step_to(initialized_state(fit)?.1.ask());
             let distance = norm(&step);
-            let is_near = model.loss == GlmLoss::Squared || distance * (distance + evaluation.stale) <= MAX_EXPANSION_ERROR;
-            if !is_near {
+            let is_expansion_accurate =
+                model.loss == GlmLoss::Squared || distance * (distance + evaluation.hessian_error) <= MAX_EXPANSION_ERROR;
+            if !is_expansion_accurate {
                 break;
             }
             let change = evaluation.hessian.multiply_vector(&step);
@@ -362,27 +391,32 @@ impl RegularizationPath {
             let gradient = evaluation.gradient.iter().zip(&change).map(|(g, h)| g + h).collect();
             model.tell_mean_loss(fit, loss, gradient, evaluation.hessian.clone())?;
         }
-        state.known[at] = Some(evaluation);
+        state.evaluations[model_index] = Some(evaluation);
         Ok(())
     }
 
     /// Offers a point of the leader to the waiting models, which keep it if it improves their own objective. Starts
     /// them once the leader has finished.
-    fn warm_start_followers(&self, state: &mut PathState, known: &PointEvaluation, reference: f64) -> Result<(), LearnError> {
+    fn warm_start_followers(
+        &self,
+        state: &mut PathState,
+        evaluation: &PointEvaluation,
+        initial_gradient_norm: f64,
+    ) -> Result<(), LearnError> {
         let has_finished = state.fits[self.leader].status != OptimizerStatus::Continue;
-        for (at, model) in self.models.iter().enumerate().filter(|(at, _)| *at != self.leader) {
-            let (scaling, optimizer) = initialized_state(&mut state.fits[at])?;
-            let objective = |known: &PointEvaluation| known.loss + model.penalty(scaling, &known.at);
-            let best = match state.known[at].take() {
-                Some(best) if objective(known).is_nan() || objective(&best) <= objective(known) => best,
-                _ => known.clone(),
+        for (model_index, model) in self.models.iter().enumerate().filter(|(model_index, _)| *model_index != self.leader) {
+            let (scaling, optimizer) = initialized_state(&mut state.fits[model_index])?;
+            let objective = |evaluation: &PointEvaluation| evaluation.loss + model.penalty(scaling, &evaluation.point);
+            let best = match state.evaluations[model_index].take() {
+                Some(best) if objective(evaluation).is_nan() || objective(&best) <= objective(evaluation) => best,
+                _ => evaluation.clone(),
             };
             if !has_finished {
-                state.known[at] = Some(best);
+                state.evaluations[model_index] = Some(best);
                 continue;
             }
-            *optimizer = GlmOptimizer::Newton(create_newton(model, scaling, &best.at).resume_from(0, reference));
-            self.advance_model(state, at, best)?;
+            *optimizer = GlmOptimizer::Newton(create_newton(model, scaling, &best.point).resume_from(0, initial_gradient_norm));
+            self.advance_model(state, model_index, best)?;
         }
         Ok(())
     }
@@ -395,7 +429,7 @@ fn create_newton(model: &GlmLearner, scaling: &FeatureScaling, start: &[f64]) ->
         model.l1_penalties(scaling),
         model.l2_penalties(scaling),
         model.loss == GlmLoss::Squared,
-        model.stop,
+        model.stopping_criteria,
     )
 }
 
@@ -413,77 +447,82 @@ impl DistributedAlgorithm for RegularizationPath {
 
     fn step_input(&self, state: &PathState) -> PathStepInput {
         if state.fits.is_empty() {
-            return PathStepInput { each: vec![GlmStepInput::Survey], rough: None };
+            return PathStepInput { model_inputs: vec![GlmStepInput::Survey], f32_settings: None };
         }
-        let model_input = |at: usize| {
-            let last = state.known[at].as_ref().zip(state.fits[at].optimizer.as_ref());
+        let model_input = |model_index: usize| {
+            let last = state.evaluations[model_index].as_ref().zip(state.fits[model_index].optimizer.as_ref());
             // The leader refreshes its Hessian more often, because the other models start from it.
-            let max_distance = if at == self.leader { HESSIAN_REUSE_DISTANCE } else { f64::INFINITY };
-            let can_reuse_hessian =
-                last.is_some_and(|(last, next)| last.age < MAX_SECANT_STEPS && norm(&last.step_to(next.ask())) <= max_distance);
-            match self.models[at].step_input(&state.fits[at]) {
+            let max_distance = if model_index == self.leader { HESSIAN_REUSE_DISTANCE } else { f64::INFINITY };
+            let can_reuse_hessian = last.is_some_and(|(last, optimizer)| {
+                last.age < MAX_SECANT_STEPS && norm(&last.step_to(optimizer.ask())) <= max_distance
+            });
+            match self.models[model_index].step_input(&state.fits[model_index]) {
                 GlmStepInput::SecondOrder { point, .. } if can_reuse_hessian => GlmStepInput::Gradient(point),
                 input => input,
             }
         };
-        let scaling = state.fits[self.leader].scaling.as_ref().filter(|_| state.rough.is_some());
-        let rough = scaling.map(|scaling| (scaling.factor.clone(), state.sight));
-        PathStepInput { each: self.active_models(state).into_iter().map(model_input).collect(), rough }
+        let scaling = state.fits[self.leader].scaling.as_ref().filter(|_| state.f32_statistics.is_some());
+        let f32_settings = scaling.map(|scaling| (scaling.factor.clone(), state.sampling_phase));
+        PathStepInput { model_inputs: self.active_models(state).into_iter().map(model_input).collect(), f32_settings }
     }
 
     fn partial(
         &self,
-        PathStepInput { each, rough }: &PathStepInput,
+        PathStepInput { model_inputs, f32_settings }: &PathStepInput,
         _: &[()],
         shard: &EncodedShard,
         (): &(),
     ) -> Option<Self::Partial> {
-        if let Some((scale, sight)) = rough.as_ref().filter(|_| !shard.range(DataSplit::Train).is_empty()) {
-            let partials = self.compute_f32_partials(each, scale, *sight, shard);
+        if let Some((scale, sampling_phase)) = f32_settings.as_ref().filter(|_| !shard.range(DataSplit::Train).is_empty()) {
+            let partials = self.compute_f32_partials(model_inputs, scale, *sampling_phase, shard);
             return Some(
-                partials.unwrap_or_else(|e| vec![GlmPartial::Fault(e.to_string()); each.len()]).into_iter().map(Some).collect(),
+                partials
+                    .unwrap_or_else(|e| vec![GlmPartial::Fault(e.to_string()); model_inputs.len()])
+                    .into_iter()
+                    .map(Some)
+                    .collect(),
             );
         }
-        if let [GlmStepInput::Survey] = each[..]
-            && let Some(survey) = self.pooled_statistics(shard)
+        if let [GlmStepInput::Survey] = model_inputs[..]
+            && let Some(statistics) = self.pooled_statistics(shard)
         {
-            return Some(vec![Some(survey)]);
+            return Some(vec![Some(statistics)]);
         }
-        each.iter().map(|message| self.models[self.leader].partial(message, &[], shard, &()).map(Some)).collect()
+        model_inputs.iter().map(|step_input| self.models[self.leader].partial(step_input, &[], shard, &()).map(Some)).collect()
     }
 
-    fn estimate_total_bytes(&self, question: &PathStepInput) -> usize {
-        question.each.iter().map(|message| self.models[self.leader].estimate_total_bytes(message)).sum()
+    fn estimate_total_bytes(&self, path_input: &PathStepInput) -> usize {
+        path_input.model_inputs.iter().map(|step_input| self.models[self.leader].estimate_total_bytes(step_input)).sum()
     }
 
     fn update(&self, state: &mut PathState, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError> {
         let mut totals = total.unwrap_or_default().into_iter();
         if state.fits.is_empty() {
-            let survey = totals.next().flatten();
-            self.initialize(state, survey.clone())?;
-            state.rough = survey.filter(|survey| self.can_use_f32(state, survey));
-            state.sight = self.initial_sampling_phase(state);
+            let statistics = totals.next().flatten();
+            self.initialize(state, statistics.clone())?;
+            state.f32_statistics = statistics.filter(|statistics| self.can_use_f32(state, statistics));
+            state.sampling_phase = self.initial_sampling_phase(state);
             return Ok(AlgorithmProgress::Continue);
         }
-        for at in self.active_models(state) {
-            let mut evaluation = self.read_evaluation(state, at, totals.next().flatten())?;
-            if state.rough.is_some() {
+        for model_index in self.active_models(state) {
+            let mut evaluation = self.read_evaluation(state, model_index, totals.next().flatten())?;
+            if state.f32_statistics.is_some() {
                 // Restart in f64 if the problem is too ill-conditioned for f32.
                 if !evaluation.is_well_conditioned() {
-                    let survey = std::mem::take(state).rough;
-                    return self.initialize(state, survey).map(|()| AlgorithmProgress::Continue);
+                    let statistics = std::mem::take(state).f32_statistics;
+                    return self.initialize(state, statistics).map(|()| AlgorithmProgress::Continue);
                 }
-                evaluation.loss = state.known[at]
+                evaluation.loss = state.evaluations[model_index]
                     .as_ref()
-                    .map_or(evaluation.loss, |last| last.smoothed_loss(&evaluation.at, evaluation.loss, &evaluation.gradient));
+                    .map_or(evaluation.loss, |last| last.smoothed_loss(&evaluation.point, evaluation.loss, &evaluation.gradient));
             }
-            self.advance_model(state, at, evaluation.clone())?;
-            if at == self.leader {
-                let reference = *state.reference.get_or_insert_with(|| norm(&evaluation.gradient));
-                if state.sight != SamplingPhase::Far {
-                    self.warm_start_followers(state, &evaluation, reference)?;
+            self.advance_model(state, model_index, evaluation.clone())?;
+            if model_index == self.leader {
+                let initial_gradient_norm = *state.initial_gradient_norm.get_or_insert_with(|| norm(&evaluation.gradient));
+                if state.sampling_phase != SamplingPhase::Far {
+                    self.warm_start_followers(state, &evaluation, initial_gradient_norm)?;
                 }
-                self.advance_sampling_phase(state, &evaluation, reference)?;
+                self.advance_sampling_phase(state, &evaluation, initial_gradient_norm)?;
             }
         }
         Ok(if self.active_models(state).is_empty() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })

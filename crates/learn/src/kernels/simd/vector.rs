@@ -14,7 +14,7 @@ pub trait SimdVector: Copy {
     /// The number of elements in a register. It divides [`LANES`].
     const WIDTH: usize;
     /// The `f32` vector type of the same instruction set.
-    type Single: super::F32Vector;
+    type F32: super::F32Vector;
     /// The number of registers per block.
     const PARTS: usize = LANES / Self::WIDTH;
 
@@ -33,7 +33,7 @@ pub trait SimdVector: Copy {
     /// Multiplies elementwise.
     fn times(self, other: Self) -> Self;
     /// Selects `yes` where `a < b`, and `no` elsewhere, including where either is NaN.
-    fn if_less(a: Self, b: Self, yes: Self, no: Self) -> Self;
+    fn select_if_less(a: Self, b: Self, yes: Self, no: Self) -> Self;
 }
 
 /// Prefetches a cache line into the L1 cache. This is only a hint and is safe for any address.
@@ -63,6 +63,7 @@ pub(crate) fn prefetch_l2<T>(address: *const T) {
 
 /// Prefetches a whole slice that is about to be accessed randomly. Sequential fetches are much faster than random ones.
 pub(crate) fn prefetch_slice<T>(values: &[T]) {
+    // Issue one prefetch per 64-byte cache line.
     values.chunks((64 / size_of::<T>()).max(1)).for_each(|line| prefetch(line.as_ptr()));
 }
 
@@ -73,7 +74,7 @@ pub(super) struct PortableF64([f64; 2]);
 
 #[cfg(any(not(target_arch = "x86_64"), test))]
 impl SimdVector for PortableF64 {
-    type Single = super::vector_f32::PortableF32;
+    type F32 = super::vector_f32::PortableF32;
     const WIDTH: usize = 2;
 
     #[inline(always)]
@@ -112,7 +113,7 @@ impl SimdVector for PortableF64 {
     }
 
     #[inline(always)]
-    fn if_less(a: Self, b: Self, yes: Self, no: Self) -> Self {
+    fn select_if_less(a: Self, b: Self, yes: Self, no: Self) -> Self {
         let pick = |i: usize| if a.0[i] < b.0[i] { yes.0[i] } else { no.0[i] };
         Self([pick(0), pick(1)])
     }
@@ -142,7 +143,7 @@ mod x86 {
             // SAFETY: for all blocks below, only `SimdLevel::run` instantiates kernels with this type, and only after
             // detecting its instructions. The assertions keep loads and stores within the block.
             impl SimdVector for $name {
-                type Single = $single;
+                type F32 = $single;
                 const WIDTH: usize = $width;
 
                 #[inline(always)]
@@ -187,7 +188,7 @@ mod x86 {
                 }
 
                 #[inline(always)]
-                fn if_less(a: Self, b: Self, yes: Self, no: Self) -> Self {
+                fn select_if_less(a: Self, b: Self, yes: Self, no: Self) -> Self {
                     let ($a, $b, $yes, $no) = (a.0, b.0, yes.0, no.0);
                     unsafe { Self($choose) }
                 }
@@ -240,8 +241,8 @@ mod tests {
                 a.minus(b).store(&mut out[1], part);
                 a.times(b).store(&mut out[2], part);
                 x.store(&mut out[3], part);
-                V::if_less(a, b, x, V::splat(7.5)).store(&mut out[4], part);
-                V::if_less(b, a, b, a).store(&mut out[5], part);
+                V::select_if_less(a, b, x, V::splat(7.5)).store(&mut out[4], part);
+                V::select_if_less(b, a, b, a).store(&mut out[5], part);
             }
             out.as_flattened().iter().map(|x| x.to_bits()).collect()
         }

@@ -17,29 +17,30 @@ const PREFETCH_DISTANCE: usize = 512;
 ///
 /// # Panics
 /// Panics if the lengths of `rows` and `design` differ.
-pub fn pooled(level: SimdLevel, design: &DesignMatrix<'_>, rows: RowTargets<'_>) -> Option<DesignStatistics> {
-    let column = |(_, term): &(usize, DesignColumn<'_>)| match *term {
-        DesignColumn::F32(x) if rows.weight.is_none() => level.run(ShiftedVarianceKernel(x)),
-        DesignColumn::F64(x) if rows.weight.is_none() => level.run(ShiftedVarianceKernel(x)),
+pub fn pooled(simd: SimdLevel, design: &DesignMatrix<'_>, rows: RowTargets<'_>) -> Option<DesignStatistics> {
+    let summarize = |(_, design_column): &(usize, DesignColumn<'_>)| match *design_column {
+        DesignColumn::F32(x) if rows.weight.is_none() => simd.run(ShiftedVarianceKernel(x)),
+        DesignColumn::F64(x) if rows.weight.is_none() => simd.run(ShiftedVarianceKernel(x)),
         _ => None,
     };
-    let columns = design.terms.iter().map(column).collect::<Option<Vec<ColumnSummary>>>()?;
-    let mut out = compute_statistics(level, 2, false, &DesignMatrix { terms: Vec::new(), rows: design.rows, width: 0 }, rows);
+    let columns = design.columns.iter().map(summarize).collect::<Option<Vec<ColumnSummary>>>()?;
+    // Compute the target's statistics for two classes from a design without columns, then prepend the features.
+    let mut out = compute_statistics(simd, 2, false, &DesignMatrix { columns: Vec::new(), rows: design.rows, width: 0 }, rows);
     for class in &mut out.classes {
-        let share = class.weight / design.rows as f64;
-        class.mean.splice(..0, columns.iter().map(|column| column.mean));
-        class.deviation.splice(..0, columns.iter().map(|column| column.deviation * share));
+        let class_fraction = class.weight / design.rows as f64;
+        class.mean.splice(..0, columns.iter().map(|summarize| summarize.mean));
+        class.squared_deviations.splice(..0, columns.iter().map(|summarize| summarize.squared_deviations * class_fraction));
     }
-    (out.low, out.high) = columns.iter().map(|column| (column.low, column.high)).unzip();
-    out.bad_values = vec![0; columns.len()];
+    (out.min, out.max) = columns.iter().map(|summarize| (summarize.min, summarize.max)).unzip();
+    out.invalid_values = vec![0; columns.len()];
     Some(out)
 }
 
 struct ColumnSummary {
     mean: f64,
-    deviation: f64,
-    low: f64,
-    high: f64,
+    squared_deviations: f64,
+    min: f64,
+    max: f64,
 }
 
 /// Computes the variance from sums of differences to the first value.
@@ -53,19 +54,25 @@ impl<T: ColumnFloat> SimdKernel for ShiftedVarianceKernel<'_, T> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> Option<ColumnSummary> {
-        let (first, (blocks, tail)) = (*self.0.first()?, self.0.as_chunks::<LANES>());
-        let mut last = [first; LANES];
-        last[..tail.len()].copy_from_slice(tail);
-        let pivot = V::splat(first.as_f64());
+        let (first_value, (blocks, tail)) = (*self.0.first()?, self.0.as_chunks::<LANES>());
+        // Pad the last block with the pivot, which affects neither the sums nor the range.
+        let mut last_block = [first_value; LANES];
+        last_block[..tail.len()].copy_from_slice(tail);
+        let pivot = V::splat(first_value.as_f64());
+        // Each register part accumulates [sum, sum of squares, minimum, maximum].
         let mut parts = [[V::splat(0.0), V::splat(0.0), pivot, pivot]; MAX_PARTS];
-        for blocks in [blocks, &[last]] {
+        for blocks in [blocks, &[last_block]] {
             for block in blocks {
                 prefetch_l2(block.as_ptr().wrapping_add(PREFETCH_DISTANCE));
                 for part in 0..V::PARTS {
-                    let (x, [sum, squares, low, high]) = (T::load::<V>(block, part), parts[part]);
+                    let (x, [sum, squares, min, max]) = (T::load::<V>(block, part), parts[part]);
                     let d = x.minus(pivot);
-                    parts[part] =
-                        [sum.plus(d), squares.plus(d.times(d)), V::if_less(x, low, x, low), V::if_less(high, x, x, high)];
+                    parts[part] = [
+                        sum.plus(d),
+                        squares.plus(d.times(d)),
+                        V::select_if_less(x, min, x, min),
+                        V::select_if_less(max, x, x, max),
+                    ];
                 }
             }
         }
@@ -75,13 +82,13 @@ impl<T: ColumnFloat> SimdKernel for ShiftedVarianceKernel<'_, T> {
                 parts[part][statistic].store(&mut lanes[statistic], part);
             }
         }
-        let ([sums, squares, low, high], rows) = (lanes, self.0.len() as f64);
+        let ([sums, squares, min, max], rows) = (lanes, self.0.len() as f64);
         let (sum, squares) = (lane_sum(&sums), lane_sum(&squares));
         squares.is_finite().then(|| ColumnSummary {
-            mean: first.as_f64() + sum / rows,
-            deviation: clamp_non_negative(squares - sum * (sum / rows)),
-            low: low.into_iter().fold(f64::INFINITY, stable_min),
-            high: high.into_iter().fold(f64::NEG_INFINITY, stable_max),
+            mean: first_value.as_f64() + sum / rows,
+            squared_deviations: clamp_non_negative(squares - sum * (sum / rows)),
+            min: min.into_iter().fold(f64::INFINITY, stable_min),
+            max: max.into_iter().fold(f64::NEG_INFINITY, stable_max),
         })
     }
 }
@@ -101,7 +108,7 @@ mod tests {
         far[0] = -1e6;
         let target: Vec<f64> = sample(1).map(f64::round).collect();
         let terms = vec![(0, DesignColumn::F32(&narrow)), (1, DesignColumn::F64(&far)), (2, DesignColumn::F64(&constant))];
-        let design = DesignMatrix { terms, rows: 1_003, width: 3 };
+        let design = DesignMatrix { columns: terms, rows: 1_003, width: 3 };
         let rows = RowTargets { target: &target, weight: None, offset: None, class_weight: None };
         let (found, exact) = (
             pooled(SimdLevel::detect(), &design, rows).unwrap(),
@@ -112,14 +119,18 @@ mod tests {
         let both = |DesignStatistics { mut classes, .. }| {
             let second = classes.remove(1);
             classes[0].merge(second);
-            [&classes[0].mean[..], &classes[0].deviation].concat()
+            [&classes[0].mean[..], &classes[0].squared_deviations].concat()
         };
         assert!(both(found).into_iter().zip(both(exact)).all(|(a, b)| (a - b).abs() <= 1e-10 * b.abs()));
 
         assert_eq!(pooled(SimdLevel::detect(), &design, RowTargets { weight: Some(&constant), ..rows }), None);
         far[1_002] = f64::NAN;
         assert_eq!(
-            pooled(SimdLevel::detect(), &DesignMatrix { terms: vec![(0, DesignColumn::F64(&far))], rows: 1_003, width: 1 }, rows),
+            pooled(
+                SimdLevel::detect(),
+                &DesignMatrix { columns: vec![(0, DesignColumn::F64(&far))], rows: 1_003, width: 1 },
+                rows
+            ),
             None
         );
     }

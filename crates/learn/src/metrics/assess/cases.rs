@@ -66,44 +66,49 @@ pub(super) struct CaseBuilder {
 /// Data that the cases of one shard share, computed on first use.
 #[derive(Default)]
 pub(super) struct SharedCaseCache {
+    /// The rows scored by the first model.
     scored: Option<EncodedShard>,
     /// The row indices in ascending order of score, so that replicates need not sort them again.
-    order: Option<Vec<usize>>,
+    score_order: Option<Vec<usize>>,
+    /// The row indices of each slice, by slicing.
     slices: BTreeMap<usize, BTreeMap<SliceValues, Vec<usize>>>,
 }
 
 impl SharedCaseCache {
+    /// Estimates the size of the cache in bytes.
     pub fn bytes(&self) -> usize {
-        let lists = self.slices.len() + usize::from(self.order.is_some());
-        self.scored.as_ref().map_or(0, |scored| scored.bytes() + lists * scored.rows * size_of::<usize>())
+        let index_lists = self.slices.len() + usize::from(self.score_order.is_some());
+        self.scored.as_ref().map_or(0, |scored| scored.bytes() + index_lists * scored.rows * size_of::<usize>())
     }
 }
 
 impl CaseBuilder {
     pub fn new(
         spec: &AssessmentSpec,
-        all: &EncodedSchema,
+        full_schema: &EncodedSchema,
         features: &EncodedSchema,
-        level: SimdLevel,
+        simd: SimdLevel,
     ) -> Result<Self, LearnError> {
-        let mut columns = spec.slices.iter().flatten().chain(spec.measures.terms.iter().flatten()).chain(&spec.lots);
+        let mut columns =
+            spec.slices.iter().flatten().chain(spec.custom_metrics.terms.iter().flatten()).chain(&spec.sampling_key_column);
         let needs_sampling = spec.replicates > 0 || spec.repeats > 0;
-        if columns.any(|at| *at >= all.features.len())
-            || spec.features > all.features.len()
-            || (needs_sampling && spec.lots.is_none())
+        // Every referenced column must exist, and bootstrapping and shuffling need sampling keys.
+        if columns.any(|index| *index >= full_schema.features.len())
+            || spec.feature_count > full_schema.features.len()
+            || (needs_sampling && spec.sampling_key_column.is_none())
         {
             return Err(LearnError::param(NAME, "a required column is missing from the rows"));
         }
-        let scoring = if spec.task == PredictionTask::Cluster { &[][..] } else { &spec.models };
+        let scored_models = if spec.task == PredictionTask::Cluster { &[][..] } else { &spec.models };
         Ok(Self {
-            names: all.features.iter().map(|feature| feature.name.clone()).collect(),
+            names: full_schema.features.iter().map(|feature| feature.name.clone()).collect(),
             thresholds: if spec.models.is_empty() {
-                vec![spec.cut]
+                vec![spec.threshold]
             } else {
                 spec.models.iter().map(Model::decision_threshold).collect()
             },
-            outputs: scoring.first().map_or(spec.features, |model| model.output_count(features)),
-            models: scoring.iter().map(|model| model.kind().create_scorer(level, features)).collect(),
+            outputs: scored_models.first().map_or(spec.feature_count, |model| model.output_count(features)),
+            models: scored_models.iter().map(|model| model.kind().create_scorer(simd, features)).collect(),
             features: features.clone(),
             donors: spec.donors.to_shard(features),
             spec: AssessmentSpec { models: Vec::new(), donors: RowSample::default(), ..spec.clone() },
@@ -112,16 +117,16 @@ impl CaseBuilder {
 
     /// Returns true if the shard has the expected columns.
     pub fn matches_schema(&self, shard: &EncodedShard) -> bool {
-        let roles = [&shard.target, &shard.weight, &shard.offset].into_iter().flatten();
+        let role_columns = [&shard.target, &shard.weight, &shard.offset].into_iter().flatten();
         shard.columns.len() == self.names.len()
-            && roles.into_iter().all(|values| values.len() == shard.rows)
+            && role_columns.into_iter().all(|values| values.len() == shard.rows)
             && DesignMatrix::new(&self.features, &self.features_of(shard), 0..shard.rows).is_ok()
     }
 
     /// Returns all cases except the slices, which depend on the data.
     pub fn non_slice_cases(&self) -> impl Iterator<Item = AssessmentCase> {
         let repeats = if self.donors.rows > 0 { self.spec.repeats } else { 0 };
-        let shuffled = (0..self.spec.features)
+        let shuffled = (0..self.spec.feature_count)
             .flat_map(move |feature| (0..repeats).map(move |repeat| AssessmentCase::Shuffled { feature, repeat }));
         (0..self.thresholds.len())
             .map(AssessmentCase::Model)
@@ -131,16 +136,19 @@ impl CaseBuilder {
 
     /// Returns the row indices of each slice of a slicing.
     pub fn slices(&self, slicing: usize, rows: &EncodedShard) -> BTreeMap<SliceValues, Vec<usize>> {
-        let text = |column: usize, row: usize| match &rows.columns[column] {
+        let string_value = |column: usize, row: usize| match &rows.columns[column] {
             EncodedColumn::Bytes { codes, values } => values.get(codes[row] as usize).map(|value| &**value),
             _ => None,
         };
-        let mut found: BTreeMap<Vec<Option<&[u8]>>, Vec<usize>> = BTreeMap::new();
+        let mut rows_by_slice: BTreeMap<Vec<Option<&[u8]>>, Vec<usize>> = BTreeMap::new();
         for row in 0..rows.rows {
-            found.entry(self.spec.slices[slicing].iter().map(|column| text(*column, row)).collect()).or_default().push(row);
+            rows_by_slice
+                .entry(self.spec.slices[slicing].iter().map(|column| string_value(*column, row)).collect())
+                .or_default()
+                .push(row);
         }
-        let owned = |value: Option<&[u8]>| value.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-        found.into_iter().map(|(values, rows)| (values.into_iter().map(owned).collect(), rows)).collect()
+        let to_owned_string = |value: Option<&[u8]>| value.map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        rows_by_slice.into_iter().map(|(values, rows)| (values.into_iter().map(to_owned_string).collect(), rows)).collect()
     }
 
     /// Returns the scored rows of a case and the totals of the custom metric terms. `rows` holds the shard's rows of
@@ -158,26 +166,26 @@ impl CaseBuilder {
             }
             _ => cache.scored.get_or_insert_with(|| self.score_rows(0, self.features_of(rows))).clone(),
         };
-        let (chosen, queries) = match case {
+        let (row_indices, query_ids) = match case {
             AssessmentCase::Slice(slicing, values) => {
                 let slices = cache.slices.entry(*slicing).or_insert_with(|| self.slices(*slicing, rows));
                 (slices.get(values).cloned().unwrap_or_default(), None)
             }
             AssessmentCase::Replicate(replicate) => {
-                self.resample_rows(rows, *replicate, cache.order.get_or_insert_with(|| argsort_by_score(&scored)))
+                self.resample_rows(rows, *replicate, cache.score_order.get_or_insert_with(|| argsort_by_score(&scored)))
             }
             _ => {
                 let totals = self.sum_terms(case, rows, &scored, 0..rows.rows);
                 return (scored, totals);
             }
         };
-        let mut picked = scored.take_rows(&chosen, self.spec.segment);
-        picked.query = queries.map(Into::into).or(picked.query);
-        (picked, self.sum_terms(case, rows, &scored, chosen.iter().copied()))
+        let mut case_rows = scored.take_rows(&row_indices, self.spec.split);
+        case_rows.query = query_ids.map(Into::into).or(case_rows.query);
+        (case_rows, self.sum_terms(case, rows, &scored, row_indices.iter().copied()))
     }
 
     fn features_of(&self, rows: &EncodedShard) -> EncodedShard {
-        rows.with_columns(rows.columns[..self.spec.features].to_vec())
+        rows.with_columns(rows.columns[..self.spec.feature_count].to_vec())
     }
 
     /// Replaces the feature columns with the scores of a model.
@@ -195,7 +203,9 @@ impl CaseBuilder {
     }
 
     fn sampling_key(&self, rows: &EncodedShard, row: usize) -> u128 {
-        u128::from(self.spec.lots.and_then(|lots| rows.columns[lots].number(row)).unwrap_or_default() as u64)
+        u128::from(
+            self.spec.sampling_key_column.and_then(|key_column| rows.columns[key_column].number(row)).unwrap_or_default() as u64
+        )
     }
 
     /// Returns the feature columns, with the values of `feature` replaced by those of random donor rows.
@@ -211,36 +221,39 @@ impl CaseBuilder {
     /// result gives each copy its own query id.
     fn resample_rows(&self, rows: &EncodedShard, replicate: u32, order: &[usize]) -> (Vec<usize>, Option<Vec<u32>>) {
         let stream = RandomStream::new(self.spec.seed, "bootstrap", u64::from(replicate), 0);
-        let times = |row: usize| {
+        // Sample the row's multiplicity from Poisson(1) by inverting the distribution function.
+        let multiplicity = |row: usize| {
             let bits = stream.block(self.sampling_key(rows, row))[0];
-            POISSON_CDF.iter().filter(|below| bits >= **below).count()
+            POISSON_CDF.iter().filter(|cumulative| bits >= **cumulative).count()
         };
         let Some(query) = rows.query.as_ref().filter(|_| self.spec.task == PredictionTask::Ranking) else {
-            return (order.iter().flat_map(|row| std::iter::repeat_n(*row, times(*row))).collect(), None);
+            return (order.iter().flat_map(|row| std::iter::repeat_n(*row, multiplicity(*row))).collect(), None);
         };
-        let copies = query_ranges(query, 0..rows.rows).flat_map(|run| std::iter::repeat_n(run.clone(), times(run.start)));
-        let (chosen, numbers) = (0_u32..).zip(copies).flat_map(|(number, run)| run.map(move |row| (row, number))).unzip();
-        (chosen, Some(numbers))
+        let copies = query_ranges(query, 0..rows.rows)
+            .flat_map(|query_rows| std::iter::repeat_n(query_rows.clone(), multiplicity(query_rows.start)));
+        let (row_indices, query_ids) =
+            (0_u32..).zip(copies).flat_map(|(query_id, query_rows)| query_rows.map(move |row| (row, query_id))).unzip();
+        (row_indices, Some(query_ids))
     }
 
-    /// Sums each custom metric term over the `chosen` rows, using the column that matches each row's predicted class.
+    /// Sums each custom metric term over `row_indices`, using the column that matches each row's predicted class.
     fn sum_terms(
         &self,
         case: &AssessmentCase,
         rows: &EncodedShard,
         scored: &EncodedShard,
-        chosen: impl Iterator<Item = usize> + Clone,
+        row_indices: impl Iterator<Item = usize> + Clone,
     ) -> Vec<Option<TermTotal>> {
         let threshold = self.thresholds[case.model()];
         let sum_term = |columns: &[usize; 2]| {
             let mut total = TermTotal::default();
-            for row in chosen.clone() {
+            for row in row_indices.clone() {
                 let column = &rows.columns[columns[usize::from(first_score(scored, row) >= threshold)]];
                 total.add(column.number(row).unwrap_or(f64::NAN));
             }
             Some(total)
         };
-        self.spec.measures.terms.iter().map(sum_term).collect()
+        self.spec.custom_metrics.terms.iter().map(sum_term).collect()
     }
 }
 

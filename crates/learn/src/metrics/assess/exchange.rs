@@ -15,8 +15,8 @@ impl ReduceScatter for WaveEvaluator<MetricsEvaluator> {
 
     fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<RankPlan> {
         state.capacity = offer.shuffle;
-        let active = self.count_active(state);
-        plan_owners(state.wave[..active].iter_mut().map(|running| &mut running.state), offer)
+        let active_count = self.count_active(state);
+        plan_owners(state.wave[..active_count].iter_mut().map(|running| &mut running.state), offer)
     }
 
     fn split(&self, routing: &RankRouting, partial: Self::Partial) -> Vec<Option<Self::Partial>> {

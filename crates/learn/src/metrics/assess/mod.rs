@@ -41,19 +41,24 @@ pub struct AssessmentSpec {
     /// The models, which share the same features. If empty, the feature columns already contain scores.
     pub models: Vec<Model>,
     /// The decision threshold to use if `models` is empty.
-    pub cut: f64,
+    #[serde(rename = "cut")]
+    pub threshold: f64,
     /// The number of leading columns that are features.
-    pub features: usize,
+    #[serde(rename = "features")]
+    pub feature_count: usize,
     /// The data split to evaluate.
-    pub segment: DataSplit,
+    #[serde(rename = "segment")]
+    pub split: DataSplit,
     /// The names of the built-in metrics to compute.
     pub metrics: Vec<String>,
     /// The custom metrics to compute.
-    pub measures: CustomMetrics,
+    #[serde(rename = "measures")]
+    pub custom_metrics: CustomMetrics,
     /// The slicings. Each lists the indices of one or more string columns whose value combinations define the slices.
     pub slices: Vec<Vec<usize>>,
     /// The index of the integer column of sampling keys. Rows with the same key are sampled together.
-    pub lots: Option<usize>,
+    #[serde(rename = "lots")]
+    pub sampling_key_column: Option<usize>,
     /// The seed for bootstrap sampling and shuffling.
     pub seed: u64,
     /// The number of bootstrap replicates.
@@ -67,18 +72,19 @@ pub struct AssessmentSpec {
 
 impl AssessmentSpec {
     /// Creates an assessment that only computes the metrics of `models`, with no slices, replicates or shuffles.
-    pub fn new(task: PredictionTask, models: Vec<Model>, features: usize, segment: DataSplit, metrics: Vec<String>) -> Self {
-        let (cut, measures, donors) = (crate::decision::DEFAULT_THRESHOLD, CustomMetrics::default(), RowSample::default());
+    pub fn new(task: PredictionTask, models: Vec<Model>, feature_count: usize, split: DataSplit, metrics: Vec<String>) -> Self {
+        let (threshold, custom_metrics, donors) =
+            (crate::decision::DEFAULT_THRESHOLD, CustomMetrics::default(), RowSample::default());
         Self {
             task,
             models,
-            cut,
-            features,
-            segment,
+            threshold,
+            feature_count,
+            split,
             metrics,
-            measures,
+            custom_metrics,
             slices: Vec::new(),
-            lots: None,
+            sampling_key_column: None,
             seed: 0,
             replicates: 0,
             repeats: 0,
@@ -133,56 +139,57 @@ impl AssessmentResult {
 ///
 /// # Errors
 /// Returns an error if the parameters are inconsistent with each other or with the schema.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let assessment: AssessmentSpec = crate::statistics::parse_params(spec)?;
-    let features = spec.schema.features.iter().take(assessment.features).cloned().collect();
+    let features = spec.schema.features.iter().take(assessment.feature_count).cloned().collect();
     let schema = EncodedSchema { features, classes: spec.schema.classes.clone() };
     assessment.models.iter().try_for_each(|model| model.check(&schema))?;
     let task = assessment.task;
+    // Every model must have the requested task. Clustering cannot be evaluated from precomputed scores.
     if assessment.models.iter().any(|model| model.task() != task)
         || (assessment.models.is_empty() && task == PredictionTask::Cluster)
     {
         return Err(LearnError::param(NAME, format!("expected models for the task {}", task.name())));
     }
     let metrics = assessment.metrics.iter().map(|name| MetricDefinition::parse(task, name)).collect::<Result<Vec<_>, _>>()?;
-    let cases = CaseBuilder::new(&assessment, &spec.schema, &schema, level)?;
+    let cases = CaseBuilder::new(&assessment, &spec.schema, &schema, simd)?;
     let outputs = cases.outputs;
     Ok(match task {
         PredictionTask::Cluster => {
             let names: Vec<&str> = metrics.iter().map(|metric| metric.name).collect();
-            let of = |model: &Model| match model {
-                Model::Clusters(model) => Some(ClusterMetrics::new(model, &schema, level, [true; 3], names.clone())),
+            let create_evaluator = |model: &Model| match model {
+                Model::Clusters(model) => Some(ClusterMetrics::new(model, &schema, simd, [true; 3], names.clone())),
                 _ => None,
             };
             Box::new(ErasedAlgorithm(WaveEvaluator {
-                evaluators: assessment.models.iter().filter_map(of).collect(),
+                evaluators: assessment.models.iter().filter_map(create_evaluator).collect(),
                 cases,
                 is_single_step: false,
             }))
         }
         PredictionTask::Ranking => {
-            let each = cases
+            let evaluators = cases
                 .thresholds
                 .iter()
                 .map(|_| query_evaluator(EvaluationScorer::from_leading_columns(outputs), &metrics))
                 .collect();
-            Box::new(ErasedAlgorithm(WaveEvaluator { evaluators: each, cases, is_single_step: false }))
+            Box::new(ErasedAlgorithm(WaveEvaluator { evaluators, cases, is_single_step: false }))
         }
         _ => {
             let per_pass = DEFAULT_PER_PASS;
-            let of = |cut: &f64| MetricsEvaluator {
+            let create_evaluator = |threshold: &f64| MetricsEvaluator {
                 task,
-                scoring: EvaluationScorer::from_leading_columns(outputs),
+                scorer: EvaluationScorer::from_leading_columns(outputs),
                 metrics: metrics.clone(),
                 per_pass,
-                threshold: *cut,
+                threshold: *threshold,
                 with_curves: false,
             };
-            let is_brief = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
+            let is_single_step = outputs == 1 && !metrics.iter().any(|metric| metric.is_ranked());
             Box::new(ErasedAlgorithm(WaveEvaluator {
-                evaluators: cases.thresholds.iter().map(of).collect(),
+                evaluators: cases.thresholds.iter().map(create_evaluator).collect(),
                 cases,
-                is_single_step: is_brief,
+                is_single_step,
             }))
         }
     })

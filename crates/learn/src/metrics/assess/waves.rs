@@ -32,10 +32,12 @@ pub(super) struct WaveEvaluator<A> {
 #[derive(Serialize, Deserialize)]
 pub(super) struct WaveState<S> {
     /// The pending cases with their row counts, in reverse order of execution.
-    waiting: Vec<(AssessmentCase, u64)>,
+    #[serde(rename = "waiting")]
+    pending_cases: Vec<(AssessmentCase, u64)>,
     /// The cases of the current wave. Empty until the rows have been counted.
     pub wave: Vec<RunningCase<S>>,
-    found: AssessmentResult,
+    #[serde(rename = "found")]
+    result: AssessmentResult,
     /// The shuffle capacity of the workers in the next step.
     #[serde(skip)]
     pub capacity: ShuffleCapacity,
@@ -46,9 +48,11 @@ pub(super) struct WaveState<S> {
 pub(super) struct RunningCase<S> {
     case: AssessmentCase,
     /// The number of scores that workers retain for this case.
-    scores: u64,
+    #[serde(rename = "scores")]
+    retained_scores: u64,
     /// The totals of the custom metric terms, or `None` before the case's first step.
-    terms: Option<Vec<TermTotal>>,
+    #[serde(rename = "terms")]
+    term_totals: Option<Vec<TermTotal>>,
     pub state: S,
 }
 
@@ -65,10 +69,11 @@ pub(super) enum WavePartial<P> {
 impl<P: MergeablePartial> MergeablePartial for WavePartial<P> {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (WavePartial::Count(rows, slicings), WavePartial::Count(more, others)) => {
-                *rows += more;
-                for (slices, others) in slicings.iter_mut().zip(others) {
-                    merge_runs(slices, others);
+            (WavePartial::Count(rows, slicings), WavePartial::Count(right_rows, right_slices)) => {
+                *rows += right_rows;
+                for (slices, right_slices) in slicings.iter_mut().zip(right_slices) {
+                    merge_runs(slices, right_slices);
+                    // Keep one slice more than the limit, so that exceeding it can still be detected.
                     slices.truncate(MAX_SLICES + 1);
                 }
             }
@@ -88,35 +93,37 @@ struct ShardCase<L> {
     case: AssessmentCase,
     rows: EncodedShard,
     totals: Vec<Option<TermTotal>>,
-    local: L,
+    state: L,
 }
 
 /// The state that a worker retains for one shard between steps.
 #[derive(Default)]
 pub(super) struct WaveShardState<L> {
-    common: SharedCaseCache,
+    cache: SharedCaseCache,
     wave: Vec<ShardCase<L>>,
 }
 
 impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> WaveEvaluator<A> {
+    /// Queues all cases. Returns an error if a slicing has more than [`MAX_SLICES`] slices.
     fn plan_cases(
         &self,
         state: &mut WaveState<A::State>,
         rows: u64,
         slicings: Vec<SortedRuns<SliceValues, u64>>,
     ) -> Result<(), LearnError> {
-        state.waiting = self.cases.non_slice_cases().map(|case| (case, rows)).collect();
+        state.pending_cases = self.cases.non_slice_cases().map(|case| (case, rows)).collect();
         for (slicing, slices) in slicings.into_iter().enumerate() {
             if slices.len() > MAX_SLICES {
-                let names: Vec<&str> = self.cases.spec.slices[slicing].iter().map(|at| self.cases.names[*at].as_str()).collect();
+                let names: Vec<&str> =
+                    self.cases.spec.slices[slicing].iter().map(|index| self.cases.names[*index].as_str()).collect();
                 let names = names.join(",");
                 return Err(LearnError::Data(format!(
                     "`{names}` has more than {MAX_SLICES} slices: group its values into fewer categories in `prepare`"
                 )));
             }
-            state.waiting.extend(slices.into_iter().map(|(values, rows)| (AssessmentCase::Slice(slicing, values), rows)));
+            state.pending_cases.extend(slices.into_iter().map(|(values, rows)| (AssessmentCase::Slice(slicing, values), rows)));
         }
-        state.waiting.reverse();
+        state.pending_cases.reverse();
         Ok(())
     }
 
@@ -131,13 +138,13 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Wa
     /// Builds the rows of a case and prepares its evaluator state for the step.
     fn prepare_case(
         &self,
-        (case, message): &(AssessmentCase, A::StepInput),
-        segment: &EncodedShard,
+        (case, input): &(AssessmentCase, A::StepInput),
+        split_rows: &EncodedShard,
         cache: &mut SharedCaseCache,
     ) -> ShardCase<A::ShardState> {
-        let ((rows, totals), mut local) = (self.cases.build_case(case, segment, cache), A::ShardState::default());
-        self.evaluators[case.model()].advance_shard_state(message, &[], &rows, &mut local);
-        ShardCase { case: case.clone(), rows, totals, local }
+        let ((rows, totals), mut shard_state) = (self.cases.build_case(case, split_rows, cache), A::ShardState::default());
+        self.evaluators[case.model()].advance_shard_state(input, &[], &rows, &mut shard_state);
+        ShardCase { case: case.clone(), rows, totals, state: shard_state }
     }
 
     /// Fills the next wave if the current one has ended.
@@ -151,14 +158,15 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Wa
         let outputs = self.cases.outputs.max(1) as u64;
         let retained_scores =
             |(case, rows): &(AssessmentCase, u64)| if self.is_streamed(case) { 0 } else { rows.saturating_mul(outputs) };
+        // A wave always takes one case, even if that case alone exceeds the budget.
         while let Some(next) = state
-            .waiting
+            .pending_cases
             .pop_if(|next| state.wave.is_empty() || (retained_scores(next) <= budget && state.wave.len() < MAX_CASES_PER_WAVE))
         {
             let (scores, (case, _)) = (retained_scores(&next), next);
             budget = budget.saturating_sub(scores);
-            let start = self.evaluators[case.model()].start()?;
-            state.wave.push(RunningCase { case, scores, terms: None, state: start });
+            let initial_state = self.evaluators[case.model()].start()?;
+            state.wave.push(RunningCase { case, retained_scores: scores, term_totals: None, state: initial_state });
         }
         Ok(if state.wave.is_empty() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
@@ -167,13 +175,13 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Wa
     /// shrunk since the wave began. Cases that have begun never share a step with cases that have not.
     pub fn count_active(&self, state: &WaveState<A::State>) -> usize {
         let Some((first, others)) = state.wave.split_first() else { return 0 };
-        let mut budget = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker()).saturating_sub(first.scores);
-        let joins = |running: &&RunningCase<A::State>| {
-            let fits = running.scores <= budget;
-            budget = budget.saturating_sub(running.scores);
-            fits && running.terms.is_some() == first.terms.is_some()
+        let mut budget = DEFAULT_PER_PASS.max(state.capacity.rows_per_worker()).saturating_sub(first.retained_scores);
+        let can_join_step = |running: &&RunningCase<A::State>| {
+            let fits = running.retained_scores <= budget;
+            budget = budget.saturating_sub(running.retained_scores);
+            fits && running.term_totals.is_some() == first.term_totals.is_some()
         };
-        1 + others.iter().take_while(joins).count()
+        1 + others.iter().take_while(can_join_step).count()
     }
 
     /// Calls `update` with each active case and its outcome of a step, and records the cases that are done.
@@ -185,12 +193,12 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Wa
     ) -> Result<AlgorithmProgress, LearnError> {
         let mut outcomes = outcomes.into_iter();
         for mut running in std::mem::take(&mut state.wave) {
-            let measurement = &self.evaluators[running.case.model()];
-            match outcomes.next().map(|outcome| update(measurement, &mut running, outcome)).transpose()? {
+            let evaluator = &self.evaluators[running.case.model()];
+            match outcomes.next().map(|outcome| update(evaluator, &mut running, outcome)).transpose()? {
                 None | Some(AlgorithmProgress::Continue) => state.wave.push(running),
                 Some(AlgorithmProgress::Done) => {
-                    let output = measurement.finish(running.state)?;
-                    self.record_case(&mut state.found, running.case, output, &running.terms.unwrap_or_default());
+                    let output = evaluator.finish(running.state)?;
+                    self.record_case(&mut state.result, running.case, output, &running.term_totals.unwrap_or_default());
                 }
             }
         }
@@ -199,22 +207,22 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Wa
 
     /// Records the metrics of a finished case, including its custom metrics.
     fn record_case(&self, result: &mut AssessmentResult, case: AssessmentCase, mut output: MetricsOutput, totals: &[TermTotal]) {
-        let segment = self.cases.spec.segment.name();
-        let mut measured = CaseMetrics {
-            rows: output.rows.remove(segment).unwrap_or_default(),
-            metrics: output.segments.remove(segment).unwrap_or_default(),
-            undefined: output.undefined.remove(segment).unwrap_or_default(),
+        let split = self.cases.spec.split.name();
+        let mut case_metrics = CaseMetrics {
+            rows: output.rows.remove(split).unwrap_or_default(),
+            metrics: output.splits.remove(split).unwrap_or_default(),
+            undefined: output.undefined.remove(split).unwrap_or_default(),
         };
-        for (name, formula) in &self.cases.spec.measures.formulas {
+        for (name, formula) in &self.cases.spec.custom_metrics.formulas {
             let value = formula.value(totals);
-            measured.metrics.insert(name.clone(), value.ok());
-            measured.undefined.extend(value.err().map(|reason| (name.clone(), reason.to_owned())));
+            case_metrics.metrics.insert(name.clone(), value.ok());
+            case_metrics.undefined.extend(value.err().map(|reason| (name.clone(), reason.to_owned())));
         }
         match case {
-            AssessmentCase::Model(model) => result.models[model] = measured,
-            AssessmentCase::Slice(slicing, values) => result.slices[slicing].push((values, measured)),
-            AssessmentCase::Replicate(replicate) => result.replicates[replicate as usize] = measured,
-            AssessmentCase::Shuffled { feature, repeat } => result.shuffled[feature][repeat as usize] = measured,
+            AssessmentCase::Model(model) => result.models[model] = case_metrics,
+            AssessmentCase::Slice(slicing, values) => result.slices[slicing].push((values, case_metrics)),
+            AssessmentCase::Replicate(replicate) => result.replicates[replicate as usize] = case_metrics,
+            AssessmentCase::Shuffled { feature, repeat } => result.shuffled[feature][repeat as usize] = case_metrics,
         }
     }
 }
@@ -229,18 +237,19 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
     type Output = AssessmentResult;
 
     fn start(&self) -> Result<Self::State, LearnError> {
-        let asked = &self.cases.spec;
-        let blank = |count: usize| vec![CaseMetrics::default(); count];
-        let found = AssessmentResult {
-            models: blank(self.evaluators.len()),
-            slices: vec![Vec::new(); asked.slices.len()],
-            replicates: blank(asked.replicates as usize),
-            shuffled: vec![blank(asked.repeats as usize); if asked.repeats > 0 { asked.features } else { 0 }],
+        let spec = &self.cases.spec;
+        let empty_metrics = |count: usize| vec![CaseMetrics::default(); count];
+        let result = AssessmentResult {
+            models: empty_metrics(self.evaluators.len()),
+            slices: vec![Vec::new(); spec.slices.len()],
+            replicates: empty_metrics(spec.replicates as usize),
+            shuffled: vec![empty_metrics(spec.repeats as usize); if spec.repeats > 0 { spec.feature_count } else { 0 }],
         };
-        Ok(WaveState { waiting: Vec::new(), wave: Vec::new(), found, capacity: ShuffleCapacity::default() })
+        Ok(WaveState { pending_cases: Vec::new(), wave: Vec::new(), result, capacity: ShuffleCapacity::default() })
     }
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
+        // Only `MetricsEvaluator` supports reduce-scatter, so the downcast fails for other evaluators.
         self.evaluators.first()?.as_reduce_scatter()?;
         Some((self as &dyn Any).downcast_ref::<WaveEvaluator<MetricsEvaluator>>()?)
     }
@@ -250,36 +259,42 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
         active.map(|running| (running.case.clone(), self.evaluators[running.case.model()].step_input(&running.state))).collect()
     }
 
-    fn advance_shard_state(&self, wave: &Self::StepInput, _: &[()], shard: &EncodedShard, local: &mut Self::ShardState) {
-        let mut previous = std::mem::take(&mut local.wave);
+    fn advance_shard_state(&self, wave: &Self::StepInput, _: &[()], shard: &EncodedShard, shard_state: &mut Self::ShardState) {
+        let mut previous = std::mem::take(&mut shard_state.wave);
         previous.retain(|shard_case| wave.iter().any(|(case, _)| *case == shard_case.case));
-        if shard.range(self.cases.spec.segment).is_empty() || !self.cases.matches_schema(shard) {
+        if shard.range(self.cases.spec.split).is_empty() || !self.cases.matches_schema(shard) {
             return;
         }
-        let segment = shard.slice_split(self.cases.spec.segment);
-        for step @ (case, message) in wave.iter().filter(|(case, _)| !self.is_streamed(case)) {
-            let cached = previous.iter().position(|shard_case| shard_case.case == *case).map(|at| previous.swap_remove(at));
-            let mut shard_case = cached.unwrap_or_else(|| self.prepare_case(step, &segment, &mut local.common));
-            self.evaluators[case.model()].advance_shard_state(message, &[], &shard_case.rows, &mut shard_case.local);
-            local.wave.push(shard_case);
+        let split_rows = shard.slice_split(self.cases.spec.split);
+        for step @ (case, input) in wave.iter().filter(|(case, _)| !self.is_streamed(case)) {
+            let cached = previous.iter().position(|shard_case| shard_case.case == *case).map(|index| previous.swap_remove(index));
+            let mut shard_case = cached.unwrap_or_else(|| self.prepare_case(step, &split_rows, &mut shard_state.cache));
+            self.evaluators[case.model()].advance_shard_state(input, &[], &shard_case.rows, &mut shard_case.state);
+            shard_state.wave.push(shard_case);
         }
     }
 
-    fn shard_state_bytes(&self, local: &Self::ShardState) -> usize {
+    fn shard_state_bytes(&self, shard_state: &Self::ShardState) -> usize {
         let case_bytes = |shard_case: &ShardCase<A::ShardState>| {
-            shard_case.rows.bytes() + self.evaluators[shard_case.case.model()].shard_state_bytes(&shard_case.local)
+            shard_case.rows.bytes() + self.evaluators[shard_case.case.model()].shard_state_bytes(&shard_case.state)
         };
-        local.common.bytes() + local.wave.iter().map(case_bytes).sum::<usize>()
+        shard_state.cache.bytes() + shard_state.wave.iter().map(case_bytes).sum::<usize>()
     }
 
-    fn partial(&self, wave: &Self::StepInput, _: &[()], shard: &EncodedShard, local: &Self::ShardState) -> Option<Self::Partial> {
-        if shard.range(self.cases.spec.segment).is_empty() {
+    fn partial(
+        &self,
+        wave: &Self::StepInput,
+        _: &[()],
+        shard: &EncodedShard,
+        shard_state: &Self::ShardState,
+    ) -> Option<Self::Partial> {
+        if shard.range(self.cases.spec.split).is_empty() {
             return None;
         }
         if !self.cases.matches_schema(shard) {
             return Some(WavePartial::Unfit);
         }
-        let rows = shard.slice_split(self.cases.spec.segment);
+        let rows = shard.slice_split(self.cases.spec.split);
         if wave.is_empty() {
             let count = |slicing| {
                 let slices = self.cases.slices(slicing, &rows).into_iter().take(MAX_SLICES + 1);
@@ -287,12 +302,12 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
             };
             return Some(WavePartial::Count(rows.rows as u64, (0..self.cases.spec.slices.len()).map(count).collect()));
         }
-        let mut cached = local.wave.iter();
-        let case_partial = |step @ (case, message): &(AssessmentCase, A::StepInput)| {
+        let mut cached = shard_state.wave.iter();
+        let case_partial = |step @ (case, input): &(AssessmentCase, A::StepInput)| {
             let streamed = self.is_streamed(case).then(|| self.prepare_case(step, &rows, &mut SharedCaseCache::default()));
             let shard_case = streamed.as_ref().or_else(|| cached.next())?;
             Some((
-                self.evaluators[case.model()].partial(message, &[], &shard_case.rows, &shard_case.local),
+                self.evaluators[case.model()].partial(input, &[], &shard_case.rows, &shard_case.state),
                 shard_case.totals.clone(),
             ))
         };
@@ -309,15 +324,15 @@ impl<A: DistributedAlgorithm<BroadcastVariable = (), Output = MetricsOutput>> Di
                 self.plan_cases(state, rows, slicings)?;
                 self.next_wave(state)
             }
-            Some(WavePartial::Wave(totals)) => self.update_wave(state, totals, |measurement, running, (total, terms)| {
-                running.terms.get_or_insert_with(|| terms.into_iter().flatten().collect());
-                measurement.update(&mut running.state, total)
+            Some(WavePartial::Wave(totals)) => self.update_wave(state, totals, |evaluator, running, (total, terms)| {
+                running.term_totals.get_or_insert_with(|| terms.into_iter().flatten().collect());
+                evaluator.update(&mut running.state, total)
             }),
         }
     }
 
     fn finish(&self, mut state: Self::State) -> Result<AssessmentResult, LearnError> {
-        state.found.slices.iter_mut().for_each(|slices| slices.sort_by(|a, b| a.0.cmp(&b.0)));
-        Ok(state.found)
+        state.result.slices.iter_mut().for_each(|slices| slices.sort_by(|a, b| a.0.cmp(&b.0)));
+        Ok(state.result)
     }
 }

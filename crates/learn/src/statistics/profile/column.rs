@@ -36,29 +36,33 @@ pub(super) enum ColumnProfilePartial {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ColumnValues<V> {
     distinct: DistinctValues<V>,
-    drawn: SortedRuns<V, u64>,
+    #[serde(rename = "drawn")]
+    sample_counts: SortedRuns<V, u64>,
 }
 
 impl<V: DistinctKey> MergeablePartial for ColumnValues<V> {
     fn merge(&mut self, right: Self) {
         self.distinct.merge(right.distinct);
-        merge_runs(&mut self.drawn, right.drawn);
+        merge_runs(&mut self.sample_counts, right.sample_counts);
     }
 }
 
 impl MergeablePartial for ColumnProfilePartial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (ColumnProfilePartial::Numbers { zeros, values }, ColumnProfilePartial::Numbers { zeros: more, values: right }) => {
-                *zeros += more;
+            (
+                ColumnProfilePartial::Numbers { zeros, values },
+                ColumnProfilePartial::Numbers { zeros: right_count, values: right },
+            ) => {
+                *zeros += right_count;
                 values.merge(right);
             }
             (
                 ColumnProfilePartial::Texts { rows, nulls, values },
-                ColumnProfilePartial::Texts { rows: more, nulls: missing, values: right },
+                ColumnProfilePartial::Texts { rows: right_count, nulls: right_nulls, values: right },
             ) => {
-                *rows += more;
-                *nulls += missing;
+                *rows += right_count;
+                *nulls += right_nulls;
                 values.merge(right);
             }
             // Unreachable in practice: a column has the same type in every shard.
@@ -80,55 +84,57 @@ impl<T: ColumnFloat> SimdKernel for CountZerosKernel<'_, T> {
 }
 
 impl ColumnProfilePartial {
-    /// Summarizes the given rows of a column, of which `sampled` lists the sampled ones. Returns `None` if the column
-    /// is neither numeric nor a string column.
-    pub(super) fn from_column(column: &EncodedColumn, rows: Range<usize>, sampled: &[usize]) -> Option<Self> {
+    /// Summarizes the given rows of a column, of which `sampled_rows` lists the sampled ones. Returns `None` if the
+    /// column is neither numeric nor a string column.
+    pub(super) fn from_column(column: &EncodedColumn, rows: Range<usize>, sampled_rows: &[usize]) -> Option<Self> {
         match column {
-            EncodedColumn::F32(values) => Some(Self::from_numbers(values, rows, sampled)),
-            EncodedColumn::F64(values) => Some(Self::from_numbers(values, rows, sampled)),
-            EncodedColumn::Bytes { codes, values } => Some(Self::from_strings(codes, values, rows, sampled)),
+            EncodedColumn::F32(values) => Some(Self::from_numbers(values, rows, sampled_rows)),
+            EncodedColumn::F64(values) => Some(Self::from_numbers(values, rows, sampled_rows)),
+            EncodedColumn::Bytes { codes, values } => Some(Self::from_strings(codes, values, rows, sampled_rows)),
             EncodedColumn::Code(_) | EncodedColumn::Sparse { .. } | EncodedColumn::Packed { .. } => None,
         }
     }
 
-    fn from_numbers<T: ColumnFloat>(values: &[T], rows: Range<usize>, sampled: &[usize]) -> Self {
-        let picked = sampled.iter().map(|row| values[*row].as_f64());
-        let all = &values[rows];
-        let zeros = SimdLevel::detect().run(CountZerosKernel(all));
+    fn from_numbers<T: ColumnFloat>(values: &[T], rows: Range<usize>, sampled_rows: &[usize]) -> Self {
+        let sampled_values = sampled_rows.iter().map(|row| values[*row].as_f64());
+        let all_values = &values[rows];
+        let zeros = SimdLevel::detect().run(CountZerosKernel(all_values));
         ColumnProfilePartial::Numbers {
             zeros,
-            values: ColumnValues { distinct: distinct_numbers(all), drawn: count_finite_numbers(picked) },
+            values: ColumnValues { distinct: distinct_numbers(all_values), sample_counts: count_finite_numbers(sampled_values) },
         }
     }
 
-    fn from_strings(codes: &[u32], texts: &[Box<[u8]>], rows: Range<usize>, sampled: &[usize]) -> Self {
-        let all = count_strings(codes[rows.clone()].iter(), texts);
-        let nulls = rows.len() as u64 - all.iter().map(|(_, count)| count).sum::<u64>();
+    fn from_strings(codes: &[u32], dictionary: &[Box<[u8]>], rows: Range<usize>, sampled: &[usize]) -> Self {
+        let value_counts = count_strings(codes[rows.clone()].iter(), dictionary);
+        let nulls = rows.len() as u64 - value_counts.iter().map(|(_, count)| count).sum::<u64>();
         // With many distinct strings, build the sketch from their hashes without copying or sorting them.
-        let bits =
-            all.iter().map(|&(text, _)| if needs_abbreviation(text) { abbreviate(text).hash_bits() } else { xxh3_64(text) });
-        let distinct = DistinctValues::sketch_if_many(bits).unwrap_or_else(|| DistinctValues::from_runs(to_sorted_runs(&all)));
-        let sampled = to_sorted_runs(&count_strings(sampled.iter().map(|row| &codes[*row]), texts));
-        ColumnProfilePartial::Texts { rows: rows.len() as u64, nulls, values: ColumnValues { distinct, drawn: sampled } }
+        let hashes = value_counts
+            .iter()
+            .map(|&(text, _)| if needs_abbreviation(text) { abbreviate(text).hash_bits() } else { xxh3_64(text) });
+        let distinct =
+            DistinctValues::sketch_if_many(hashes).unwrap_or_else(|| DistinctValues::from_runs(to_sorted_runs(&value_counts)));
+        let sampled = to_sorted_runs(&count_strings(sampled.iter().map(|row| &codes[*row]), dictionary));
+        ColumnProfilePartial::Texts { rows: rows.len() as u64, nulls, values: ColumnValues { distinct, sample_counts: sampled } }
     }
 }
 
 /// Returns each string that occurs, with its count. Nulls are skipped.
-fn count_strings<'a>(codes: impl Iterator<Item = &'a u32>, texts: &'a [Box<[u8]>]) -> Vec<(&'a [u8], u64)> {
-    let mut counts = vec![0_u64; texts.len()];
+fn count_strings<'a>(codes: impl Iterator<Item = &'a u32>, dictionary: &'a [Box<[u8]>]) -> Vec<(&'a [u8], u64)> {
+    let mut counts = vec![0_u64; dictionary.len()];
     for code in codes {
         if let Some(count) = counts.get_mut(*code as usize) {
             *count += 1;
         }
     }
-    texts.iter().map(|text| &text[..]).zip(counts).filter(|(_, count)| *count > 0).collect()
+    dictionary.iter().map(|text| &text[..]).zip(counts).filter(|(_, count)| *count > 0).collect()
 }
 
 /// Abbreviates and sorts counted strings, which is the form in which they are stored.
-fn to_sorted_runs(counted: &[(&[u8], u64)]) -> SortedRuns<Vec<u8>, u64> {
-    let mut seen: Vec<(Vec<u8>, u64)> = counted.iter().map(|&(text, count)| (abbreviate(text), count)).collect();
-    seen.sort_unstable();
-    runs_from_sorted(seen)
+fn to_sorted_runs(counts: &[(&[u8], u64)]) -> SortedRuns<Vec<u8>, u64> {
+    let mut entries: Vec<(Vec<u8>, u64)> = counts.iter().map(|&(text, count)| (abbreviate(text), count)).collect();
+    entries.sort_unstable();
+    runs_from_sorted(entries)
 }
 
 /// Returns true if [`abbreviate`] would change the string.
@@ -151,40 +157,40 @@ pub fn abbreviate(text: &[u8]) -> Vec<u8> {
 /// with `edges` edges.
 pub(super) fn build_column_profile(
     name: &str,
-    part: ColumnProfilePartial,
+    partial: ColumnProfilePartial,
     moments: Option<&NumericMoments>,
     max_top: usize,
     edges: Option<u64>,
 ) -> ColumnProfile {
-    match part {
+    match partial {
         ColumnProfilePartial::Texts { rows, nulls, values } => {
             let counts = ValueCounts::select(values, rows - nulls);
-            let spread = edges.map(|edges| ColumnDistribution::from_strings(&counts.runs, edges));
+            let histogram = edges.map(|edges| ColumnDistribution::from_strings(&counts.runs, edges));
             ColumnProfile {
-                spread,
+                histogram,
                 ..counts.profile(name, [rows, nulls], max_top, |text| ProfileValue::Text(VocabularyValue(text)), None)
             }
         }
         ColumnProfilePartial::Numbers { zeros, values } => {
-            let all = ColumnMoments::new(name, moments.unwrap_or(&NumericMoments::from_values(&[])));
-            let counts = ValueCounts::select(values, all.rows - all.missing - all.infinite);
+            let column_moments = ColumnMoments::new(name, moments.unwrap_or(&NumericMoments::from_values(&[])));
+            let counts = ValueCounts::select(values, column_moments.rows - column_moments.missing - column_moments.infinite);
             let summary = NumberCounts::new(&counts.runs);
             let numbers = NumberProfile {
                 zeros,
-                min: all.min,
-                max: all.max,
-                mean: all.mean,
-                variance: all.variance,
-                ..summary.profile(all.infinite)
+                min: column_moments.min,
+                max: column_moments.max,
+                mean: column_moments.mean,
+                variance: column_moments.variance,
+                ..summary.profile(column_moments.infinite)
             };
             let column = counts.profile(
                 name,
-                [all.rows, all.missing],
+                [column_moments.rows, column_moments.missing],
                 max_top,
                 |key| ProfileValue::Number(from_sort_key(key)),
                 Some(numbers),
             );
-            ColumnProfile { spread: summary.histogram(edges), ..column }
+            ColumnProfile { histogram: summary.histogram(edges), ..column }
         }
     }
 }
@@ -202,10 +208,10 @@ impl<V: DistinctKey> ValueCounts<V> {
     fn select(values: ColumnValues<V>, rows: u64) -> Self {
         match values.distinct {
             DistinctValues::Few(runs) => Self { distinct: runs.len() as u64, runs, exact: true },
-            DistinctValues::Many(_) if total_count(&values.drawn) == rows => {
-                Self { distinct: values.drawn.len() as u64, runs: values.drawn, exact: true }
+            DistinctValues::Many(_) if total_count(&values.sample_counts) == rows => {
+                Self { distinct: values.sample_counts.len() as u64, runs: values.sample_counts, exact: true }
             }
-            DistinctValues::Many(sketch) => Self { distinct: sketch.estimate(), runs: values.drawn, exact: false },
+            DistinctValues::Many(sketch) => Self { distinct: sketch.estimate(), runs: values.sample_counts, exact: false },
         }
     }
 
@@ -220,7 +226,7 @@ impl<V: DistinctKey> ValueCounts<V> {
         let (distinct, exact, sampled) = (self.distinct, self.exact, total_count(&self.runs));
         let top = most_frequent_values(self.runs, max_top, value);
         let (name, data_type) = (name.to_owned(), String::new());
-        ColumnProfile { name, data_type, rows, missing, distinct, exact, sampled, top, numbers, spread: None }
+        ColumnProfile { name, data_type, rows, missing, distinct, exact, sampled, top, numbers, histogram: None }
     }
 }
 

@@ -66,9 +66,10 @@ impl HyperLogLog {
     }
 
     #[inline(always)]
-    fn insert_hash(&mut self, bits: u64) {
-        let rank = (bits | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
-        let register = &mut self.0[(bits >> RANK_BITS) as usize];
+    fn insert_hash(&mut self, hash: u64) {
+        // The sentinel bit caps the rank, so that the bits that select the register are never counted.
+        let rank = (hash | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
+        let register = &mut self.0[(hash >> RANK_BITS) as usize];
         if rank > *register {
             *register = rank;
         }
@@ -79,10 +80,15 @@ impl HyperLogLog {
         let size = REGISTERS as f64;
         // The sum uses integers, so it is exact.
         let sum = self.0.iter().map(|rank| u128::from(1u64 << (63 - rank))).sum::<u128>() as f64 / (1u64 << 63) as f64;
-        let raw = 0.7213 / (1.0 + 1.079 / size) * size * size / sum;
+        // The factor before `size * size` is the paper's bias correction constant α.
+        let raw_estimate = 0.7213 / (1.0 + 1.079 / size) * size * size / sum;
         let empty_registers = self.0.iter().filter(|rank| **rank == 0).count();
         // Use linear counting for small cardinalities.
-        let estimate = if raw <= 2.5 * size && empty_registers > 0 { size * ln(size / empty_registers as f64) } else { raw };
+        let estimate = if raw_estimate <= 2.5 * size && empty_registers > 0 {
+            size * ln(size / empty_registers as f64)
+        } else {
+            raw_estimate
+        };
         estimate.round() as u64
     }
 }
@@ -90,13 +96,13 @@ impl HyperLogLog {
 impl<V: DistinctKey> DistinctValues<V> {
     /// Builds a sketch from the hashes of the values if the first hashes already show that there are too many distinct
     /// values. Otherwise returns `None`.
-    pub(super) fn sketch_if_many(bits: impl Iterator<Item = u64> + Clone) -> Option<Self> {
-        let mut first: Vec<u64> = bits.clone().take(2 * MAX_EXACT_DISTINCT).collect();
-        first.sort_unstable();
-        first.dedup();
-        (first.len() > MAX_EXACT_DISTINCT).then(|| {
+    pub(super) fn sketch_if_many(hashes: impl Iterator<Item = u64> + Clone) -> Option<Self> {
+        let mut leading_hashes: Vec<u64> = hashes.clone().take(2 * MAX_EXACT_DISTINCT).collect();
+        leading_hashes.sort_unstable();
+        leading_hashes.dedup();
+        (leading_hashes.len() > MAX_EXACT_DISTINCT).then(|| {
             let mut sketch = HyperLogLog(vec![0; REGISTERS]);
-            bits.for_each(|bits| sketch.insert_hash(bits));
+            hashes.for_each(|hashes| sketch.insert_hash(hashes));
             Self::Many(sketch)
         })
     }
@@ -121,9 +127,9 @@ impl<V: DistinctKey> MergeablePartial for DistinctValues<V> {
             (Self::Many(left), Self::Many(right)) => {
                 left.0.iter_mut().zip(right.0).for_each(|(left, right)| *left = right.max(*left));
             }
-            (Self::Many(sketch), Self::Few(few)) => few.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits())),
-            (Self::Few(few), Self::Many(mut sketch)) => {
-                few.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits()));
+            (Self::Many(sketch), Self::Few(runs)) => runs.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits())),
+            (Self::Few(runs), Self::Many(mut sketch)) => {
+                runs.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits()));
                 *self = Self::Many(sketch);
             }
         }
@@ -133,7 +139,8 @@ impl<V: DistinctKey> MergeablePartial for DistinctValues<V> {
 /// An open-addressing hash table that counts a small number of distinct keys.
 struct SmallCountTable {
     keys: [u64; TABLE_SLOTS],
-    rows: [u32; TABLE_SLOTS],
+    /// The count of each key. 0 marks an empty slot.
+    counts: [u32; TABLE_SLOTS],
     len: usize,
 }
 
@@ -141,24 +148,24 @@ impl SmallCountTable {
     /// Counts a key. Returns false if the key is new and the table is at its limit.
     #[inline(always)]
     fn add(&mut self, key: u64) -> bool {
-        let mut at = key.hash_bits() as usize % TABLE_SLOTS;
-        while self.rows[at] > 0 && self.keys[at] != key {
-            at = (at + 1) % TABLE_SLOTS;
+        let mut slot = key.hash_bits() as usize % TABLE_SLOTS;
+        while self.counts[slot] > 0 && self.keys[slot] != key {
+            slot = (slot + 1) % TABLE_SLOTS;
         }
-        if self.rows[at] == 0 {
+        if self.counts[slot] == 0 {
             if self.len == MAX_EXACT_DISTINCT {
                 return false;
             }
             self.len += 1;
-            self.keys[at] = key;
+            self.keys[slot] = key;
         }
-        self.rows[at] += 1;
+        self.counts[slot] += 1;
         true
     }
 
     fn runs(&self) -> SortedRuns<u64, u64> {
-        let taken = self.keys.iter().zip(&self.rows).filter(|(_, rows)| **rows > 0);
-        let mut runs: SortedRuns<u64, u64> = taken.map(|(key, rows)| (*key, u64::from(*rows))).collect();
+        let occupied_slots = self.keys.iter().zip(&self.counts).filter(|(_, rows)| **rows > 0);
+        let mut runs: SortedRuns<u64, u64> = occupied_slots.map(|(key, rows)| (*key, u64::from(*rows))).collect();
         runs.sort_unstable_by_key(|(key, _)| *key);
         runs
     }
@@ -166,14 +173,14 @@ impl SmallCountTable {
 
 /// Returns the distinct finite numbers of a shard.
 pub(super) fn distinct_numbers<T: ColumnFloat>(values: &[T]) -> DistinctValues<u64> {
-    let mut table = SmallCountTable { keys: [0; TABLE_SLOTS], rows: [0; TABLE_SLOTS], len: 0 };
-    let finite = |value: &T| Some(value.as_f64()).filter(|number| number.is_finite()).map(to_sort_key);
-    let Some(overflow_at) = values.iter().position(|value| finite(value).is_some_and(|key| !table.add(key))) else {
+    let mut table = SmallCountTable { keys: [0; TABLE_SLOTS], counts: [0; TABLE_SLOTS], len: 0 };
+    let finite_key = |value: &T| Some(value.as_f64()).filter(|number| number.is_finite()).map(to_sort_key);
+    let Some(overflow_at) = values.iter().position(|value| finite_key(value).is_some_and(|key| !table.add(key))) else {
         return DistinctValues::Few(table.runs());
     };
-    let mut all = DistinctValues::Many(SimdLevel::detect().run(SketchKernel(&values[overflow_at..])));
-    all.merge(DistinctValues::Few(table.runs()));
-    all
+    let mut distinct = DistinctValues::Many(SimdLevel::detect().run(SketchKernel(&values[overflow_at..])));
+    distinct.merge(DistinctValues::Few(table.runs()));
+    distinct
 }
 
 /// A branch-free SIMD kernel that sketches the keys of the finite numbers. The first number must be finite, and is
@@ -186,17 +193,18 @@ impl<T: ColumnFloat> SimdKernel for SketchKernel<'_, T> {
     #[inline(always)]
     fn run<V: SimdVector>(self) -> HyperLogLog {
         // Each register has one bit for every rank that it has seen.
-        let (mut ranks, mut hashes, first) = ([0_u64; REGISTERS], [0_u64; 256], self.0[0].as_f64());
+        let (mut ranks, mut hashes, first_value) = ([0_u64; REGISTERS], [0_u64; 256], self.0[0].as_f64());
         for values in self.0.chunks(hashes.len()) {
             for (hash, value) in hashes.iter_mut().zip(values) {
-                *hash = to_sort_key(if value.as_f64().is_finite() { value.as_f64() } else { first }).hash_bits();
+                *hash = to_sort_key(if value.as_f64().is_finite() { value.as_f64() } else { first_value }).hash_bits();
             }
             for hash in &hashes[..values.len()] {
                 let bits = hash | 1 << RANK_BITS;
+                // `bits & -bits` isolates the lowest set bit, whose position is the rank.
                 ranks[(hash >> RANK_BITS) as usize] |= bits & bits.wrapping_neg();
             }
         }
-        HyperLogLog(ranks.iter().map(|seen| (u64::BITS - seen.leading_zeros()) as u8).collect())
+        HyperLogLog(ranks.iter().map(|rank_bits| (u64::BITS - rank_bits.leading_zeros()) as u8).collect())
     }
 }
 

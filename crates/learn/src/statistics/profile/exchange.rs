@@ -10,7 +10,7 @@ use crate::algorithm::{AlgorithmProgress, LearnError, MergeablePartial as _};
 use crate::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask, ReduceScatter, slice_evenly};
 use crate::shard::DataSplit;
 use crate::statistics::moments::NumericMoments;
-use crate::statistics::{PerColumn, PerSegment};
+use crate::statistics::{BySplit, PerColumn};
 
 /// The approximate encoded size of one sampled value.
 const VALUE_BYTES: u64 = 10;
@@ -29,7 +29,7 @@ pub(super) struct ColumnsRequest {
 #[derive(Serialize, Deserialize)]
 pub(super) struct ColumnsResult {
     /// In the first step, the moments of the columns that this owner merged.
-    moments: PerSegment<PerColumn<NumericMoments>>,
+    moments: BySplit<PerColumn<NumericMoments>>,
     /// A list of [`ColumnProfile`] as JSON, since its optional fields need a self-describing format.
     profiles: String,
 }
@@ -42,7 +42,7 @@ impl ReduceScatter for DataProfiler {
     type Reduced = ColumnsResult;
 
     fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<Self::Routing, ColumnsRequest>> {
-        let group = self.column_group(state.next);
+        let group = self.column_group(state.next_column);
         let column_bytes = self.sampler.rows.min(PROFILE_SAMPLE_ROWS) * VALUE_BYTES + u64::from(offer.workers) * SKETCH_BYTES;
         if group.is_empty() || !offer.is_worthwhile(group.len() as u64 * column_bytes) {
             return None;
@@ -59,17 +59,22 @@ impl ReduceScatter for DataProfiler {
 
     fn split(&self, routing: &Self::Routing, partial: Partial) -> Vec<Option<Partial>> {
         // The first step has the moments of all columns. Those of later groups are assigned round-robin.
-        let find_owner = |column: usize| routing.iter().position(|own| own.contains(&column)).unwrap_or(column % routing.len());
-        let owners: Vec<usize> = (0..self.names.len()).map(find_owner).collect();
-        let mut parts = partial.columns.into_iter();
-        let cut = |(partition, columns): (usize, &Range<usize>)| {
-            let keep_own = |all: &PerColumn<NumericMoments>| -> PerColumn<NumericMoments> {
-                all.iter().zip(&owners).map(|(moments, owner)| moments.filter(|_| *owner == partition)).collect()
-            };
-            let moments = partial.moments.as_ref().map(|segments| segments.each_ref().map(|all| all.as_ref().map(keep_own)));
-            Some(Partial { moments, columns: parts.by_ref().take(columns.len()).collect() })
+        let find_owner = |column: usize| {
+            routing.iter().position(|owned_columns| owned_columns.contains(&column)).unwrap_or(column % routing.len())
         };
-        routing.iter().enumerate().map(cut).collect()
+        let owners: Vec<usize> = (0..self.names.len()).map(find_owner).collect();
+        let mut column_partials = partial.columns.into_iter();
+        let partition_piece = |(partition, columns): (usize, &Range<usize>)| {
+            let keep_owned = |column_moments: &PerColumn<NumericMoments>| -> PerColumn<NumericMoments> {
+                column_moments.iter().zip(&owners).map(|(moments, owner)| moments.filter(|_| *owner == partition)).collect()
+            };
+            let moments = partial
+                .moments
+                .as_ref()
+                .map(|splits| splits.each_ref().map(|column_moments| column_moments.as_ref().map(keep_owned)));
+            Some(Partial { moments, columns: column_partials.by_ref().take(columns.len()).collect() })
+        };
+        routing.iter().enumerate().map(partition_piece).collect()
     }
 
     fn reduce(
@@ -79,9 +84,10 @@ impl ReduceScatter for DataProfiler {
         total: Option<Partial>,
         (): &mut (),
     ) -> Result<ColumnsResult, LearnError> {
-        let (moments, parts) = total.map(|total| (total.moments.unwrap_or_default(), total.columns)).unwrap_or_default();
-        let training = request.moments.or_else(|| select_training_moments(&moments, &request.columns));
-        let profiles = self.describe_columns(request.columns, parts, &training.unwrap_or_default());
+        let (moments, column_partials) =
+            total.map(|total| (total.moments.unwrap_or_default(), total.columns)).unwrap_or_default();
+        let training_moments = request.moments.or_else(|| select_training_moments(&moments, &request.columns));
+        let profiles = self.describe_columns(request.columns, column_partials, &training_moments.unwrap_or_default());
         let profiles = serde_json::to_string(&profiles)
             .map_err(|error| LearnError::Data(format!("cannot encode a column profile: {error}")))?;
         Ok(ColumnsResult { moments, profiles })
@@ -99,7 +105,7 @@ impl ReduceScatter for DataProfiler {
 
 /// Returns the moments of some columns over the training rows.
 pub(super) fn select_training_moments(
-    moments: &PerSegment<PerColumn<NumericMoments>>,
+    moments: &BySplit<PerColumn<NumericMoments>>,
     columns: &Range<usize>,
 ) -> Option<PerColumn<NumericMoments>> {
     Some(moments[DataSplit::Train as usize].as_ref()?.get(columns.clone())?.to_vec())

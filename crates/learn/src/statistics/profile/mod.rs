@@ -21,7 +21,7 @@ pub(crate) use summary::{count_finite_numbers, profile_from_counts};
 
 use super::moments::{MomentsOutput, MomentsPass, NumericMoments};
 use super::vocabulary::VocabularyValue;
-use super::{PerColumn, PerSegment, SinglePass, SortedRuns, column_names, parse_params};
+use super::{BySplit, PerColumn, SinglePass, SortedRuns, column_names, parse_params};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::drift::ColumnDistribution;
 use crate::kernels::SimdLevel;
@@ -85,7 +85,8 @@ pub struct ColumnProfile {
     pub numbers: Option<NumberProfile>,
     /// The histogram of the `sampled` values, for drift detection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub spread: Option<ColumnDistribution>,
+    #[serde(rename = "spread")]
+    pub histogram: Option<ColumnDistribution>,
 }
 
 /// A value and its number of occurrences in the `sampled` rows.
@@ -139,15 +140,16 @@ fn top_values_per_column(columns: usize) -> usize {
 /// The results so far, and the first column of the next step.
 #[derive(Debug, Serialize, Deserialize)]
 struct State {
-    moments: PerSegment<PerColumn<NumericMoments>>,
+    moments: BySplit<PerColumn<NumericMoments>>,
     columns: Vec<ColumnProfile>,
-    next: u32,
+    #[serde(rename = "next")]
+    next_column: u32,
 }
 
 /// The moments of all columns (first step only), and the partials of this step's columns over the training rows.
 #[derive(Serialize, Deserialize)]
 struct Partial {
-    moments: Option<PerSegment<PerColumn<NumericMoments>>>,
+    moments: Option<BySplit<PerColumn<NumericMoments>>>,
     columns: PerColumn<ColumnProfilePartial>,
 }
 
@@ -174,29 +176,29 @@ struct DataProfiler {
 }
 
 impl DataProfiler {
-    /// Returns the columns of the step that starts at column `first`.
-    fn column_group(&self, first: u32) -> std::ops::Range<usize> {
-        first as usize..self.names.len().min(first as usize + COLUMNS_PER_STEP)
+    /// Returns the columns of the step that starts at `first_column`.
+    fn column_group(&self, first_column: u32) -> std::ops::Range<usize> {
+        first_column as usize..self.names.len().min(first_column as usize + COLUMNS_PER_STEP)
     }
 
     /// Builds the profiles of a range of columns from their merged partials and their moments over the training rows.
     fn describe_columns(
         &self,
         columns: std::ops::Range<usize>,
-        parts: PerColumn<ColumnProfilePartial>,
+        partials: PerColumn<ColumnProfilePartial>,
         moments: &[Option<NumericMoments>],
     ) -> Vec<ColumnProfile> {
         let (max_top, edges) = (top_values_per_column(self.names.len()), self.sampler.edges_per_column(self.names.len()));
-        let describe = |(at, (name, part)): (usize, (&String, Option<ColumnProfilePartial>))| {
-            Some(build_column_profile(name, part?, moments.get(at).and_then(Option::as_ref), max_top, edges))
+        let describe = |(index, (name, partial)): (usize, (&String, Option<ColumnProfilePartial>))| {
+            Some(build_column_profile(name, partial?, moments.get(index).and_then(Option::as_ref), max_top, edges))
         };
-        self.names[columns].iter().zip(parts).enumerate().filter_map(describe).collect()
+        self.names[columns].iter().zip(partials).enumerate().filter_map(describe).collect()
     }
 
     /// Moves on to the next group of columns.
     fn finish_group(&self, state: &mut State) -> AlgorithmProgress {
-        let end = self.column_group(state.next).end;
-        state.next = end as u32;
+        let end = self.column_group(state.next_column).end;
+        state.next_column = end as u32;
         if end < self.names.len() { AlgorithmProgress::Continue } else { AlgorithmProgress::Done }
     }
 }
@@ -210,7 +212,7 @@ impl DistributedAlgorithm for DataProfiler {
     type Output = ProfileOutput;
 
     fn start(&self) -> Result<State, LearnError> {
-        Ok(State { moments: PerSegment::default(), columns: Vec::new(), next: 0 })
+        Ok(State { moments: BySplit::default(), columns: Vec::new(), next_column: 0 })
     }
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
@@ -218,44 +220,44 @@ impl DistributedAlgorithm for DataProfiler {
     }
 
     fn step_input(&self, state: &State) -> u32 {
-        state.next
+        state.next_column
     }
 
-    fn partial(&self, first: &u32, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
-        let moments = if *first == 0 { self.moments.leaf(shard) } else { None };
-        let (rows, sampled) = (shard.range(DataSplit::Train), self.sampler.sample_rows(shard));
+    fn partial(&self, first_column: &u32, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
+        let moments = if *first_column == 0 { self.moments.compute_partial(shard) } else { None };
+        let (rows, sampled_rows) = (shard.range(DataSplit::Train), self.sampler.sample_rows(shard));
         let columns = match rows.is_empty() {
             true => Vec::new(),
-            false => shard.columns[self.column_group(*first)]
+            false => shard.columns[self.column_group(*first_column)]
                 .iter()
-                .map(|c| ColumnProfilePartial::from_column(c, rows.clone(), &sampled))
+                .map(|c| ColumnProfilePartial::from_column(c, rows.clone(), &sampled_rows))
                 .collect(),
         };
         (moments.is_some() || !columns.is_empty()).then_some(Partial { moments, columns })
     }
 
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
-        let group = self.column_group(state.next);
+        let group = self.column_group(state.next_column);
         if let Some(Partial { moments, columns }) = total {
             state.moments.merge(moments.unwrap_or_default());
-            let training = exchange::select_training_moments(&state.moments, &group).unwrap_or_default();
-            state.columns.extend(self.describe_columns(group, columns, &training));
+            let training_moments = exchange::select_training_moments(&state.moments, &group).unwrap_or_default();
+            state.columns.extend(self.describe_columns(group, columns, &training_moments));
         }
         Ok(self.finish_group(state))
     }
 
     fn finish(&self, state: State) -> Result<ProfileOutput, LearnError> {
-        Ok(ProfileOutput { moments: self.moments.result(Some(state.moments))?, columns: state.columns })
+        Ok(ProfileOutput { moments: self.moments.finalize(Some(state.moments))?, columns: state.columns })
     }
 }
 
 /// Validates the parameters and builds the `profile` program. `draw` holds the `seed` and the number of `rows` in the
 /// dataset.
-pub fn build(spec: &ProgramSpec, level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let Params { draw } = parse_params(spec)?;
     Ok(Box::new(ErasedAlgorithm(DataProfiler {
         names: column_names(spec),
-        moments: MomentsPass::new(spec, level),
+        moments: MomentsPass::new(spec, simd),
         sampler: draw,
     })))
 }

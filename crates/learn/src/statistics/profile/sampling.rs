@@ -40,6 +40,7 @@ impl ProfileSampler {
         if self.rows <= target_size {
             return rows.collect();
         }
+        // A uniform 64-bit value is below this threshold with probability `target_size / rows`.
         let threshold = ((u128::from(target_size) << 64) / u128::from(self.rows)) as u64;
         let stream = RandomStream::new(self.seed, "profile", 0, u64::from(shard.index));
         rows.filter(|row| stream.bits(*row as u128) < threshold).collect()

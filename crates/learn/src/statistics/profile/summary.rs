@@ -30,7 +30,7 @@ impl NumberCounts {
 
     /// Computes the numeric profile of the values.
     pub(super) fn profile(&self, infinite: u64) -> NumberProfile {
-        let [mean, second, third, fourth] = self.moments();
+        let [mean, variance, third_moment, fourth_moment] = self.moments();
         let if_finite = |value: f64| value.is_finite().then_some(value);
         let zeros = self.0.iter().filter(|(value, _)| *value == 0.0).map(|(_, rows)| rows).sum();
         NumberProfile {
@@ -39,9 +39,9 @@ impl NumberCounts {
             min: self.0.first().map(|(value, _)| *value),
             max: self.0.last().map(|(value, _)| *value),
             mean: if_finite(mean),
-            variance: if_finite(second),
-            skewness: if_finite(third / (second * second.sqrt())),
-            kurtosis: if_finite(fourth / (second * second) - 3.0),
+            variance: if_finite(variance),
+            skewness: if_finite(third_moment / (variance * variance.sqrt())),
+            kurtosis: if_finite(fourth_moment / (variance * variance) - 3.0),
             quantiles: self.quantiles(),
         }
     }
@@ -61,19 +61,19 @@ impl NumberCounts {
             [(only, _)] => *only,
             _ => mean_of(&|value| value),
         };
-        let power = |exponent: i32| mean_of(&|value| (0..exponent).fold(1.0, |product, _| product * (value - mean)));
-        [mean, power(2), power(3), power(4)]
+        let central_moment = |exponent: i32| mean_of(&|value| (0..exponent).fold(1.0, |product, _| product * (value - mean)));
+        [mean, central_moment(2), central_moment(3), central_moment(4)]
     }
 
     fn quantiles(&self) -> Vec<f64> {
-        let mut ends = Vec::with_capacity(self.0.len());
+        let mut cumulative_counts = Vec::with_capacity(self.0.len());
         let mut rows = 0;
-        for (_, more) in &self.0 {
-            rows += more;
-            ends.push(rows);
+        for (_, count) in &self.0 {
+            rows += count;
+            cumulative_counts.push(rows);
         }
-        let at = |rank: u64| self.0[ends.partition_point(|end| *end <= rank)].0;
-        PROBABILITIES.iter().filter(|_| rows > 0).map(|p| interpolated_quantile(rows, *p, at)).collect()
+        let value_at_rank = |rank: u64| self.0[cumulative_counts.partition_point(|end| *end <= rank)].0;
+        PROBABILITIES.iter().filter(|_| rows > 0).map(|p| interpolated_quantile(rows, *p, value_at_rank)).collect()
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn profile_from_counts<V>(
     let (sampled, distinct) = (total_count(&runs), runs.len() as u64);
     let top = most_frequent_values(runs, MAX_TOP_VALUES, value);
     let (name, data_type, missing) = (name.to_owned(), String::new(), rows - sampled);
-    ColumnProfile { name, data_type, rows, missing, distinct, exact: true, sampled, top, numbers: None, spread: None }
+    ColumnProfile { name, data_type, rows, missing, distinct, exact: true, sampled, top, numbers: None, histogram: None }
 }
 
 impl ColumnProfile {
@@ -116,8 +116,8 @@ impl ColumnProfile {
         edges: Option<u64>,
     ) -> Self {
         let summary = NumberCounts::new(&runs);
-        let (numbers, spread) = (Some(summary.profile(infinite)), summary.histogram(edges));
+        let (numbers, histogram) = (Some(summary.profile(infinite)), summary.histogram(edges));
         let column = profile_from_counts(name, rows, runs, |key| ProfileValue::Number(from_sort_key(key)));
-        Self { missing: column.missing - infinite, numbers, spread, ..column }
+        Self { missing: column.missing - infinite, numbers, histogram, ..column }
     }
 }

@@ -51,9 +51,11 @@ pub struct Word2VecParams {
     /// The number of negative samples per context word.
     pub negative: u32,
     /// The minimum number of occurrences of a word.
-    pub least_times: u64,
+    #[serde(rename = "least_times")]
+    pub min_count: u64,
     /// The maximum vocabulary size. The most frequent words are retained, with ties broken by byte order.
-    pub most_words: usize,
+    #[serde(rename = "most_words")]
+    pub max_words: usize,
     /// The frequency above which words are subsampled, or 0 to disable subsampling.
     pub sample: f64,
     /// The number of passes over the documents.
@@ -70,7 +72,8 @@ pub struct WordVectorsOutput {
     /// The trained vectors. Empty if no word is frequent enough.
     pub vectors: WordEmbeddings,
     /// The number of words that were frequent enough but exceeded the vocabulary size.
-    pub left_out: usize,
+    #[serde(rename = "left_out")]
+    pub dropped_words: usize,
 }
 
 /// The training state. `words` is empty until the words have been counted.
@@ -79,26 +82,34 @@ struct State {
     step: usize,
     /// The vocabulary in byte order.
     words: Vec<String>,
-    left_out: usize,
+    /// The number of words that were frequent enough but exceeded the vocabulary size.
+    #[serde(rename = "left_out")]
+    dropped_words: usize,
     /// For each word, the probability that subsampling retains an occurrence.
-    kept: Vec<f64>,
-    noise: NegativeSampler,
+    #[serde(rename = "kept")]
+    keep_probabilities: Vec<f64>,
+    #[serde(rename = "noise")]
+    negative_sampler: NegativeSampler,
     /// The word vectors, followed by the context vectors.
-    numbers: Vec<f32>,
+    #[serde(rename = "numbers")]
+    components: Vec<f32>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Partial {
-    counted: Option<CorpusWordCounts>,
+    /// The word counts. Only the first step produces them.
+    #[serde(rename = "counted")]
+    word_counts: Option<CorpusWordCounts>,
     /// The updates by vector index.
-    moved: BTreeMap<usize, VectorUpdate>,
+    #[serde(rename = "moved")]
+    updates: BTreeMap<usize, VectorUpdate>,
 }
 
 impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
-        self.counted.merge(right.counted);
-        for (at, moved) in right.moved {
-            self.moved.entry(at).or_default().merge(moved);
+        self.word_counts.merge(right.word_counts);
+        for (index, update) in right.updates {
+            self.updates.entry(index).or_default().merge(update);
         }
     }
 }
@@ -110,28 +121,38 @@ struct WordVectors {
 
 impl WordVectors {
     /// Selects the vocabulary and initializes the vectors at random.
-    fn initialize(&self, counted: CorpusWordCounts) -> Result<State, LearnError> {
+    fn initialize(&self, word_counts: CorpusWordCounts) -> Result<State, LearnError> {
         let params = &self.params;
-        let CorpusWordCounts(Some(all)) = counted else {
+        let CorpusWordCounts(Some(all_counts)) = word_counts else {
             return Err(LearnError::Data(format!(
                 "column `{}` has more than {MAX_COUNTED_WORDS} distinct words: use `pattern` to exclude numbers and codes",
                 params.column
             )));
         };
-        let mut words: Vec<(String, u64)> = all.into_iter().filter(|(_, counts)| *counts >= params.least_times).collect();
-        let left_out = words.len().saturating_sub(params.most_words);
+        let mut words: Vec<(String, u64)> = all_counts.into_iter().filter(|(_, counts)| *counts >= params.min_count).collect();
+        let dropped_words = words.len().saturating_sub(params.max_words);
+        // The sort is stable, so words with equal counts stay in byte order.
         words.sort_by_key(|(_, counts)| Reverse(*counts));
-        words.truncate(params.most_words);
+        words.truncate(params.max_words);
         words.sort_unstable();
         let (words, counts): (Vec<String>, Vec<u64>) = words.into_iter().unzip();
         let subsampling_threshold = params.sample * counts.iter().sum::<u64>() as f64;
-        let rarities = counts.iter().map(|counts| subsampling_threshold / *counts as f64);
-        let kept = rarities.map(|rarity| if rarity > 0.0 { rarity.sqrt() + rarity } else { 1.0 }).collect();
+        let threshold_ratios = counts.iter().map(|counts| subsampling_threshold / *counts as f64);
+        // This is word2vec's subsampling formula. The ratio is 0 if subsampling is disabled.
+        let keep_probabilities = threshold_ratios.map(|ratio| if ratio > 0.0 { ratio.sqrt() + ratio } else { 1.0 }).collect();
         let (stream, count) = (RandomStream::new(params.seed, "first word vectors", 0, 0), words.len() * params.size);
-        let initial_value = |at: usize| ((2.0 * stream.uniform(at as u128) - 1.0) / params.size as f64) as f32;
-        let mut numbers: Vec<f32> = (0..count).map(initial_value).collect();
-        numbers.resize(2 * count, 0.0);
-        Ok(State { step: 0, words, left_out, kept, noise: NegativeSampler::from_counts(&counts), numbers })
+        let initial_value = |index: usize| ((2.0 * stream.uniform(index as u128) - 1.0) / params.size as f64) as f32;
+        let mut components: Vec<f32> = (0..count).map(initial_value).collect();
+        // The context vectors start at zero.
+        components.resize(2 * count, 0.0);
+        Ok(State {
+            step: 0,
+            words,
+            dropped_words,
+            keep_probabilities,
+            negative_sampler: NegativeSampler::from_counts(&counts),
+            components,
+        })
     }
 
     fn steps(&self) -> usize {
@@ -158,12 +179,14 @@ impl DistributedAlgorithm for WordVectors {
     fn partial(&self, state: &State, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
         let EncodedColumn::Bytes { codes, values } = shard.columns.first()? else { return None };
         let codes = &codes[shard.range(DataSplit::Train)];
+        // The first step only counts words.
         if state.words.is_empty() {
             return Some(Partial {
-                counted: Some(CorpusWordCounts::from_documents(&self.analyzer, codes, values)),
-                moved: BTreeMap::new(),
+                word_counts: Some(CorpusWordCounts::from_documents(&self.analyzer, codes, values)),
+                updates: BTreeMap::new(),
             });
         }
+        // The learning rate decays linearly, and is evaluated at the midpoint of the step.
         let rate = self.params.learning_rate * (1.0 - (state.step as f64 + 0.5) / self.steps() as f64);
         let mut learner = SkipGram::new(&self.params, state, shard.index, rate);
         // Each step takes a strided subset of the rows, so that it covers all parts of a sorted table.
@@ -175,26 +198,26 @@ impl DistributedAlgorithm for WordVectors {
                 .for_each_term(&String::from_utf8_lossy(text), |word| words.extend(vectors::find_word(&state.words, word)));
             learner.train_document(&words);
         }
-        Some(Partial { counted: None, moved: learner.into_updates() })
+        Some(Partial { word_counts: None, updates: learner.into_updates() })
     }
 
     fn estimate_total_bytes(&self, state: &State) -> usize {
-        size_of_val(state.numbers.as_slice())
+        size_of_val(state.components.as_slice())
     }
 
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
         let Some(total) = total else { return Ok(AlgorithmProgress::Done) };
-        if let Some(counted) = total.counted {
-            *state = self.initialize(counted)?;
+        if let Some(word_counts) = total.word_counts {
+            *state = self.initialize(word_counts)?;
             return Ok(if state.words.is_empty() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue });
         }
-        for (at, vector) in state.numbers.chunks_exact_mut(self.params.size).enumerate() {
-            if let Some(moved) = total.moved.get(&at) {
-                moved.apply(vector);
+        for (index, vector) in state.components.chunks_exact_mut(self.params.size).enumerate() {
+            if let Some(update) = total.updates.get(&index) {
+                update.apply(vector);
             }
         }
         // The components of converging vectors have a magnitude of about 1.
-        if !state.numbers.iter().all(|x| x.abs() < 1e4) {
+        if !state.components.iter().all(|x| x.abs() < 1e4) {
             let column = &self.params.column;
             return Err(LearnError::Data(format!("the word vectors of column `{column}` diverge: lower `learning_rate`")));
         }
@@ -203,19 +226,20 @@ impl DistributedAlgorithm for WordVectors {
     }
 
     fn finish(&self, mut state: State) -> Result<WordVectorsOutput, LearnError> {
-        state.numbers.truncate(state.words.len() * self.params.size);
-        let vectors = WordEmbeddings::new(state.words, state.numbers).map_err(LearnError::Data)?;
-        Ok(WordVectorsOutput { vectors, left_out: state.left_out })
+        // Discard the context vectors.
+        state.components.truncate(state.words.len() * self.params.size);
+        let vectors = WordEmbeddings::new(state.words, state.components).map_err(LearnError::Data)?;
+        Ok(WordVectorsOutput { vectors, dropped_words: state.dropped_words })
     }
 }
 
 /// Validates the parameters (see [`Word2VecParams`]) and builds the `word_vectors` program over the training rows.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let asked: Word2VecParams = parse_params(spec)?;
-    if asked.size == 0 || [asked.window, asked.negative, asked.epochs].contains(&0) {
+    let params: Word2VecParams = parse_params(spec)?;
+    if params.size == 0 || [params.window, params.negative, params.epochs].contains(&0) {
         return Err(LearnError::param(NAME, "size, window, negative and epochs must be at least 1"));
     }
-    if asked.most_words > MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / asked.size) {
+    if params.max_words > MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / params.size) {
         return Err(LearnError::param(
             NAME,
             format!(
@@ -224,6 +248,6 @@ pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnErr
             ),
         ));
     }
-    let analyzer = TextAnalyzer::new(&asked.analysis).map_err(|e| LearnError::param("analysis", e))?;
-    Ok(Box::new(ErasedAlgorithm(WordVectors { params: asked, analyzer })))
+    let analyzer = TextAnalyzer::new(&params.analysis).map_err(|e| LearnError::param("analysis", e))?;
+    Ok(Box::new(ErasedAlgorithm(WordVectors { params, analyzer })))
 }

@@ -7,21 +7,22 @@ use crate::program::encode;
 
 /// A vocabulary with one vector per word. All vectors have the same size and finite components.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(into = "Written", try_from = "Written")]
+#[serde(into = "SerializedEmbeddings", try_from = "SerializedEmbeddings")]
 pub struct WordEmbeddings {
     words: Vec<String>,
-    numbers: Vec<f32>,
+    #[serde(rename = "numbers")]
+    components: Vec<f32>,
     digest: u128,
 }
 
 impl WordEmbeddings {
     /// Creates the table from words in byte order and their concatenated vectors.
-    pub(super) fn new(words: Vec<String>, numbers: Vec<f32>) -> Result<Self, String> {
-        if !(words.is_sorted() && numbers.len().is_multiple_of(words.len()) && numbers.iter().all(|x| x.is_finite())) {
+    pub(super) fn new(words: Vec<String>, components: Vec<f32>) -> Result<Self, String> {
+        if !(words.is_sorted() && components.len().is_multiple_of(words.len()) && components.iter().all(|x| x.is_finite())) {
             return Err(DAMAGED.to_owned());
         }
-        let digest = if words.is_empty() { 0 } else { xxh3_128(&encode(&(&words, &numbers))) };
-        Ok(Self { words, numbers, digest })
+        let digest = if words.is_empty() { 0 } else { xxh3_128(&encode(&(&words, &components))) };
+        Ok(Self { words, components, digest })
     }
 
     /// Returns the words in byte order.
@@ -31,13 +32,13 @@ impl WordEmbeddings {
 
     /// Returns the number of dimensions, or 0 if there are no words.
     pub fn size(&self) -> usize {
-        self.numbers.len() / self.words.len().max(1)
+        self.components.len() / self.words.len().max(1)
     }
 
     /// Returns the vector of a word, or `None` if it is not in the vocabulary.
     pub fn vector_of(&self, word: &str) -> Option<&[f32]> {
         let size = self.size();
-        find_word(&self.words, word).map(|at| &self.numbers[at * size..][..size])
+        find_word(&self.words, word).map(|index| &self.components[index * size..][..size])
     }
 
     /// Returns a hash of all words and vectors.
@@ -48,7 +49,7 @@ impl WordEmbeddings {
 
 /// Returns the index of a word in a list that is sorted in byte order.
 pub(super) fn find_word(words: &[String], word: &str) -> Option<usize> {
-    words.binary_search_by(|known| known.as_str().cmp(word)).ok()
+    words.binary_search_by(|candidate| candidate.as_str().cmp(word)).ok()
 }
 
 const DAMAGED: &str = "the word vectors are corrupt: expected sorted words, each with a finite vector of the same size";
@@ -56,27 +57,27 @@ const DAMAGED: &str = "the word vectors are corrupt: expected sorted words, each
 /// The serialized form. Each component is stored as eight hexadecimal digits of its bits, because millions of JSON
 /// values would take many times the space.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct SerializedEmbeddings {
     words: Vec<String>,
     bits: String,
 }
 
-impl From<WordEmbeddings> for Written {
+impl From<WordEmbeddings> for SerializedEmbeddings {
     fn from(vectors: WordEmbeddings) -> Self {
-        let bytes = vectors.numbers.iter().flat_map(|x| x.to_be_bytes());
+        let bytes = vectors.components.iter().flat_map(|x| x.to_be_bytes());
         let bits =
             bytes.flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(u32::from(digit), 16)).collect();
         Self { words: vectors.words, bits }
     }
 }
 
-impl TryFrom<Written> for WordEmbeddings {
+impl TryFrom<SerializedEmbeddings> for WordEmbeddings {
     type Error = String;
 
-    fn try_from(Written { words, bits }: Written) -> Result<Self, String> {
-        let number = |at: usize| u32::from_str_radix(bits.get(at..at + 8)?, 16).ok().map(f32::from_bits);
-        let numbers: Option<Vec<f32>> = (0..bits.len()).step_by(8).map(number).collect();
-        Self::new(words, numbers.ok_or(DAMAGED)?)
+    fn try_from(SerializedEmbeddings { words, bits }: SerializedEmbeddings) -> Result<Self, String> {
+        let parse_component = |offset: usize| u32::from_str_radix(bits.get(offset..offset + 8)?, 16).ok().map(f32::from_bits);
+        let components: Option<Vec<f32>> = (0..bits.len()).step_by(8).map(parse_component).collect();
+        Self::new(words, components.ok_or(DAMAGED)?)
     }
 }
 

@@ -30,9 +30,9 @@ impl CorpusWordCounts {
 
 impl MergeablePartial for CorpusWordCounts {
     fn merge(&mut self, right: Self) {
-        let (Some(mut counts), Some(more)) = (self.0.take(), right.0) else { return };
-        for (word, more) in more {
-            *counts.entry(word).or_default() += more;
+        let (Some(mut counts), Some(right_counts)) = (self.0.take(), right.0) else { return };
+        for (word, right_counts) in right_counts {
+            *counts.entry(word).or_default() += right_counts;
         }
         *self = Self::bounded(counts);
     }

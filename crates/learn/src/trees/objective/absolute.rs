@@ -11,9 +11,9 @@ pub struct AbsoluteObjective;
 impl PointwiseObjective for AbsoluteObjective {
     #[inline(always)]
     fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
-        let d = score - target;
-        let up = if d > 0.0 { 1.0 } else { 0.0 };
-        let gradient = if d < 0.0 { -1.0 } else { up };
-        [gradient, 1.0, gradient * d]
+        let residual = score - target;
+        let positive_sign = if residual > 0.0 { 1.0 } else { 0.0 };
+        let gradient = if residual < 0.0 { -1.0 } else { positive_sign };
+        [gradient, 1.0, gradient * residual]
     }
 }

@@ -15,7 +15,7 @@ impl PointwiseObjective for BinaryObjective {
         // With s as the score of the wrong class, loss = ln(1 + e^s) and |gradient| = sigmoid(s). Flipping the sign bit
         // avoids a branch.
         let sign = if target > 0.5 { math::SIGN } else { 0 };
-        let l = math::logistic(f64::from_bits(score.to_bits() ^ sign));
-        [f64::from_bits(l.sigmoid.to_bits() ^ sign), l.derivative, l.softplus]
+        let logistic = math::logistic(f64::from_bits(score.to_bits() ^ sign));
+        [f64::from_bits(logistic.sigmoid.to_bits() ^ sign), logistic.derivative, logistic.softplus]
     }
 }

@@ -15,9 +15,9 @@ pub struct HuberObjective {
 impl PointwiseObjective for HuberObjective {
     #[inline(always)]
     fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
-        let d = score - target;
-        let low = if d < -self.delta { -self.delta } else { d };
-        let clipped = if low > self.delta { self.delta } else { low };
-        [clipped, 1.0, clipped * (d - 0.5 * clipped)]
+        let residual = score - target;
+        let clipped_below = if residual < -self.delta { -self.delta } else { residual };
+        let clipped = if clipped_below > self.delta { self.delta } else { clipped_below };
+        [clipped, 1.0, clipped * (residual - 0.5 * clipped)]
     }
 }

@@ -16,7 +16,7 @@ pub struct LambdarankObjective {
 }
 
 impl QueryLoss for LambdarankObjective {
-    fn pairs(self) -> PairwiseParams {
+    fn pairwise_params(self) -> PairwiseParams {
         self.pairs
     }
 
@@ -26,10 +26,10 @@ impl QueryLoss for LambdarankObjective {
         gains.extend(labels.iter().map(|label| gain(*label)));
         discounts.clear();
         discounts.extend((0..labels.len()).map(discount));
-        let mut best = labels.to_vec();
-        best.sort_by(|a, b| b.total_cmp(a));
-        let best = dcg(&best, self.pairs.truncation_level as usize);
-        if best > 0.0 { 1.0 / best } else { 0.0 }
+        let mut ideal = labels.to_vec();
+        ideal.sort_by(|a, b| b.total_cmp(a));
+        let ideal = dcg(&ideal, self.pairs.truncation_level as usize);
+        if ideal > 0.0 { 1.0 / ideal } else { 0.0 }
     }
 
     #[inline(always)]

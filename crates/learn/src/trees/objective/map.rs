@@ -10,13 +10,13 @@ use crate::query_group::RankedQuery;
 
 /// Optimizes mean average precision for binary relevance labels.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct MeanPrecision {
+pub struct MapObjective {
     /// The pair selection and weighting parameters.
     pub pairs: PairwiseParams,
 }
 
-impl QueryLoss for MeanPrecision {
-    fn pairs(self) -> PairwiseParams {
+impl QueryLoss for MapObjective {
+    fn pairwise_params(self) -> PairwiseParams {
         self.pairs
     }
 
@@ -32,16 +32,16 @@ impl QueryLoss for MeanPrecision {
     fn rank_terms(self, labels: &[f64], [upper, lower]: &mut [Vec<f64>; 2]) -> f64 {
         upper.clear();
         lower.clear();
-        let (mut relevant, mut reciprocal_ranks) = (0.0, 0.0);
+        let (mut relevant_count, mut reciprocal_ranks) = (0.0, 0.0);
         for (rank, label) in labels.iter().enumerate() {
             let k = (rank + 1) as f64;
-            let (is_relevant, before) = (f64::from(u8::from(*label > 0.0)), reciprocal_ranks);
-            relevant += is_relevant;
+            let (is_relevant, previous_reciprocal_ranks) = (f64::from(u8::from(*label > 0.0)), reciprocal_ranks);
+            relevant_count += is_relevant;
             reciprocal_ranks += is_relevant / k;
-            upper.push((relevant + (1.0 - is_relevant)) / k - reciprocal_ranks);
-            lower.push(before - relevant / k);
+            upper.push((relevant_count + (1.0 - is_relevant)) / k - reciprocal_ranks);
+            lower.push(previous_reciprocal_ranks - relevant_count / k);
         }
-        if relevant > 0.0 { 1.0 / relevant } else { 0.0 }
+        if relevant_count > 0.0 { 1.0 / relevant_count } else { 0.0 }
     }
 
     #[inline(always)]

@@ -30,7 +30,7 @@ pub use binary::BinaryObjective;
 pub use gamma::GammaObjective;
 pub use huber::HuberObjective;
 pub use lambdarank::LambdarankObjective;
-pub use map::MeanPrecision;
+pub use map::MapObjective;
 pub use multiclass::SoftmaxObjective;
 pub use multiclass_brier::MulticlassBrierObjective;
 pub use poisson::PoissonObjective;
@@ -61,11 +61,11 @@ pub struct PairwiseParams {
 /// A ranking objective, whose loss depends on all rows of a query.
 pub trait QueryLoss: Copy {
     /// Returns the pair selection and weighting parameters.
-    fn pairs(self) -> PairwiseParams;
+    fn pairwise_params(self) -> PairwiseParams;
     /// Given a query's labels in ranked order, fills `terms` with two values per rank for use by [`Self::swap_delta`].
     ///
     /// Returns the normalization factor of all deltas, or 0 if the query has no relevant rows.
-    fn rank_terms(self, labels: &[f64], worth: &mut [Vec<f64>; 2]) -> f64;
+    fn rank_terms(self, labels: &[f64], terms: &mut [Vec<f64>; 2]) -> f64;
     /// Returns the unnormalized change in the metric if two rows with different labels swapped ranks.
     fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64;
     /// Returns 1 minus the metric over the top [`EVAL_AT`] ranks. Early stopping monitors this.
@@ -77,9 +77,9 @@ pub trait MulticlassObjective: Copy {
     /// Converts the scores of `LANES` rows in place to the predictions that [`Self::gradient`] takes, and returns the
     /// rows' losses.
     fn evaluate_block(self, scores: &mut [[f64; LANES]], target: &[f64; LANES]) -> [f64; LANES];
-    /// Returns the gradient and Hessian (or a surrogate) for one class. `hit` is 1 for the row's true class, and 0
+    /// Returns the gradient and Hessian (or a surrogate) for one class. `label` is 1 for the row's true class, and 0
     /// otherwise.
-    fn gradient(self, prediction: f64, hit: f64) -> [f64; 2];
+    fn gradient(self, prediction: f64, label: f64) -> [f64; 2];
 }
 
 /// The objective function of a tree learner, in terms of the raw score f and the target y.
@@ -107,7 +107,7 @@ pub enum TreeObjective {
     /// 1 − NDCG of queries.
     Lambdarank(LambdarankObjective),
     /// 1 − average precision of queries.
-    Map(MeanPrecision),
+    Map(MapObjective),
     /// ln Σ e^f_k − f_y.
     Multiclass(SoftmaxObjective),
     /// Σ (f_k − [y = k])² / 2.
@@ -177,15 +177,15 @@ pub enum TargetDomain {
     /// Any number.
     Any,
     /// 0 or 1.
-    Classes,
+    Binary,
     /// A class index: a non-negative integer below this bound.
-    Below(u32),
+    ClassIndex(u32),
     /// At least 0.
-    NotNegative,
+    NonNegative,
     /// Above 0.
     Positive,
     /// Relevance labels: integers from 0 up to and including this bound.
-    Labels(u32),
+    RelevanceLabels(u32),
 }
 
 impl TreeObjective {
@@ -222,13 +222,13 @@ impl TreeObjective {
             | TreeObjective::Huber(_)
             | TreeObjective::Quantile(_)
             | TreeObjective::Absolute(_) => TargetDomain::Any,
-            TreeObjective::Binary(_) | TreeObjective::Brier(_) => TargetDomain::Classes,
-            TreeObjective::Poisson(_) | TreeObjective::Tweedie(_) => TargetDomain::NotNegative,
+            TreeObjective::Binary(_) | TreeObjective::Brier(_) => TargetDomain::Binary,
+            TreeObjective::Poisson(_) | TreeObjective::Tweedie(_) => TargetDomain::NonNegative,
             TreeObjective::Gamma(_) => TargetDomain::Positive,
-            TreeObjective::Lambdarank(_) => TargetDomain::Labels(MAX_RELEVANCE_LABEL),
-            TreeObjective::Map(_) => TargetDomain::Labels(1),
+            TreeObjective::Lambdarank(_) => TargetDomain::RelevanceLabels(MAX_RELEVANCE_LABEL),
+            TreeObjective::Map(_) => TargetDomain::RelevanceLabels(1),
             TreeObjective::Multiclass(SoftmaxObjective { classes })
-            | TreeObjective::Shares(MulticlassBrierObjective { classes }) => TargetDomain::Below(classes),
+            | TreeObjective::Shares(MulticlassBrierObjective { classes }) => TargetDomain::ClassIndex(classes),
         }
     }
 
@@ -244,8 +244,8 @@ impl TreeObjective {
     /// Returns the ranking objective, if this is one. Ranking models have a base score of 0.
     pub fn ranking(self) -> Option<RankingObjective> {
         match self {
-            TreeObjective::Lambdarank(loss) => Some(RankingObjective::Gain(loss)),
-            TreeObjective::Map(loss) => Some(RankingObjective::Precision(loss)),
+            TreeObjective::Lambdarank(loss) => Some(RankingObjective::Ndcg(loss)),
+            TreeObjective::Map(loss) => Some(RankingObjective::Map(loss)),
             _ => None,
         }
     }
@@ -329,10 +329,10 @@ mod tests {
             check(HuberObjective { delta: 0.9 }, &scores, target, false);
             check(QuantileObjective { probability: 0.3 }, &scores, target, false);
             check(AbsoluteObjective, &scores, target, false);
-            check(PoissonObjective { caution: 0.0 }, &scores, target, true);
+            check(PoissonObjective { max_delta_step: 0.0 }, &scores, target, true);
             check(TweedieObjective { power: 1.4 }, &scores, target, true);
         }
         check(GammaObjective, &scores, 2.5, true);
-        assert!(PoissonObjective { caution: 0.7 }.evaluate(0.0, 1.0)[1] > 2.0);
+        assert!(PoissonObjective { max_delta_step: 0.7 }.evaluate(0.0, 1.0)[1] > 2.0);
     }
 }

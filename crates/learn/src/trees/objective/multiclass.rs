@@ -43,8 +43,8 @@ impl MulticlassObjective for SoftmaxObjective {
     }
 
     #[inline(always)]
-    fn gradient(self, prediction: f64, hit: f64) -> [f64; 2] {
+    fn gradient(self, prediction: f64, label: f64) -> [f64; 2] {
         let classes = f64::from(self.classes);
-        [prediction - hit, classes / (classes - 1.0) * (prediction * (1.0 - prediction))]
+        [prediction - label, classes / (classes - 1.0) * (prediction * (1.0 - prediction))]
     }
 }

@@ -20,15 +20,15 @@ impl MulticlassObjective for MulticlassBrierObjective {
         let mut loss = [0.0; LANES];
         for (class, scores) in scores.iter().enumerate() {
             for l in 0..LANES {
-                let d = scores[l] - if target[l] == class as f64 { 1.0 } else { 0.0 };
-                loss[l] += 0.5 * (d * d);
+                let residual = scores[l] - if target[l] == class as f64 { 1.0 } else { 0.0 };
+                loss[l] += 0.5 * (residual * residual);
             }
         }
         loss
     }
 
     #[inline(always)]
-    fn gradient(self, prediction: f64, hit: f64) -> [f64; 2] {
-        [prediction - hit, 1.0]
+    fn gradient(self, prediction: f64, label: f64) -> [f64; 2] {
+        [prediction - label, 1.0]
     }
 }

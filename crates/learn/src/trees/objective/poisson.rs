@@ -5,17 +5,18 @@ use serde::{Deserialize, Serialize};
 use super::PointwiseObjective;
 use crate::math;
 
-/// e^f − y f. As in LightGBM, the Hessian is multiplied by e^caution, which keeps early steps small.
+/// e^f − y f. As in LightGBM, the Hessian is multiplied by e^`max_delta_step`, which keeps early steps small.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct PoissonObjective {
     /// LightGBM's `poisson_max_delta_step`.
-    pub caution: f64,
+    #[serde(rename = "caution")]
+    pub max_delta_step: f64,
 }
 
 impl PointwiseObjective for PoissonObjective {
     #[inline(always)]
     fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let mean = math::exp(score);
-        [mean - target, mean * math::exp(self.caution), mean - target * score]
+        [mean - target, mean * math::exp(self.max_delta_step), mean - target * score]
     }
 }

@@ -14,8 +14,8 @@ pub struct QuantileObjective {
 impl PointwiseObjective for QuantileObjective {
     #[inline(always)]
     fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
-        let d = score - target;
-        let gradient = if d >= 0.0 { 1.0 - self.probability } else { -self.probability };
-        [gradient, 1.0, gradient * d]
+        let residual = score - target;
+        let gradient = if residual >= 0.0 { 1.0 - self.probability } else { -self.probability };
+        [gradient, 1.0, gradient * residual]
     }
 }

@@ -11,7 +11,7 @@ pub struct SquaredError;
 impl PointwiseObjective for SquaredError {
     #[inline(always)]
     fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
-        let d = score - target;
-        [d, 1.0, 0.5 * (d * d)]
+        let residual = score - target;
+        [residual, 1.0, 0.5 * (residual * residual)]
     }
 }

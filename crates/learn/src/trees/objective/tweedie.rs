@@ -17,7 +17,7 @@ impl PointwiseObjective for TweedieObjective {
     #[inline(always)]
     fn evaluate(self, score: f64, target: f64) -> [f64; 3] {
         let (a, b) = (1.0 - self.power, 2.0 - self.power);
-        let (low, high) = (target * math::exp(a * score), math::exp(b * score));
-        [high - low, b * high - a * low, high / b - low / a]
+        let (target_term, mean_term) = (target * math::exp(a * score), math::exp(b * score));
+        [mean_term - target_term, b * mean_term - a * target_term, mean_term / b - target_term / a]
     }
 }

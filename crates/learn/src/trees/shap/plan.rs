@@ -23,7 +23,7 @@ pub(super) struct ShapEdge {
     /// The index of the split.
     pub split: usize,
     /// Whether it leads to the left child.
-    pub left: bool,
+    pub is_left: bool,
     /// The number of edges from the root, including this one.
     pub depth: usize,
     /// The depth of the nearest ancestor edge on the same feature, or 0 if there is none.
@@ -46,9 +46,9 @@ pub(super) struct ShapEdge {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EdgeFactors {
     /// The product factor for rows that follow this edge and the earlier edges on its feature.
-    pub taken: f64,
+    pub taken_factor: f64,
     /// The product factor for rows that follow the earlier edges on its feature, but not this one.
-    pub not_taken: f64,
+    pub not_taken_factor: f64,
     /// The weight for rows that follow this edge and the earlier edges on its feature.
     pub taken_weight: f64,
     /// The weight for rows that follow the earlier edges on its feature, but not this one.
@@ -60,36 +60,37 @@ pub(super) struct EdgeFactors {
 struct Path {
     steps: Vec<Step>,
     /// For each feature, the depth of its last edge on the path, or 0 if it has none.
-    last: Vec<usize>,
+    last_depth: Vec<usize>,
 }
 
 struct Step {
     feature: usize,
-    /// The feature's entry in `last` before this edge.
-    before: usize,
+    /// The feature's entry in `last_depth` before this edge.
+    previous_depth: usize,
     zero_fraction: f64,
     /// The fraction of the root's cover that reaches this point.
-    reach: f64,
+    path_fraction: f64,
     /// The number of distinct features so far.
-    features: usize,
+    distinct_features: usize,
 }
 
 impl ShapPlan {
     /// Preprocesses a validated tree.
     pub fn new(tree: &DecisionTree) -> Self {
-        let mut out = Self { expected: 0.0, depth: 0, points: Vec::new(), edges: Vec::new(), factors: Vec::new() };
+        let mut plan = Self { expected: 0.0, depth: 0, points: Vec::new(), edges: Vec::new(), factors: Vec::new() };
         let feature_count = tree.feature.iter().max().map_or(0, |&f| f as usize + 1);
-        let mut path = Path { steps: Vec::new(), last: vec![0; feature_count] };
+        let mut path = Path { steps: Vec::new(), last_depth: vec![0; feature_count] };
+        // Each entry is a split, whether the edge leads to its left child, and the depth of the edge.
         let mut stack = Vec::new();
         match tree.splits() {
-            0 => out.expected = tree.value.first().copied().unwrap_or_default(),
+            0 => plan.expected = tree.value.first().copied().unwrap_or_default(),
             _ => stack.extend([(0, false, 1), (0, true, 1)]),
         }
-        let mut features = 0;
-        while let Some((split, left, depth)) = stack.pop() {
+        let mut max_path_features = 0;
+        while let Some((split, is_left, depth)) = stack.pop() {
             path.truncate(depth - 1);
-            let child = if left { tree.left[split] } else { tree.right[split] };
-            let edge = path.enter(tree, split, left, depth);
+            let child = if is_left { tree.left[split] } else { tree.right[split] };
+            let edge = path.enter(tree, split, is_left, depth);
             let leaf = usize::try_from(child).map_or_else(
                 |_| Some(tree.value[!child as usize]),
                 |next| {
@@ -98,15 +99,15 @@ impl ShapPlan {
                 },
             );
             if let (Some(value), Some(step)) = (leaf, path.steps.last()) {
-                out.expected += value * step.reach;
-                features = features.max(step.features);
+                plan.expected += value * step.path_fraction;
+                max_path_features = max_path_features.max(step.distinct_features);
             }
-            out.depth = out.depth.max(depth);
-            out.edges.push(ShapEdge { leaf, ..edge });
+            plan.depth = plan.depth.max(depth);
+            plan.edges.push(ShapEdge { leaf, ..edge });
         }
-        out.points = gauss_legendre(features.div_ceil(2));
-        out.factors = out.edges.iter().flat_map(|edge| out.points.iter().map(|point| edge.factors(*point))).collect();
-        out
+        plan.points = gauss_legendre(max_path_features.div_ceil(2));
+        plan.factors = plan.edges.iter().flat_map(|edge| plan.points.iter().map(|point| edge.factors(*point))).collect();
+        plan
     }
 }
 
@@ -115,53 +116,64 @@ impl Path {
     fn truncate(&mut self, depth: usize) {
         while self.steps.len() > depth {
             if let Some(step) = self.steps.pop() {
-                self.last[step.feature] = step.before;
+                self.last_depth[step.feature] = step.previous_depth;
             }
         }
     }
 
     /// Extends the path by one edge.
-    fn enter(&mut self, tree: &DecisionTree, split: usize, left: bool, depth: usize) -> ShapEdge {
+    fn enter(&mut self, tree: &DecisionTree, split: usize, is_left: bool, depth: usize) -> ShapEdge {
         let feature = tree.feature[split] as usize;
-        let share = child_cover_fraction(tree, split, left);
-        let previous_depth = self.last[feature];
+        let cover_fraction = child_cover_fraction(tree, split, is_left);
+        let previous_depth = self.last_depth[feature];
         let previous_zero_fraction = if previous_depth > 0 { self.steps[previous_depth - 1].zero_fraction } else { 1.0 };
-        let zero_fraction = previous_zero_fraction * share;
-        let (reach, features) = self.steps.last().map_or((1.0, 0), |step| (step.reach, step.features));
+        let zero_fraction = previous_zero_fraction * cover_fraction;
+        let (path_fraction, features) = self.steps.last().map_or((1.0, 0), |step| (step.path_fraction, step.distinct_features));
         let features = features + usize::from(previous_depth == 0);
-        self.steps.push(Step { feature, before: previous_depth, zero_fraction, reach: reach * share, features });
-        self.last[feature] = depth;
-        ShapEdge { split, left, depth, previous_depth, leaf: None, cover_fraction: share, zero_fraction, previous_zero_fraction }
+        self.steps.push(Step {
+            feature,
+            previous_depth,
+            zero_fraction,
+            path_fraction: path_fraction * cover_fraction,
+            distinct_features: features,
+        });
+        self.last_depth[feature] = depth;
+        ShapEdge { split, is_left, depth, previous_depth, leaf: None, cover_fraction, zero_fraction, previous_zero_fraction }
     }
 }
 
 /// Returns the fraction of a split's cover that goes to one child, or 1/2 if the cover is zero.
-fn child_cover_fraction(tree: &DecisionTree, split: usize, left: bool) -> f64 {
+fn child_cover_fraction(tree: &DecisionTree, split: usize, is_left: bool) -> f64 {
     let cover = |child: i32| usize::try_from(child).map_or_else(|_| tree.leaf_cover[!child as usize], |s| tree.cover[s]);
-    let (l, r) = (cover(tree.left[split]), cover(tree.right[split]));
-    let both = l + r;
-    match both > 0.0 {
-        true => (if left { l } else { r }) / both,
+    let (left_cover, right_cover) = (cover(tree.left[split]), cover(tree.right[split]));
+    let total_cover = left_cover + right_cover;
+    match total_cover > 0.0 {
+        true => (if is_left { left_cover } else { right_cover }) / total_cover,
         false => 0.5,
     }
 }
 
 impl ShapEdge {
-    fn factors(&self, QuadraturePoint { at, complement: rest, .. }: QuadraturePoint) -> EdgeFactors {
-        let taken = self.zero_fraction * rest + at;
+    fn factors(&self, QuadraturePoint { position, complement, .. }: QuadraturePoint) -> EdgeFactors {
+        let taken = self.zero_fraction * complement + position;
         let taken_weight = (1.0 - self.zero_fraction) / taken;
         // This is −z / (z · (1 − t)), in which z cancels.
-        let not_taken_weight = -1.0 / rest;
+        let not_taken_weight = -1.0 / complement;
         if self.previous_depth == 0 {
-            return EdgeFactors { taken, not_taken: self.zero_fraction * rest, taken_weight, not_taken_weight };
+            return EdgeFactors {
+                taken_factor: taken,
+                not_taken_factor: self.zero_fraction * complement,
+                taken_weight,
+                not_taken_weight,
+            };
         }
-        let above = self.previous_zero_fraction * rest + at;
-        let above_weight = (1.0 - self.previous_zero_fraction) / above;
+        let previous_factor = self.previous_zero_fraction * complement + position;
+        let previous_weight = (1.0 - self.previous_zero_fraction) / previous_factor;
         EdgeFactors {
-            taken: taken / above,
-            not_taken: self.zero_fraction * rest / above,
-            taken_weight: taken_weight - above_weight,
-            not_taken_weight: not_taken_weight - above_weight,
+            taken_factor: taken / previous_factor,
+            not_taken_factor: self.zero_fraction * complement / previous_factor,
+            taken_weight: taken_weight - previous_weight,
+            not_taken_weight: not_taken_weight - previous_weight,
         }
     }
 }

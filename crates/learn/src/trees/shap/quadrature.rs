@@ -6,7 +6,7 @@ use crate::math::cos;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct QuadraturePoint {
     /// The position t.
-    pub at: f64,
+    pub position: f64,
     /// 1 − t, computed without cancellation.
     pub complement: f64,
     /// The quadrature weight.
@@ -25,12 +25,12 @@ pub(super) fn gauss_legendre(count: usize) -> Vec<QuadraturePoint> {
         let mut x = cos(std::f64::consts::PI * (i as f64 + 0.75) / (n + 0.5));
         let mut derivative = 0.0;
         for _ in 0..NEWTON_STEPS {
-            let [value, before] = legendre(count, x);
-            derivative = n * (x * value - before) / (x * x - 1.0);
+            let [value, previous_value] = legendre(count, x);
+            derivative = n * (x * value - previous_value) / (x * x - 1.0);
             x -= value / derivative;
         }
-        let (at, complement) = ((1.0 + x) * 0.5, (1.0 - x) * 0.5);
-        QuadraturePoint { at, complement, weight: 1.0 / (4.0 * at * complement * derivative * derivative) }
+        let (position, complement) = ((1.0 + x) * 0.5, (1.0 - x) * 0.5);
+        QuadraturePoint { position, complement, weight: 1.0 / (4.0 * position * complement * derivative * derivative) }
     };
     (0..count).map(point).collect()
 }
@@ -53,11 +53,11 @@ mod tests {
     fn polynomials_are_integrated_exactly() {
         for count in (1..=40).chain([200]) {
             let rule = gauss_legendre(count);
-            assert!(rule.windows(2).all(|pair| pair[1].at < pair[0].at), "{count}");
+            assert!(rule.windows(2).all(|pair| pair[1].position < pair[0].position), "{count}");
             // ∫ tᵏ (1 − t)ˡ dt = k! l! / (k + l + 1)!
             for (k, l) in [(0, 0), (0, 2 * count - 1), (2 * count - 1, 0), (count, count - 1), (1, count - 1)] {
                 let power = |base: f64, times: usize| (0..times).fold(1.0, |product, _| product * base);
-                let found: f64 = rule.iter().map(|p| p.weight * power(p.at, k) * power(p.complement, l)).sum();
+                let found: f64 = rule.iter().map(|p| p.weight * power(p.position, k) * power(p.complement, l)).sum();
                 let want = (1..=l).map(|i| i as f64 / (k + i) as f64).product::<f64>() / (k + l + 1) as f64;
                 assert!((found - want).abs() < 1e-12 * want.max(1e-3), "{count} points, t^{k} (1 - t)^{l}: {found} {want}");
             }

@@ -47,15 +47,15 @@ impl SimdKernel for ShapKernel<'_> {
         for (product, point) in path.products.iter_mut().zip(&plan.points) {
             *product = [point.weight; LANES];
         }
-        let mut lefts = vec![[0.0; LANES]; tree.splits()];
+        let mut left_masks = vec![[0.0; LANES]; tree.splits()];
         let sums = chunk.sums.chunks_mut(chunk.outputs * (features + 1));
-        for (b, sums) in sums.enumerate() {
-            let values = &chunk.values[b * features..][..features];
-            for (split, left) in lefts.iter_mut().enumerate() {
+        for (block, sums) in sums.enumerate() {
+            let values = &chunk.values[block * features..][..features];
+            for (split, left) in left_masks.iter_mut().enumerate() {
                 evaluate_split(tree, split, &values[tree.feature[split] as usize], left);
             }
             let output_sums = &mut sums[output * (features + 1)..][..features + 1];
-            path.walk::<V>(plan, tree, &lefts, output_sums);
+            path.walk::<V>(plan, tree, &left_masks, output_sums);
             output_sums[features].iter_mut().for_each(|sum| *sum += plan.expected);
         }
     }
@@ -77,16 +77,23 @@ fn evaluate_split(tree: &DecisionTree, split: usize, values: &[u32; LANES], out:
 
 impl Path {
     #[inline(always)]
-    fn walk<V: SimdVector>(&mut self, plan: &ShapPlan, tree: &DecisionTree, lefts: &[[f64; LANES]], out: &mut [[f64; LANES]]) {
+    fn walk<V: SimdVector>(
+        &mut self,
+        plan: &ShapPlan,
+        tree: &DecisionTree,
+        left_masks: &[[f64; LANES]],
+        out: &mut [[f64; LANES]],
+    ) {
         let mut depth = 0;
-        for (e, edge) in plan.edges.iter().enumerate() {
+        for (edge_index, edge) in plan.edges.iter().enumerate() {
+            // Go back up to the parent of this edge.
             while depth >= edge.depth {
                 self.leave::<V>(depth, plan, tree, out);
                 depth -= 1;
             }
             depth = edge.depth;
-            self.edges[depth] = e;
-            self.enter::<V>(edge, &plan.factors[e * self.points..][..self.points], &lefts[edge.split]);
+            self.edges[depth] = edge_index;
+            self.enter::<V>(edge, &plan.factors[edge_index * self.points..][..self.points], &left_masks[edge.split]);
         }
         while depth > 0 {
             self.leave::<V>(depth, plan, tree, out);
@@ -98,23 +105,23 @@ impl Path {
     #[inline(always)]
     fn enter<V: SimdVector>(&mut self, edge: &ShapEdge, factors: &[EdgeFactors], left: &[f64; LANES]) {
         let (points, depth) = (self.points, edge.depth);
-        let above = self.taken[edge.previous_depth];
+        let previous_taken = self.taken[edge.previous_depth];
         let taken = &mut self.taken[depth];
         for l in 0..LANES {
-            taken[l] = if edge.left { left[l] } else { 1.0 - left[l] } * above[l];
+            taken[l] = if edge.is_left { left[l] } else { 1.0 - left[l] } * previous_taken[l];
         }
         let (parent, current) = self.products.split_at_mut(depth * points);
         let (parent, current) = (&parent[(depth - 1) * points..], &mut current[..points]);
         let sums = &mut self.sums[depth * points..][..points];
-        let (half, share, value) = (V::splat(0.5), V::splat(edge.cover_fraction), V::splat(edge.leaf.unwrap_or(0.0)));
+        let (half, cover_fraction, value) = (V::splat(0.5), V::splat(edge.cover_fraction), V::splat(edge.leaf.unwrap_or(0.0)));
         for part in 0..V::PARTS {
-            let (taken, above) = (V::load(taken, part), V::load(&above, part));
+            let (taken, previous_taken) = (V::load(taken, part), V::load(&previous_taken, part));
             for q in 0..points {
-                let (yes, no) = (V::splat(factors[q].taken), V::splat(factors[q].not_taken));
+                let (taken_factor, not_taken_factor) = (V::splat(factors[q].taken_factor), V::splat(factors[q].not_taken_factor));
                 // For rows that already left the path at an earlier edge on this feature, only the cover fraction
                 // applies.
-                let no = V::if_less(half, above, no, share);
-                let product = V::load(&parent[q], part).times(V::if_less(half, taken, yes, no));
+                let not_taken_factor = V::select_if_less(half, previous_taken, not_taken_factor, cover_fraction);
+                let product = V::load(&parent[q], part).times(V::select_if_less(half, taken, taken_factor, not_taken_factor));
                 product.store(&mut current[q], part);
                 product.times(value).store(&mut sums[q], part);
             }
@@ -124,20 +131,21 @@ impl Path {
     /// Propagates the leaf sums up an edge, and credits the edge's feature with its share of them.
     #[inline(always)]
     fn leave<V: SimdVector>(&mut self, depth: usize, plan: &ShapPlan, tree: &DecisionTree, out: &mut [[f64; LANES]]) {
-        let (points, e) = (self.points, self.edges[depth]);
-        let edge = &plan.edges[e];
-        let factors = &plan.factors[e * points..][..points];
+        let (points, edge_index) = (self.points, self.edges[depth]);
+        let edge = &plan.edges[edge_index];
+        let factors = &plan.factors[edge_index * points..][..points];
         let (parent, current) = self.sums.split_at_mut(depth * points);
         let (parent, current) = (&mut parent[(depth - 1) * points..], &current[..points]);
-        let (taken, above) = (&self.taken[depth], &self.taken[edge.previous_depth]);
+        let (taken, previous_taken) = (&self.taken[depth], &self.taken[edge.previous_depth]);
         let out = &mut out[tree.feature[edge.split] as usize];
         let (half, zero) = (V::splat(0.5), V::splat(0.0));
         for part in 0..V::PARTS {
-            let (taken, above) = (V::load(taken, part), V::load(above, part));
+            let (taken, previous_taken) = (V::load(taken, part), V::load(previous_taken, part));
             let mut sum = V::load(out, part);
             for q in 0..points {
-                let (yes, no) = (V::splat(factors[q].taken_weight), V::splat(factors[q].not_taken_weight));
-                let weight = V::if_less(half, taken, yes, V::if_less(half, above, no, zero));
+                let (taken_weight, not_taken_weight) = (V::splat(factors[q].taken_weight), V::splat(factors[q].not_taken_weight));
+                let weight =
+                    V::select_if_less(half, taken, taken_weight, V::select_if_less(half, previous_taken, not_taken_weight, zero));
                 let leaves = V::load(&current[q], part);
                 sum = sum.plus(leaves.times(weight));
                 V::load(&parent[q], part).plus(leaves).store(&mut parent[q], part);

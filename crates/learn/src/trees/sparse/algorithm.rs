@@ -51,6 +51,7 @@ enum SparsePartial {
     /// The partial of a step that does not depend on how features are stored.
     Common(Box<TreePartial>),
     Sample(EntrySample),
+    /// The histograms of the requested nodes, tree by tree.
     Level(Vec<SparseHistogram>),
 }
 
@@ -58,7 +59,7 @@ enum SparsePartial {
 struct PlannedNodeQuery {
     query: NodeQuery,
     /// The number of its leading nodes whose histograms the workers build.
-    built: usize,
+    histogram_count: usize,
 }
 
 fn unexpected_partial() -> LearnError {
@@ -93,8 +94,9 @@ impl MergeablePartial for SparsePartial {
 impl SparseBoosting {
     /// Returns the node queries of the next step for the leading trees of a batch. The limits never change a tree.
     fn plan_step(&self, state: &SparseState, batch: &TreeBatch) -> Vec<Vec<PlannedNodeQuery>> {
-        let (rows, entries) = state.boosting.survey.as_ref().map_or((0, 0), |survey| (survey.rows, count_entries(survey)));
-        let columns = state.boosting.begin.as_ref().and_then(|begin| begin.bins.sparse.as_ref());
+        let (rows, entries) = state.boosting.statistics.as_ref().map_or((0, 0), |stats| (stats.rows, count_entries(stats)));
+        let columns = state.boosting.init.as_ref().and_then(|init| init.bins.sparse.as_ref());
+        // A root histogram has at most one cell per entry, and at most one per bin and class.
         let root_cells =
             entries.min(columns.map_or(0, |columns| columns.bin_count) * self.0.settings.classes_per_tree as u64).max(1);
         let entries_per_row = entries.div_ceil(rows.max(1));
@@ -103,16 +105,20 @@ impl SparseBoosting {
         let mut plan = Vec::new();
         for tree in batch.trees() {
             let mut queries = Vec::new();
-            for query in (0..tree.pending_count()).map(|at| tree.node_query(at)) {
+            for query in (0..tree.pending_count()).map(|index| tree.node_query(index)) {
                 if cells >= STEP_CELLS {
                     break;
                 }
                 let is_cached = query.parent.is_some_and(|parent| state.cache.contains_key(&(tree.tree, parent.node)));
-                let built = if is_cached { 1 } else { query.nodes.len() };
-                for open in &query.nodes[..built] {
-                    cells += if open.depth == 0 { root_cells } else { root_cells.min(open.rows.saturating_mul(entries_per_row)) };
+                let histogram_count = if is_cached { 1 } else { query.nodes.len() };
+                for open_node in &query.nodes[..histogram_count] {
+                    cells += if open_node.depth == 0 {
+                        root_cells
+                    } else {
+                        root_cells.min(open_node.rows.saturating_mul(entries_per_row))
+                    };
                 }
-                queries.push(PlannedNodeQuery { query, built });
+                queries.push(PlannedNodeQuery { query, histogram_count });
             }
             plan.push(queries);
             trees_left -= u64::from(tree.pending_count() > 0);
@@ -129,38 +135,39 @@ impl SparseBoosting {
         state: &mut SparseState,
         histograms: Vec<SparseHistogram>,
     ) -> Result<AlgorithmProgress, LearnError> {
-        let plan = self.plan_step(state, state.boosting.growing.as_ref().ok_or_else(unexpected_partial)?);
-        if plan.iter().flatten().map(|planned| planned.built).sum::<usize>() != histograms.len() {
+        let plan = self.plan_step(state, state.boosting.active_batch.as_ref().ok_or_else(unexpected_partial)?);
+        if plan.iter().flatten().map(|planned| planned.histogram_count).sum::<usize>() != histograms.len() {
             return Err(unexpected_partial());
         }
         let (cache, mut histograms) = (&mut state.cache, histograms.into_iter());
         let grow = |batch: &mut TreeBatch, context: SplitContext<'_>| -> Result<(), LearnError> {
             let columns = context.bins.sparse.as_ref().ok_or_else(unexpected_partial)?;
             for (tree, queries) in batch.trees_mut().iter_mut().zip(&plan).filter(|(_, queries)| !queries.is_empty()) {
-                for PlannedNodeQuery { query, built } in queries {
-                    let mut node_histograms: Vec<SparseHistogram> = histograms.by_ref().take(*built).collect();
+                for PlannedNodeQuery { query, histogram_count } in queries {
+                    let mut node_histograms: Vec<SparseHistogram> = histograms.by_ref().take(*histogram_count).collect();
                     // The larger sibling is the parent minus the smaller one.
                     if let Some(mut parent) = query.parent.and_then(|parent| cache.remove(&(tree.tree, parent.node))) {
                         parent.subtract(&node_histograms[0]);
                         node_histograms.push(parent);
                     }
-                    for (open, histogram) in query.nodes.iter().zip(node_histograms) {
-                        tree.record_results(vec![NodeSearch::new(context, columns, query, open).evaluate(&histogram)]);
-                        cache.insert((tree.tree, open.node), histogram);
+                    for (open_node, histogram) in query.nodes.iter().zip(node_histograms) {
+                        tree.record_results(vec![NodeSearch::new(context, columns, query, open_node).evaluate(&histogram)]);
+                        cache.insert((tree.tree, open_node.node), histogram);
                     }
                 }
                 tree.complete_queries(context, &mut [], queries.len());
                 let parents: BTreeSet<u32> = tree.list_possible_parents().collect();
-                cache.retain(|(number, node), _| *number != tree.tree || parents.contains(node));
+                cache.retain(|(tree_index, node), _| *tree_index != tree.tree || parents.contains(node));
             }
             Ok(())
         };
         let progress = self.0.grow(&mut state.boosting, grow)?;
-        let mut free = CACHED_CELLS;
+        // Evict the histograms that do not fit into the cache.
+        let mut budget = CACHED_CELLS;
         state.cache.retain(|_, histogram| {
-            let rest = free.checked_sub(histogram.cells().len() as u64);
-            free = rest.unwrap_or(free);
-            rest.is_some()
+            let remaining = budget.checked_sub(histogram.cells().len() as u64);
+            budget = remaining.unwrap_or(budget);
+            remaining.is_some()
         });
         Ok(progress)
     }
@@ -183,23 +190,23 @@ impl DistributedAlgorithm for SparseBoosting {
     }
 
     fn step_input(&self, state: &SparseState) -> BoostingStepInput {
-        let Some(batch) = state.boosting.growing.as_ref().filter(|batch| !batch.is_grown()) else {
-            let mut message = self.0.step_input(&state.boosting);
-            if let (BoostingStepInput::Sample { threshold, .. }, Some(survey)) = (&mut message, &state.boosting.survey) {
-                *threshold = sample_threshold(survey);
+        let Some(batch) = state.boosting.active_batch.as_ref().filter(|batch| !batch.is_grown()) else {
+            let mut input = self.0.step_input(&state.boosting);
+            if let (BoostingStepInput::Sample { threshold, .. }, Some(stats)) = (&mut input, &state.boosting.statistics) {
+                *threshold = sample_threshold(stats);
             }
-            return message;
+            return input;
         };
-        let mut parts = Vec::new();
-        for (tree, questions) in batch.trees().iter().zip(self.plan_step(state, batch)) {
-            let built = questions.iter().flat_map(|planned| &planned.query.nodes[..planned.built]);
-            let nodes: Vec<u32> = built.map(|open| open.node).collect();
+        let mut partial_trees = Vec::new();
+        for (tree, queries) in batch.trees().iter().zip(self.plan_step(state, batch)) {
+            let requested_nodes = queries.iter().flat_map(|planned| &planned.query.nodes[..planned.histogram_count]);
+            let nodes: Vec<u32> = requested_nodes.map(|open_node| open_node.node).collect();
             if !nodes.is_empty() {
-                parts.push(PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes });
+                partial_trees.push(PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes });
             }
         }
-        let columns = state.boosting.begin.as_ref().map_or(0, |begin| begin.bins.features.len());
-        BoostingStepInput::Level { range: [0, columns as u32], parts }
+        let columns = state.boosting.init.as_ref().map_or(0, |init| init.bins.features.len());
+        BoostingStepInput::Level { range: [0, columns as u32], partial_trees }
     }
 
     fn broadcast_variable(&self, state: &SparseState, index: usize) -> Option<BoostingBroadcast> {
@@ -208,55 +215,61 @@ impl DistributedAlgorithm for SparseBoosting {
 
     fn advance_shard_state(
         &self,
-        message: &BoostingStepInput,
-        chapters: &[BoostingBroadcast],
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &mut TreeShardState,
+        shard_state: &mut TreeShardState,
     ) {
-        self.0.advance_shard_state(message, chapters, shard, local);
+        self.0.advance_shard_state(input, broadcasts, shard, shard_state);
     }
 
-    fn reads_columns(&self, message: &BoostingStepInput, local: &TreeShardState) -> bool {
-        self.0.reads_columns(message, local)
+    fn reads_columns(&self, input: &BoostingStepInput, shard_state: &TreeShardState) -> bool {
+        self.0.reads_columns(input, shard_state)
     }
 
-    fn shard_state_bytes(&self, local: &TreeShardState) -> usize {
-        self.0.shard_state_bytes(local)
+    fn shard_state_bytes(&self, shard_state: &TreeShardState) -> usize {
+        self.0.shard_state_bytes(shard_state)
     }
 
-    fn save_shard_state<'l>(&self, local: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
-        self.0.save_shard_state(local)
+    fn save_shard_state<'l>(&self, shard_state: &'l TreeShardState) -> Option<Vec<StateSection<'l>>> {
+        self.0.save_shard_state(shard_state)
     }
 
     fn load_shard_state(&self, sections: &mut SectionReader<'_>) -> Result<TreeShardState, LearnError> {
         self.0.load_shard_state(sections)
     }
 
-    fn estimate_total_bytes(&self, message: &BoostingStepInput) -> usize {
+    fn estimate_total_bytes(&self, input: &BoostingStepInput) -> usize {
         // The last node of a step may exceed the limit, and a merge holds both of its inputs.
-        if matches!(message, BoostingStepInput::Level { .. }) { 2 * STEP_CELLS as usize * size_of::<SparseCell>() } else { 0 }
+        if matches!(input, BoostingStepInput::Level { .. }) { 2 * STEP_CELLS as usize * size_of::<SparseCell>() } else { 0 }
     }
 
     fn partial(
         &self,
-        message: &BoostingStepInput,
-        chapters: &[BoostingBroadcast],
+        input: &BoostingStepInput,
+        broadcasts: &[BoostingBroadcast],
         shard: &EncodedShard,
-        local: &TreeShardState,
+        shard_state: &TreeShardState,
     ) -> Option<SparsePartial> {
+        // Skip a shard that has neither training nor validation rows.
         if shard.range(DataSplit::Validation).end == 0 {
             return None;
         }
         let settings = &self.0.settings;
-        let result = match (message, &local.fault) {
+        let result = match (input, &shard_state.error) {
             (BoostingStepInput::Sample { threshold, .. }, None) => {
                 EntrySample::from_shard(&self.0.schema, shard, settings.seed, *threshold).map(SparsePartial::Sample)
             }
-            (BoostingStepInput::Level { parts, .. }, None) => {
-                let histograms = local.build_sparse_histograms(settings.classes_per_tree, shard, parts);
+            (BoostingStepInput::Level { partial_trees: parts, .. }, None) => {
+                let histograms = shard_state.build_sparse_histograms(settings.classes_per_tree, shard, parts);
                 histograms.map(SparsePartial::Level).ok_or_else(unexpected_partial)
             }
-            _ => return self.0.partial(message, chapters, shard, local).map(|partial| SparsePartial::Common(Box::new(partial))),
+            _ => {
+                return self
+                    .0
+                    .partial(input, broadcasts, shard, shard_state)
+                    .map(|partial| SparsePartial::Common(Box::new(partial)));
+            }
         };
         Some(result.unwrap_or_else(|error| SparsePartial::fault(&error)))
     }
@@ -265,7 +278,7 @@ impl DistributedAlgorithm for SparseBoosting {
         match total {
             None => self.0.update(&mut state.boosting, None),
             Some(SparsePartial::Common(partial)) => self.0.update(&mut state.boosting, Some(*partial)),
-            Some(SparsePartial::Sample(sample)) if state.boosting.begin.is_none() => {
+            Some(SparsePartial::Sample(sample)) if state.boosting.init.is_none() => {
                 let bins = sample.into_bins(&self.0.settings, self.0.schema.width() as u32);
                 self.0.initialize_with_bins(&mut state.boosting, bins)?;
                 Ok(AlgorithmProgress::Continue)

@@ -19,7 +19,8 @@ const SAMPLE_ENTRIES: u64 = 1 << 22;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct SparseColumns {
     /// The feature index of each bin column, in ascending order.
-    pub slots: Vec<u32>,
+    #[serde(rename = "slots")]
+    pub feature_indices: Vec<u32>,
     /// The total number of sparse features in the schema.
     pub width: u32,
     /// The number of bins of all columns.
@@ -36,7 +37,7 @@ pub struct EntrySample {
 
 /// Returns the number of stored entries in the training rows.
 pub(super) fn count_entries(stats: &TreeDatasetStatistics) -> u64 {
-    stats.slots.iter().flatten().sum()
+    stats.category_counts.iter().flatten().sum()
 }
 
 /// Returns the threshold for [`sample_rows`] that keeps both the rows and the entries of the sample within their
@@ -65,9 +66,9 @@ impl EntrySample {
         let rows = sample_rows(seed, shard.index, design.rows, threshold);
         let mut entries = ColumnSample::default();
         for &row in &rows {
-            design.for_each_entry(row as usize, |slot, value| {
+            design.for_each_entry(row as usize, |feature, value| {
                 if value != 0.0 {
-                    entries.keys.push(((slot as u64) << 32) | u64::from(bins::key_of(value as f32)));
+                    entries.keys.push(((feature as u64) << 32) | u64::from(bins::key_of(value as f32)));
                 }
             });
         }
@@ -91,12 +92,13 @@ impl EntrySample {
             let zeros = (self.rows as usize).saturating_sub(entries.len());
             let feature_bins = bins_with_zeros(&values, zeros, settings.max_bins, min_data_in_bin);
             let has_missing = values.len() < entries.len();
+            // A single value bin can still be split from the missing values.
             if feature_bins.count() > 1 || has_missing {
-                columns.slots.push((entries[0] >> 32) as u32);
+                columns.feature_indices.push((entries[0] >> 32) as u32);
                 columns.bin_count += feature_bins.count() as u64;
                 features.push(feature_bins);
             }
         }
-        BinMappers { features, more: Vec::new(), sparse: Some(columns) }
+        BinMappers { features, extra_sources: Vec::new(), sparse: Some(columns) }
     }
 }

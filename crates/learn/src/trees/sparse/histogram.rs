@@ -49,12 +49,12 @@ pub struct SparseHistogram {
     cells: Vec<SparseCell>,
     /// The number of cells that subtraction has emptied and that are not removed yet.
     #[serde(skip)]
-    emptied: usize,
+    emptied_cells: usize,
 }
 
 /// Adds one pair of sums to another.
-pub fn add_pair(sums: &mut GradientPair, more: GradientPair) {
-    *sums = [sums[0] + more[0], sums[1] + more[1]];
+pub fn add_pair(sums: &mut GradientPair, addend: GradientPair) {
+    *sums = [sums[0] + addend[0], sums[1] + addend[1]];
 }
 
 /// Returns the negated sums.
@@ -64,10 +64,10 @@ pub fn negate_pair(sums: GradientPair) -> GradientPair {
 
 /// Adds up sorted cells with equal keys, and removes those that are zero.
 fn coalesce(cells: &mut Vec<SparseCell>) {
-    cells.dedup_by(|next, kept| {
-        let is_same = next.key() == kept.key();
+    cells.dedup_by(|next, previous| {
+        let is_same = next.key() == previous.key();
         if is_same {
-            add_pair(&mut kept.sums, next.sums);
+            add_pair(&mut previous.sums, next.sums);
         }
         is_same
     });
@@ -89,7 +89,7 @@ impl SparseHistogram {
     /// Creates a histogram from cells in ascending order, which may repeat.
     pub fn new(rows: u64, totals: Vec<GradientPair>, mut cells: Vec<SparseCell>) -> Self {
         coalesce(&mut cells);
-        Self { rows, totals, cells, emptied: 0 }
+        Self { rows, totals, cells, emptied_cells: 0 }
     }
 
     /// Returns the number of rows.
@@ -116,13 +116,13 @@ impl SparseHistogram {
     /// Calls `visit` with the bin, class and weight of each cell of a column that has a positive weight, including the
     /// zero bin.
     pub fn for_each_weight(&self, bins: &BinMappers, column: u32, mut visit: impl FnMut(u8, u32, u64)) {
-        let mut rest: Vec<i64> = self.totals.iter().map(|total| total[1]).collect();
+        let mut zero_bin_weights: Vec<i64> = self.totals.iter().map(|total| total[1]).collect();
         for cell in self.column(column).iter().filter(|cell| cell.sums[1] > 0) {
-            rest[cell.class as usize] -= cell.sums[1];
+            zero_bin_weights[cell.class as usize] -= cell.sums[1];
             visit(cell.bin(), cell.class, cell.sums[1] as u64);
         }
         let zero_bin = find_bin(&bins.features[column as usize], 0.0);
-        for (class, weight) in (0..).zip(rest).filter(|(_, weight)| *weight > 0) {
+        for (class, weight) in (0..).zip(zero_bin_weights).filter(|(_, weight)| *weight > 0) {
             visit(zero_bin, class, weight as u64);
         }
     }
@@ -130,7 +130,7 @@ impl SparseHistogram {
     /// Adds the histogram of other rows.
     pub fn merge(&mut self, other: Self) {
         self.rows += other.rows;
-        self.totals.iter_mut().zip(other.totals).for_each(|(total, more)| add_pair(total, more));
+        self.totals.iter_mut().zip(other.totals).for_each(|(total, other_total)| add_pair(total, other_total));
         self.add_cells(other.cells);
     }
 
@@ -143,31 +143,32 @@ impl SparseHistogram {
         // The stable sort merges the two ascending runs in linear time.
         self.cells.sort_by_key(SparseCell::key);
         coalesce(&mut self.cells);
-        self.emptied = 0;
+        self.emptied_cells = 0;
     }
 
-    /// Subtracts the histogram of some of the rows. The amortized time depends on the size of `part`, which matters because
-    /// most splits of sparse features separate a few rows from many.
-    pub fn subtract(&mut self, part: &Self) {
-        self.rows -= part.rows;
-        self.totals.iter_mut().zip(&part.totals).for_each(|(total, less)| add_pair(total, negate_pair(*less)));
-        let (mut at, mut absent) = (0, Vec::new());
-        for cell in &part.cells {
-            at += gallop(&self.cells[at..], cell.key());
-            match self.cells.get_mut(at).filter(|existing| existing.key() == cell.key()) {
+    /// Subtracts the histogram of some of the rows. The amortized time depends on the size of `subset`, which matters
+    /// because most splits of sparse features separate a few rows from many.
+    pub fn subtract(&mut self, subset: &Self) {
+        self.rows -= subset.rows;
+        self.totals.iter_mut().zip(&subset.totals).for_each(|(total, subset_total)| add_pair(total, negate_pair(*subset_total)));
+        let (mut position, mut absent_cells) = (0, Vec::new());
+        for cell in &subset.cells {
+            position += gallop(&self.cells[position..], cell.key());
+            match self.cells.get_mut(position).filter(|existing| existing.key() == cell.key()) {
                 Some(existing) => {
                     add_pair(&mut existing.sums, negate_pair(cell.sums));
-                    self.emptied += usize::from(existing.is_zero());
+                    self.emptied_cells += usize::from(existing.is_zero());
                 }
                 // The cell was removed from this histogram because its gradients canceled out and its Hessians were
                 // zero.
-                None => absent.push(SparseCell { sums: negate_pair(cell.sums), ..*cell }),
+                None => absent_cells.push(SparseCell { sums: negate_pair(cell.sums), ..*cell }),
             }
         }
-        self.add_cells(absent);
-        if self.emptied > self.cells.len() / 4 {
+        self.add_cells(absent_cells);
+        // Compact only once a quarter of the cells are empty, to amortize the cost.
+        if self.emptied_cells > self.cells.len() / 4 {
             coalesce(&mut self.cells);
-            self.emptied = 0;
+            self.emptied_cells = 0;
         }
     }
 }

@@ -35,8 +35,8 @@ impl SparseBins {
     pub fn new(design: &DesignMatrix<'_>, bins: &BinMappers, columns: &SparseColumns) -> Self {
         let mut entries = Vec::new();
         for row in 0..design.rows {
-            design.for_each_entry(row, |slot, value| {
-                let Ok(column) = columns.slots.binary_search(&(slot as u32)) else { return };
+            design.for_each_entry(row, |feature, value| {
+                let Ok(column) = columns.feature_indices.binary_search(&(feature as u32)) else { return };
                 let bin = find_bin(&bins.features[column], value);
                 if bin != find_bin(&bins.features[column], 0.0) {
                     entries.push(((column as u64) << 24) | (u64::from(bin) << 16) | row as u64);
@@ -53,10 +53,10 @@ impl SparseBins {
         let mut offsets = vec![0; rows + 1];
         by_column.iter().for_each(|&entry| offsets[row_of(entry) + 1] += 1);
         (0..rows).for_each(|row| offsets[row + 1] += offsets[row]);
-        let (mut next, mut by_row) = (offsets.clone(), vec![0; by_column.len()]);
+        let (mut next_offsets, mut by_row) = (offsets.clone(), vec![0; by_column.len()]);
         for &entry in &by_column {
-            by_row[next[row_of(entry)]] = cell_id(entry);
-            next[row_of(entry)] += 1;
+            by_row[next_offsets[row_of(entry)]] = cell_id(entry);
+            next_offsets[row_of(entry)] += 1;
         }
         Self { by_column, by_row, offsets }
     }
@@ -80,19 +80,24 @@ impl SparseBins {
     }
 
     /// Applies splits to a partition. Only one column is expanded at a time.
-    pub fn apply_splits(&self, level: SimdLevel, bins: &BinMappers, splits: &[BinnedSplit], partition: &mut RowPartition) {
+    pub fn apply_splits(&self, simd_level: SimdLevel, bins: &BinMappers, splits: &[BinnedSplit], partition: &mut RowPartition) {
         let mut column = Vec::new();
         for split in splits {
             let (feature, id) = (&bins.features[split.feature as usize], u64::from(split.feature));
             column.clear();
             column.resize(self.rows(), find_bin(feature, 0.0));
+            // The column index is stored above the 8 bits of the bin and the 16 bits of the row.
             let first = self.by_column.partition_point(|entry| entry >> 24 < id);
             for &entry in self.by_column[first..].iter().take_while(|entry| **entry >> 24 == id) {
                 column[row_of(entry)] = cell_id(entry) as u8;
             }
-            let partition_split =
-                PartitionSplit { node: split.node as usize, column: &column, rule: split.rule, missing: feature.missing_bin() };
-            partition.apply_splits(level, &[partition_split]);
+            let partition_split = PartitionSplit {
+                node: split.node as usize,
+                column: &column,
+                rule: split.rule,
+                missing_bin: feature.missing_bin(),
+            };
+            partition.apply_splits(simd_level, &[partition_split]);
         }
     }
 
@@ -127,23 +132,23 @@ impl SparseBins {
 
     /// Returns the cells of some rows in ascending order, by one pass over all entries.
     fn scan_columns(&self, rows: &[u16], pairs: &[u64], classes: usize, class_of: impl Fn(usize) -> u32) -> Vec<SparseCell> {
-        let mut selected = vec![0_u64; self.rows()];
+        let mut row_pairs = vec![0_u64; self.rows()];
         for row in rows.iter().map(|&row| usize::from(row)) {
-            selected[row] = selected[row].wrapping_add(pairs[row]);
+            row_pairs[row] = row_pairs[row].wrapping_add(pairs[row]);
         }
-        let (mut cells, mut present) = (Vec::new(), Vec::new());
+        let (mut cells, mut present_classes) = (Vec::new(), Vec::new());
         let mut sums: Vec<Option<GradientPair>> = vec![None; classes];
         for entries in self.by_column.chunk_by(|a, b| cell_id(*a) == cell_id(*b)) {
-            for row in entries.iter().map(|&entry| row_of(entry)).filter(|&row| selected[row] != 0) {
+            for row in entries.iter().map(|&entry| row_of(entry)).filter(|&row| row_pairs[row] != 0) {
                 let class = class_of(row);
                 let sum = sums[class as usize].get_or_insert_with(|| {
-                    present.push(class);
+                    present_classes.push(class);
                     [0; 2]
                 });
-                add_pair(sum, unpack(selected[row]));
+                add_pair(sum, unpack(row_pairs[row]));
             }
-            present.sort_unstable();
-            for class in present.drain(..) {
+            present_classes.sort_unstable();
+            for class in present_classes.drain(..) {
                 cells.push(SparseCell { id: cell_id(entries[0]), class, sums: sums[class as usize].take().unwrap_or_default() });
             }
         }

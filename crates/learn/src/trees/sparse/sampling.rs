@@ -50,21 +50,21 @@ impl Permutation {
 /// The first `count` values in the order of a permutation. There is no permutation if these are all values.
 struct Subset {
     count: u32,
-    order: Option<Permutation>,
+    permutation: Option<Permutation>,
 }
 
 impl Subset {
     fn new(size: u32, fraction: f64, stream: RandomStream) -> Self {
         let count = ((f64::from(size) * fraction + 0.5) as u32).max(1).min(size);
-        Self { count, order: (count < size).then(|| Permutation::new(size, stream)) }
+        Self { count, permutation: (count < size).then(|| Permutation::new(size, stream)) }
     }
 
     fn position(&self, value: u32) -> u32 {
-        self.order.as_ref().map_or(value, |order| order.forward(value))
+        self.permutation.as_ref().map_or(value, |order| order.forward(value))
     }
 
     fn value(&self, position: u32) -> u32 {
-        self.order.as_ref().map_or(position, |order| order.inverse(position))
+        self.permutation.as_ref().map_or(position, |order| order.inverse(position))
     }
 }
 
@@ -90,14 +90,14 @@ impl SparseFeatureSample {
     }
 
     /// Returns the sampled feature indices in sampling order.
-    pub fn slots(&self) -> impl Iterator<Item = u32> {
+    pub fn feature_indices(&self) -> impl Iterator<Item = u32> {
         (0..self.node.count).map(|rank| self.tree.value(self.node.value(rank)))
     }
 
     /// Returns the position of a feature in the node's sampling order, which is below `count` for sampled features.
     /// Returns `None` if the tree does not use the feature.
-    pub fn rank(&self, slot: u32) -> Option<u32> {
-        let position = self.tree.position(slot);
+    pub fn rank(&self, feature: u32) -> Option<u32> {
+        let position = self.tree.position(feature);
         (position < self.tree.count).then(|| self.node.position(position))
     }
 }

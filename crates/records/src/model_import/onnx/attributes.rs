@@ -45,8 +45,8 @@ fn decode_raw<const N: usize>(raw: &[u8], read: impl Fn([u8; N]) -> f64) -> Vec<
     raw.as_chunks::<N>().0.iter().map(|bytes| read(*bytes)).collect()
 }
 
-fn decode_strings(all: &[Vec<u8>]) -> Vec<String> {
-    all.iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect()
+fn decode_strings(byte_strings: &[Vec<u8>]) -> Vec<String> {
+    byte_strings.iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect()
 }
 
 /// The attributes of a node.
@@ -94,23 +94,22 @@ impl NodeAttributes<'_> {
         self.find(name).map_or_else(Vec::new, |attribute| decode_strings(&attribute.strings))
     }
 
-    /// Returns class or category labels from the string attribute `names`, or else from the integer attribute
-    /// `numbers`.
-    pub fn labels(&self, names: &str, numbers: &str) -> Vec<String> {
-        let texts = self.strings(names);
-        if texts.is_empty() { self.ints(numbers).iter().map(i64::to_string).collect() } else { texts }
+    /// Returns class or category labels from a string attribute, or else from an integer attribute.
+    pub fn labels(&self, string_attribute: &str, int_attribute: &str) -> Vec<String> {
+        let strings = self.strings(string_attribute);
+        if strings.is_empty() { self.ints(int_attribute).iter().map(i64::to_string).collect() } else { strings }
     }
 
-    /// Returns the value of a `ConstantTensor` node.
+    /// Returns the value of a `Constant` node.
     pub fn constant(&self) -> Result<ConstantTensor, ImportError> {
         match self.0 {
             [AttributeProto { t: Some(tensor), .. }] => ConstantTensor::from_proto(tensor),
             [attribute] if !attribute.strings.is_empty() => Ok(ConstantTensor::Strings(decode_strings(&attribute.strings))),
             [attribute] => {
-                let one = attribute.f.map(f64::from).or(attribute.i.map(|i| i as f64));
-                let many = attribute.floats.iter().map(|x| f64::from(*x)).chain(attribute.ints.iter().map(|x| *x as f64));
+                let scalar = attribute.f.map(f64::from).or(attribute.i.map(|i| i as f64));
+                let elements = attribute.floats.iter().map(|x| f64::from(*x)).chain(attribute.ints.iter().map(|x| *x as f64));
                 Ok(ConstantTensor::Numbers(
-                    one.into_iter().chain(many).collect(),
+                    scalar.into_iter().chain(elements).collect(),
                     Vec::new(),
                     attribute.f.is_some() || !attribute.floats.is_empty(),
                 ))

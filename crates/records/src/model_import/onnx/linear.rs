@@ -18,12 +18,12 @@ pub fn read_linear_operator(
     attributes: &NodeAttributes<'_>,
     columns: &Rc<[ImportedFeature]>,
 ) -> Result<Vec<SymbolicValue>, ImportError> {
-    let (all, mut intercepts) = (attributes.numbers("coefficients")?.0, attributes.numbers("intercepts")?.0);
+    let (flat_coefficients, mut intercepts) = (attributes.numbers("coefficients")?.0, attributes.numbers("intercepts")?.0);
     let classes = attributes.labels("classlabels_strings", "classlabels_ints");
-    let mut coefficients: Vec<Vec<f64>> = all.chunks(columns.len().max(1)).map(<[f64]>::to_vec).collect();
+    let mut coefficients: Vec<Vec<f64>> = flat_coefficients.chunks(columns.len().max(1)).map(<[f64]>::to_vec).collect();
     intercepts.resize(coefficients.len(), 0.0);
-    if all.is_empty() || !all.len().is_multiple_of(columns.len()) {
-        return Err(width_mismatch(format!("the model has {} coefficients", all.len()), columns.len()));
+    if flat_coefficients.is_empty() || !flat_coefficients.len().is_multiple_of(columns.len()) {
+        return Err(width_mismatch(format!("the model has {} coefficients", flat_coefficients.len()), columns.len()));
     }
     check_output_count(coefficients.len())?;
     let mut link = match attributes.string("post_transform").as_str() {
@@ -43,8 +43,8 @@ pub fn read_linear_operator(
         coefficients.drain(..coefficients.len() - 1);
         intercepts.drain(..intercepts.len() - 1);
     }
-    let part = ModelParameters::Linear { intercepts, coefficients: coefficients.into() };
-    let scores = SymbolicScores { columns: Rc::clone(columns), parameters: part, link, classes: classes.into() };
+    let parameters = ModelParameters::Linear { intercepts, coefficients: coefficients.into() };
+    let scores = SymbolicScores { columns: Rc::clone(columns), parameters, link, classes: classes.into() };
     Ok(match node.op_type.as_str() {
         "LinearClassifier" => vec![SymbolicValue::Auxiliary, SymbolicValue::Scores(Box::new(scores))],
         _ => vec![SymbolicValue::Scores(Box::new(scores))],
@@ -57,13 +57,14 @@ pub fn read_matrix_product(
     attributes: &NodeAttributes<'_>,
     columns: &Rc<[ImportedFeature]>,
     weights: &ConstantTensor,
-    rest: &[SymbolicValue],
+    bias_inputs: &[SymbolicValue],
 ) -> Result<Vec<SymbolicValue>, ImportError> {
     let ConstantTensor::Numbers(weights, shape, _) = weights else {
         return Err(unsupported_operator(node, "has a string tensor as its weights"));
     };
     let is_transposed = attributes.int("transB", 0) != 0;
     let outputs = weights.len() / columns.len().max(1);
+    // Accept only a matrix with one weight per column and output, an untransposed input, and no `Gemm` scaling factors.
     if weights.len() != outputs * columns.len()
         || outputs == 0
         || shape.len() > 2
@@ -73,12 +74,12 @@ pub fn read_matrix_product(
         return Err(unsupported_operator(node, "is not a plain product of the input columns and a weight matrix"));
     }
     check_output_count(outputs)?;
-    let at = |j: usize, output: usize| if is_transposed { output * columns.len() + j } else { j * outputs + output };
-    let coefficients = (0..outputs).map(|output| (0..columns.len()).map(|j| weights[at(j, output)]).collect()).collect();
-    let part = ModelParameters::Linear { intercepts: vec![0.0; outputs], coefficients };
-    let scores =
-        SymbolicScores { columns: Rc::clone(columns), parameters: part, link: LinkFunction::Identity, classes: Rc::from([]) };
-    let scores = match rest {
+    let weight_index = |j: usize, output: usize| if is_transposed { output * columns.len() + j } else { j * outputs + output };
+    let coefficients =
+        (0..outputs).map(|output| (0..columns.len()).map(|j| weights[weight_index(j, output)]).collect()).collect();
+    let parameters = ModelParameters::Linear { intercepts: vec![0.0; outputs], coefficients };
+    let scores = SymbolicScores { columns: Rc::clone(columns), parameters, link: LinkFunction::Identity, classes: Rc::from([]) };
+    let scores = match bias_inputs {
         [SymbolicValue::Constant(intercepts)] => scores.add_offsets(intercepts.numbers())?,
         [] => scores,
         _ => return Err(unsupported_operator(node, "adds something other than constant intercepts")),

@@ -45,6 +45,7 @@ enum SymbolicValue {
 #[derive(Clone)]
 struct SymbolicScores {
     columns: Rc<[ImportedFeature]>,
+    /// The coefficients or trees that compute the raw scores.
     parameters: ModelParameters,
     link: LinkFunction,
     /// The class labels, which are empty for a regression model.
@@ -53,8 +54,16 @@ struct SymbolicScores {
 
 #[derive(Clone)]
 enum ModelParameters {
-    Linear { intercepts: Vec<f64>, coefficients: Rc<[Vec<f64>]> },
-    Trees { base: Vec<f64>, trees: Rc<[DecisionTree]>, single: bool },
+    Linear {
+        intercepts: Vec<f64>,
+        coefficients: Rc<[Vec<f64>]>,
+    },
+    /// A tree ensemble with its base scores. `single` is set if it compares f32 values.
+    Trees {
+        base: Vec<f64>,
+        trees: Rc<[DecisionTree]>,
+        single: bool,
+    },
 }
 
 fn unsupported_operator(node: &NodeProto, reason: &str) -> ImportError {
@@ -90,6 +99,7 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
         let outputs = evaluate_node(node, &values, &mut budget)?;
         values.extend(node.output.iter().cloned().zip(outputs));
     }
+    // Use the last output that holds scores. Other outputs, such as the label, are derived from them.
     let last_scores = graph.output.iter().rev().find_map(|output| match values.get(&output.name) {
         Some(SymbolicValue::Scores(scores)) => Some(scores.as_ref().clone()),
         _ => None,
@@ -111,36 +121,38 @@ fn bind_inputs(
     options: &ImportOptions,
     values: &mut HashMap<String, SymbolicValue>,
 ) -> Result<Vec<String>, ImportError> {
-    let tensor = |input: &ValueInfoProto| input.r#type.as_ref().and_then(|ty| ty.tensor_type.clone()).unwrap_or_default();
-    let width = |input: &ValueInfoProto| match tensor(input).shape.and_then(|shape| shape.dim.get(1).cloned()).map(|dim| dim.size)
-    {
-        Some(Some(DimensionSize::Value(width))) if width > 0 => width as usize,
-        // The width is dynamic, so use the number of columns that the user named.
-        Some(_) if inputs.len() == 1 && !options.columns.is_empty() => options.columns.len(),
-        _ => 1,
-    };
+    let tensor_type = |input: &ValueInfoProto| input.r#type.as_ref().and_then(|ty| ty.tensor_type.clone()).unwrap_or_default();
+    let width =
+        |input: &ValueInfoProto| match tensor_type(input).shape.and_then(|shape| shape.dim.get(1).cloned()).map(|dim| dim.size) {
+            Some(Some(DimensionSize::Value(width))) if width > 0 => width as usize,
+            // The width is dynamic, so use the number of columns that the user named.
+            Some(_) if inputs.len() == 1 && !options.columns.is_empty() => options.columns.len(),
+            _ => 1,
+        };
     let widths: Vec<usize> = inputs.iter().map(|input| width(input)).collect();
     let feature_metadata: Vec<String> =
         match feature_metadata.and_then(|text| serde_json::from_str::<Vec<serde_json::Value>>(text).ok()) {
             Some(features) => features.iter().filter_map(|feature| feature["name"].as_str().map(str::to_owned)).collect(),
             None => Vec::new(),
         };
-    let count = check_feature_count(widths.iter().fold(0, |sum: usize, width| sum.saturating_add(*width)))?;
-    if options.columns.is_empty() && feature_metadata.len() != count && widths.iter().any(|width| *width > 1) {
+    let column_count = check_feature_count(widths.iter().fold(0, |sum: usize, width| sum.saturating_add(*width)))?;
+    if options.columns.is_empty() && feature_metadata.len() != column_count && widths.iter().any(|width| *width > 1) {
         return Err(ImportError::new(
-            format!("the file has no names for its {count} columns"),
+            format!("the file has no names for its {column_count} columns"),
             "specify them with `--columns FIRST,SECOND,...` in the order used for training",
         ));
     }
-    let default = match feature_metadata.len() == count {
+    // Prefer the names in Sheaf's metadata, then the input names. Empty names only let the user's list be checked for
+    // length.
+    let default_names = match feature_metadata.len() == column_count {
         true => feature_metadata,
         false if options.columns.is_empty() => inputs.iter().map(|input| input.name.clone()).collect(),
-        false => vec![String::new(); count],
+        false => vec![String::new(); column_count],
     };
-    let all_names = options.feature_names(default)?;
+    let all_names = options.feature_names(default_names)?;
     let mut names = all_names.iter().cloned();
     let columns = inputs.iter().zip(widths).map(|(input, width)| {
-        let data_type = match tensor(input).elem_type {
+        let data_type = match tensor_type(input).elem_type {
             element::STRING => FeatureType::Text,
             element::BOOL => FeatureType::Bool,
             _ => FeatureType::Float64,
@@ -159,8 +171,8 @@ fn evaluate_node(
     budget: &mut MemoryBudget,
 ) -> Result<Vec<SymbolicValue>, ImportError> {
     let inputs = node.input.iter().filter(|name| !name.is_empty()).map(|name| {
-        let missing = || ImportError::corrupt(format!("tensor `{name}` is used before it is defined"));
-        let value = values.get(name).ok_or_else(missing)?;
+        let undefined_error = || ImportError::corrupt(format!("tensor `{name}` is used before it is defined"));
+        let value = values.get(name).ok_or_else(undefined_error)?;
         budget.reserve(1, value.estimate_use_bytes())?;
         Ok(value.clone())
     });
@@ -180,6 +192,7 @@ fn evaluate_node(
         (_, inputs) if inputs.iter().any(|value| matches!(value, SymbolicValue::Scores(_) | SymbolicValue::Auxiliary)) => {
             postprocess_scores(node, inputs)
         }
+        // Casts and reshapes are treated as leaving the columns unchanged.
         ("Cast" | "Identity" | "Reshape" | "Flatten" | "Squeeze" | "Unsqueeze", [value, ..]) => Ok(vec![value.clone()]),
         (_, inputs) => Ok(vec![preprocessing::apply_preprocessing(node, &attributes, inputs, budget)?]),
     }
@@ -223,6 +236,7 @@ fn postprocess_scores(node: &NodeProto, inputs: &[SymbolicValue]) -> Result<Vec<
         ("Concat", Some(scores), _) if inputs.iter().any(|value| matches!(value, SymbolicValue::Auxiliary)) => {
             pass_through(scores)
         }
+        // Probabilities that already sum to 1 are not changed by normalization.
         ("Normalizer", Some(scores), _) if scores.link == LinkFunction::Softmax || scores.outputs() == 1 => pass_through(scores),
         ("Sigmoid", Some(scores), _) if scores.outputs() == 1 => {
             let classes = ["0".to_owned(), "1".to_owned()];
@@ -239,8 +253,10 @@ fn postprocess_scores(node: &NodeProto, inputs: &[SymbolicValue]) -> Result<Vec<
         ("Add", Some(scores), Some(constant)) if scores.link == LinkFunction::Identity => {
             pass_through(scores.add_offsets(constant.numbers())?)
         }
+        // This is `1 - p`, the probability of the negative class.
         ("Sub", Some(scores), Some(_)) if scores.link != LinkFunction::Identity => Ok(vec![SymbolicValue::Auxiliary]),
         ("ArgMax", Some(_), _) => Ok(vec![SymbolicValue::Auxiliary]),
+        // A node that reads no scores, only auxiliary outputs, has auxiliary outputs too.
         (_, None, _) => Ok(vec![SymbolicValue::Auxiliary; node.output.len()]),
         _ => Err(unsupported_operator(node, "is not supported after the model")),
     }
@@ -254,11 +270,12 @@ impl SymbolicScores {
         }
     }
 
+    /// Adds a constant to all scores, or one constant to each.
     fn add_offsets(mut self, numbers: &[f64]) -> Result<Self, ImportError> {
         let (ModelParameters::Linear { intercepts: bias, .. } | ModelParameters::Trees { base: bias, .. }) = &mut self.parameters;
         match numbers {
-            [all] => bias.iter_mut().for_each(|bias| *bias += all),
-            each if each.len() == bias.len() => bias.iter_mut().zip(each).for_each(|(bias, x)| *bias += x),
+            [offset] => bias.iter_mut().for_each(|bias| *bias += offset),
+            offsets if offsets.len() == bias.len() => bias.iter_mut().zip(offsets).for_each(|(bias, x)| *bias += x),
             _ => return Err(ImportError::corrupt("the number of added constants does not match the number of scores")),
         }
         Ok(self)
@@ -278,7 +295,7 @@ impl SymbolicScores {
         };
         let model = match self.parameters {
             ModelParameters::Trees { base, trees, single } => {
-                Model::Trees(TreeModel { task, link: self.link, base, trees: trees.to_vec(), single })
+                Model::Trees(TreeModel { task, link: self.link, base, trees: trees.to_vec(), single_precision: single })
             }
             ModelParameters::Linear { intercepts, coefficients } => match (task, self.link, &coefficients[..]) {
                 (PredictionTask::Regression, LinkFunction::Identity, [weights])
@@ -306,7 +323,7 @@ impl SymbolicScores {
             columns: self.columns.to_vec(),
             model,
             classes: self.classes.to_vec(),
-            notes: Vec::new(),
+            warnings: Vec::new(),
         })
     }
 }

@@ -18,14 +18,14 @@ pub fn apply_preprocessing(
     inputs: &[SymbolicValue],
     budget: &mut MemoryBudget,
 ) -> Result<SymbolicValue, ImportError> {
-    let mut out = Vec::new();
+    let mut output_columns = Vec::new();
     let mut push = |column: ImportedFeature| {
         budget.reserve(1, column.estimate_bytes())?;
-        out.push(column);
+        output_columns.push(column);
         Ok::<(), ImportError>(())
     };
-    let mut change_all = |columns: &[ImportedFeature], change: &dyn Fn(usize) -> PreprocessingStep| {
-        columns.iter().enumerate().try_for_each(|(j, column)| push(column.clone().then(change(j))))
+    let mut append_step_to_all = |columns: &[ImportedFeature], step: &dyn Fn(usize) -> PreprocessingStep| {
+        columns.iter().enumerate().try_for_each(|(j, column)| push(column.clone().then(step(j))))
     };
     match (node.op_type.as_str(), inputs) {
         ("Concat" | "FeatureVectorizer", inputs) => {
@@ -40,18 +40,23 @@ pub fn apply_preprocessing(
             if node.op_type == "Gather" && attributes.int("axis", 0) == 0 {
                 return Err(unsupported_operator(node, "selects rows instead of columns"));
             }
-            for place in indices.numbers() {
+            for index in indices.numbers() {
                 // Negative indices count from the end.
-                let at = if *place < 0.0 { place + columns.len() as f64 } else { *place };
-                let column = columns.get(at as usize).filter(|_| at >= 0.0);
-                push(column.ok_or_else(|| width_mismatch(format!("a node selects column {place}"), columns.len()))?.clone())?;
+                let position = if *index < 0.0 { index + columns.len() as f64 } else { *index };
+                let column = columns.get(position as usize).filter(|_| position >= 0.0);
+                push(column.ok_or_else(|| width_mismatch(format!("a node selects column {index}"), columns.len()))?.clone())?;
             }
         }
         ("Scaler", [SymbolicValue::Columns(columns)]) => {
             let (shifts, scales) = (attributes.numbers("offset")?.0, attributes.numbers("scale")?.0);
             let (shifts, scales) = (broadcast(&shifts, columns.len())?, broadcast(&scales, columns.len())?);
-            change_all(columns, &|j| {
-                PreprocessingStep::Scale(AffineScaling { shift: shifts[j], factor: scales[j], divides: false, single: true })
+            append_step_to_all(columns, &|j| {
+                PreprocessingStep::Scale(AffineScaling {
+                    shift: shifts[j],
+                    factor: scales[j],
+                    divides: false,
+                    rounds_to_f32: true,
+                })
             })?;
         }
         ("Imputer", [SymbolicValue::Columns(columns)]) => {
@@ -60,35 +65,35 @@ pub fn apply_preprocessing(
                 return Err(unsupported_operator(node, "replaces values other than NaN, which is not supported"));
             }
             let values = broadcast(&attributes.numbers("imputed_value_floats")?.0, columns.len())?;
-            change_all(columns, &|j| PreprocessingStep::Fill(canonical_float(values[j])))?;
+            append_step_to_all(columns, &|j| PreprocessingStep::Fill(canonical_float(values[j])))?;
         }
         ("Mul" | "Add" | "Sub" | "Div", [SymbolicValue::Columns(columns), SymbolicValue::Constant(constant)]) => {
-            let by = broadcast(constant.numbers(), columns.len())?;
-            let single = matches!(**constant, ConstantTensor::Numbers(_, _, true));
-            change_all(columns, &|j| {
+            let operands = broadcast(constant.numbers(), columns.len())?;
+            let is_f32 = matches!(**constant, ConstantTensor::Numbers(_, _, true));
+            append_step_to_all(columns, &|j| {
                 let (shift, factor) = match node.op_type.as_str() {
-                    "Add" => (-by[j], 1.0),
-                    "Sub" => (by[j], 1.0),
-                    _ => (0.0, by[j]),
+                    "Add" => (-operands[j], 1.0),
+                    "Sub" => (operands[j], 1.0),
+                    _ => (0.0, operands[j]),
                 };
-                PreprocessingStep::Scale(AffineScaling { shift, factor, divides: node.op_type == "Div", single })
+                PreprocessingStep::Scale(AffineScaling { shift, factor, divides: node.op_type == "Div", rounds_to_f32: is_f32 })
             })?;
         }
         ("OneHotEncoder", [SymbolicValue::Columns(columns)]) => {
             let [column] = &columns[..] else { return Err(unsupported_operator(node, "encodes several columns at once")) };
             for name in attributes.labels("cats_strings", "cats_int64s") {
-                let change =
+                let step =
                     PreprocessingStep::Table { numbers: vec![(name, 1.0)], unseen: Some(0.0), missing: Some(0.0), strict: false };
-                push(column.clone().then(change))?;
+                push(column.clone().then(step))?;
             }
         }
         ("LabelEncoder", [SymbolicValue::Columns(columns)]) => {
             let table = read_label_encoder(node, attributes)?;
-            change_all(columns, &|_| table.clone())?;
+            append_step_to_all(columns, &|_| table.clone())?;
         }
         _ => return Err(unsupported_operator(node, "is not supported")),
     }
-    Ok(SymbolicValue::Columns(out.into()))
+    Ok(SymbolicValue::Columns(output_columns.into()))
 }
 
 fn read_label_encoder(node: &NodeProto, attributes: &NodeAttributes<'_>) -> Result<PreprocessingStep, ImportError> {
@@ -104,18 +109,20 @@ fn read_label_encoder(node: &NodeProto, attributes: &NodeAttributes<'_>) -> Resu
     if codes.len() != names.len() || names.is_empty() {
         return Err(unsupported_operator(node, "outputs strings, which is not supported"));
     }
-    let present = |number: f64| (!number.is_nan()).then_some(number);
-    let missing = float_keys.iter().zip(&codes).find(|(key, _)| key.is_nan()).and_then(|(_, code)| present(*code));
-    let is_number_key = |at: usize| !float_keys.get(at).is_some_and(|key| key.is_nan());
-    let numbers = names.into_iter().zip(codes).enumerate().filter(|(at, _)| is_number_key(*at)).map(|(_, pair)| pair).collect();
-    Ok(PreprocessingStep::Table { numbers, unseen: present(unseen), missing, strict: false })
+    let non_nan = |number: f64| (!number.is_nan()).then_some(number);
+    // A NaN key gives the code of missing values, and is not a category.
+    let missing = float_keys.iter().zip(&codes).find(|(key, _)| key.is_nan()).and_then(|(_, code)| non_nan(*code));
+    let is_number_key = |index: usize| !float_keys.get(index).is_some_and(|key| key.is_nan());
+    let numbers =
+        names.into_iter().zip(codes).enumerate().filter(|(index, _)| is_number_key(*index)).map(|(_, pair)| pair).collect();
+    Ok(PreprocessingStep::Table { numbers, unseen: non_nan(unseen), missing, strict: false })
 }
 
 /// Expands a scalar to one value per column, or checks that there already is one value per column.
 fn broadcast(numbers: &[f64], columns: usize) -> Result<Vec<f64>, ImportError> {
     match numbers {
-        [all] => Ok(vec![*all; columns]),
-        each if each.len() == columns => Ok(each.to_vec()),
+        [scalar] => Ok(vec![*scalar; columns]),
+        values if values.len() == columns => Ok(values.to_vec()),
         _ => Err(width_mismatch(format!("a node has {} parameters", numbers.len()), columns)),
     }
 }

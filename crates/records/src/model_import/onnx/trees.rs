@@ -36,23 +36,25 @@ pub fn read_tree_ensemble(
     budget: &mut MemoryBudget,
 ) -> Result<Vec<SymbolicValue>, ImportError> {
     let is_classifier = node.op_type == "TreeEnsembleClassifier";
-    let kind = if is_classifier { "class" } else { "target" };
+    let attribute_prefix = if is_classifier { "class" } else { "target" };
     let classes = attributes.labels("classlabels_strings", "classlabels_int64s");
-    let (thresholds, single) = attributes.numbers("nodes_values")?;
+    let (thresholds, is_f32) = attributes.numbers("nodes_values")?;
     let modes = attributes.strings("nodes_modes");
-    let count = modes.len();
+    let node_count = modes.len();
     let (ids, tree_ids) =
-        (ints_of_length(attributes, "nodes_nodeids", count)?, ints_of_length(attributes, "nodes_treeids", count)?);
-    let (features, true_children) =
-        (ints_of_length(attributes, "nodes_featureids", count)?, ints_of_length(attributes, "nodes_truenodeids", count)?);
-    let false_children = ints_of_length(attributes, "nodes_falsenodeids", count)?;
-    let missing = attributes.ints("nodes_missing_value_tracks_true");
-    let hits = attributes.numbers("nodes_hitrates")?.0;
-    let (weights, _) = attributes.numbers(&format!("{kind}_weights"))?;
-    let leaf_trees = ints_of_length(attributes, &format!("{kind}_treeids"), weights.len())?;
-    let leaf_nodes = ints_of_length(attributes, &format!("{kind}_nodeids"), weights.len())?;
-    let leaf_outputs = ints_of_length(attributes, &format!("{kind}_ids"), weights.len())?;
-    if thresholds.len() != count {
+        (ints_of_length(attributes, "nodes_nodeids", node_count)?, ints_of_length(attributes, "nodes_treeids", node_count)?);
+    let (features, true_children) = (
+        ints_of_length(attributes, "nodes_featureids", node_count)?,
+        ints_of_length(attributes, "nodes_truenodeids", node_count)?,
+    );
+    let false_children = ints_of_length(attributes, "nodes_falsenodeids", node_count)?;
+    let missing_tracks_true = attributes.ints("nodes_missing_value_tracks_true");
+    let hit_rates = attributes.numbers("nodes_hitrates")?.0;
+    let (weights, _) = attributes.numbers(&format!("{attribute_prefix}_weights"))?;
+    let leaf_trees = ints_of_length(attributes, &format!("{attribute_prefix}_treeids"), weights.len())?;
+    let leaf_nodes = ints_of_length(attributes, &format!("{attribute_prefix}_nodeids"), weights.len())?;
+    let leaf_outputs = ints_of_length(attributes, &format!("{attribute_prefix}_ids"), weights.len())?;
+    if thresholds.len() != node_count {
         return Err(ImportError::corrupt("the length of `nodes_values` does not match the number of nodes"));
     }
     // A binary classifier has the scores of one class or of both. With both, only the second class is needed.
@@ -73,7 +75,8 @@ pub fn read_tree_ensemble(
         "SOFTMAX" if !is_binary => LinkFunction::Softmax,
         _ => return Err(unsupported_operator(node, "has an unsupported `post_transform`")),
     };
-    let mut values: HashMap<(i64, i64, usize), f64> = HashMap::new();
+    // Sum the leaf weights by tree ID, node ID and output.
+    let mut leaf_values: HashMap<(i64, i64, usize), f64> = HashMap::new();
     let mut outputs_of_tree: HashMap<i64, BTreeSet<usize>> = HashMap::new();
     for (i, weight) in weights.iter().enumerate() {
         let output = match (is_binary, leaf_outputs[i]) {
@@ -82,16 +85,17 @@ pub fn read_tree_ensemble(
             (false, output) => output as usize,
         };
         outputs_of_tree.entry(leaf_trees[i]).or_default().insert(output);
-        *values.entry((leaf_trees[i], leaf_nodes[i], output)).or_default() += weight;
+        *leaf_values.entry((leaf_trees[i], leaf_nodes[i], output)).or_default() += weight;
     }
-    let mut node_positions: HashMap<(i64, i64), usize> = HashMap::with_capacity(count);
+    // Index the nodes by tree ID and node ID, and find each tree's root position and node count.
+    let mut node_positions: HashMap<(i64, i64), usize> = HashMap::with_capacity(node_count);
     let mut roots: BTreeMap<i64, (usize, usize)> = BTreeMap::new();
-    for (at, (id, tree_id)) in ids.iter().zip(tree_ids).enumerate() {
-        node_positions.insert((*tree_id, *id), at);
+    for (position, (id, tree_id)) in ids.iter().zip(tree_ids).enumerate() {
+        node_positions.insert((*tree_id, *id), position);
         // The first node of a tree is its root.
-        roots.entry(*tree_id).or_insert((at, 0)).1 += 1;
+        roots.entry(*tree_id).or_insert((position, 0)).1 += 1;
     }
-    let average = match attributes.string("aggregate_function").as_str() {
+    let leaf_scale = match attributes.string("aggregate_function").as_str() {
         "" | "SUM" => 1.0,
         "AVERAGE" => 1.0 / roots.len().max(1) as f64,
         _ => return Err(unsupported_operator(node, "aggregates its trees with MIN or MAX, which is not supported")),
@@ -104,21 +108,21 @@ pub fn read_tree_ensemble(
         // A tree of a forest adds to all classes, and a boosted tree to one.
         for output in outputs_of_tree.remove(tree_id).unwrap_or_default() {
             budget.reserve(*nodes, NODE_BYTES)?;
-            let read_node = |at: usize| {
-                let cover = hits.get(at).copied().unwrap_or(0.0);
-                let (yes, no) = (|| child(true_children[at]), || child(false_children[at]));
+            let read_node = |position: usize| {
+                let cover = hit_rates.get(position).copied().unwrap_or(0.0);
+                let (yes, no) = (|| child(true_children[position]), || child(false_children[position]));
                 // Normalize the comparison to `x <= bound`, and note whether that leads to the true child.
-                let threshold = thresholds[at];
-                let below = if single { f64::from((threshold as f32).next_down()) } else { threshold.next_down() };
-                let (bound, left_is_true) = match modes[at].as_str() {
+                let threshold = thresholds[position];
+                let previous_float = if is_f32 { f64::from((threshold as f32).next_down()) } else { threshold.next_down() };
+                let (bound, left_is_true) = match modes[position].as_str() {
                     "LEAF" => {
-                        let value = values.get(&(*tree_id, ids[at], output)).copied().unwrap_or(0.0) * average;
+                        let value = leaf_values.get(&(*tree_id, ids[position], output)).copied().unwrap_or(0.0) * leaf_scale;
                         return Ok(ImportedNode::Leaf { value, cover, rows: 0 });
                     }
                     "BRANCH_LEQ" => (threshold, true),
-                    "BRANCH_LT" => (below, true),
+                    "BRANCH_LT" => (previous_float, true),
                     "BRANCH_GT" => (threshold, false),
-                    "BRANCH_GTE" => (below, false),
+                    "BRANCH_GTE" => (previous_float, false),
                     _ => {
                         return Err(unsupported_operator(
                             node,
@@ -127,16 +131,16 @@ pub fn read_tree_ensemble(
                         ));
                     }
                 };
-                let missing_yes = missing.get(at) == Some(&1);
+                let missing_goes_true = missing_tracks_true.get(position) == Some(&1);
                 let (left, right) = if left_is_true { (yes()?, no()?) } else { (no()?, yes()?) };
-                let feature = u32::try_from(features[at]).ok().filter(|feature| (*feature as usize) < columns.len());
-                let feature =
-                    feature.ok_or_else(|| width_mismatch(format!("a tree splits on feature {}", features[at]), columns.len()))?;
+                let feature = u32::try_from(features[position]).ok().filter(|feature| (*feature as usize) < columns.len());
+                let feature = feature
+                    .ok_or_else(|| width_mismatch(format!("a tree splits on feature {}", features[position]), columns.len()))?;
                 let rule = ImportedSplitRule::AtMost(bound);
                 Ok(ImportedNode::Split(ImportedSplit {
                     feature,
                     rule,
-                    missing_left: missing_yes == left_is_true,
+                    missing_left: missing_goes_true == left_is_true,
                     left,
                     right,
                     gain: 0.0,
@@ -147,13 +151,14 @@ pub fn read_tree_ensemble(
         }
     }
     let mut base = attributes.numbers("base_values")?.0;
+    // A binary classifier may have a base value for each class, of which the last is the positive class's.
     if base.len() != outputs {
         base = vec![base.last().copied().unwrap_or(0.0); outputs];
     }
-    let part = ModelParameters::Trees { base, trees: nodes::interleave_outputs(trees, outputs)?.into(), single };
+    let parameters = ModelParameters::Trees { base, trees: nodes::interleave_outputs(trees, outputs)?.into(), single: is_f32 };
     let scores = SymbolicValue::Scores(Box::new(SymbolicScores {
         columns: Rc::clone(columns),
-        parameters: part,
+        parameters,
         link,
         classes: classes.into(),
     }));

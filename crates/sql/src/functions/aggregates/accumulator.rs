@@ -19,11 +19,11 @@ impl AccumulatorFactory for ExactAccumulatorFactory {
     type Output = Box<dyn Accumulator>;
 
     fn unary<S: AccumulatorSums<1>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
-        Box::new(ExactAccumulator { sums: S::default(), level: SimdLevel::detect(), evaluate })
+        Box::new(ExactAccumulator { sums: S::default(), instruction_set: SimdLevel::detect(), evaluate })
     }
 
     fn binary<S: AccumulatorSums<2>>(self, evaluate: FinalizeFn<S>) -> Self::Output {
-        Box::new(ExactAccumulator { sums: S::default(), level: SimdLevel::detect(), evaluate })
+        Box::new(ExactAccumulator { sums: S::default(), instruction_set: SimdLevel::detect(), evaluate })
     }
 }
 
@@ -31,14 +31,14 @@ impl AccumulatorFactory for ExactAccumulatorFactory {
 #[derive(Debug)]
 struct ExactAccumulator<S, const C: usize> {
     sums: S,
-    level: SimdLevel,
+    instruction_set: SimdLevel,
     evaluate: FinalizeFn<S>,
 }
 
 impl<S: AccumulatorSums<C>, const C: usize> Accumulator for ExactAccumulator<S, C> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let columns = AggregateInput::<C>::new(values, None)?.columns();
-        self.sums.add_columns(self.level, columns.each_ref().map(|c| &**c));
+        self.sums.add_columns(self.instruction_set, columns.each_ref().map(|c| &**c));
         Ok(())
     }
 

@@ -51,9 +51,9 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAcc
         total_num_groups: usize,
     ) -> Result<()> {
         self.sums.resize_with(total_num_groups, S::default);
-        let (sums, mut heap) = (self.sums.as_mut_slice(), 0);
-        AggregateInput::<C>::new(values, filter)?.for_each(|i, row| heap += sums[group_indices[i]].add(row));
-        self.heap_bytes += heap;
+        let (sums, mut added_heap_bytes) = (self.sums.as_mut_slice(), 0);
+        AggregateInput::<C>::new(values, filter)?.for_each(|i, row| added_heap_bytes += sums[group_indices[i]].add(row));
+        self.heap_bytes += added_heap_bytes;
         Ok(())
     }
 

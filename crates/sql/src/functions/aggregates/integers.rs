@@ -28,9 +28,9 @@ fn to_decimal_fields(arguments: &[FieldRef]) -> Vec<FieldRef> {
 /// Calls `make` with the argument and return types changed to decimals. Returns its result and the original return
 /// type.
 fn over_decimals<T>(args: AccumulatorArgs, make: impl FnOnce(AccumulatorArgs) -> Result<T>) -> Result<(T, DataType)> {
-    let (to, fields) = (args.return_field.data_type().clone(), to_decimal_fields(args.expr_fields));
+    let (result_type, fields) = (args.return_field.data_type().clone(), to_decimal_fields(args.expr_fields));
     let return_field = Arc::new(Field::new(args.return_field.name(), SUM_TYPE, true));
-    Ok((make(AccumulatorArgs { return_field, expr_fields: &fields, ..args })?, to))
+    Ok((make(AccumulatorArgs { return_field, expr_fields: &fields, ..args })?, result_type))
 }
 
 /// Returns an overflow-checked accumulator that wraps the decimal accumulator created by `make`.
@@ -38,14 +38,14 @@ pub(super) fn accumulator(
     args: AccumulatorArgs,
     make: impl FnOnce(AccumulatorArgs) -> Result<Box<dyn Accumulator>>,
 ) -> Result<Box<dyn Accumulator>> {
-    let (sums, to) = over_decimals(args, make)?;
-    Ok(Box::new(CheckedIntegerSum { sums, result_type: to }))
+    let (sums, result_type) = over_decimals(args, make)?;
+    Ok(Box::new(CheckedIntegerSum { sums, result_type }))
 }
 
 /// Returns an overflow-checked `GroupsAccumulator`. See [`accumulator`].
 pub(super) fn groups_accumulator(builtin: &AggregateUDF, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-    let (sums, to) = over_decimals(args, |args| builtin.create_groups_accumulator(args))?;
-    Ok(Box::new(CheckedIntegerSum { sums, result_type: to }))
+    let (sums, result_type) = over_decimals(args, |args| builtin.create_groups_accumulator(args))?;
+    Ok(Box::new(CheckedIntegerSum { sums, result_type }))
 }
 
 /// Returns the fields of the partial state.
@@ -117,9 +117,9 @@ impl GroupsAccumulator for CheckedIntegerSum<Box<dyn GroupsAccumulator>> {
         values: &[ArrayRef],
         group_indices: &[usize],
         filter: Option<&BooleanArray>,
-        groups: usize,
+        total_num_groups: usize,
     ) -> Result<()> {
-        self.sums.update_batch(&cast_to_decimals(values)?, group_indices, filter, groups)
+        self.sums.update_batch(&cast_to_decimals(values)?, group_indices, filter, total_num_groups)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
@@ -131,8 +131,8 @@ impl GroupsAccumulator for CheckedIntegerSum<Box<dyn GroupsAccumulator>> {
         self.sums.state(emit_to)
     }
 
-    fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], groups: usize) -> Result<()> {
-        self.sums.merge_batch(values, group_indices, groups)
+    fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
+        self.sums.merge_batch(values, group_indices, total_num_groups)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {

@@ -48,7 +48,7 @@ impl<'a, const C: usize> AggregateInput<'a, C> {
     pub fn for_each(&self, mut call: impl FnMut(usize, [f64; C])) {
         match &self.selected {
             None => (0..self.len()).for_each(|i| call(i, self.row(i))),
-            Some(counted) => counted.valid_indices().for_each(|i| call(i, self.row(i))),
+            Some(mask) => mask.valid_indices().for_each(|i| call(i, self.row(i))),
         }
     }
 
@@ -61,7 +61,7 @@ impl<'a, const C: usize> AggregateInput<'a, C> {
     pub fn columns(&self) -> [Cow<'a, [f64]>; C] {
         match &self.selected {
             None => self.columns.map(Cow::Borrowed),
-            Some(counted) => self.columns.map(|c| Cow::Owned(counted.valid_indices().map(|i| c[i]).collect())),
+            Some(mask) => self.columns.map(|c| Cow::Owned(mask.valid_indices().map(|i| c[i]).collect())),
         }
     }
 }

@@ -22,8 +22,8 @@ impl SlidingDistinct {
 
 /// Returns the non-null values for which `keep` returns true. `keep` is called in row order.
 fn select(values: &ArrayRef, mut keep: impl FnMut(ScalarValue) -> bool) -> Result<ArrayRef> {
-    let kept = (0..values.len()).map(|row| Ok(values.is_valid(row) && keep(ScalarValue::try_from_array(values, row)?)));
-    Ok(filter(values, &BooleanArray::from(kept.collect::<Result<Vec<bool>>>()?))?)
+    let mask = (0..values.len()).map(|row| Ok(values.is_valid(row) && keep(ScalarValue::try_from_array(values, row)?)));
+    Ok(filter(values, &BooleanArray::from(mask.collect::<Result<Vec<bool>>>()?))?)
 }
 
 impl Accumulator for SlidingDistinct {

@@ -9,17 +9,26 @@ use sheaf_learn::reproducible::{CovarianceState, ExactAggregate, ProjectedState,
 pub(super) enum AggregateStatistic {
     Sum,
     Mean,
-    Variance { sample: bool },
-    Deviation { sample: bool },
-    Covariance { sample: bool },
+    Variance {
+        sample: bool,
+    },
+    StdDev {
+        sample: bool,
+    },
+    Covariance {
+        sample: bool,
+    },
     Correlation,
     Slope,
     Intercept,
-    Determination,
+    RSquared,
     MeanX,
     MeanY,
+    /// The sum of squared deviations of `x` (`regr_sxx`).
     SquaresX,
+    /// The sum of squared deviations of `y` (`regr_syy`).
     SquaresY,
+    /// The sum of products of the deviations of `x` and `y` (`regr_sxy`).
     Products,
 }
 
@@ -53,14 +62,14 @@ impl AggregateStatistic {
             Self::Mean => factory.unary(SumState::mean),
             Self::Variance { sample: true } => factory.unary(|s: &VarianceState| s.variance(true)),
             Self::Variance { sample: false } => factory.unary(|s: &VarianceState| s.variance(false)),
-            Self::Deviation { sample: true } => factory.unary(|s: &VarianceState| s.std_dev(true)),
-            Self::Deviation { sample: false } => factory.unary(|s: &VarianceState| s.std_dev(false)),
+            Self::StdDev { sample: true } => factory.unary(|s: &VarianceState| s.std_dev(true)),
+            Self::StdDev { sample: false } => factory.unary(|s: &VarianceState| s.std_dev(false)),
             Self::Covariance { sample: true } => factory.binary(|s: &CovarianceState| s.covariance(true)),
             Self::Covariance { sample: false } => factory.binary(|s: &CovarianceState| s.covariance(false)),
             Self::Correlation => factory.binary(RegressionState::correlation),
             Self::Slope => factory.binary(RegressionState::slope),
             Self::Intercept => factory.binary(RegressionState::intercept),
-            Self::Determination => factory.binary(RegressionState::r_squared),
+            Self::RSquared => factory.binary(RegressionState::r_squared),
             Self::MeanX => factory.binary(|s: &ProjectedState<SumState, X>| s.0.mean()),
             Self::MeanY => factory.binary(|s: &ProjectedState<SumState, Y>| s.0.mean()),
             Self::SquaresX => factory.binary(|s: &ProjectedState<VarianceState, X>| s.0.squares()),

@@ -16,17 +16,18 @@ use super::range_aggregates::RangeAggregator;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MarkedRow {
     pub(super) slot: EntitySlot,
-    pub(super) at: i64,
+    /// The row's `ORDER BY` position.
+    pub(super) time: i64,
     /// The row's index among the marked rows.
     pub(super) row: u32,
 }
 
 /// An iterator that yields one result batch per bucket.
 pub(super) struct BucketResults {
-    pub(super) shape: Arc<MarkedWindowSpec>,
+    pub(super) spec: Arc<MarkedWindowSpec>,
     pub(super) _memory: MemoryReservation,
     pub(super) runs: Vec<PartitionedRun>,
-    pub(super) marked: RecordBatch,
+    pub(super) marked_batch: RecordBatch,
     /// The marked rows that remain to be processed, sorted by slot and time.
     pub(super) pending: std::vec::IntoIter<MarkedRow>,
 }
@@ -35,10 +36,11 @@ impl Iterator for BucketResults {
     type Item = Result<RecordBatch>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let rest = self.pending.as_slice();
-        let bucket = rest.first()?.slot.bucket();
-        let count = rest.partition_point(|row| row.slot.bucket() == bucket);
-        let batch = self.evaluate_bucket(&rest[..count]);
+        let remaining_rows = self.pending.as_slice();
+        let bucket = remaining_rows.first()?.slot.bucket();
+        let count = remaining_rows.partition_point(|row| row.slot.bucket() == bucket);
+        let batch = self.evaluate_bucket(&remaining_rows[..count]);
+        // Advance past the rows of this bucket.
         self.pending.nth(count - 1);
         Some(batch)
     }
@@ -47,41 +49,51 @@ impl Iterator for BucketResults {
 impl BucketResults {
     /// Returns the marked rows of one bucket with their window results appended.
     fn evaluate_bucket(&self, marked_rows: &[MarkedRow]) -> Result<RecordBatch> {
-        let (shape, frames, last) = (&self.shape, &self.shape.windows.frames, marked_rows[marked_rows.len() - 1].slot);
-        let bucket = SortedBucket::from_runs(&self.runs, last)?;
-        let spans = self.frame_bounds(&bucket, marked_rows);
-        let mut found: Vec<(usize, ArrayRef)> = Vec::new();
+        let (spec, frames, last_slot) = (&self.spec, &self.spec.windows.frames, marked_rows[marked_rows.len() - 1].slot);
+        let bucket = SortedBucket::from_runs(&self.runs, last_slot)?;
+        let bounds = self.frame_bounds(&bucket, marked_rows);
+        let mut results: Vec<(usize, ArrayRef)> = Vec::new();
+        // Evaluate the calls grouped by argument, so that they share one aggregator, and then restore the order of the
+        // calls.
         for (argument, column) in bucket.arguments.iter().enumerate() {
             let mut column = RangeAggregator::new(column);
-            for (at, call) in shape.windows.calls.iter().enumerate().filter(|(at, _)| shape.argument_indices[*at] == argument) {
-                found.push((at, column.evaluate(call, &spans[call.frame], frames[call.frame].start.is_none())?));
+            for (call_index, call) in
+                spec.windows.calls.iter().enumerate().filter(|(call_index, _)| spec.argument_indices[*call_index] == argument)
+            {
+                results.push((call_index, column.evaluate(call, &bounds[call.frame], frames[call.frame].start.is_none())?));
             }
         }
-        found.sort_by_key(|(call, _)| *call);
+        results.sort_by_key(|(call, _)| *call);
         let rows = UInt32Array::from_iter_values(marked_rows.iter().map(|marked_rows| marked_rows.row));
-        let mut columns = take_arrays(self.marked.columns(), &rows, None)?;
-        columns.extend(found.into_iter().map(|(_, column)| column));
-        Ok(RecordBatch::try_new(Arc::clone(&shape.output), columns)?)
+        let mut columns = take_arrays(self.marked_batch.columns(), &rows, None)?;
+        columns.extend(results.into_iter().map(|(_, column)| column));
+        Ok(RecordBatch::try_new(Arc::clone(&spec.output), columns)?)
     }
 
     /// Returns the bounds of each frame for each marked row, found by binary search.
     fn frame_bounds(&self, bucket: &SortedBucket, marked_rows: &[MarkedRow]) -> Vec<Vec<FrameBounds>> {
-        let (order, frames) = (&self.shape.order, &self.shape.windows.frames);
-        let mut all: Vec<Vec<FrameBounds>> = Vec::new();
+        let (order, frames) = (&self.spec.order, &self.spec.windows.frames);
+        let mut bounds_by_frame: Vec<Vec<FrameBounds>> = Vec::new();
         for frame in frames {
             // Most frames have the same end offset, so reuse the end bounds of an earlier frame.
-            let same_end = frames.iter().zip(&all).find(|(other, _)| other.end == frame.end).map(|(_, spans)| spans);
-            let span = |(at, row): (usize, &MarkedRow)| {
+            let same_end = frames
+                .iter()
+                .zip(&bounds_by_frame)
+                .find(|(other, _)| other.end == frame.end)
+                .map(|(_, earlier_bounds)| earlier_bounds);
+            let row_bounds = |(at, row): (usize, &MarkedRow)| {
                 let entity_rows = bucket.rows(row.slot);
-                let (times, last) = (&bucket.at[entity_rows.clone()], order.before(row.at, frame.end));
-                let to =
-                    same_end.map_or_else(|| entity_rows.start + times.partition_point(|at| *at <= last), |spans| spans[at].to);
-                let first = frame.start.map(|by| order.before(row.at, by));
+                let (times, last) = (&bucket.times[entity_rows.clone()], order.before(row.time, frame.end));
+                let to = same_end.map_or_else(
+                    || entity_rows.start + times.partition_point(|at| *at <= last),
+                    |earlier_bounds| earlier_bounds[at].end,
+                );
+                let first = frame.start.map(|offset| order.before(row.time, offset));
                 let from = entity_rows.start + first.map_or(0, |first| times.partition_point(|at| *at < first));
-                FrameBounds { from: from.min(to), to }
+                FrameBounds { start: from.min(to), end: to }
             };
-            all.push(marked_rows.iter().enumerate().map(span).collect());
+            bounds_by_frame.push(marked_rows.iter().enumerate().map(row_bounds).collect());
         }
-        all
+        bounds_by_frame
     }
 }

@@ -44,7 +44,7 @@ impl EntitySlot {
 /// A run of events, grouped by bucket.
 pub(super) struct PartitionedRun {
     slots: Vec<EntitySlot>,
-    at: Vec<i64>,
+    times: Vec<i64>,
     arguments: Vec<ArrayRef>,
     /// The start offset of each bucket, followed by the end of the last.
     starts: Vec<u32>,
@@ -54,7 +54,7 @@ pub(super) struct PartitionedRun {
 pub(super) struct SortedBucket {
     /// The start offset of each entity's events, followed by the end of the last.
     starts: Vec<u32>,
-    pub(super) at: Vec<i64>,
+    pub(super) times: Vec<i64>,
     pub(super) arguments: Vec<ArrayRef>,
 }
 
@@ -62,8 +62,9 @@ pub(super) struct SortedBucket {
 fn class_offsets(classes: impl Iterator<Item = usize>, count: usize) -> Vec<u32> {
     let mut starts = vec![0u32; count + 1];
     classes.for_each(|class| starts[class] += 1);
-    let mut before = 0;
-    starts.iter_mut().for_each(|start| (*start, before) = (before, before + *start));
+    let mut total = 0;
+    // Turn the counts into an exclusive prefix sum.
+    starts.iter_mut().for_each(|start| (*start, total) = (total, total + *start));
     starts
 }
 
@@ -75,48 +76,50 @@ fn next_position(cursors: &mut [u32], class: usize) -> usize {
 
 /// Concatenates the corresponding columns of `parts`.
 pub(super) fn concat_columns(parts: &[Vec<ArrayRef>]) -> Result<Vec<ArrayRef>> {
-    let column = |at: usize| Ok(concat(&parts.iter().map(|part| part[at].as_ref()).collect::<Vec<&dyn Array>>())?);
+    let column = |index: usize| Ok(concat(&parts.iter().map(|part| part[index].as_ref()).collect::<Vec<&dyn Array>>())?);
     (0..parts.first().map_or(0, Vec::len)).map(column).collect()
 }
 
 impl PartitionedRun {
     /// Groups events by bucket. Drops events without a slot, and events whose arguments are all null, which no function
     /// would count.
-    pub(super) fn new(slots: &mut [EntitySlot], at: &[i64], arguments: &[ArrayRef]) -> Result<Self> {
+    pub(super) fn new(slots: &mut [EntitySlot], times: &[i64], arguments: &[ArrayRef]) -> Result<Self> {
         let nulls: Option<Vec<NullBuffer>> = arguments.iter().map(|argument| argument.logical_nulls()).collect();
         if let Some(any_valid) =
-            nulls.and_then(|all| all.into_iter().map(NullBuffer::into_inner).reduce(|some, more| &some | &more))
+            nulls.and_then(|buffers| buffers.into_iter().map(NullBuffer::into_inner).reduce(|left, right| &left | &right))
         {
             (!&any_valid).set_indices().for_each(|row| slots[row] = EntitySlot::NONE);
         }
-        let starts = class_offsets(slots.iter().map(|seat| seat.bucket()), MAX_BUCKETS + 1);
+        let starts = class_offsets(slots.iter().map(|slot| slot.bucket()), MAX_BUCKETS + 1);
         let (mut cursors, mut order) = (starts.clone(), vec![0u32; slots.len()]);
-        (0..).zip(&*slots).for_each(|(row, seat)| order[next_position(&mut cursors, seat.bucket())] = row);
+        (0..).zip(&*slots).for_each(|(row, slot)| order[next_position(&mut cursors, slot.bucket())] = row);
+        // Drop the events without a slot, which were sorted into the last bucket.
         order.truncate(starts[MAX_BUCKETS] as usize);
-        let (slots, at) = order.iter().map(|row| (slots[*row as usize], at[*row as usize])).unzip();
-        Ok(Self { slots, at, arguments: take_arrays(arguments, &UInt32Array::from(order), None)?, starts })
+        let (slots, times) = order.iter().map(|row| (slots[*row as usize], times[*row as usize])).unzip();
+        Ok(Self { slots, times, arguments: take_arrays(arguments, &UInt32Array::from(order), None)?, starts })
     }
 }
 
 impl SortedBucket {
-    /// Collects one bucket from all runs and sorts it. `last` is the bucket's last slot.
-    pub(super) fn from_runs(runs: &[PartitionedRun], last: EntitySlot) -> Result<Self> {
-        let rows = |run: &PartitionedRun| run.starts[last.bucket()] as usize..run.starts[last.bucket() + 1] as usize;
+    /// Collects one bucket from all runs and sorts it. `last_slot` is the bucket's last slot.
+    pub(super) fn from_runs(runs: &[PartitionedRun], last_slot: EntitySlot) -> Result<Self> {
+        let rows = |run: &PartitionedRun| run.starts[last_slot.bucket()] as usize..run.starts[last_slot.bucket() + 1] as usize;
         let slots = runs.iter().map(|run| &run.slots[rows(run)]).collect::<Vec<_>>().concat();
-        let unsorted_times = runs.iter().map(|run| &run.at[rows(run)]).collect::<Vec<_>>().concat();
-        let part = |run: &PartitionedRun| run.arguments.iter().map(|all| all.slice(rows(run).start, rows(run).len())).collect();
-        let arguments = concat_columns(&runs.iter().map(part).collect::<Vec<_>>())?;
-        let starts = class_offsets(slots.iter().map(|seat| seat.index()), last.index() + 1);
-        let (mut cursors, mut at, mut order) = (starts.clone(), vec![0; unsorted_times.len()], vec![0; unsorted_times.len()]);
+        let unsorted_times = runs.iter().map(|run| &run.times[rows(run)]).collect::<Vec<_>>().concat();
+        let slice_arguments =
+            |run: &PartitionedRun| run.arguments.iter().map(|column| column.slice(rows(run).start, rows(run).len())).collect();
+        let arguments = concat_columns(&runs.iter().map(slice_arguments).collect::<Vec<_>>())?;
+        let starts = class_offsets(slots.iter().map(|slot| slot.index()), last_slot.index() + 1);
+        let (mut cursors, mut times, mut order) = (starts.clone(), vec![0; unsorted_times.len()], vec![0; unsorted_times.len()]);
         // Distribute the events to their entities in approximate time order, then finish sorting each entity's events.
         for row in approximate_time_order(&unsorted_times) {
             let position = next_position(&mut cursors, slots[row as usize].index());
-            (at[position], order[position]) = (unsorted_times[row as usize], row);
+            (times[position], order[position]) = (unsorted_times[row as usize], row);
         }
-        for range in starts.windows(2).map(|ends| ends[0] as usize..ends[1] as usize) {
-            sort_nearly_sorted(&mut at[range.clone()], &mut order[range]);
+        for range in starts.windows(2).map(|bounds| bounds[0] as usize..bounds[1] as usize) {
+            sort_nearly_sorted(&mut times[range.clone()], &mut order[range]);
         }
-        Ok(Self { starts, at, arguments: take_arrays(&arguments, &UInt32Array::from(order), None)? })
+        Ok(Self { starts, times, arguments: take_arrays(&arguments, &UInt32Array::from(order), None)? })
     }
 
     /// Returns the row range of an entity's events.
@@ -127,32 +130,34 @@ impl SortedBucket {
 
 /// Returns the row indices in approximate time order, using a counting sort on the highest bits in which the times
 /// differ.
-fn approximate_time_order(at: &[i64]) -> Vec<u32> {
-    let (first, last) = at.iter().fold((i64::MAX, i64::MIN), |(first, last), at| (first.min(*at), last.max(*at)));
-    let bits = (at.len() / 4).max(2).ilog2().min(MAX_RADIX_BITS);
-    let dropped = (u64::BITS - last.abs_diff(first).leading_zeros()).saturating_sub(bits);
-    let class = |at: &i64| (at.wrapping_sub(first) as u64 >> dropped) as usize;
-    let (mut cursors, mut order) = (class_offsets(at.iter().map(class), 1 << bits), vec![0; at.len()]);
-    (0..).zip(at).for_each(|(row, at)| order[next_position(&mut cursors, class(at))] = row);
+fn approximate_time_order(times: &[i64]) -> Vec<u32> {
+    let (min_time, max_time) =
+        times.iter().fold((i64::MAX, i64::MIN), |(min_time, max_time), times| (min_time.min(*times), max_time.max(*times)));
+    // Use about one class per four events.
+    let radix_bits = (times.len() / 4).max(2).ilog2().min(MAX_RADIX_BITS);
+    let shift = (u64::BITS - max_time.abs_diff(min_time).leading_zeros()).saturating_sub(radix_bits);
+    let class = |times: &i64| (times.wrapping_sub(min_time) as u64 >> shift) as usize;
+    let (mut cursors, mut order) = (class_offsets(times.iter().map(class), 1 << radix_bits), vec![0; times.len()]);
+    (0..).zip(times).for_each(|(row, times)| order[next_position(&mut cursors, class(times))] = row);
     order
 }
 
 /// Sorts nearly sorted times, and `rows` along with them. Uses insertion sort, and falls back to a general sort after
 /// too many moves.
-fn sort_nearly_sorted(at: &mut [i64], rows: &mut [u32]) {
-    let (mut moves, mut done) = (0, 0);
-    while let Some(more) = at[done..].windows(2).position(|pair| pair[0] > pair[1]) {
-        done += more + 1;
-        let mut position = done;
-        while position > 0 && at[position - 1] > at[position] {
-            at.swap(position - 1, position);
+fn sort_nearly_sorted(times: &mut [i64], rows: &mut [u32]) {
+    let (mut moves, mut sorted_end) = (0, 0);
+    while let Some(offset) = times[sorted_end..].windows(2).position(|pair| pair[0] > pair[1]) {
+        sorted_end += offset + 1;
+        let mut position = sorted_end;
+        while position > 0 && times[position - 1] > times[position] {
+            times.swap(position - 1, position);
             rows.swap(position - 1, position);
             (position, moves) = (position - 1, moves + 1);
         }
-        if moves > MAX_MOVES_PER_EVENT * at.len() {
-            let mut both: Vec<(i64, u32)> = at.iter().copied().zip(rows.iter().copied()).collect();
-            both.sort_unstable_by_key(|(at, _)| *at);
-            return both.into_iter().enumerate().for_each(|(position, event)| (at[position], rows[position]) = event);
+        if moves > MAX_MOVES_PER_EVENT * times.len() {
+            let mut events: Vec<(i64, u32)> = times.iter().copied().zip(rows.iter().copied()).collect();
+            events.sort_unstable_by_key(|(times, _)| *times);
+            return events.into_iter().enumerate().for_each(|(position, event)| (times[position], rows[position]) = event);
         }
     }
 }
@@ -170,23 +175,24 @@ mod tests {
     /// Covers evenly spread times, times clustered between two extreme outliers, and identical times.
     #[test]
     fn buckets_are_sorted_for_any_time_distribution() {
-        let spreads: [fn(i64) -> i64; 3] = [|n| n * 7919 % 1009, |n| [i64::MIN, i64::MAX, -n, -n, -n][n as usize % 5], |_| 5];
+        let distributions: [fn(i64) -> i64; 3] =
+            [|n| n * 7919 % 1009, |n| [i64::MIN, i64::MAX, -n, -n, -n][n as usize % 5], |_| 5];
         let slots = [EntitySlot::new(1, 0), EntitySlot::new(0, 1), EntitySlot::NONE, EntitySlot::new(0, 0)];
         let (seat, value) = (|n: i64| slots[n as usize % 4], |n: i64| (n % 7 > 0).then_some(n));
-        for time in spreads {
+        for time in distributions {
             let run = |rows: Range<i64>| {
-                let (mut slots, at): (Vec<EntitySlot>, Vec<i64>) = rows.clone().map(|n| (seat(n), time(n))).unzip();
-                PartitionedRun::new(&mut slots, &at, &[Arc::new(rows.map(value).collect::<Int64Array>())]).unwrap()
+                let (mut slots, times): (Vec<EntitySlot>, Vec<i64>) = rows.clone().map(|n| (seat(n), time(n))).unzip();
+                PartitionedRun::new(&mut slots, &times, &[Arc::new(rows.map(value).collect::<Int64Array>())]).unwrap()
             };
             let runs = [run(0..1), run(1..700), run(700..2000)];
             for slot in slots.into_iter().filter(|slot| *slot != EntitySlot::NONE) {
                 let bucket = SortedBucket::from_runs(&runs, EntitySlot::new(slot.bucket(), 1)).unwrap();
                 let (rows, values) = (bucket.rows(slot), bucket.arguments[0].as_primitive::<Int64Type>().values());
-                assert!(bucket.at[rows.clone()].is_sorted());
-                assert!(rows.clone().all(|row| bucket.at[row] == time(values[row])));
-                let mut found = values[rows].to_vec();
-                found.sort_unstable();
-                assert_eq!(found, (0..2000).filter(|n| seat(*n) == slot).filter_map(value).collect::<Vec<_>>());
+                assert!(bucket.times[rows.clone()].is_sorted());
+                assert!(rows.clone().all(|row| bucket.times[row] == time(values[row])));
+                let mut actual = values[rows].to_vec();
+                actual.sort_unstable();
+                assert_eq!(actual, (0..2000).filter(|n| seat(*n) == slot).filter_map(value).collect::<Vec<_>>());
             }
         }
     }

@@ -45,12 +45,15 @@ pub(super) enum WindowAggregate {
 }
 
 impl WindowCall {
+    /// Converts a DataFusion window expression. Returns `None` if it cannot be computed incrementally.
     pub(super) fn from_window_expr(call: &dyn WindowExpr, frame: usize, schema: &Schema) -> Option<Self> {
-        let any = call.as_any();
-        let plain = any.downcast_ref::<PlainAggregateWindowExpr>().map(PlainAggregateWindowExpr::get_aggregate_expr);
-        let sliding = any.downcast_ref::<SlidingAggregateWindowExpr>().map(SlidingAggregateWindowExpr::get_aggregate_expr);
+        let any_expr = call.as_any();
+        let plain = any_expr.downcast_ref::<PlainAggregateWindowExpr>().map(PlainAggregateWindowExpr::get_aggregate_expr);
+        let sliding = any_expr.downcast_ref::<SlidingAggregateWindowExpr>().map(SlidingAggregateWindowExpr::get_aggregate_expr);
         let aggregate = plain.or(sliding)?;
         // The SQL rewrite rules have already folded any FILTER clause into the argument.
+        //
+        // Only calls with one argument and without IGNORE NULLS or ORDER BY are supported.
         let plain = !aggregate.ignore_nulls() && aggregate.order_bys().is_empty();
         let mut arguments = aggregate.expressions();
         let argument = arguments.pop().filter(|_| plain && arguments.is_empty())?;
@@ -60,13 +63,13 @@ impl WindowCall {
 
     /// Returns the state before the first row.
     pub(super) fn initial_state(&self) -> WindowCallState {
-        let span = FrameBounds::default();
+        let last_frame = FrameBounds::default();
         WindowCallState {
-            span,
+            last_frame,
             totals: RunningTotals::default(),
             candidates: VecDeque::new(),
-            best: None,
-            values: ValueCounts::default(),
+            saved_extremum: None,
+            value_counts: ValueCounts::default(),
         }
     }
 }
@@ -75,16 +78,16 @@ impl WindowAggregate {
     fn from_aggregate(aggregate: &AggregateFunctionExpr, argument: &DataType) -> Option<Self> {
         let result_type = aggregate.field().data_type().clone();
         match (aggregate.fun().name(), argument) {
-            ("count", kind) if aggregate.is_distinct() => {
-                ComparisonKeys::supports(kind).then_some(WindowAggregate::CountDistinct)
+            ("count", data_type) if aggregate.is_distinct() => {
+                ComparisonKeys::supports(data_type).then_some(WindowAggregate::CountDistinct)
             }
             _ if aggregate.is_distinct() => None,
             ("count", _) => Some(WindowAggregate::Count),
             ("sum", DataType::Float64) => Some(WindowAggregate::FloatSum),
             ("avg", DataType::Float64) => Some(WindowAggregate::Mean),
             ("sum", DataType::Int64) if result_type == DataType::Int64 => Some(WindowAggregate::IntegerSum),
-            ("min", kind) if result_type == *kind && ComparisonKeys::supports(kind) => Some(WindowAggregate::Min),
-            ("max", kind) if result_type == *kind && ComparisonKeys::supports(kind) => Some(WindowAggregate::Max),
+            ("min", data_type) if result_type == *data_type && ComparisonKeys::supports(data_type) => Some(WindowAggregate::Min),
+            ("max", data_type) if result_type == *data_type && ComparisonKeys::supports(data_type) => Some(WindowAggregate::Max),
             _ => None,
         }
     }
@@ -94,31 +97,32 @@ impl WindowAggregate {
 #[derive(Debug)]
 pub(super) struct WindowCallState {
     /// The most recent frame.
-    span: FrameBounds,
+    last_frame: FrameBounds,
     totals: RunningTotals,
     /// For `min` and `max`: a monotonic queue of the candidate rows, with the best one first.
     candidates: VecDeque<usize>,
     /// The value of the best candidate, saved because its row may no longer be buffered.
-    best: Option<ArrayRef>,
+    saved_extremum: Option<ArrayRef>,
     /// For `count(DISTINCT x)`: the number of occurrences of each value.
-    values: ValueCounts,
+    value_counts: ValueCounts,
 }
 
 /// The number of occurrences of each value, by comparison key.
 #[derive(Debug, Default)]
 struct ValueCounts {
-    numbers: HashMap<i64, u32>,
-    rows: HashMap<Box<[u8]>, u32>,
+    by_integer_key: HashMap<i64, u32>,
+    by_row_key: HashMap<Box<[u8]>, u32>,
 }
 
+/// The totals over the non-null values in the current frame.
 #[derive(Debug, Default)]
 struct RunningTotals {
     count: i64,
-    sum: ExactAccumulator<2>,
-    total: i128,
+    float_sum: ExactAccumulator<2>,
+    integer_sum: i128,
 }
 
-/// A sentinel row index that refers to the saved value in `WindowCallState::best`.
+/// A sentinel row index that refers to the value in `WindowCallState::saved_extremum`.
 const SAVED_ROW: usize = usize::MAX;
 
 /// An aggregate that supports adding and removing rows.
@@ -134,32 +138,34 @@ trait RollingAggregate {
     }
 }
 
-/// Slides the aggregate over `spans` and returns its value for each. `base` is the global index of the first buffered
+/// Slides the aggregate over `frames` and returns its value for each. `base` is the global index of the first buffered
 /// row, and `current` is the frame that the aggregate currently covers.
 fn evaluate_frames<R: RollingAggregate>(
-    spans: &[FrameBounds],
+    frames: &[FrameBounds],
     base: usize,
     current: &mut FrameBounds,
-    mut rolling: R,
+    mut aggregate: R,
 ) -> Vec<R::Value> {
-    let mut out: Vec<R::Value> = Vec::with_capacity(spans.len());
-    for span in spans {
-        if let Some(last) = out.last().filter(|_| span.from == current.from && span.to == current.to) {
-            out.push(*last);
+    let mut results: Vec<R::Value> = Vec::with_capacity(frames.len());
+    for frame in frames {
+        // Reuse the previous result if the frame has not moved.
+        if let Some(last) = results.last().filter(|_| frame.start == current.start && frame.end == current.end) {
+            results.push(*last);
             continue;
         }
-        if span.from >= current.to {
-            rolling.clear();
-            *current = FrameBounds { from: span.from, to: span.from };
+        // The new frame does not overlap the current one, so start from an empty aggregate.
+        if frame.start >= current.end {
+            aggregate.clear();
+            *current = FrameBounds { start: frame.start, end: frame.start };
         }
-        (current.from..span.from).for_each(|row| rolling.remove(row - base));
-        if current.to < span.to {
-            rolling.add_all(current.to - base..span.to - base);
+        (current.start..frame.start).for_each(|row| aggregate.remove(row - base));
+        if current.end < frame.end {
+            aggregate.add_all(current.end - base..frame.end - base);
         }
-        *current = *span;
-        out.push(rolling.value());
+        *current = *frame;
+        results.push(aggregate.value());
     }
-    out
+    results
 }
 
 /// A rolling count, sum or mean.
@@ -204,9 +210,9 @@ struct RollingMinMax<'a, B: Fn(usize, usize) -> bool> {
     pending: Vec<usize>,
     nulls: Option<&'a NullBuffer>,
     /// Whether the frame starts at `UNBOUNDED PRECEDING`, so that rows never leave it.
-    grows: bool,
+    unbounded_start: bool,
     /// Returns whether the first row is at least as good as the second.
-    beats: B,
+    dominates: B,
 }
 
 impl<B: Fn(usize, usize) -> bool> RollingAggregate for RollingMinMax<'_, B> {
@@ -220,10 +226,11 @@ impl<B: Fn(usize, usize) -> bool> RollingAggregate for RollingMinMax<'_, B> {
         if self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
             return;
         }
-        while self.candidates.back().is_some_and(|last| (self.beats)(row, *last)) {
+        while self.candidates.back().is_some_and(|last| (self.dominates)(row, *last)) {
             self.candidates.pop_back();
         }
-        if !self.grows || self.candidates.is_empty() {
+        // If rows never leave the frame, only the best row has to be queued.
+        if !self.unbounded_start || self.candidates.is_empty() {
             self.candidates.push_back(row);
         }
     }
@@ -234,13 +241,13 @@ impl<B: Fn(usize, usize) -> bool> RollingAggregate for RollingMinMax<'_, B> {
         let mut rows = rows.rev().filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
         let Some(mut best) = rows.next() else { return };
         for row in rows {
-            if !(self.beats)(best, row) {
+            if !(self.dominates)(best, row) {
                 self.pending.push(best);
                 best = row;
             }
         }
         self.add(best);
-        if !self.grows {
+        if !self.unbounded_start {
             self.candidates.extend(self.pending.iter().rev());
         }
         self.pending.clear();
@@ -295,69 +302,83 @@ impl<K: Fn(usize) -> V, V: Hash + Eq> RollingAggregate for RollingDistinctCount<
 }
 
 impl WindowCall {
-    /// Returns the function's value for each of the consecutive frames in `spans`.
+    /// Returns the function's value for each of the consecutive `frames`.
     ///
-    /// `column` holds the argument for the rows from global index `base` on. `grows` is true if rows never leave the
-    /// frame.
+    /// `column` holds the argument for the rows from global index `base` on. `unbounded_start` is true if rows never
+    /// leave the frame.
     pub(super) fn evaluate(
         &self,
         state: &mut WindowCallState,
-        spans: &[FrameBounds],
+        frames: &[FrameBounds],
         (column, base): (&ArrayRef, usize),
-        grows: bool,
+        unbounded_start: bool,
     ) -> Result<ArrayRef> {
         let nulls = column.logical_nulls();
-        let WindowCallState { span, totals: came_to, .. } = state;
-        let count = |came_to: &RunningTotals| came_to.count;
+        let WindowCallState { last_frame, totals: running_totals, .. } = state;
+        let count = |running_totals: &RunningTotals| running_totals.count;
         Ok(match self.function {
             WindowAggregate::Count => {
-                let rolling = RollingSum { totals: came_to, nulls: nulls.as_ref(), update: |_, _, _| (), value: count };
-                Arc::new(Int64Array::from(evaluate_frames(spans, base, span, rolling)))
+                let rolling = RollingSum { totals: running_totals, nulls: nulls.as_ref(), update: |_, _, _| (), value: count };
+                Arc::new(Int64Array::from(evaluate_frames(frames, base, last_frame, rolling)))
             }
             WindowAggregate::CountDistinct => {
                 let (keys, nulls, values) =
-                    (ComparisonKeys::from_column(&canonical_values(column))?, nulls.as_ref(), &mut state.values);
-                let span = &mut state.span;
-                let found = match &keys {
+                    (ComparisonKeys::from_column(&canonical_values(column))?, nulls.as_ref(), &mut state.value_counts);
+                let last_frame = &mut state.last_frame;
+                let counts = match &keys {
                     ComparisonKeys::Numbers(keys) => {
                         let key = |row: usize| keys[row];
-                        evaluate_frames(spans, base, span, RollingDistinctCount { values: &mut values.numbers, nulls, key })
+                        evaluate_frames(
+                            frames,
+                            base,
+                            last_frame,
+                            RollingDistinctCount { values: &mut values.by_integer_key, nulls, key },
+                        )
                     }
                     ComparisonKeys::Rows(keys) => {
                         let key = |row: usize| Box::from(keys.row(row).data());
-                        evaluate_frames(spans, base, span, RollingDistinctCount { values: &mut values.rows, nulls, key })
+                        evaluate_frames(
+                            frames,
+                            base,
+                            last_frame,
+                            RollingDistinctCount { values: &mut values.by_row_key, nulls, key },
+                        )
                     }
                 };
-                Arc::new(Int64Array::from(found))
+                Arc::new(Int64Array::from(counts))
             }
             WindowAggregate::FloatSum | WindowAggregate::Mean => {
-                let (values, mean) = (column.as_primitive::<Float64Type>().values(), self.function == WindowAggregate::Mean);
-                let update = |came_to: &mut RunningTotals, row: usize, leaves: bool| {
+                let (values, is_mean) = (column.as_primitive::<Float64Type>().values(), self.function == WindowAggregate::Mean);
+                let update = |running_totals: &mut RunningTotals, row: usize, is_removal: bool| {
                     let value = values[row];
-                    if leaves {
-                        came_to.sum.retract(value)
+                    if is_removal {
+                        running_totals.float_sum.retract(value)
                     } else {
-                        came_to.sum.add(value)
+                        running_totals.float_sum.add(value)
                     };
                 };
-                let value = |came_to: &RunningTotals| match u64::try_from(came_to.count) {
+                let value = |running_totals: &RunningTotals| match u64::try_from(running_totals.count) {
                     Ok(0) | Err(_) => None,
-                    Ok(count) if mean => Some(came_to.sum.divided_by(count)),
-                    Ok(_) => Some(came_to.sum.value()),
+                    Ok(count) if is_mean => Some(running_totals.float_sum.divided_by(count)),
+                    Ok(_) => Some(running_totals.float_sum.value()),
                 };
-                let rolling = RollingSum { totals: came_to, nulls: nulls.as_ref(), update, value };
-                Arc::new(Float64Array::from(evaluate_frames(spans, base, span, rolling)))
+                let rolling = RollingSum { totals: running_totals, nulls: nulls.as_ref(), update, value };
+                Arc::new(Float64Array::from(evaluate_frames(frames, base, last_frame, rolling)))
             }
             WindowAggregate::IntegerSum => {
                 let values = column.as_primitive::<Int64Type>().values();
-                let update = |came_to: &mut RunningTotals, row: usize, leaves: bool| {
+                let update = |running_totals: &mut RunningTotals, row: usize, is_removal: bool| {
                     let value = i128::from(values[row]);
-                    came_to.total += if leaves { -value } else { value };
+                    running_totals.integer_sum += if is_removal { -value } else { value };
                 };
-                let value = |came_to: &RunningTotals| (came_to.count > 0).then_some(came_to.total);
+                let value = |running_totals: &RunningTotals| (running_totals.count > 0).then_some(running_totals.integer_sum);
                 // Accumulate in 128 bits, and check each frame's total for overflow.
-                let totals =
-                    evaluate_frames(spans, base, span, RollingSum { totals: came_to, nulls: nulls.as_ref(), update, value });
+                let totals = evaluate_frames(
+                    frames,
+                    base,
+                    last_frame,
+                    RollingSum { totals: running_totals, nulls: nulls.as_ref(), update, value },
+                );
                 let Ok(totals) =
                     totals.into_iter().map(|total| total.map(i64::try_from).transpose()).collect::<Result<Vec<_>, _>>()
                 else {
@@ -365,61 +386,67 @@ impl WindowCall {
                 };
                 Arc::new(Int64Array::from(totals))
             }
-            WindowAggregate::Min | WindowAggregate::Max => self.evaluate_min_max(state, spans, (column, base), grows)?,
+            WindowAggregate::Min | WindowAggregate::Max => {
+                self.evaluate_min_max(state, frames, (column, base), unbounded_start)?
+            }
         })
     }
 
     fn evaluate_min_max(
         &self,
         state: &mut WindowCallState,
-        spans: &[FrameBounds],
+        frames: &[FrameBounds],
         (column, base): (&ArrayRef, usize),
-        grows: bool,
+        unbounded_start: bool,
     ) -> Result<ArrayRef> {
         // Prepend the saved best value to the column, as row 0.
-        let saved = state.best.take().unwrap_or_else(|| new_null_array(column.data_type(), 1));
-        let all = concat(&[saved.as_ref(), column.as_ref()])?;
-        let (WindowCallState { span, candidates, best, .. }, nulls) = (state, all.logical_nulls());
-        // Between batches the queue holds global row indices. Convert them to indices into `all`.
+        let saved = state.saved_extremum.take().unwrap_or_else(|| new_null_array(column.data_type(), 1));
+        let extended_column = concat(&[saved.as_ref(), column.as_ref()])?;
+        let (WindowCallState { last_frame, candidates, saved_extremum: best, .. }, nulls) =
+            (state, extended_column.logical_nulls());
+        // Between batches the queue holds global row indices. Convert them to indices into `extended_column`.
         candidates.iter_mut().for_each(|row| *row = if *row == SAVED_ROW { 0 } else { *row - base + 1 });
-        let shifted: Vec<FrameBounds> = spans.iter().map(|span| FrameBounds { from: span.from + 1, to: span.to + 1 }).collect();
-        *span = FrameBounds { from: span.from + 1, to: span.to + 1 };
-        let (keys, is_min) = (ComparisonKeys::from_column(&all)?, self.function == WindowAggregate::Min);
+        let shifted_frames: Vec<FrameBounds> =
+            frames.iter().map(|last_frame| FrameBounds { start: last_frame.start + 1, end: last_frame.end + 1 }).collect();
+        *last_frame = FrameBounds { start: last_frame.start + 1, end: last_frame.end + 1 };
+        let (keys, is_min) = (ComparisonKeys::from_column(&extended_column)?, self.function == WindowAggregate::Min);
         let (nulls, pending) = (nulls.as_ref(), Vec::new());
-        let found = match &keys {
+        let result_rows = match &keys {
             ComparisonKeys::Numbers(keys) if is_min => evaluate_frames(
-                &shifted,
+                &shifted_frames,
                 base,
-                span,
-                RollingMinMax { candidates, pending, nulls, grows, beats: |a, b| keys[a] <= keys[b] },
+                last_frame,
+                RollingMinMax { candidates, pending, nulls, unbounded_start, dominates: |a, b| keys[a] <= keys[b] },
             ),
             ComparisonKeys::Numbers(keys) => evaluate_frames(
-                &shifted,
+                &shifted_frames,
                 base,
-                span,
-                RollingMinMax { candidates, pending, nulls, grows, beats: |a, b| keys[a] >= keys[b] },
+                last_frame,
+                RollingMinMax { candidates, pending, nulls, unbounded_start, dominates: |a, b| keys[a] >= keys[b] },
             ),
             ComparisonKeys::Rows(keys) if is_min => evaluate_frames(
-                &shifted,
+                &shifted_frames,
                 base,
-                span,
-                RollingMinMax { candidates, pending, nulls, grows, beats: |a, b| keys.row(a) <= keys.row(b) },
+                last_frame,
+                RollingMinMax { candidates, pending, nulls, unbounded_start, dominates: |a, b| keys.row(a) <= keys.row(b) },
             ),
             ComparisonKeys::Rows(keys) => evaluate_frames(
-                &shifted,
+                &shifted_frames,
                 base,
-                span,
-                RollingMinMax { candidates, pending, nulls, grows, beats: |a, b| keys.row(a) >= keys.row(b) },
+                last_frame,
+                RollingMinMax { candidates, pending, nulls, unbounded_start, dominates: |a, b| keys.row(a) >= keys.row(b) },
             ),
         };
-        *span = FrameBounds { from: span.from - 1, to: span.to - 1 };
-        if let (true, Some(first)) = (grows, candidates.front_mut()) {
-            *best = Some(take(&all, &UInt64Array::from(vec![*first as u64]), None)?);
+        // Undo the shift by one row.
+        *last_frame = FrameBounds { start: last_frame.start - 1, end: last_frame.end - 1 };
+        // With an unbounded start, the best row may be dropped from the buffer, so save its value.
+        if let (true, Some(first)) = (unbounded_start, candidates.front_mut()) {
+            *best = Some(take(&extended_column, &UInt64Array::from(vec![*first as u64]), None)?);
             *first = SAVED_ROW;
         }
         candidates.iter_mut().filter(|row| **row != SAVED_ROW).for_each(|row| *row = *row - 1 + base);
-        let found: UInt64Array = found.into_iter().map(|row| row.map(|row| row as u64)).collect();
-        Ok(take(&all, &found, None)?)
+        let result_rows: UInt64Array = result_rows.into_iter().map(|row| row.map(|row| row as u64)).collect();
+        Ok(take(&extended_column, &result_rows, None)?)
     }
 }
 
@@ -430,8 +457,8 @@ enum ComparisonKeys {
 }
 
 impl ComparisonKeys {
-    fn supports(kind: &DataType) -> bool {
-        RowConverter::supports_fields(&[SortField::new(kind.clone())])
+    fn supports(data_type: &DataType) -> bool {
+        RowConverter::supports_fields(&[SortField::new(data_type.clone())])
     }
 
     fn from_column(column: &ArrayRef) -> Result<Self> {

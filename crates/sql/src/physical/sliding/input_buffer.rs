@@ -31,9 +31,9 @@ const MAX_MARKED_ROWS: u32 = 16_384;
 const ROW_BYTES: usize = 16;
 const ENTITY_BYTES: usize = 32;
 /// The number of copies held during processing of a marked row, and of each value in the current bucket.
-const COPIES: usize = 3;
+const PROCESSING_COPIES: usize = 3;
 /// The additional overhead in bytes per row of the current bucket.
-const WORK_BYTES: usize = 64;
+const BUCKET_ROW_OVERHEAD_BYTES: usize = 64;
 
 /// The specification of `RANGE` windows that are partitioned by entity and computed for marked rows only.
 #[derive(Debug)]
@@ -43,9 +43,10 @@ pub(super) struct MarkedWindowSpec {
     pub(super) sort: LexOrdering,
     pub(super) input: SchemaRef,
     pub(super) output: SchemaRef,
-    keys: SchemaRef,
+    key_schema: SchemaRef,
     pub(super) order: RangeOrder,
-    flag: usize,
+    /// The index of the boolean input column that identifies the marked rows.
+    marker_column: usize,
     /// The distinct argument expressions.
     arguments: Vec<Arc<dyn PhysicalExpr>>,
     /// The index into `arguments` of each call's argument.
@@ -56,63 +57,76 @@ impl MarkedWindowSpec {
     /// Returns `None` if the order of rows with equal times may matter, or if the sort does more than the windows
     /// require.
     pub(super) fn try_new(sliding: &SlidingExec, sort: &LexOrdering) -> Option<Self> {
-        let (windows, input, output) = (Arc::clone(&sliding.windows), sliding.input.schema(), sliding.planned.schema());
-        let (order, flag) = (windows.order.clone()?, windows.marker_column?);
+        let (windows, input, output) = (Arc::clone(&sliding.windows), sliding.input.schema(), sliding.original.schema());
+        let (order, marker_column) = (windows.order.clone()?, windows.marker_column?);
         let (time, keys) = sort.split_last()?;
-        let by: Vec<_> = keys.iter().map(|key| Arc::clone(&key.expr)).collect();
-        let same_keys =
-            by.iter().all(|key| windows.partition_by.contains(key)) && windows.partition_by.iter().all(|key| by.contains(key));
+        let partition_exprs: Vec<_> = keys.iter().map(|key| Arc::clone(&key.expr)).collect();
+        let same_keys = partition_exprs.iter().all(|key| windows.partition_by.contains(key))
+            && windows.partition_by.iter().all(|key| partition_exprs.contains(key));
         // Concatenating the dictionaries of all batches could overflow their key type.
         let has_dictionary = input.flattened_fields().iter().any(|field| matches!(field.data_type(), DataType::Dictionary(..)));
-        if by.is_empty()
+        // The sort must be exactly the partition keys followed by the time, and every frame must be a `RANGE` frame.
+        if partition_exprs.is_empty()
             || !same_keys
             || !order.matches_sort(time)
             || has_dictionary
-            || windows.frames.iter().any(|frame| frame.by_rows)
+            || windows.frames.iter().any(|frame| frame.is_rows_frame)
         {
             return None;
         }
-        let fields = by
-            .iter()
-            .map(|key| key.data_type(&input).ok().filter(is_supported_key_type).map(|kind| Field::new("key", kind, true)));
+        let fields = partition_exprs.iter().map(|key| {
+            key.data_type(&input).ok().filter(is_supported_key_type).map(|data_type| Field::new("key", data_type, true))
+        });
         let keys = Arc::new(Schema::new(fields.collect::<Option<Vec<Field>>>()?));
         let mut arguments: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
         let mut argument_indices = Vec::new();
         for call in &windows.calls {
-            let at = arguments.iter().position(|existing| existing.as_ref() == call.argument.as_ref()).unwrap_or(arguments.len());
-            if at == arguments.len() {
+            let index =
+                arguments.iter().position(|existing| existing.as_ref() == call.argument.as_ref()).unwrap_or(arguments.len());
+            if index == arguments.len() {
                 arguments.push(Arc::clone(&call.argument));
             }
-            argument_indices.push(at);
+            argument_indices.push(index);
         }
-        Some(Self { windows, sort: sort.clone(), input, output, keys, order, flag, arguments, argument_indices })
+        Some(Self {
+            windows,
+            sort: sort.clone(),
+            input,
+            output,
+            key_schema: keys,
+            order,
+            marker_column,
+            arguments,
+            argument_indices,
+        })
     }
 
-    /// Returns the mask of rows whose flag is true.
+    /// Returns the mask of rows whose marker column is true.
     fn marked_mask(&self, rows: &RecordBatch) -> BooleanBuffer {
-        let flags = rows.column(self.flag).as_boolean();
+        let flags = rows.column(self.marker_column).as_boolean();
         flags.nulls().map_or_else(|| flags.values().clone(), |nulls| flags.values() & nulls.inner())
     }
 
     /// Returns the time of each row as an `i64` position.
     fn times(&self, rows: &RecordBatch) -> Result<ScalarBuffer<i64>> {
-        Ok(self.order.positions(&evaluate_to_array(&self.order.expr, rows)?)?.at)
+        Ok(self.order.positions(&evaluate_to_array(&self.order.expr, rows)?)?.values)
     }
 
     /// Returns the time range covered by the frames of `marked_rows`, or `None` if there are no rows.
     fn covered_time_range(&self, marked_rows: &[MarkedRow]) -> Option<RangeInclusive<i64>> {
-        let times = || marked_rows.iter().map(|row| row.at);
+        let times = || marked_rows.iter().map(|row| row.time);
         let (first, last) = times().min().zip(times().max())?;
-        let starts = self.windows.frames.iter().map(|frame| frame.start.map_or(i64::MIN, |by| self.order.before(first, by)));
+        let starts =
+            self.windows.frames.iter().map(|frame| frame.start.map_or(i64::MIN, |offset| self.order.before(first, offset)));
         Some(starts.min()?..=last)
     }
 
     /// Evaluates the arguments. For an argument that is only counted, retains just its null mask.
     fn evaluate_arguments(&self, rows: &RecordBatch) -> Result<Vec<ArrayRef>> {
-        let argument = |(at, argument)| {
+        let argument = |(index, argument)| {
             let column = evaluate_to_array(argument, rows)?;
             let mut calls = self.windows.calls.iter().zip(&self.argument_indices);
-            Ok(match calls.all(|(call, read)| *read != at || call.function == WindowAggregate::Count) {
+            Ok(match calls.all(|(call, argument_index)| *argument_index != index || call.function == WindowAggregate::Count) {
                 true => Arc::new(Int8Array::new(vec![0; column.len()].into(), column.logical_nulls())) as ArrayRef,
                 false => column,
             })
@@ -122,8 +136,10 @@ impl MarkedWindowSpec {
 }
 
 /// Returns whether hashing and sorting agree on which values of this type are equal.
-fn is_supported_key_type(kind: &DataType) -> bool {
-    kind.is_integer() || kind.is_string() || matches!(kind, DataType::Boolean | DataType::Date32 | DataType::Decimal128(..))
+fn is_supported_key_type(data_type: &DataType) -> bool {
+    data_type.is_integer()
+        || data_type.is_string()
+        || matches!(data_type, DataType::Boolean | DataType::Date32 | DataType::Decimal128(..))
 }
 
 fn evaluate_to_array(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
@@ -139,7 +155,7 @@ struct EntityRowCounts {
 
 /// The buffered input of one task.
 pub(super) struct WindowInputBuffer {
-    shape: Arc<MarkedWindowSpec>,
+    spec: Arc<MarkedWindowSpec>,
     memory: MemoryReservation,
     /// The estimated memory that the rows use now and will use during processing.
     bytes: usize,
@@ -153,9 +169,9 @@ pub(super) struct WindowInputBuffer {
 }
 
 impl WindowInputBuffer {
-    pub(super) fn new(shape: Arc<MarkedWindowSpec>, memory: MemoryReservation) -> Result<Self> {
-        let (entities, shared_nulls) = (KeyInterner::new(Arc::clone(&shape.keys))?, vec![None; shape.input.fields().len()]);
-        Ok(Self { shape, memory, bytes: 0, rows: 0, batches: Vec::new(), shared_nulls, entities, counts: Vec::new() })
+    pub(super) fn new(spec: Arc<MarkedWindowSpec>, memory: MemoryReservation) -> Result<Self> {
+        let (entities, shared_nulls) = (KeyInterner::new(Arc::clone(&spec.key_schema))?, vec![None; spec.input.fields().len()]);
+        Ok(Self { spec, memory, bytes: 0, rows: 0, batches: Vec::new(), shared_nulls, entities, counts: Vec::new() })
     }
 
     /// Buffers a batch. Returns false if the operator must fall back to sorting.
@@ -163,32 +179,34 @@ impl WindowInputBuffer {
         if rows.num_rows() == 0 {
             return Ok(true);
         }
-        let shape = &self.shape;
-        let keys = shape.sort.iter().take(shape.keys.fields().len()).map(|key| evaluate_to_array(&key.expr, &rows));
+        let spec = &self.spec;
+        let keys = spec.sort.iter().take(spec.key_schema.fields().len()).map(|key| evaluate_to_array(&key.expr, &rows));
         let entity_ids = self.entities.intern(&keys.collect::<Result<Vec<_>>>()?)?;
         self.counts.resize(self.entities.len(), EntityRowCounts::default());
         for entity in &entity_ids {
             self.counts[*entity as usize].rows += 1;
         }
-        let mut can_continue = shape.order.distinguishes_nulls(&evaluate_to_array(&shape.order.expr, &rows)?)?;
-        let marks = shape.marked_mask(&rows);
-        for row in marks.set_indices() {
+        let mut can_continue = spec.order.distinguishes_nulls(&evaluate_to_array(&spec.order.expr, &rows)?)?;
+        let marked_mask = spec.marked_mask(&rows);
+        for row in marked_mask.set_indices() {
             let count = &mut self.counts[entity_ids[row] as usize];
             count.marked += 1;
             can_continue &= count.marked <= MAX_MARKED_ROWS;
         }
-        let (batch_bytes, marked) = (get_record_batch_memory_size(&rows), marks.count_set_bits());
-        self.bytes += batch_bytes + rows.num_rows() * (ROW_BYTES + shape.arguments.len() * size_of::<f64>());
-        self.bytes += marked * ((COPIES - 1) * batch_bytes / rows.num_rows() + ROW_BYTES + ROW_BYTES / 2);
+        let (batch_bytes, marked_count) = (get_record_batch_memory_size(&rows), marked_mask.count_set_bits());
+        // Every row costs its data, its bookkeeping and one value per argument. A marked row also costs the copies that
+        // processing makes.
+        self.bytes += batch_bytes + rows.num_rows() * (ROW_BYTES + spec.arguments.len() * size_of::<f64>());
+        self.bytes += marked_count * ((PROCESSING_COPIES - 1) * batch_bytes / rows.num_rows() + ROW_BYTES + ROW_BYTES / 2);
         self.rows += rows.num_rows();
         let rows = self.share_null_columns(&rows)?;
         self.batches.push((rows, entity_ids));
         Ok(can_continue && self.reserve(0))
     }
 
-    /// Tries to reserve memory for the buffered rows plus `more` bytes.
-    fn reserve(&mut self, more: usize) -> bool {
-        let bytes = self.bytes + self.entities.bytes() + self.counts.len() * ENTITY_BYTES + more;
+    /// Tries to reserve memory for the buffered rows plus `extra_bytes`.
+    fn reserve(&mut self, extra_bytes: usize) -> bool {
+        let bytes = self.bytes + self.entities.bytes() + self.counts.len() * ENTITY_BYTES + extra_bytes;
         bytes <= MAX_BUFFER_BYTES && self.memory.try_resize(bytes).is_ok()
     }
 
@@ -200,24 +218,25 @@ impl WindowInputBuffer {
     /// Tries to reserve the memory to process the largest bucket, after all rows have been buffered. An entity is never
     /// split across buckets.
     pub(super) fn reserve_for_processing(&mut self, batch_size: usize) -> bool {
+        // A bucket exceeds its target size by at most the rows of one entity.
         let with_marked_rows = self.counts.iter().filter(|count| count.marked > 0);
         let rows = with_marked_rows
             .map(|count| count.rows as usize + self.rows_per_bucket(batch_size))
             .max()
             .unwrap_or(0)
             .min(self.rows);
-        self.reserve(rows * (COPIES * self.bytes / self.rows.max(1) + WORK_BYTES))
+        self.reserve(rows * (PROCESSING_COPIES * self.bytes / self.rows.max(1) + BUCKET_ROW_OVERHEAD_BYTES))
     }
 
     /// Replaces all-null columns with slices of one shared array. This saves memory for a union of tables, in which
     /// each table has null columns for all the others.
     fn share_null_columns(&mut self, rows: &RecordBatch) -> Result<RecordBatch> {
-        let shared = |(column, blank): (&ArrayRef, &mut Option<ArrayRef>)| match blank {
+        let share_column = |(column, null_array): (&ArrayRef, &mut Option<ArrayRef>)| match null_array {
             _ if column.null_count() < column.len() => Arc::clone(column),
-            Some(blank) if blank.len() >= column.len() => blank.slice(0, column.len()),
-            _ => Arc::clone(blank.insert(Arc::clone(column))),
+            Some(null_array) if null_array.len() >= column.len() => null_array.slice(0, column.len()),
+            _ => Arc::clone(null_array.insert(Arc::clone(column))),
         };
-        Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().zip(&mut self.shared_nulls).map(shared).collect())?)
+        Ok(RecordBatch::try_new(rows.schema(), rows.columns().iter().zip(&mut self.shared_nulls).map(share_column).collect())?)
     }
 
     /// Returns the buffered batches in their original order. The caller must account for their memory.
@@ -229,32 +248,37 @@ impl WindowInputBuffer {
     /// from about `2 * batch_size` input rows.
     pub(super) fn into_results(self, batch_size: usize) -> Result<BucketResults> {
         let rows_per_bucket = self.rows_per_bucket(batch_size);
-        let Self { shape, memory, batches, entities, counts, .. } = self;
-        let seats = assign_slots(&shape, entities, &counts, rows_per_bucket)?;
+        let Self { spec, memory, batches, entities, counts, .. } = self;
+        let slots = assign_slots(&spec, entities, &counts, rows_per_bucket)?;
+        // Collect the marked rows and sort them by entity slot and time.
         let (mut marked, mut marked_rows) = (Vec::new(), Vec::new());
         for (rows, entity_ids) in &batches {
-            let (marks, at) = (shape.marked_mask(rows), shape.times(rows)?);
-            let first = marked_rows.len() as u32;
-            let to_marked_row =
-                |(row, at_row): (u32, usize)| MarkedRow { slot: seats[entity_ids[at_row] as usize], at: at[at_row], row };
-            marked_rows.extend((first..).zip(marks.set_indices()).map(to_marked_row));
-            if marks.count_set_bits() > 0 {
-                marked.push(filter_record_batch(rows, rows.column(shape.flag).as_boolean())?);
+            let (marked_mask, times) = (spec.marked_mask(rows), spec.times(rows)?);
+            let first_index = marked_rows.len() as u32;
+            let to_marked_row = |(row, batch_row): (u32, usize)| MarkedRow {
+                slot: slots[entity_ids[batch_row] as usize],
+                time: times[batch_row],
+                row,
+            };
+            marked_rows.extend((first_index..).zip(marked_mask.set_indices()).map(to_marked_row));
+            if marked_mask.count_set_bits() > 0 {
+                marked.push(filter_record_batch(rows, rows.column(spec.marker_column).as_boolean())?);
             }
         }
-        marked_rows.sort_by_key(|row| (row.slot, row.at));
-        let marked = concat_batches(&shape.input, &std::mem::take(&mut marked))?;
-        let runs = match shape.covered_time_range(&marked_rows) {
-            Some(time_range) => partition_events(&shape, batches, (&seats, time_range), 2 * rows_per_bucket)?,
+        marked_rows.sort_by_key(|row| (row.slot, row.time));
+        let marked = concat_batches(&spec.input, &std::mem::take(&mut marked))?;
+        // Partition only the events that can fall into the frame of a marked row.
+        let runs = match spec.covered_time_range(&marked_rows) {
+            Some(time_range) => partition_events(&spec, batches, (&slots, time_range), 2 * rows_per_bucket)?,
             None => Vec::new(),
         };
-        Ok(BucketResults { shape, _memory: memory, runs, marked, pending: marked_rows.into_iter() })
+        Ok(BucketResults { spec, _memory: memory, runs, marked_batch: marked, pending: marked_rows.into_iter() })
     }
 }
 
 /// Assigns a slot to each entity that has marked rows, in key order and in buckets of about `rows_per_bucket` rows.
 fn assign_slots(
-    shape: &MarkedWindowSpec,
+    spec: &MarkedWindowSpec,
     entities: KeyInterner,
     counts: &[EntityRowCounts],
     rows_per_bucket: usize,
@@ -263,15 +287,15 @@ fn assign_slots(
     if counts.is_empty() {
         return Ok(slots);
     }
-    let keys = entities.into_keys()?.into_iter().zip(shape.sort.iter());
+    let keys = entities.into_keys()?.into_iter().zip(spec.sort.iter());
     let keys: Vec<SortColumn> = keys.map(|(values, key)| SortColumn { values, options: Some(key.options) }).collect();
-    let (mut bucket, mut number, mut rows) = (0, 0, 0);
+    let (mut bucket, mut index_in_bucket, mut rows) = (0, 0, 0);
     for entity in lexsort_to_indices(&keys, None)?.values().iter().map(|entity| *entity as usize) {
         if counts[entity].marked > 0 {
-            slots[entity] = EntitySlot::new(bucket, number);
-            (number, rows) = (number + 1, rows + counts[entity].rows as usize);
+            slots[entity] = EntitySlot::new(bucket, index_in_bucket);
+            (index_in_bucket, rows) = (index_in_bucket + 1, rows + counts[entity].rows as usize);
             if rows >= rows_per_bucket {
-                (bucket, number, rows) = (bucket + 1, 0, 0);
+                (bucket, index_in_bucket, rows) = (bucket + 1, 0, 0);
             }
         }
     }
@@ -281,25 +305,30 @@ fn assign_slots(
 /// Partitions the events into buckets, in runs of about `run_rows` rows. Events without a slot or outside the time
 /// range are dropped. Each batch is freed once it is processed, so that its memory can be reused.
 fn partition_events(
-    shape: &MarkedWindowSpec,
+    spec: &MarkedWindowSpec,
     batches: Vec<(RecordBatch, Vec<u32>)>,
     (slots, time_range): (&[EntitySlot], RangeInclusive<i64>),
     run_rows: usize,
 ) -> Result<Vec<PartitionedRun>> {
-    let (mut runs, mut event_slots, mut at, mut arguments) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let (mut batches, (first, last)) = (batches.into_iter().peekable(), time_range.into_inner());
+    let (mut runs, mut event_slots, mut event_times, mut arguments) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut batches, (min_time, max_time)) = (batches.into_iter().peekable(), time_range.into_inner());
     while let Some((rows, entity_ids)) = batches.next() {
-        let times = shape.times(&rows)?;
-        let slot_of = |(entity, at): (&u32, &i64)| {
-            select_unpredictable((first <= *at) & (*at <= last), slots[*entity as usize], EntitySlot::NONE)
+        let times = spec.times(&rows)?;
+        // The non-short-circuiting `&` keeps this selection free of branches.
+        let slot_of = |(entity, event_times): (&u32, &i64)| {
+            select_unpredictable(
+                (min_time <= *event_times) & (*event_times <= max_time),
+                slots[*entity as usize],
+                EntitySlot::NONE,
+            )
         };
         event_slots.extend(entity_ids.iter().zip(times.iter()).map(slot_of));
-        at.extend_from_slice(&times);
-        arguments.push(shape.evaluate_arguments(&rows)?);
-        if at.len() >= run_rows || batches.peek().is_none() {
-            runs.push(PartitionedRun::new(&mut event_slots, &at, &concat_columns(&std::mem::take(&mut arguments))?)?);
+        event_times.extend_from_slice(&times);
+        arguments.push(spec.evaluate_arguments(&rows)?);
+        if event_times.len() >= run_rows || batches.peek().is_none() {
+            runs.push(PartitionedRun::new(&mut event_slots, &event_times, &concat_columns(&std::mem::take(&mut arguments))?)?);
             event_slots.clear();
-            at.clear();
+            event_times.clear();
         }
     }
     Ok(runs)

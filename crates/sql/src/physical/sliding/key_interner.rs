@@ -20,27 +20,27 @@ const UNKNOWN: u32 = u32::MAX;
 
 /// Maps partition keys to dense IDs.
 pub(super) struct KeyInterner {
-    all: Box<dyn GroupValues>,
+    group_values: Box<dyn GroupValues>,
     /// The direct-mapped cache. Each slot holds the key most recently looked up with those low bits, and its ID.
     cache: Vec<(usize, u32)>,
 }
 
 impl KeyInterner {
     pub(super) fn new(keys: SchemaRef) -> Result<Self> {
-        Ok(Self { all: new_group_values(keys, &GroupOrdering::None)?, cache: Vec::new() })
+        Ok(Self { group_values: new_group_values(keys, &GroupOrdering::None)?, cache: Vec::new() })
     }
 
     pub(super) fn len(&self) -> usize {
-        self.all.len()
+        self.group_values.len()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.all.size() + size_of_val(self.cache.as_slice())
+        self.group_values.size() + size_of_val(self.cache.as_slice())
     }
 
     /// Returns the key columns, indexed by ID.
     pub(super) fn into_keys(mut self) -> Result<Vec<ArrayRef>> {
-        self.all.emit(EmitTo::All)
+        self.group_values.emit(EmitTo::All)
     }
 
     /// Returns the ID of each row's key, assigning IDs to new keys.
@@ -57,13 +57,14 @@ impl KeyInterner {
     }
 
     fn intern_by_hash(&mut self, keys: &[ArrayRef]) -> Result<Vec<u32>> {
-        let mut numbers = Vec::new();
-        self.all.intern(keys, &mut numbers)?;
-        Ok(numbers.iter().map(|number| *number as u32).collect())
+        let mut ids = Vec::new();
+        self.group_values.intern(keys, &mut ids)?;
+        Ok(ids.iter().map(|id| *id as u32).collect())
     }
 
     /// Interns integer keys through the cache. `values` are the values of `column`.
     fn intern_cached<T: ArrowNativeType>(&mut self, values: &[T], column: &ArrayRef) -> Result<Vec<u32>> {
+        // Use a power-of-two size, so that a mask selects the slot.
         let slots = (SLOTS_PER_KEY * self.len().max(values.len().min(MAX_CACHED_KEYS))).next_power_of_two();
         if slots > self.cache.len() {
             self.cache = vec![(0, UNKNOWN); slots];
@@ -71,21 +72,21 @@ impl KeyInterner {
         let mask = self.cache.len() - 1;
         let cache = &self.cache[..=mask];
         let lookup = |value: &T| {
-            let (key, number) = cache[value.as_usize() & mask];
-            std::hint::select_unpredictable(key == value.as_usize(), number, UNKNOWN)
+            let (key, id) = cache[value.as_usize() & mask];
+            std::hint::select_unpredictable(key == value.as_usize(), id, UNKNOWN)
         };
-        let mut numbers: Vec<u32> = values.iter().map(lookup).collect();
-        if !numbers.contains(&UNKNOWN) {
-            return Ok(numbers);
+        let mut ids: Vec<u32> = values.iter().map(lookup).collect();
+        if !ids.contains(&UNKNOWN) {
+            return Ok(ids);
         }
         // Look up the cache misses in the hash table, and cache their IDs.
         let misses =
-            UInt32Array::from((0u32..).zip(&numbers).filter(|(_, n)| **n == UNKNOWN).map(|(row, _)| row).collect::<Vec<_>>());
-        for (row, number) in misses.values().iter().zip(self.intern_by_hash(&[take(column, &misses, None)?])?) {
+            UInt32Array::from((0u32..).zip(&ids).filter(|(_, n)| **n == UNKNOWN).map(|(row, _)| row).collect::<Vec<_>>());
+        for (row, id) in misses.values().iter().zip(self.intern_by_hash(&[take(column, &misses, None)?])?) {
             let key = values[*row as usize].as_usize();
-            (numbers[*row as usize], self.cache[key & mask]) = (number, (key, number));
+            (ids[*row as usize], self.cache[key & mask]) = (id, (key, id));
         }
-        Ok(numbers)
+        Ok(ids)
     }
 }
 
@@ -104,13 +105,13 @@ mod tests {
         let mut entities = KeyInterner::new(Arc::new(Schema::new(vec![Field::new("key", DataType::Int64, true)]))).unwrap();
         let colliding = || [0, 1 << 40, i64::MIN, -1, i64::MAX, 7, 0, 1 << 40].map(Some).to_vec();
         let batches = [colliding(), colliding(), vec![Some(7), None], colliding(), (0..70_000).map(Some).collect(), colliding()];
-        let numbers: Vec<Vec<u32>> =
+        let ids: Vec<Vec<u32>> =
             batches.iter().map(|keys| entities.intern(&[Arc::new(Int64Array::from(keys.clone()))]).unwrap()).collect();
         assert_eq!(entities.len(), 70_005);
         let keys = entities.into_keys().unwrap().remove(0);
-        for (batch, numbers) in batches.iter().zip(numbers) {
-            let found = take(&keys, &UInt32Array::from(numbers), None).unwrap();
-            assert_eq!(&found.as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), batch);
+        for (batch, ids) in batches.iter().zip(ids) {
+            let decoded_keys = take(&keys, &UInt32Array::from(ids), None).unwrap();
+            assert_eq!(&decoded_keys.as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), batch);
         }
     }
 }

@@ -59,19 +59,21 @@ pub(super) fn substitute_sliding_window(node: &Arc<dyn ExecutionPlan>) -> Option
 /// marked rows.
 pub(super) fn restrict_window_to_marked_rows(node: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
-    let Some(flag) = filter.predicate().downcast_ref::<Column>().map(Column::index) else { return Ok(None) };
-    let mode = || ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
-    let below = filter.input();
-    let input = match below.downcast_ref::<ProjectionExec>() {
-        None => below.downcast_ref::<SlidingExec>().and_then(|sliding| sliding.restrict_to_marked(flag)),
+    let Some(marker_column) = filter.predicate().downcast_ref::<Column>().map(Column::index) else { return Ok(None) };
+    let keep_properties = || ReplaceChildrenOptions::new(ChildrenPropertiesMode::Keep);
+    let filter_input = filter.input();
+    // The window may be directly below the filter, or below a projection that passes the marker column through.
+    let input = match filter_input.downcast_ref::<ProjectionExec>() {
+        None => filter_input.downcast_ref::<SlidingExec>().and_then(|sliding| sliding.restrict_to_marked(marker_column)),
         Some(projection) => {
-            let flag = projection.expr()[flag].expr.downcast_ref::<Column>().map(Column::index);
+            let marker_column = projection.expr()[marker_column].expr.downcast_ref::<Column>().map(Column::index);
             let sliding = projection.input().downcast_ref::<SlidingExec>();
-            let sliding = sliding.zip(flag).and_then(|(sliding, flag)| sliding.restrict_to_marked(flag));
-            sliding.map(|sliding| Arc::clone(below).replace_children(vec![sliding], mode())).transpose()?
+            let sliding =
+                sliding.zip(marker_column).and_then(|(sliding, marker_column)| sliding.restrict_to_marked(marker_column));
+            sliding.map(|sliding| Arc::clone(filter_input).replace_children(vec![sliding], keep_properties())).transpose()?
         }
     };
-    input.map(|input| Arc::clone(node).replace_children(vec![input], mode())).transpose()
+    input.map(|input| Arc::clone(node).replace_children(vec![input], keep_properties())).transpose()
 }
 
 /// The window functions that one operator computes.
@@ -93,15 +95,15 @@ struct WindowSpec {
 struct SlidingExec {
     input: Arc<dyn ExecutionPlan>,
     /// The original window operator.
-    planned: Arc<dyn ExecutionPlan>,
+    original: Arc<dyn ExecutionPlan>,
     windows: Arc<WindowSpec>,
     properties: Arc<PlanProperties>,
 }
 
 impl SlidingExec {
-    /// Returns `None` if `planned` is not a window operator, or has an unsupported function or frame.
-    fn try_from_plan(planned: &Arc<dyn ExecutionPlan>) -> Option<Self> {
-        let (calls, input) = match (planned.downcast_ref::<WindowAggExec>(), planned.downcast_ref::<BoundedWindowAggExec>()) {
+    /// Returns `None` if `original` is not a window operator, or has an unsupported function or frame.
+    fn try_from_plan(original: &Arc<dyn ExecutionPlan>) -> Option<Self> {
+        let (calls, input) = match (original.downcast_ref::<WindowAggExec>(), original.downcast_ref::<BoundedWindowAggExec>()) {
             (Some(node), _) => (node.window_expr(), node.input()),
             (_, Some(node)) if node.input_order_mode == InputOrderMode::Sorted => (node.window_expr(), node.input()),
             _ => return None,
@@ -109,33 +111,34 @@ impl SlidingExec {
         let windows = Arc::new(WindowSpec::from_window_exprs(calls, input)?);
         Some(Self {
             input: Arc::clone(input),
-            planned: Arc::clone(planned),
+            original: Arc::clone(original),
             windows,
-            properties: corrected_window_properties(planned).ok()?,
+            properties: corrected_window_properties(original).ok()?,
         })
     }
 
     /// Returns the original operator with a new input.
-    fn planned_with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    fn original_with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
         let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
-        Arc::clone(&self.planned).replace_children(vec![input], mode)
+        Arc::clone(&self.original).replace_children(vec![input], mode)
     }
 
-    /// Returns an operator that computes only the rows marked by column `flag`, or `None` if that column is not
+    /// Returns an operator that computes only the rows marked by `marker_column`, or `None` if that column is not
     /// Boolean.
-    fn restrict_to_marked(&self, flag: usize) -> Option<Arc<dyn ExecutionPlan>> {
-        let is_flag = self.input.schema().fields().get(flag).is_some_and(|field| *field.data_type() == DataType::Boolean);
-        is_flag.then(|| sort_free::fuse_with_sort(self.clone().with_marker_column(flag)))
+    fn restrict_to_marked(&self, marker_column: usize) -> Option<Arc<dyn ExecutionPlan>> {
+        let is_boolean =
+            self.input.schema().fields().get(marker_column).is_some_and(|field| *field.data_type() == DataType::Boolean);
+        is_boolean.then(|| sort_free::fuse_with_sort(self.clone().with_marker_column(marker_column)))
     }
 
-    fn with_marker_column(self, flag: usize) -> Self {
-        Self { windows: Arc::new(WindowSpec { marker_column: Some(flag), ..self.windows.as_ref().clone() }), ..self }
+    fn with_marker_column(self, marker_column: usize) -> Self {
+        Self { windows: Arc::new(WindowSpec { marker_column: Some(marker_column), ..self.windows.as_ref().clone() }), ..self }
     }
 
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
-        match Self::try_from_plan(&self.planned_with_input(input)?) {
+        match Self::try_from_plan(&self.original_with_input(input)?) {
             Some(sliding) => Ok(match self.windows.marker_column {
-                Some(flag) => sliding.with_marker_column(flag),
+                Some(marker_index) => sliding.with_marker_column(marker_index),
                 None => sliding,
             }),
             None => internal_err!("the window operator is no longer supported after its input was replaced"),
@@ -155,11 +158,11 @@ impl WindowSpec {
         };
         for call in calls {
             let frame = SlidingFrame::from_window_frame(call.get_window_frame(), windows.order.as_ref())?;
-            let at = windows.frames.iter().position(|existing| *existing == frame).unwrap_or(windows.frames.len());
-            if at == windows.frames.len() {
+            let frame_index = windows.frames.iter().position(|existing| *existing == frame).unwrap_or(windows.frames.len());
+            if frame_index == windows.frames.len() {
                 windows.frames.push(frame);
             }
-            windows.calls.push(WindowCall::from_window_expr(call.as_ref(), at, &schema)?);
+            windows.calls.push(WindowCall::from_window_expr(call.as_ref(), frame_index, &schema)?);
         }
         Some(windows)
     }
@@ -168,7 +171,7 @@ impl WindowSpec {
 impl DisplayAs for SlidingExec {
     fn fmt_as(&self, kind: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SlidingExec: ")?;
-        self.planned.fmt_as(kind, f)
+        self.original.fmt_as(kind, f)
     }
 }
 
@@ -185,6 +188,6 @@ impl ExecutionPlan for SlidingExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, context)?;
-        Ok(stream::sliding_window_stream(input, Arc::clone(&self.windows), self.planned.schema()))
+        Ok(stream::sliding_window_stream(input, Arc::clone(&self.windows), self.original.schema()))
     }
 }

@@ -25,14 +25,15 @@ use super::input_buffer::{MarkedWindowSpec, WindowInputBuffer};
 use crate::unary;
 
 /// The name of this operator's consumer in the memory pool.
-pub(super) const CONSUMER: &str = "rows of windows";
+pub(super) const CONSUMER: &str = "window input buffer";
 
 /// Fuses `sliding` and the sort below it into one operator if possible, and otherwise returns `sliding`.
 pub(super) fn fuse_with_sort(sliding: SlidingExec) -> Arc<dyn ExecutionPlan> {
     let sort = sliding.input.downcast_ref::<SortExec>().filter(|sort| sort.fetch().is_none());
-    let found = sort.and_then(|sort| Some((MarkedWindowSpec::try_new(&sliding, sort.expr())?, Arc::clone(sort.input()))));
-    match found {
-        Some((shape, input)) => Arc::new(SortFreeWindowExec { input, sliding, shape: Arc::new(shape) }),
+    let spec_and_input =
+        sort.and_then(|sort| Some((MarkedWindowSpec::try_new(&sliding, sort.expr())?, Arc::clone(sort.input()))));
+    match spec_and_input {
+        Some((spec, input)) => Arc::new(SortFreeWindowExec { input, sliding, spec: Arc::new(spec) }),
         None => Arc::new(sliding),
     }
 }
@@ -43,21 +44,21 @@ struct SortFreeWindowExec {
     input: Arc<dyn ExecutionPlan>,
     /// The replaced operators: the window over the sort over `input`.
     sliding: SlidingExec,
-    shape: Arc<MarkedWindowSpec>,
+    spec: Arc<MarkedWindowSpec>,
 }
 
 impl SortFreeWindowExec {
     fn with_input(&self, input: Arc<dyn ExecutionPlan>) -> Result<Self> {
         let mode = ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute);
         let sort = Arc::clone(&self.sliding.input).replace_children(vec![Arc::clone(&input)], mode)?;
-        Ok(Self { input, sliding: self.sliding.with_input(sort)?, shape: Arc::clone(&self.shape) })
+        Ok(Self { input, sliding: self.sliding.with_input(sort)?, spec: Arc::clone(&self.spec) })
     }
 }
 
 impl DisplayAs for SortFreeWindowExec {
-    fn fmt_as(&self, kind: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SortFreeWindowExec: ")?;
-        self.sliding.fmt_as(kind, f)
+        self.sliding.fmt_as(format, f)
     }
 }
 
@@ -71,48 +72,48 @@ impl ExecutionPlan for SortFreeWindowExec {
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, Arc::clone(&context))?;
         let memory = MemoryConsumer::new(CONSUMER).with_can_spill(true).register(context.memory_pool());
-        let buffer = WindowInputBuffer::new(Arc::clone(&self.shape), memory)?;
-        let rows = stream::once(buffer_and_evaluate(input, buffer, Arc::clone(&self.shape), context)).try_flatten();
-        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.shape.output), rows)))
+        let buffer = WindowInputBuffer::new(Arc::clone(&self.spec), memory)?;
+        let rows = stream::once(buffer_and_evaluate(input, buffer, Arc::clone(&self.spec), context)).try_flatten();
+        Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.spec.output), rows)))
     }
 }
 
 async fn buffer_and_evaluate(
     mut input: SendableRecordBatchStream,
     mut buffer: WindowInputBuffer,
-    shape: Arc<MarkedWindowSpec>,
+    spec: Arc<MarkedWindowSpec>,
     context: Arc<TaskContext>,
 ) -> Result<SendableRecordBatchStream> {
     while let Some(batch) = input.next().await {
         if !buffer.add(batch?)? {
-            return fall_back_to_sort(buffer.into_batches(), input, &shape, context);
+            return fall_back_to_sort(buffer.into_batches(), input, &spec, context);
         }
     }
     let batch_size = context.session_config().batch_size();
     if !buffer.reserve_for_processing(batch_size) {
-        let none = RecordBatchStreamAdapter::new(Arc::clone(&shape.input), stream::empty());
-        return fall_back_to_sort(buffer.into_batches(), Box::pin(none), &shape, context);
+        let empty_input = RecordBatchStreamAdapter::new(Arc::clone(&spec.input), stream::empty());
+        return fall_back_to_sort(buffer.into_batches(), Box::pin(empty_input), &spec, context);
     }
     // Release the resources of the exhausted input before computing the results.
     drop(input);
     let rows = buffer.into_results(batch_size)?;
-    Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&shape.output), stream::iter(rows))))
+    Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&spec.output), stream::iter(rows))))
 }
 
-/// Sorts the buffered rows (`first`) and the remaining input, then evaluates the windows as a stream.
+/// Sorts the buffered rows and the remaining input, then evaluates the windows as a stream.
 fn fall_back_to_sort(
-    first: Vec<RecordBatch>,
-    rest: SendableRecordBatchStream,
-    shape: &MarkedWindowSpec,
+    buffered_batches: Vec<RecordBatch>,
+    remaining_input: SendableRecordBatchStream,
+    spec: &MarkedWindowSpec,
     context: Arc<TaskContext>,
 ) -> Result<SendableRecordBatchStream> {
-    let rows = stream::iter(first).map(Ok::<RecordBatch, DataFusionError>).chain(rest);
-    let rows: SendableRecordBatchStream = Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&shape.input), rows));
+    let rows = stream::iter(buffered_batches).map(Ok::<RecordBatch, DataFusionError>).chain(remaining_input);
+    let rows: SendableRecordBatchStream = Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&spec.input), rows));
     let partition: Arc<dyn PartitionStream> =
-        Arc::new(OneShotPartition { schema: Arc::clone(&shape.input), rows: Mutex::new(Some(rows)) });
-    let table = StreamingTableExec::try_new(Arc::clone(&shape.input), vec![partition], None, None::<LexOrdering>, false, None)?;
-    let rows = SortExec::new(shape.sort.clone(), Arc::new(table)).execute(0, context)?;
-    Ok(super::stream::sliding_window_stream(rows, Arc::clone(&shape.windows), Arc::clone(&shape.output)))
+        Arc::new(OneShotPartition { schema: Arc::clone(&spec.input), rows: Mutex::new(Some(rows)) });
+    let table = StreamingTableExec::try_new(Arc::clone(&spec.input), vec![partition], None, None::<LexOrdering>, false, None)?;
+    let rows = SortExec::new(spec.sort.clone(), Arc::new(table)).execute(0, context)?;
+    Ok(super::stream::sliding_window_stream(rows, Arc::clone(&spec.windows), Arc::clone(&spec.output)))
 }
 
 /// Adapts a partially consumed stream to a table partition that can be read once.

@@ -27,15 +27,23 @@ pub(super) fn sliding_window_stream(
     schema: SchemaRef,
 ) -> SendableRecordBatchStream {
     let states = windows.calls.iter().map(super::WindowCall::initial_state).collect();
-    let spans = vec![FrameBounds::default(); windows.frames.len()];
-    let retained = RetainedRows { columns: Vec::new(), rows: 0, base: 0, partition_start: 0, spans, states };
-    let sliding =
-        SlidingWindowStream { input, windows, schema: Arc::clone(&schema), waiting: Vec::new(), retained, ended: false };
-    let rows = stream::try_unfold(sliding, |mut sliding| async move { Ok(sliding.next().await?.map(|batch| (batch, sliding))) });
+    let last_frames = vec![FrameBounds::default(); windows.frames.len()];
+    let retained = RetainedRows { columns: Vec::new(), rows: 0, base: 0, partition_start: 0, last_frames, states };
+    let window_stream = SlidingWindowStream {
+        input,
+        windows,
+        schema: Arc::clone(&schema),
+        pending_batches: Vec::new(),
+        retained,
+        input_exhausted: false,
+    };
+    let rows = stream::try_unfold(window_stream, |mut window_stream| async move {
+        Ok(window_stream.next().await?.map(|batch| (batch, window_stream)))
+    });
     Box::pin(RecordBatchStreamAdapter::new(schema, rows))
 }
 
-/// The buffered columns, their window partitions, their `ORDER BY` positions, and the mask of wanted rows.
+/// The buffered columns, their window partitions, their `ORDER BY` positions, and the mask of rows to emit.
 type ChunkInput<'a> = (&'a [ArrayRef], &'a [Range<usize>], Option<&'a OrderPositions>, Option<&'a BooleanArray>);
 
 struct SlidingWindowStream {
@@ -43,9 +51,9 @@ struct SlidingWindowStream {
     windows: Arc<WindowSpec>,
     schema: SchemaRef,
     /// Rows whose frames are not complete yet.
-    waiting: Vec<RecordBatch>,
+    pending_batches: Vec<RecordBatch>,
     retained: RetainedRows,
-    ended: bool,
+    input_exhausted: bool,
 }
 
 /// Rows that were already emitted but may still fall into the frames of later rows.
@@ -58,20 +66,20 @@ struct RetainedRows {
     /// The global index at which the last row's partition starts.
     partition_start: usize,
     /// The frame bounds of the last row.
-    spans: Vec<FrameBounds>,
+    last_frames: Vec<FrameBounds>,
     states: Vec<WindowCallState>,
 }
 
 impl SlidingWindowStream {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        while !self.ended {
+        while !self.input_exhausted {
             match self.input.next().await {
-                Some(batch) => self.waiting.push(batch?),
-                None => self.ended = true,
+                Some(batch) => self.pending_batches.push(batch?),
+                None => self.input_exhausted = true,
             }
-            let waiting: usize = self.waiting.iter().map(RecordBatch::num_rows).sum();
-            if waiting > 0 && (self.ended || waiting >= MIN_CHUNK_ROWS.max(self.retained.rows)) {
-                let rows = concat_batches(&self.input.schema(), &std::mem::take(&mut self.waiting))?;
+            let pending_rows: usize = self.pending_batches.iter().map(RecordBatch::num_rows).sum();
+            if pending_rows > 0 && (self.input_exhausted || pending_rows >= MIN_CHUNK_ROWS.max(self.retained.rows)) {
+                let rows = concat_batches(&self.input.schema(), &std::mem::take(&mut self.pending_batches))?;
                 if let Some(batch) = self.process_chunk(rows)? {
                     return Ok(Some(batch));
                 }
@@ -80,48 +88,52 @@ impl SlidingWindowStream {
         Ok(None)
     }
 
-    /// Returns the rows whose frames are complete, with their window results. The other rows stay in `waiting`.
+    /// Returns the rows whose frames are complete, with their window results. The other rows stay in `pending_batches`.
     fn process_chunk(&mut self, rows: RecordBatch) -> Result<Option<RecordBatch>> {
-        let (windows, before) = (Arc::clone(&self.windows), self.retained.rows);
+        let (windows, retained_rows) = (Arc::clone(&self.windows), self.retained.rows);
         let columns = self.retained.concat_with(&windows, &rows)?;
-        let total_rows = before + rows.num_rows();
+        let total_rows = retained_rows + rows.num_rows();
         let partitions = match windows.partition_by.len() {
             0 => std::iter::once(0..total_rows).collect(),
-            by => partition(&columns[..by])?.ranges(),
+            key_count => partition(&columns[..key_count])?.ranges(),
         };
         let positions = windows.order.as_ref().map(|order| order.positions(&columns[windows.partition_by.len()])).transpose()?;
-        let end = match windows.frames.iter().all(|frame| frame.by_rows) || self.ended {
+        // A `RANGE` frame includes the row's peers, so the last peer group is incomplete until the input ends.
+        let end = match windows.frames.iter().all(|frame| frame.is_rows_frame) || self.input_exhausted {
             true => total_rows,
             false => last_peer_group_start(&partitions, positions.as_ref(), total_rows),
         };
-        let ready = end - before;
-        self.waiting.push(rows.slice(ready, rows.num_rows() - ready));
-        if ready == 0 {
+        let ready_count = end - retained_rows;
+        self.pending_batches.push(rows.slice(ready_count, rows.num_rows() - ready_count));
+        if ready_count == 0 {
             return Ok(None);
         }
-        let (ready_rows, wanted) =
-            (rows.slice(0, ready), windows.marker_column.map(|flag| wanted_rows(&rows.slice(0, ready), flag)));
-        let mut out = match &wanted {
-            Some(wanted) => filter_record_batch(&ready_rows, wanted)?.columns().to_vec(),
+        let (ready_rows, output_mask) = (
+            rows.slice(0, ready_count),
+            windows.marker_column.map(|marker_column| output_row_mask(&rows.slice(0, ready_count), marker_column)),
+        );
+        let mut output_columns = match &output_mask {
+            Some(output_mask) => filter_record_batch(&ready_rows, output_mask)?.columns().to_vec(),
             None => ready_rows.columns().to_vec(),
         };
-        let block = (&columns[..], &partitions[..], positions.as_ref(), wanted.as_ref());
-        out.extend(self.retained.compute(&windows, block, before..end)?);
-        Ok(Some(RecordBatch::try_new(Arc::clone(&self.schema), out)?))
+        let chunk = (&columns[..], &partitions[..], positions.as_ref(), output_mask.as_ref());
+        output_columns.extend(self.retained.compute(&windows, chunk, retained_rows..end)?);
+        Ok(Some(RecordBatch::try_new(Arc::clone(&self.schema), output_columns)?))
     }
 }
 
 /// Returns the mask of marked rows. The last row is always included, because the next chunk continues from its frame.
-fn wanted_rows(rows: &RecordBatch, flag: usize) -> BooleanArray {
-    let (flags, last) = (rows.column(flag).as_boolean(), rows.num_rows() - 1);
+fn output_row_mask(rows: &RecordBatch, marker_column: usize) -> BooleanArray {
+    let (flags, last) = (rows.column(marker_column).as_boolean(), rows.num_rows() - 1);
     (0..rows.num_rows()).map(|row| Some(row == last || (flags.is_valid(row) && flags.value(row)))).collect()
 }
 
 /// Returns the index of the last row's first peer. These rows must wait, because the next batch may contain more peers.
 fn last_peer_group_start(partitions: &[Range<usize>], positions: Option<&OrderPositions>, total_rows: usize) -> usize {
     let (Some(last), Some(positions)) = (partitions.last(), positions) else { return total_rows };
-    let same = positions.at[last.clone()].iter().rev().take_while(|at| **at == positions.at[total_rows - 1]).count();
-    total_rows - same
+    let peer_count =
+        positions.values[last.clone()].iter().rev().take_while(|position| **position == positions.values[total_rows - 1]).count();
+    total_rows - peer_count
 }
 
 impl RetainedRows {
@@ -130,14 +142,15 @@ impl RetainedRows {
         let order = windows.order.iter().map(|order| &order.expr);
         let arguments = windows.calls.iter().map(|call| &call.argument);
         let exprs = windows.partition_by.iter().chain(order).chain(arguments);
-        let new = exprs.map(|expr| expr.evaluate(rows)?.into_array(rows.num_rows()));
-        let both = new.enumerate().map(|(at, new)| match self.columns.get(at) {
-            Some(retained) => Ok(concat(&[retained.as_ref(), new?.as_ref()])?),
-            None => new,
+        let new_values = exprs.map(|expr| expr.evaluate(rows)?.into_array(rows.num_rows()));
+        let concatenated_columns = new_values.enumerate().map(|(index, new_values)| match self.columns.get(index) {
+            Some(retained) => Ok(concat(&[retained.as_ref(), new_values?.as_ref()])?),
+            None => new_values,
         });
-        both.collect()
+        concatenated_columns.collect()
     }
 
+    /// Evaluates every call for the rows in `ready`, then retains the rows that later frames need.
     fn compute(
         &mut self,
         windows: &WindowSpec,
@@ -145,29 +158,36 @@ impl RetainedRows {
         ready: Range<usize>,
     ) -> Result<Vec<ArrayRef>> {
         let (base, end) = (self.base, ready.end);
-        let block = BufferedRows { base, partitions, partition_start: self.partition_start, positions, ready, wanted };
-        let spans: Vec<Vec<FrameBounds>> =
-            windows.frames.iter().zip(&mut self.spans).map(|(frame, span)| block.frame_bounds(*frame, span)).collect();
+        let buffered_rows =
+            BufferedRows { base, partitions, partition_start: self.partition_start, positions, ready, row_mask: wanted };
+        let frame_bounds: Vec<Vec<FrameBounds>> = windows
+            .frames
+            .iter()
+            .zip(&mut self.last_frames)
+            .map(|(frame, last_frame)| buffered_rows.frame_bounds(*frame, last_frame))
+            .collect();
         let arguments = &columns[columns.len() - windows.calls.len()..];
         let calls = windows.calls.iter().zip(arguments).zip(&mut self.states);
         let values = calls.map(|((call, column), state)| {
-            let grows = windows.frames[call.frame].start.is_none();
-            call.evaluate(state, &spans[call.frame], (column, base), grows)
+            let unbounded_start = windows.frames[call.frame].start.is_none();
+            call.evaluate(state, &frame_bounds[call.frame], (column, base), unbounded_start)
         });
         let values = values.collect::<Result<Vec<_>>>()?;
-        let last = partitions.iter().find(|partition| partition.contains(&(end - 1)));
-        self.partition_start =
-            last.filter(|partition| partition.start > 0).map_or(self.partition_start, |partition| base + partition.start);
+        let last_partition = partitions.iter().find(|partition| partition.contains(&(end - 1)));
+        // A partition that starts at row 0 of the buffer may have started earlier, so keep the recorded start in that
+        // case.
+        self.partition_start = last_partition
+            .filter(|partition| partition.start > 0)
+            .map_or(self.partition_start, |partition| base + partition.start);
         // Drop the rows that no frame needs any more. Always retain the last row, to detect whether its partition
         // continues.
-        let needed = windows
-            .frames
-            .iter()
-            .zip(&self.spans)
-            .map(|(frame, span)| if frame.start.is_some() { span.from.min(span.to) } else { span.to });
-        let first = needed.min().unwrap_or(base + end).min(base + end - 1) - base;
-        self.columns = columns.iter().map(|column| column.slice(first, end - first)).collect();
-        (self.rows, self.base) = (end - first, base + first);
+        let first_needed_rows =
+            windows.frames.iter().zip(&self.last_frames).map(|(frame, last_frame)| {
+                if frame.start.is_some() { last_frame.start.min(last_frame.end) } else { last_frame.end }
+            });
+        let first_retained_row = first_needed_rows.min().unwrap_or(base + end).min(base + end - 1) - base;
+        self.columns = columns.iter().map(|column| column.slice(first_retained_row, end - first_retained_row)).collect();
+        (self.rows, self.base) = (end - first_retained_row, base + first_retained_row);
         Ok(values)
     }
 }

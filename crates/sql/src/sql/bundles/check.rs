@@ -14,12 +14,12 @@ use crate::bundle_schema::{PREFIX, members};
 /// Returns whether bundles only pass through the plan under their own names, break ties, or are compared with themselves.
 pub(in crate::sql) fn only_passes_bundles(plan: &LogicalPlan) -> bool {
     let search = plan.apply_with_subqueries(|node| Ok(continue_if(node_passes_bundles(node))));
-    search.is_ok_and(|end| end != TreeNodeRecursion::Stop) && !plan.schema().has_column_with_unqualified_name(UNUSED)
+    search.is_ok_and(|recursion| recursion != TreeNodeRecursion::Stop) && !plan.schema().has_column_with_unqualified_name(UNUSED)
 }
 
 fn node_passes_bundles(node: &LogicalPlan) -> bool {
     match node {
-        LogicalPlan::Projection(projection) => projection.expr.iter().all(|expr| is_passed_on(expr) || !uses_bundle(expr)),
+        LogicalPlan::Projection(projection) => projection.expr.iter().all(|expr| is_pass_through(expr) || !uses_bundle(expr)),
         LogicalPlan::Union(union) => union.inputs.iter().all(|input| have_same_bundles(input.schema(), &union.schema)),
         LogicalPlan::Distinct(Distinct::On(_)) if has_bundles(node.schema().as_arrow()) => false,
         LogicalPlan::Join(join) if is_set_operation(join) && matches_by_position(join) => true,
@@ -31,13 +31,13 @@ fn node_passes_bundles(node: &LogicalPlan) -> bool {
 fn matches_by_position(join: &Join) -> bool {
     let (left, right) = (join.left.schema(), join.right.schema());
     let is_column =
-        |key: &Expr, schema: &DFSchema, at: usize| key.try_as_col().is_some_and(|key| key.name == *schema.field(at).name());
-    let is_pair = |(at, keys): (usize, &(Expr, Expr))| is_column(&keys.0, left, at) && is_column(&keys.1, right, at);
+        |key: &Expr, schema: &DFSchema, index: usize| key.try_as_col().is_some_and(|key| key.name == *schema.field(index).name());
+    let is_pair = |(index, keys): (usize, &(Expr, Expr))| is_column(&keys.0, left, index) && is_column(&keys.1, right, index);
     have_same_bundles(left, right) && join.on.len() == left.fields().len() && join.on.iter().enumerate().all(is_pair)
 }
 
 /// Returns whether the expression is a column under its own name.
-fn is_passed_on(expr: &Expr) -> bool {
+fn is_pass_through(expr: &Expr) -> bool {
     match expr {
         Expr::Column(column) => column.name != UNUSED,
         Expr::Alias(alias) => matches!(&*alias.expr, Expr::Column(column) if column.name == alias.name && column.name != UNUSED),
@@ -49,18 +49,19 @@ fn uses_bundle(expr: &Expr) -> bool {
     let returns_bundle = |plan: &LogicalPlan| has_bundles(plan.schema().as_arrow());
     let search = expr.apply(|expr| {
         Ok(match expr {
-            Expr::ScalarFunction(call) if call.name() == sort_key::NAME && call.args.iter().all(is_passed_on) => {
+            // `tie_breaker` accepts bundles as arguments, so these do not count as uses.
+            Expr::ScalarFunction(call) if call.name() == sort_key::NAME && call.args.iter().all(is_pass_through) => {
                 TreeNodeRecursion::Jump
             }
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => continue_if(!column.name.starts_with(PREFIX)),
             Expr::Alias(alias) => continue_if(!alias.name.starts_with(PREFIX)),
             Expr::ScalarSubquery(subquery) => continue_if(!returns_bundle(&subquery.subquery)),
-            Expr::InSubquery(test) => continue_if(!returns_bundle(&test.subquery.subquery)),
-            Expr::SetComparison(test) => continue_if(!returns_bundle(&test.subquery.subquery)),
+            Expr::InSubquery(predicate) => continue_if(!returns_bundle(&predicate.subquery.subquery)),
+            Expr::SetComparison(predicate) => continue_if(!returns_bundle(&predicate.subquery.subquery)),
             _ => TreeNodeRecursion::Continue,
         })
     });
-    !search.is_ok_and(|end| end != TreeNodeRecursion::Stop)
+    !search.is_ok_and(|recursion| recursion != TreeNodeRecursion::Stop)
 }
 
 /// Returns whether both schemas have the same bundles at the same positions.

@@ -36,36 +36,36 @@ pub(in crate::sql) struct ColumnBundles {
 }
 
 impl ColumnBundles {
-    /// Returns `None` if the texts read no wide table, or no columns can be bundled.
+    /// Returns `None` if the query and its views read no wide table, or no columns can be bundled.
     pub(in crate::sql) fn choose(tables: &[SqlTable], views: &[SqlView], query: &str) -> Option<Self> {
         let is_wide = |table: &SqlTable| table.schema.fields().len() >= WIDE_COLUMNS;
         if !tables.iter().any(is_wide) {
             return None;
         }
         let usage = NameUsage::read(views, query)?;
-        let tables: Vec<&SqlTable> = tables.iter().filter(|table| usage.mentions.contains_key(&table.name)).collect();
+        let tables: Vec<&SqlTable> = tables.iter().filter(|table| usage.occurrences.contains_key(&table.name)).collect();
         let mut lists: Vec<Vec<&str>> = Vec::new();
         for table in &tables {
             let order = column_order(&usage, &table.name, &table.schema);
-            let names = order.into_iter().map(|at| table.schema.field(at).name().as_str());
+            let names = order.into_iter().map(|index| table.schema.field(index).name().as_str());
             lists.push(names.filter(|name| may_read(&usage, name)).collect());
         }
-        lists.extend(usage.lists.iter().map(|list| list.iter().map(String::as_str).collect()));
-        let separate = find_separate_columns(&tables, &usage, &lists);
+        lists.extend(usage.select_lists.iter().map(|list| list.iter().map(String::as_str).collect()));
+        let excluded_columns = find_unbundlable_columns(&tables, &usage, &lists);
 
         // Two columns belong together if every occurrence of either is part of this pair.
-        let (mut singles, mut pairs) = (HashMap::<&str, usize>::new(), HashMap::<(&str, &str), usize>::new());
+        let (mut name_counts, mut pair_counts) = (HashMap::<&str, usize>::new(), HashMap::<(&str, &str), usize>::new());
         for list in &lists {
             for name in list {
-                *singles.entry(*name).or_default() += 1;
+                *name_counts.entry(*name).or_default() += 1;
             }
             for pair in list.windows(2) {
-                *pairs.entry((pair[0], pair[1])).or_default() += 1;
+                *pair_counts.entry((pair[0], pair[1])).or_default() += 1;
             }
         }
         let belong_together = |first: &&str, second: &&str| {
-            let count = pairs.get(&(*first, *second));
-            [*first, *second].iter().all(|name| !separate.contains(name) && singles.get(name) == count)
+            let count = pair_counts.get(&(*first, *second));
+            [*first, *second].iter().all(|name| !excluded_columns.contains(name) && name_counts.get(name) == count)
         };
         let mut runs = HashMap::new();
         for (_, list) in tables.iter().zip(&lists).filter(|(table, _)| is_wide(table)) {
@@ -79,19 +79,20 @@ impl ColumnBundles {
     /// Returns the table with its bundles in place of their columns.
     pub(in crate::sql) fn bundle_table(&self, name: &str, table: Arc<dyn TableProvider>) -> Arc<dyn TableProvider> {
         let schema = table.schema();
-        let (read, unused): (Vec<usize>, Vec<usize>) =
-            column_order(&self.usage, name, &schema).into_iter().partition(|at| may_read(&self.usage, schema.field(*at).name()));
-        let names: Vec<&str> = read.iter().map(|at| schema.field(*at).name().as_str()).collect();
+        let (used_columns, unused_columns): (Vec<usize>, Vec<usize>) = column_order(&self.usage, name, &schema)
+            .into_iter()
+            .partition(|index| may_read(&self.usage, schema.field(*index).name()));
+        let names: Vec<&str> = used_columns.iter().map(|index| schema.field(*index).name().as_str()).collect();
         let (mut columns, mut start) = (Vec::new(), 0);
         for (bundle, length) in self.split(&names) {
-            columns.push((bundle, read[start..start + length].to_vec()));
+            columns.push((bundle, used_columns[start..start + length].to_vec()));
             start += length;
         }
         if columns.iter().all(|(bundle, _)| bundle.is_none()) {
             return table;
         }
-        if !unused.is_empty() {
-            columns.push((Some(UNUSED.to_owned()), unused));
+        if !unused_columns.is_empty() {
+            columns.push((Some(UNUSED.to_owned()), unused_columns));
         }
         Arc::new(BundledTable::new(table, columns))
     }
@@ -119,43 +120,44 @@ fn column_order(usage: &NameUsage, table: &str, schema: &Schema) -> Vec<usize> {
     let mut order: Vec<usize> = (0..schema.fields().len()).collect();
     if order.len() >= WIDE_COLUMNS && !usage.order_sensitive.contains(table) {
         // The longest list determines the order. Columns that are in no list come last.
-        let mut lists: Vec<&Vec<String>> = usage.lists.iter().collect();
+        let mut lists: Vec<&Vec<String>> = usage.select_lists.iter().collect();
         lists.sort_by_key(|list| Reverse(list.len()));
         let mut ranks = HashMap::new();
         for (rank, name) in lists.into_iter().flatten().enumerate() {
             ranks.entry(name).or_insert(rank);
         }
-        order.sort_by_cached_key(|at| ranks.get(schema.field(*at).name()).copied().unwrap_or(usize::MAX));
+        order.sort_by_cached_key(|index| ranks.get(schema.field(*index).name()).copied().unwrap_or(usize::MAX));
     }
     order
 }
 
 /// Returns whether the SQL can reach a column, by its name or by `*`.
 fn may_read(usage: &NameUsage, name: &str) -> bool {
-    usage.has_wildcard || usage.mentions.contains_key(name)
+    usage.has_wildcard || usage.occurrences.contains_key(name)
 }
 
 /// Returns the columns that cannot be in a bundle.
-fn find_separate_columns<'a>(tables: &[&'a SqlTable], usage: &'a NameUsage, lists: &[Vec<&'a str>]) -> HashSet<&'a str> {
+fn find_unbundlable_columns<'a>(tables: &[&'a SqlTable], usage: &'a NameUsage, lists: &[Vec<&'a str>]) -> HashSet<&'a str> {
     // Columns that a position, as in `ORDER BY 3`, may refer to.
-    let mut separate: HashSet<&str> = lists.iter().flat_map(|list| list.iter().copied().take(usage.highest_position)).collect();
+    let mut excluded_columns: HashSet<&str> =
+        lists.iter().flat_map(|list| list.iter().copied().take(usage.highest_position)).collect();
     // Columns that are used outside SELECT lists, or in expressions.
-    let mut listed = HashMap::<&str, usize>::new();
-    for name in usage.lists.iter().flatten() {
-        *listed.entry(name.as_str()).or_default() += 1;
+    let mut select_list_counts = HashMap::<&str, usize>::new();
+    for name in usage.select_lists.iter().flatten() {
+        *select_list_counts.entry(name.as_str()).or_default() += 1;
     }
-    let used = usage.mentions.iter().filter(|(name, count)| listed.get(name.as_str()) != Some(*count));
-    separate.extend(used.map(|(name, _)| name.as_str()));
+    let other_uses = usage.occurrences.iter().filter(|(name, count)| select_list_counts.get(name.as_str()) != Some(*count));
+    excluded_columns.extend(other_uses.map(|(name, _)| name.as_str()));
     // Columns that cannot be read, that UNION would convert, or whose field a bundle would not restore.
     let mut types = HashMap::<&str, &DataType>::new();
     for field in tables.iter().flat_map(|table| table.schema.fields()) {
-        let kind = field.data_type();
-        let has_one_type = *types.entry(field.name().as_str()).or_insert(kind) == kind;
-        if !has_one_type || kind.is_null() || kind.is_nested() || !field.is_nullable() || !field.metadata().is_empty() {
-            separate.insert(field.name().as_str());
+        let data_type = field.data_type();
+        let has_one_type = *types.entry(field.name().as_str()).or_insert(data_type) == data_type;
+        if !has_one_type || data_type.is_null() || data_type.is_nested() || !field.is_nullable() || !field.metadata().is_empty() {
+            excluded_columns.insert(field.name().as_str());
         }
     }
-    separate
+    excluded_columns
 }
 
 struct ListRewriter<'a>(&'a ColumnBundles);

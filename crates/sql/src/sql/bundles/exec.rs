@@ -48,7 +48,7 @@ impl BatchLayout {
     pub(super) fn output_schema(&self, input: &Schema) -> Result<SchemaRef> {
         match self {
             Self::Bundled(runs) => {
-                if runs.iter().flat_map(|run| &run.positions).any(|at| *at >= input.fields().len()) {
+                if runs.iter().flat_map(|run| &run.positions).any(|index| *index >= input.fields().len()) {
                     return internal_err!("the bundles do not match the {} columns of their scan", input.fields().len());
                 }
                 let fields = split_runs(runs, &input.fields()[..]).map(|(bundle, columns)| match bundle {
@@ -64,6 +64,7 @@ impl BatchLayout {
         }
     }
 
+    /// Converts a batch with the schema `input` to this layout, whose schema is `output`.
     pub(super) fn arrange(&self, batch: &RecordBatch, input: &Schema, output: &SchemaRef) -> Result<RecordBatch> {
         let mut columns = Vec::with_capacity(output.fields().len());
         if let Self::Bundled(runs) = self {
@@ -94,7 +95,7 @@ impl BatchLayout {
 
 /// Returns the name and the items of each run.
 fn split_runs<'a, T>(runs: &'a [ColumnRun], items: &'a [T]) -> impl Iterator<Item = (Option<&'a str>, Vec<&'a T>)> {
-    runs.iter().map(move |run| (run.bundle.as_deref(), run.positions.iter().map(|at| &items[*at]).collect()))
+    runs.iter().map(move |run| (run.bundle.as_deref(), run.positions.iter().map(|index| &items[*index]).collect()))
 }
 
 /// Returns the rows with each bundle replaced by its columns.
@@ -108,8 +109,8 @@ pub(super) fn expand_array(bundle: &ArrayRef) -> Result<Vec<ArrayRef>> {
     if bundle.null_count() == 0 {
         return Ok(bundle.columns().to_vec());
     }
-    let absent = is_null(bundle)?;
-    bundle.columns().iter().map(|column| nullif(column.as_ref(), &absent).map_err(DataFusionError::from)).collect()
+    let null_mask = is_null(bundle)?;
+    bundle.columns().iter().map(|column| nullif(column.as_ref(), &null_mask).map_err(DataFusionError::from)).collect()
 }
 
 /// Changes the layout of each batch. It runs right above a scan or at the top of an optimized plan, so no optimizer rule
@@ -125,9 +126,13 @@ impl BundleExec {
     /// Creates the operator. Fails if the layout does not fit the columns of the input.
     pub fn try_new(input: Arc<dyn ExecutionPlan>, layout: BatchLayout) -> Result<Self> {
         let equivalences = EquivalenceProperties::new(layout.output_schema(&input.schema())?);
-        let below = input.properties();
-        let properties =
-            Arc::new(PlanProperties::new(equivalences, unknown_partitioning(&input), below.emission_type, below.boundedness));
+        let input_properties = input.properties();
+        let properties = Arc::new(PlanProperties::new(
+            equivalences,
+            unknown_partitioning(&input),
+            input_properties.emission_type,
+            input_properties.boundedness,
+        ));
         Ok(Self { input, layout: Arc::new(layout), properties })
     }
 

@@ -106,10 +106,10 @@ impl QueryPlanner for BundlePlanner {
         let expansion = as_expansion(plan);
         let input = expansion.map_or(plan, |expansion| &expansion.input);
         let planner = DefaultPhysicalPlanner::default();
-        let operators = deadline::with_deadline(planner.create_physical_plan(input, session)).await?;
+        let physical_plan = deadline::with_deadline(planner.create_physical_plan(input, session)).await?;
         match expansion {
-            Some(expansion) => Ok(Arc::new(BundleExec::try_new(operators, layout(expansion.prepared))?)),
-            None => Ok(operators),
+            Some(expansion) => Ok(Arc::new(BundleExec::try_new(physical_plan, layout(expansion.prepared))?)),
+            None => Ok(physical_plan),
         }
     }
 }

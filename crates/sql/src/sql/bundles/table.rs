@@ -26,12 +26,13 @@ pub(crate) struct BundledTable {
 
 impl BundledTable {
     pub(super) fn new(inner: Arc<dyn TableProvider>, columns: Vec<(Option<String>, Vec<usize>)>) -> Self {
-        let flat = inner.schema();
+        let flat_schema = inner.schema();
         let field = |(bundle, positions): &(Option<String>, Vec<usize>)| match bundle {
-            Some(name) => bundle_field(name, positions.iter().map(|at| &flat.fields()[*at])),
-            None => Arc::clone(&flat.fields()[positions[0]]),
+            Some(name) => bundle_field(name, positions.iter().map(|index| &flat_schema.fields()[*index])),
+            None => Arc::clone(&flat_schema.fields()[positions[0]]),
         };
-        let schema = Arc::new(Schema::new_with_metadata(columns.iter().map(field).collect::<Fields>(), flat.metadata().clone()));
+        let schema =
+            Arc::new(Schema::new_with_metadata(columns.iter().map(field).collect::<Fields>(), flat_schema.metadata().clone()));
         Self { inner, columns, schema }
     }
 
@@ -42,19 +43,19 @@ impl BundledTable {
 
     /// Returns the positions in the table without bundles of some columns of this table.
     pub(crate) fn inner_positions(&self, columns: &[usize]) -> Vec<usize> {
-        columns.iter().flat_map(|at| self.columns[*at].1.iter().copied()).collect()
+        columns.iter().flat_map(|index| self.columns[*index].1.iter().copied()).collect()
     }
 }
 
 /// Returns the rows of the only table of a plan in the layout in which the plan scans them.
 pub fn bundle_rows(plan: &LogicalPlan, rows: &RecordBatch) -> Result<RecordBatch> {
-    let mut found = None;
+    let mut bundled_table = None;
     plan.apply_with_subqueries(|node| {
         let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
-        found = source_as_provider(&scan.source)?.downcast_ref::<BundledTable>().cloned();
+        bundled_table = source_as_provider(&scan.source)?.downcast_ref::<BundledTable>().cloned();
         Ok(TreeNodeRecursion::Stop)
     })?;
-    let Some(table) = found else { return Ok(rows.clone()) };
+    let Some(table) = bundled_table else { return Ok(rows.clone()) };
     let runs = table.columns.into_iter().map(|(bundle, positions)| ColumnRun { bundle, positions });
     BatchLayout::Bundled(runs.collect()).arrange(rows, rows.schema_ref(), &table.schema)
 }
@@ -86,18 +87,19 @@ impl TableProvider for BundledTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let wanted = projection.cloned().unwrap_or_else(|| (0..self.columns.len()).collect());
-        let mut scanned = self.inner_positions(&wanted);
-        let is_in_order = scanned.is_sorted();
+        let requested_columns = projection.cloned().unwrap_or_else(|| (0..self.columns.len()).collect());
+        let mut inner_projection = self.inner_positions(&requested_columns);
+        let is_in_order = inner_projection.is_sorted();
         // Tables expect a projection in ascending order, as DataFusion makes it.
-        scanned.sort_unstable();
-        let scan = self.inner.scan(state, Some(&scanned), filters, limit).await?;
-        let run = |at: &usize| {
-            let (bundle, positions) = &self.columns[*at];
-            let positions = positions.iter().map(|position| scanned.partition_point(|other| other < position));
+        inner_projection.sort_unstable();
+        let scan = self.inner.scan(state, Some(&inner_projection), filters, limit).await?;
+        let run = |index: &usize| {
+            let (bundle, positions) = &self.columns[*index];
+            // Translate positions in the inner table to positions in the scan's output.
+            let positions = positions.iter().map(|position| inner_projection.partition_point(|other| other < position));
             ColumnRun { bundle: bundle.clone(), positions: positions.collect() }
         };
-        let runs: Vec<ColumnRun> = wanted.iter().map(run).collect();
+        let runs: Vec<ColumnRun> = requested_columns.iter().map(run).collect();
         if is_in_order && runs.iter().all(|run| run.bundle.is_none()) {
             return Ok(scan);
         }

@@ -22,9 +22,9 @@ use crate::sql::{SqlView, parse};
 #[derive(Debug, Default)]
 pub(super) struct NameUsage {
     /// The number of times that each word or string occurs.
-    pub(super) mentions: HashMap<String, usize>,
+    pub(super) occurrences: HashMap<String, usize>,
     /// The runs of bare column names with the same qualifier in SELECT lists.
-    pub(super) lists: Vec<Vec<String>>,
+    pub(super) select_lists: Vec<Vec<String>>,
     /// Whether a SELECT list has a `*`.
     pub(super) has_wildcard: bool,
     /// The words of the statements that have a `*` or a window. Only such a statement can depend on the column order of
@@ -40,11 +40,12 @@ impl NameUsage {
     /// Reads a query and its views. Returns `None` if one is invalid, or may refer to columns in a way that bundles would change.
     pub(super) fn read(views: &[SqlView], query: &str) -> Option<Self> {
         let mut usage = Self::default();
-        // The tables that a view has replaced. Later texts cannot read them.
-        let mut replaced = HashSet::new();
+        // The tables that a view has replaced. Later statements cannot read them.
+        let mut replaced_tables = HashSet::new();
         let views = views.iter().map(|view| (view.sql.as_str(), view.replaces_existing.then_some(&view.name)));
-        for (sql, replaces) in views.chain([(query, None)]) {
+        for (sql, replaced_table) in views.chain([(query, None)]) {
             let mut statement = parse::parse(sql, "").ok().filter(|_| !sql.contains(PREFIX))?;
+            // Track wildcards per statement. The flag of the earlier statements is merged back below.
             let had_wildcard = std::mem::take(&mut usage.has_wildcard);
             if walk(&mut statement, &mut usage).is_break() {
                 return None;
@@ -53,19 +54,21 @@ impl NameUsage {
             let has_window = tokens.iter().any(|token| matches!(token, Token::Word(word) if word.keyword == Keyword::OVER));
             for token in tokens {
                 let name = match token {
+                    // A NATURAL join matches columns by name without mentioning them.
                     Token::Word(word) if word.keyword == Keyword::NATURAL => return None,
                     Token::Word(word) => word.value,
                     Token::SingleQuotedString(text) | Token::DoubleQuotedString(text) => text,
                     _ => continue,
                 };
-                if (usage.has_wildcard || has_window) && !replaced.contains(&name) {
+                if (usage.has_wildcard || has_window) && !replaced_tables.contains(&name) {
                     usage.order_sensitive.insert(name.clone());
                 }
-                *usage.mentions.entry(name).or_default() += 1;
+                *usage.occurrences.entry(name).or_default() += 1;
             }
             usage.has_wildcard |= had_wildcard;
-            replaced.extend(replaces.cloned());
+            replaced_tables.extend(replaced_table.cloned());
         }
+        // Excluding columns shifts positions, so a positional key could then refer to any column.
         (usage.highest_position == 0 || !usage.has_exclusion).then_some(usage)
     }
 
@@ -111,7 +114,7 @@ impl VisitorMut for NameUsage {
             }
         }
         for run in select.projection.chunk_by(have_same_qualifier) {
-            self.lists.push(run.iter().filter_map(bare_column).map(|(name, _)| name.value.clone()).collect());
+            self.select_lists.push(run.iter().filter_map(bare_column).map(|(name, _)| name.value.clone()).collect());
         }
         if let GroupByExpr::Expressions(keys, _) = &select.group_by {
             keys.iter().try_for_each(|key| self.record_key(key))?;

@@ -78,8 +78,8 @@ impl ScalarUDFImpl for NormalizeBundle {
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
-        let [kind] = take_function_args(self.name(), args)?;
-        Ok(kind.clone())
+        let [data_type] = take_function_args(self.name(), args)?;
+        Ok(data_type.clone())
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

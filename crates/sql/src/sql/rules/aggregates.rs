@@ -87,18 +87,18 @@ pub(super) fn classify_aggregate(name: &str) -> Result<AggregateClass> {
 
 /// Applies the rules to the functions of an aggregate node, preserving its column names and types.
 pub(super) fn rewrite(node: Aggregate) -> Result<Transformed<LogicalPlan>> {
-    let names = NamePreserver::new_for_projection();
+    let name_preserver = NamePreserver::new_for_projection();
     let mut exprs = Vec::with_capacity(node.aggr_expr.len());
     for expr in &node.aggr_expr {
-        let saved = names.save(expr);
-        exprs.push(saved.restore(rewrite_call(expr.clone(), &node)?));
+        let saved_name = name_preserver.save(expr);
+        exprs.push(saved_name.restore(rewrite_call(expr.clone(), &node)?));
     }
     if exprs == node.aggr_expr {
         return Ok(Transformed::no(LogicalPlan::Aggregate(node)));
     }
-    let before = Arc::clone(&node.schema);
+    let original_schema = Arc::clone(&node.schema);
     let node = Aggregate::try_new(node.input, node.group_expr, exprs)?;
-    Ok(Transformed::yes(restore_schema::restore_columns(LogicalPlan::Aggregate(node), &before)?))
+    Ok(Transformed::yes(restore_schema::restore_columns(LogicalPlan::Aggregate(node), &original_schema)?))
 }
 
 fn rewrite_call(expr: Expr, node: &Aggregate) -> Result<Expr> {
@@ -118,9 +118,9 @@ fn rewrite_call(expr: Expr, node: &Aggregate) -> Result<Expr> {
         }
         AggregateClass::Commutative => {}
         AggregateClass::Ordered => make_order_total(&mut call, node)?,
-        AggregateClass::Exact(exact, arguments) => {
-            call.func = exact;
-            call.params.args.truncate(arguments);
+        AggregateClass::Exact(exact_function, argument_count) => {
+            call.func = exact_function;
+            call.params.args.truncate(argument_count);
         }
     }
     Ok(Expr::AggregateFunction(call))
@@ -138,11 +138,11 @@ fn make_order_total(call: &mut AggregateFunction, node: &Aggregate) -> Result<()
         );
     }
     // Remove duplicate sort keys: they have no effect, and DataFusion fails on them.
-    let mut seen = Vec::new();
-    call.params.order_by.retain(|s| match seen.contains(&s.expr) {
+    let mut unique_keys = Vec::new();
+    call.params.order_by.retain(|s| match unique_keys.contains(&s.expr) {
         true => false,
         false => {
-            seen.push(s.expr.clone());
+            unique_keys.push(s.expr.clone());
             true
         }
     });

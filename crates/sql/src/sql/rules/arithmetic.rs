@@ -13,8 +13,10 @@ pub(super) fn rewrite_checked_arithmetic(expr: Expr, schema: &DFSchema) -> Resul
     expr.transform_up(|expr| {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = &expr else { return Ok(Transformed::no(expr)) };
         // Leave expressions with type errors for the planner to report.
-        let (Ok(a), Ok(b)) = (left.get_type(schema), right.get_type(schema)) else { return Ok(Transformed::no(expr)) };
-        Ok(match calculate(*op, (left, &a), (right, &b)) {
+        let (Ok(left_type), Ok(right_type)) = (left.get_type(schema), right.get_type(schema)) else {
+            return Ok(Transformed::no(expr));
+        };
+        Ok(match calculate(*op, (left, &left_type), (right, &right_type)) {
             Some(call) => Transformed::yes(call),
             None => Transformed::no(expr),
         })

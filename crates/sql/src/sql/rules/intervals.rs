@@ -53,9 +53,10 @@ pub(super) fn rewrite_aggregate(call: &mut AggregateFunction, schema: &DFSchema)
         return Ok(());
     }
     match (call.func.name(), call.params.args.as_slice()) {
+        // Take the first value in order of length. The interval itself breaks ties.
         (name @ ("min" | "max"), [interval]) => {
-            let by = |expr: Expr| expr.sort(name == "min", false);
-            call.params.order_by = vec![by(length_expr(interval.clone(), schema)?), by(interval.clone())];
+            let sort_expr = |expr: Expr| expr.sort(name == "min", false);
+            call.params.order_by = vec![sort_expr(length_expr(interval.clone(), schema)?), sort_expr(interval.clone())];
             call.params.distinct = false;
             call.func = first_last::first_value_udaf();
         }

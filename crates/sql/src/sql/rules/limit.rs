@@ -13,6 +13,7 @@ use super::tie_breaking::break_ties_by_columns;
 /// Makes the order below a limit total. Rejects a limit without ORDER BY, unless `allow_unordered` is set.
 pub(super) fn rewrite(mut limit: Limit, required: &RequiredColumns, allow_unordered: bool) -> Result<Transformed<LogicalPlan>> {
     match (limit.get_fetch_type()?, limit.get_skip_type()?) {
+        // `LIMIT 0` returns no rows, so the order does not matter.
         (FetchType::Literal(Some(0)), _) => return Ok(Transformed::no(LogicalPlan::Limit(limit))),
         // Remove a LIMIT over a single row, so that a correlated subquery can be turned into a join.
         (FetchType::Literal(_), SkipType::Literal(0)) if has_at_most_one_row(&limit.input) => {
@@ -54,8 +55,8 @@ fn with_total_order(plan: &LogicalPlan, required: &RequiredColumns) -> Result<Op
         LogicalPlan::Distinct(Distinct::On(node)) if node.sort_expr.is_some() => Ok(Some(plan.clone())),
         // Look through the projection that removes columns used only for sorting.
         LogicalPlan::Projection(node) => {
-            let inner = required_input_columns(plan, required).pop().unwrap_or(RequiredColumns::All);
-            let Some(input) = with_total_order(&node.input, &inner)? else { return Ok(None) };
+            let input_required = required_input_columns(plan, required).pop().unwrap_or(RequiredColumns::All);
+            let Some(input) = with_total_order(&node.input, &input_required)? else { return Ok(None) };
             let mut node = node.clone();
             node.input = Arc::new(input);
             Ok(Some(LogicalPlan::Projection(node)))

@@ -79,12 +79,12 @@ impl AnalyzerRule for DeterminismRule {
 
     fn analyze(&self, plan: LogicalPlan, _config: &ConfigOptions) -> Result<LogicalPlan> {
         volatile::check(&plan)?;
-        let mut rules = DeterminismRewriter {
-            required: RequiredColumnsByNode::analyze(&plan)?,
-            open: Vec::new(),
+        let mut rewriter = DeterminismRewriter {
+            required_by_node: RequiredColumnsByNode::analyze(&plan)?,
+            required_stack: Vec::new(),
             allow_unordered_limit: self.allow_unordered_limit,
         };
-        let plan = plan.rewrite_with_subqueries(&mut rules)?.data;
+        let plan = plan.rewrite_with_subqueries(&mut rewriter)?.data;
         limit::make_result_order_total(plan)
     }
 }
@@ -131,16 +131,16 @@ fn rewrite_node_expressions(node: LogicalPlan) -> Result<Transformed<LogicalPlan
         return Ok(Transformed::no(node));
     }
     let schema = merge_schema(&node.inputs());
-    let names = NamePreserver::new(&node);
-    let keeping_name = |expr: Expr| -> Result<Transformed<Expr>> {
-        let saved = names.save(&expr);
-        Ok(rewrite_expr_semantics(expr, &schema)?.update_data(|expr| saved.restore(expr)))
+    let name_preserver = NamePreserver::new(&node);
+    let rewrite_preserving_name = |expr: Expr| -> Result<Transformed<Expr>> {
+        let saved_name = name_preserver.save(&expr);
+        Ok(rewrite_expr_semantics(expr, &schema)?.update_data(|expr| saved_name.restore(expr)))
     };
     node.map_expressions(|expr| match &expr {
         // Each key of a grouping set is a column of its own, and the arguments of `grouping` must equal the keys.
-        Expr::GroupingSet(_) => expr.map_children(keeping_name),
-        Expr::AggregateFunction(call) if call.func.name() == "grouping" => expr.map_children(keeping_name),
-        _ => keeping_name(expr),
+        Expr::GroupingSet(_) => expr.map_children(rewrite_preserving_name),
+        Expr::AggregateFunction(call) if call.func.name() == "grouping" => expr.map_children(rewrite_preserving_name),
+        _ => rewrite_preserving_name(expr),
     })
 }
 
@@ -168,20 +168,22 @@ fn to_job_error(error: &DataFusionError, path: &str) -> JobError {
 #[derive(Debug, thiserror::Error)]
 #[error("{what}; {remedy}")]
 struct RejectedSqlError {
+    /// A description of the problem.
     what: String,
+    /// The suggested fix.
     remedy: String,
 }
 
 /// Returns a [`RejectedSqlError`] wrapped in a DataFusion error.
-pub(crate) fn reject<T>(what: impl Into<String>, remedy: impl Into<String>) -> Result<T> {
-    Err(DataFusionError::External(Box::new(RejectedSqlError { what: what.into(), remedy: remedy.into() })))
+pub(crate) fn reject<T>(problem: impl Into<String>, hint: impl Into<String>) -> Result<T> {
+    Err(DataFusionError::External(Box::new(RejectedSqlError { what: problem.into(), remedy: hint.into() })))
 }
 
 /// Applies the LIMIT, DISTINCT ON, aggregate and window rules to each node, bottom up.
 struct DeterminismRewriter {
-    required: RequiredColumnsByNode,
+    required_by_node: RequiredColumnsByNode,
     /// The required columns of each node being visited, outermost first.
-    open: Vec<RequiredColumns>,
+    required_stack: Vec<RequiredColumns>,
     allow_unordered_limit: bool,
 }
 
@@ -189,14 +191,17 @@ impl TreeNodeRewriter for DeterminismRewriter {
     type Node = LogicalPlan;
 
     fn f_down(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        self.open.push(self.required.next(&node));
+        self.required_stack.push(self.required_by_node.next(&node));
         Ok(Transformed::no(node))
     }
 
     fn f_up(&mut self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-        let required = self.open.pop().unwrap_or(RequiredColumns::All);
+        let required = self.required_stack.pop().unwrap_or(RequiredColumns::All);
         match node {
-            LogicalPlan::Limit(node) => limit::rewrite(node, &required, self.allow_unordered_limit && self.open.is_empty()),
+            // An empty stack means that this LIMIT is the root of the plan.
+            LogicalPlan::Limit(node) => {
+                limit::rewrite(node, &required, self.allow_unordered_limit && self.required_stack.is_empty())
+            }
             LogicalPlan::Distinct(Distinct::On(node)) => distinct_on::rewrite(node),
             LogicalPlan::Aggregate(node) => aggregates::rewrite(node),
             LogicalPlan::Window(node) => windows::rewrite(node, &required),

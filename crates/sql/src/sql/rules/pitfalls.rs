@@ -52,9 +52,9 @@ pub(super) fn check(expr: &Expr, schema: &DFSchema) -> Result<()> {
             }
             Expr::InSubquery(InSubquery { expr: value, subquery, .. })
             | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
-                let members = subquery.subquery.schema();
-                if let Some(member) = members.iter().next() {
-                    check_types((value.as_ref(), schema), (&Expr::from(member), members.as_ref()))?;
+                let subquery_schema = subquery.subquery.schema();
+                if let Some(subquery_column) = subquery_schema.iter().next() {
+                    check_types((value.as_ref(), schema), (&Expr::from(subquery_column), subquery_schema.as_ref()))?;
                 }
             }
             Expr::ScalarFunction(call) => check_call(call)?,
@@ -74,7 +74,7 @@ fn check_comparison(left: &Expr, right: &Expr, schema: &DFSchema) -> Result<()> 
 fn check_types(left: (&Expr, &DFSchema), right: (&Expr, &DFSchema)) -> Result<()> {
     for ((date, date_schema), (number, number_schema)) in [(left, right), (right, left)] {
         let is_date = matches!(date.get_type(date_schema), Ok(DataType::Date32 | DataType::Date64));
-        if is_date && number.get_type(number_schema).is_ok_and(|kind| kind.is_integer()) {
+        if is_date && number.get_type(number_schema).is_ok_and(|data_type| data_type.is_integer()) {
             return reject(
                 format!("the date `{}` is compared with the number `{}`", date.human_display(), number.human_display()),
                 "write a date in quotes, as in DATE '2024-01-31'; CAST(date AS INT) gives the days since 1970",
@@ -84,17 +84,21 @@ fn check_types(left: (&Expr, &DFSchema), right: (&Expr, &DFSchema)) -> Result<()
     Ok(())
 }
 
+/// Rejects a Java date pattern in `to_char`, and a negative start in `substr`.
 fn check_call(call: &ScalarFunction) -> Result<()> {
-    let Some(Expr::Literal(second, _)) = call.args.get(1) else { return Ok(()) };
+    let Some(Expr::Literal(second_argument, _)) = call.args.get(1) else { return Ok(()) };
     match call.name() {
-        "to_char" => match second.try_as_str().flatten() {
+        "to_char" => match second_argument.try_as_str().flatten() {
             Some(pattern) if !pattern.contains('%') && pattern.contains(char::is_alphabetic) => reject(
                 format!("the date pattern '{pattern}' has no `%` field, so every row would get this same string"),
                 format!("date_format and to_char take strftime patterns, such as '{}'", suggest_pattern(pattern)),
             ),
             _ => Ok(()),
         },
-        "substr" | "substring" if second.data_type().is_signed_integer() => match second.to_string().strip_prefix('-') {
+        "substr" | "substring" if second_argument.data_type().is_signed_integer() => match second_argument
+            .to_string()
+            .strip_prefix('-')
+        {
             Some(count) => reject(
                 format!("substr with the negative start -{count} does not count from the end of the string"),
                 format!("write right(s, {count}) for the last {count} characters, or left(right(s, {count}), n) for n of them"),

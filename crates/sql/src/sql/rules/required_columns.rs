@@ -46,8 +46,9 @@ impl RequiredColumns {
 
 /// The required columns of every node of a plan and its subqueries, in the order in which a rewriter visits them.
 pub(super) struct RequiredColumnsByNode {
+    /// The variant, the column count and the required columns of each node.
     nodes: Vec<(Discriminant<LogicalPlan>, usize, RequiredColumns)>,
-    next: usize,
+    next_index: usize,
 }
 
 impl RequiredColumnsByNode {
@@ -58,25 +59,27 @@ impl RequiredColumnsByNode {
             for (input, input_required) in node.inputs().into_iter().zip(required_input_columns(node, &required)) {
                 // A node with several parents must provide the columns that any of them requires.
                 let address = std::ptr::from_ref(input);
-                let all = match by_address.remove(&address) {
-                    Some(before) => before.union(input_required),
+                let merged_required = match by_address.remove(&address) {
+                    Some(previous_required) => previous_required.union(input_required),
                     None => input_required,
                 };
-                by_address.insert(address, all);
+                by_address.insert(address, merged_required);
             }
             nodes.push((std::mem::discriminant(node), node.schema().fields().len(), required));
             Ok(TreeNodeRecursion::Continue)
         })?;
-        Ok(Self { nodes, next: 0 })
+        Ok(Self { nodes, next_index: 0 })
     }
 
     /// Returns the required columns of the next node, or all columns if `node` does not match the node that was
     /// analyzed.
     pub(super) fn next(&mut self, node: &LogicalPlan) -> RequiredColumns {
-        let found = self.nodes.get(self.next);
-        self.next += 1;
-        match found {
-            Some((kind, width, required)) if *kind == std::mem::discriminant(node) && *width == node.schema().fields().len() => {
+        let entry = self.nodes.get(self.next_index);
+        self.next_index += 1;
+        match entry {
+            Some((variant, width, required))
+                if *variant == std::mem::discriminant(node) && *width == node.schema().fields().len() =>
+            {
                 required.clone()
             }
             _ => RequiredColumns::All,
@@ -114,15 +117,15 @@ pub(super) fn required_input_columns(plan: &LogicalPlan, required: &RequiredColu
                 && node.right.all_out_ref_exprs().is_empty() =>
         {
             let (left, right) = (node.left.schema(), node.right.schema());
-            let width = left.fields().len();
+            let left_width = left.fields().len();
             let keys = |side: fn(&(Expr, Expr)) -> &Expr, schema| referenced_columns(node.on.iter().map(side), schema);
-            let all = match &node.filter {
+            let output_required = match &node.filter {
                 Some(filter) => required.clone().union(referenced_columns([filter], &node.schema)),
                 None => required.clone(),
             };
             vec![
-                all.slice(0, width).union(keys(|on| &on.0, left)),
-                all.slice(width, width + right.fields().len()).union(keys(|on| &on.1, right)),
+                output_required.slice(0, left_width).union(keys(|on| &on.0, left)),
+                output_required.slice(left_width, left_width + right.fields().len()).union(keys(|on| &on.1, right)),
             ]
         }
         other => vec![RequiredColumns::All; other.inputs().len()],
@@ -132,22 +135,22 @@ pub(super) fn required_input_columns(plan: &LogicalPlan, required: &RequiredColu
 /// Returns the columns of `schema` that the expressions read. Returns all columns if there is a subquery or an
 /// unresolved column.
 fn referenced_columns<'a>(exprs: impl IntoIterator<Item = &'a Expr>, schema: &DFSchema) -> RequiredColumns {
-    let mut found = BTreeSet::new();
+    let mut column_indices = BTreeSet::new();
     for expr in exprs {
-        let opaque = expr.exists(|e| {
+        let has_subquery = expr.exists(|e| {
             Ok(matches!(e, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_)))
         });
-        if opaque.unwrap_or(true) {
+        if has_subquery.unwrap_or(true) {
             return RequiredColumns::All;
         }
         for column in expr.column_refs() {
             match schema.maybe_index_of_column(column) {
-                Some(index) => found.insert(index),
+                Some(index) => column_indices.insert(index),
                 None => return RequiredColumns::All,
             };
         }
     }
-    RequiredColumns::Some(found)
+    RequiredColumns::Some(column_indices)
 }
 
 #[cfg(test)]

@@ -39,20 +39,22 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         return Ok(Transformed::no(node));
     }
     let schema = merge_schema(&node.inputs());
-    let prepared = |expr: Expr| expr.transform_up(|e| correlated_aggregates::rewrite_expr(e, &schema));
+    let rewrite_correlated_aggregates = |expr: Expr| expr.transform_up(|e| correlated_aggregates::rewrite_expr(e, &schema));
     match node {
         LogicalPlan::Filter(filter) => {
-            let terms =
-                split_conjunction_owned(prepared(filter.predicate)?.data).into_iter().map(|e| rewrite_conjunct(e, &schema));
-            let predicate = conjunction(terms.collect::<Result<Vec<_>>>()?).unwrap_or_else(|| lit(true));
+            let conjuncts = split_conjunction_owned(rewrite_correlated_aggregates(filter.predicate)?.data)
+                .into_iter()
+                .map(|e| rewrite_conjunct(e, &schema));
+            let predicate = conjunction(conjuncts.collect::<Result<Vec<_>>>()?).unwrap_or_else(|| lit(true));
             Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(predicate, filter.input)?)))
         }
         node @ LogicalPlan::Projection(_) => {
-            let names = NamePreserver::new(&node);
+            let name_preserver = NamePreserver::new(&node);
             node.map_expressions(|expr| {
-                let saved = names.save(&expr);
-                let expr = prepared(expr)?.transform_data(|expr| expr.transform_up(|e| subquery_to_value(e, &schema, true)))?;
-                Ok(expr.update_data(|e| saved.restore(e)))
+                let saved_name = name_preserver.save(&expr);
+                let expr = rewrite_correlated_aggregates(expr)?
+                    .transform_data(|expr| expr.transform_up(|e| subquery_to_value(e, &schema, true)))?;
+                Ok(expr.update_data(|e| saved_name.restore(e)))
             })
         }
         LogicalPlan::Join(join) if join.join_type == JoinType::Inner => move_subqueries_above_join(join),
@@ -67,24 +69,24 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 
 /// Moves the subquery predicates of an inner join into a filter above it, which is equivalent.
 fn move_subqueries_above_join(mut join: Join) -> Result<Transformed<LogicalPlan>> {
-    let terms = join.filter.take().map(split_conjunction_owned).unwrap_or_default();
-    let (after, within): (Vec<_>, Vec<_>) = terms.into_iter().partition(contains_subquery);
-    join.filter = conjunction(within);
-    let Some(after) = conjunction(after) else {
+    let conjuncts = join.filter.take().map(split_conjunction_owned).unwrap_or_default();
+    let (subquery_predicates, join_predicates): (Vec<_>, Vec<_>) = conjuncts.into_iter().partition(contains_subquery);
+    join.filter = conjunction(join_predicates);
+    let Some(subquery_predicates) = conjunction(subquery_predicates) else {
         return reject("a subquery as the key of a join is not supported yet", "write it in WHERE");
     };
-    rewrite(LogicalPlan::Filter(Filter::try_new(after, Arc::new(LogicalPlan::Join(join)))?))
+    rewrite(LogicalPlan::Filter(Filter::try_new(subquery_predicates, Arc::new(LogicalPlan::Join(join)))?))
 }
 
 /// Moves the subqueries of a node into a projection below it, and refers to them as columns.
 fn move_subqueries_into_input(node: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let input = node.inputs()[0];
     let mut columns: Vec<Expr> = input.schema().iter().map(Expr::from).collect();
-    let names = NamePreserver::new_for_projection();
+    let name_preserver = NamePreserver::new_for_projection();
     let mut exprs = Vec::new();
     for expr in node.expressions() {
-        let saved = names.save(&expr);
-        let moved = expr.transform_down(|e| {
+        let saved_name = name_preserver.save(&expr);
+        let rewritten = expr.transform_down(|e| {
             if !is_subquery(&e) {
                 return Ok(Transformed::no(e));
             }
@@ -92,7 +94,7 @@ fn move_subqueries_into_input(node: &LogicalPlan) -> Result<Transformed<LogicalP
             columns.push(e.alias(&name));
             Ok(Transformed::new(Expr::Column(Column::new_unqualified(name)), true, TreeNodeRecursion::Jump))
         })?;
-        exprs.push(if matches!(node, LogicalPlan::Sort(_)) { moved.data } else { saved.restore(moved.data) });
+        exprs.push(if matches!(node, LogicalPlan::Sort(_)) { rewritten.data } else { saved_name.restore(rewritten.data) });
     }
     let input = LogicalPlan::Projection(Projection::try_new(columns, Arc::new(input.clone()))?);
     let plan = node.with_new_exprs(exprs, vec![rewrite(input)?.data])?;
@@ -180,14 +182,14 @@ fn with_unique_column_name(plan: LogicalPlan, outer: &DFSchema) -> Result<Logica
         return Ok(plan);
     }
     let (table, field) = plan.schema().qualified_field(0);
-    let taken = outer.iter().any(|(qualifier, other)| qualifier.is_none() && other.name() == field.name());
-    if field.name() == MEMBER || (table.is_some() && !taken) {
+    let is_name_taken = outer.iter().any(|(qualifier, other)| qualifier.is_none() && other.name() == field.name());
+    if field.name() == MEMBER || (table.is_some() && !is_name_taken) {
         return Ok(plan);
     }
     // Rename in two projections. DataFusion also looks up the columns that the top projection reads, and a correlated
     // predicate can bring the original name back up.
-    let given = first_column(&plan).alias("__given");
-    let plan = LogicalPlan::Projection(Projection::try_new(vec![given], Arc::new(plan))?);
+    let intermediate_column = first_column(&plan).alias("__given");
+    let plan = LogicalPlan::Projection(Projection::try_new(vec![intermediate_column], Arc::new(plan))?);
     let member = first_column(&plan).alias(MEMBER);
     Ok(LogicalPlan::Projection(Projection::try_new(vec![member], Arc::new(plan))?))
 }
@@ -201,13 +203,14 @@ fn subquery_to_value(expr: Expr, schema: &DFSchema, rewrite_exists: bool) -> Res
             Ok(Transformed::yes(lit(!negated)))
         }
         Expr::Exists(Exists { subquery, negated }) if rewrite_exists => {
-            let found = aggregate_subquery(&subquery, bool_or(lit(true)))?;
-            Ok(Transformed::yes(if negated { found.is_null() } else { found.is_not_null() }))
+            let has_rows = aggregate_subquery(&subquery, bool_or(lit(true)))?;
+            Ok(Transformed::yes(if negated { has_rows.is_null() } else { has_rows.is_not_null() }))
         }
+        // DataFusion cannot join on a constant column, so compare with the constant if the subquery has any row.
         Expr::InSubquery(InSubquery { expr, subquery, negated }) if constant_column(&subquery.subquery).is_some() => {
-            let found = aggregate_subquery(&subquery, bool_or(lit(true)))?.is_not_null();
+            let has_rows = aggregate_subquery(&subquery, bool_or(lit(true)))?.is_not_null();
             let value = constant_column(&subquery.subquery).cloned().unwrap_or_default().unalias();
-            let is_member = when(found, binary(*expr, Operator::Eq, value)).otherwise(lit(false))?;
+            let is_member = when(has_rows, binary(*expr, Operator::Eq, value)).otherwise(lit(false))?;
             Ok(Transformed::yes(if negated { not(is_member) } else { is_member }))
         }
         Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
@@ -223,12 +226,12 @@ fn subquery_to_value(expr: Expr, schema: &DFSchema, rewrite_exists: bool) -> Res
 
 /// Rewrites a scalar subquery to return the value of its only row.
 fn rewrite_scalar_subquery(subquery: Subquery, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    let outer = subquery.subquery.all_out_ref_exprs();
+    let outer_references = subquery.subquery.all_out_ref_exprs();
     if has_exactly_one_row(&subquery.subquery) {
         return Ok(Transformed::no(Expr::ScalarSubquery(subquery)));
     }
     let is_out_of_scope = |e: &Expr| matches!(e, Expr::OuterReferenceColumn(_, column) if !schema.has_column(column));
-    if outer.iter().any(is_out_of_scope) {
+    if outer_references.iter().any(is_out_of_scope) {
         return reject(
             "a subquery refers to a column that is not in scope at its position",
             "if the subquery is in ORDER BY, also select that column; if it is inside another subquery, rewrite one of \
@@ -238,7 +241,7 @@ fn rewrite_scalar_subquery(subquery: Subquery, schema: &DFSchema) -> Result<Tran
     let rows = aggregate_subquery(&subquery, scalar_subquery::only_row().call(vec![first_column(&subquery.subquery)]))?;
     // Passing the outer columns keeps `only_value` above the join, so that only the rows that are used can cause an
     // error.
-    let outer_columns = outer.into_iter().filter_map(|e| match e {
+    let outer_columns = outer_references.into_iter().filter_map(|e| match e {
         Expr::OuterReferenceColumn(_, column) => Some(Expr::Column(column)),
         _ => None,
     });
@@ -256,11 +259,11 @@ fn rewrite_quantified_comparison(
     if has_exactly_one_row(&subquery.subquery) {
         return Ok(binary(expr, op, Expr::ScalarSubquery(subquery.clone())));
     }
-    let any = quantifier == SetQuantifier::Any;
+    let is_any = quantifier == SetQuantifier::Any;
     let minimum = || aggregate_subquery(subquery, min_max_total_order::min().call(vec![first_column(&subquery.subquery)]));
     let maximum = || aggregate_subquery(subquery, min_max_total_order::max().call(vec![first_column(&subquery.subquery)]));
     // The condition that decides the result regardless of nulls: true for ANY, false for ALL.
-    let decides = match (op, any) {
+    let deciding_condition = match (op, is_any) {
         (Operator::Gt | Operator::GtEq, true) | (Operator::Lt | Operator::LtEq, false) => binary(expr.clone(), op, minimum()?),
         (Operator::Gt | Operator::GtEq, false) | (Operator::Lt | Operator::LtEq, true) => binary(expr.clone(), op, maximum()?),
         (Operator::Eq, true) | (Operator::NotEq, false) => has_equal_row(&expr, subquery, schema)?,
@@ -269,13 +272,16 @@ fn rewrite_quantified_comparison(
         }
         _ => return reject(format!("`{op}` with ANY or ALL over a subquery is not supported yet"), "write EXISTS (SELECT …)"),
     };
-    let decides = if !any && !matches!(op, Operator::Eq | Operator::NotEq) { not(decides) } else { decides };
+    // ALL with an ordering operator is decided as soon as the comparison with the extreme value fails.
+    let deciding_condition =
+        if !is_any && !matches!(op, Operator::Eq | Operator::NotEq) { not(deciding_condition) } else { deciding_condition };
     let unknown = || Expr::Literal(ScalarValue::Boolean(None), None);
     // Null if the subquery is empty, and otherwise whether it contains a null.
-    let nulls = aggregate_subquery(subquery, bool_or(first_column(&subquery.subquery).is_null()))?;
-    let compared = when(expr.is_null(), unknown()).otherwise(lit(!any))?;
-    let rest = case(nulls).when(lit(true), unknown()).when(lit(false), compared).otherwise(lit(!any))?;
-    when(decides, lit(any)).otherwise(rest)
+    let has_nulls = aggregate_subquery(subquery, bool_or(first_column(&subquery.subquery).is_null()))?;
+    let result_without_nulls = when(expr.is_null(), unknown()).otherwise(lit(!is_any))?;
+    let undecided_result =
+        case(has_nulls).when(lit(true), unknown()).when(lit(false), result_without_nulls).otherwise(lit(!is_any))?;
+    when(deciding_condition, lit(is_any)).otherwise(undecided_result)
 }
 
 fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
@@ -284,7 +290,7 @@ fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
 
 /// Returns an expression that is true if a subquery row equals `expr` from the outer query, and null otherwise.
 fn has_equal_row(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<Expr> {
-    let outer = expr.clone().transform_up(|e| match e {
+    let outer_expr = expr.clone().transform_up(|e| match e {
         Expr::Column(column) => {
             let field = Arc::clone(schema.field_from_column(&column)?);
             Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
@@ -293,7 +299,7 @@ fn has_equal_row(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<
     })?;
     // The subquery may read the same table as the outer query, so its column needs a name of its own.
     let members = project(unordered_plan(subquery), vec![first_column(&subquery.subquery).alias(MEMBER)])?;
-    let is_equal = first_column(&members).eq(outer.data);
+    let is_equal = first_column(&members).eq(outer_expr.data);
     let plan = lift_predicates(LogicalPlanBuilder::from(members).filter(is_equal)?.build()?, DuplicateRows::Ignored, schema)?;
     aggregate_subquery(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))
 }
@@ -310,9 +316,10 @@ fn unordered_plan(subquery: &Subquery) -> LogicalPlan {
 
 /// Returns a scalar subquery that applies the aggregate `function` to all rows of `subquery`.
 fn aggregate_subquery(subquery: &Subquery, function: Expr) -> Result<Expr> {
-    let none: [Expr; 0] = [];
+    let no_group_keys: [Expr; 0] = [];
     // The alias keeps the result distinct from the join columns that decorrelation adds.
-    let plan = LogicalPlanBuilder::from(unordered_plan(subquery)).aggregate(none, [function.alias("__value")])?.build()?;
+    let plan =
+        LogicalPlanBuilder::from(unordered_plan(subquery)).aggregate(no_group_keys, [function.alias("__value")])?.build()?;
     let outer_ref_columns = plan.all_out_ref_exprs();
     Ok(Expr::ScalarSubquery(Subquery { subquery: Arc::new(plan), outer_ref_columns, spans: subquery.spans.clone() }))
 }
@@ -344,10 +351,10 @@ fn constant_column(plan: &LogicalPlan) -> Option<&Expr> {
 /// Returns whether an expression reads a column, possibly from within a subquery. All subqueries of a SELECT list are
 /// scalar at this point.
 fn reads_column(expr: &Expr) -> bool {
-    let reads = |e: &Expr| match e {
+    let is_column_read = |e: &Expr| match e {
         Expr::Column(_) | Expr::OuterReferenceColumn(..) => true,
         Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),
         _ => false,
     };
-    expr.exists(|e| Ok(reads(e))).unwrap_or(true)
+    expr.exists(|e| Ok(is_column_read(e))).unwrap_or(true)
 }

@@ -13,32 +13,37 @@ use crate::bundle_schema;
 use crate::sql::bundles::sort_key;
 
 /// The number of columns from which ties are broken by one combined key.
-const MANY_KEYS: usize = 1_000;
+const COMBINED_KEY_THRESHOLD: usize = 1_000;
 
-/// Appends the required columns of `schema` to `order`, except those already in it and those in `fixed`, which are
-/// constant among the rows being sorted. Afterward, rows can tie only if they are equal in every required column.
+/// Appends the required columns of `schema` to `order`, except those already in it and those in `constant_exprs`, which
+/// are constant among the rows being sorted. Afterward, rows can tie only if they are equal in every required column.
 pub(super) fn break_ties_by_columns(
     order: &mut Vec<SortExpr>,
     schema: &DFSchema,
     required: &RequiredColumns,
-    fixed: &[Expr],
+    constant_exprs: &[Expr],
 ) -> Result<()> {
     let columns = schema.iter().enumerate().filter(|(i, _)| required.contains(*i)).map(|(_, field)| field);
-    let existing: HashSet<&Column> =
-        order.iter().flat_map(|key| sort_key::compared_values(&key.expr)).chain(fixed).filter_map(Expr::try_as_col).collect();
+    let existing_keys: HashSet<&Column> = order
+        .iter()
+        .flat_map(|key| sort_key::compared_values(&key.expr))
+        .chain(constant_exprs)
+        .filter_map(Expr::try_as_col)
+        .collect();
     let (mut keys, mut has_bundle) = (Vec::new(), false);
     for (qualifier, field) in columns {
         let column = Column::from((qualifier, field));
-        if !existing.contains(&column) && !field.data_type().is_null() {
+        if !existing_keys.contains(&column) && !field.data_type().is_null() {
             let key = Expr::Column(column);
-            check_ordered(&key, field.data_type())?;
+            check_sortable(&key, field.data_type())?;
             has_bundle |= bundle_schema::members(field).is_some();
             keys.push(key);
         }
     }
-    if has_bundle || keys.len() >= MANY_KEYS {
+    if has_bundle || keys.len() >= COMBINED_KEY_THRESHOLD {
         keys = vec![sort_key::tie_breaker().call(keys)];
     }
+    // Sort ascending, with nulls last.
     order.extend(keys.into_iter().map(|key| key.sort(true, false)));
     Ok(())
 }
@@ -63,12 +68,13 @@ fn add_sort_key(order: &mut Vec<SortExpr>, expr: Expr, data_type: &DataType) -> 
     if is_present || data_type.is_null() || matches!(expr, Expr::Literal(..)) {
         return Ok(());
     }
-    check_ordered(&expr, data_type)?;
+    check_sortable(&expr, data_type)?;
+    // Sort ascending, with nulls last.
     order.push(expr.sort(true, false));
     Ok(())
 }
 
-fn check_ordered(expr: &Expr, data_type: &DataType) -> Result<()> {
+fn check_sortable(expr: &Expr, data_type: &DataType) -> Result<()> {
     if !RowConverter::supports_fields(&[SortField::new(data_type.clone())]) {
         return reject(
             format!(

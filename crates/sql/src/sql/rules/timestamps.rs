@@ -46,8 +46,8 @@ pub(super) fn cast_numbers_as_seconds(expr: Expr, schema: &DFSchema) -> Result<T
         };
         let DataType::Timestamp(TimeUnit::Nanosecond, zone) = field.data_type().clone() else { return Ok(Transformed::no(expr)) };
         let (count, unit) = match input.get_type(schema) {
-            Ok(from) if from.is_integer() => (input.as_ref().clone(), TimeUnit::Second),
-            Ok(from) if from.is_numeric() => {
+            Ok(source_type) if source_type.is_integer() => (input.as_ref().clone(), TimeUnit::Second),
+            Ok(source_type) if source_type.is_numeric() => {
                 let microseconds = cast(input.as_ref().clone(), DataType::Float64) * lit(1e6);
                 (round().call(vec![microseconds]), TimeUnit::Microsecond)
             }
@@ -60,15 +60,15 @@ pub(super) fn cast_numbers_as_seconds(expr: Expr, schema: &DFSchema) -> Result<T
 
 /// Returns whether the expressions mix nanosecond timestamps with dates or coarser timestamps.
 fn has_mixed_precision<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &DFSchema) -> bool {
-    let (mut fine, mut coarse) = (false, false);
+    let (mut has_nanoseconds, mut has_coarser_unit) = (false, false);
     for expr in exprs {
         match expr.get_type(schema) {
-            Ok(DataType::Timestamp(TimeUnit::Nanosecond, _)) => fine = true,
-            Ok(DataType::Timestamp(_, _) | DataType::Date32) => coarse = true,
+            Ok(DataType::Timestamp(TimeUnit::Nanosecond, _)) => has_nanoseconds = true,
+            Ok(DataType::Timestamp(_, _) | DataType::Date32) => has_coarser_unit = true,
             _ => {}
         }
     }
-    fine && coarse
+    has_nanoseconds && has_coarser_unit
 }
 
 fn saturating_cast(expr: Expr, schema: &DFSchema) -> Expr {

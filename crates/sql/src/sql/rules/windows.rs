@@ -26,9 +26,9 @@ use crate::optimizer::restore_schema;
 use crate::workarounds::window_ignore_nulls::with_null_treatment;
 
 /// Window functions that number rows or select one.
-const BY_ROW: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number"];
+const ROW_BASED_FUNCTIONS: [&str; 7] = ["first_value", "lag", "last_value", "lead", "nth_value", "ntile", "row_number"];
 /// Window functions that compare a row with its peers.
-const BY_PEERS: [&str; 4] = ["cume_dist", "dense_rank", "percent_rank", "rank"];
+const PEER_BASED_FUNCTIONS: [&str; 4] = ["cume_dist", "dense_rank", "percent_rank", "rank"];
 
 /// The ordering requirement of a window function.
 enum OrderRequirement {
@@ -45,11 +45,11 @@ pub(super) fn rewrite(node: Window, required: &RequiredColumns) -> Result<Transf
     let plan = LogicalPlan::Window(node);
     let required = required_input_columns(&plan, required).pop().unwrap_or(RequiredColumns::All);
     let LogicalPlan::Window(node) = plan else { return Ok(Transformed::no(plan)) };
-    let names = NamePreserver::new_for_projection();
+    let name_preserver = NamePreserver::new_for_projection();
     let mut exprs = Vec::with_capacity(node.window_expr.len());
     for expr in &node.window_expr {
-        let saved = names.save(expr);
-        exprs.push(saved.restore(rewrite_call(expr.clone(), &node, &required)?));
+        let saved_name = name_preserver.save(expr);
+        exprs.push(saved_name.restore(rewrite_call(expr.clone(), &node, &required)?));
     }
     match exprs == node.window_expr {
         true => Ok(Transformed::no(LogicalPlan::Window(node))),
@@ -63,16 +63,17 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result
         other => return Ok(other),
     };
     call.params.window_frame = with_typed_bounds(&call.params.window_frame, &call.params.order_by, node.input.schema())?;
-    let total = match order_requirement(&mut call)? {
+    let needs_total_order = match order_requirement(&mut call)? {
         OrderRequirement::Unconstrained => false,
         OrderRequirement::Total => true,
         OrderRequirement::TotalForRows => is_bounded_rows_frame(&call.params.window_frame),
     };
-    if total {
+    if needs_total_order {
         make_order_total(&mut call, node, required)?;
     }
     adapt_for_sliding_frame(&mut call)?;
     inline_call_options(&mut call)?;
+    // The DISTINCT forms are replaced by variants that sort their values, so that the result is deterministic.
     match (call.fun.name(), call.params.distinct) {
         ("array_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(sorted_distinct_agg::sorted_array_agg()),
         ("string_agg", true) => call.fun = WindowFunctionDefinition::AggregateUDF(sorted_distinct_agg::sorted_string_agg()),
@@ -86,13 +87,13 @@ fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result
 /// A frame derives from its end bound whether it looks ahead, and assumes so while that bound is a string. The plan
 /// that a worker deserializes would then differ from the original.
 fn with_typed_bounds(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSchema) -> Result<WindowFrame> {
-    let kind = match (frame.units, order_by.first()) {
-        (WindowFrameUnits::Range, Some(first)) => match first.expr.get_type(schema)? {
-            kind if kind.is_numeric() => kind,
+    let offset_type = match (frame.units, order_by.first()) {
+        (WindowFrameUnits::Range, Some(first_key)) => match first_key.expr.get_type(schema)? {
+            offset_type if offset_type.is_numeric() => offset_type,
             DataType::Struct(_) | DataType::Binary | DataType::BinaryView | DataType::LargeBinary => {
-                return to_groups_frame(frame, first);
+                return to_groups_frame(frame, first_key);
             }
-            kind if kind.is_temporal() => return with_intervals(frame, first, &kind),
+            offset_type if offset_type.is_temporal() => return with_intervals(frame, first_key, &offset_type),
             _ => return Ok(frame.clone()),
         },
         (WindowFrameUnits::Range, None) => return Ok(frame.clone()),
@@ -100,15 +101,17 @@ fn with_typed_bounds(frame: &WindowFrame, order_by: &[SortExpr], schema: &DFSche
     };
     let value = |value: &ScalarValue| match value {
         // Leave invalid offsets for DataFusion's type coercion to report.
-        ScalarValue::Utf8(Some(text)) => ScalarValue::try_from_string(text.clone(), &kind).unwrap_or_else(|_| value.clone()),
+        ScalarValue::Utf8(Some(text)) => {
+            ScalarValue::try_from_string(text.clone(), &offset_type).unwrap_or_else(|_| value.clone())
+        }
         other => other.clone(),
     };
-    let end = |bound: &WindowFrameBound| match bound {
-        WindowFrameBound::Preceding(by) => WindowFrameBound::Preceding(value(by)),
+    let convert_bound = |bound: &WindowFrameBound| match bound {
+        WindowFrameBound::Preceding(offset) => WindowFrameBound::Preceding(value(offset)),
         WindowFrameBound::CurrentRow => WindowFrameBound::CurrentRow,
-        WindowFrameBound::Following(by) => WindowFrameBound::Following(value(by)),
+        WindowFrameBound::Following(offset) => WindowFrameBound::Following(value(offset)),
     };
-    Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound), end(&frame.end_bound)))
+    Ok(WindowFrame::new_bounds(frame.units, convert_bound(&frame.start_bound), convert_bound(&frame.end_bound)))
 }
 
 /// Gives a RANGE frame over dates or times its offsets as intervals. A bare number counts days over dates, as in Spark and
@@ -131,12 +134,12 @@ fn with_intervals(frame: &WindowFrame, key: &SortExpr, key_type: &DataType) -> R
         Ok(ScalarValue::try_from_string(with_unit, &DataType::Interval(IntervalUnit::MonthDayNano))
             .unwrap_or_else(|_| offset.clone()))
     };
-    let end = |bound: &WindowFrameBound| match bound {
+    let convert_bound = |bound: &WindowFrameBound| match bound {
         WindowFrameBound::Preceding(offset) => interval(offset).map(WindowFrameBound::Preceding),
         WindowFrameBound::CurrentRow => Ok(WindowFrameBound::CurrentRow),
         WindowFrameBound::Following(offset) => interval(offset).map(WindowFrameBound::Following),
     };
-    Ok(WindowFrame::new_bounds(frame.units, end(&frame.start_bound)?, end(&frame.end_bound)?))
+    Ok(WindowFrame::new_bounds(frame.units, convert_bound(&frame.start_bound)?, convert_bound(&frame.end_bound)?))
 }
 
 /// Replaces a RANGE frame over a type without arithmetic, for which DataFusion has none, by the equivalent GROUPS frame.
@@ -150,12 +153,12 @@ fn to_groups_frame(frame: &WindowFrame, key: &SortExpr) -> Result<WindowFrame> {
             "use a ROWS or GROUPS frame",
         );
     }
-    let end = |bound: &WindowFrameBound| match bound {
+    let convert_bound = |bound: &WindowFrameBound| match bound {
         WindowFrameBound::Preceding(_) => WindowFrameBound::Preceding(ScalarValue::UInt64(None)),
         WindowFrameBound::CurrentRow => WindowFrameBound::CurrentRow,
         WindowFrameBound::Following(_) => WindowFrameBound::Following(ScalarValue::UInt64(None)),
     };
-    Ok(WindowFrame::new_bounds(WindowFrameUnits::Groups, end(&frame.start_bound), end(&frame.end_bound)))
+    Ok(WindowFrame::new_bounds(WindowFrameUnits::Groups, convert_bound(&frame.start_bound), convert_bound(&frame.end_bound)))
 }
 
 /// Handles aggregates that cannot retract rows from a sliding frame, by substituting an equivalent aggregate or
@@ -165,18 +168,18 @@ fn adapt_for_sliding_frame(call: &mut WindowFunction) -> Result<()> {
         return Ok(());
     }
     let name = call.fun.name();
-    let refused = |remedy: &str| reject(format!("`{name}` over a sliding frame is not supported yet"), remedy);
-    let extreme = match name {
+    let reject_call = |hint: &str| reject(format!("`{name}` over a sliding frame is not supported yet"), hint);
+    let replacement = match name {
         "bool_and" => min_max_total_order::min(),
         "bool_or" => min_max_total_order::max(),
-        "approx_distinct" => return refused("write count(DISTINCT x) OVER (…)"),
-        "string_agg" => return refused("write array_to_string(array_agg(x) OVER (…), ',')"),
+        "approx_distinct" => return reject_call("write count(DISTINCT x) OVER (…)"),
+        "string_agg" => return reject_call("write array_to_string(array_agg(x) OVER (…), ',')"),
         "bit_and" | "bit_or" => {
-            return refused("start the frame at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)");
+            return reject_call("start the frame at UNBOUNDED PRECEDING, or take min or max of each bit: max(x & 4)");
         }
         _ => return Ok(()),
     };
-    call.fun = WindowFunctionDefinition::AggregateUDF(extreme);
+    call.fun = WindowFunctionDefinition::AggregateUDF(replacement);
     for argument in &mut call.params.args {
         *argument = cast(std::mem::take(argument), DataType::Boolean);
     }
@@ -195,8 +198,8 @@ fn inline_call_options(call: &mut WindowFunction) -> Result<()> {
     let Some(filter) = call.params.filter.take() else { return Ok(()) };
     let name = call.fun.name();
     match call.params.args.first_mut() {
-        Some(first) if name != "array_agg" => {
-            *first = when(*filter, std::mem::take(first)).end()?;
+        Some(first_argument) if name != "array_agg" => {
+            *first_argument = when(*filter, std::mem::take(first_argument)).end()?;
             Ok(())
         }
         _ => reject(
@@ -206,6 +209,7 @@ fn inline_call_options(call: &mut WindowFunction) -> Result<()> {
     }
 }
 
+/// Returns the order that a call needs, or rejects it. Also replaces an approximate aggregate by its exact equivalent.
 fn order_requirement(call: &mut WindowFunction) -> Result<OrderRequirement> {
     let name = call.fun.name().to_owned();
     match &call.fun {
@@ -215,8 +219,8 @@ fn order_requirement(call: &mut WindowFunction) -> Result<OrderRequirement> {
             format!("to skip nulls, write {name}(x IGNORE NULLS)"),
         ),
         WindowFunctionDefinition::WindowUDF(_) => match name.as_str() {
-            name if BY_ROW.contains(&name) => Ok(OrderRequirement::Total),
-            name if BY_PEERS.contains(&name) => Ok(OrderRequirement::Unconstrained),
+            name if ROW_BASED_FUNCTIONS.contains(&name) => Ok(OrderRequirement::Total),
+            name if PEER_BASED_FUNCTIONS.contains(&name) => Ok(OrderRequirement::Unconstrained),
             _ => reject(
                 format!("the window function `{name}` is not known to be deterministic"),
                 "use a different window function",
@@ -225,9 +229,9 @@ fn order_requirement(call: &mut WindowFunction) -> Result<OrderRequirement> {
         WindowFunctionDefinition::AggregateUDF(_) => match classify_aggregate(&name)? {
             AggregateClass::Commutative => Ok(OrderRequirement::TotalForRows),
             AggregateClass::Ordered => Ok(OrderRequirement::Total),
-            AggregateClass::Exact(exact, arguments) => {
-                call.fun = WindowFunctionDefinition::AggregateUDF(exact);
-                call.params.args.truncate(arguments);
+            AggregateClass::Exact(exact_function, argument_count) => {
+                call.fun = WindowFunctionDefinition::AggregateUDF(exact_function);
+                call.params.args.truncate(argument_count);
                 Ok(OrderRequirement::TotalForRows)
             }
         },
@@ -242,8 +246,8 @@ fn make_order_total(call: &mut WindowFunction, node: &Window, required: &Require
             format!("write {name}(…) OVER (PARTITION BY … ORDER BY …)"),
         );
     }
-    let framed = !matches!(name.as_str(), "lag" | "lead" | "ntile" | "row_number");
-    if framed && has_value_offset(&call.params.window_frame) {
+    let uses_frame = !matches!(name.as_str(), "lag" | "lead" | "ntile" | "row_number");
+    if uses_frame && has_value_offset(&call.params.window_frame) {
         return reject(
             format!("`{name}` over a RANGE or GROUPS frame with an offset picks arbitrarily among rows that tie"),
             "use a ROWS frame, or min and max instead",
@@ -259,8 +263,8 @@ fn is_bounded_rows_frame(frame: &WindowFrame) -> bool {
 
 /// Returns whether this is a RANGE or GROUPS frame with an offset.
 fn has_value_offset(frame: &WindowFrame) -> bool {
-    let offset = |bound: &WindowFrameBound| *bound != WindowFrameBound::CurrentRow && !bound.is_unbounded();
-    frame.units != WindowFrameUnits::Rows && (offset(&frame.start_bound) || offset(&frame.end_bound))
+    let is_offset = |bound: &WindowFrameBound| *bound != WindowFrameBound::CurrentRow && !bound.is_unbounded();
+    frame.units != WindowFrameUnits::Rows && (is_offset(&frame.start_bound) || is_offset(&frame.end_bound))
 }
 
 /// Rebuilds a window node as one node per distinct sort key, because the functions of one node must share their sort
@@ -269,7 +273,7 @@ fn has_value_offset(frame: &WindowFrame) -> bool {
 /// The longest key comes first, so that shorter ones find their input already sorted. A projection restores the column
 /// order.
 fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
-    let before = Arc::clone(&node.schema);
+    let original_schema = Arc::clone(&node.schema);
     let mut groups: Vec<(SortKey, Vec<Expr>)> = Vec::new();
     for expr in exprs {
         let key = sort_key(&expr)?;
@@ -283,7 +287,7 @@ fn rebuild(node: Window, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     for (_, group) in groups {
         input = Arc::new(LogicalPlan::Window(Window::try_new(group, input)?));
     }
-    restore_schema::restore_columns(Arc::unwrap_or_clone(input), &before)
+    restore_schema::restore_columns(Arc::unwrap_or_clone(input), &original_schema)
 }
 
 /// The sort expressions of a window, each with whether it is a partition key.
@@ -308,7 +312,7 @@ mod tests {
     fn every_registered_window_function_is_classified() {
         let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         for (name, function) in session.state().window_functions() {
-            let is_classified = BY_ROW.contains(&function.name()) || BY_PEERS.contains(&function.name());
+            let is_classified = ROW_BASED_FUNCTIONS.contains(&function.name()) || PEER_BASED_FUNCTIONS.contains(&function.name());
             assert!(is_classified, "{name}");
         }
     }

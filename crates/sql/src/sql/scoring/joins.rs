@@ -16,7 +16,7 @@ pub(super) enum JoinSide {
     Right,
 }
 
-/// Numbers the inner joins of the texts that it is given, in order.
+/// Numbers the inner joins of the statements that it is given, in order.
 #[derive(Default)]
 pub(super) struct JoinCounter {
     /// The number of inner joins so far.
@@ -24,10 +24,11 @@ pub(super) struct JoinCounter {
 }
 
 impl JoinCounter {
-    /// Returns the SQL with outer joins for the numbers in `optional`, which holds the side that may lack a matching row.
-    pub fn make_outer(&mut self, sql: &str, optional: &BTreeMap<usize, JoinSide>) -> String {
+    /// Returns the SQL with outer joins for the join numbers in `optional_sides`, which holds the side that may lack a
+    /// matching row.
+    pub fn make_outer(&mut self, sql: &str, optional_sides: &BTreeMap<usize, JoinSide>) -> String {
         rewrite_text(sql, |statement| {
-            let mut visitor = JoinVisitor { count: &mut self.count, optional, is_changed: false };
+            let mut visitor = JoinVisitor { count: &mut self.count, optional_sides, is_changed: false };
             let ControlFlow::Continue(()) = walk(statement, &mut visitor);
             visitor.is_changed
         })
@@ -36,7 +37,7 @@ impl JoinCounter {
 
 struct JoinVisitor<'a> {
     count: &'a mut usize,
-    optional: &'a BTreeMap<usize, JoinSide>,
+    optional_sides: &'a BTreeMap<usize, JoinSide>,
     is_changed: bool,
 }
 
@@ -54,7 +55,7 @@ impl JoinVisitor<'_> {
             if !is_independent || matches!(constraint, JoinConstraint::None) {
                 continue;
             }
-            if let Some(side) = self.optional.get(&*self.count) {
+            if let Some(side) = self.optional_sides.get(&*self.count) {
                 join.join_operator = match side {
                     JoinSide::Left => JoinOperator::Right(constraint.clone()),
                     JoinSide::Right => JoinOperator::Left(constraint.clone()),

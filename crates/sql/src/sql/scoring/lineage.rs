@@ -28,18 +28,19 @@ pub(super) struct ValueSources {
     /// The origins in the same row. An aggregate, a window function or a subquery is an origin of its own.
     pub direct: OriginSet,
     /// These origins, and all that they are computed from.
-    pub all: OriginSet,
+    pub transitive: OriginSet,
 }
 
 impl ValueSources {
     pub fn add(&mut self, other: &ValueSources) {
         self.direct.extend(&other.direct);
-        self.all.extend(&other.all);
+        self.transitive.extend(&other.transitive);
     }
 }
 
 /// One use of a marked predicate. A view that is read twice has two uses of each predicate.
 pub(super) struct PredicateUse {
+    /// The number in the predicate's marker.
     pub number: usize,
     pub sources: ValueSources,
     /// Whether it is `IS NOT NULL`.
@@ -81,9 +82,9 @@ pub(super) struct ColumnLineage {
     pub predicates: Vec<PredicateUse>,
     pub joins: Vec<JoinUse>,
     /// The origins of join conditions and unmarked filters.
-    pub conditions: OriginSet,
+    pub condition_origins: OriginSet,
     /// The origins that rows are grouped, sorted or deduplicated by.
-    pub keys: OriginSet,
+    pub key_origins: OriginSet,
     /// The origins that the query computes with, rather than only passing them through.
     pub computed: OriginSet,
     /// The origins of expressions whose result differs between an integer and a float with the same value.
@@ -107,13 +108,13 @@ impl InputScope<'_> {
     }
 
     fn find(&self, column: &Column) -> ValueSources {
-        let mut found = ValueSources::default();
+        let mut matching_sources = ValueSources::default();
         for (qualifier, sources) in self.columns.get(&column.name).into_iter().flatten() {
-            if column.relation.as_ref().zip(qualifier.as_ref()).is_none_or(|(wanted, actual)| wanted.resolved_eq(actual)) {
-                found.add(sources);
+            if column.relation.as_ref().zip(qualifier.as_ref()).is_none_or(|(requested, actual)| requested.resolved_eq(actual)) {
+                matching_sources.add(sources);
             }
         }
-        found
+        matching_sources
     }
 }
 
@@ -136,9 +137,18 @@ impl ColumnLineage {
         for (field, sources) in plan.schema().fields().iter().zip(sources) {
             lineage.add_output(field, sources);
         }
-        let Self { predicates, conditions, keys, computed, integer_sensitive, bundle_lengths, .. } = &mut lineage;
-        let tested = predicates.iter_mut().flat_map(|predicate| [&mut predicate.sources.direct, &mut predicate.sources.all]);
-        for origins in tested.chain([conditions, keys, computed, integer_sensitive]) {
+        let Self {
+            predicates,
+            condition_origins: conditions,
+            key_origins: keys,
+            computed,
+            integer_sensitive,
+            bundle_lengths,
+            ..
+        } = &mut lineage;
+        let predicate_origins =
+            predicates.iter_mut().flat_map(|predicate| [&mut predicate.sources.direct, &mut predicate.sources.transitive]);
+        for origins in predicate_origins.chain([conditions, keys, computed, integer_sensitive]) {
             expand_bundles(origins, bundle_lengths);
         }
         lineage
@@ -149,22 +159,23 @@ impl ColumnLineage {
         let lengths = &self.bundle_lengths;
         let Some(columns) = members(field) else {
             expand_bundles(&mut sources.direct, lengths);
-            expand_bundles(&mut sources.all, lengths);
+            expand_bundles(&mut sources.transitive, lengths);
             self.outputs.push((field.name().clone(), sources));
             return;
         };
         // A bundle only passes through the plan, so each of its columns comes from the same column of the scanned bundles.
-        for (at, column) in columns.iter().enumerate() {
-            let member = |origin: &usize| if lengths.contains_key(origin) { origin + 1 + at } else { *origin };
-            let [direct, all] = [&sources.direct, &sources.all].map(|origins| origins.iter().map(member).collect::<OriginSet>());
-            self.outputs.push((column.name().clone(), ValueSources { direct, all }));
+        for (index, column) in columns.iter().enumerate() {
+            let member = |origin: &usize| if lengths.contains_key(origin) { origin + 1 + index } else { *origin };
+            let [direct, all] =
+                [&sources.direct, &sources.transitive].map(|origins| origins.iter().map(member).collect::<OriginSet>());
+            self.outputs.push((column.name().clone(), ValueSources { direct, transitive: all }));
         }
     }
 
     /// Returns the sources of each output column of a node.
     fn trace_node(&mut self, plan: &LogicalPlan, outer: Option<&InputScope<'_>>, consumer: RowConsumer) -> Vec<ValueSources> {
         use LogicalPlan as P;
-        let below = match plan {
+        let input_consumer = match plan {
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Join(_) | P::Union(_) | P::Unnest(_) | P::Sort(_) => {
                 consumer
             }
@@ -175,7 +186,7 @@ impl ColumnLineage {
         let mut inputs = Vec::new();
         for input in plan.inputs() {
             // The right side of a lateral join sees the left side.
-            let sources = self.trace_node(input, Some(&scope), below);
+            let sources = self.trace_node(input, Some(&scope), input_consumer);
             scope.add(input.schema(), &sources);
             inputs.push(sources);
         }
@@ -201,8 +212,8 @@ impl ColumnLineage {
             JoinInput { marker, may_be_optional: consumer == RowConsumer::Result && conjuncts.iter().all(reads_input) }
         });
         let left_width = join.left.schema().fields().len();
-        for (at, sources) in outputs.iter_mut().enumerate() {
-            sources.all.insert(inputs[usize::from(at >= left_width)].marker);
+        for (index, sources) in outputs.iter_mut().enumerate() {
+            sources.transitive.insert(inputs[usize::from(index >= left_width)].marker);
         }
         self.joins.push(JoinUse { is_inner: join.join_type == JoinType::Inner, inputs });
     }
@@ -226,34 +237,36 @@ impl ColumnLineage {
                             let affects_other_rows = consumer == RowConsumer::OtherRows;
                             self.predicates.push(PredicateUse { number, sources, is_null_check, affects_other_rows });
                         }
-                        None => self.conditions.extend(sources.all),
+                        None => self.condition_origins.extend(sources.transitive),
                     }
                 }
             }
             LogicalPlan::Join(_) | LogicalPlan::Unnest(_) => {
                 let sources = self.trace_all(&plan.expressions(), scope);
-                self.conditions.extend(sources.all);
+                self.condition_origins.extend(sources.transitive);
             }
             LogicalPlan::Aggregate(aggregate) => {
                 let sources = self.trace_all(&aggregate.group_expr, scope);
-                self.keys.extend(sources.all);
+                self.key_origins.extend(sources.transitive);
             }
             LogicalPlan::Sort(_) | LogicalPlan::Distinct(Distinct::On(_)) => {
                 let sources = self.trace_all(&plan.expressions(), scope);
-                self.keys.extend(sources.all);
+                self.key_origins.extend(sources.transitive);
             }
-            LogicalPlan::Distinct(Distinct::All(_)) => self.keys.extend(inputs.iter().flatten().flat_map(|sources| &sources.all)),
+            LogicalPlan::Distinct(Distinct::All(_)) => {
+                self.key_origins.extend(inputs.iter().flatten().flat_map(|sources| &sources.transitive))
+            }
             // A union casts its inputs to a common type.
-            LogicalPlan::Union(_) => self.computed.extend(inputs.iter().flatten().flat_map(|sources| &sources.all)),
+            LogicalPlan::Union(_) => self.computed.extend(inputs.iter().flatten().flat_map(|sources| &sources.transitive)),
             _ => {}
         }
     }
 
     fn trace_outputs(&mut self, plan: &LogicalPlan, scope: &InputScope<'_>, inputs: Vec<Vec<ValueSources>>) -> Vec<ValueSources> {
         let width = plan.schema().fields().len();
-        let by_position = |at: usize| {
+        let by_position = |index: usize| {
             let mut merged = ValueSources::default();
-            inputs.iter().filter_map(|input| input.get(at)).for_each(|sources| merged.add(sources));
+            inputs.iter().filter_map(|input| input.get(index)).for_each(|sources| merged.add(sources));
             merged
         };
         match plan {
@@ -263,8 +276,8 @@ impl ColumnLineage {
             LogicalPlan::Projection(projection) => projection.expr.iter().map(|expr| self.trace_value(expr, scope)).collect(),
             LogicalPlan::Distinct(Distinct::On(on)) => on.select_expr.iter().map(|expr| self.trace_value(expr, scope)).collect(),
             LogicalPlan::Window(window) => {
-                let passed = (0..window.input.schema().fields().len()).map(by_position);
-                passed.chain(window.window_expr.iter().map(|expr| self.trace_derived(expr, scope))).collect()
+                let input_sources = (0..window.input.schema().fields().len()).map(by_position);
+                input_sources.chain(window.window_expr.iter().map(|expr| self.trace_derived(expr, scope))).collect()
             }
             LogicalPlan::Aggregate(aggregate) => {
                 let mut columns: Vec<ValueSources> = match &aggregate.group_expr[..] {
@@ -281,17 +294,17 @@ impl ColumnLineage {
     }
 
     fn new_scan_origin(&mut self, table: &str, field: &Field) -> ValueSources {
-        let scanned = |field: &Field| {
+        let scan_column = |field: &Field| {
             Some(ScanColumn {
                 table: table.to_owned(),
                 column: field.name().clone(),
                 is_temporal: field.data_type().is_temporal(),
             })
         };
-        let Some(columns) = members(field) else { return self.new_origin(scanned(field), OriginSet::new()) };
+        let Some(columns) = members(field) else { return self.new_origin(scan_column(field), OriginSet::new()) };
         self.bundle_lengths.insert(self.origins.len(), columns.len());
         let bundle = self.new_origin(None, OriginSet::new());
-        self.origins.extend(columns.iter().map(|column| scanned(column)));
+        self.origins.extend(columns.iter().map(|column| scan_column(column)));
         bundle
     }
 
@@ -299,7 +312,7 @@ impl ColumnLineage {
         let origin = self.origins.len();
         self.origins.push(column);
         inputs.insert(origin);
-        ValueSources { direct: OriginSet::from([origin]), all: inputs }
+        ValueSources { direct: OriginSet::from([origin]), transitive: inputs }
     }
 
     /// Traces an expression that may be a plain column.
@@ -313,7 +326,7 @@ impl ColumnLineage {
 
     /// Traces an aggregate or a window function.
     fn trace_derived(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
-        let inputs = self.trace_computation(expr, scope).all;
+        let inputs = self.trace_computation(expr, scope).transitive;
         self.new_origin(None, inputs)
     }
 
@@ -336,7 +349,7 @@ impl ColumnLineage {
                 }
                 Expr::ScalarSubquery(subquery) => subqueries.push(subquery),
                 Expr::Exists(exists) => subqueries.push(&exists.subquery),
-                Expr::InSubquery(within) => subqueries.push(&within.subquery),
+                Expr::InSubquery(in_subquery) => subqueries.push(&in_subquery.subquery),
                 Expr::SetComparison(comparison) => subqueries.push(&comparison.subquery),
                 _ => {}
             }
@@ -344,10 +357,10 @@ impl ColumnLineage {
         });
         for subquery in subqueries {
             let outputs = self.trace_node(&subquery.subquery, Some(scope), RowConsumer::Subquery);
-            sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.all).collect()));
+            sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.transitive).collect()));
         }
-        self.computed.extend(&sources.all);
-        self.integer_sensitive.extend(sources.all.iter().filter(|_| is_sensitive));
+        self.computed.extend(&sources.transitive);
+        self.integer_sensitive.extend(sources.transitive.iter().filter(|_| is_sensitive));
         sources
     }
 }
@@ -365,9 +378,9 @@ const INTEGER_FUNCTIONS: [&str; 8] = ["array_element", "bit_and", "bit_or", "bit
 /// holds for integer division, bitwise operators, hashes, and anything that produces a string or a date.
 fn needs_integers(expr: &Expr, schema: &DFSchema) -> bool {
     use Operator as O;
-    let kind = || expr.get_type(schema).ok();
+    let result_type = || expr.get_type(schema).ok();
     match expr {
-        Expr::BinaryExpr(BinaryExpr { op: O::Divide, .. }) => kind().is_none_or(|kind| kind.is_integer()),
+        Expr::BinaryExpr(BinaryExpr { op: O::Divide, .. }) => result_type().is_none_or(|result_type| result_type.is_integer()),
         Expr::BinaryExpr(BinaryExpr {
             op: O::BitwiseAnd | O::BitwiseOr | O::BitwiseXor | O::BitwiseShiftLeft | O::BitwiseShiftRight,
             ..
@@ -376,7 +389,7 @@ fn needs_integers(expr: &Expr, schema: &DFSchema) -> bool {
         Expr::AggregateFunction(call) => INTEGER_FUNCTIONS.contains(&call.func.name()),
         Expr::WindowFunction(call) => INTEGER_FUNCTIONS.contains(&call.fun.name()),
         Expr::BinaryExpr(_) | Expr::ScalarFunction(_) | Expr::Cast(_) | Expr::TryCast(_) => {
-            kind().is_none_or(|kind| !kind.is_numeric() && kind != DataType::Boolean)
+            result_type().is_none_or(|result_type| !result_type.is_numeric() && result_type != DataType::Boolean)
         }
         _ => false,
     }

@@ -41,7 +41,7 @@ const PREPARED: &str = "prepared";
 pub struct JobQuery {
     /// The query's path in the job file.
     pub path: String,
-    /// The text of the query.
+    /// The SQL text of the query.
     pub text: String,
     /// The views that the query may read.
     pub views: Vec<SqlView>,
@@ -50,12 +50,14 @@ pub struct JobQuery {
 impl JobQuery {
     /// Returns the job's query. Without `prepare`, it selects the job's last table.
     pub fn new(job: &Job) -> Result<Self, JobError> {
-        let Some(last) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
-        let view = |table: &TableSpec| Some(StoredView { name: table.name.clone(), sql: table.sql.clone()?, again: table.again });
+        let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables")) };
+        let view = |table: &TableSpec| {
+            Some(StoredView { name: table.name.clone(), sql: table.sql.clone()?, replaces_existing: table.replaces_existing })
+        };
         let views = to_sql_views(&job.tables.iter().filter_map(view).collect::<Vec<_>>());
         Ok(match &job.prepare {
             Some(text) => Self { path: "prepare".to_owned(), text: text.clone(), views },
-            None => Self { path: format!("tables.{}", last.name), text: select_all_sql(&last.name), views },
+            None => Self { path: format!("tables.{}", last_table.name), text: select_all_sql(&last_table.name), views },
         })
     }
 }
@@ -67,7 +69,7 @@ pub struct ScoringAdaptation {
     pub warnings: Vec<String>,
     /// The query with only the filter removals and outer joins applied, if a filter was removed. Files must be pruned
     /// with this query.
-    pub unfiltered: Option<JobQuery>,
+    pub unfiltered_query: Option<JobQuery>,
 }
 
 /// Rewrites the query of a job that scores rows ([`Job::scoring`]). `formats` holds the format of each table,
@@ -89,65 +91,75 @@ pub fn adapt<'a>(
         if model_view.is_none() && query.text != input.query {
             return ScoringAdaptation::default();
         }
-        let visible = model_view.unwrap_or(query.views.len());
-        let compare = |(at, table): (usize, &'a SqlTable)| {
-            let trained = input.tables.iter().find(|trained| trained.name == table.name)?;
-            Some(TableComparison::new(trained, table, formats.get(at).copied()))
+        let visible_view_count = model_view.unwrap_or(query.views.len());
+        let compare = |(index, table): (usize, &'a SqlTable)| {
+            let training_table = input.tables.iter().find(|training_table| training_table.name == table.name)?;
+            Some(TableComparison::new(training_table, table, formats.get(index).copied()))
         };
-        let compared: Vec<TableComparison<'a>> = tables.iter().enumerate().filter_map(compare).collect();
+        let comparisons: Vec<TableComparison<'a>> = tables.iter().enumerate().filter_map(compare).collect();
 
+        // Mark each predicate, so that it can be identified in the plan.
         let mut counter = PredicateCounter::default();
-        let marked_views: Vec<SqlView> =
-            query.views[..visible].iter().map(|view| SqlView { sql: counter.mark(&view.sql), ..view.clone() }).collect();
-        let marked = counter.mark(&input.query);
-        let marked = JobQuery { path: String::new(), text: marked, views: marked_views };
-        let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked) };
+        let marked_views: Vec<SqlView> = query.views[..visible_view_count]
+            .iter()
+            .map(|view| SqlView { sql: counter.mark(&view.sql), ..view.clone() })
+            .collect();
+        let marked_query = counter.mark(&input.query);
+        let marked_query = JobQuery { path: String::new(), text: marked_query, views: marked_views };
+        let join_count = if input.labels == LabelUse::Required { 0 } else { count_joins(&marked_query) };
         let may_drop_filters = counter.count > 0 && input.labels != LabelUse::Required;
-        if !may_drop_filters && join_count == 0 && !compared.iter().any(TableComparison::differs) {
+        // Nothing has to be adapted if no filter or join can change and the tables match those of training.
+        if !may_drop_filters && join_count == 0 && !comparisons.iter().any(TableComparison::differs) {
             return ScoringAdaptation::default();
         }
-        let training_shape = |table: &SqlTable| {
-            compared
+        let with_training_schema = |table: &SqlTable| {
+            comparisons
                 .iter()
                 .find(|comparison| comparison.name() == table.name)
-                .map_or_else(|| table.clone(), TableComparison::training_shape)
+                .map_or_else(|| table.clone(), TableComparison::with_training_schema)
         };
-        let shapes: Vec<SqlTable> = tables.iter().map(training_shape).collect();
-        let Ok(plan) = plan_views(session, job, &shapes, &marked, now_ns).await else {
+        let training_tables: Vec<SqlTable> = tables.iter().map(with_training_schema).collect();
+        let Ok(plan) = plan_views(session, job, &training_tables, &marked_query, now_ns).await else {
             return ScoringAdaptation::default();
         };
 
         let lineage = ColumnLineage::trace(&plan);
-        let absent: ColumnSet<'_> = compared.iter().flat_map(TableComparison::absent_columns).collect();
-        let usage = QueryUsage::analyze(&lineage, input, &job.columns, &absent);
+        let absent_columns: ColumnSet<'_> = comparisons.iter().flat_map(TableComparison::absent_columns).collect();
+        let usage = QueryUsage::analyze(&lineage, input, &job.columns, &absent_columns);
+        // Find the inner joins that only supply the label.
         let mut label_joins = BTreeMap::new();
         for side in [JoinSide::Left, JoinSide::Right] {
             let is_candidate = lineage.joins.iter().any(|join| join.is_inner && usage.supplies_label(join, side));
             // A plan does not record where its joins are in the SQL, so each join is tried as an outer join.
-            for number in 0..if is_candidate { join_count } else { 0 } {
-                let mut trial = marked.clone();
-                make_outer_joins(&mut trial, None, &BTreeMap::from([(number, side)]));
-                let Ok(plan) = plan_views(session, job, &shapes, &trial, now_ns).await else { continue };
-                let changed = ColumnLineage::trace(&plan);
-                if is_label_join(&lineage, &changed, &QueryUsage::analyze(&changed, input, &job.columns, &absent), side) {
-                    label_joins.insert(number, side);
+            for join_index in 0..if is_candidate { join_count } else { 0 } {
+                let mut trial = marked_query.clone();
+                make_outer_joins(&mut trial, None, &BTreeMap::from([(join_index, side)]));
+                let Ok(plan) = plan_views(session, job, &training_tables, &trial, now_ns).await else { continue };
+                let trial_lineage = ColumnLineage::trace(&plan);
+                if is_label_join(
+                    &lineage,
+                    &trial_lineage,
+                    &QueryUsage::analyze(&trial_lineage, input, &job.columns, &absent_columns),
+                    side,
+                ) {
+                    label_joins.insert(join_index, side);
                 }
             }
         }
         // Removing a filter may remove the joins of a subquery, which would renumber the others.
         make_outer_joins(query, model_view, &label_joins);
         remove_filters(query, model_view, &usage.label_filters);
-        let unfiltered = (!usage.label_filters.is_empty()).then(|| query.clone());
+        let unfiltered_query = (!usage.label_filters.is_empty()).then(|| query.clone());
         // Without SQL of its own, the query names no column that would need a placeholder.
         let has_sql = tables.iter().all(|table| input.query != select_all_sql(&table.name));
-        if let Some(list) = select_list(&lineage, &usage, &absent, input, job).filter(|_| has_sql) {
+        if let Some(list) = select_list(&lineage, &usage, &absent_columns, input, job).filter(|_| has_sql) {
             select_from_model_query(query, model_view, &list);
         }
         let mut warnings = Vec::new();
-        let converting: Vec<SqlView> =
-            compared.iter().filter_map(|table| table.build_view(&usage, has_sql, &mut warnings)).collect();
-        query.views.splice(..0, converting);
-        ScoringAdaptation { warnings, unfiltered }
+        let conversion_views: Vec<SqlView> =
+            comparisons.iter().filter_map(|table| table.build_view(&usage, has_sql, &mut warnings)).collect();
+        query.views.splice(..0, conversion_views);
+        ScoringAdaptation { warnings, unfiltered_query }
     })
 }
 
@@ -171,18 +183,18 @@ async fn plan_views(
 }
 
 async fn plan_in_scope(mut scope: QueryScope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
-    let view_info = ViewRegistry::default();
+    let view_registry = ViewRegistry::default();
     for view in &query.views {
         let (view_sql, _) = history::specialize_view(&view.sql, &scope)?;
-        let (plan, ..) = plan_as_written(&scope, &view_info, &view_sql, &job.params, now_ns, &view.path).await?;
+        let (plan, ..) = plan_as_written(&scope, &view_registry, &view_sql, &job.params, now_ns, &view.path).await?;
         scope.add_view(view, plan)?;
     }
-    Ok(plan_as_written(&scope, &view_info, &query.text, &job.params, now_ns, "").await?.0)
+    Ok(plan_as_written(&scope, &view_registry, &query.text, &job.params, now_ns, "").await?.0)
 }
 
 /// Returns the SQL of the model's query and of the views before it, in the order of the job.
-fn model_texts(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut String> {
-    let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |at| at + 1)).map(|view| &mut view.sql);
+fn model_statements(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut String> {
+    let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |index| index + 1)).map(|view| &mut view.sql);
     views.chain(model_view.is_none().then_some(&mut query.text))
 }
 
@@ -192,28 +204,28 @@ fn count_joins(query: &JobQuery) -> usize {
 }
 
 /// Turns some inner joins of the model's query and the views before it into outer joins. Returns the number of inner joins.
-fn make_outer_joins(query: &mut JobQuery, model_view: Option<usize>, optional: &BTreeMap<usize, JoinSide>) -> usize {
+fn make_outer_joins(query: &mut JobQuery, model_view: Option<usize>, optional_sides: &BTreeMap<usize, JoinSide>) -> usize {
     let mut counter = JoinCounter::default();
-    for sql in model_texts(query, model_view) {
-        *sql = counter.make_outer(sql, optional);
+    for sql in model_statements(query, model_view) {
+        *sql = counter.make_outer(sql, optional_sides);
     }
     counter.count
 }
 
-/// Returns whether the join that is an outer join only in the plan `changed` supplies nothing but the label, in all its uses.
-fn is_label_join(original: &ColumnLineage, changed: &ColumnLineage, usage: &QueryUsage<'_>, side: JoinSide) -> bool {
-    let pairs = original.joins.iter().zip(&changed.joins);
+/// Returns whether the join that is an outer join only in `trial` supplies nothing but the label, in all its uses.
+fn is_label_join(original: &ColumnLineage, trial: &ColumnLineage, usage: &QueryUsage<'_>, side: JoinSide) -> bool {
+    let pairs = original.joins.iter().zip(&trial.joins);
     let mut uses = pairs.filter(|(before, after)| before.is_inner != after.is_inner).peekable();
-    original.joins.len() == changed.joins.len()
+    original.joins.len() == trial.joins.len()
         && uses.peek().is_some()
         && uses.all(|(_, join)| usage.only_supplies_label(join, side))
 }
 
 /// Removes predicates from the model's query and the views before it, numbering them as they were marked.
-fn remove_filters(query: &mut JobQuery, model_view: Option<usize>, numbers: &BTreeSet<usize>) {
+fn remove_filters(query: &mut JobQuery, model_view: Option<usize>, predicate_ids: &BTreeSet<usize>) {
     let mut counter = PredicateCounter::default();
-    for sql in model_texts(query, model_view) {
-        *sql = counter.remove(sql, numbers);
+    for sql in model_statements(query, model_view) {
+        *sql = counter.remove(sql, predicate_ids);
     }
 }
 
@@ -221,16 +233,16 @@ fn remove_filters(query: &mut JobQuery, model_view: Option<usize>, numbers: &BTr
 fn select_list(
     lineage: &ColumnLineage,
     usage: &QueryUsage<'_>,
-    absent: &ColumnSet<'_>,
+    absent_columns: &ColumnSet<'_>,
     input: &ScoringInput,
     job: &Job,
 ) -> Option<String> {
-    let is_unknown = |column: &(&str, &str)| absent.contains(column) && !usage.needed.contains(column);
+    let is_unavailable = |column: &(&str, &str)| absent_columns.contains(column) && !usage.required_columns.contains(column);
     let (mut items, mut is_changed) = (Vec::new(), false);
     for (name, sources) in &lineage.outputs {
-        let columns = columns_of(lineage, &sources.all);
+        let columns = columns_of(lineage, &sources.transitive);
         let is_label = job.columns.target.as_ref() == Some(name);
-        if columns.iter().any(is_unknown) {
+        if columns.iter().any(is_unavailable) {
             is_changed = true;
         } else if is_label && !usage.label_filters.is_empty() && !input.keep.contains(name) && !input.features.contains(name) {
             // The filters may have protected the label's expression from values on which it fails.
@@ -247,10 +259,10 @@ fn select_list(
 fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list: &str) {
     let select = |name: &str| format!("SELECT {list} FROM {}", quote(name));
     match model_view {
-        Some(at) => {
-            let view = &query.views[at];
+        Some(index) => {
+            let view = &query.views[index];
             let projected = SqlView { sql: select(&view.name), replaces_existing: true, ..view.clone() };
-            query.views.insert(at + 1, projected);
+            query.views.insert(index + 1, projected);
         }
         None => {
             let sql = std::mem::replace(&mut query.text, select(PREPARED));

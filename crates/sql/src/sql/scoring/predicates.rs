@@ -15,7 +15,7 @@ use crate::sql::walk::walk;
 
 const MARKER: &str = "sheaf predicate ";
 
-/// Numbers the predicates of the texts that it is given, in order.
+/// Numbers the predicates of the statements that it is given, in order.
 #[derive(Default)]
 pub(super) struct PredicateCounter {
     /// The number of predicates so far.

@@ -15,11 +15,11 @@ pub(super) struct QueryUsage<'a> {
     /// The numbers of the predicates that only serve the label.
     pub label_filters: BTreeSet<usize>,
     /// The columns that predictions, or the choice of rows, depend on.
-    pub needed: ColumnSet<'a>,
+    pub required_columns: ColumnSet<'a>,
     /// The columns that the label depends on, if the label is required.
-    pub label: ColumnSet<'a>,
+    pub label_columns: ColumnSet<'a>,
     /// The columns that the query computes with, rather than only passing them through.
-    pub computed: ColumnSet<'a>,
+    pub computed_columns: ColumnSet<'a>,
     /// The columns for which it matters whether their type is an integer or a float.
     pub integer_sensitive: ColumnSet<'a>,
     /// The origins of the features.
@@ -31,8 +31,13 @@ pub(super) struct QueryUsage<'a> {
 }
 
 impl<'a> QueryUsage<'a> {
-    /// Analyzes a query. `absent` holds the training columns that the new tables lack.
-    pub fn analyze(lineage: &'a ColumnLineage, input: &ScoringInput, roles: &ColumnRoles, absent: &ColumnSet<'_>) -> Self {
+    /// Analyzes a query. `absent_columns` holds the training columns that the new tables lack.
+    pub fn analyze(
+        lineage: &'a ColumnLineage,
+        input: &ScoringInput,
+        roles: &ColumnRoles,
+        absent_columns: &ColumnSet<'_>,
+    ) -> Self {
         let features = sources_of(lineage, &input.features);
         let label = sources_of(lineage, roles.target.iter().chain(&roles.weight));
         let identity = sources_of(lineage, roles.key.iter().chain(&roles.time).chain(&roles.group));
@@ -40,43 +45,48 @@ impl<'a> QueryUsage<'a> {
 
         let is_absent = |origin: &usize| {
             let column = lineage.origins[*origin].as_ref();
-            column.is_some_and(|column| absent.contains(&(column.table.as_str(), column.column.as_str())))
+            column.is_some_and(|column| absent_columns.contains(&(column.table.as_str(), column.column.as_str())))
         };
         let serves_label = |predicate: &PredicateUse| {
             let direct = &predicate.sources.direct;
             // A filter on a label column that the rows lack cannot be evaluated at all.
-            if direct.intersection(&label.all).any(|origin| is_absent(origin) && !features.all.contains(origin)) {
+            if direct.intersection(&label.transitive).any(|origin| is_absent(origin) && !features.transitive.contains(origin)) {
                 return true;
             }
-            let mut tested = direct.intersection(&label_only).peekable();
-            if tested.peek().is_none() || predicate.affects_other_rows {
+            let mut label_origins_read = direct.intersection(&label_only).peekable();
+            if label_origins_read.peek().is_none() || predicate.affects_other_rows {
                 return false;
             }
             // Other conditions on aggregates or times tend to define the population, as `snapshot_day = $day` does.
             let is_plain = |origin: &usize| {
                 lineage.origins[*origin].as_ref().is_some_and(|column| !column.is_temporal || input.labels == LabelUse::Ignored)
             };
-            predicate.is_null_check || tested.all(is_plain)
+            predicate.is_null_check || label_origins_read.all(is_plain)
         };
         // A predicate in a view that is read twice is dropped only if both uses serve the label.
-        let (dropped, retained): (Vec<&PredicateUse>, Vec<&PredicateUse>) =
+        let (label_uses, other_uses): (Vec<&PredicateUse>, Vec<&PredicateUse>) =
             lineage.predicates.iter().partition(|predicate| input.labels != LabelUse::Required && serves_label(predicate));
         let numbers = |uses: Vec<&PredicateUse>| uses.iter().map(|predicate| predicate.number).collect::<BTreeSet<_>>();
-        let label_filters = &numbers(dropped) - &numbers(retained);
+        let label_filters = &numbers(label_uses) - &numbers(other_uses);
 
         let filters = lineage.predicates.iter().filter(|predicate| !label_filters.contains(&predicate.number));
-        let conditions: OriginSet =
-            lineage.conditions.iter().chain(filters.flat_map(|predicate| &predicate.sources.all)).copied().collect();
-        let needed = features.all.iter().chain(&conditions).chain(lineage.keys.difference(&label.all));
+        let conditions: OriginSet = lineage
+            .condition_origins
+            .iter()
+            .chain(filters.flat_map(|predicate| &predicate.sources.transitive))
+            .copied()
+            .collect();
+        let required_origins =
+            features.transitive.iter().chain(&conditions).chain(lineage.key_origins.difference(&label.transitive));
         Self {
-            needed: columns_of(lineage, needed),
-            label: columns_of(lineage, label.all.iter().filter(|_| input.labels == LabelUse::Required)),
-            computed: columns_of(lineage, &lineage.computed),
+            required_columns: columns_of(lineage, required_origins),
+            label_columns: columns_of(lineage, label.transitive.iter().filter(|_| input.labels == LabelUse::Required)),
+            computed_columns: columns_of(lineage, &lineage.computed),
             integer_sensitive: columns_of(lineage, &lineage.integer_sensitive),
             label_filters,
-            row_origins: &conditions | &identity.all,
-            feature_origins: features.all,
-            label_origins: label.all,
+            row_origins: &conditions | &identity.transitive,
+            feature_origins: features.transitive,
+            label_origins: label.transitive,
         }
     }
 

@@ -41,43 +41,43 @@ impl QualifiedColumn {
 pub(super) struct ColumnResolver<'a> {
     scope: &'a QueryScope,
     /// The CTEs of each enclosing query, outermost first. They have already been rewritten.
-    open: Vec<Vec<Cte>>,
+    cte_scopes: Vec<Vec<Cte>>,
     /// The CTEs that have not been visited yet, each with the address of its query.
     pending_ctes: Vec<(*const Query, Cte)>,
 }
 
 impl<'a> ColumnResolver<'a> {
     pub(super) fn new(scope: &'a QueryScope) -> Self {
-        Self { scope, open: Vec::new(), pending_ctes: Vec::new() }
+        Self { scope, cte_scopes: Vec::new(), pending_ctes: Vec::new() }
     }
 
     /// Starts a query whose CTEs will be visited and rewritten in order.
     pub(super) fn begin(&mut self, query: &Query) {
-        self.open.push(Vec::new());
-        for part in query.with.iter().flat_map(|w| &w.cte_tables) {
-            self.pending_ctes.push((std::ptr::from_ref(part.query.as_ref()), part.clone()));
+        self.cte_scopes.push(Vec::new());
+        for cte in query.with.iter().flat_map(|w| &w.cte_tables) {
+            self.pending_ctes.push((std::ptr::from_ref(cte.query.as_ref()), cte.clone()));
         }
     }
 
     /// Ends a query. If it defines a CTE of the enclosing query, brings that CTE into scope.
     pub(super) fn end(&mut self, query: &Query) {
-        self.open.pop();
+        self.cte_scopes.pop();
         let address = std::ptr::from_ref(query);
         if let Some(i) = self.pending_ctes.iter().rposition(|(pending, _)| std::ptr::eq(*pending, address)) {
-            let (_, mut part) = self.pending_ctes.swap_remove(i);
-            *part.query = query.clone();
-            self.open.last_mut().into_iter().for_each(|open| open.push(part.clone()));
+            let (_, mut cte) = self.pending_ctes.swap_remove(i);
+            *cte.query = query.clone();
+            self.cte_scopes.last_mut().into_iter().for_each(|cte_scope| cte_scope.push(cte.clone()));
         }
     }
 
     /// Enters a query that has already been rewritten, and brings its CTEs into scope.
     pub(super) fn enter(&mut self, query: &Query) {
-        self.open.push(query.with.iter().flat_map(|w| w.cte_tables.iter().cloned()).collect());
+        self.cte_scopes.push(query.with.iter().flat_map(|w| w.cte_tables.iter().cloned()).collect());
     }
 
     /// Leaves the query that was entered last.
     pub(super) fn leave(&mut self) {
-        self.open.pop();
+        self.cte_scopes.pop();
     }
 
     /// Returns the columns of a FROM clause in order, or `None` if it cannot be planned on its own.
@@ -85,14 +85,15 @@ impl<'a> ColumnResolver<'a> {
         if from.is_empty() {
             return Some(Vec::new());
         }
-        let all = || vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())];
-        let mut query = build_select(all(), from)?;
-        for parts in self.open.iter().rev().filter(|parts| !parts.is_empty()) {
-            let mut around = build_select(all(), &[])?;
+        let wildcard = || vec![SelectItem::Wildcard(WildcardAdditionalOptions::default())];
+        let mut query = build_select(wildcard(), from)?;
+        // Wrap the query in the WITH clause of each enclosing query, innermost first.
+        for ctes in self.cte_scopes.iter().rev().filter(|ctes| !ctes.is_empty()) {
+            let mut outer_query = build_select(wildcard(), &[])?;
             let with_token = AttachedToken::empty();
-            around.with = Some(With { with_token, recursive: false, cte_tables: parts.clone() });
-            around.body = Box::new(SetExpr::Query(query));
-            query = around;
+            outer_query.with = Some(With { with_token, recursive: false, cte_tables: ctes.clone() });
+            outer_query.body = Box::new(SetExpr::Query(query));
+            query = outer_query;
         }
         let statement = Statement::Statement(Box::new(ast::Statement::Query(query)));
         // The catalog is in memory: there is nothing to wait for.

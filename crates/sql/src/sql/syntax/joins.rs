@@ -25,7 +25,7 @@ fn normalize_nested_join(table: &mut TableFactor) -> Result<(), SyntaxRejection>
 
 fn normalize_join_operator(operator: &mut JoinOperator) -> Result<(), SyntaxRejection> {
     use JoinOperator as J;
-    let reject = |what: &str, remedy: &str| Err((format!("{what} is not supported yet"), remedy.to_owned()));
+    let reject = |join_kind: &str, hint: &str| Err((format!("{join_kind} is not supported yet"), hint.to_owned()));
     match operator {
         J::Semi(on) => *operator = J::LeftSemi(std::mem::replace(on, JoinConstraint::None)),
         J::Anti(on) => *operator = J::LeftAnti(std::mem::replace(on, JoinConstraint::None)),

@@ -15,38 +15,38 @@ pub(super) type MergedColumns = BTreeMap<String, Expr>;
 
 /// Returns the merged columns of `tables` whose names are unambiguous.
 pub(super) fn merged_columns(tables: &[&FromClauseColumns]) -> MergedColumns {
-    let shown = || tables.iter().flat_map(|t| &t.visible);
-    let mut names: MergedColumns = shown().filter(|c| c.merged).map(|c| (c.name.clone(), c.expr.clone())).collect();
-    names.retain(|name, _| shown().filter(|c| c.name == *name).count() == 1);
+    let visible_columns = || tables.iter().flat_map(|t| &t.visible);
+    let mut names: MergedColumns = visible_columns().filter(|c| c.merged).map(|c| (c.name.clone(), c.expr.clone())).collect();
+    names.retain(|name, _| visible_columns().filter(|c| c.name == *name).count() == 1);
     names
 }
 
 /// Replaces references to the merged columns `names` in an expression or a clause.
 pub(super) fn replace_merged_references(clause: &mut impl VisitMut, names: &MergedColumns, resolver: &mut ColumnResolver<'_>) {
     if !names.is_empty() {
-        let _ = walk(clause, &mut MergedColumnReplacer { names: vec![names.clone()], resolver });
+        let _ = walk(clause, &mut MergedColumnReplacer { scopes: vec![names.clone()], resolver });
     }
 }
 
 struct MergedColumnReplacer<'a, 'k> {
     /// The merged columns visible in each enclosing query and lambda, outermost first.
-    names: Vec<MergedColumns>,
+    scopes: Vec<MergedColumns>,
     resolver: &'a mut ColumnResolver<'k>,
 }
 
 impl MergedColumnReplacer<'_, '_> {
     fn find(&self, expr: &Expr) -> Option<&Expr> {
         let Expr::Identifier(ident) = expr else { return None };
-        self.names.last()?.get(&ident.value)
+        self.scopes.last()?.get(&ident.value)
     }
 
     /// Returns the merged columns that a subquery does not shadow with its own columns.
     fn unshadowed_columns(&self, query: &mut Query) -> MergedColumns {
-        let mentioned = visit_expressions(query, |e| match self.find(e) {
+        let search = visit_expressions(query, |e| match self.find(e) {
             Some(_) => ControlFlow::Break(()),
             None => ControlFlow::Continue(()),
         });
-        let mut names = match (mentioned, self.names.last()) {
+        let mut names = match (search, self.scopes.last()) {
             (ControlFlow::Break(()), Some(names)) => names.clone(),
             _ => return MergedColumns::new(),
         };
@@ -72,28 +72,28 @@ impl VisitorMut for MergedColumnReplacer<'_, '_> {
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Self::Break> {
         self.resolver.enter(query);
         let names = self.unshadowed_columns(query);
-        self.names.push(names);
+        self.scopes.push(names);
         ControlFlow::Continue(())
     }
 
     fn post_visit_query(&mut self, _query: &mut Query) -> ControlFlow<Self::Break> {
         self.resolver.leave();
-        self.names.pop();
+        self.scopes.pop();
         ControlFlow::Continue(())
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
         if let Expr::Lambda(lambda) = expr {
-            let mut names = self.names.last().cloned().unwrap_or_default();
+            let mut names = self.scopes.last().cloned().unwrap_or_default();
             lambda.params.iter().for_each(|p| drop(names.remove(&p.name.value)));
-            self.names.push(names);
+            self.scopes.push(names);
         }
         ControlFlow::Continue(())
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Self::Break> {
         if matches!(expr, Expr::Lambda(_)) {
-            self.names.pop();
+            self.scopes.pop();
         }
         if let Some(replacement) = self.find(expr) {
             *expr = replacement.clone();

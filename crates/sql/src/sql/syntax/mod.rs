@@ -45,19 +45,19 @@ type SyntaxRejection = (String, String);
 pub(super) fn rewrite(statement: &mut ast::Statement, scope: &QueryScope, path: &str) -> Result<(), JobError> {
     match walk(statement, &mut SyntaxRewriter { resolver: ColumnResolver::new(scope) }) {
         ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break((what, remedy)) => Err(JobError::at(path, what).hint(remedy)),
+        ControlFlow::Break((problem, hint)) => Err(JobError::at(path, problem).hint(hint)),
     }
 }
 
 /// Returns an error for an outer join whose USING could not be rewritten because its columns depend on the outer query.
 pub(super) fn check(plan: &LogicalPlan, path: &str) -> Result<(), JobError> {
-    let mut left_over = false;
-    let walk = plan.apply_with_subqueries(|node| {
-        left_over |= matches!(node, LogicalPlan::Join(join)
+    let mut has_unresolved_using = false;
+    let traversal = plan.apply_with_subqueries(|node| {
+        has_unresolved_using |= matches!(node, LogicalPlan::Join(join)
             if join.join_constraint == JoinConstraint::Using && join.join_type.is_outer());
-        Ok(if left_over { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        Ok(if has_unresolved_using { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
-    match (walk, left_over) {
+    match (traversal, has_unresolved_using) {
         (Ok(_), false) => Ok(()),
         (Err(e), _) => Err(JobError::at(path, message(&e))),
         _ => Err(JobError::at(path, "USING with a table that refers to the outer query is not supported yet").hint("write ON")),
@@ -77,12 +77,12 @@ impl VisitorMut for SyntaxRewriter<'_> {
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SyntaxRejection> {
-        let done = match query.body.as_mut() {
+        let result = match query.body.as_mut() {
             SetExpr::Select(select) => self.rewrite_select(select, query.order_by.as_mut()),
             body => self.rewrite_set_expr(body),
         };
         self.resolver.end(query);
-        match done {
+        match result {
             Ok(()) => ControlFlow::Continue(()),
             Err(rejection) => ControlFlow::Break(rejection),
         }
@@ -122,43 +122,43 @@ impl SyntaxRewriter<'_> {
     /// Rewrites the joins of a SELECT and returns their columns. If a table cannot be planned, leaves the SELECT
     /// unchanged for the planner to report.
     fn rewrite_from(&mut self, select: &mut Select) -> Result<Option<FromClauseColumns>, SyntaxRejection> {
-        let (mut from, mut all) = (select.from.clone(), FromClauseColumns::default());
+        let (mut from, mut from_columns) = (select.from.clone(), FromClauseColumns::default());
         for i in 0..from.len() {
-            let (before, rest) = from.split_at_mut(i);
-            match using::rewrite(before, &mut rest[0], &mut self.resolver)? {
-                Some(tables) => all = all.concat(tables),
+            let (preceding_items, rest) = from.split_at_mut(i);
+            match using::rewrite(preceding_items, &mut rest[0], &mut self.resolver)? {
+                Some(tables) => from_columns = from_columns.concat(tables),
                 None => return Ok(None),
             }
         }
         select.from = from;
-        Ok(Some(all))
+        Ok(Some(from_columns))
     }
 
     /// Replaces references to merged join columns in all clauses of a SELECT.
     fn replace_merged_columns(&mut self, select: &mut Select, order: Option<&mut OrderBy>, tables: &FromClauseColumns) {
-        let mut names = merged_columns::merged_columns(&[tables]);
-        if names.is_empty() {
+        let mut merged_exprs = merged_columns::merged_columns(&[tables]);
+        if merged_exprs.is_empty() {
             return;
         }
         for item in &mut select.projection {
             match item {
-                SelectItem::UnnamedExpr(Expr::Identifier(ident)) if names.contains_key(&ident.value) => {
-                    *item = wildcard::to_select_item((ident.value.clone(), names[&ident.value].clone()));
+                SelectItem::UnnamedExpr(Expr::Identifier(ident)) if merged_exprs.contains_key(&ident.value) => {
+                    *item = wildcard::to_select_item((ident.value.clone(), merged_exprs[&ident.value].clone()));
                 }
-                other => merged_columns::replace_merged_references(other, &names, &mut self.resolver),
+                other => merged_columns::replace_merged_references(other, &merged_exprs, &mut self.resolver),
             }
         }
-        merged_columns::replace_merged_references(&mut select.selection, &names, &mut self.resolver);
-        merged_columns::replace_merged_references(&mut select.group_by, &names, &mut self.resolver);
-        merged_columns::replace_merged_references(&mut select.having, &names, &mut self.resolver);
-        merged_columns::replace_merged_references(&mut select.qualify, &names, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.selection, &merged_exprs, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.group_by, &merged_exprs, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.having, &merged_exprs, &mut self.resolver);
+        merged_columns::replace_merged_references(&mut select.qualify, &merged_exprs, &mut self.resolver);
         // In DISTINCT ON and ORDER BY, output column names take precedence.
-        remove_output_names(&mut names, select, tables);
+        remove_output_names(&mut merged_exprs, select, tables);
         if let Some(Distinct::On(on)) = &mut select.distinct {
-            merged_columns::replace_merged_references(on, &names, &mut self.resolver);
+            merged_columns::replace_merged_references(on, &merged_exprs, &mut self.resolver);
         }
         if let Some(order) = order {
-            merged_columns::replace_merged_references(order, &names, &mut self.resolver);
+            merged_columns::replace_merged_references(order, &merged_exprs, &mut self.resolver);
         }
     }
 }
@@ -175,7 +175,7 @@ fn remove_output_names(names: &mut MergedColumns, select: &Select, tables: &From
                 outputs.extend(parts.last().map(|i| i.value.clone()));
             }
             SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), _) => {
-                outputs.extend(tables.of_table(table).map(|c| c.name.clone()));
+                outputs.extend(tables.table_columns(table).map(|c| c.name.clone()));
             }
             _ => {}
         }
@@ -184,12 +184,12 @@ fn remove_output_names(names: &mut MergedColumns, select: &Select, tables: &From
 }
 
 /// Collects the SELECTs of a query body.
-fn collect_selects<'q>(body: &'q SetExpr, found: &mut Vec<&'q Select>) {
+fn collect_selects<'q>(body: &'q SetExpr, selects: &mut Vec<&'q Select>) {
     match body {
-        SetExpr::Select(select) => found.push(select),
+        SetExpr::Select(select) => selects.push(select),
         SetExpr::SetOperation { left, right, .. } => {
-            collect_selects(left, found);
-            collect_selects(right, found);
+            collect_selects(left, selects);
+            collect_selects(right, selects);
         }
         _ => {}
     }

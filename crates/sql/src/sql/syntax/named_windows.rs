@@ -22,9 +22,9 @@ pub(super) fn expand_named_windows(select: &mut Select) -> Result<(), SyntaxReje
             return Err((format!("the window `{name}` is defined twice"), "rename one of them".to_owned()));
         }
     }
-    let mut visit = NamedWindowExpander { windows, depth: 0 };
-    let flow = match walk(&mut select.projection, &mut visit) {
-        ControlFlow::Continue(()) => walk(&mut select.qualify, &mut visit),
+    let mut expander = NamedWindowExpander { windows, depth: 0 };
+    let flow = match walk(&mut select.projection, &mut expander) {
+        ControlFlow::Continue(()) => walk(&mut select.qualify, &mut expander),
         stopped => stopped,
     };
     match flow {
@@ -73,8 +73,8 @@ impl VisitorMut for NamedWindowExpander {
 
 fn find<'w>(windows: &'w Windows, name: &str) -> Result<&'w WindowSpec, SyntaxRejection> {
     windows.get(name).ok_or_else(|| {
-        let known: Vec<_> = windows.keys().map(String::as_str).collect();
-        (format!("the window `{name}` is not defined"), format!("known windows: {}", known.join(", ")))
+        let window_names: Vec<_> = windows.keys().map(String::as_str).collect();
+        (format!("the window `{name}` is not defined"), format!("known windows: {}", window_names.join(", ")))
     })
 }
 
@@ -87,9 +87,9 @@ fn resolve_window(windows: &Windows, spec: &WindowSpec) -> Result<WindowSpec, Sy
         (!spec.order_by.is_empty() && !base.order_by.is_empty(), "another ORDER BY"),
         (base.window_frame.is_some(), "parentheses, because it has a frame"),
     ];
-    if let Some((_, what)) = conflicts.iter().find(|(applies, _)| *applies) {
-        let remedy = "write out the complete window, or refer to it without parentheses: OVER w";
-        return Err((format!("the window `{name}` cannot be used with {what}"), remedy.to_owned()));
+    if let Some((_, conflict)) = conflicts.iter().find(|(applies, _)| *applies) {
+        let hint = "write out the complete window, or refer to it without parentheses: OVER w";
+        return Err((format!("the window `{name}` cannot be used with {conflict}"), hint.to_owned()));
     }
     let mut spec = spec.clone();
     spec.window_name = None;

@@ -27,40 +27,41 @@ pub(super) struct FromClauseColumns {
     /// The columns that `*` expands to.
     pub(super) visible: Vec<VisibleColumn>,
     /// The columns of every table, including both sides of merged columns.
-    pub(super) all: Vec<QualifiedColumn>,
+    pub(super) qualified: Vec<QualifiedColumn>,
 }
 
 impl FromClauseColumns {
-    fn from_columns(all: Vec<QualifiedColumn>) -> Self {
-        let shown = all.iter().map(|c| VisibleColumn { name: c.name.clone(), expr: c.to_sql_expr(), merged: false }).collect();
-        Self { visible: shown, all }
+    fn from_columns(columns: Vec<QualifiedColumn>) -> Self {
+        let visible_columns =
+            columns.iter().map(|c| VisibleColumn { name: c.name.clone(), expr: c.to_sql_expr(), merged: false }).collect();
+        Self { visible: visible_columns, qualified: columns }
     }
 
     /// Appends the columns of `other`.
     pub(super) fn concat(mut self, other: Self) -> Self {
         self.visible.extend(other.visible);
-        self.all.extend(other.all);
+        self.qualified.extend(other.qualified);
         self
     }
 
     /// Returns the columns of one table.
-    pub(super) fn of_table(&self, name: &ObjectName) -> impl Iterator<Item = &QualifiedColumn> {
+    pub(super) fn table_columns(&self, name: &ObjectName) -> impl Iterator<Item = &QualifiedColumn> {
         let name = name.0.last().and_then(|part| part.as_ident()).map(|i| i.value.clone());
-        self.all.iter().filter(move |c| c.table.as_ref().map(|t| t.table()) == name.as_deref())
+        self.qualified.iter().filter(move |c| c.table.as_ref().map(|t| t.table()) == name.as_deref())
     }
 
     fn position(&self, name: &str) -> Result<usize, SyntaxRejection> {
-        let mut found = self.visible.iter().enumerate().filter(|(_, c)| c.name == name).map(|(i, _)| i);
-        match (found.next(), found.next()) {
+        let mut positions = self.visible.iter().enumerate().filter(|(_, c)| c.name == name).map(|(i, _)| i);
+        match (positions.next(), positions.next()) {
             (Some(i), None) => Ok(i),
             (None, _) => {
-                let known: Vec<_> = self.visible.iter().take(40).map(|c| c.name.as_str()).collect();
-                let what = format!("column `{name}` of USING is missing on one side of the join");
-                Err((what, format!("that side has the columns {}; or use ON", known.join(", "))))
+                let column_names: Vec<_> = self.visible.iter().take(40).map(|c| c.name.as_str()).collect();
+                let problem = format!("column `{name}` of USING is missing on one side of the join");
+                Err((problem, format!("that side has the columns {}; or use ON", column_names.join(", "))))
             }
             (Some(_), Some(_)) => {
-                let what = format!("column `{name}` of USING is ambiguous on one side of the join");
-                Err((what, "use ON, and qualify the column with its table name".to_owned()))
+                let problem = format!("column `{name}` of USING is ambiguous on one side of the join");
+                Err((problem, "use ON, and qualify the column with its table name".to_owned()))
             }
         }
     }
@@ -68,72 +69,74 @@ impl FromClauseColumns {
 
 /// Returns whether any join in `tables` uses USING or NATURAL.
 pub(super) fn has_using_or_natural(tables: &TableWithJoins) -> bool {
-    let inner = |table: &TableFactor| match table {
+    let nested_has_using = |table: &TableFactor| match table {
         TableFactor::NestedJoin { table_with_joins, .. } => has_using_or_natural(table_with_joins),
         _ => false,
     };
-    let by_name = |join: &Join| match join_parts(&mut join.join_operator.clone()) {
+    let joins_by_name = |join: &Join| match join_parts(&mut join.join_operator.clone()) {
         Some(JoinParts { constraint, .. }) => matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural),
         None => false,
     };
-    inner(&tables.relation) || tables.joins.iter().any(|join| inner(&join.relation) || by_name(join))
+    nested_has_using(&tables.relation) || tables.joins.iter().any(|join| nested_has_using(&join.relation) || joins_by_name(join))
 }
 
-/// Rewrites one item of a FROM clause and returns its columns, or `None` if they cannot be resolved. `before` holds the
-/// items to its left.
+/// Rewrites one item of a FROM clause and returns its columns, or `None` if they cannot be resolved. `preceding_items`
+/// holds the items to its left.
 pub(super) fn rewrite(
-    before: &[TableWithJoins],
+    preceding_items: &[TableWithJoins],
     item: &mut TableWithJoins,
     resolver: &mut ColumnResolver<'_>,
 ) -> Result<Option<FromClauseColumns>, SyntaxRejection> {
-    let Some(mut left) = rewrite_table_factor(before, None, &mut item.relation, resolver)? else { return Ok(None) };
-    let mut done = TableWithJoins { relation: item.relation.clone(), joins: Vec::new() };
+    let Some(mut left) = rewrite_table_factor(preceding_items, None, &mut item.relation, resolver)? else { return Ok(None) };
+    let mut rewritten_joins = TableWithJoins { relation: item.relation.clone(), joins: Vec::new() };
     for join in &mut item.joins {
-        let Some(right) = rewrite_table_factor(before, Some(&done), &mut join.relation, resolver)? else { return Ok(None) };
+        let Some(right) = rewrite_table_factor(preceding_items, Some(&rewritten_joins), &mut join.relation, resolver)? else {
+            return Ok(None);
+        };
         left = rewrite_join(left, right, &mut join.join_operator, resolver)?;
-        done.joins.push(join.clone());
+        rewritten_joins.joins.push(join.clone());
     }
     Ok(Some(left))
 }
 
 /// Returns the columns of one table factor, and rewrites its joins if it is a nested join.
 fn rewrite_table_factor(
-    before: &[TableWithJoins],
+    preceding_items: &[TableWithJoins],
     left_joins: Option<&TableWithJoins>,
     table: &mut TableFactor,
     resolver: &mut ColumnResolver<'_>,
 ) -> Result<Option<FromClauseColumns>, SyntaxRejection> {
     if let TableFactor::NestedJoin { table_with_joins, alias: None } = table {
-        return rewrite(before, table_with_joins, resolver);
+        return rewrite(preceding_items, table_with_joins, resolver);
     }
     if let TableFactor::NestedJoin { table_with_joins, alias } = table
         && has_using_or_natural(table_with_joins)
     {
         // An aliased nested join exposes the columns of `*`, so turn it into a subquery.
-        let Some(tables) = rewrite(before, table_with_joins, resolver)? else { return Ok(None) };
+        let Some(tables) = rewrite(preceding_items, table_with_joins, resolver)? else { return Ok(None) };
         let items = tables.visible.into_iter().map(|c| wildcard::to_select_item((c.name, c.expr))).collect();
         let Some(subquery) = columns::build_select(items, std::slice::from_ref(table_with_joins)) else { return Ok(None) };
         *table = TableFactor::Derived { lateral: false, subquery, alias: alias.take(), sample: None };
     }
-    let alone = TableWithJoins { relation: table.clone(), joins: Vec::new() };
+    let single_table = TableWithJoins { relation: table.clone(), joins: Vec::new() };
     if !matches!(table, TableFactor::Derived { lateral: true, .. } | TableFactor::UNNEST { .. }) {
-        return Ok(resolver.columns(&[alone]).map(FromClauseColumns::from_columns));
+        return Ok(resolver.columns(&[single_table]).map(FromClauseColumns::from_columns));
     }
     // A lateral subquery or UNNEST may read the tables to its left, so plan it together with them.
-    let mut left = before.to_vec();
+    let mut left = preceding_items.to_vec();
     left.extend(left_joins.cloned());
     let Some(width) = resolver.columns(&left).map(|columns| columns.len()) else { return Ok(None) };
-    left.push(alone);
+    left.push(single_table);
     Ok(resolver.columns(&left).map(|mut columns| FromClauseColumns::from_columns(columns.split_off(width))))
 }
 
-/// The properties of a join that determine its output columns. `left` and `right` are true if that side's columns are
-/// returned.
+/// The properties of a join that determine its output columns. `returns_left` and `returns_right` are true if that
+/// side's columns are returned.
 struct JoinParts<'a> {
     constraint: &'a mut JoinConstraint,
-    key: MergedValueSide,
-    left: bool,
-    right: bool,
+    merged_side: MergedValueSide,
+    returns_left: bool,
+    returns_right: bool,
 }
 
 /// The side that supplies the value of a merged column.
@@ -146,7 +149,7 @@ enum MergedValueSide {
 
 fn join_parts(operator: &mut JoinOperator) -> Option<JoinParts<'_>> {
     use JoinOperator as J;
-    let (constraint, key, left, right) = match operator {
+    let (constraint, merged_side, returns_left, returns_right) = match operator {
         J::Join(c) | J::Inner(c) | J::Left(c) | J::LeftOuter(c) => (c, MergedValueSide::Left, true, true),
         J::Right(c) | J::RightOuter(c) => (c, MergedValueSide::Right, true, true),
         J::FullOuter(c) => (c, MergedValueSide::Either, true, true),
@@ -154,7 +157,7 @@ fn join_parts(operator: &mut JoinOperator) -> Option<JoinParts<'_>> {
         J::RightSemi(c) | J::RightAnti(c) => (c, MergedValueSide::Right, false, true),
         _ => return None,
     };
-    Some(JoinParts { constraint, key, left, right })
+    Some(JoinParts { constraint, merged_side, returns_left, returns_right })
 }
 
 /// Rewrites the constraint of one join to ON, and returns the join's columns.
@@ -164,13 +167,14 @@ fn rewrite_join(
     operator: &mut JoinOperator,
     resolver: &mut ColumnResolver<'_>,
 ) -> Result<FromClauseColumns, SyntaxRejection> {
-    let Some(JoinParts { constraint, key, left: shows_left, right: shows_right }) = join_parts(operator) else {
+    let Some(JoinParts { constraint, merged_side, returns_left: shows_left, returns_right: shows_right }) = join_parts(operator)
+    else {
         return Ok(left.concat(right));
     };
     let names = match constraint {
         JoinConstraint::Using(names) => names.iter().map(using_column_name).collect::<Result<Vec<_>, _>>()?,
         JoinConstraint::Natural => {
-            let is_in_right = |c: &&VisibleColumn| right.visible.iter().any(|r| r.name == c.name);
+            let is_in_right = |c: &&VisibleColumn| right.visible.iter().any(|right_index| right_index.name == c.name);
             left.visible.iter().filter(is_in_right).map(|c| c.name.clone()).collect()
         }
         JoinConstraint::On(condition) => {
@@ -179,25 +183,25 @@ fn rewrite_join(
         }
         JoinConstraint::None => Vec::new(),
     };
-    let mut equal = Vec::with_capacity(names.len());
+    let mut equalities = Vec::with_capacity(names.len());
     for name in names {
-        let (l, r) = (left.position(&name)?, right.position(&name)?);
-        let (a, b) = (left.visible[l].expr.clone(), right.visible.remove(r).expr);
-        let expr = match key {
-            MergedValueSide::Left => a.clone(),
-            MergedValueSide::Right => b.clone(),
-            MergedValueSide::Either => coalesce(a.clone(), b.clone()),
+        let (left_index, right_index) = (left.position(&name)?, right.position(&name)?);
+        let (left_expr, right_expr) = (left.visible[left_index].expr.clone(), right.visible.remove(right_index).expr);
+        let expr = match merged_side {
+            MergedValueSide::Left => left_expr.clone(),
+            MergedValueSide::Right => right_expr.clone(),
+            MergedValueSide::Either => coalesce(left_expr.clone(), right_expr.clone()),
         };
-        left.visible[l] = VisibleColumn { name, expr, merged: true };
-        equal.push(Expr::BinaryOp { left: Box::new(a), op: BinaryOperator::Eq, right: Box::new(b) });
+        left.visible[left_index] = VisibleColumn { name, expr, merged: true };
+        equalities.push(Expr::BinaryOp { left: Box::new(left_expr), op: BinaryOperator::Eq, right: Box::new(right_expr) });
     }
     if matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural) {
-        *constraint = JoinConstraint::On(balanced_conjunction(equal));
+        *constraint = JoinConstraint::On(balanced_conjunction(equalities));
     }
     Ok(match (shows_left, shows_right) {
         (true, true) => left.concat(right),
         (true, false) => left,
-        (false, _) => FromClauseColumns::from_columns(right.all),
+        (false, _) => FromClauseColumns::from_columns(right.qualified),
     })
 }
 

@@ -54,7 +54,7 @@ fn reads_wide_table(select: &Select, scope: &QueryScope) -> bool {
     let [from] = &select.from[..] else { return false };
     let TableFactor::Table { name, args: None, .. } = &from.relation else { return false };
     let [name] = &name.0[..] else { return false };
-    let table = name.as_ident().and_then(|name| scope.columns.iter().find(|(table_name, _)| *table_name == name.value));
+    let table = name.as_ident().and_then(|name| scope.table_schemas.iter().find(|(table_name, _)| *table_name == name.value));
     from.joins.is_empty() && table.is_some_and(|(_, schema)| schema.fields().len() >= WIDE_COLUMNS)
 }
 

@@ -24,22 +24,23 @@ fn has_ilike_or_replace(options: &WildcardAdditionalOptions) -> bool {
     options.opt_ilike.is_some() || options.opt_replace.is_some()
 }
 
-/// Returns the SELECT items with `*` expanded. `merged` is true if USING or NATURAL merges columns of the tables.
+/// Returns the SELECT items with `*` expanded. `has_merged_columns` is true if USING or NATURAL merges columns of the
+/// tables.
 pub(super) fn expand(
     items: Vec<SelectItem>,
     tables: &FromClauseColumns,
-    merged: bool,
+    has_merged_columns: bool,
 ) -> Result<Vec<SelectItem>, SyntaxRejection> {
     let mut expanded = Vec::with_capacity(items.len());
     for item in items {
         let (columns, options) = match &item {
-            SelectItem::Wildcard(options) if merged || has_ilike_or_replace(options) => {
+            SelectItem::Wildcard(options) if has_merged_columns || has_ilike_or_replace(options) => {
                 (tables.visible.iter().map(|c| (c.name.clone(), c.expr.clone())).collect(), options)
             }
             SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), options)
                 if has_ilike_or_replace(options) =>
             {
-                (tables.of_table(table).map(|c| (c.name.clone(), c.to_sql_expr())).collect(), options)
+                (tables.table_columns(table).map(|c| (c.name.clone(), c.to_sql_expr())).collect(), options)
             }
             _ => {
                 expanded.push(item);
@@ -65,9 +66,12 @@ pub(super) fn to_select_item((name, expr): NamedExpr) -> SelectItem {
 
 /// Applies the ILIKE, EXCLUDE, EXCEPT and REPLACE modifiers to the columns of a `*`.
 fn apply_modifiers(mut columns: Vec<NamedExpr>, options: &WildcardAdditionalOptions) -> Result<Vec<NamedExpr>, SyntaxRejection> {
-    let missing = |columns: &[NamedExpr], name: &str, clause: &str| {
-        let known: Vec<_> = columns.iter().take(40).map(|(name, _)| name.as_str()).collect();
-        (format!("column `{name}` in {clause} is not one of the columns of `*`"), format!("known columns: {}", known.join(", ")))
+    let missing_column_error = |columns: &[NamedExpr], name: &str, clause: &str| {
+        let column_names: Vec<_> = columns.iter().take(40).map(|(name, _)| name.as_str()).collect();
+        (
+            format!("column `{name}` in {clause} is not one of the columns of `*`"),
+            format!("known columns: {}", column_names.join(", ")),
+        )
     };
     if let Some(like) = &options.opt_ilike {
         let matches = match_column_names(&columns, &like.pattern);
@@ -81,15 +85,15 @@ fn apply_modifiers(mut columns: Vec<NamedExpr>, options: &WildcardAdditionalOpti
         }
     }
     for name in excluded_names(options) {
-        if !columns.iter().any(|(known, _)| *known == name) {
-            return Err(missing(&columns, &name, "EXCLUDE or EXCEPT"));
+        if !columns.iter().any(|(column_names, _)| *column_names == name) {
+            return Err(missing_column_error(&columns, &name, "EXCLUDE or EXCEPT"));
         }
-        columns.retain(|(known, _)| *known != name);
+        columns.retain(|(column_names, _)| *column_names != name);
     }
     for item in options.opt_replace.iter().flat_map(|r| &r.items) {
         let name = &item.column_name.value;
-        let Some((_, expr)) = columns.iter_mut().find(|(known, _)| known == name) else {
-            return Err(missing(&columns, name, "REPLACE"));
+        let Some((_, expr)) = columns.iter_mut().find(|(column_names, _)| column_names == name) else {
+            return Err(missing_column_error(&columns, name, "REPLACE"));
         };
         *expr = Expr::Nested(Box::new(item.expr.clone()));
     }
@@ -98,8 +102,8 @@ fn apply_modifiers(mut columns: Vec<NamedExpr>, options: &WildcardAdditionalOpti
 
 fn match_column_names(columns: &[NamedExpr], pattern: &str) -> BooleanArray {
     let names = StringArray::from_iter_values(columns.iter().map(|(name, _)| name));
-    let none = BooleanArray::from(vec![false; columns.len()]);
-    ilike(&names, &StringArray::new_scalar(pattern)).unwrap_or(none)
+    let no_matches = BooleanArray::from(vec![false; columns.len()]);
+    ilike(&names, &StringArray::new_scalar(pattern)).unwrap_or(no_matches)
 }
 
 fn excluded_names(options: &WildcardAdditionalOptions) -> Vec<String> {
