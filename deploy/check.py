@@ -88,9 +88,14 @@ def queries(scaler: dict[str, Any]) -> None:
 
 def metrics(scaler: dict[str, Any]) -> None:
     """Checks that the alerts, the dashboard and the autoscaler use only documented metrics."""
-    rows = re.findall(rf"^\| `(sheaf_\w+)` \| ({'|'.join(SUFFIXES)}) \|", read("../docs/reference/metrics.md"), re.MULTILINE)
+    rows = re.findall(
+        rf"^\| `(sheaf_\w+)` \| ({'|'.join(SUFFIXES)}) \|", read("../docs/reference/metrics.md"), re.MULTILINE
+    )
     used = re.findall(r"\bsheaf_\w+", read("monitoring/rules.yaml") + read("monitoring/dashboard.json") + str(scaler))
-    refuse("not in docs/reference/metrics.md", set(used) - {name + suffix for name, kind in rows for suffix in SUFFIXES[kind]})
+    refuse(
+        "not in docs/reference/metrics.md",
+        set(used) - {name + suffix for name, kind in rows for suffix in SUFFIXES[kind]},
+    )
 
 
 def main() -> None:

@@ -1,4 +1,7 @@
-"""The network of `crates/learn/examples/mlp_speed.rs` in PyTorch, on one thread: `python peer_torch.py [ROWS [EPOCHS]]`."""
+"""The network of `crates/learn/examples/mlp_speed.rs` in PyTorch, on one thread.
+
+Usage: `python peer_torch.py [ROWS [EPOCHS]]`.
+"""
 
 import sys
 import time
