@@ -53,6 +53,7 @@ impl RowFormat for JsonFormat {
             is_eof: false,
             records_read: 0,
             checked_first_record: false,
+            open_arrays: Some(0),
             builder,
         }))
     }
@@ -75,6 +76,7 @@ impl RowFormat for JsonRange {
             is_eof: false,
             records_read: 0,
             checked_first_record: true,
+            open_arrays: None,
             builder,
         }))
     }
@@ -90,6 +92,8 @@ struct JsonBatchReader {
     records_read: u64,
     /// Whether the first record has been checked for being a whole table in one object.
     checked_first_record: bool,
+    /// The number of top-level arrays that are not closed yet. It is `None` for a range, which may end inside an array.
+    open_arrays: Option<usize>,
     builder: JsonBatchBuilder,
 }
 
@@ -105,6 +109,7 @@ impl Iterator for JsonBatchReader {
                 Err(message) => {
                     // Discard the remaining input and the partial batch, so that the iterator ends after the error.
                     (self.is_eof, self.offset, self.builder.rows) = (true, self.buffer.len(), 0);
+                    self.open_arrays = None;
                     return Some(Err(format!("record {}: {message}", self.records_read + 1)));
                 }
             }
@@ -119,7 +124,14 @@ impl JsonBatchReader {
         loop {
             // Skip whitespace, a byte order mark, and the brackets and commas of a top-level array.
             let is_separator = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'[' | b',' | b']' | 0xEF | 0xBB | 0xBF);
-            self.offset += self.buffer[self.offset..].iter().take_while(|byte| is_separator(byte)).count();
+            while let Some(byte) = self.buffer.get(self.offset).filter(|byte| is_separator(byte)) {
+                match (byte, &mut self.open_arrays) {
+                    (b'[', Some(open)) => *open += 1,
+                    (b']', Some(open)) => *open = open.saturating_sub(1),
+                    _ => {}
+                }
+                self.offset += 1;
+            }
             let rest = &self.buffer[self.offset..];
             if !rest.is_empty() {
                 let mut values = serde_json::Deserializer::from_slice(rest).into_iter::<JsonObject<'_>>();
@@ -155,6 +167,9 @@ impl JsonBatchReader {
                     _ => {}
                 }
             } else if self.is_eof {
+                if self.open_arrays.is_some_and(|open| open > 0) {
+                    return Err("the file ends before the closing `]` of its array; check whether it is truncated".into());
+                }
                 return Ok(None);
             }
             self.refill_buffer()?;
@@ -426,6 +441,10 @@ mod tests {
         for (text, expected) in [
             (r#"{"a": 1} {"a": }"#, "record 2: expected value"),
             (r#"{"a": 1} {"a": 2"#, "record 2: EOF while parsing an object"),
+            (
+                r#"[{"a": 1}, {"a": 2},"#,
+                "record 3: the file ends before the closing `]` of its array; check whether it is truncated",
+            ),
             ("[1, 2]", "record 1: invalid type: integer `1`, expected a record `{\"column\": value, …}`"),
             (r#"{"a_b": 1, "a": {"b": 2}}"#, "record 1: duplicate column `a_b`: two fields have this name after flattening"),
         ] {
