@@ -32,6 +32,9 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
 const MODULES_IN_CYCLES: &[(&str, usize)] = &[
     // The `Model` enum and the registry list the learners, and the learners use both.
     ("learn", 21),
+    // The `workarounds` module gathers rules of several layers, which both use it and are used by it.
+    ("sql", 6),
+    ("query", 5),
     // A view may compute a column with a scorer, and a scorer encodes its input with a view.
     ("dataflow", 2),
     // The state that all stages share includes the exchange between workers, which runs parts of a stage.
@@ -356,9 +359,8 @@ fn learn_calls_no_libm_functions() {
     let banned = "exp exp2 exp_m1 ln ln_1p log log2 log10 powf powi cbrt hypot sin cos tan sin_cos asin acos atan atan2 \
                   sinh cosh tanh asinh acosh atanh";
     let calls = |file: &SourceFile, function: &str| {
-        [format!(".{function}("), format!("f64::{function}"), format!("f32::{function}")]
-            .iter()
-            .any(|call| file.code().contains(call))
+        let is_named_after = |prefix: &str| file.code().split(prefix).skip(1).any(|rest| leading_identifier(rest) == function);
+        file.code().contains(&format!(".{function}(")) || is_named_after("f64::") || is_named_after("f32::")
     };
     let files = read_crate_sources("learn");
     for file in &files {
