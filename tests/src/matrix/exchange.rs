@@ -6,8 +6,9 @@ use std::net::TcpListener;
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline};
 use crate::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
 
-/// The warnings that these scenarios cause.
-const EXPECTED_WARNINGS: &[&str] = &[" lost", "computed again", "reduce-scatter failed twice", "disconnected", "shard failed"];
+/// The warnings that these scenarios cause. A shard is suspected if both killed workers happened to hold it.
+const EXPECTED_WARNINGS: &[&str] =
+    &[" lost", "computed again", "reduce-scatter failed twice", "disconnected", "shard failed", "computed alone"];
 
 /// Starts three workers that use reduce-scatter in every step.
 fn start_cluster(config: &ScenarioConfig, workload: &TrainingWorkload) -> TestCluster {
