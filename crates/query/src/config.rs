@@ -163,6 +163,6 @@ mod tests {
     #[test]
     fn the_rule_that_keeps_sums_exact_with_distinct_aggregates_is_installed() {
         let rules = optimizer::guard_rules(ballista_core::optimizer::ballista_default_optimizer_rules());
-        assert_eq!(rules.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct")).count(), 1);
+        assert_eq!(rules.iter().filter(|rule| format!("{rule:?}").starts_with("GuardedSingleDistinctToGroupBy")).count(), 1);
     }
 }

@@ -199,9 +199,9 @@ mod tests {
         let defaults = Optimizer::default().rules;
         let guarded = guard_rules(defaults.clone());
         assert_eq!(names(&defaults), names(&guarded));
-        let replaced = guarded.iter().filter(|rule| format!("{rule:?}").starts_with("ExactBesideDistinct"));
+        let replaced = guarded.iter().filter(|rule| format!("{rule:?}").starts_with("GuardedSingleDistinctToGroupBy"));
         assert_eq!(replaced.count(), 1);
-        assert!(guarded.iter().any(|rule| format!("{rule:?}").starts_with("AboveTotals")));
+        assert!(guarded.iter().any(|rule| format!("{rule:?}").starts_with("GuardedFilterPushdown")));
         assert!(guarded.iter().any(|rule| format!("{rule:?}").starts_with("ExactCastUnwrapping")));
         assert!(
             crate::workarounds::functional_dependencies::CONSUMERS

@@ -214,8 +214,8 @@ unsafe fn microkernel<S: F32Vector, const ROWS: usize>(tile: Tile) {
             let a = a.add(k * column);
             for (r, sums) in sums.iter_mut().enumerate() {
                 let x = S::splat(*a.add(r * row));
-                sums[0] = x.mul_add(b_low, sums[0]);
-                sums[1] = x.mul_add(b_high, sums[1]);
+                sums[0] = x.fused_multiply_add(b_low, sums[0]);
+                sums[1] = x.fused_multiply_add(b_high, sums[1]);
             }
         }
         for (r, sums) in sums.iter().enumerate() {

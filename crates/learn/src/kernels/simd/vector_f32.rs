@@ -24,7 +24,7 @@ pub trait F32Vector: Copy {
     /// `to` must be valid for writing [`F32Vector::WIDTH`] elements.
     unsafe fn store(self, to: *mut f32);
     /// Returns `self * other + sum`, rounded once.
-    fn mul_add(self, other: Self, sum: Self) -> Self;
+    fn fused_multiply_add(self, other: Self, sum: Self) -> Self;
 }
 
 /// A portable vector of four `f32` values that needs no particular instruction set.
@@ -54,7 +54,7 @@ impl F32Vector for PortableF32 {
 
     #[inline(always)]
     #[expect(clippy::disallowed_methods, reason = "GEMM is the only kernel that uses fused multiply-add")]
-    fn mul_add(self, other: Self, sum: Self) -> Self {
+    fn fused_multiply_add(self, other: Self, sum: Self) -> Self {
         Self(std::array::from_fn(|i| self.0[i].mul_add(other.0[i], sum.0[i])))
     }
 }
@@ -96,7 +96,7 @@ mod x86 {
                 }
 
                 #[inline(always)]
-                fn mul_add(self, other: Self, sum: Self) -> Self {
+                fn fused_multiply_add(self, other: Self, sum: Self) -> Self {
                     unsafe { Self($fused(self.0, other.0, sum.0)) }
                 }
             }
