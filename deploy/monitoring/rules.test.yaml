@@ -182,7 +182,7 @@ tests:
   - name: SheafModelOutOfLimits
     interval: 1m
     input_series:
-      - {series: 'sheaf_monitor_limits_broken{model="fraud"}', values: 0x5 2x5}
+      - {series: 'sheaf_monitor_threshold_violations{model="fraud"}', values: 0x5 2x5}
     alert_rule_test:
       - {eval_time: 4m, alertname: SheafModelOutOfLimits, exp_alerts: []}
       - eval_time: 7m

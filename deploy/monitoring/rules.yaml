@@ -92,7 +92,7 @@ groups:
           summary: "Model servers are serving different versions of {{ $labels.model }}"
           description: "A server has not loaded the version that the alias points to. Check its log and its access to the store."
       - alert: SheafModelOutOfLimits
-        expr: max by (namespace, model) (sheaf_monitor_limits_broken) > 0
+        expr: max by (namespace, model) (sheaf_monitor_threshold_violations) > 0
         labels: {severity: warning}
         annotations:
           summary: "The model {{ $labels.model }} violates its monitoring thresholds"

@@ -18,12 +18,12 @@ from typing import Any
 
 import pyarrow as pa
 
-from ._bar import ProgressBar
 from ._cluster import Cluster, session, store
 from ._errors import locate_in_python
 from ._frames import category_columns, is_frame, is_location, is_text, read_stream, to_table
 from ._model import Model
 from ._program import CheckFailedError, SheafError, call, call_json
+from ._progress_bar import ProgressBar
 from ._results import AttributeDict, save_page, slices, trials
 from ._yaml import literal, write
 

@@ -81,7 +81,7 @@ fn comparable_result(cluster: &TestCluster, shown: &Value) -> Value {
     cluster.model_hash(shown);
     let mut result = shown["result"].clone();
     let fields = result.as_object_mut().unwrap();
-    for key in ["job", "params", "phases", "work"] {
+    for key in ["job", "params", "phases", "work", "timings"] {
         fields.remove(key).unwrap_or_else(|| panic!("no `{key}` in a result"));
     }
     result["model"]["version"].take();

@@ -113,7 +113,7 @@ fn exported_names(text: &str) -> BTreeSet<String> {
 fn documented_names(heading: &str) -> BTreeSet<String> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("docs/reference/metrics.md");
     let text = std::fs::read_to_string(file).unwrap();
-    let section = text.split("\n### ").find(|section| section.starts_with(heading)).unwrap();
+    let section = text.split("\n### ").chain(text.split("\n## ")).find(|section| section.starts_with(heading)).unwrap();
     let section = section.split("\n## ").next().unwrap();
     section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).map(str::to_owned).collect()
 }
@@ -301,8 +301,9 @@ fn check_counters(work: &Value, coordinator: &str, workers: &[String; 2]) {
 fn check_metrics_are_documented(coordinator: &str, worker: &str) {
     let every = documented_names("Every process");
     let expected = |heading: &str| every.union(&documented_names(heading)).cloned().collect::<BTreeSet<_>>();
-    assert_eq!(exported_names(coordinator), expected("Coordinator"));
-    assert_eq!(exported_names(worker), expected("Worker"));
+    let deprecated = documented_names("Deprecated names");
+    assert_eq!(&exported_names(coordinator) - &deprecated, expected("Coordinator"));
+    assert_eq!(&exported_names(worker) - &deprecated, expected("Worker"));
 }
 
 /// Checks that every log line is JSON with the standard keys, that lines about the job have a `job` field, and that

@@ -13,6 +13,7 @@ mod demo;
 mod import;
 mod init;
 mod jobs;
+mod json_aliases;
 mod models;
 mod monitor;
 pub mod pki;
@@ -192,7 +193,9 @@ fn print_job_result(output: OutputFormat, result: &JobResult) -> Result<ExitReas
 
 /// Prints one JSON value on standard output.
 fn print_json(value: &serde_json::Value) -> Result<ExitReason, CommandError> {
-    let text = serde_json::to_string_pretty(value).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
+    let mut value = value.clone();
+    json_aliases::add_standard_keys(&mut value);
+    let text = serde_json::to_string_pretty(&value).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
     print_raw(&text)
 }
 

@@ -3,6 +3,7 @@
 //! Names start with `sheaf_` and use base units. Label values come from fixed lists, so the number of series is
 //! bounded. `docs/reference/metrics.md` lists every metric.
 
+mod aliases;
 mod dynamic_labels;
 
 use std::sync::atomic::AtomicU64;
@@ -188,7 +189,7 @@ impl MetricsRegistry {
     pub fn text(&self) -> Result<String, String> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).map_err(|e| format!("write metrics: {e}"))?;
-        Ok(text)
+        Ok(aliases::add_standard_names(&text))
     }
 }
 

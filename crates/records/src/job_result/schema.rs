@@ -38,10 +38,25 @@ pub(super) struct FieldSchema {
     pub schema: Value,
 }
 
+/// The definition, deprecated key and standard key of each alias that the client adds when it prints a result.
+const KEY_ALIASES: &[(&str, &str, &str)] = &[
+    ("JobResult", "work", "timings"),
+    ("ConfidenceIntervals", "segment", "split"),
+    ("ModelExplanation", "segment", "split"),
+    ("PromotionResult", "rival", "champion"),
+    ("MonitoringObservation", "figures", "metrics"),
+    ("MonitoringObservation", "standing", "active_violations"),
+];
+
 /// Returns the complete schema document.
 pub(super) fn generate_schema() -> Value {
     let mut definitions = SchemaDefinitions::new();
     let mut root = JobResult::describe(&mut definitions);
+    for &(name, old, new) in KEY_ALIASES {
+        let properties = &mut definitions[name]["properties"];
+        properties[new] = properties[old].clone();
+        properties[old]["deprecated"] = json!(true);
+    }
     root["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
     root["title"] = json!("Sheaf job result");
     root["$defs"] = definitions.into();

@@ -22,7 +22,8 @@ fn captured_results_are_written_back_unchanged() {
     let schema = generate_schema();
     let declared = schema["$defs"]["JobResult"]["properties"].as_object().unwrap().keys();
     let uncovered: Vec<&String> = declared.filter(|key| !keys.contains(*key)).collect();
-    assert_eq!(uncovered, ["error"], "add a captured result for each new section");
+    // Only the client writes `timings`, as an alias of `work`.
+    assert_eq!(uncovered, ["error", "timings"], "add a captured result for each new section");
 }
 
 #[test]
