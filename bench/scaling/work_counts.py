@@ -11,7 +11,7 @@ from generate import ROW_GROUP
 from workloads import BoostedTrees, HashedLogistic, Workload
 
 MIN_SLICE_FEATURES = 2  # crates/learn/src/trees/remote.rs
-CONCURRENT_HOLDERS = 64  # worker/src/exchange/owner.rs
+CONCURRENT_HOLDERS = 64  # worker/src/partition_owner.rs
 RELAY_PIECE_BYTES = 256 << 10  # PIECE_BYTES in worker/src/exchange/relay.rs
 WEIGHT_BYTES = 8
 # The rounds for a tree's gradients and for its leaves are small, so the coordinator merges them.

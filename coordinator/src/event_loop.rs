@@ -29,7 +29,7 @@ use sheaf_records::error::ExecutionError;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, info, warn};
 
-use crate::context::now;
+use crate::clock::now;
 use crate::crash;
 use crate::feed::JobFeeds;
 use crate::metrics::CoordinatorMetrics;

@@ -11,7 +11,7 @@ use sheaf_cluster::id::JobId;
 use sheaf_proto::v1::{self, watch_job_response::Event};
 use tokio::sync::watch;
 
-use crate::context::now;
+use crate::clock::now;
 
 /// The number of step events retained for late watchers. Of later steps, only the newest is retained.
 const MAX_RETAINED_STEPS: usize = 20_000;

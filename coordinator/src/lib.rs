@@ -5,10 +5,12 @@
 
 pub mod admin;
 pub mod background_tasks;
+pub mod clock;
 pub mod consensus;
 pub mod context;
 pub mod crash;
 pub mod driver;
+mod evaluation_view;
 pub mod event_loop;
 pub mod feed;
 pub mod health;
@@ -21,8 +23,11 @@ pub mod replicated_state;
 pub mod server;
 pub mod service;
 pub mod stage_aggregator;
+pub mod stage_progress;
 mod stage_timings;
+mod submit;
 pub mod validate;
+mod wire;
 
 pub use driver::checkpoint::CHECKPOINT_EVERY;
 pub use event_loop::ReduceScatterMode;

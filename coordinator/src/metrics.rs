@@ -3,6 +3,10 @@
 //! The event loop, the drivers and the Raft log record events through small methods, and the admin port exports the
 //! result. No metric is labeled by job id; per-job numbers are in the stage timings.
 
+pub mod background_tasks;
+mod queries;
+pub(crate) mod schema_inference;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,9 +16,9 @@ use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
 use sheaf_proto::v1;
 use sheaf_runtime::metrics::{CounterMetric, DurationHistogram, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
-use crate::background_tasks::BackgroundTaskMetrics;
-use crate::query_registry::SqlQueryMetrics;
-use crate::service::schema_pool::SchemaMetrics;
+pub use self::queries::SqlQueryMetrics;
+use crate::metrics::background_tasks::BackgroundTaskMetrics;
+use crate::metrics::schema_inference::SchemaMetrics;
 use crate::stage_timings::StepTotals;
 
 /// Values of the `reason` label for a worker that left.

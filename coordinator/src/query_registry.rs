@@ -3,7 +3,6 @@
 //! The registry is held only in the leader's memory. An ad-hoc query does not survive a coordinator restart, and the
 //! stages of a job's query are also written to the job log.
 
-mod metrics;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -15,9 +14,9 @@ use sheaf_query::QueryProgressTracker;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-pub use self::metrics::SqlQueryMetrics;
 pub use self::wire::AdHocQueryInfo;
-use crate::context::now;
+use crate::clock::now;
+use crate::metrics::SqlQueryMetrics;
 
 /// The number of finished queries that are retained, separately for ad-hoc queries and job queries.
 const MAX_FINISHED_QUERIES: usize = 100;

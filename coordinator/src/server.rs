@@ -37,9 +37,10 @@ use tracing::{debug, error};
 
 use crate::admin::CoordinatorPages;
 use crate::background_tasks::{self, BackgroundTaskOptions, TriggerManager};
+use crate::clock::now;
 use crate::consensus::executor::RaftExecutor;
 use crate::consensus::{ConsensusLog, ConsensusOptions};
-use crate::context::{CoordinatorContext, now};
+use crate::context::CoordinatorContext;
 use crate::event_loop::{EventLoop, LoopInput, ReduceScatterMode, channel};
 use crate::feed::JobFeeds;
 use crate::health::CoordinatorHealth;

@@ -21,9 +21,9 @@ use tracing::warn;
 
 use self::fallback::ExchangeFallback;
 use self::merging::{MergedValue, StepMerger};
-use crate::context::CoordinatorContext;
-use crate::driver::checkpoint::CheckpointSchedule;
 use crate::event_loop::{KeyedPayload, LoopHandle, LoopInput, ReadyStep};
+use crate::merge_pool::MergePool;
+use crate::stage_progress::CheckpointSchedule;
 
 /// The output of a stage.
 #[derive(Debug, Clone)]
@@ -74,7 +74,8 @@ impl StageAggregator {
         shards: u32,
         resume: ResumePoint,
         schedule: Option<Arc<CheckpointSchedule>>,
-        context: &CoordinatorContext,
+        merge_pool: MergePool,
+        events: LoopHandle,
     ) -> Result<Self, ExecutionError> {
         let (commands, inbox) = mpsc::channel();
         let program: Option<Arc<dyn DistributedProgram>> = match task {
@@ -83,7 +84,7 @@ impl StageAggregator {
         };
         let mut thread = AggregatorThread {
             stage,
-            merger: StepMerger::new(program.clone(), shards, context.merge_pool.clone()),
+            merger: StepMerger::new(program.clone(), shards, merge_pool),
             program,
             state: None,
             announced_variables: 0,
@@ -92,7 +93,7 @@ impl StageAggregator {
             results: None,
             fallback: ExchangeFallback::default(),
             schedule,
-            events: context.events.clone(),
+            events,
         };
         let run = move || {
             let task = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));

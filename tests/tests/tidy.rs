@@ -31,16 +31,11 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
 /// The crates that still have import cycles, each with the number of top-level modules in them. Only lower the numbers.
 const MODULES_IN_CYCLES: &[(&str, usize)] = &[
     // The `Model` enum and the registry list the learners, and the learners use both.
-    ("learn", 21),
-    // The `workarounds` module gathers rules of several layers, which both use it and are used by it.
-    ("sql", 6),
-    ("query", 5),
+    ("learn", 15),
     // A view may compute a column with a scorer, and a scorer encodes its input with a view.
     ("dataflow", 2),
-    // The state that all stages share includes the exchange between workers, which runs parts of a stage.
-    ("worker", 7),
-    // The shared context holds the handles of the services that use it.
-    ("coordinator", 11),
+    // The event loop and the stage aggregators send each other messages, and one message carries an aggregator's handle.
+    ("coordinator", 2),
 ];
 
 /// The maximum length of a source file.

@@ -24,7 +24,8 @@ use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
 use crate::file_pages::PageCache;
 use crate::push::{PushHeader, push_partials, push_result};
-use crate::stage::{StageRunner, WorkerResources};
+use crate::resources::WorkerResources;
+use crate::stage::StageRunner;
 use crate::steps::FetchedStepInput;
 use crate::timing::elapsed_nanos;
 

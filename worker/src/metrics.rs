@@ -7,7 +7,7 @@ use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
 use crate::cache::ShardCache;
-use crate::stage::ComputeResult;
+use crate::compute_result::ComputeResult;
 
 /// The metrics of a worker. Clones share the state.
 #[derive(Clone)]

@@ -25,7 +25,7 @@ use tracing::{debug, info, warn};
 use crate::cache::ShardCache;
 use crate::control_client::CoordinatorClient;
 use crate::options::WorkerOptions;
-use crate::stage::WorkerResources;
+use crate::resources::WorkerResources;
 
 /// The delay before the executor registers again after losing its stream.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -97,7 +97,8 @@ impl WorkerQueryService {
             async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
         });
         let executor = QueryExecutor::new(executor, peers, Arc::new(QueryMemoryShare { cache: cache.clone() }))?;
-        let routes = executor.routes().add_service(resources.exchange.create_service(resources));
+        let routes =
+            executor.routes().add_service(resources.exchange.create_service(resources.metrics.clone(), resources.upload_bytes()));
         let server_task = async move {
             let router = connect::server().layer(AuthLayer::new(auth)).add_routes(routes);
             if let Err(error) = router.serve_with_incoming(accept(listener, tls)).await {

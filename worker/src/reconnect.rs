@@ -23,8 +23,8 @@ pub use crate::error::WorkerError;
 use crate::metrics::{WorkerAdminPages, WorkerMetrics};
 pub use crate::options::WorkerOptions;
 use crate::queries::WorkerQueryService;
+use crate::resources::WorkerResources;
 use crate::session::{SessionOutcome, run_session};
-use crate::stage::WorkerResources;
 
 /// The default time that a worker has to finish its work when it is drained.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);

@@ -25,7 +25,7 @@ use crate::dispatcher::CommandDispatcher;
 use crate::error::WorkerError;
 use crate::options::WorkerOptions;
 use crate::queries::WorkerQueryService;
-use crate::stage::WorkerResources;
+use crate::resources::WorkerResources;
 
 /// A random ID by which the coordinator recognizes this process across sessions.
 static INSTANCE_ID: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());

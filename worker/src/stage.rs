@@ -16,93 +16,22 @@ use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::pages::StageDataset;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::sink::materialize;
-use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger};
-use sheaf_proto::PIECE_BYTES;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::stage_spec::{StageSpecification, TaskOutput, encode_outputs, merge_outputs};
-use sheaf_runtime::memory::MemoryGrant;
 use sheaf_score::chunk::{ChunkDestination, ChunkSummary, ROW_GROUP_BYTES, monitor_chunk, write_chunk};
 use sheaf_sql::session::create_session;
-use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cache::ShardCache;
+use crate::compute_result::ComputeResult;
 pub use crate::error::ShardFault;
 use crate::error::retryable;
-use crate::exchange::{ExchangeEndpoint, SplitPartial};
 use crate::file_pages::StagePages;
-use crate::metrics::WorkerMetrics;
 use crate::parts::split_into_parts;
+use crate::resources::WorkerResources;
 use crate::steps::{FetchedStepInput, IterativeStage, PartEncoder};
 use crate::timing::elapsed_nanos;
-
-/// The resources that all stages of a worker share.
-#[derive(Clone)]
-pub struct WorkerResources {
-    /// Object stores that may be read.
-    pub stores: StoreRegistry,
-    /// The cache of encoded shards.
-    pub cache: ShardCache,
-    /// Threads that compute partials.
-    pub pool: Arc<rayon::ThreadPool>,
-    /// The runtime that reads and encodes shards.
-    pub io_runtime: tokio::runtime::Handle,
-    /// The runtime of the data connections to the coordinator and to other workers.
-    pub network_runtime: tokio::runtime::Handle,
-    /// The partials and broadcasts that other workers may fetch.
-    pub exchange: ExchangeEndpoint,
-    /// The number of threads for reading and computing.
-    pub threads: usize,
-    /// Checks determinism by computing every partial a second time from empty per-shard state, and failing if the
-    /// results differ.
-    pub paranoid: bool,
-    /// The SIMD instruction set of the kernels.
-    pub instruction_set: SimdLevel,
-    /// The worker's metrics.
-    pub metrics: WorkerMetrics,
-}
-
-impl WorkerResources {
-    /// Returns the size of the pieces in which large values are transferred. Paranoid mode uses small pieces to
-    /// exercise chunking.
-    pub fn piece_bytes(&self) -> usize {
-        if self.paranoid { 64 << 10 } else { PIECE_BYTES }
-    }
-
-    /// Returns the size of the pieces in which partials are sent. A receiver buffers one per sender before it can apply
-    /// backpressure.
-    pub(crate) fn upload_bytes(&self) -> usize {
-        self.piece_bytes().min(4 << 20)
-    }
-}
-
-/// The result of one `Compute` command.
-#[derive(Debug, Default)]
-pub struct ComputeResult {
-    /// Partials that cover exactly the requested shards: complete, aligned blocks, or one integer sum per range. In a
-    /// reduce-scatter step, these are the digests of `split_partials`.
-    pub blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
-    /// The partials of a reduce-scatter step, which stay on this worker.
-    pub split_partials: Vec<SplitPartial>,
-    /// The number of shards of the stage.
-    pub shard_count: u32,
-    /// The time spent reading and encoding, in nanoseconds.
-    pub read_ns: u64,
-    /// The time spent computing partials, in nanoseconds.
-    pub compute_ns: u64,
-    /// The time spent merging partials, in nanoseconds.
-    pub merge_ns: u64,
-    /// The number of rows processed.
-    pub rows: u64,
-    /// The number of input bytes read since the previous result.
-    pub bytes_read: u64,
-    /// The time spent fetching broadcast variables and the step input, in nanoseconds.
-    pub fetch_ns: u64,
-    /// The memory reservation for `blocks`, held until they are sent.
-    pub grant: Option<MemoryGrant>,
-}
 
 /// Executes the commands of one stage.
 pub struct StageRunner {

@@ -26,11 +26,12 @@ use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
 use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};
 use crate::cache::{PartKey, PartUsageGuard, PinnedShards, ShardCache};
 use crate::error::{ShardFault, retryable};
-use crate::exchange::{OwnerCaches, SplitPartial};
+use crate::owner_cache::OwnerCaches;
 use crate::partial_merge::{MergedPartials, compute_and_merge};
 use crate::parts::assemble_shard;
+use crate::resources::WorkerResources;
 use crate::shard_state::{ShardStates, StateContext};
-use crate::stage::WorkerResources;
+use crate::split_partial::SplitPartial;
 use crate::timing::elapsed_nanos;
 
 /// The input of a step, with the broadcast variables that were fetched for it.

@@ -15,7 +15,8 @@ use tokio::sync::Mutex;
 use tracing::{error, info};
 
 use super::{BackgroundTaskOptions, key_value};
-use crate::context::{CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::CoordinatorContext;
 
 /// The key prefix of queued alerts in the log.
 const QUEUE_PREFIX: &str = "alert/";

@@ -15,7 +15,8 @@ use sheaf_records::trigger::{JobTrigger, TriggerCondition};
 use sheaf_records::{format_rfc3339, retry};
 
 use super::schedule::CronSchedule;
-use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
 
 /// The scan position of a trigger. Each kind of condition uses its own fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -7,7 +7,8 @@ use serde::de::DeserializeOwned;
 use sheaf_cluster::durable::ClusterLogEntry;
 use sheaf_records::error::ExecutionError;
 
-use crate::context::{CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::CoordinatorContext;
 
 /// A key with its new value, or with `None` to delete it.
 pub type KeyValueChange = (String, Option<String>);

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use sheaf_records::error::ExecutionError;
 use sheaf_records::gc::{RetentionPolicy, collect_garbage};
-use sheaf_runtime::metrics::{CounterMetric, DynamicLabelFamily, MetricsRegistry, ModelMonitorGauges};
 use sheaf_runtime::webhook::AlertWebhook;
 use tracing::{info, warn};
 
@@ -41,24 +40,6 @@ pub struct BackgroundTaskOptions {
 impl Default for BackgroundTaskOptions {
     fn default() -> Self {
         Self { poll_every: Duration::from_secs(10), alerts: None, retention: None }
-    }
-}
-
-/// The metrics of triggers, alerts and monitored models.
-pub struct BackgroundTaskMetrics {
-    firings: DynamicLabelFamily<CounterMetric, 2>,
-    alerts: DynamicLabelFamily<CounterMetric, 1>,
-    monitoring: ModelMonitorGauges,
-}
-
-impl BackgroundTaskMetrics {
-    /// Registers the metrics.
-    pub fn new(registry: &mut MetricsRegistry) -> Self {
-        Self {
-            firings: registry.dynamic_family("trigger_firings", "Number of trigger firings", ["trigger", "outcome"]),
-            alerts: registry.dynamic_family("alerts", "Number of alert deliveries attempted to the webhook", ["outcome"]),
-            monitoring: ModelMonitorGauges::new(registry),
-        }
     }
 }
 

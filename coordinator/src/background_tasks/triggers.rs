@@ -24,7 +24,7 @@ use super::conditions::{ConditionEvaluator, TriggerCursor, is_hidden};
 use super::{BackgroundTaskOptions, alerts, key_value};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::crash;
-use crate::service::jobs::{SubmitLocks, SubmitOptions, submit};
+use crate::submit::{SubmitLocks, SubmitOptions, submit};
 
 /// The key prefix of triggers in the log.
 const PREFIX: &str = "trigger/";

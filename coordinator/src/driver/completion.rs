@@ -14,7 +14,8 @@ use sheaf_records::retry;
 use tracing::{error, info, warn};
 
 use super::{DriverOutput, checkpoint};
-use crate::context::{CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::CoordinatorContext;
 use crate::crash;
 use crate::event_loop::{DriverStopReason, LoopInput};
 use crate::job_log;
@@ -119,7 +120,7 @@ async fn store_result(
         Ok(DriverOutput { result, violation: None }) => {
             let document = context.documents.put(&result).await?;
             end_event.state = "succeeded".into();
-            end_event.result = crate::service::jobs::serialize_result(context, result);
+            end_event.result = crate::wire::serialize_result(context, result);
             Ok((JobOutcome::Succeeded { result: document }, end_event))
         }
         Ok(DriverOutput { result, violation: Some(message) }) => {
@@ -128,7 +129,7 @@ async fn store_result(
             end_event.state = "failed".into();
             end_event.kind = v1::FailKind::Limit.into();
             end_event.message = message.clone();
-            end_event.result = crate::service::jobs::serialize_result(context, result);
+            end_event.result = crate::wire::serialize_result(context, result);
             Ok((JobOutcome::Failed { kind: FailKind::Limit, message, result: Some(document) }, end_event))
         }
         Err(DriverStopReason::Cancel) => {
@@ -143,9 +144,9 @@ fn failure_outcome(failure: ExecutionError) -> (JobOutcome, v1::JobEnded) {
     let kind = to_fail_kind(failure.kind);
     let end_event = v1::JobEnded {
         state: "failed".into(),
-        kind: crate::service::jobs::wire_kind(kind).into(),
+        kind: crate::wire::wire_kind(kind).into(),
         message: failure.message.clone(),
-        error: failure.errors.first().map(crate::service::jobs::wire_error),
+        error: failure.errors.first().map(crate::wire::wire_error),
         result: String::new(),
     };
     (JobOutcome::Failed { kind, message: failure.message, result: None }, end_event)

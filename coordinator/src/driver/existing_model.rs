@@ -3,8 +3,6 @@
 //! The job's rows are prepared and checked, and the model is evaluated, monitored or used for scoring. Nothing is
 //! trained or published.
 
-use sheaf_dataflow::view::EncodingSpec;
-use sheaf_job::Job;
 use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::ExistingModelJob;
@@ -13,6 +11,7 @@ use sheaf_records::job_result::{ModelIdentity, ResultState};
 use super::evaluation_requests::EvaluationData;
 use super::run::{self, JobReportBuilder};
 use super::{DriverOutput, JobDriver, checks, monitor, phases, predict, thresholds, write_section};
+use crate::evaluation_view::evaluation_view;
 
 /// Runs all phases of the job.
 pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {
@@ -48,18 +47,4 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
         violation = predict::run_section(driver, job, section, model.clone(), &mut result).await?;
     }
     Ok(DriverOutput { result, violation })
-}
-
-/// Returns the encoded view for evaluating an existing model. Without `with_labels`, it contains only the features.
-///
-/// The target and weight columns may have different names than in the job that trained the model.
-pub fn evaluation_view(job: &Job, artifact: &ModelArtifact, with_labels: bool) -> EncodingSpec {
-    let mut view = EncodingSpec::features(job, &artifact.pipeline);
-    if !with_labels {
-        (view.target, view.weight) = (None, None);
-    }
-    if let (Some(target), Some(column)) = (&mut view.target, &job.columns.target) {
-        target.column.clone_from(column);
-    }
-    view
 }

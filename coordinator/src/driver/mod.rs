@@ -29,7 +29,6 @@ mod write_output;
 mod write_section;
 
 pub use completion::clean_up_ended_jobs;
-pub use existing_model::evaluation_view;
 pub use write_output::file_boundaries;
 
 use std::collections::BTreeMap;
@@ -54,15 +53,17 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{Instrument as _, error_span, info, warn};
 
-use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::crash;
 use crate::event_loop::{DriverCommand, DriverStopReason, FinishedStage, LoopInput, StageLaunch};
 use crate::stage_aggregator::{ResumePoint, StageAggregator};
 use crate::stage_timings::StageTimings;
 
-use self::checkpoint::{CheckpointSchedule, CheckpointWriter, StagePosition};
+use self::checkpoint::CheckpointWriter;
 use self::journal::{JournaledPhase, PhaseJournal};
 use self::write_output::StagedOutput;
+use crate::stage_progress::{CheckpointSchedule, StagePosition};
 
 /// The number of stage numbers reserved for each phase.
 const STAGES_PER_PHASE: u32 = 10_000;
@@ -372,7 +373,15 @@ impl JobDriver {
         let (position, position_receiver) = watch::channel(StagePosition { step, reports, snapshot: None });
         let document = self.spec_writer.put(&self.context.documents, &spec).await?;
         let (reply, stage_result) = oneshot::channel();
-        let aggregator = StageAggregator::start(stage.clone(), &spec, plan.shards, resume, schedule, &self.context)?;
+        let aggregator = StageAggregator::start(
+            stage.clone(),
+            &spec,
+            plan.shards,
+            resume,
+            schedule,
+            self.context.merge_pool.clone(),
+            self.context.events.clone(),
+        )?;
         let position = use_checkpoints.then_some(position);
         let launch = StageLaunch {
             stage: stage.clone(),

@@ -14,7 +14,8 @@ use sheaf_records::observation::{LABELED_SUBJECT, MonitoringObservation, Thresho
 use sheaf_score::watcher::{self, DriftMonitor};
 
 use super::run::{self, JobReportBuilder};
-use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, evaluation_view, phases, thresholds, write_output};
+use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, phases, thresholds, write_output};
+use crate::evaluation_view::evaluation_view;
 use crate::validate::monitor::{labeled_job, open_monitor};
 
 /// Runs the phases of a monitoring job that follow its checks.

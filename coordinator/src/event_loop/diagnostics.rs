@@ -8,7 +8,7 @@ use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use tracing::{info, warn};
 
 use super::EventLoop;
-use crate::context::now;
+use crate::clock::now;
 
 /// A line of a job's log.
 struct SchedulingLogLine {

@@ -16,8 +16,8 @@ use sheaf_records::stage_spec::StageSpecification;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::KeyedPayload;
-use crate::driver::checkpoint::StagePosition;
 use crate::stage_aggregator::{StageAggregator, StageOutput};
+use crate::stage_progress::StagePosition;
 use crate::stage_timings::StageTimings;
 
 /// An input to the event loop.

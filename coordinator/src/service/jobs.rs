@@ -1,7 +1,6 @@
 //! The job service: the gRPC API with which clients submit, watch, list and cancel jobs, and inspect the cluster.
 
 mod find;
-mod submit;
 mod summary;
 mod times;
 
@@ -9,26 +8,26 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::durable::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
+use sheaf_cluster::durable::{ClusterLogEntry, JobOutcome, JobRecord, JobState};
 use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_job::JobError;
 use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as Watch};
-use sheaf_records::error::ExecutionError;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use crate::context::{AcceptedJobSpec, CoordinatorContext, now, stopping_status};
+use crate::clock::now;
+use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
 use crate::feed::{JobFeed, TRACE};
 use crate::job_log;
 use crate::query_registry::is_query_id;
+use crate::submit::list_workers;
+use crate::wire::{internal_status, unavailable_status, wire_kind};
 
-pub(crate) use self::submit::{SubmitLocks, SubmitOptions, submit};
-pub use self::summary::serialize_result;
 use self::summary::{JobSummarizer, state_name};
+use crate::submit::{self, SubmitLocks, SubmitOptions};
 
 /// Implements [`JobService`] using the Raft log and the event loop.
 pub struct JobServiceImpl {
@@ -274,40 +273,9 @@ async fn forward_lines(
     }
 }
 
-/// Returns the connected workers.
-async fn list_workers(context: &CoordinatorContext) -> Result<Vec<v1::WorkerSummary>, Status> {
-    let (reply, workers) = oneshot::channel();
-    context.events.send(LoopInput::ListWorkers(reply));
-    workers.await.map_err(|_| Status::unavailable("the coordinator is stopping"))
-}
-
 /// Returns the reason why a job is waiting, or an empty string if it is not.
 async fn waiting_reason(context: &CoordinatorContext, job: &JobId) -> Result<String, Status> {
     let (reply, waiting) = oneshot::channel();
     context.events.send(LoopInput::WhyWaiting(job.clone(), reply));
     Ok(waiting.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?.unwrap_or_default())
-}
-
-/// Converts a failure kind to protobuf.
-pub fn wire_kind(kind: FailKind) -> v1::FailKind {
-    match kind {
-        FailKind::Job => v1::FailKind::Job,
-        FailKind::Input | FailKind::Data => v1::FailKind::Data,
-        FailKind::Limit => v1::FailKind::Limit,
-        FailKind::Deadline => v1::FailKind::Deadline,
-        FailKind::Internal => v1::FailKind::Internal,
-    }
-}
-
-/// Converts a job error to protobuf.
-pub fn wire_error(error: &JobError) -> v1::JobError {
-    v1::JobError { path: error.path.clone(), message: error.message.clone(), hint: error.hint.clone().unwrap_or_default() }
-}
-
-fn internal_status(error: ExecutionError) -> Status {
-    Status::internal(error.message)
-}
-
-fn unavailable_status(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(error.to_string())
 }

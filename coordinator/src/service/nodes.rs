@@ -11,7 +11,8 @@ use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOption
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
-use crate::context::{CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::CoordinatorContext;
 
 /// Implements [`NodeService`] using the certificate authority and the Raft log.
 pub struct NodeServiceImpl {

@@ -17,9 +17,10 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::jobs::wire_error;
-use crate::context::{CoordinatorContext, now, stopping_status};
+use crate::clock::now;
+use crate::context::{CoordinatorContext, stopping_status};
 use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration};
+use crate::wire::wire_error;
 
 /// The maximum number of partitions that a client may request.
 const MAX_PARTITIONS: usize = 1024;

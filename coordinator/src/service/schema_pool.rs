@@ -3,6 +3,7 @@
 //! Inference comes before a job exists and has no side effects, so it needs neither the log nor leases. A task goes to the
 //! least loaded worker. If that worker is lost or cannot read the file, the task goes to another one.
 
+use crate::metrics::schema_inference::SchemaMetrics;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use sheaf_formats::schema_tasks::TASK_PROTOCOL;
 use sheaf_proto::v1::{self, infer_schemas_request::Report, infer_schemas_response::Command};
-use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry};
 use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -26,25 +26,6 @@ const MAX_LOSSES: usize = 3;
 const MAX_FAILURES: usize = 2;
 
 type Commands = mpsc::UnboundedSender<Result<v1::InferSchemasResponse, Status>>;
-
-/// The metrics of schema inference; cheap to clone.
-#[derive(Clone)]
-pub(crate) struct SchemaMetrics {
-    workers: GaugeMetric,
-    bytes: CounterMetric,
-    tasks: FixedLabelFamily<CounterMetric>,
-}
-
-impl SchemaMetrics {
-    pub(crate) fn new(registry: &mut MetricsRegistry) -> Self {
-        let outcomes = &["completed", "failed", "lost", "local"];
-        Self {
-            workers: registry.gauge("schema_inference_workers", "Workers that accept schema inference tasks"),
-            bytes: registry.counter("schema_inference_bytes", "Bytes of input that workers read to infer schemas"),
-            tasks: registry.counter_family("schema_inference_tasks", "Attempts at schema inference tasks", "outcome", outcomes),
-        }
-    }
-}
 
 /// The workers that accept schema inference tasks.
 pub struct SchemaPool {

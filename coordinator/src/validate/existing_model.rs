@@ -15,7 +15,7 @@ use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
 use super::{ValidatedJobPlan, ValidationSources, check_errors, describe_plan, metric_errors, sections, threshold_path};
-use crate::driver::evaluation_view;
+use crate::evaluation_view::evaluation_view;
 
 /// Plans a job with the model that `reference` names, or with `pinned` if the model was already resolved.
 pub async fn plan_with(

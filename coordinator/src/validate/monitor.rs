@@ -17,7 +17,7 @@ use sheaf_storage::error::DataError;
 
 use super::evaluation::{self, check_slice_column};
 use super::{ValidationSources, unknown_metric};
-use crate::driver::evaluation_view;
+use crate::evaluation_view::evaluation_view;
 
 /// Runs the checks that do not need a trained model.
 pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan) -> Result<(), ExecutionError> {

@@ -5,6 +5,8 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use crate::error::LearnError;
+pub use crate::partial::MergeablePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
@@ -13,18 +15,6 @@ use crate::spill::{SectionReader, StateSection};
 /// bits of floats.
 pub trait WireValue: Serialize + DeserializeOwned + Send + Sync + 'static {}
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> WireValue for T {}
-
-/// A partial result that can be merged with its neighbor in the reduction tree.
-///
-/// Merging must be deterministic. It need not be commutative or associative, because the shape of the tree is fixed.
-pub trait MergeablePartial {
-    /// Merges the right neighbor into `self`, which is the left one.
-    fn merge(&mut self, right: Self);
-
-    /// Converts the value to the form in which it is sent, without changing its meaning. It is called after the last
-    /// local merge.
-    fn prepare_to_send(&mut self) {}
-}
 
 /// Merges a partial into a total, or initializes the total with it.
 pub(crate) fn merge_into<P: MergeablePartial>(total: &mut Option<P>, partial: P) {
@@ -48,48 +38,6 @@ pub enum AlgorithmProgress {
     Continue,
     /// The state is final.
     Done,
-}
-
-/// An error that stops an algorithm. All variants are caused by the input, so retrying does not help.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum LearnError {
-    /// A parameter is unknown, has the wrong type or is out of range.
-    #[error("{name}: {message}{}", .hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default())]
-    Param {
-        /// Parameter name.
-        name: String,
-        /// The problem and the allowed values.
-        message: String,
-        /// A suggested fix.
-        hint: Option<String>,
-    },
-    /// The data is unsuitable, for example because it has one class, no rows or missing values.
-    #[error("{0}")]
-    Data(String),
-    /// An encoded value could not be decoded.
-    #[error("malformed {what}: {source}")]
-    Malformed {
-        /// The kind of value, such as `state`, `message` or `partial`.
-        what: &'static str,
-        /// The decoder's error.
-        source: postcard::Error,
-    },
-}
-
-impl LearnError {
-    /// Creates an error for an invalid parameter.
-    pub fn param(name: impl Into<String>, message: impl Into<String>) -> Self {
-        Self::Param { name: name.into(), message: message.into(), hint: None }
-    }
-
-    /// Adds a suggested fix to a parameter error. Other errors are returned unchanged.
-    #[must_use]
-    pub fn hint(mut self, suggestion: impl Into<String>) -> Self {
-        if let Self::Param { hint, .. } = &mut self {
-            *hint = Some(suggestion.into());
-        }
-        self
-    }
 }
 
 /// A scalar that tracks the progress of a run.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::algorithm::LearnError;
+use crate::error::LearnError;
 use crate::parameter::ParameterSpec;
 use crate::suggest::closest_name;
 

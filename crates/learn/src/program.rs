@@ -11,7 +11,7 @@ mod shuffle;
 
 use std::any::Any;
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::reduce_scatter::ErasedReduceScatter;
@@ -20,6 +20,7 @@ use crate::algorithm::{
 };
 use crate::shard::{EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, SectionSource, StateSection};
+pub use crate::wire::{decode, encode};
 
 /// A program by name, with parameters and the schema of the shards it will read.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -238,17 +239,6 @@ impl<A: DistributedAlgorithm> ErasedStep<'_, A> {
         self.algorithm.advance_shard_state(&self.input, self.broadcast_variables, shard, shard_state);
         shard_state
     }
-}
-
-/// Encodes a value with postcard.
-pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    // postcard fails only on types that it cannot express (unknown lengths), which no program here has.
-    postcard::to_stdvec(value).expect("wire types have known lengths")
-}
-
-/// Decodes a value with postcard. `what` names it in the error.
-pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, LearnError> {
-    postcard::from_bytes(bytes).map_err(|source| LearnError::Malformed { what, source })
 }
 
 impl<A: DistributedAlgorithm> ProgramStep for ErasedStep<'_, A> {

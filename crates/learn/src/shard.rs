@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::algorithm::LearnError;
+use crate::error::LearnError;
 use crate::sparse_entry::{pack_entry, unpack_entry};
 
 /// A reference-counted, copy-on-write slice of a vector. Cloning and slicing share the values, and mutation copies them

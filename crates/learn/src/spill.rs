@@ -8,8 +8,8 @@ use std::borrow::Cow;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::algorithm::LearnError;
-use crate::program::{decode, encode};
+use crate::error::LearnError;
+use crate::wire::{decode, encode};
 
 /// A type that can be copied to and from bytes.
 ///

@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use sheaf_dataflow::sink::RowOrdering;
 
 use sheaf_dataflow::sink;
-use sheaf_sql::physical::unary::unknown_partitioning;
 use sheaf_sql::unary;
+use sheaf_sql::unary::unknown_partitioning;
 
 /// Name of the column that holds the bucket.
 pub(super) const BUCKET_COLUMN: &str = "__bucket";

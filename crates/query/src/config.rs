@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::{QueryWorker, joins};
+use crate::message_limit::MAX_MESSAGE_BYTES;
 use ballista_core::extension::{SessionConfigExt, SessionConfigHelperExt};
 use datafusion::execution::{SessionState, SessionStateBuilder};
 use datafusion::prelude::SessionConfig;
@@ -21,8 +22,6 @@ use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 use crate::workarounds::broadcast_join_fallback::BroadcastJoinFallback;
 
-/// Maximum size in bytes of a gRPC message between the scheduler, executors and result readers.
-pub(super) const MAX_MESSAGE_BYTES: usize = 128 << 20;
 /// Maximum size in bytes of the build side of a broadcast join.
 const BROADCAST_BYTES: usize = 10 << 20;
 

@@ -30,9 +30,10 @@ use tonic::codegen::{Body as HttpBody, Bytes, StdError};
 use tonic::service::Routes;
 
 use super::codec::SheafPhysicalCodec;
-use super::config::{self, MAX_MESSAGE_BYTES};
+use super::config;
 use super::task_memory::{QueryMemory, TaskMemory};
 use super::task_runner::{QueryCancellationTokens, SheafExecutionEngine};
+use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::shuffle::cleanup;
 use crate::shuffle::fetch_proxy::{FetchProxyPool, ShuffleFlightService, ShufflePeerConnector};
 use crate::shuffle::local_read::LocalShuffleLinker;

@@ -10,7 +10,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::{Field, Schema};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DataFusionError, JoinSide, JoinType, Result};
+use datafusion::common::{DataFusionError, JoinSide, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -25,6 +25,7 @@ use sheaf_sql::physical::{
 };
 
 use super::semi_join_reduction::SemiJoinReduction;
+use crate::workarounds::broadcast_join_fallback::is_probe_driven;
 use crate::workarounds::reset_properties_after_shuffle::ResetPropertiesAfterShuffle;
 
 /// Returns the physical optimizer rules for a distributed query.
@@ -88,16 +89,6 @@ impl PhysicalOptimizerRule for ChooseJoins {
 fn can_broadcast(join: &HashJoinExec, broadcast_threshold: usize) -> Result<bool> {
     // An estimate of 0 means that the size is unknown.
     Ok(is_probe_driven(join) && (1..broadcast_threshold).contains(&broadcast_bytes(join.left().as_ref())?))
-}
-
-/// Returns whether the join's output can be computed per probe row, so that the build side can be broadcast.
-///
-/// This excludes join types that emit unmatched build rows, or emit a build row once for many matches.
-pub(super) fn is_probe_driven(join: &HashJoinExec) -> bool {
-    matches!(
-        join.join_type(),
-        JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
-    )
 }
 
 /// Returns the largest available size estimate of a build side in bytes, or 0 if there is none.

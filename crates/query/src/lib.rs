@@ -40,6 +40,7 @@ mod estimate;
 mod executor;
 mod external_sort;
 mod joins;
+mod message_limit;
 mod prepare;
 mod progress;
 mod scheduler;

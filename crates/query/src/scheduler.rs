@@ -31,11 +31,12 @@ use tokio::sync::{RwLock, broadcast, mpsc, watch};
 use tonic::service::Routes;
 
 use super::codec::SheafPhysicalCodec;
-use super::config::{self, MAX_MESSAGE_BYTES};
+use super::config;
 use super::progress::{self, QueryProgressTracker, StageState};
 use super::scheduler_auth::{
     BallistaSchedulerServer, ExcludedExecutors, GuardedScheduler, QueryWorker, QueryWorkerRegistry, RegisteredWorker,
 };
+use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::progress::graph::task_rows;
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_storage::error::DataError;

@@ -19,8 +19,8 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use futures::StreamExt;
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::sink::{BucketEncoder, BucketLayout, RowOrdering, SortedRows};
-use sheaf_sql::physical::unary::unknown_partitioning;
 use sheaf_sql::unary;
+use sheaf_sql::unary::unknown_partitioning;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::bucket::external_error;

@@ -17,11 +17,11 @@ use datafusion::optimizer::single_distinct_to_groupby::SingleDistinctToGroupBy;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 
 use crate::deadline::DeadlineRule;
+use crate::logical_rule::Rule;
 
 /// The name of DataFusion's filter pushdown rule.
 const FILTER_PUSHDOWN_RULE: &str = "push_down_filter";
 
-pub(crate) type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 type Rules = Vec<Rule>;
 
 /// Returns `rules` in the same order, with the unsafe ones wrapped. Every rule also checks the planning deadline.

@@ -9,25 +9,10 @@ use bytes::Bytes;
 use sheaf_runtime::memory::MemoryGrant;
 use tokio::sync::Notify;
 use tonic::Status;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::lock;
 use crate::cache::ShardCache;
-
-/// The partial of a range of shards, with one encoded piece per partition.
-#[derive(Debug)]
-pub struct SplitPartial {
-    pub(crate) shards: Range<u32>,
-    /// Empty if the shards have no rows of interest.
-    pub(crate) pieces: Vec<Option<Bytes>>,
-}
-
-impl SplitPartial {
-    /// Returns a hash of all pieces. The coordinator compares it when two workers have computed the same shards.
-    pub(crate) fn compute_digest(&self) -> u64 {
-        self.pieces.iter().fold(0, |seed, piece| xxh3_64_with_seed(piece.as_deref().unwrap_or_default(), seed))
-    }
-}
+use crate::split_partial::SplitPartial;
 
 /// The partials of the latest step of one stage.
 #[derive(Default)]
@@ -71,7 +56,7 @@ impl HeldPartials {
     ///
     /// Partition owners request it while the partial is still being computed, so this waits for it. If it is never
     /// computed, the coordinator advances the stage and the owner drops its request.
-    pub(super) async fn wait_for_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn wait_for_piece(&self, step: u64, shards: &Range<u32>, partition: u32) -> Result<Option<Bytes>, Status> {
         loop {
             let changed = self.changed.notified();
             {

@@ -3,13 +3,11 @@
 //! | file | content |
 //! |---|---|
 //! | `held.rs` | the split partials that this worker keeps until their step ends |
-//! | `owner.rs` | fetches, merges and reduces one partition |
 //! | `peers.rs` | the addresses of other workers, and the connections to them |
 //! | `relay.rs` | fetches a broadcast in pieces from other workers |
 //! | `service.rs` | the gRPC service that other workers call |
 
 mod held;
-mod owner;
 mod peers;
 mod relay;
 mod service;
@@ -21,8 +19,6 @@ use sheaf_cluster::id::StageId;
 use sheaf_runtime::connect::ClusterCredentials;
 
 pub(crate) use self::held::HeldPartials;
-pub use self::held::SplitPartial;
-pub(crate) use self::owner::OwnerCaches;
 use self::peers::PeerDirectory;
 use self::relay::RelayCache;
 use crate::control_client::CoordinatorClient;
@@ -30,9 +26,9 @@ use crate::control_client::CoordinatorClient;
 /// The exchange state of one session. Worker numbers and step numbers are only valid within that session.
 pub(crate) struct WorkerExchange {
     /// This worker's number.
-    worker: u64,
+    pub(crate) worker: u64,
     /// The data connection to the coordinator.
-    client: CoordinatorClient,
+    pub(crate) client: CoordinatorClient,
     pub(crate) peers: PeerDirectory,
     relay: RelayCache,
     stages: Mutex<BTreeMap<StageId, Arc<HeldPartials>>>,
@@ -69,6 +65,6 @@ impl ExchangeEndpoint {
 }
 
 /// Locks a mutex whose value stays valid even if a thread panicked with it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

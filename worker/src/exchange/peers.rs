@@ -47,7 +47,7 @@ impl PeerDirectory {
         lock(&self.peers).keys().copied().collect()
     }
 
-    pub(super) async fn connect(&self, worker: u64) -> Result<PeerServiceClient<ClusterChannel>, Status> {
+    pub(crate) async fn connect(&self, worker: u64) -> Result<PeerServiceClient<ClusterChannel>, Status> {
         let peer = self.find(worker).ok_or_else(|| Status::unavailable("it has left the cluster"))?;
         let open = || async {
             let client = PeerServiceClient::new(self.connector.open_channel(&peer.address).await?);

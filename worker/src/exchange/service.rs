@@ -10,8 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::{ExchangeEndpoint, WorkerExchange, lock};
 use crate::metrics::WorkerMetrics;
-use crate::push::batch_values;
-use crate::stage::WorkerResources;
+use crate::value_batches::batch_values;
 
 /// Serves the current [`WorkerExchange`].
 pub(crate) struct ExchangeService {
@@ -22,9 +21,8 @@ pub(crate) struct ExchangeService {
 
 impl ExchangeEndpoint {
     /// Returns the service for the worker's port.
-    pub(crate) fn create_service(&self, resources: &WorkerResources) -> PeerServiceServer<ExchangeService> {
-        let service =
-            ExchangeService { endpoint: self.clone(), metrics: resources.metrics.clone(), piece_bytes: resources.upload_bytes() };
+    pub(crate) fn create_service(&self, metrics: WorkerMetrics, piece_bytes: usize) -> PeerServiceServer<ExchangeService> {
+        let service = ExchangeService { endpoint: self.clone(), metrics, piece_bytes };
         PeerServiceServer::new(service).max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 }

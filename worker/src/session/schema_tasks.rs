@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use tracing::{debug, info};
 
 use crate::control_client::CoordinatorClient;
-use crate::stage::WorkerResources;
+use crate::resources::WorkerResources;
 
 /// The delay before a failed stream is reopened.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

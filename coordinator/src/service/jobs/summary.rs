@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde_json::json;
 use sheaf_cluster::durable::{JobOutcome, JobRecord, JobState};
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_proto::v1;
-use sheaf_records::job_result::JobResult;
 use tonic::Status;
 
 pub use super::find::name as state_name;
 use super::{internal_status, waiting_reason, wire_kind};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
+use crate::wire::serialize_result;
 
 /// The maximum number of cached requests.
 const MAX_CACHED_REQUESTS: usize = 20_000;
@@ -118,11 +117,6 @@ fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
         v1::PhaseSummary { phase: phase.name.clone(), started_ms, ended_ms }
     };
     record.phases.values().map(summary).collect()
-}
-
-/// Serializes a job's result for clients, adding the store location so that they can find the model.
-pub fn serialize_result(context: &CoordinatorContext, result: JobResult) -> String {
-    json!(JobResult { store: Some(context.store_root.clone()), ..result }).to_string()
 }
 
 /// Returns a job's result as JSON, or an empty string if it has none.

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::algorithm::LearnError;
+use crate::error::LearnError;
 use crate::shard::{EncodedColumn, EncodedSchema, EncodedShard, FeatureKind};
 use crate::sparse_entry::SparseEntry;
 

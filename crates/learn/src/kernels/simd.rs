@@ -10,7 +10,7 @@ pub use vector::SimdVector;
 pub(crate) use vector::{prefetch, prefetch_l2, prefetch_slice};
 pub use vector_f32::F32Vector;
 
-use crate::algorithm::LearnError;
+use crate::error::LearnError;
 
 /// A SIMD instruction set that this CPU supports. Only this module can construct one, so holding a value proves that
 /// its instructions are safe to execute.

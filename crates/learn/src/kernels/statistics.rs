@@ -14,7 +14,7 @@ pub use self::pooled::pooled;
 use super::design::{DesignColumn, DesignMatrix};
 use super::simd::{SimdKernel, SimdLevel, SimdVector};
 use super::{ColumnFloat, LANES, RowTargets, lane_sum};
-use crate::algorithm::MergeablePartial;
+use crate::partial::MergeablePartial;
 
 /// The weighted mean and sum of squared deviations of each non-sparse feature. The last entry is for `target - offset`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

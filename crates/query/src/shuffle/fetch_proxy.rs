@@ -39,7 +39,7 @@ use tonic::codegen::{Body as HttpBody, Bytes, StdError};
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::config::MAX_MESSAGE_BYTES;
+use crate::message_limit::MAX_MESSAGE_BYTES;
 use crate::shuffle::replication::ShuffleReplicas;
 use sheaf_storage::scratch::ScratchDir;
 

@@ -24,7 +24,7 @@ use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties, Partitioning, StatisticsArgs};
 use sheaf_sql::physical::{PhysicalRules, QuerySettings, RequireSinglePartitionExec};
 
-use crate::joins::is_probe_driven;
+use datafusion::common::JoinType;
 
 type PlanRef = Arc<dyn ExecutionPlan>;
 
@@ -135,4 +135,14 @@ fn scheduler_size_estimate(side: &PlanRef) -> Option<usize> {
     let statistics = StatisticsContext::new().compute(side.as_ref(), &StatisticsArgs::new()).ok()?;
     let [bytes, rows] = [&statistics.total_byte_size, &statistics.num_rows].map(|n| n.get_value().copied().filter(|n| *n > 0));
     bytes.or(rows.map(|rows| rows.saturating_mul(VALUE_BYTES * side.schema().fields().len().max(1))))
+}
+
+/// Returns whether the join's output can be computed per probe row, so that the build side can be broadcast.
+///
+/// This excludes join types that emit unmatched build rows, or emit a build row once for many matches.
+pub(crate) fn is_probe_driven(join: &HashJoinExec) -> bool {
+    matches!(
+        join.join_type(),
+        JoinType::Inner | JoinType::Right | JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark
+    )
 }

@@ -37,7 +37,7 @@ pub(super) fn planning_error(error: &DataFusionError, scope: &QueryScope, sql: &
         return JobError::at(path_with_position(path, sql, None, name), format!("table `{name}` not found"))
             .hint(format!("known tables: {}", names.join(", ")));
     }
-    if aggregate_name_collisions::is_name_collision(error) {
+    if aggregate_name_collisions::is_name_collision(&message(error)) {
         let name = text.split('"').nth(1).or_else(|| text.rsplit(' ').next()).unwrap_or_default();
         return JobError::at(path, format!("two columns or expressions have the same name `{name}`"))
             .hint("generated names ignore casts and parentheses; compute one of them in a subquery and rename it there with AS");

@@ -14,8 +14,8 @@ use datafusion::sql::sqlparser::ast::{self, VisitorMut, WindowSpec, WindowType};
 use sheaf_job::JobError;
 
 use super::message;
-use super::walk::walk;
 use crate::bundle_schema;
+use crate::walk::walk;
 
 /// The maximum number of plan nodes, with views and CTEs inlined.
 const MAX_NODES: usize = 4_000;

@@ -23,7 +23,6 @@ mod syntax;
 mod tests;
 mod unsupported;
 mod view_dependencies;
-pub(crate) mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -258,14 +257,14 @@ async fn plan_without_size_check(
         planning_cost::check_statement(&mut statement, path)?;
         let used_params = params::bind(&mut statement, job_params, now_ns, path)?;
         if disambiguate {
-            crate::workarounds::aggregate_name_collisions::disambiguate_aggregates(&mut statement, scope);
+            crate::workarounds::aggregate_name_collisions::disambiguate_aggregates(&mut statement, &scope.state);
         }
         syntax::rewrite(&mut statement, scope, path)?;
         let is_wide = wide_table::replace_wildcard(&mut statement, scope);
         let plan = scope.state.statement_to_plan(Statement::Statement(Box::new(statement))).await;
         match if is_wide { plan.and_then(wide_table::remove_projection) } else { plan } {
             Ok(plan) => break (plan, references, used_params),
-            Err(e) if !disambiguate && crate::workarounds::aggregate_name_collisions::is_name_collision(&e) => {
+            Err(e) if !disambiguate && crate::workarounds::aggregate_name_collisions::is_name_collision(&message(&e)) => {
                 disambiguate = true
             }
             Err(e) => return Err(planning_error(&e, scope, sql, path)),

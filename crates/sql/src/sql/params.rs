@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{CastKind, DataType, ExactNumberInfo, Expr,
 
 use sheaf_job::{JobError, JobParam};
 
-use crate::sql::walk::visit_expressions;
+use crate::walk::visit_expressions;
 
 /// Name of the built-in parameter that holds the job's timestamp.
 pub(crate) const NOW: &str = "now";

@@ -17,8 +17,8 @@ use datafusion::sql::sqlparser::ast::{
 use sheaf_job::JobError;
 
 use super::catalog::ViewRegistry;
-use super::walk::walk;
 use crate::nesting_limit::MAX_SQL_BYTES;
+use crate::walk::walk;
 use crate::workarounds::{distinct_from_precedence, ignore_nulls_placement};
 use crate::{functions, nesting_limit};
 

@@ -10,8 +10,8 @@ use datafusion::sql::sqlparser::ast::{
 };
 use sheaf_formats::types::ColumnSpec;
 
-use super::walk::walk;
 use super::{SqlView, parse};
+use crate::walk::walk;
 
 /// The name of the file index column that a probe query selects.
 pub(crate) const FILE_INDEX_COLUMN: &str = "number/of/file";

@@ -12,7 +12,7 @@ use sheaf_job::JobError;
 
 use super::limits::MAX_COLUMNS;
 use super::message;
-use super::walk::walk;
+use crate::walk::walk;
 
 /// The maximum sum of the squared widths of all SELECT lists, aggregates and DISTINCTs. Two nodes of 10,000 columns
 /// reach it.

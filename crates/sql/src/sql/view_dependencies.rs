@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{ObjectName, VisitorMut};
 
-use super::walk::walk;
 use super::{SqlView, parse};
+use crate::walk::walk;
 
 /// Returns the views that a successfully planned query depends on, in their original order. A CTE with the name of a
 /// view counts as a use of that view.

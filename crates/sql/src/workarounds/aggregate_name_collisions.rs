@@ -7,25 +7,22 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use datafusion::common::DataFusionError;
+use datafusion::execution::SessionState;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Function, ObjectNamePart, Statement, Value};
 
-use crate::sql::catalog::QueryScope;
-use crate::sql::message;
-use crate::sql::walk::visit_expressions;
+use crate::walk::visit_expressions;
 
-/// Returns whether a planning error may have been caused by such a collision.
-pub(crate) fn is_name_collision(error: &DataFusionError) -> bool {
-    let text = message(error);
+/// Returns whether the planning error with this message may have been caused by such a collision.
+pub(crate) fn is_name_collision(text: &str) -> bool {
     text.contains("duplicate unqualified field name") || text.starts_with("windows require unique expression names")
 }
 
 /// Adds a distinct FILTER to all but the first of each set of colliding calls. Identical calls stay identical.
-pub(crate) fn disambiguate_aggregates(statement: &mut Statement, scope: &QueryScope) {
+pub(crate) fn disambiguate_aggregates(statement: &mut Statement, state: &SessionState) {
     let mut calls_by_key: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let _ = visit_expressions(statement, |expr| {
         if let Expr::Function(call) = expr
-            && accepts_filter(call, scope)
+            && accepts_filter(call, state)
         {
             let (distinct_calls, call_sql) = (calls_by_key.entry(collision_key(call)).or_default(), call.to_string());
             let index = distinct_calls.iter().position(|other| *other == call_sql).unwrap_or(distinct_calls.len());
@@ -40,11 +37,11 @@ pub(crate) fn disambiguate_aggregates(statement: &mut Statement, scope: &QuerySc
     });
 }
 
-fn accepts_filter(call: &Function, scope: &QueryScope) -> bool {
+fn accepts_filter(call: &Function, state: &SessionState) -> bool {
     let Some(name) = call.name.0.last().and_then(ObjectNamePart::as_ident) else { return false };
     let name = name.value.to_ascii_lowercase();
-    let rejects_filter_in_window = name == "array_agg" || scope.state.window_functions().contains_key(&name);
-    scope.state.aggregate_functions().contains_key(&name) && !(call.over.is_some() && rejects_filter_in_window)
+    let rejects_filter_in_window = name == "array_agg" || state.window_functions().contains_key(&name);
+    state.aggregate_functions().contains_key(&name) && !(call.over.is_some() && rejects_filter_in_window)
 }
 
 /// Returns a key that colliding calls share: the call without casts, parentheses, qualifiers or quotes.

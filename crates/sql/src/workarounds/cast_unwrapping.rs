@@ -28,7 +28,7 @@ pub(crate) const SIMPLIFIER: &str = "simplify_expressions";
 
 /// Runs the [`SIMPLIFIER`] with the inexact casts hidden from it.
 #[derive(Debug)]
-pub(crate) struct ExactCastUnwrapping(pub(crate) crate::optimizer::Rule);
+pub(crate) struct ExactCastUnwrapping(pub(crate) crate::logical_rule::Rule);
 
 impl OptimizerRule for ExactCastUnwrapping {
     fn name(&self) -> &str {

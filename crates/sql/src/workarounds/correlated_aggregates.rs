@@ -18,8 +18,10 @@ use datafusion::logical_expr::{
     binary_expr, cast, lit, when,
 };
 
-use crate::sql::rules::subqueries;
 use crate::workarounds::decorrelation::{DuplicateRows, columns, is_correlated, is_simple, lift_predicates, project};
+
+/// Rewrites the subqueries in the expressions of one plan node.
+type SubqueryRewrite = fn(LogicalPlan) -> Result<Transformed<LogicalPlan>>;
 
 /// The table name of the aggregates of a rewritten lateral subquery.
 const LATERAL: &str = "__lateral";
@@ -86,7 +88,7 @@ pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<E
 }
 
 /// Prepares the subquery of a lateral join. Other nodes are returned unchanged.
-pub(crate) fn rewrite_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(crate) fn rewrite_lateral(node: LogicalPlan, rewrite_subqueries: SubqueryRewrite) -> Result<Transformed<LogicalPlan>> {
     let LogicalPlan::Join(join) = &node else { return Ok(Transformed::no(node)) };
     let (plan, alias) = match join.right.as_ref() {
         LogicalPlan::Subquery(subquery) => (&subquery.subquery, None),
@@ -101,7 +103,7 @@ pub(crate) fn rewrite_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPl
         return Ok(Transformed::no(node));
     }
     if let Some(row) = SingleRow::from_plan(plan)? {
-        return join_single_row(join, &row).map(Transformed::yes);
+        return join_single_row(join, &row, rewrite_subqueries).map(Transformed::yes);
     }
     let mut right = LogicalPlan::Subquery(subquery_of(lift_predicates(plan.as_ref().clone(), DuplicateRows::Matter, outer)?));
     if let Some(alias) = alias {
@@ -111,7 +113,7 @@ pub(crate) fn rewrite_lateral(node: LogicalPlan) -> Result<Transformed<LogicalPl
 }
 
 /// Joins the bare aggregate, and evaluates the rest of the subquery and the join condition above that join.
-fn join_single_row(join: &Join, row: &SingleRow<'_>) -> Result<LogicalPlan> {
+fn join_single_row(join: &Join, row: &SingleRow<'_>, rewrite_subqueries: SubqueryRewrite) -> Result<LogicalPlan> {
     let outer = join.left.schema();
     let functions = row.aggregate.aggr_expr.iter().enumerate().map(|(i, f)| f.clone().unalias().alias(result_column(i).name));
     let mut right = LogicalPlan::Aggregate(Aggregate::try_new(row.lifted_input(outer)?, Vec::new(), functions.collect())?);
@@ -132,7 +134,7 @@ fn join_single_row(join: &Join, row: &SingleRow<'_>) -> Result<LogicalPlan> {
     }
     // An inner join drops the outer row where the condition fails; a left join pads it with nulls.
     if let Some(condition) = condition.take_if(|_| join.join_type == JoinType::Inner) {
-        plan = subqueries::rewrite(LogicalPlan::Filter(Filter::try_new(condition, Arc::new(plan))?))?.data;
+        plan = rewrite_subqueries(LogicalPlan::Filter(Filter::try_new(condition, Arc::new(plan))?))?.data;
     }
     let mut exprs = columns(&join.left);
     for (value, (table, field)) in values.into_iter().zip(join.right.schema().iter()) {

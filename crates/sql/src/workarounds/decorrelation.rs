@@ -21,8 +21,7 @@ use datafusion::logical_expr::{
     Aggregate, Distinct, Expr, Filter, JoinType, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Window,
 };
 
-use crate::sql::rules::reject;
-use crate::sql::rules::subqueries::contains_subquery;
+use crate::rejection::reject;
 
 /// Specifies whether duplicate rows of a subquery affect its consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -245,4 +244,13 @@ pub(crate) fn columns(plan: &LogicalPlan) -> Vec<Expr> {
 /// Returns a projection with exactly these expressions.
 pub(crate) fn project(input: LogicalPlan, exprs: Vec<Expr>) -> Result<LogicalPlan> {
     Projection::try_new(exprs, Arc::new(input)).map(LogicalPlan::Projection)
+}
+
+/// Returns whether an expression contains a subquery.
+pub(crate) fn contains_subquery(expr: &Expr) -> bool {
+    expr.exists(|e| Ok(is_subquery(e))).unwrap_or(true)
+}
+
+pub(crate) fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_))
 }

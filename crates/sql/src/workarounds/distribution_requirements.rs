@@ -23,7 +23,8 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::{ChildrenPropertiesMode, ExecutionPlan, ExecutionPlanProperties, ReplaceChildrenOptions};
 
-use crate::physical::{QuerySettings, estimate_output_bytes};
+use crate::settings::QuerySettings;
+use crate::size_estimate::estimate_output_bytes;
 use crate::workarounds::require_single_partition::RequireSinglePartitionExec;
 
 /// Makes these requirements explicit in the plan. Runs before shuffles and sorts are inserted.

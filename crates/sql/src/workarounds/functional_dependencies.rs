@@ -24,7 +24,7 @@ pub(crate) const CONSUMERS: [&str; 4] =
 
 /// Runs one of the [`CONSUMERS`] on a plan with true dependencies only.
 #[derive(Debug)]
-pub(crate) struct WithTrueDependencies(pub(crate) crate::optimizer::Rule);
+pub(crate) struct WithTrueDependencies(pub(crate) crate::logical_rule::Rule);
 
 impl OptimizerRule for WithTrueDependencies {
     fn name(&self) -> &str {

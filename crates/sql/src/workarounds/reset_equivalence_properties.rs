@@ -29,7 +29,6 @@ use datafusion::physical_plan::{
     ChildStats, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties, PlanProperties, StatisticsArgs,
 };
 
-use crate::physical::ENSURE_REQUIREMENTS_RULE;
 use crate::unary;
 
 type Rule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
@@ -175,3 +174,6 @@ impl ExecutionPlan for ResetEquivalencesExec {
         self.input.execute(partition, context)
     }
 }
+
+/// The name of the DataFusion rule that inserts shuffles and sorts.
+pub const ENSURE_REQUIREMENTS_RULE: &str = "EnsureRequirements";

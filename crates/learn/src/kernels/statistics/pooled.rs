@@ -97,7 +97,7 @@ impl<T: ColumnFloat> SimdKernel for ShiftedVarianceKernel<'_, T> {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::algorithm::MergeablePartial;
+    use crate::partial::MergeablePartial;
     use crate::philox::RandomStream;
 
     #[test]

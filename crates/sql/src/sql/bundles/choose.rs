@@ -21,8 +21,8 @@ use super::UNUSED;
 use super::table::BundledTable;
 use super::usage::{NameUsage, bare_column, have_same_qualifier};
 use crate::bundle_schema::PREFIX;
-use crate::sql::walk::walk;
 use crate::sql::{SqlTable, SqlView};
+use crate::walk::walk;
 
 /// The minimum number of columns in a bundle. Shorter runs are not worth bundling.
 const MIN_COLUMNS: usize = 4;

@@ -18,9 +18,9 @@ use sheaf_formats::batches;
 
 use super::{bundle_field, flat_schema};
 use crate::bundle_schema::members;
-use crate::physical::estimate_row_width;
-use crate::physical::unary::unknown_partitioning;
+use crate::size_estimate::estimate_row_width;
 use crate::unary;
+use crate::unary::unknown_partitioning;
 
 /// Input columns that become one output column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,8 +15,8 @@ use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 use crate::bundle_schema::PREFIX;
-use crate::sql::walk::walk;
 use crate::sql::{SqlView, parse};
+use crate::walk::walk;
 
 /// The use of names in a query and its views.
 #[derive(Debug, Default)]

@@ -62,6 +62,7 @@ use datafusion::logical_expr::{Distinct, Expr, LogicalPlan};
 use datafusion::optimizer::AnalyzerRule;
 
 use super::message;
+use crate::rejection::{RejectedSqlError, reject};
 use required_columns::{RequiredColumns, RequiredColumnsByNode};
 use sheaf_job::JobError;
 
@@ -109,7 +110,8 @@ pub(super) fn enforce_sql_semantics(plan: LogicalPlan, path: &str) -> Result<Log
         let node = node
             .transform_data(crate::workarounds::empty_grouping_sets::rewrite)?
             .transform_data(crate::workarounds::null_struct_fields::guard_unnest)?;
-        node.transform_data(crate::workarounds::correlated_aggregates::rewrite_lateral)?.transform_data(subqueries::rewrite)
+        node.transform_data(|node| crate::workarounds::correlated_aggregates::rewrite_lateral(node, subqueries::rewrite))?
+            .transform_data(subqueries::rewrite)
     });
     rewritten.map(|plan| plan.data).map_err(|e| to_job_error(&e, path))
 }
@@ -162,21 +164,6 @@ fn to_job_error(error: &DataFusionError, path: &str) -> JobError {
         },
         _ => JobError::at(path, message(error)),
     }
-}
-
-/// The error for SQL that these rules reject: the problem and a suggested fix.
-#[derive(Debug, thiserror::Error)]
-#[error("{what}; {remedy}")]
-struct RejectedSqlError {
-    /// A description of the problem.
-    what: String,
-    /// The suggested fix.
-    remedy: String,
-}
-
-/// Returns a [`RejectedSqlError`] wrapped in a DataFusion error.
-pub(crate) fn reject<T>(problem: impl Into<String>, hint: impl Into<String>) -> Result<T> {
-    Err(DataFusionError::External(Box::new(RejectedSqlError { what: problem.into(), remedy: hint.into() })))
 }
 
 /// Applies the LIMIT, DISTINCT ON, aggregate and window rules to each node, bottom up.

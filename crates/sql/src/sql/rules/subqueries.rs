@@ -14,6 +14,7 @@
 use std::sync::Arc;
 
 use super::reject;
+use crate::workarounds::decorrelation::{contains_subquery, is_subquery};
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
 use datafusion::functions_aggregate::bool_and_or::bool_or;
@@ -108,15 +109,6 @@ fn has_subquery(node: &LogicalPlan) -> Result<bool> {
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     Ok(found)
-}
-
-/// Returns whether an expression contains a subquery.
-pub(crate) fn contains_subquery(expr: &Expr) -> bool {
-    expr.exists(|e| Ok(is_subquery(e))).unwrap_or(true)
-}
-
-fn is_subquery(expr: &Expr) -> bool {
-    matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_))
 }
 
 /// Rewrites one conjunct of a WHERE clause. An uncorrelated NOT IN is left to become a null-aware anti join.

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use datafusion::sql::sqlparser::ast::{JoinConstraint, JoinOperator, Select, TableFactor, TableWithJoins, VisitorMut};
 
 use super::printing::rewrite_text;
-use crate::sql::walk::walk;
+use crate::walk::walk;
 
 /// An input of a join.
 #[derive(Clone, Copy, PartialEq, Eq)]

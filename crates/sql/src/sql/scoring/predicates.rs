@@ -11,7 +11,7 @@ use datafusion::logical_expr::{BinaryExpr, Expr as PlanExpr, Operator};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, Value, VisitorMut};
 
 use super::printing::rewrite_text;
-use crate::sql::walk::walk;
+use crate::walk::walk;
 
 const MARKER: &str = "sheaf predicate ";
 

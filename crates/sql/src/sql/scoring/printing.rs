@@ -7,7 +7,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Statement, Value, ValueWithSpan, Vis
 use sheaf_job::history::HistorySpec;
 
 use crate::sql::parse;
-use crate::sql::walk::walk;
+use crate::walk::walk;
 
 /// Applies `change`, which returns whether it changed anything. Unchanged text is returned as it is, so that errors keep
 /// their line and column.

@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Query, SelectItem, VisitMut, Visitor
 
 use super::columns::ColumnResolver;
 use super::using::FromClauseColumns;
-use crate::sql::walk::{visit_expressions, walk};
+use crate::walk::{visit_expressions, walk};
 
 /// The expression of each merged column, by name.
 pub(super) type MergedColumns = BTreeMap<String, Expr>;

@@ -36,7 +36,7 @@ use using::FromClauseColumns;
 
 use super::catalog::QueryScope;
 use super::message;
-use super::walk::walk;
+use crate::walk::walk;
 
 /// The message and hint for syntax that cannot be rewritten.
 type SyntaxRejection = (String, String);

@@ -8,7 +8,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::SyntaxRejection;
-use crate::sql::walk::walk;
+use crate::walk::walk;
 
 /// Replaces every reference to a named window in a SELECT with its complete specification.
 pub(super) fn expand_named_windows(select: &mut Select) -> Result<(), SyntaxRejection> {

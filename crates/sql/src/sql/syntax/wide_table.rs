@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Query, Select, SelectIt
 use sheaf_formats::types::WIDE_COLUMNS;
 
 use crate::sql::catalog::QueryScope;
-use crate::sql::walk::visit_expressions;
+use crate::walk::visit_expressions;
 
 /// Replaces the `*` of a statement of this form by a constant, and returns whether it did. If so, the plan of the statement must
 /// go through [`remove_projection`].

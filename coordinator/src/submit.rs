@@ -7,14 +7,15 @@ use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::{JobId, Millis};
 use sheaf_proto::v1;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, MutexGuard, oneshot};
 use tonic::Status;
 
-use super::{internal_status, list_workers, unavailable_status, wire_error};
-use crate::context::{AcceptedJobSpec, CoordinatorContext, now};
+use crate::clock::now;
+use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::crash;
 use crate::event_loop::LoopInput;
 use crate::validate::{PinnedModels, ValidatedRequest, validate};
+use crate::wire::{internal_status, unavailable_status, wire_error};
 
 /// The number of lock stripes, which bounds how many requests are validated concurrently.
 const LOCK_STRIPES: usize = 16;
@@ -202,4 +203,11 @@ fn wire_errors(error: ExecutionError) -> Vec<v1::JobError> {
         true => vec![v1::JobError { path: String::new(), message: error.message, hint: String::new() }],
         false => error.errors.iter().map(wire_error).collect(),
     }
+}
+
+/// Returns the connected workers.
+pub(crate) async fn list_workers(context: &CoordinatorContext) -> Result<Vec<v1::WorkerSummary>, Status> {
+    let (reply, workers) = oneshot::channel();
+    context.events.send(LoopInput::ListWorkers(reply));
+    workers.await.map_err(|_| Status::unavailable("the coordinator is stopping"))
 }

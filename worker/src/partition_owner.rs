@@ -1,62 +1,28 @@
 //! The owner of a partition: fetches its piece of every accepted partial, merges the pieces, and reduces them to a result.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
 use sheaf_learn::algorithm::MergeStrategy;
-use sheaf_learn::program::reduce_scatter::ErasedOwnerCache;
 use sheaf_learn::reduction_tree::covering_blocks;
 use sheaf_learn::shared_merger::SharedMerger;
 use sheaf_proto::v1;
 use sheaf_records::error::ExecutionError;
-use sheaf_runtime::memory::MemoryGrant;
 use tonic::Status;
 
-use super::{HeldPartials, WorkerExchange, lock};
 use crate::error::retryable;
+use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
-use crate::stage::WorkerResources;
+use crate::owner_cache::PartitionCache;
+use crate::resources::WorkerResources;
 use crate::steps::IterativeStage;
 
 /// The number of holders (workers that have computed partials) that an owner reads from concurrently.
 const CONCURRENT_HOLDERS: usize = 64;
 /// Pieces up to this size are merged on the receiving task, because switching to the compute pool would take longer.
 const INLINE_MERGE_BYTES: usize = 16 << 10;
-/// The number of steps after which the cache of an unused partition is dropped. The partition has probably moved.
-const MAX_IDLE_STEPS: u64 = 256;
-
-/// The caches of the partitions that this worker owns in one stage.
-#[derive(Default)]
-pub(crate) struct OwnerCaches(Mutex<BTreeMap<u32, PartitionCache>>);
-
-struct PartitionCache {
-    last_step: u64,
-    cache: ErasedOwnerCache,
-    _grant: Option<MemoryGrant>,
-}
-
-impl OwnerCaches {
-    pub(crate) fn clear(&self) {
-        lock(&self.0).clear();
-    }
-
-    /// Removes and returns the cache of a partition. If a reduction from an aborted step is still running, one of the
-    /// two reductions gets an empty cache.
-    fn take(&self, partition: u32) -> ErasedOwnerCache {
-        lock(&self.0).remove(&partition).map(|entry| entry.cache).unwrap_or_default()
-    }
-
-    fn put(&self, partition: u32, entry: PartitionCache) {
-        let (mut caches, step) = (lock(&self.0), entry.last_step);
-        caches.retain(|_, other| other.last_step + MAX_IDLE_STEPS > step);
-        if caches.get(&partition).is_none_or(|other| other.last_step < step) {
-            caches.insert(partition, entry);
-        }
-    }
-}
 
 impl WorkerExchange {
     /// Executes a `Reduce` command and returns the encoded result.

@@ -61,15 +61,15 @@ impl SqlQueryMetrics {
     }
 
     /// Adds the pending work of queries and publishes the sum.
-    pub(super) fn observe_queries(&self, pending_query_work: u64) {
+    pub(crate) fn observe_queries(&self, pending_query_work: u64) {
         self.pending_work.set(self.pending_job_work.get() + pending_query_work as i64);
     }
 
-    pub(super) fn record_start(&self, kind: &str) {
+    pub(crate) fn record_start(&self, kind: &str) {
         self.running.with_label(kind).inc();
     }
 
-    pub(super) fn record_end(&self, kind: &str, outcome: &str, elapsed_ms: u64, progress: &QueryProgressSnapshot) {
+    pub(crate) fn record_end(&self, kind: &str, outcome: &str, elapsed_ms: u64, progress: &QueryProgressSnapshot) {
         self.running.with_label(kind).dec();
         self.ended.with_label(outcome).inc();
         self.duration.observe(Duration::from_millis(elapsed_ms));

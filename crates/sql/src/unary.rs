@@ -36,7 +36,7 @@ macro_rules! unary {
             children: Vec<std::sync::Arc<dyn datafusion::physical_plan::ExecutionPlan>>,
             _: datafusion::physical_plan::ReplaceChildrenOptions,
         ) -> datafusion::common::Result<std::sync::Arc<dyn datafusion::physical_plan::ExecutionPlan>> {
-            Ok(std::sync::Arc::new(self.with_input($crate::physical::unary::single_child(children)?)?))
+            Ok(std::sync::Arc::new(self.with_input($crate::unary::single_child(children)?)?))
         }
 
         fn with_new_children(

@@ -1,0 +1,40 @@
+//! Conversions of job results and errors to the forms that clients receive.
+
+use serde_json::json;
+use sheaf_cluster::durable::FailKind;
+use sheaf_job::JobError;
+use sheaf_proto::v1;
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_result::JobResult;
+use tonic::Status;
+
+use crate::context::CoordinatorContext;
+
+/// Converts a failure kind to protobuf.
+pub fn wire_kind(kind: FailKind) -> v1::FailKind {
+    match kind {
+        FailKind::Job => v1::FailKind::Job,
+        FailKind::Input | FailKind::Data => v1::FailKind::Data,
+        FailKind::Limit => v1::FailKind::Limit,
+        FailKind::Deadline => v1::FailKind::Deadline,
+        FailKind::Internal => v1::FailKind::Internal,
+    }
+}
+
+/// Converts a job error to protobuf.
+pub fn wire_error(error: &JobError) -> v1::JobError {
+    v1::JobError { path: error.path.clone(), message: error.message.clone(), hint: error.hint.clone().unwrap_or_default() }
+}
+
+pub(crate) fn internal_status(error: ExecutionError) -> Status {
+    Status::internal(error.message)
+}
+
+pub(crate) fn unavailable_status(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+/// Serializes a job's result for clients, adding the store location so that they can find the model.
+pub fn serialize_result(context: &CoordinatorContext, result: JobResult) -> String {
+    json!(JobResult { store: Some(context.store_root.clone()), ..result }).to_string()
+}

@@ -1,0 +1,43 @@
+//! The error type of learners, statistics and metrics.
+
+/// An error that stops an algorithm. All variants are caused by the input, so retrying does not help.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum LearnError {
+    /// A parameter is unknown, has the wrong type or is out of range.
+    #[error("{name}: {message}{}", .hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default())]
+    Param {
+        /// Parameter name.
+        name: String,
+        /// The problem and the allowed values.
+        message: String,
+        /// A suggested fix.
+        hint: Option<String>,
+    },
+    /// The data is unsuitable, for example because it has one class, no rows or missing values.
+    #[error("{0}")]
+    Data(String),
+    /// An encoded value could not be decoded.
+    #[error("malformed {what}: {source}")]
+    Malformed {
+        /// The kind of value, such as `state`, `message` or `partial`.
+        what: &'static str,
+        /// The decoder's error.
+        source: postcard::Error,
+    },
+}
+
+impl LearnError {
+    /// Creates an error for an invalid parameter.
+    pub fn param(name: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::Param { name: name.into(), message: message.into(), hint: None }
+    }
+
+    /// Adds a suggested fix to a parameter error. Other errors are returned unchanged.
+    #[must_use]
+    pub fn hint(mut self, suggestion: impl Into<String>) -> Self {
+        if let Self::Param { hint, .. } = &mut self {
+            *hint = Some(suggestion.into());
+        }
+        self
+    }
+}

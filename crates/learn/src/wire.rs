@@ -1,0 +1,16 @@
+//! The postcard encoding of values that leave a process.
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::error::LearnError;
+
+/// Encodes a value with postcard.
+pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    // postcard fails only on types that it cannot express (unknown lengths), which no program here has.
+    postcard::to_stdvec(value).expect("wire types have known lengths")
+}
+
+/// Decodes a value with postcard. `what` names it in the error.
+pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, LearnError> {
+    postcard::from_bytes(bytes).map_err(|source| LearnError::Malformed { what, source })
+}

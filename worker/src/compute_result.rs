@@ -1,0 +1,33 @@
+//! The partials and timings that one `Compute` command produces.
+
+use std::ops::Range;
+
+use sheaf_runtime::memory::MemoryGrant;
+
+use crate::split_partial::SplitPartial;
+
+/// The result of one `Compute` command.
+#[derive(Debug, Default)]
+pub struct ComputeResult {
+    /// Partials that cover exactly the requested shards: complete, aligned blocks, or one integer sum per range. In a
+    /// reduce-scatter step, these are the digests of `split_partials`.
+    pub blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
+    /// The partials of a reduce-scatter step, which stay on this worker.
+    pub split_partials: Vec<SplitPartial>,
+    /// The number of shards of the stage.
+    pub shard_count: u32,
+    /// The time spent reading and encoding, in nanoseconds.
+    pub read_ns: u64,
+    /// The time spent computing partials, in nanoseconds.
+    pub compute_ns: u64,
+    /// The time spent merging partials, in nanoseconds.
+    pub merge_ns: u64,
+    /// The number of rows processed.
+    pub rows: u64,
+    /// The number of input bytes read since the previous result.
+    pub bytes_read: u64,
+    /// The time spent fetching broadcast variables and the step input, in nanoseconds.
+    pub fetch_ns: u64,
+    /// The memory reservation for `blocks`, held until they are sent.
+    pub grant: Option<MemoryGrant>,
+}

@@ -1,0 +1,51 @@
+//! The threads, caches and connections that the stages of a worker share.
+
+use std::sync::Arc;
+
+use sheaf_learn::kernels::SimdLevel;
+use sheaf_proto::PIECE_BYTES;
+use sheaf_storage::stores::StoreRegistry;
+
+use crate::cache::ShardCache;
+use crate::exchange::ExchangeEndpoint;
+use crate::metrics::WorkerMetrics;
+
+/// The resources that all stages of a worker share.
+#[derive(Clone)]
+pub struct WorkerResources {
+    /// Object stores that may be read.
+    pub stores: StoreRegistry,
+    /// The cache of encoded shards.
+    pub cache: ShardCache,
+    /// Threads that compute partials.
+    pub pool: Arc<rayon::ThreadPool>,
+    /// The runtime that reads and encodes shards.
+    pub io_runtime: tokio::runtime::Handle,
+    /// The runtime of the data connections to the coordinator and to other workers.
+    pub network_runtime: tokio::runtime::Handle,
+    /// The partials and broadcasts that other workers may fetch.
+    pub exchange: ExchangeEndpoint,
+    /// The number of threads for reading and computing.
+    pub threads: usize,
+    /// Checks determinism by computing every partial a second time from empty per-shard state, and failing if the
+    /// results differ.
+    pub paranoid: bool,
+    /// The SIMD instruction set of the kernels.
+    pub instruction_set: SimdLevel,
+    /// The worker's metrics.
+    pub metrics: WorkerMetrics,
+}
+
+impl WorkerResources {
+    /// Returns the size of the pieces in which large values are transferred. Paranoid mode uses small pieces to
+    /// exercise chunking.
+    pub fn piece_bytes(&self) -> usize {
+        if self.paranoid { 64 << 10 } else { PIECE_BYTES }
+    }
+
+    /// Returns the size of the pieces in which partials are sent. A receiver buffers one per sender before it can apply
+    /// backpressure.
+    pub(crate) fn upload_bytes(&self) -> usize {
+        self.piece_bytes().min(4 << 20)
+    }
+}
