@@ -44,7 +44,8 @@ impl WorkerExchange {
         let (earlier_holders, later_holders) =
             command.holders.split_at(command.holders.partition_point(|holder| holder.worker < self.worker));
         let merges = later_holders.iter().chain(earlier_holders).map(|holder| async {
-            let pieces = self.fetch_pieces(command, holder.worker, list_partials(holder, &stage), held_partials).await;
+            let fetch = || self.fetch_pieces(command, holder.worker, list_partials(holder, &stage), held_partials);
+            let pieces = self.peers.retry_while_member(holder.worker, fetch).await;
             let pieces =
                 pieces.map_err(|status| retryable(&format!("read from worker {}: {}", holder.worker, status.message())))?;
             let is_small =

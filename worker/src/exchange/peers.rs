@@ -8,12 +8,17 @@ use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, peer_service_client::PeerServiceClient};
 use sheaf_runtime::connect::{ClusterChannel, ClusterCredentials, ClusterPeers};
 use tokio::sync::OnceCell;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::lock;
 
 /// The time for which a worker that failed as a relay is not used as one.
 const RELAY_BACKOFF: Duration = Duration::from_secs(30);
+/// The time for which a request is repeated after the connection to a worker has broken. It exceeds the coordinator's default
+/// heartbeat timeout, so that the coordinator decides whether a worker is lost.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two attempts of such a request.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The workers by their numbers, including this one.
 pub(crate) struct PeerDirectory {
@@ -54,6 +59,34 @@ impl PeerDirectory {
             Ok::<_, Status>(client.max_decoding_message_size(MAX_MESSAGE_BYTES))
         };
         peer.client.get_or_try_init(open).await.cloned()
+    }
+
+    /// Runs an idempotent request to a worker, and repeats it if the connection breaks while that worker is still in the cluster.
+    ///
+    /// The keep-alive timeout closes the connection to a worker that is merely overloaded or paused for a few seconds. Failing
+    /// then would abort the step and move the merging to the coordinator. A worker that was never reached fails at once, because
+    /// the cause is then likely to be its address or a firewall.
+    pub(crate) async fn retry_while_member<T, F>(&self, worker: u64, request: impl Fn() -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let mut first_failure = None;
+        loop {
+            let status = match request().await {
+                Ok(response) => return Ok(response),
+                Err(status) => status,
+            };
+            // tonic reports a broken connection with one of these codes, depending on when it broke.
+            let is_transport_error =
+                matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal);
+            let was_reached = self.find(worker).is_some_and(|peer| peer.client.initialized());
+            let has_timed_out = first_failure.get_or_insert_with(Instant::now).elapsed() > RECONNECT_TIMEOUT;
+            if !is_transport_error || !was_reached || has_timed_out {
+                return Err(status);
+            }
+            tracing::debug!(peer = worker, reason = status.message(), "repeating a request to another worker");
+            tokio::time::sleep(RECONNECT_INTERVAL).await;
+        }
     }
 
     /// Returns whether a worker has not failed as a relay recently.
