@@ -35,6 +35,7 @@ pub mod query_group;
 pub mod reduction_tree;
 pub mod registry;
 pub mod reproducible;
+pub mod scaling;
 pub mod search;
 pub mod shard;
 pub mod shared_merger;

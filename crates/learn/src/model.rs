@@ -3,6 +3,8 @@
 //! A prediction depends only on the row and the model. It is bit-for-bit identical for any batch size, SIMD instruction
 //! set and machine.
 
+pub(crate) mod calibration;
+pub(crate) mod decided;
 mod linear;
 
 use std::collections::BTreeMap;
@@ -11,13 +13,14 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::decided::{DEFAULT_THRESHOLD, DecidedModel};
 use crate::algorithm::LearnError;
 use crate::clusters::model::ClusterModel;
-use crate::decision::{DEFAULT_THRESHOLD, DecidedModel};
 use crate::isolation::model::IsolationModel;
 use crate::kernels::SimdLevel;
 use crate::networks::NetworkModel;
-use crate::shard::{EncodedSchema, EncodedShard, FeatureKind};
+pub use crate::scaling::feature_shifts_and_scales;
+use crate::shard::{EncodedSchema, EncodedShard};
 use crate::target_transform::TransformedModel;
 pub use crate::task::PredictionTask;
 use crate::trees::importance::FeatureImportance;
@@ -233,21 +236,6 @@ pub fn most_probable_class(probabilities: &[f64]) -> usize {
     best
 }
 
-/// Returns the shift and scale of every feature index of a schema. They are 0 and 1 for non-numeric features.
-pub fn feature_shifts_and_scales(schema: &EncodedSchema) -> (Vec<f64>, Vec<f64>) {
-    let width = schema.width();
-    let (mut shifts, mut scales) = (Vec::with_capacity(width), Vec::with_capacity(width));
-    for feature in &schema.features {
-        let (shift, scale) = match feature.kind {
-            FeatureKind::Numeric { shift, scale } => (shift, scale),
-            _ => (0.0, 1.0),
-        };
-        shifts.resize(shifts.len() + feature.kind.width(), shift);
-        scales.resize(scales.len() + feature.kind.width(), scale);
-    }
-    (shifts, scales)
-}
-
 /// Returns the canonical form of a JSON value: keys sorted bytewise, no spaces, integers unchanged, and each float as
 /// `"f64:"` followed by the 16 hex digits of its bits.
 pub fn canonical_json(value: &Value) -> String {
@@ -292,7 +280,7 @@ fn write_canonical(value: &Value, out: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shard::{EncodedColumn, EncodedFeature};
+    use crate::shard::{EncodedColumn, EncodedFeature, FeatureKind};
     use serde_json::json;
 
     /// Returns a schema, shard and model with f32, f64, categorical and sparse columns.

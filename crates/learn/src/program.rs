@@ -6,7 +6,6 @@
 
 pub mod elementwise;
 pub mod reduce_scatter;
-pub mod shared_scan;
 mod shuffle;
 
 use std::any::Any;
@@ -33,26 +32,14 @@ pub struct ProgramSpec {
     pub schema: EncodedSchema,
 }
 
-impl ProgramSpec {
-    /// Looks the program up in the registry, validates its parameters and builds it.
-    pub fn build(&self) -> Result<Box<dyn DistributedProgram>, LearnError> {
-        crate::registry::build(self)
-    }
-
-    /// Like [`ProgramSpec::build`], but with a given SIMD instruction set. This affects only speed, not results.
-    pub fn build_with_simd(&self, simd: crate::kernels::SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-        crate::registry::build_with_simd(self, simd)
-    }
-}
-
 /// The type-erased state that a worker keeps for one shard between steps.
 pub type ErasedShardState = Box<dyn Any + Send>;
 
 /// The type-erased state that the coordinator holds between updates.
-pub struct ProgramState(Box<dyn Any + Send>);
+pub struct ProgramState(pub(crate) Box<dyn Any + Send>);
 
 impl ProgramState {
-    fn downcast_ref<S: 'static>(&self) -> Result<&S, LearnError> {
+    pub(crate) fn downcast_ref<S: 'static>(&self) -> Result<&S, LearnError> {
         self.0.downcast_ref().ok_or_else(|| program_mismatch_error("state"))
     }
 }
@@ -65,8 +52,8 @@ impl std::fmt::Debug for ProgramState {
 
 /// The decoded broadcast variables of a program that this process has received. The list is append-only.
 pub struct BroadcastVariables {
-    values: Box<dyn Any + Send + Sync>,
-    len: usize,
+    pub(crate) values: Box<dyn Any + Send + Sync>,
+    pub(crate) len: usize,
 }
 
 impl BroadcastVariables {
@@ -96,15 +83,15 @@ impl std::fmt::Debug for BroadcastVariables {
     }
 }
 
-fn program_mismatch_error(what: &str) -> LearnError {
+pub(crate) fn program_mismatch_error(what: &str) -> LearnError {
     LearnError::Data(format!("the {what} belongs to a different program than the step"))
 }
 
 /// A type-erased partial result. It is merged in the algorithm's own type, and encoded only when it leaves the process.
 pub struct ErasedPartial {
-    value: Box<dyn Any + Send>,
-    encode: fn(&dyn Any) -> Vec<u8>,
-    prepare_to_send: fn(&mut dyn Any),
+    pub(crate) value: Box<dyn Any + Send>,
+    pub(crate) encode: fn(&dyn Any) -> Vec<u8>,
+    pub(crate) prepare_to_send: fn(&mut dyn Any),
 }
 
 impl ErasedPartial {
@@ -127,7 +114,7 @@ impl ErasedPartial {
     }
 
     /// Converts the partial to its concrete type. Fails if it belongs to a different program.
-    fn into_typed<P: 'static>(self) -> Result<P, LearnError> {
+    pub(crate) fn into_typed<P: 'static>(self) -> Result<P, LearnError> {
         self.value.downcast::<P>().map(|value| *value).map_err(|_| program_mismatch_error("partial"))
     }
 }

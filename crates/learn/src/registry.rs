@@ -1,6 +1,8 @@
 //! The registry of all programs (learners, statistics and metrics), with one line each. Help, documentation and the
 //! conformance tests iterate over it.
 
+pub mod shared_scan;
+
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -17,7 +19,7 @@ use crate::kernels::SimdLevel;
 use crate::metrics::assess;
 use crate::model::PredictionTask;
 use crate::parameter::ParameterSpec;
-use crate::program::{DistributedProgram, ProgramSpec, shared_scan};
+use crate::program::{DistributedProgram, ProgramSpec};
 use crate::statistics::{
     category_targets, counts, covariance, duplicates, examples, moments, power, predictions, profile, quantiles, relations,
     strata, target_summary, vocabulary, word_vectors, words,
@@ -311,6 +313,18 @@ fn unknown_algorithm_error<'e>(name: &str, entries: impl Iterator<Item = &'e Reg
         None => format!("valid algorithms are {}", names.join(", ")),
     };
     LearnError::param("algorithm", format!("`{name}` is not a known algorithm")).hint(hint)
+}
+
+impl ProgramSpec {
+    /// Looks the program up in the registry, validates its parameters and builds it.
+    pub fn build(&self) -> Result<Box<dyn DistributedProgram>, LearnError> {
+        build(self)
+    }
+
+    /// Like [`ProgramSpec::build`], but with a given SIMD instruction set. This affects only speed, not results.
+    pub fn build_with_simd(&self, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+        build_with_simd(self, simd)
+    }
 }
 
 #[cfg(test)]

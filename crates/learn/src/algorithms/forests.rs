@@ -16,7 +16,6 @@ use super::gradient_boosting::{
     check_sparse_features,
 };
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use super::scaling::ClassWeight;
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
@@ -24,6 +23,7 @@ use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault,
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
+use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use crate::trees::boosting::TreeBoosting;
 use crate::trees::gini_split::MAX_CLASS_COLUMNS;

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::linear_messages::{GlmPartial, GlmStepInput, LinearFunction};
 use super::linear_regression::is_too_wide;
-use super::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric};
 use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, GlmLoss, LinearPredictor, RowTargets, SimdLevel};
 use crate::linalg::SymmetricMatrix;
@@ -18,6 +17,7 @@ use crate::model::{LinearModel, Model, PredictionTask};
 use crate::optimizer::{LbfgsOptimizer, NewtonOptimizer, OptimizerStatus, StoppingCriteria};
 use crate::program::elementwise::ElementwisePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
+use crate::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard, SharedSlice};
 
 /// A stalled fit counts as converged if its relative gradient norm is at most this.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use super::scaling::ClassWeight;
 use super::warm_start;
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
@@ -18,6 +17,7 @@ use crate::parameter::{
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
+use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use crate::trees::boosting::TreeBoosting;
 use crate::trees::objective::{

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::scaling::{FeatureScaling, numeric_feature_mask};
 use crate::algorithm::MergeablePartial;
 use crate::kernels::DesignStatistics;
+use crate::scaling::{FeatureScaling, numeric_feature_mask};
 use crate::shard::EncodedSchema;
 
 /// The input of one step.

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::glm::{GlmLearner, GlmSolver};
-use super::scaling::ClassWeight;
 use crate::algorithm::LearnError;
 use crate::kernels::{GlmLoss, SimdLevel};
 use crate::model::PredictionTask;
@@ -16,6 +15,7 @@ use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, paramete
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
+use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 

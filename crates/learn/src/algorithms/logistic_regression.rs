@@ -10,7 +10,6 @@ use serde_json::Value;
 use super::glm::{GlmLearner, GlmSolver};
 use super::linear_regression::rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 use super::linear_regression::{EXTERNAL_PARAM_HINTS, is_too_wide, parse_stopping_criteria, too_wide_error};
-use super::scaling::ClassWeight;
 use super::softmax::SoftmaxLearner;
 use crate::algorithm::LearnError;
 use crate::kernels::{GlmLoss, SimdLevel};
@@ -19,6 +18,7 @@ use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, paramete
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
+use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 
 /// The registry entry.

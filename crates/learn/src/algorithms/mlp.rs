@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use super::gradient_boosting::{CLASSIFIER_HINT, EARLY_STOPPING_RANGE, REGRESSOR_HINT, SEED};
 use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
-use super::scaling::ClassWeight;
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
@@ -17,6 +16,7 @@ use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterDefault, Paramete
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
+use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use crate::trees::params::{early_stopping, seed};
 

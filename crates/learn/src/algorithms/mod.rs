@@ -12,7 +12,6 @@ pub mod linear_regression;
 pub mod logistic_regression;
 pub mod mlp;
 pub mod random_forest;
-pub mod scaling;
 pub mod softmax;
 mod softmax_hessian;
 pub mod warm_start;

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::glm::{estimate_sum_bytes, format_name_list, l2_penalty};
 use super::linear_messages::LinearFunction;
-use super::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
 use super::softmax_hessian::{self, ClassTargets, compute_hessian_sums};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
 use crate::kernels::{self, AffineTransform, DesignMatrix, DesignStatistics, LinearPredictor, RowTargets, SimdLevel};
@@ -19,6 +18,9 @@ use crate::model::{FitResult, Model, SoftmaxModel};
 use crate::optimizer::{LbfgsOptimizer, OptimizerStatus, StoppingCriteria, l1_norm};
 use crate::program::elementwise::ElementwisePartial;
 use crate::program::reduce_scatter::ErasedReduceScatter;
+use crate::scaling::{
+    ClassWeight, FeatureScaling, ScalingOptions, check_training_data, class_index, class_weight_factors, numeric_feature_mask,
+};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 /// A stalled fit counts as converged if its relative gradient norm is at most this.
@@ -330,45 +332,6 @@ impl SoftmaxLearner {
         }
         Ok(OptimizerStatus::Continue)
     }
-}
-
-/// Returns the class index that a target encodes, or `None` if it is not a valid class.
-pub(crate) fn class_index(target: f64, classes: usize) -> Option<usize> {
-    (target >= 0.0 && target < classes as f64 && target.fract() == 0.0).then_some(target as usize)
-}
-
-/// Returns the weight multiplier of each class, given the total weight of each class and the number of rows with an
-/// invalid target.
-///
-/// # Errors
-/// Returns an error if a target is not a valid class, or if there is only one class.
-pub(crate) fn class_weight_factors(
-    schema: &EncodedSchema,
-    rows: u64,
-    (weights, invalid_targets): (&[f64], u64),
-    choice: &ClassWeight,
-) -> Result<Vec<f64>, LearnError> {
-    let data_error = |message: String| Err(LearnError::Data(message));
-    if invalid_targets > 0 {
-        return data_error(format!(
-            "{invalid_targets} of {rows} training rows have a target that is none of the classes: filter them in `prepare`"
-        ));
-    }
-    let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
-    if let [only_class] = present_classes[..] {
-        let class = &schema.classes[only_class];
-        return data_error(format!(
-            "all {rows} training rows with a positive weight have the target `{class}`: a classifier needs at least two classes"
-        ));
-    }
-    let (total_weight, present_count): (f64, f64) = (weights.iter().sum(), present_classes.len() as f64);
-    Ok(match choice {
-        ClassWeight::None => vec![1.0; weights.len()],
-        ClassWeight::Given(factors) => factors.clone(),
-        ClassWeight::Balanced => {
-            weights.iter().map(|w| if *w > 0.0 { total_weight / (present_count * w) } else { 1.0 }).collect()
-        }
-    })
 }
 
 fn overflow_error() -> LearnError {

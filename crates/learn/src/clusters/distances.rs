@@ -3,11 +3,11 @@
 //! A distance is computed as ‖x‖² + 2·(‖c‖²/2 − x·c). The mean of the centers is used as the origin, to limit
 //! cancellation. Sums always run over the features in order, so the result depends only on the row and the centers.
 
-use crate::algorithms::scaling::numeric_feature_mask;
 use crate::kernels::design::DesignColumn;
 use crate::kernels::simd::{SimdKernel, prefetch};
 use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
 use crate::model::feature_shifts_and_scales;
+use crate::scaling::numeric_feature_mask;
 use crate::shard::EncodedSchema;
 use crate::sparse_entry::SparseEntry;
 

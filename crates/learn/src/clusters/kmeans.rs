@@ -11,10 +11,10 @@ use super::distances::{FeatureSpace, nearest_centers, squared_distance};
 use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
-use crate::algorithms::scaling::numeric_feature_mask;
 use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::model::{FitResult, Model};
 use crate::philox::RandomStream;
+use crate::scaling::numeric_feature_mask;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
 /// The number of sampling rounds after the first. Each samples `OVERSAMPLING` candidates per cluster.

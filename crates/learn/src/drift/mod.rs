@@ -4,17 +4,17 @@
 //! they are scored, and every drift metric is computed from the two sets of counts.
 
 mod bins;
-mod histogram;
 mod metrics;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use histogram::{CellCounts, ColumnDistribution, HistogramGrid};
 pub use metrics::{DRIFT_METRICS, DriftComparison, DriftMetric, find_drift_metric};
 
 use crate::algorithm::MergeablePartial;
+use crate::statistics::histogram;
+pub use crate::statistics::histogram::{CellCounts, ColumnDistribution, HistogramGrid};
 use crate::statistics::profile::ColumnProfile;
 
 /// The maximum number of values of a slice column that are tracked. The first values in byte order are retained.

@@ -22,8 +22,8 @@ use super::registry::{MetricComputation, MetricDefinition, MetricOutcome, TOO_LA
 use super::scoring::{CLASSES_PER_GROUP, CachedScores, EvaluationScorer, ScoreColumnNames, invalid_param, parse_splits};
 use super::sums::{MetricSums, ScoredRows};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::decision::DEFAULT_THRESHOLD;
 use crate::kernels::SimdLevel;
+use crate::model::decided::DEFAULT_THRESHOLD;
 use crate::model::{Model, PredictionTask};
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{DistributedProgram, ProgramSpec};

@@ -22,10 +22,9 @@ use super::outer_optimizer::{OuterOptimizer, ReplicaSum};
 use super::replicas::{ReplicaSchedule, ReplicaSlice};
 use super::shard_state::{MlpShardState, NetworkRows};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric, merge_into};
-use crate::algorithms::scaling::{ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
-use crate::algorithms::softmax;
 use crate::kernels::{self, DesignMatrix, DesignStatistics, SimdLevel};
 use crate::model::{FitResult, Model};
+use crate::scaling::{self, ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;
 
@@ -208,7 +207,7 @@ impl MlpLearner {
             kernels::compute_statistics(self.simd, if self.task == PredictionTask::Binary { 2 } else { 1 }, false, &design, rows);
         let (mut class_totals, mut invalid_targets) = (vec![0.0; if is_multiclass { self.schema.classes.len() } else { 0 }], 0);
         for row in range.clone().filter(|_| is_multiclass) {
-            match softmax::class_index(target[row], class_totals.len()) {
+            match scaling::class_index(target[row], class_totals.len()) {
                 Some(class) => class_totals[class] += weight.as_ref().map_or(1.0, |weight| weight[row]),
                 None => invalid_targets += 1,
             }
@@ -231,7 +230,7 @@ impl MlpLearner {
         let scaling_options = ScalingOptions { fit_intercept: true, standardization: Some(true), class_weight, l2: Some(0.0) };
         let (mut factors, mut warnings) = (vec![1.0], Vec::new());
         if is_multiclass {
-            factors = softmax::class_weight_factors(
+            factors = scaling::class_weight_factors(
                 &self.schema,
                 statistics.rows,
                 (class_totals, invalid_targets),

@@ -9,6 +9,7 @@ pub mod counts;
 pub mod covariance;
 pub mod duplicates;
 pub mod examples;
+pub(crate) mod histogram;
 pub mod moments;
 pub mod power;
 pub mod predictions;

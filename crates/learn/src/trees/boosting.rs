@@ -6,10 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, ProgressMetric, merge_into};
-use crate::algorithms::scaling::ClassWeight;
 use crate::kernels::SimdLevel;
 use crate::model::Model;
 use crate::program::reduce_scatter::ErasedReduceScatter;
+use crate::scaling::ClassWeight;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
 

@@ -2,7 +2,7 @@
 //! sample.
 
 use crate::algorithm::{AlgorithmProgress, LearnError};
-use crate::algorithms::scaling::ClassWeight;
+use crate::scaling::ClassWeight;
 use crate::shard::{DataSplit, EncodedColumn, EncodedShard, FeatureKind};
 
 use super::bin_edges::{MIN_DATA_IN_BIN, find_bins};

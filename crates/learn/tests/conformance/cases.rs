@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::metrics::assess::AssessmentSpec;
 use sheaf_learn::model::PredictionTask;
-use sheaf_learn::program::{DistributedProgram, ProgramSpec, run, shared_scan};
-use sheaf_learn::registry::{ALGORITHMS, ProgramKind, RegistryEntry};
+use sheaf_learn::program::{DistributedProgram, ProgramSpec, run};
+use sheaf_learn::registry::{ALGORITHMS, ProgramKind, RegistryEntry, shared_scan};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
 use super::integer_program;

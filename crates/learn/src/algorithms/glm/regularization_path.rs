@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmSolver, GlmState as Fit, initialized_state};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 use crate::algorithms::linear_messages::{GlmPartial, GlmStepInput};
-use crate::algorithms::scaling::{ClassWeight, FeatureScaling, numeric_feature_mask};
 use crate::algorithms::{linear_regression, logistic_regression};
 use crate::kernels::{AffineTransform, GlmLoss, SimdLevel, logistic_f32, statistics};
 use crate::linalg::SymmetricMatrix;
 use crate::optimizer::quadratic::detect_dependent_columns;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus, dot, norm};
-use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec, shared_scan};
-use crate::registry;
+use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
+use crate::registry::{self, shared_scan};
+use crate::scaling::{ClassWeight, FeatureScaling, numeric_feature_mask};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;
 

@@ -74,7 +74,7 @@ impl AssessmentSpec {
     /// Creates an assessment that only computes the metrics of `models`, with no slices, replicates or shuffles.
     pub fn new(task: PredictionTask, models: Vec<Model>, feature_count: usize, split: DataSplit, metrics: Vec<String>) -> Self {
         let (threshold, custom_metrics, donors) =
-            (crate::decision::DEFAULT_THRESHOLD, CustomMetrics::default(), RowSample::default());
+            (crate::model::decided::DEFAULT_THRESHOLD, CustomMetrics::default(), RowSample::default());
         Self {
             task,
             models,

@@ -23,11 +23,11 @@ use super::moments::{MomentsOutput, MomentsPass, NumericMoments};
 use super::vocabulary::VocabularyValue;
 use super::{BySplit, PerColumn, SinglePass, SortedRuns, column_names, parse_params};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::drift::ColumnDistribution;
 use crate::kernels::SimdLevel;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::{DataSplit, EncodedShard};
+use crate::statistics::histogram::ColumnDistribution;
 
 /// A column with at most this many distinct values is profiled exactly, regardless of its number of rows.
 pub const MAX_EXACT_DISTINCT: usize = 256;

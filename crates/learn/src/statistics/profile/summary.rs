@@ -1,8 +1,8 @@
 //! Summary statistics from sorted value counts: moments, quantiles and the most frequent values.
 
 use super::{ColumnProfile, FrequentValue, MAX_TOP_VALUES, NumberProfile, PROBABILITIES, ProfileValue, SortedRuns};
-use crate::drift::ColumnDistribution;
 use crate::statistics::compensated::CompensatedSum;
+use crate::statistics::histogram::ColumnDistribution;
 use crate::statistics::quantiles::interpolated_quantile;
 use crate::statistics::runs_from_sorted;
 use crate::statistics::sort_key::{from_sort_key, to_sort_key};

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{LearnError, MergeablePartial};
 use crate::kernels::{DesignStatistics, FeatureMoments, SparseSums};
-use crate::model::feature_shifts_and_scales;
 use crate::shard::{EncodedSchema, FeatureKind};
 
 /// The transform from a stored value x_j to the optimizer's feature t_j = (x_j − center_j) · factor_j.
@@ -280,4 +279,58 @@ fn weighted_moments(statistics: &DesignStatistics, factors: Option<[f64; 2]>) ->
         moments.squared_deviations.iter_mut().for_each(|d| *d *= factor);
     }
     classes
+}
+
+/// Returns the shift and scale of every feature index of a schema. They are 0 and 1 for non-numeric features.
+pub fn feature_shifts_and_scales(schema: &EncodedSchema) -> (Vec<f64>, Vec<f64>) {
+    let width = schema.width();
+    let (mut shifts, mut scales) = (Vec::with_capacity(width), Vec::with_capacity(width));
+    for feature in &schema.features {
+        let (shift, scale) = match feature.kind {
+            FeatureKind::Numeric { shift, scale } => (shift, scale),
+            _ => (0.0, 1.0),
+        };
+        shifts.resize(shifts.len() + feature.kind.width(), shift);
+        scales.resize(scales.len() + feature.kind.width(), scale);
+    }
+    (shifts, scales)
+}
+
+/// Returns the class index that a target encodes, or `None` if it is not a valid class.
+pub(crate) fn class_index(target: f64, classes: usize) -> Option<usize> {
+    (target >= 0.0 && target < classes as f64 && target.fract() == 0.0).then_some(target as usize)
+}
+
+/// Returns the weight multiplier of each class, given the total weight of each class and the number of rows with an
+/// invalid target.
+///
+/// # Errors
+/// Returns an error if a target is not a valid class, or if there is only one class.
+pub(crate) fn class_weight_factors(
+    schema: &EncodedSchema,
+    rows: u64,
+    (weights, invalid_targets): (&[f64], u64),
+    choice: &ClassWeight,
+) -> Result<Vec<f64>, LearnError> {
+    let data_error = |message: String| Err(LearnError::Data(message));
+    if invalid_targets > 0 {
+        return data_error(format!(
+            "{invalid_targets} of {rows} training rows have a target that is none of the classes: filter them in `prepare`"
+        ));
+    }
+    let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
+    if let [only_class] = present_classes[..] {
+        let class = &schema.classes[only_class];
+        return data_error(format!(
+            "all {rows} training rows with a positive weight have the target `{class}`: a classifier needs at least two classes"
+        ));
+    }
+    let (total_weight, present_count): (f64, f64) = (weights.iter().sum(), present_classes.len() as f64);
+    Ok(match choice {
+        ClassWeight::None => vec![1.0; weights.len()],
+        ClassWeight::Given(factors) => factors.clone(),
+        ClassWeight::Balanced => {
+            weights.iter().map(|w| if *w > 0.0 { total_weight / (present_count * w) } else { 1.0 }).collect()
+        }
+    })
 }

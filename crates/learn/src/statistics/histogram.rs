@@ -38,7 +38,7 @@ pub struct ColumnDistribution {
 }
 
 /// Clamps a sum to the finite range, because JSON cannot represent infinity.
-pub(super) fn clamp_to_finite(sum: f64) -> f64 {
+pub(crate) fn clamp_to_finite(sum: f64) -> f64 {
     sum.clamp(f64::MIN, f64::MAX)
 }
 
@@ -146,7 +146,7 @@ impl ColumnDistribution {
 
     /// Approximates the histogram from the frequent values and quantiles of a profile that stores no histogram. If the
     /// profile does not list all values, the proportions are accurate to 5%.
-    pub(super) fn from_summary(column: &ColumnProfile) -> Self {
+    pub(crate) fn from_summary(column: &ColumnProfile) -> Self {
         let (mut numbers, mut strings) = (Vec::new(), Vec::new());
         for frequent in &column.top {
             match &frequent.value {

@@ -10,12 +10,12 @@ use std::ops::Range;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{
+use crate::algorithm::{AlgorithmProgress, LearnError, MergeStrategy, ProgressMetric};
+use crate::kernels::SimdLevel;
+use crate::program::{
     BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramSpec, ProgramState, ProgramStep, decode,
     encode, program_mismatch_error,
 };
-use crate::algorithm::{AlgorithmProgress, LearnError, MergeStrategy, ProgressMetric};
-use crate::kernels::SimdLevel;
 use crate::shard::{EncodedSchema, EncodedShard};
 
 /// The program's name in the registry.
