@@ -8,7 +8,7 @@ mod models;
 pub mod pki;
 mod predict;
 mod production;
-mod rows;
+mod query;
 mod triggers;
 
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub use models::{
 use pki::PkiCommand;
 pub use predict::PredictArgs;
 pub use production::{AlertArgs, CleanArgs, MonitorArgs, RetentionArgs, ServeArgs, StoreCommand};
-pub use rows::{
+pub use query::{
     CsvArgs, DataCommand, DataSchemaArgs, HeadArgs, PreviewArgs, PreviewStage, PreviewStageArgs, ProfileArgs, RowFormat, SqlArgs,
 };
 pub use triggers::{AddTriggerArgs, TriggerArgs, TriggersCommand};
@@ -403,7 +403,7 @@ pub struct InitArgs {
     pub to: String,
     /// CSV options.
     #[command(flatten)]
-    pub text: CsvArgs,
+    pub csv: CsvArgs,
 }
 
 /// Arguments of `sheaf run`.
@@ -503,18 +503,18 @@ pub enum SchemaCommand {
 /// Parses the process arguments. Prints help or a usage error and returns the exit code if there is no command to run.
 pub fn parse() -> Result<CliArgs, ExitReason> {
     let matches = CliArgs::command().try_get_matches();
-    matches.and_then(|m| CliArgs::from_arg_matches(&m)).map_err(|error| {
+    matches.and_then(|matches| CliArgs::from_arg_matches(&matches)).map_err(|error| {
         // The output may be closed, in which case there is nowhere to report the error.
         let _ = error.print();
         // clap also reports `--help` and `--version` as errors, which it prints to standard output.
-        if error.use_stderr() { ExitReason::Usage } else { ExitReason::Done }
+        if error.use_stderr() { ExitReason::Usage } else { ExitReason::Success }
     })
 }
 
 /// Returns a parser for the demo dataset names, which clap also uses in help, completions and errors.
 fn dataset_names() -> clap::builder::PossibleValuesParser {
     let possible_value =
-        |dataset: &sheaf_demo_data::DemoDataset| clap::builder::PossibleValue::new(dataset.name).help(dataset.about);
+        |dataset: &sheaf_demo_data::DemoDataset| clap::builder::PossibleValue::new(dataset.name).help(dataset.description);
     sheaf_demo_data::DATASETS.iter().map(possible_value).collect::<Vec<_>>().into()
 }
 
@@ -551,7 +551,7 @@ mod tests {
 
     #[test]
     fn renamed_flags_accept_their_older_spelling() {
-        for (line, flag, older) in [
+        for (line, flag, old_flag) in [
             ("sheaf jobs list FLAG", "--queries", "--questions"),
             ("sheaf models promote m@1 FLAG reviewed", "--reason", "--why"),
             ("sheaf models rollback m FLAG drift", "--reason", "--why"),
@@ -563,7 +563,7 @@ mod tests {
                 parsed.map(|cli| format!("{cli:?}")).map_err(|error| error.to_string())
             };
             assert!(parse(flag).is_ok(), "{line}: {:?}", parse(flag));
-            assert_eq!(parse(flag), parse(older));
+            assert_eq!(parse(flag), parse(old_flag));
         }
     }
 
@@ -571,8 +571,8 @@ mod tests {
     fn every_command_shows_an_example() {
         fn walk(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
             let path = format!("{path} {}", command.get_name());
-            let shown = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            if !command.is_hide_set() && !shown.contains("Example") {
+            let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            if !command.is_hide_set() && !after_help.contains("Example") {
                 missing.push(path.clone());
             }
             command.get_subcommands().for_each(|sub| walk(sub, &path, missing));

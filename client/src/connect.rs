@@ -15,7 +15,7 @@ use sheaf_runtime::tls::TlsFiles;
 use crate::cli::{ConnectArgs, CredentialArgs, TlsArgs};
 use crate::context::{self, ClusterContext, ContextFile, ContextTlsFiles, read_secret};
 use crate::embedded::{JobClient, QueryClient};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// A function that looks up an environment variable.
 pub type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -32,23 +32,26 @@ pub struct ClusterConnection {
 }
 
 /// Reads an environment variable of this process. An empty value counts as unset.
-pub fn environment(name: &str) -> Option<String> {
+pub fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Resolves the cluster to connect to from flags, environment variables and the context file.
 pub fn resolve_connection(args: &ConnectArgs) -> Result<ClusterConnection, CommandError> {
-    let contexts = match context::path(&environment) {
+    let contexts = match context::path(&env_var) {
         Ok(file) => context::read(&file)?,
         // Without a configuration directory there are no saved contexts.
         Err(_) => ContextFile::default(),
     };
-    resolve(args, &environment, &contexts)
+    resolve(args, &env_var, &contexts)
 }
 
+/// Implements [`resolve_connection`] for the given environment and contexts, which tests can replace.
 fn resolve(args: &ConnectArgs, env: EnvLookup, contexts: &ContextFile) -> Result<ClusterConnection, CommandError> {
     let flag_context = args.context.as_deref().map(|name| contexts.get_by_name(name)).transpose()?;
     let explicit_address = args.addr.clone().or_else(|| flag_context.map(|c| c.address.clone())).or_else(|| env("SHEAF_ADDR"));
+    // Use the context named by `--context`, else the one that matches the address, else `SHEAF_CONTEXT` or the current
+    // one.
     let selected_context = match (&explicit_address, flag_context) {
         (_, Some(context)) => Some(context),
         (Some(address), None) => contexts.find_by_address(address),
@@ -65,7 +68,7 @@ fn resolve(args: &ConnectArgs, env: EnvLookup, contexts: &ContextFile) -> Result
     // Credentials come from flags, else a context named by `--context`, else the environment, else the matching
     // context.
     let has_credentials = |c: &&ClusterContext| c.secret.is_some() || c.tls.is_some();
-    let credentials = match (credentials_from_flags(&args.proof)?, flag_context.filter(has_credentials)) {
+    let credentials = match (credentials_from_flags(&args.credentials)?, flag_context.filter(has_credentials)) {
         (Some(credentials), _) => Some(credentials),
         (None, Some(context)) => credentials_from_context(context),
         (None, None) => credentials_from_env(env)?.or_else(|| selected_context.and_then(credentials_from_context)),
@@ -102,8 +105,8 @@ pub fn tls_from_flags(args: &TlsArgs) -> Option<TlsFiles> {
 }
 
 fn credentials_from_context(context: &ClusterContext) -> Option<ClusterCredentials> {
-    let files = |ContextTlsFiles { ca, certificate, key }| ClusterCredentials::Tls(TlsFiles { ca, certificate, key });
-    let tls = context.tls.clone().map(files);
+    let to_credentials = |ContextTlsFiles { ca, certificate, key }| ClusterCredentials::Tls(TlsFiles { ca, certificate, key });
+    let tls = context.tls.clone().map(to_credentials);
     tls.or_else(|| context.secret.clone().map(|secret| ClusterCredentials::Secret(ClusterSecret::from_text(secret))))
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use sheaf_records::exit::ExitReason;
 
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Name of the context that a loopback coordinator saves.
 pub const LOCAL_CONTEXT: &str = "local";

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use sheaf_coordinator::{CHECKPOINT_EVERY, Coordinator, CoordinatorOptions};
+use sheaf_coordinator::{Coordinator, CoordinatorOptions, DEFAULT_CHECKPOINT_INTERVAL};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_client::JobServiceClient;
 use sheaf_proto::v1::query_service_client::QueryServiceClient;
@@ -75,7 +75,9 @@ const MAX_CRASHES: usize = 8;
 pub struct EmbeddedCluster {
     coordinator: Coordinator,
     secret: ClusterSecret,
+    /// One task per worker process, which restarts it when it exits.
     supervisors: JoinSet<anyhow::Result<()>>,
+    /// Tells the supervisors to stop their workers.
     stop: watch::Sender<ShutdownRequest>,
     /// Receives the reason once the workers are in a crash loop.
     fatal_error: watch::Receiver<Option<String>>,
@@ -103,7 +105,7 @@ impl EmbeddedCluster {
             namespace_weights: Default::default(),
             namespace_limits: Default::default(),
             admin: None,
-            checkpoint_interval: CHECKPOINT_EVERY,
+            checkpoint_interval: DEFAULT_CHECKPOINT_INTERVAL,
             background: Default::default(),
         };
         let coordinator = Coordinator::start(coordinator).await?;
@@ -120,10 +122,11 @@ impl EmbeddedCluster {
             options,
         };
         let (launcher, (stop, stop_signal)) = (Arc::new(launcher), ShutdownSignal::manual());
-        let children: anyhow::Result<Vec<Child>> = (0..launcher.options.workers).map(|slot| launcher.spawn(slot)).collect();
+        let children: anyhow::Result<Vec<Child>> =
+            (0..launcher.options.workers).map(|worker_index| launcher.spawn(worker_index)).collect();
         let mut supervisors = JoinSet::new();
-        for (slot, child) in (0..).zip(children?) {
-            supervisors.spawn(supervise_worker(Arc::clone(&launcher), slot, child, stop_signal.clone()));
+        for (worker_index, child) in (0..).zip(children?) {
+            supervisors.spawn(supervise_worker(Arc::clone(&launcher), worker_index, child, stop_signal.clone()));
         }
         launcher.write_pids()?;
         Ok(Self { coordinator, secret, supervisors, stop, fatal_error: fatal_error_receiver, _state_dir: state })
@@ -193,16 +196,19 @@ struct WorkerLauncher {
     /// The run's temporary directory. Spill files of killed workers are deleted with it.
     spill_dir: PathBuf,
     options: EmbeddedOptions,
+    /// The current process ID of each worker, by worker index.
     pids: Mutex<Vec<Option<u32>>>,
     crashes: Mutex<CrashHistory>,
     /// Returns the coordinator's progress counter. Any change resets crash loop detection.
     progress: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// Reports a crash loop to [`EmbeddedCluster::wait_for_failure`].
     fatal_error: watch::Sender<Option<String>>,
 }
 
 /// Recent worker exits since the cluster last made progress.
 #[derive(Default)]
 struct CrashHistory {
+    /// The coordinator's progress counter at the most recent exit.
     progress: u64,
     /// The time and exit status of each crash.
     recent: VecDeque<(Instant, String)>,
@@ -223,11 +229,11 @@ impl CrashHistory {
 
 impl WorkerLauncher {
     /// Records that a worker exited. Returns true, and fails the run, if that makes it a crash loop.
-    fn handle_worker_exit(&self, slot: u32, pid: Option<u32>, ending: String) -> bool {
-        warn!(slot, pid, ending, "worker process exited; restarting it");
+    fn handle_worker_exit(&self, worker_index: u32, pid: Option<u32>, exit_status: String) -> bool {
+        warn!(slot = worker_index, pid, ending = exit_status, "worker process exited; restarting it");
         let limit = MAX_CRASHES.max(2 * self.options.workers as usize);
         let mut crashes = self.crashes.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(exit_statuses) = crashes.record_crash(ending, (self.progress)(), limit) else { return false };
+        let Some(exit_statuses) = crashes.record_crash(exit_status, (self.progress)(), limit) else { return false };
         let reason = format!(
             "worker processes keep crashing ({exit_statuses}): {limit} exits within {} s without progress; run with \
              SHEAF_LOG=info to see why",
@@ -237,7 +243,8 @@ impl WorkerLauncher {
         true
     }
 
-    fn spawn(&self, slot: u32) -> anyhow::Result<Child> {
+    /// Starts a worker process by running this executable as `sheaf worker`.
+    fn spawn(&self, worker_index: u32) -> anyhow::Result<Child> {
         let options = &self.options;
         let program = std::env::current_exe().context("locate the current executable")?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as u32;
@@ -251,20 +258,21 @@ impl WorkerLauncher {
             command.arg("--paranoid");
         }
         if !options.kernel_levels.is_empty() {
-            command.arg("--kernel-level").arg(&options.kernel_levels[slot as usize % options.kernel_levels.len()]);
+            command.arg("--kernel-level").arg(&options.kernel_levels[worker_index as usize % options.kernel_levels.len()]);
         }
         command.env(SECRET_VARIABLE, self.secret.expose());
-        command.env(telemetry::FORMAT_VARIABLE, telemetry::format().name());
+        command.env(telemetry::FORMAT_VARIABLE, telemetry::active_format().name());
         command.env(STORES_VARIABLE, serde_json::to_string(&options.stores)?);
         // Use a separate process group, so that Ctrl-C reaches only this process. It cancels the job first, then stops
         // the workers.
         command.process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit()).kill_on_drop(true);
         let child = command.spawn().context("start a worker process")?;
-        self.pids.lock().unwrap_or_else(PoisonError::into_inner)[slot as usize] = child.id();
+        self.pids.lock().unwrap_or_else(PoisonError::into_inner)[worker_index as usize] = child.id();
         Ok(child)
     }
 
+    /// Atomically writes the workers' process IDs to the `--pid-file`, if there is one.
     fn write_pids(&self) -> anyhow::Result<()> {
         let Some(file) = &self.options.pid_file else { return Ok(()) };
         // Hold the lock while writing, so that an older list never replaces a newer one.
@@ -280,7 +288,7 @@ impl WorkerLauncher {
 /// Supervises one worker process until the cluster stops, restarting it with backoff whenever it exits.
 async fn supervise_worker(
     launcher: Arc<WorkerLauncher>,
-    slot: u32,
+    worker_index: u32,
     mut child: Child,
     mut stop: ShutdownSignal,
 ) -> anyhow::Result<()> {
@@ -296,7 +304,8 @@ async fn supervise_worker(
                 return Ok(());
             }
         };
-        if launcher.handle_worker_exit(slot, pid, exit_result.map_or_else(|e| e.to_string(), |status| status.to_string())) {
+        if launcher.handle_worker_exit(worker_index, pid, exit_result.map_or_else(|e| e.to_string(), |status| status.to_string()))
+        {
             return Ok(());
         }
         // A worker that ran for a while is not crash looping, so restart it promptly.
@@ -307,7 +316,7 @@ async fn supervise_worker(
             () = tokio::time::sleep(backoff.next_delay()) => {}
             _ = stop.wait_for(ShutdownRequest::Immediate) => return Ok(()),
         }
-        child = launcher.spawn(slot)?;
+        child = launcher.spawn(worker_index)?;
         launcher.write_pids()?;
     }
 }

@@ -9,15 +9,15 @@ pub mod command;
 pub mod connect;
 pub mod context;
 pub mod embedded;
-pub mod failure;
+pub mod error;
 #[cfg(test)]
 mod golden;
 mod machine_memory;
 mod open_file_limit;
-mod proposal;
 pub mod render;
 mod report;
-pub mod rows;
+pub mod row_output;
+mod starter_job;
 pub mod top;
 pub mod watch;
 

@@ -15,6 +15,7 @@ pub(crate) fn default_worker_memory(workers: u32) -> u64 {
     total.map_or(FALLBACK_BYTES, |bytes| bytes / 100 * WORKER_PERCENT / u64::from(workers.max(1)))
 }
 
+/// Returns the size of the machine's physical memory in bytes.
 fn physical_memory() -> Option<u64> {
     // SAFETY: sysconf takes a constant and only returns a number.
     let read = |name| u64::try_from(unsafe { libc::sysconf(name) }).ok().filter(|value| *value > 0);
@@ -23,10 +24,10 @@ fn physical_memory() -> Option<u64> {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors. `read` returns a file's text if it is readable.
 fn cgroup_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let (groups, mounts) = (read(Path::new("/proc/self/cgroup"))?, read(Path::new("/proc/self/mountinfo"))?);
+    let (process_cgroups, mounts) = (read(Path::new("/proc/self/cgroup"))?, read(Path::new("/proc/self/mountinfo"))?);
     let mut limits = Vec::new();
     for mount in mounts.lines().filter_map(CgroupMount::parse) {
-        let Some(cgroup_dir) = mount.process_cgroup_directory(&groups) else { continue };
+        let Some(cgroup_dir) = mount.process_cgroup_directory(&process_cgroups) else { continue };
         let files: &[&str] = if mount.is_v2 { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
         for directory in cgroup_dir.ancestors().take_while(|directory| directory.starts_with(mount.mount_point)) {
             // Without a limit, cgroup v2 reports "max", and v1 reports a huge number.
@@ -45,6 +46,7 @@ struct CgroupMount<'a> {
     root: &'a str,
     /// The mount point.
     mount_point: &'a str,
+    /// Whether the hierarchy uses cgroup version 2.
     is_v2: bool,
 }
 
@@ -55,17 +57,17 @@ impl<'a> CgroupMount<'a> {
         let (mut mount, mut filesystem) = (mount.split(' '), filesystem.split(' '));
         // Fields 4 and 5 are the root and the mount point. After the separator come the filesystem type, the source and
         // the options.
-        let (root, point) = (mount.nth(3)?, mount.next()?);
+        let (root, mount_point) = (mount.nth(3)?, mount.next()?);
         match (filesystem.next()?, filesystem.nth(1)?) {
-            ("cgroup2", _) => Some(Self { root, mount_point: point, is_v2: true }),
-            ("cgroup", options) if has_memory_controller(options) => Some(Self { root, mount_point: point, is_v2: false }),
+            ("cgroup2", _) => Some(Self { root, mount_point, is_v2: true }),
+            ("cgroup", options) if has_memory_controller(options) => Some(Self { root, mount_point, is_v2: false }),
             _ => None,
         }
     }
 
     /// Returns the directory of this process's cgroup, given the contents of `/proc/self/cgroup`.
-    fn process_cgroup_directory(&self, groups: &str) -> Option<PathBuf> {
-        let group = groups.lines().find_map(|line| {
+    fn process_cgroup_directory(&self, process_cgroups: &str) -> Option<PathBuf> {
+        let group = process_cgroups.lines().find_map(|line| {
             // Each line has the form `ID:CONTROLLERS:PATH`.
             let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
             let is_match = if self.is_v2 { controllers.is_empty() } else { has_memory_controller(controllers) };
@@ -85,6 +87,7 @@ mod tests {
 
     const V2_MOUNT: &str = "30 24 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
 
+    /// Returns the cgroup limit on a simulated system. `files` holds the path and content of each cgroup file.
     fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
         let process = [("/proc/self/cgroup", groups), ("/proc/self/mountinfo", mounts)];
         cgroup_limit(|path| {
@@ -94,13 +97,13 @@ mod tests {
 
     #[test]
     fn version_2_takes_the_lowest_limit_of_all_ancestors() {
-        let own = ("/sys/fs/cgroup/system.slice/sheaf.service/memory.max", "max\n");
+        let service = ("/sys/fs/cgroup/system.slice/sheaf.service/memory.max", "max\n");
         let parent = ("/sys/fs/cgroup/system.slice/memory.max", "8000\n");
         let high = ("/sys/fs/cgroup/system.slice/sheaf.service/memory.high", "6000\n");
         let groups = "0::/system.slice/sheaf.service\n";
-        assert_eq!(limit(groups, V2_MOUNT, &[own]), None);
-        assert_eq!(limit(groups, V2_MOUNT, &[own, parent]), Some(8000));
-        assert_eq!(limit(groups, V2_MOUNT, &[own, parent, high]), Some(6000));
+        assert_eq!(limit(groups, V2_MOUNT, &[service]), None);
+        assert_eq!(limit(groups, V2_MOUNT, &[service, parent]), Some(8000));
+        assert_eq!(limit(groups, V2_MOUNT, &[service, parent, high]), Some(6000));
         assert_eq!(limit("0::/\n", V2_MOUNT, &[("/sys/fs/cgroup/memory.max", "4000\n")]), Some(4000));
     }
 
@@ -112,11 +115,11 @@ mod tests {
             format!("{cpu}\n40 36 0:36 {root} /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n")
         };
         let on_host = ("/sys/fs/cgroup/memory/docker/abc/memory.limit_in_bytes", "3000\n");
-        let top = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "5000\n");
-        let hidden = ("/sys/fs/cgroup/memory/memory.stat", "cache 1\nhierarchical_memory_limit 2000\n");
-        assert_eq!(limit(groups, &mounts("/"), &[on_host, top]), Some(3000));
-        assert_eq!(limit(groups, &mounts("/docker/abc"), &[on_host, top]), Some(5000));
-        assert_eq!(limit(groups, &mounts("/docker/abc"), &[top, hidden]), Some(2000));
+        let at_mount_root = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "5000\n");
+        let hidden_ancestor = ("/sys/fs/cgroup/memory/memory.stat", "cache 1\nhierarchical_memory_limit 2000\n");
+        assert_eq!(limit(groups, &mounts("/"), &[on_host, at_mount_root]), Some(3000));
+        assert_eq!(limit(groups, &mounts("/docker/abc"), &[on_host, at_mount_root]), Some(5000));
+        assert_eq!(limit(groups, &mounts("/docker/abc"), &[at_mount_root, hidden_ancestor]), Some(2000));
     }
 
     #[test]

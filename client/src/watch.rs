@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::connect::{ClusterConnection, connect};
 use crate::embedded::JobClient;
-use crate::failure::{CommandError, is_transient};
+use crate::error::{CommandError, is_transient};
 use crate::render::{PhaseTracker, ProgressReporter};
 
 /// Time after which the client stops trying to reconnect to the coordinator.
@@ -66,12 +66,12 @@ pub async fn follow(
             Err(status) if is_transient(&status) => status.message().to_owned(),
             Err(status) => return Err(status.into()),
         };
-        viewer.note(&format!(
+        viewer.print_message(&format!(
             "lost the connection to the coordinator at {} ({reason}); the job resumes when the coordinator is back, reconnecting",
             connection.target.address
         ));
         client = reconnect(connection, &reason).await?;
-        viewer.note("reconnected");
+        viewer.print_message("reconnected");
     }
 }
 
@@ -107,6 +107,7 @@ async fn consume_events(
 ) -> Result<Option<v1::JobEnded>, Status> {
     let mut events = client.watch_job(v1::WatchJobRequest { job: job.to_owned() }).await?.into_inner();
     viewer.begin_replay();
+    // Without a poll interval the timer's branch is disabled, so its period is irrelevant.
     let mut poll_timer = tokio::time::interval(poll_interval.unwrap_or(RECONNECT_TIMEOUT));
     poll_timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -121,10 +122,11 @@ async fn consume_events(
         match event.map(|event| event.event) {
             None => return Ok(None),
             Some(Some(Event::Ended(end))) => {
-                viewer.end();
+                viewer.finish_job();
                 return Ok(Some(end));
             }
             Some(Some(event)) => viewer.handle_event(event),
+            // The message carries no event that this client recognizes.
             Some(None) => {}
         }
     }
@@ -145,7 +147,7 @@ struct EventViewer<'a> {
     /// The number of phases that have started on the current connection.
     phases_received: usize,
     /// The last step that was shown for the active phase.
-    step: Option<u64>,
+    last_step: Option<u64>,
     /// The messages that were shown, by timestamp and text.
     shown_messages: BTreeSet<(u64, String)>,
     /// The reason why the job was waiting at the last poll, without its details.
@@ -170,7 +172,7 @@ impl<'a> EventViewer<'a> {
             phases_started: 0,
             phases_finished: 0,
             phases_received: 0,
-            step: None,
+            last_step: None,
             shown_messages: BTreeSet::new(),
             wait_reason: String::new(),
             detach_on_drop: false,
@@ -181,7 +183,7 @@ impl<'a> EventViewer<'a> {
         self.phases_received = 0;
     }
 
-    fn note(&self, text: &str) {
+    fn print_message(&self, text: &str) {
         self.progress.note(text);
     }
 
@@ -192,27 +194,27 @@ impl<'a> EventViewer<'a> {
         if reason != self.wait_reason {
             self.wait_reason = reason.to_owned();
             if !message.is_empty() {
-                self.note(&format!("job status: {message}"));
+                self.print_message(&format!("job status: {message}"));
             }
         }
     }
 
     /// Ends the active phase, if any, because the job has finished.
-    fn end(&mut self) {
+    fn finish_job(&mut self) {
         drop(self.active_phase.take());
     }
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::PhaseStarted(started) => self.start(started),
-            Event::PhaseProgress(p) => {
+            Event::PhaseStarted(started) => self.start_phase(started),
+            Event::PhaseProgress(progress) => {
                 if let Some(phase) = self.current_phase() {
-                    phase.set_total(p.total);
-                    phase.set(p.done);
-                    phase.set_rows(p.rows, p.workers);
+                    phase.set_total(progress.total);
+                    phase.set(progress.done);
+                    phase.set_rows(progress.rows, progress.workers);
                 }
             }
-            Event::StepFinished(step) => self.step(&step),
+            Event::StepFinished(step) => self.show_step(&step),
             Event::PhaseFinished(_) => {
                 // Skip phases that were already shown as finished before a reconnect.
                 if self.phases_received > self.phases_finished {
@@ -222,17 +224,18 @@ impl<'a> EventViewer<'a> {
                     }
                 }
             }
+            // Such a message has no timestamp, so it is deduplicated by its text alone.
             Event::Note(note) => self.show_once(0, note.text),
             Event::Log(line) if matches!(line.level.as_str(), "warn" | "error") => self.show_once(line.time_ms, line.text),
             Event::Log(_) | Event::Ended(_) => {}
         }
     }
 
-    fn start(&mut self, started: v1::PhaseStarted) {
+    fn start_phase(&mut self, started: v1::PhaseStarted) {
         self.phases_received += 1;
         if self.phases_received > self.phases_started {
             self.phases_started = self.phases_received;
-            self.step = None;
+            self.last_step = None;
             let v1::PhaseStarted { phase, detail } = started;
             let name = if detail.is_empty() { phase } else { format!("{phase} ({detail})") };
             self.active_phase = Some(self.progress.phase(&name, None, "shards"));
@@ -244,18 +247,21 @@ impl<'a> EventViewer<'a> {
         self.active_phase.as_ref().filter(|_| self.phases_received == self.phases_started)
     }
 
-    fn step(&mut self, step: &v1::StepFinished) {
-        let is_new = self.step.is_none_or(|shown| step.step > shown);
+    /// Shows the loss of a finished training step, unless that step was already shown.
+    fn show_step(&mut self, step: &v1::StepFinished) {
+        let is_new = self.last_step.is_none_or(|shown| step.step > shown);
         if let (true, Some(phase), Some(loss)) = (is_new, self.current_phase(), step.report.get("loss")) {
+            // Report the number of trees or epochs too, if the learner counts them.
             let rounds = ["trees", "epochs"].into_iter().find_map(|unit| Some((*step.report.get(unit)? as u64, unit)));
             phase.step(step.step, *loss, rounds);
-            self.step = Some(step.step);
+            self.last_step = Some(step.step);
         }
     }
 
+    /// Prints a message unless one with the same timestamp and text was already printed.
     fn show_once(&mut self, time_ms: u64, text: String) {
         if self.shown_messages.insert((time_ms, text.clone())) {
-            self.note(&text);
+            self.print_message(&text);
         }
     }
 }
@@ -275,7 +281,7 @@ fn parse_outcome(end: v1::JobEnded) -> Result<WatchOutcome, CommandError> {
 /// Returns the exit code for a job's final state and kind of failure.
 pub fn exit_code_for(state: &str, kind: v1::FailKind) -> ExitReason {
     match (state, kind) {
-        ("succeeded", _) => ExitReason::Done,
+        ("succeeded", _) => ExitReason::Success,
         ("cancelled", _) => ExitReason::Cancelled,
         (_, v1::FailKind::Job) => ExitReason::Usage,
         (_, v1::FailKind::Limit) => ExitReason::Limit,
@@ -322,7 +328,7 @@ mod tests {
 
     #[test]
     fn replayed_events_are_not_shown_twice() {
-        let (progress, caught) = capture_progress();
+        let (progress, captured) = capture_progress();
         let mut viewer = EventViewer::new(&progress);
         viewer.begin_replay();
         for event in [started("plan"), finished("plan"), started("train"), warning(5), step(1), step(2)] {
@@ -333,22 +339,22 @@ mod tests {
         for event in [started("plan"), finished("plan"), started("train"), warning(5), step(2), warning(9), step(3)] {
             viewer.handle_event(event);
         }
-        assert_eq!(viewer.step, Some(3));
+        assert_eq!(viewer.last_step, Some(3));
         viewer.handle_event(finished("train"));
-        viewer.end();
-        let text = caught.text();
+        viewer.finish_job();
+        let text = captured.text();
         let lines: Vec<&str> = text.lines().map(|l| l.split(" in ").next().unwrap_or(l)).collect();
         assert_eq!(lines, ["plan: done", "worker 1 lost", "worker 1 lost", "train: done"], "{text}");
     }
 
     #[test]
     fn wait_reason_is_shown_only_when_it_changes() {
-        let (progress, caught) = capture_progress();
+        let (progress, captured) = capture_progress();
         let mut viewer = EventViewer::new(&progress);
-        for why in ["", "waits for workers: 8 shards", "waits for workers: 7 shards", "", "waits for its turn: 1 ahead"] {
-            viewer.report_wait_reason(why);
+        for reason in ["", "waits for workers: 8 shards", "waits for workers: 7 shards", "", "waits for its turn: 1 ahead"] {
+            viewer.report_wait_reason(reason);
         }
-        let text = caught.text();
+        let text = captured.text();
         assert_eq!(text, "job status: waits for workers: 8 shards\njob status: waits for its turn: 1 ahead\n");
     }
 

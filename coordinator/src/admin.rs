@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sheaf_runtime::admin::{AdminPages, ReadinessState};
+use sheaf_runtime::admin::{AdminEndpoints, ReadinessState};
 use tokio::sync::oneshot;
 
 use crate::context::CoordinatorContext;
@@ -11,7 +11,7 @@ use crate::event_loop::LoopInput;
 /// The event loop is considered stuck if it does not respond within this time.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Implements [`AdminPages`] using the Raft log and the event loop.
+/// Implements [`AdminEndpoints`] using the Raft log and the event loop.
 pub struct CoordinatorPages {
     /// The coordinator's shared state.
     pub context: CoordinatorContext,
@@ -33,26 +33,26 @@ impl CoordinatorPages {
 }
 
 #[tonic::async_trait]
-impl AdminPages for CoordinatorPages {
+impl AdminEndpoints for CoordinatorPages {
     async fn metrics(&self) -> Result<String, String> {
         // Stale metrics are more useful than none when the event loop is stuck.
         if let Err(reason) = self.refresh_gauges().await {
-            tracing::warn!(why = reason, "metrics may be out of date");
+            tracing::warn!(reason, "metrics may be out of date");
         }
         self.context.query_registry.refresh_gauges();
         self.context.metrics.set_log_index(self.context.log.last_index());
-        self.context.metrics.text()
+        self.context.metrics.render()
     }
 
-    async fn live(&self) -> Result<(), String> {
+    async fn check_liveness(&self) -> Result<(), String> {
         let liveness = self.refresh_gauges().await;
         // A coordinator that is shutting down has already stopped its event loop. Report it as live, because a restart
         // would interrupt its final writes.
-        if self.readiness.state().is_err() { Ok(()) } else { liveness }
+        if self.readiness.check().is_err() { Ok(()) } else { liveness }
     }
 
-    async fn ready(&self) -> Result<(), String> {
-        self.readiness.state()?;
+    async fn check_readiness(&self) -> Result<(), String> {
+        self.readiness.check()?;
         self.context.log.health()
     }
 }

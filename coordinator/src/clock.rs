@@ -16,10 +16,10 @@ pub fn now() -> Millis {
 /// Returns the later of the system time and the time extrapolated from `last` with the monotonic clock.
 ///
 /// Extrapolating from a fixed reference point avoids accumulating rounding errors.
-fn monotonic_time_ms(last: &mut (u64, Instant), wall_ms: u64, instant: Instant) -> u64 {
-    let extrapolated = last.0 + instant.duration_since(last.1).as_millis() as u64;
+fn monotonic_time_ms(reference: &mut (u64, Instant), wall_ms: u64, instant: Instant) -> u64 {
+    let extrapolated = reference.0 + instant.duration_since(reference.1).as_millis() as u64;
     if wall_ms > extrapolated {
-        *last = (wall_ms, instant);
+        *reference = (wall_ms, instant);
     }
     wall_ms.max(extrapolated)
 }
@@ -38,8 +38,9 @@ mod tests {
     #[test]
     fn time_keeps_advancing_when_the_system_clock_is_set_back() {
         let start = Instant::now();
-        let mut last = (5_000_000, start);
-        let mut read_clock = |wall: u64, micros: u64| monotonic_time_ms(&mut last, wall, start + Duration::from_micros(micros));
+        let mut reference = (5_000_000, start);
+        let mut read_clock =
+            |wall: u64, micros: u64| monotonic_time_ms(&mut reference, wall, start + Duration::from_micros(micros));
         for micros in (0..1_000_000).step_by(1_900) {
             assert_eq!(read_clock(1_400_000 + micros / 1_000, micros), 5_000_000 + micros / 1_000);
         }

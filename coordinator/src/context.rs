@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::JobId;
+use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_proto::v1;
 use sheaf_query::DistributedQueryRunner;
 use sheaf_records::documents::DocumentStore;
@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::consensus::{ConsensusError, ConsensusLog};
 use crate::event_loop::LoopHandle;
-use crate::feed::JobFeeds;
+use crate::job_events::JobFeeds;
 use crate::merge_pool::MergePool;
 use crate::metrics::CoordinatorMetrics;
 use crate::plan_cache::JobPlanCache;
@@ -46,14 +46,14 @@ pub struct CoordinatorContext {
     pub store_root: String,
     /// The handle for sending inputs to the event loop.
     pub events: LoopHandle,
-    /// The threads that merge partials.
+    /// The threads that merge the workers' partial results.
     pub merge_pool: MergePool,
     /// The event feeds of jobs, for clients that watch them.
     pub feeds: JobFeeds,
     /// The Prometheus metrics.
     pub metrics: CoordinatorMetrics,
     /// Time between checkpoints.
-    pub checkpoint_every: Duration,
+    pub checkpoint_interval: Duration,
     /// Whether the Raft log outlives the process. It does not in an embedded cluster.
     pub is_durable: bool,
     /// Triggered when the coordinator shuts down: new requests are rejected and streams end.
@@ -61,6 +61,8 @@ pub struct CoordinatorContext {
 }
 
 /// An accepted job: the request and everything that was resolved at submission. The Raft log points to this document.
+///
+/// The document is stored as JSON, so renamed fields keep their original keys for compatibility.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct AcceptedJobSpec {
     /// The job request.
@@ -96,11 +98,11 @@ pub struct AcceptedJobSpec {
 impl AcceptedJobSpec {
     /// Wraps a request that has not been validated yet.
     pub fn unvalidated(request: JobRequest) -> Self {
-        let (data, estimate) = Default::default();
+        let (data_fingerprint, estimate) = Default::default();
         Self {
             request,
             now_ns: 0,
-            data_fingerprint: data,
+            data_fingerprint,
             existing: None,
             warm_start_model: None,
             scoring_fingerprint: None,
@@ -117,8 +119,9 @@ pub struct JobSizeEstimate {
     /// The number of rows before filters.
     pub rows: u64,
     /// The number of row groups to read.
-    pub units: u64,
-    /// The number of canonical shards.
+    #[serde(rename = "units")]
+    pub row_groups: u64,
+    /// The number of shards, the fixed ranges of rows that are assigned to workers.
     pub shards: u64,
     /// The size of the encoded training data over all workers, in bytes.
     pub encoded_bytes: u64,
@@ -130,7 +133,7 @@ pub struct JobSizeEstimate {
 
 impl From<&JobSizeEstimate> for v1::JobEstimate {
     fn from(estimate: &JobSizeEstimate) -> Self {
-        let JobSizeEstimate { rows, units, shards, encoded_bytes, workers, memory_bytes } = *estimate;
+        let JobSizeEstimate { rows, row_groups: units, shards, encoded_bytes, workers, memory_bytes } = *estimate;
         let spills = workers > 0 && encoded_bytes > memory_bytes;
         v1::JobEstimate { rows, units, shards, encoded_bytes, workers, memory_bytes, spills }
     }

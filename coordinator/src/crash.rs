@@ -15,7 +15,7 @@
 //! | `after-publish` | a model version is in the registry, but not in the log |
 //! | `after-output` | an output directory is committed, but not in the log |
 //! | `before-end` | all phases are done, but the job's end is not in the log |
-//! | `within PHASE` | a worker's block for that phase has arrived and is not merged yet |
+//! | `within PHASE` | a worker's partial result for that phase has arrived and is not merged yet |
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,23 +25,23 @@ pub const CRASH_VARIABLE: &str = "SHEAF_CRASH_AT";
 
 /// The selected crash point and the hit count at which to crash.
 static SELECTED_POINT: LazyLock<Option<(String, String)>> = LazyLock::new(|| {
-    let wanted = std::env::var(CRASH_VARIABLE).ok()?;
-    let (at, pass) = wanted.split_once('#').unwrap_or((&wanted, "1"));
-    Some((at.to_owned(), pass.to_owned()))
+    let setting = std::env::var(CRASH_VARIABLE).ok()?;
+    let (point_name, abort_at_hit) = setting.split_once('#').unwrap_or((&setting, "1"));
+    Some((point_name.to_owned(), abort_at_hit.to_owned()))
 });
 
 /// The number of times that the selected point has been reached.
 static HIT_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// Aborts the process if this is the selected crash point.
-pub fn point(name: &str) {
+pub fn crash_point(name: &str) {
     if let Some((point_name, abort_at_hit)) = SELECTED_POINT.as_ref() {
         count_hit_and_abort(point_name == name, name, abort_at_hit);
     }
 }
 
 /// Aborts the process if the selected crash point is `within PHASE` for this phase.
-pub fn within(phase: &str) {
+pub fn crash_point_in_phase(phase: &str) {
     if let Some((point_name, abort_at_hit)) = SELECTED_POINT.as_ref() {
         count_hit_and_abort(point_name.strip_prefix("within ") == Some(phase), point_name, abort_at_hit);
     }

@@ -1,7 +1,12 @@
 //! The coordinator's event loop, which is the sole owner of the scheduler state machine.
 //!
-//! It translates inputs into scheduler events and executes the resulting commands in order. It never blocks or does
-//! heavy computation.
+//! It translates inputs from workers, job drivers and clients into scheduler events, and executes the resulting
+//! commands in order. It never blocks or does heavy computation.
+//!
+//! A stage runs in steps. In each step the workers receive the step input and return *partials*, the partial results
+//! for their shards. A *block* is the merged partial of an aligned range of shards, and an *exchange* is a
+//! reduce-scatter, in which the workers merge their partials among themselves. For compatibility, the gRPC API calls a
+//! broadcast variable a `chapter`, the step input a `message`, and the stage specification `work`.
 
 mod diagnostics;
 mod inputs;
@@ -24,14 +29,14 @@ use sheaf_cluster::id::{FencingToken, JobId, StageId, Step, WorkerId};
 use sheaf_cluster::{SchedulerCommand, SchedulerEvent, SchedulerStateMachine};
 use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_learn::program::reduce_scatter::ExchangePlan;
-use sheaf_proto::v1::{self, join_cluster_response::Command as Wire, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand, watch_job_response::Event as WatchEvent};
 use sheaf_records::error::ExecutionError;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, info, warn};
 
 use crate::clock::now;
 use crate::crash;
-use crate::feed::JobFeeds;
+use crate::job_events::JobFeeds;
 use crate::metrics::CoordinatorMetrics;
 use crate::stage_aggregator::{AggregatorCommand, StageOutput};
 use crate::stage_timings::{StageTimings, StepClock};
@@ -59,13 +64,16 @@ struct WorkerEntry {
 struct StageEntry {
     launch: StageLaunch,
     opened_at: Instant,
+    /// The current step, as it is numbered in messages to workers.
     step: Step,
-    /// The number of load units, which is the most workers that can have shards.
+    /// The number of load units (Parquet row groups that one worker reads as a whole), which limits how many workers
+    /// can have shards.
     load_unit_count: usize,
     step_input: KeyedPayload,
     broadcast_variables: Vec<KeyedPayload>,
     /// Present during a reduce-scatter step.
     exchange: Option<ExchangePlan<Bytes, KeyedPayload>>,
+    /// Times the current step.
     clock: Option<StepClock>,
     /// The number of shards completed in the current step.
     completed_shards: u64,
@@ -73,6 +81,7 @@ struct StageEntry {
     resumed_steps: u64,
     /// The number of completed steps, including `resumed_steps`.
     completed_steps: u64,
+    /// The progress metrics, such as the loss, of each completed step that reported any.
     reports: Vec<Vec<ProgressMetric>>,
     timings: StageTimings,
     last_progress_at: Instant,
@@ -97,7 +106,7 @@ pub struct EventLoop {
     ended_jobs: VecDeque<JobId>,
 }
 
-fn wire_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
+fn to_proto_ranges(ranges: Vec<Range<u32>>) -> Vec<v1::ShardRange> {
     ranges.into_iter().map(|r| v1::ShardRange { start: r.start, end: r.end }).collect()
 }
 
@@ -158,17 +167,19 @@ impl EventLoop {
     fn handle_input(&mut self, input: LoopInput) {
         match input {
             LoopInput::Event(event) => self.handle_external_event(event),
-            LoopInput::Joined { hello, address, commands, reply } => self.handle_worker_joined(hello, address, commands, reply),
-            LoopInput::Blocks(blocks) => self.handle_partials(blocks),
-            LoopInput::ShardFailed { worker, stage, token, shard, error: fault } => {
-                self.handle_shard_failure(worker, stage, token, shard, fault)
+            LoopInput::WorkerJoined { hello, address, commands, reply } => {
+                self.handle_worker_joined(hello, address, commands, reply)
+            }
+            LoopInput::Partials(partials) => self.handle_partials(partials),
+            LoopInput::ShardFailed { worker, stage, token, shard, error } => {
+                self.handle_shard_failure(worker, stage, token, shard, error)
             }
             LoopInput::OpenStage(launch) => self.open_stage(*launch),
             LoopInput::StepReady(ready) => self.start_step(*ready),
-            LoopInput::StageDone { stage, output: product, report } => self.finish_stage(&stage, product, report),
-            LoopInput::StageFailed { stage, error: fault } => {
+            LoopInput::StageDone { stage, output, report } => self.finish_stage(&stage, output, report),
+            LoopInput::StageFailed { stage, error } => {
                 self.record_stage_timings(&stage);
-                self.end_stage(&stage, |_| Err(fault));
+                self.end_stage(&stage, |_| Err(error));
             }
             LoopInput::FetchStepInput { stage, step, reply } => {
                 let entry = self.stages.get(&stage).filter(|entry| entry.step == step);
@@ -184,7 +195,7 @@ impl EventLoop {
             LoopInput::FetchPayload(key, reply) => {
                 let _ = reply.send(self.find_payload(&key));
             }
-            LoopInput::Drivers(drivers) => self.driver_commands = Some(drivers),
+            LoopInput::SetDriverChannel(drivers) => self.driver_commands = Some(drivers),
             LoopInput::ListWorkers(reply) => {
                 let _ = reply.send(self.worker_summaries());
             }
@@ -196,12 +207,13 @@ impl EventLoop {
             LoopInput::GetTimings(job, reply) => {
                 let _ = reply.send(self.job_timings(&job));
             }
-            LoopInput::WhyWaiting(job, reply) => {
-                let _ = reply.send(self.scheduler.waiting(&job).map(|w| w.to_string()));
+            LoopInput::GetWaitReason(job, reply) => {
+                let _ = reply.send(self.scheduler.wait_reason(&job).map(|w| w.to_string()));
             }
         }
     }
 
+    /// Updates the loop's own records for a scheduler event that came from outside, and then dispatches the event.
     fn handle_external_event(&mut self, event: SchedulerEvent) {
         if let SchedulerEvent::WorkerLost { worker, reason } = &event
             && self.workers.remove(worker).is_some()
@@ -236,6 +248,7 @@ impl EventLoop {
         }
     }
 
+    /// Registers a worker under a new id and welcomes it. An earlier connection of the same process is dropped first.
     fn handle_worker_joined(
         &mut self,
         hello: v1::Hello,
@@ -271,14 +284,18 @@ impl EventLoop {
         self.workers.insert(worker, WorkerEntry { instance, commands, summary, activity, peer_address, known_peers: None });
         let _ = reply.send(worker);
         let heartbeat_ms = self.heartbeat_interval.as_millis() as u64;
-        self.send_to_worker(worker, Wire::Welcome(v1::Welcome { worker: worker.0, term: self.scheduler.term().0, heartbeat_ms }));
+        self.send_to_worker(
+            worker,
+            WireCommand::Welcome(v1::Welcome { worker: worker.0, term: self.scheduler.term().0, heartbeat_ms }),
+        );
         self.dispatch(SchedulerEvent::WorkerJoined { worker, threads });
     }
 
-    fn handle_partials(&mut self, blocks: PushedPartials) {
-        let PushedPartials { worker, stage, step, token, values: blocks, worker_times: spent } = blocks;
-        self.record_worker_times(worker, &stage, step, &spent);
-        for PushedValue { label, value, digest } in blocks {
+    /// Passes each value that a worker pushed to the scheduler, which accepts or rejects it.
+    fn handle_partials(&mut self, partials: PushedPartials) {
+        let PushedPartials { worker, stage, step, token, values, worker_times } = partials;
+        self.record_worker_times(worker, &stage, step, &worker_times);
+        for PushedValue { label, value, digest } in values {
             self.metrics.block_received(value.as_ref().map_or(0, Bytes::len) as u64);
             let stage = stage.clone();
             let event = match label {
@@ -292,7 +309,7 @@ impl EventLoop {
             };
             self.dispatch_with_payload(event, &mut Some((worker, value)));
         }
-        self.publish_progress(&stage, false);
+        self.publish_progress(&stage, /* force */ false);
     }
 
     fn handle_shard_failure(&mut self, worker: WorkerId, stage: StageId, token: FencingToken, shard: u32, error: ExecutionError) {
@@ -309,6 +326,7 @@ impl EventLoop {
         }
     }
 
+    /// Registers a stage with the scheduler, and asks its aggregator to prepare the first step.
     fn open_stage(&mut self, launch: StageLaunch) {
         let (stage, plan) = (launch.stage.clone(), launch.plan.clone());
         let resume_position = launch.position.as_ref().map(|position| position.borrow().clone()).unwrap_or_default();
@@ -333,26 +351,19 @@ impl EventLoop {
         self.stages.insert(stage.clone(), entry);
         self.dispatch(SchedulerEvent::StageOpened { stage: stage.clone(), plan });
         if let Some(entry) = self.stages.get(&stage) {
-            entry.launch.aggregator.send(AggregatorCommand::Begin(self.create_offer(&stage)));
+            entry.launch.aggregator.send(AggregatorCommand::Begin(self.exchange_capacity(&stage)));
         }
     }
 
+    /// Ends the previous step, records its report, and has the scheduler assign the shards of the next one.
     fn start_step(&mut self, ready_step: ReadyStep) {
-        let ReadyStep {
-            stage,
-            step,
-            completed_steps: completed,
-            step_input: message,
-            broadcast_variables: chapters,
-            exchange,
-            state,
-            report,
-        } = ready_step;
+        let ReadyStep { stage, step, completed_steps, step_input, broadcast_variables, exchange, state, report } = ready_step;
         self.end_step(&stage);
         let Some(entry) = self.stages.get_mut(&stage) else { return };
         let event = match &exchange {
             None => SchedulerEvent::StepReady { stage: stage.clone(), step },
             Some(plan) => {
+                // Only the partitions that have a reduce task take part.
                 let partitions =
                     plan.tasks.iter().zip(0..).filter(|(task, _)| task.is_some()).map(|(_, partition)| partition).collect();
                 SchedulerEvent::Exchange(ExchangeMessage {
@@ -362,39 +373,35 @@ impl EventLoop {
                 })
             }
         };
-        (entry.step, entry.step_input, entry.exchange) = (step, message, exchange);
-        entry.broadcast_variables.extend(chapters);
+        (entry.step, entry.step_input, entry.exchange) = (step, step_input, exchange);
+        entry.broadcast_variables.extend(broadcast_variables);
         entry.clock = Some(StepClock::begin(Instant::now()));
         entry.completed_shards = 0;
         if let Some(report) = report {
             if let Some(position) = &entry.launch.position {
                 // Update the position that checkpoints are written from.
-                position.send_if_modified(|position| position.advance(completed, state, &report));
+                position.send_if_modified(|position| position.advance(completed_steps, state, &report));
             }
             self.record_step_report(&stage, report);
         }
         self.dispatch(event);
-        if let Some(clock) = self.clock(&stage) {
+        if let Some(clock) = self.step_clock(&stage) {
             clock.record_broadcast_end(Instant::now());
         }
     }
 
-    fn finish_stage(&mut self, stage: &StageId, product: StageOutput, report: Vec<ProgressMetric>) {
+    fn finish_stage(&mut self, stage: &StageId, output: StageOutput, report: Vec<ProgressMetric>) {
         self.end_step(stage);
         self.record_step_report(stage, report);
-        // `true` bypasses the rate limit, so that watchers always see the final progress.
-        self.publish_progress(stage, true);
+        // Bypass the rate limit, so that watchers always see the final progress.
+        self.publish_progress(stage, /* force */ true);
         let timings = self.record_stage_timings(stage);
         self.end_stage(stage, |entry| {
-            Ok(FinishedStage {
-                output: product,
-                steps: entry.completed_steps,
-                reports: std::mem::take(&mut entry.reports),
-                timings,
-            })
+            Ok(FinishedStage { output, steps: entry.completed_steps, reports: std::mem::take(&mut entry.reports), timings })
         });
     }
 
+    /// Removes a stage, sends its result to the driver, and notifies the scheduler.
     fn end_stage(&mut self, stage: &StageId, result: impl FnOnce(&mut StageEntry) -> Result<FinishedStage, ExecutionError>) {
         let Some(mut entry) = self.stages.remove(stage) else { return };
         let result = result(&mut entry);
@@ -403,6 +410,7 @@ impl EventLoop {
         self.dispatch(SchedulerEvent::StageClosed { stage: stage.clone() });
     }
 
+    /// Stores the report of the step that has just completed, and sends it to watchers unless the stage is concurrent.
     fn record_step_report(&mut self, stage: &StageId, report: Vec<ProgressMetric>) {
         let Some(entry) = self.stages.get_mut(stage) else { return };
         // The first training step only collects statistics and reports no loss, but it still counts as a step.
@@ -416,10 +424,12 @@ impl EventLoop {
             entry.reports.push(report);
         }
         if !entry.launch.is_concurrent {
-            self.feeds.for_job(&stage.job).send(Watch::StepFinished(finished));
+            self.feeds.for_job(&stage.job).send(WatchEvent::StepFinished(finished));
         }
     }
 
+    /// Executes one command of the scheduler. `payload` is the sender and value of the partial that is being handled,
+    /// if any.
     fn execute(&mut self, command: SchedulerCommand, payload: &mut Option<(WorkerId, Option<Bytes>)>) {
         match command {
             SchedulerCommand::StartJob { job } => {
@@ -432,19 +442,19 @@ impl EventLoop {
                 self.send_driver_command(DriverCommand::Stop(job, DriverStopReason::Fail(error)));
             }
             SchedulerCommand::CancelJob { job } => self.send_driver_command(DriverCommand::Stop(job, DriverStopReason::Cancel)),
-            SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
+            SchedulerCommand::OpenStage { worker, stage, token, preload: prepare } => {
                 self.send_peers(worker);
                 let Some(entry) = self.stages.get(&stage) else { return };
-                let (spec_hash, prepare) = (entry.launch.spec_hash.clone(), wire_ranges(prepare));
+                let (spec_hash, prepare) = (entry.launch.spec_hash.clone(), to_proto_ranges(prepare));
                 let (stage, token) = (Some((&stage).into()), Some(token.into()));
-                self.send_to_worker(worker, Wire::OpenStage(v1::OpenStage { stage, token, work: spec_hash, prepare }));
+                self.send_to_worker(worker, WireCommand::OpenStage(v1::OpenStage { stage, token, work: spec_hash, prepare }));
             }
             SchedulerCommand::Note(note) => self.record_scheduling_event(note),
             SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
                 self.send_shard_assignment(worker, &stage, step, token, ranges)
             }
             SchedulerCommand::CloseStage { worker, stage } => {
-                self.send_to_worker(worker, Wire::CloseStage(v1::CloseStage { stage: Some((&stage).into()) }))
+                self.send_to_worker(worker, WireCommand::CloseStage(v1::CloseStage { stage: Some((&stage).into()) }))
             }
             SchedulerCommand::Accept { stage, block, .. } => {
                 let shards = self.stages.get(&stage).map_or(0, |entry| entry.launch.plan.shards);
@@ -463,25 +473,27 @@ impl EventLoop {
                 debug!(job = %stage.job, stage = stage.number, step = step.0, worker = worker.0, ?block, reason, "block rejected");
             }
             SchedulerCommand::CompleteStep { stage, .. } => {
-                let offer = self.create_offer(&stage);
+                let exchange_offer = self.exchange_capacity(&stage);
                 if let Some(entry) = self.stages.get_mut(&stage) {
                     entry.completed_steps += 1;
                     entry.clock.iter_mut().for_each(|clock| clock.record_completion(Instant::now()));
-                    entry.launch.aggregator.send(AggregatorCommand::Complete(offer));
+                    entry.launch.aggregator.send(AggregatorCommand::Complete(exchange_offer));
                 }
             }
             SchedulerCommand::Disconnect { worker, reason } => {
+                // The metric label `silent` means that the worker stopped responding.
                 self.record_worker_left(worker, "silent");
-                // `true` marks this as a failure, so the worker is told to rejoin.
-                self.disconnect_worker(worker, reason, true);
+                // A failed worker is told to rejoin.
+                self.disconnect_worker(worker, reason, /* is_failure */ true);
             }
             SchedulerCommand::DrainDone { worker } => {
                 self.record_worker_left(worker, "drained");
-                self.disconnect_worker(worker, "drained".to_owned(), false);
+                self.disconnect_worker(worker, "drained".to_owned(), /* is_failure */ false);
             }
         }
     }
 
+    /// Tells a worker to compute the given shard ranges in the current step.
     fn send_shard_assignment(
         &mut self,
         worker: WorkerId,
@@ -500,25 +512,25 @@ impl EventLoop {
             stage: Some(stage.into()),
             step: step.0,
             token: Some(token.into()),
-            ranges: wire_ranges(ranges),
+            ranges: to_proto_ranges(ranges),
             message: if must_fetch { Bytes::new() } else { entry.step_input.bytes.clone() },
             fetch: must_fetch,
             chapters: entry.broadcast_variables.len() as u32,
             message_key: entry.step_input.key.clone(),
             routing: entry.exchange.as_ref().map(|plan| plan.routing.clone()),
         };
-        // A worker of an earlier release that joins during a reduce-scatter step holds nothing, so the owners fail and the step is
-        // repeated without them.
-        self.send_to_worker(worker, Wire::Compute(compute));
+        // A worker of an earlier release that joins during a reduce-scatter step keeps no partitions of its partials.
+        // The workers that merge the partitions (their owners) then fail, and the step is repeated without owners.
+        self.send_to_worker(worker, WireCommand::Compute(compute));
         if let Some(entry) = self.workers.get_mut(&worker) {
             entry.summary.steps += 1;
         }
     }
 
-    /// Counts a partial that the scheduler accepted, and passes it to the stage's aggregator.
+    /// Counts a partial result that the scheduler accepted, and passes it to the stage's aggregator.
     fn accept_partial(&mut self, stage: &StageId, range: Range<u32>, payload: Option<(WorkerId, Option<Bytes>)>) {
         let (Some(entry), Some((worker, value))) = (self.stages.get_mut(stage), payload) else { return };
-        crash::within(&entry.launch.phase);
+        crash::crash_point_in_phase(&entry.launch.phase);
         let shards = range.len() as u64;
         entry.completed_shards += shards;
         entry.timings.record_block(worker.0, shards, value.as_ref().map_or(0, Bytes::len) as u64);
@@ -536,7 +548,7 @@ impl EventLoop {
         if is_failure {
             warn!(worker = worker.0, reason, "worker disconnected");
         }
-        self.send_to_worker(worker, Wire::Leave(v1::Leave { reason, rejoin: is_failure }));
+        self.send_to_worker(worker, WireCommand::Leave(v1::Leave { reason, rejoin: is_failure }));
         self.workers.remove(&worker);
     }
 
@@ -547,7 +559,7 @@ impl EventLoop {
         }
     }
 
-    fn send_to_worker(&self, worker: WorkerId, command: Wire) {
+    fn send_to_worker(&self, worker: WorkerId, command: WireCommand) {
         if let Some(entry) = self.workers.get(&worker) {
             // The worker service reports a broken stream as a lost worker.
             let _ = entry.commands.send(Ok(v1::JoinClusterResponse { command: Some(command) }));
@@ -571,6 +583,6 @@ impl EventLoop {
             progress.rows += entry.timings.rows;
             progress.workers = progress.workers.max(entry.timings.count_contributors() as u32);
         }
-        self.feeds.for_job(&stage.job).send(Watch::PhaseProgress(progress));
+        self.feeds.for_job(&stage.job).send(WatchEvent::PhaseProgress(progress));
     }
 }

@@ -1,5 +1,7 @@
-//! Health checks: reports whether the coordinator accepts work, through `grpc.health.v1` (overall and per service) and
-//! the admin port.
+//! Health checks: reports whether the coordinator accepts requests.
+//!
+//! The status is published through the standard `grpc.health.v1` service (overall and per service), and as readiness on
+//! the admin port, the HTTP port that also serves metrics.
 
 use sheaf_proto::v1::job_service_server::JobServiceServer;
 use sheaf_proto::v1::node_service_server::NodeServiceServer;
@@ -29,7 +31,7 @@ impl CoordinatorHealth {
     /// Creates the status and the gRPC service that reports it.
     pub async fn start() -> (Self, HealthServer<impl HealthService>) {
         let (reporter, service) = health_reporter();
-        let health = Self { reporter, readiness: ReadinessState::new_not_ready("it is starting") };
+        let health = Self { reporter, readiness: ReadinessState::new_not_ready("the coordinator is starting") };
         health.set_status(ServingStatus::NotServing).await;
         (health, service)
     }
@@ -51,6 +53,7 @@ impl CoordinatorHealth {
         self.readiness.clone()
     }
 
+    /// Sets the gRPC health status of the server and of each of its services.
     async fn set_status(&self, status: ServingStatus) {
         // The empty name stands for the server as a whole.
         let services = [

@@ -1,6 +1,8 @@
-//! Job log persistence: stores each job's log lines as JSON Lines under `jobs/ID/`.
+//! Job log persistence: stores the log lines that users see for each job, as JSON Lines under `jobs/ID/` in the store.
 //!
-//! The file is written while the job runs and when it ends. It is read when the job's feed is no longer in memory.
+//! The lines are collected in the job's feed, the in-memory list of events that watching clients follow. The file is
+//! written while the job runs and when it ends, and is read when the feed is no longer in memory. This log is unrelated
+//! to the Raft log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sheaf_cluster::id::JobId;
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::documents::join;
 use sheaf_records::error::ExecutionError;
 use tracing::warn;
@@ -32,12 +34,13 @@ struct StoredLogLine {
     text: String,
 }
 
-fn location(context: &CoordinatorContext, job: &JobId) -> String {
+/// Returns the location of a job's log file in the store.
+fn log_location(context: &CoordinatorContext, job: &JobId) -> String {
     join(&context.store_root, &format!("jobs/{job}/log.jsonl"))
 }
 
 /// Writes all of a job's current log lines to the store.
-pub async fn store(context: &CoordinatorContext, job: &JobId) -> Result<(), ExecutionError> {
+pub async fn store_log(context: &CoordinatorContext, job: &JobId) -> Result<(), ExecutionError> {
     let _guard = context.feeds.lock_for_storing().await;
     let (lines, _, _) = context.feeds.for_job(job).lines_since(0);
     let mut text = String::new();
@@ -46,12 +49,12 @@ pub async fn store(context: &CoordinatorContext, job: &JobId) -> Result<(), Exec
         text.push_str(&serde_json::to_string(&line).map_err(|e| ExecutionError::internal(format!("write log line: {e}")))?);
         text.push('\n');
     }
-    Ok(context.stores.put_atomic(&location(context, job), Bytes::from(text)).await?)
+    Ok(context.stores.put_atomic(&log_location(context, job), Bytes::from(text)).await?)
 }
 
 /// Reads a job's stored log lines. Returns an empty list if there is no log file.
-pub async fn load(context: &CoordinatorContext, job: &JobId) -> Result<Vec<v1::LogLine>, ExecutionError> {
-    let location = location(context, job);
+pub async fn load_log(context: &CoordinatorContext, job: &JobId) -> Result<Vec<v1::LogLine>, ExecutionError> {
+    let location = log_location(context, job);
     if context.stores.size(&location).await?.is_none() {
         return Ok(Vec::new());
     }
@@ -73,21 +76,21 @@ pub async fn load(context: &CoordinatorContext, job: &JobId) -> Result<Vec<v1::L
 pub async fn restore(context: &CoordinatorContext, jobs: &[JobId]) {
     for job in jobs {
         let feed = context.feeds.for_job(job);
-        match load(context, job).await {
+        match load_log(context, job).await {
             Ok(lines) => feed.restore(lines),
             Err(load_error) => warn!(%job, error = %load_error, "the job's earlier log lines cannot be read"),
         }
         let text = "a coordinator has started and is resuming the job".to_owned();
-        feed.send(Watch::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));
+        feed.send(WatchEvent::Log(v1::LogLine { level: "info".to_owned(), text, ..Default::default() }));
     }
 }
 
 /// Stores the lines of all unfinished jobs during a graceful shutdown.
 pub async fn flush(context: &CoordinatorContext) {
-    for (job, feed) in context.feeds.all() {
+    for (job, feed) in context.feeds.all_feeds() {
         let (lines, _, ended) = feed.lines_since(0);
         if !ended && !lines.is_empty() {
-            warn_on_failure(&job, store(context, &job).await);
+            warn_on_failure(&job, store_log(context, &job).await);
         }
     }
 }
@@ -101,12 +104,13 @@ fn warn_on_failure(job: &JobId, result: Result<(), ExecutionError>) {
 
 /// Stores the new lines of all jobs periodically, for as long as the coordinator is the leader.
 pub async fn store_periodically(context: CoordinatorContext) {
+    // For each job, the position in its feed up to which the lines have been stored.
     let mut stored_cursors: BTreeMap<JobId, u64> = BTreeMap::new();
     let mut ticks = tokio::time::interval(STORE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let feeds = context.feeds.all();
+        let feeds = context.feeds.all_feeds();
         stored_cursors.retain(|job, _| feeds.iter().any(|(feed_job, _)| feed_job == job));
         for (job, feed) in feeds {
             let (lines, cursor, ended) = feed.lines_since(stored_cursors.get(&job).copied().unwrap_or(0));
@@ -114,7 +118,7 @@ pub async fn store_periodically(context: CoordinatorContext) {
                 // An ended job has already stored all its lines, and a job without new lines needs no write.
                 continue;
             }
-            match store(&context, &job).await {
+            match store_log(&context, &job).await {
                 Ok(()) => drop(stored_cursors.insert(job, cursor)),
                 Err(store_error) => warn!(%job, error = %store_error, "the job's log lines cannot be stored"),
             }

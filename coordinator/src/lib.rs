@@ -12,8 +12,8 @@ pub mod crash;
 pub mod driver;
 mod evaluation_view;
 pub mod event_loop;
-pub mod feed;
 pub mod health;
+pub mod job_events;
 pub mod job_log;
 pub mod merge_pool;
 pub mod metrics;
@@ -29,6 +29,6 @@ mod submit;
 pub mod validate;
 mod wire;
 
-pub use driver::checkpoint::CHECKPOINT_EVERY;
+pub use driver::checkpoint::DEFAULT_CHECKPOINT_INTERVAL;
 pub use event_loop::ReduceScatterMode;
 pub use server::{Coordinator, CoordinatorOptions};

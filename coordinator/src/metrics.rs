@@ -1,7 +1,13 @@
 //! Prometheus metrics of the coordinator.
 //!
-//! The event loop, the drivers and the Raft log record events through small methods, and the admin port exports the
-//! result. No metric is labeled by job id; per-job numbers are in the stage timings.
+//! The event loop, the job drivers and the Raft log record events through small methods, and the admin HTTP port
+//! exports the result. No metric is labeled by job id; per-job numbers are in the stage timings.
+//!
+//! A *step* is one round of a distributed algorithm over all shards (fixed ranges of rows). A *lease* assigns shards to
+//! a worker, and a *block* is the merged partial result of an aligned range of shards, which the worker sends back.
+//!
+//! Exported names and label values are kept for compatibility, so some differ from the terms in the code: `engine` is
+//! the scheduler, `message` a step input, `chapter` a broadcast variable and `note` a scheduling event.
 
 pub mod background_tasks;
 mod queries;
@@ -21,7 +27,7 @@ use crate::metrics::background_tasks::BackgroundTaskMetrics;
 use crate::metrics::schema_inference::SchemaMetrics;
 use crate::stage_timings::StepTotals;
 
-/// Values of the `reason` label for a worker that left.
+/// Values of the `reason` label for a worker that left: its stream broke, its heartbeats timed out, or it was drained.
 const WORKER_LEFT_REASONS: &[&str] = &["stream", "silent", "drained"];
 /// Values of the `outcome` label for jobs and queries.
 pub(crate) const OUTCOMES: &[&str] = &["succeeded", "failed", "cancelled"];
@@ -29,6 +35,9 @@ pub(crate) const OUTCOMES: &[&str] = &["succeeded", "failed", "cancelled"];
 const REJECTION_REASONS: &[&str] =
     &["no_step", "other_step", "other_term", "no_such_block", "repeated", "covered", "not_leased", "other"];
 /// Values of the `what` label: the kinds of scheduling event.
+///
+/// `moved` means that shards were reassigned, `doubled` is speculative execution, `paced` is rebalancing by measured
+/// worker throughput, and `suspected` marks a shard that may be crashing its workers.
 const SCHEDULING_EVENTS: &[&str] = &["lost", "leaving", "joining", "moved", "doubled", "paced", "retried", "suspected", "other"];
 /// The activities for which workers report time.
 const ACTIVITIES: &[&str] = &["read", "compute", "merge"];
@@ -42,6 +51,7 @@ pub struct CoordinatorMetrics {
     inner: Arc<MetricHandles>,
 }
 
+/// The registered metrics. The help texts in [`CoordinatorMetrics::new`] describe each of them.
 struct MetricHandles {
     registry: MetricsRegistry,
     workers: FixedLabelFamily<GaugeMetric>,
@@ -56,7 +66,7 @@ struct MetricHandles {
     queries: SqlQueryMetrics,
     background: BackgroundTaskMetrics,
     schemas: SchemaMetrics,
-    events: CounterMetric,
+    scheduler_events: CounterMetric,
     decision_duration: DurationHistogram,
     commands: FixedLabelFamily<CounterMetric>,
     blocks_accepted: CounterMetric,
@@ -71,8 +81,8 @@ struct MetricHandles {
     step_duration: DurationHistogram,
     step_overhead: DurationHistogram,
     block_bytes: CounterMetric,
-    partitions: CounterMetric,
-    aborted_exchanges: CounterMetric,
+    partitions_reduced: CounterMetric,
+    reduce_scatter_aborts: CounterMetric,
     step_input_bytes: CounterMetric,
     broadcast_bytes: CounterMetric,
     document_bytes: CounterMetric,
@@ -95,11 +105,11 @@ impl CoordinatorMetrics {
     /// Registers all metrics.
     pub fn new() -> Self {
         let mut registry = MetricsRegistry::new("coordinator");
-        let seconds = |activity: &'static str, registry: &mut MetricsRegistry| {
+        let register_activity = |activity: &'static str, registry: &mut MetricsRegistry| {
             let help = "Time that workers reported for this activity, summed over all workers";
             (activity, registry.seconds_counter(&format!("worker_{activity}_seconds"), help))
         };
-        let worker_seconds = ACTIVITIES.iter().map(|activity| seconds(activity, &mut registry)).collect();
+        let worker_seconds = ACTIVITIES.iter().map(|activity| register_activity(activity, &mut registry)).collect();
         let inner = MetricHandles {
             workers: registry.gauge_family("workers", "Number of connected workers", "state", &["active", "draining"]),
             workers_joined: registry.counter("workers_joined", "Number of workers that have joined"),
@@ -118,7 +128,7 @@ impl CoordinatorMetrics {
             queries: SqlQueryMetrics::new(&mut registry),
             background: BackgroundTaskMetrics::new(&mut registry),
             schemas: SchemaMetrics::new(&mut registry),
-            events: registry.counter("engine_events", "Number of events handled by the scheduler state machine"),
+            scheduler_events: registry.counter("engine_events", "Number of events handled by the scheduler state machine"),
             decision_duration: registry
                 .duration_histogram("engine_decision_seconds", "Time that the scheduler state machine takes to handle one event"),
             commands: registry.counter_family(
@@ -146,6 +156,7 @@ impl CoordinatorMetrics {
             shards: registry.counter("shards_computed", "Number of shards in accepted blocks, summed over all steps"),
             rows: registry.counter("rows_computed", "Number of rows processed by workers, summed over all steps"),
             worker_seconds,
+            // The `again` label tells whether the failure is retryable.
             shard_failures: registry.counter_family(
                 "shard_failures",
                 "Number of shards that failed on a worker",
@@ -160,8 +171,9 @@ impl CoordinatorMetrics {
             step_overhead: registry
                 .duration_histogram("step_overhead_seconds", "Step duration minus the busy time of the busiest worker"),
             block_bytes: registry.counter("block_bytes_received", "Bytes of partial results received from workers"),
-            partitions: registry.counter("partitions_reduced", "Partitions of reduce-scatter steps whose results were accepted"),
-            aborted_exchanges: registry
+            partitions_reduced: registry
+                .counter("partitions_reduced", "Partitions of reduce-scatter steps whose results were accepted"),
+            reduce_scatter_aborts: registry
                 .counter("reduce_scatter_aborts", "Reduce-scatter steps that failed and were computed again"),
             step_input_bytes: registry.counter("message_bytes_sent", "Bytes of step inputs sent to workers"),
             broadcast_bytes: registry.counter("chapter_bytes_sent", "Bytes of broadcast variables sent to workers"),
@@ -181,8 +193,8 @@ impl CoordinatorMetrics {
     }
 
     /// Renders all metrics in the OpenMetrics text format.
-    pub fn text(&self) -> Result<String, String> {
-        self.inner.registry.text()
+    pub fn render(&self) -> Result<String, String> {
+        self.inner.registry.encode_text()
     }
 
     /// Returns the metrics of triggers, alerts and monitored models.
@@ -202,7 +214,7 @@ impl CoordinatorMetrics {
 
     /// Records how long the scheduler took to handle an event, and the commands that it issued.
     pub fn record_decision(&self, elapsed: Duration, commands: &[SchedulerCommand]) {
-        self.inner.events.inc();
+        self.inner.scheduler_events.inc();
         self.inner.decision_duration.observe(elapsed);
         for command in commands {
             self.inner.commands.with_label(command_name(command)).inc();
@@ -250,14 +262,15 @@ impl CoordinatorMetrics {
         self.inner.shards.inc_by(shards);
     }
 
-    /// Counts an accepted result of a partition.
+    /// Counts the accepted result of one partition of a reduce-scatter step, in which workers merge partial results
+    /// among themselves.
     pub fn partition_reduced(&self) {
-        self.inner.partitions.inc();
+        self.inner.partitions_reduced.inc();
     }
 
     /// Counts an aborted reduce-scatter step.
-    pub fn exchange_aborted(&self) {
-        self.inner.aborted_exchanges.inc();
+    pub fn reduce_scatter_aborted(&self) {
+        self.inner.reduce_scatter_aborts.inc();
     }
 
     /// Returns the number of blocks accepted so far.
@@ -279,9 +292,9 @@ impl CoordinatorMetrics {
         }
     }
 
-    /// Records that a shard failed on a worker.
-    pub fn shard_failed(&self, retry: bool) {
-        self.inner.shard_failures.with_label(if retry { "yes" } else { "no" }).inc();
+    /// Records that a shard failed on a worker, and whether the failure is retryable.
+    pub fn shard_failed(&self, retryable: bool) {
+        self.inner.shard_failures.with_label(if retryable { "yes" } else { "no" }).inc();
     }
 
     /// Records the times that a worker reported.
@@ -336,8 +349,8 @@ impl CoordinatorMetrics {
         let draining = workers.iter().filter(|worker| worker.draining).count();
         self.inner.workers.with_label("active").set((workers.len() - draining) as i64);
         self.inner.workers.with_label("draining").set(draining as i64);
-        self.inner.jobs.with_label("queued").set(scheduler.queue().len() as i64);
-        self.inner.jobs.with_label("running").set(scheduler.running().len() as i64);
+        self.inner.jobs.with_label("queued").set(scheduler.queued_jobs().len() as i64);
+        self.inner.jobs.with_label("running").set(scheduler.running_jobs().len() as i64);
         self.inner.queries.observe_scheduler(scheduler);
         self.inner.term.set(scheduler.term().0 as i64);
     }
@@ -353,6 +366,7 @@ impl CoordinatorMetrics {
     }
 }
 
+/// Returns the value of the `command` label for a scheduler command.
 fn command_name(command: &SchedulerCommand) -> &'static str {
     match command {
         SchedulerCommand::StartJob { .. } => "start_job",
@@ -392,8 +406,8 @@ mod tests {
 
     use super::*;
 
-    fn value(metrics: &CoordinatorMetrics, series: &str) -> f64 {
-        let text = metrics.text().unwrap();
+    fn series_value(metrics: &CoordinatorMetrics, series: &str) -> f64 {
+        let text = metrics.render().unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
         line.unwrap_or_else(|| panic!("{series} is not in\n{text}")).parse().unwrap()
     }
@@ -414,12 +428,12 @@ mod tests {
         metrics.job_ended(&job, "failed");
         metrics.record_worker_times(&v1::Spent { read_ns: 2_000_000_000, rows: 7, ..Default::default() });
         metrics.record_step(&StepTotals { count: 1, wall_ns: 3_000_000, compute_ns: 2_000_000, ..Default::default() });
-        assert_eq!(value(&metrics, "sheaf_job_queue_wait_seconds_sum"), 2.0);
-        assert_eq!(value(&metrics, "sheaf_job_queue_wait_seconds_count"), 1.0);
-        assert_eq!(value(&metrics, "sheaf_jobs_ended_total{outcome=\"failed\"}"), 1.0);
-        assert_eq!(value(&metrics, "sheaf_worker_read_seconds_total"), 2.0);
-        assert_eq!(value(&metrics, "sheaf_rows_computed_total"), 7.0);
-        assert_eq!(value(&metrics, "sheaf_step_overhead_seconds_sum"), 0.001);
+        assert_eq!(series_value(&metrics, "sheaf_job_queue_wait_seconds_sum"), 2.0);
+        assert_eq!(series_value(&metrics, "sheaf_job_queue_wait_seconds_count"), 1.0);
+        assert_eq!(series_value(&metrics, "sheaf_jobs_ended_total{outcome=\"failed\"}"), 1.0);
+        assert_eq!(series_value(&metrics, "sheaf_worker_read_seconds_total"), 2.0);
+        assert_eq!(series_value(&metrics, "sheaf_rows_computed_total"), 7.0);
+        assert_eq!(series_value(&metrics, "sheaf_step_overhead_seconds_sum"), 0.001);
     }
 
     #[test]
@@ -481,10 +495,10 @@ mod tests {
             }
         }
         metrics.refresh_gauges(&scheduler);
-        assert_eq!(value(&metrics, "sheaf_blocks_refused_total{reason=\"no_step\"}"), 1.0);
-        assert_eq!(value(&metrics, "sheaf_blocks_refused_total{reason=\"other\"}"), 0.0);
-        assert_eq!(value(&metrics, "sheaf_engine_events_total"), 4.0);
-        assert_eq!(value(&metrics, "sheaf_workers{state=\"active\"}"), 1.0);
-        assert_eq!(value(&metrics, "sheaf_jobs{state=\"running\"}"), 1.0);
+        assert_eq!(series_value(&metrics, "sheaf_blocks_refused_total{reason=\"no_step\"}"), 1.0);
+        assert_eq!(series_value(&metrics, "sheaf_blocks_refused_total{reason=\"other\"}"), 0.0);
+        assert_eq!(series_value(&metrics, "sheaf_engine_events_total"), 4.0);
+        assert_eq!(series_value(&metrics, "sheaf_workers{state=\"active\"}"), 1.0);
+        assert_eq!(series_value(&metrics, "sheaf_jobs{state=\"running\"}"), 1.0);
     }
 }

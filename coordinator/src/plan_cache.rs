@@ -1,4 +1,7 @@
-//! Caches the plans of recently accepted jobs until they start, so that a job lists its tables and plans its query once.
+//! Caches the plans of recently accepted jobs until they start, so that a job lists its input files and plans its query
+//! only once.
+//!
+//! A plan is inserted when a submitted job is validated, and removed when the job starts.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,11 +12,13 @@ use sheaf_job::Job;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
-/// The number of cached plans. A job that waits behind more jobs is planned again.
+/// The maximum number of cached plans. A job whose plan was evicted is planned again when it starts.
 const MAX_CACHED_PLANS: usize = 4;
 
-/// A job that has waited longer lists its tables again, so that it fails before any work if they have changed meanwhile. Reads
-/// check the pinned files in either case.
+/// The maximum age of a cached file listing.
+///
+/// A job that has waited longer lists its input files again, so that it fails early if they have changed. In either
+/// case, reads check that each file still has the version that the plan recorded.
 const LISTING_MAX_AGE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -35,7 +40,9 @@ impl JobPlanCache {
         plans.truncate(MAX_CACHED_PLANS);
     }
 
-    /// Returns the plan of a job that starts, and removes it from the cache.
+    /// Returns the plan of a job that is starting: the cached plan, which is removed from the cache, or else a new one.
+    ///
+    /// `now_ns` is the job's fixed current time. A cached plan is used only if it was made for the same time.
     pub async fn take_or_plan(&self, job: &Job, stores: &StoreRegistry, now_ns: i64) -> Result<DatasetPlan, DataError> {
         match self.take(job, now_ns) {
             Some(cached) if cached.accepted_at.elapsed() <= LISTING_MAX_AGE => Ok(cached.plan),

@@ -1,9 +1,11 @@
-//! Registry of running and recently finished SQL queries: ad-hoc queries and the `prepare` queries of jobs.
+//! Registry of running and recently finished SQL queries: ad-hoc queries, and the `prepare` queries that produce the
+//! input rows of jobs.
 //!
-//! The registry is held only in the leader's memory. An ad-hoc query does not survive a coordinator restart, and the
-//! stages of a job's query are also written to the job log.
+//! The job service uses it to list, show and cancel queries. The registry is held only in the leader's memory. An
+//! ad-hoc query does not survive a coordinator restart, and the stages of a job's query are also written to the job
+//! log.
 
-mod wire;
+mod proto;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +16,7 @@ use sheaf_query::QueryProgressTracker;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-pub use self::wire::AdHocQueryInfo;
+pub use self::proto::AdHocQueryInfo;
 use crate::clock::now;
 use crate::metrics::SqlQueryMetrics;
 
@@ -92,22 +94,22 @@ impl QueryRegistry {
         let registration =
             QueryRegistration { id: id.clone(), progress: progress.clone(), cancel: cancel.clone(), registry: self.clone() };
         self.metrics.record_start(owner.kind());
-        self.entries().push(QueryEntry { id, owner, progress, cancel, started_ms: now().0, end: None });
+        self.lock_entries().push(QueryEntry { id, owner, progress, cancel, started_ms: now().0, end: None });
         registration
     }
 
     /// Returns the ad-hoc queries in `state`, newest first. An empty `state` matches all of them.
     pub fn list_queries(&self, state: &str) -> Vec<v1::QuestionSummary> {
         let matches_state = |entry: &&QueryEntry| state.is_empty() || entry.state() == state;
-        let mut queries: Vec<_> = self.entries().iter().filter(matches_state).filter_map(wire::summarize_query).collect();
+        let mut queries: Vec<_> = self.lock_entries().iter().filter(matches_state).filter_map(proto::summarize_query).collect();
         queries.sort_by_key(|query| std::cmp::Reverse(query.started_ms));
         queries
     }
 
     /// Returns the ad-hoc query with the given id or unique id prefix.
     pub fn find_query(&self, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
-        let (prefix, entries) = (id_prefix.to_ascii_uppercase(), self.entries());
-        let mut candidates = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(wire::summarize_query);
+        let (prefix, entries) = (id_prefix.to_ascii_uppercase(), self.lock_entries());
+        let mut candidates = entries.iter().filter(|entry| entry.id.starts_with(&prefix)).filter_map(proto::summarize_query);
         let message = match (candidates.next(), candidates.next()) {
             (Some(query), None) => return Ok(query),
             (Some(_), Some(_)) => format!("id prefix {id_prefix} matches several queries; use a longer prefix"),
@@ -119,43 +121,45 @@ impl QueryRegistry {
     /// Cancels an ad-hoc query and returns its summary from before the cancellation.
     pub fn cancel(&self, id_prefix: &str) -> Result<v1::QuestionSummary, Status> {
         let query = self.find_query(id_prefix)?;
+        // The protobuf field `question` holds the query id.
         self.end(&query.question, QueryEndState::Cancelled);
         Ok(query)
     }
 
     /// Returns the stages of a job's most recent query.
     pub fn stages(&self, job: &JobId) -> Vec<v1::QueryStage> {
-        let entries = self.entries();
+        let entries = self.lock_entries();
         let latest = entries.iter().rfind(|entry| matches!(&entry.owner, QueryOwner::Job(owner) if owner == job));
-        latest.map(|entry| wire::summarize_stages(entry.progress.snapshot())).unwrap_or_default()
+        latest.map(|entry| proto::summarize_stages(entry.progress.snapshot())).unwrap_or_default()
     }
 
     /// Returns the number of running query tasks, by worker id.
     pub fn count_running_tasks(&self) -> BTreeMap<u64, u32> {
-        let (mut tasks, entries) = (BTreeMap::new(), self.entries());
+        let (mut tasks, entries) = (BTreeMap::new(), self.lock_entries());
         let stages = entries.iter().filter(|entry| entry.end.is_none()).flat_map(|entry| entry.progress.snapshot().stages);
         for worker in stages
             .flat_map(|stage| stage.running_executors)
-            .filter_map(|member| sheaf_query::QueryWorker::parse_worker_id(&member))
+            .filter_map(|executor_name| sheaf_query::QueryWorker::parse_worker_id(&executor_name))
         {
             *tasks.entry(worker).or_default() += 1;
         }
         tasks
     }
 
-    /// Refreshes the gauge of pending work.
+    /// Refreshes the gauge of pending work, which counts unfinished query tasks and ad-hoc queries that are waiting for
+    /// a worker.
     pub fn refresh_gauges(&self) {
         let pending_work = |entry: &QueryEntry| {
             let progress = entry.progress.snapshot();
             // Jobs that are waiting for a worker are already counted from the scheduler state machine.
-            progress.open_tasks() + u64::from(progress.waits_for_worker && matches!(entry.owner, QueryOwner::AdHoc(_)))
+            progress.unfinished_tasks() + u64::from(progress.waits_for_worker && matches!(entry.owner, QueryOwner::AdHoc(_)))
         };
-        self.metrics.observe_queries(self.entries().iter().filter(|entry| entry.end.is_none()).map(pending_work).sum());
+        self.metrics.observe_queries(self.lock_entries().iter().filter(|entry| entry.end.is_none()).map(pending_work).sum());
     }
 
     /// Marks a query as finished. Does nothing if it has already finished.
     fn end(&self, id: &str, outcome: QueryEndState) {
-        let mut entries = self.entries();
+        let mut entries = self.lock_entries();
         let Some(index) = entries.iter().position(|entry| entry.id == id && entry.end.is_none()) else { return };
         let entry = entries.remove(index);
         let (kind, ended_ms) = (entry.owner.kind(), now().0);
@@ -172,7 +176,7 @@ impl QueryRegistry {
         }
     }
 
-    fn entries(&self) -> MutexGuard<'_, Vec<QueryEntry>> {
+    fn lock_entries(&self) -> MutexGuard<'_, Vec<QueryEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -197,6 +201,7 @@ impl QueryEntry {
 }
 
 impl QueryOwner {
+    /// Returns the value of the `kind` metric label. Ad-hoc queries are labeled `question` for compatibility.
     fn kind(&self) -> &'static str {
         match self {
             Self::AdHoc(_) => "question",
@@ -238,7 +243,7 @@ mod tests {
         first_query.end(QueryEndState::Succeeded(1));
         drop(second_query);
         assert_eq!(registry.list_queries("cancelled").len(), 2);
-        let text = metrics.text().unwrap();
+        let text = metrics.render().unwrap();
         assert!(text.contains("sheaf_queries_ended_total{outcome=\"cancelled\"} 2\n"), "{text}");
         assert!(text.contains("sheaf_queries_running{kind=\"question\"} 0\n"), "{text}");
     }

@@ -6,15 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use sheaf_cluster::durable::{
+use sheaf_cluster::id::{JobId, Millis, Term};
+use sheaf_cluster::replicated_state::{
     CheckpointRecord, ClusterLogEntry, JobRecord, JobState, LogEntryReply, PhaseRecord, ReplicatedState, UsedToken,
 };
-use sheaf_cluster::id::{JobId, Millis, Term};
 
 use crate::consensus::ReplicatedMachine;
 
 /// The prefix of a JSON snapshot. A format 2 snapshot starts with numbers that never encode to these bytes.
-const HEADER: &[u8] = b"sheaf jobs 3\n";
+const JSON_SNAPSHOT_HEADER: &[u8] = b"sheaf jobs 3\n";
 
 /// Adapts the cluster's durable state to the Raft log.
 #[derive(Debug, Default)]
@@ -29,24 +29,24 @@ impl ReplicatedMachine for ReplicatedJobs {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        let mut bytes = HEADER.to_vec();
+        let mut bytes = JSON_SNAPSHOT_HEADER.to_vec();
         serde_json::to_writer(&mut bytes, &self.0).expect("plain data always serializes");
         bytes
     }
 
     fn restore(bytes: &[u8]) -> Result<Self, String> {
-        let state = match bytes.strip_prefix(HEADER) {
+        let state = match bytes.strip_prefix(JSON_SNAPSHOT_HEADER) {
             Some(json) => serde_json::from_slice(json).map_err(|e| e.to_string()),
-            None => postcard::from_bytes::<DurableStateV2>(bytes).map(ReplicatedState::from).map_err(|e| e.to_string()),
+            None => postcard::from_bytes::<ReplicatedStateV2>(bytes).map(ReplicatedState::from).map_err(|e| e.to_string()),
         };
         state.map(ReplicatedJobs).map_err(|e| format!("malformed snapshot: {e}"))
     }
 }
 
-/// The state in log format 2.
+/// The state in log format 2. See [`ReplicatedState`] for the meaning of the fields.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
-struct DurableStateV2 {
+struct ReplicatedStateV2 {
     term: Term,
     jobs: BTreeMap<JobId, JobRecordV2>,
     keys: BTreeMap<String, JobId>,
@@ -55,7 +55,7 @@ struct DurableStateV2 {
     tokens: BTreeMap<String, UsedToken>,
 }
 
-/// A job in log format 2, which had at most one checkpoint.
+/// A job in log format 2, which had at most one checkpoint. See [`JobRecord`] for the meaning of the fields.
 #[derive(Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 struct JobRecordV2 {
@@ -75,11 +75,11 @@ struct JobRecordV2 {
     checkpoint: Option<CheckpointRecord>,
 }
 
-impl From<DurableStateV2> for ReplicatedState {
-    fn from(old: DurableStateV2) -> Self {
-        let DurableStateV2 { term, jobs, keys, ended, clock, tokens } = old;
+impl From<ReplicatedStateV2> for ReplicatedState {
+    fn from(old: ReplicatedStateV2) -> Self {
+        let ReplicatedStateV2 { term, jobs, keys, ended, clock, tokens } = old;
         let jobs = jobs.into_iter().map(|(id, job)| (id, job.into())).collect();
-        Self { term, jobs, keys, ended_jobs: ended, clock, tokens, key_values: BTreeMap::new() }
+        Self { term, jobs, jobs_by_key: keys, ended_jobs: ended, clock, used_tokens: tokens, key_values: BTreeMap::new() }
     }
 }
 
@@ -107,7 +107,7 @@ impl From<JobRecordV2> for JobRecord {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use sheaf_cluster::durable::CheckpointLocation;
+    use sheaf_cluster::replicated_state::CheckpointLocation;
 
     use super::*;
     use crate::consensus::{ConsensusLog, ConsensusOptions};
@@ -139,12 +139,13 @@ mod tests {
         for file in ["log.redb", "anchor"] {
             std::fs::copy(std::path::Path::new(released).join(file), directory.path().join(file)).unwrap();
         }
+        // The first iteration writes a snapshot in the current format, which the second one reads.
         for log_format in ["original format", "current format"] {
             let options = ConsensusOptions { dir: directory.path().into(), node_id: 1, rank: 0, snapshot_after: 1000 };
             let log: ConsensusLog<ReplicatedJobs> = ConsensusLog::open(options).await.unwrap();
-            let ReplicatedState { jobs, keys, .. } = log.read(|jobs| jobs.0.clone()).await.unwrap();
-            let ended: Vec<bool> = jobs.values().map(|job| matches!(job.state, JobState::Ended(_))).collect();
-            assert_eq!(ended, [true, true, false], "{log_format}");
+            let ReplicatedState { jobs, jobs_by_key: keys, .. } = log.read(|jobs| jobs.0.clone()).await.unwrap();
+            let has_ended: Vec<bool> = jobs.values().map(|job| matches!(job.state, JobState::Ended(_))).collect();
+            assert_eq!(has_ended, [true, true, false], "{log_format}");
             assert!(keys.values().any(|job| job.0 == "01MA4YQF717XN75W5KT97STRVN"), "{log_format}: {keys:?}");
             log.snapshot().await.unwrap();
             log.shutdown().await.unwrap();
@@ -155,7 +156,8 @@ mod tests {
     fn format_2_snapshot_restores_the_same_state() {
         let mut jobs = ReplicatedJobs::default();
         entries().into_iter().for_each(|entry| assert!(!matches!(jobs.apply(entry), LogEntryReply::Rejected(_))));
-        let ReplicatedState { term, jobs: records, keys, ended_jobs: ended, clock, tokens, .. } = jobs.0.clone();
+        let ReplicatedState { term, jobs: records, jobs_by_key: keys, ended_jobs: ended, clock, used_tokens: tokens, .. } =
+            jobs.0.clone();
         let to_format_2 = |job: JobRecord| JobRecordV2 {
             state: job.state,
             spec: job.spec,
@@ -173,7 +175,7 @@ mod tests {
             checkpoint: job.checkpoints.into_values().next(),
         };
         let records = records.into_iter().map(|(id, job)| (id, to_format_2(job))).collect();
-        let old = postcard::to_stdvec(&DurableStateV2 { term, jobs: records, keys, ended, clock, tokens }).unwrap();
+        let old = postcard::to_stdvec(&ReplicatedStateV2 { term, jobs: records, keys, ended, clock, tokens }).unwrap();
         assert_eq!(ReplicatedJobs::restore(&old).unwrap().0, jobs.0);
         assert_eq!(ReplicatedJobs::restore(&jobs.snapshot()).unwrap().0, jobs.0);
         assert!(ReplicatedJobs::restore(&old[..old.len() - 1]).is_err() && ReplicatedJobs::restore(b"sheaf jobs 3\n{").is_err());

@@ -1,4 +1,7 @@
 //! Coordinator server: startup, wiring of the gRPC services, and shutdown.
+//!
+//! [`Coordinator::start`] opens the Raft log and starts the event loop, which runs the scheduler, and the supervisor of
+//! the job drivers, each of which takes one job through its phases.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -8,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sheaf_cluster::durable::{ClusterLogEntry, JobState};
 use sheaf_cluster::id::Millis;
+use sheaf_cluster::replicated_state::{ClusterLogEntry, JobState};
 use sheaf_cluster::{SchedulerEvent, SchedulerStateMachine, SchedulingOptions};
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::job_service_server::JobServiceServer;
@@ -22,7 +25,7 @@ use sheaf_records::documents::DocumentStore;
 use sheaf_records::registry::ModelRegistry;
 use sheaf_runtime::admin::{AdminServer, check_address};
 use sheaf_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
-use sheaf_runtime::connect::{self, ClusterCredentials, ClusterPeers, check_listen};
+use sheaf_runtime::connect::{self, ClusterCredentials, ClusterPeers, check_listen_address};
 use sheaf_runtime::listen::{AcceptedConnection, accept};
 use sheaf_runtime::pki::EnrollmentOptions;
 use sheaf_runtime::tls::ServerTls;
@@ -42,8 +45,8 @@ use crate::consensus::executor::RaftExecutor;
 use crate::consensus::{ConsensusLog, ConsensusOptions};
 use crate::context::CoordinatorContext;
 use crate::event_loop::{EventLoop, LoopInput, ReduceScatterMode, channel};
-use crate::feed::JobFeeds;
 use crate::health::CoordinatorHealth;
+use crate::job_events::JobFeeds;
 use crate::merge_pool::MergePool;
 use crate::metrics::CoordinatorMetrics;
 use crate::query_registry::QueryRegistry;
@@ -66,9 +69,10 @@ pub struct CoordinatorOptions {
     pub state: PathBuf,
     /// Whether the state directory is discarded when the process exits, so that the log need not be synced.
     pub state_is_scratch: bool,
-    /// The location of the store, which holds the model registry, documents and job directories.
+    /// The location of the store, which holds the model registry, content-addressed documents (such as job requests)
+    /// and job directories.
     pub store: String,
-    /// Object stores that jobs may read; must cover `store`.
+    /// The object stores that jobs may read. They must include the location of `store`.
     pub stores: StoreOptions,
     /// The authentication between the coordinator and its clients.
     pub credentials: ClusterCredentials,
@@ -80,7 +84,7 @@ pub struct CoordinatorOptions {
     pub max_running_jobs: usize,
     /// Enables speculative execution: rerun a slow worker's shards on idle workers, and assign it fewer shards.
     pub speculation: bool,
-    /// When workers exchange partials among themselves.
+    /// Controls when workers merge their partial results among themselves instead of sending them to the coordinator.
     pub reduce_scatter: ReduceScatterMode,
     /// The relative fair-share weights of namespaces. The default weight is 1.
     pub namespace_weights: BTreeMap<String, u32>,
@@ -108,7 +112,9 @@ pub struct Coordinator {
     _admin: Option<AdminServer>,
     context: CoordinatorContext,
     schema_pool: Arc<SchemaPool>,
+    /// Tells the server task to shut down.
     stop: oneshot::Sender<()>,
+    /// Receives the reason if the coordinator fails.
     failure: watch::Receiver<Option<String>>,
     server: JoinHandle<()>,
     /// The event loop and the task that runs the drivers and the background tasks.
@@ -119,7 +125,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// Recovers the Raft log, becomes the leader and starts listening.
     pub async fn start(options: CoordinatorOptions) -> anyhow::Result<Self> {
-        check_listen(options.listen, &options.credentials)?;
+        check_listen_address(options.listen, &options.credentials)?;
         options.admin.map(check_address).transpose()?;
         let (authentication, tls) = match &options.credentials {
             ClusterCredentials::Secret(_) if options.enrollment.is_some() => {
@@ -134,11 +140,12 @@ impl Coordinator {
         stores.check_conditional_writes(&options.store).await?;
         // The coordinator is the only Raft node. It takes a snapshot after 1,000 log entries.
         let log = ConsensusOptions { dir: options.state.clone(), node_id: 1, rank: 0, snapshot_after: 1000 };
-        let raft = RaftExecutor::start().context("start the thread of the durable log")?;
-        let log: ConsensusLog<ReplicatedJobs> = raft.run(ConsensusLog::open(log)).await?.context("open the durable log")?;
+        let raft = RaftExecutor::start().context("start the thread of the Raft log")?;
+        let log: ConsensusLog<ReplicatedJobs> = raft.run(ConsensusLog::open(log)).await?.context("open the Raft log")?;
         if options.state_is_scratch {
             log.disable_sync();
         }
+        // Create the state that the services and the job drivers share.
         let (events, inbox) = channel();
         let feeds = JobFeeds::default();
         let metrics = CoordinatorMetrics::new();
@@ -151,11 +158,12 @@ impl Coordinator {
         let store_root = options.store.clone();
         let (checkpoint_every, closing) = (options.checkpoint_interval, CancellationToken::new());
         let connector = ClusterPeers::for_coordinator(options.credentials.clone());
-        let peers = Arc::new(move |address: String| {
+        // The query engine uses this to connect to workers and read their shuffle data.
+        let connect_to_peer = Arc::new(move |address: String| {
             let connector = connector.clone();
             async move { connector.open_channel(&address).await.map(sheaf_query::shuffle_peer) }
         });
-        let queries = DistributedQueryRunner::start(stores.clone(), peers).await?;
+        let queries = DistributedQueryRunner::start(stores.clone(), connect_to_peer).await?;
         let context = CoordinatorContext {
             log,
             documents,
@@ -169,7 +177,7 @@ impl Coordinator {
             merge_pool: MergePool::start().context("start the threads that merge partials")?,
             feeds: feeds.clone(),
             metrics,
-            checkpoint_every,
+            checkpoint_interval: checkpoint_every,
             is_durable: !options.state_is_scratch,
             closing,
         };
@@ -178,10 +186,11 @@ impl Coordinator {
         let address = listener.local_addr()?;
         // Propose directly rather than through the context, which would hang on a stopped log. Startup must report the
         // error.
-        context.log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the durable log")?;
+        context.log.propose(ClusterLogEntry::LeaderStarted { now: now() }).await.context("write to the Raft log")?;
         let triggers = Arc::new(TriggerManager::new(context.clone(), options.background.clone()));
         let leader_tasks = start_leading(&context, &options, Arc::clone(&triggers), feeds, inbox).await?;
         let tasks = leader_tasks.each_ref().map(JoinHandle::abort_handle);
+        // Start the admin port and the gRPC server.
         let (stop, stop_signal) = oneshot::channel();
         let (health, health_service) = CoordinatorHealth::start().await;
         let pages = CoordinatorPages { context: context.clone(), readiness: health.readiness() };
@@ -236,7 +245,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns a function that reports the number of accepted blocks, which shows whether work is progressing.
+    /// Returns a function that reports the number of partial results accepted from workers, which grows while jobs make
+    /// progress.
     pub fn progress(&self) -> impl Fn() -> u64 + Send + Sync + use<> {
         let metrics = self.context.metrics.clone();
         move || metrics.accepted_blocks()
@@ -247,7 +257,7 @@ impl Coordinator {
     /// New requests are rejected, and the streams of watchers and workers end. Unfinished jobs remain in the log and
     /// resume at the next start.
     pub async fn stop(self) -> anyhow::Result<()> {
-        self.health.set_not_serving("it is stopping").await;
+        self.health.set_not_serving("the coordinator is stopping").await;
         // The server may already have stopped and logged the reason.
         let _ = self.stop.send(());
         for task in &self.tasks {
@@ -282,7 +292,7 @@ async fn start_leading(
         term,
     );
     let (driver_commands, driver_inbox) = mpsc::unbounded_channel();
-    context.events.send(LoopInput::Drivers(driver_commands));
+    context.events.send(LoopInput::SetDriverChannel(driver_commands));
     let ended_jobs = jobs.iter().filter(|(_, record)| record.has_ended()).map(|(job, _)| job.clone()).collect();
     let mut unfinished_jobs: Vec<_> = jobs.into_iter().filter(|(_, record)| !record.has_ended()).collect();
     let unfinished_ids: Vec<_> = unfinished_jobs.iter().map(|(job, _)| job.clone()).collect();
@@ -308,6 +318,7 @@ async fn start_leading(
         tokio::spawn(EventLoop::new(scheduler, feeds, heartbeat, options.reduce_scatter, context.metrics.clone()).run(inbox));
     let (context, supervisor) = (context.clone(), driver::supervise(context.clone(), driver_inbox));
     let background = options.background.clone();
+    // None of these futures completes during normal operation, so the end of this task is treated as a failure.
     let drivers = tokio::spawn(async move {
         tokio::select! {
             () = supervisor => {}
@@ -329,6 +340,7 @@ async fn serve(
     stop_signal: oneshot::Receiver<()>,
     [mut event_loop, mut drivers]: [JoinHandle<()>; 2],
 ) -> Result<(), String> {
+    // Workers must report the same self-test hash to join, which ensures bit-for-bit identical results.
     let kernel_hash = sheaf_learn::kernels::self_test();
     let (log_failure, closing) = (context.log.wait_for_failure(), context.closing.clone());
     let workers = service::workers::WorkerServiceImpl {
@@ -349,7 +361,7 @@ async fn serve(
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     // Unauthenticated clients can call this service, and tokens and signing requests are small.
     let nodes = NodeServiceServer::new(nodes).max_decoding_message_size(MAX_NODE_MESSAGE_BYTES);
-    let server = connect::server()
+    let server = connect::server_builder()
         .layer(AuthLayer::new(authentication))
         .add_routes(query_task_routes)
         .add_service(workers)
@@ -364,14 +376,15 @@ async fn serve(
         // Check the stop signal first, so that the effects of a requested shutdown are not reported as failures.
         biased;
         // Both a message and a dropped sender mean stop.
-        _ = stop_signal => Ok("it is stopping"),
-        reason = log_failure => Err(format!("the durable log stopped: {reason}")),
+        _ = stop_signal => Ok("the coordinator is stopping"),
+        reason = log_failure => Err(format!("the Raft log stopped: {reason}")),
         _ = &mut event_loop => Err("the event loop ended".to_owned()),
         _ = &mut drivers => Err("the drivers' supervisor ended".to_owned()),
         server_result = &mut server => {
             return Err(server_result.map_or_else(|e| sheaf_records::error::format_error_chain(&e), |()| "the server ended".to_owned()));
         }
     };
+    // Shut down. Both variants of `outcome` hold the reason that the health check reports.
     health.set_not_serving(outcome.as_deref().unwrap_or_else(String::as_str)).await;
     closing.cancel();
     // Stop the drivers and the event loop first. Otherwise they would mistake the process's exit for store errors.

@@ -1,7 +1,12 @@
 //! Stage aggregator: the coordinator's side of a distributed algorithm, on one thread per stage.
 //!
-//! The thread merges the accepted partials and updates the algorithm's state when a step is complete. This keeps
+//! An algorithm runs in steps. In each step, workers compute partial results (partials) for their shards of the rows.
+//! The thread merges the accepted partials, updates the algorithm's state and announces the next step. This keeps
 //! computation out of the event loop.
+//!
+//! In a *reduce-scatter* step, also called an exchange, the workers merge the partials among themselves, and the thread
+//! only gathers one result per partition. A stage may also consist of one-off tasks, such as writing files, whose
+//! outputs are merged in a single step.
 
 mod fallback;
 mod merging;
@@ -13,7 +18,7 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use sheaf_cluster::id::{StageId, Step};
 use sheaf_learn::algorithm::{AlgorithmProgress, ProgressMetric};
-use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ExchangePlan, OwnerTask};
+use sheaf_learn::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask};
 use sheaf_learn::program::{DistributedProgram, ProgramState, broadcast_variables_from};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::stage_spec::StageSpecification;
@@ -51,18 +56,19 @@ pub struct StageAggregator {
     commands: mpsc::Sender<AggregatorCommand>,
 }
 
-/// A command to a stage's aggregator thread. An [`ExchangeOffer`] describes the cluster for the next step.
+/// A command to a stage's aggregator thread. An [`ExchangeResources`] describes the workers that are available for a
+/// reduce-scatter in the next step.
 pub(crate) enum AggregatorCommand {
-    /// The event loop knows the stage, so the first step may be announced.
-    Begin(ExchangeOffer),
-    /// The accepted partial of some shards.
+    /// The event loop has registered the stage, so the first step may be announced.
+    Begin(ExchangeResources),
+    /// Merges the accepted partial of a range of shards.
     Merge(Range<u32>, Option<Bytes>),
-    /// The accepted result of a partition.
+    /// Stores the accepted result of one partition of a reduce-scatter step.
     Gather(u32, Bytes),
     /// Every partial or result of the step has arrived.
-    Complete(ExchangeOffer),
-    /// The reduce-scatter step was aborted.
-    Repeat(ExchangeOffer),
+    Complete(ExchangeResources),
+    /// The reduce-scatter step was aborted and must be run again.
+    Repeat(ExchangeResources),
 }
 
 impl StageAggregator {
@@ -70,7 +76,7 @@ impl StageAggregator {
     /// makes a checkpoint due.
     pub fn start(
         stage: StageId,
-        task: &StageSpecification,
+        specification: &StageSpecification,
         shards: u32,
         resume: ResumePoint,
         schedule: Option<Arc<CheckpointSchedule>>,
@@ -78,8 +84,8 @@ impl StageAggregator {
         events: LoopHandle,
     ) -> Result<Self, ExecutionError> {
         let (commands, inbox) = mpsc::channel();
-        let program: Option<Arc<dyn DistributedProgram>> = match task {
-            StageSpecification::Steps { program, .. } => Some(program.build()?.into()),
+        let program: Option<Arc<dyn DistributedProgram>> = match specification {
+            StageSpecification::Algorithm { algorithm: program, .. } => Some(program.build()?.into()),
             _ => None,
         };
         let mut thread = AggregatorThread {
@@ -90,15 +96,15 @@ impl StageAggregator {
             announced_variables: 0,
             completed_steps: resume.step,
             aborted_steps: 0,
-            results: None,
+            partition_results: None,
             fallback: ExchangeFallback::default(),
-            schedule,
+            checkpoint_schedule: schedule,
             events,
         };
         let run = move || {
-            let task = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
-            let result =
-                std::panic::catch_unwind(task).unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
+            let specification = std::panic::AssertUnwindSafe(|| thread.run(resume.state, &inbox));
+            let result = std::panic::catch_unwind(specification)
+                .unwrap_or_else(|_| Err(ExecutionError::internal("the stage's thread panicked")));
             if let Err(error) = result {
                 thread.events.send(LoopInput::StageFailed { stage: thread.stage.clone(), error });
             }
@@ -125,17 +131,19 @@ struct AggregatorThread {
     announced_variables: usize,
     /// The number of completed steps.
     completed_steps: u64,
-    /// The number of aborted steps. Workers know each attempt by a step number of its own.
+    /// The number of aborted steps. Each attempt at a step is announced to workers under a new step number.
     aborted_steps: u64,
     merger: StepMerger,
     /// The results by partition, during a reduce-scatter step.
-    results: Option<Vec<Option<Bytes>>>,
+    partition_results: Option<Vec<Option<Bytes>>>,
     fallback: ExchangeFallback,
-    schedule: Option<Arc<CheckpointSchedule>>,
+    checkpoint_schedule: Option<Arc<CheckpointSchedule>>,
     events: LoopHandle,
 }
 
 impl AggregatorThread {
+    /// Restores or initializes the algorithm's state, and then handles commands until the stage finishes or all handles
+    /// are dropped.
     fn run(
         &mut self,
         checkpoint_state: Option<Vec<u8>>,
@@ -151,8 +159,8 @@ impl AggregatorThread {
                 AggregatorCommand::Begin(offer) => self.announce(offer, None)?,
                 AggregatorCommand::Merge(shards, value) => self.merger.insert(shards, value)?,
                 AggregatorCommand::Gather(partition, result) => {
-                    let slot = self.results.as_mut().and_then(|results| results.get_mut(partition as usize));
-                    *slot.ok_or_else(|| ExecutionError::internal(format!("the step has no partition {partition}")))? =
+                    let result_entry = self.partition_results.as_mut().and_then(|results| results.get_mut(partition as usize));
+                    *result_entry.ok_or_else(|| ExecutionError::internal(format!("the step has no partition {partition}")))? =
                         Some(result);
                 }
                 AggregatorCommand::Complete(offer) => {
@@ -176,7 +184,7 @@ impl AggregatorThread {
     /// due.
     ///
     /// `report` is present if a step has just been completed.
-    fn announce(&mut self, offer: ExchangeOffer, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
+    fn announce(&mut self, offer: ExchangeResources, report: Option<Vec<ProgressMetric>>) -> Result<(), ExecutionError> {
         let (mut step_input, mut new_variables, mut state, mut plan) = (Vec::new(), Vec::new(), None, None);
         if let (Some(program), Some(program_state)) = (self.program.as_deref(), &mut self.state) {
             if let Some(reduce_scatter) = program.as_reduce_scatter() {
@@ -184,27 +192,27 @@ impl AggregatorThread {
             }
             step_input = program.step_input(program_state)?;
             new_variables = broadcast_variables_from(program, program_state, self.announced_variables)?;
-            if report.is_some() && self.schedule.as_ref().is_some_and(|schedule| schedule.claim_if_due()) {
+            if report.is_some() && self.checkpoint_schedule.as_ref().is_some_and(|schedule| schedule.claim_if_due()) {
                 state = Some(program.save(program_state)?);
             }
         }
         self.announced_variables += new_variables.len();
-        self.results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
+        self.partition_results = plan.as_ref().map(|plan| vec![None; plan.tasks.len()]);
         let add_key =
             |task: OwnerTask| OwnerTask { request: KeyedPayload::new(task.request), needs_partials: task.needs_partials };
         let add_keys = |plan: ExchangePlan| ExchangePlan {
             routing: Bytes::from(plan.routing),
             tasks: plan.tasks.into_iter().map(|task| task.map(add_key)).collect(),
         };
-        // Workers can relay payloads to each other by content key only if the cluster offers an exchange.
+        // Workers can relay payloads to each other by content key only if some of them are available for an exchange.
         let can_relay = offer.workers > 0;
-        let broadcast = |bytes: Vec<u8>| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
+        let to_payload = |bytes: Vec<u8>| if can_relay { KeyedPayload::new(bytes) } else { KeyedPayload::without_key(bytes) };
         self.events.send(LoopInput::StepReady(Box::new(ReadyStep {
             stage: self.stage.clone(),
             step: Step(self.completed_steps + self.aborted_steps),
             completed_steps: self.completed_steps,
-            step_input: broadcast(step_input),
-            broadcast_variables: new_variables.into_iter().map(broadcast).collect(),
+            step_input: to_payload(step_input),
+            broadcast_variables: new_variables.into_iter().map(to_payload).collect(),
             exchange: plan.map(add_keys),
             state,
             report,
@@ -213,7 +221,7 @@ impl AggregatorThread {
     }
 
     /// Updates the state with the merged result of a step. Returns `true` if the stage is finished.
-    fn update(&mut self, offer: ExchangeOffer) -> Result<bool, ExecutionError> {
+    fn update(&mut self, offer: ExchangeResources) -> Result<bool, ExecutionError> {
         // A stage of one-off tasks has no algorithm, and finishes after a single step.
         let (Some(program), Some(state)) = (self.program.clone(), &mut self.state) else {
             let outputs = match self.merger.take_total()? {
@@ -224,7 +232,7 @@ impl AggregatorThread {
             self.events.send(LoopInput::StageDone { stage: self.stage.clone(), output, report: Vec::new() });
             return Ok(true);
         };
-        let progress = match (self.results.take(), program.as_reduce_scatter()) {
+        let progress = match (self.partition_results.take(), program.as_reduce_scatter()) {
             (Some(results), Some(reduce_scatter)) => {
                 reduce_scatter.gather_results(state, &results.iter().map(Option::as_deref).collect::<Vec<_>>())?
             }

@@ -79,7 +79,9 @@ impl CheckpointSchedule {
 
 #[derive(Debug)]
 struct ScheduleState {
+    /// The time at which the last checkpoint write finished.
     last_saved: Instant,
+    /// The time at which the last step ended.
     last_step: Instant,
     is_writing: bool,
 }

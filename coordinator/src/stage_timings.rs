@@ -1,7 +1,10 @@
 //! Stage timings, per worker and per step.
 //!
-//! Workers report their own read, compute and merge times. The coordinator times each step with a [`StepClock`] and
-//! derives from both the idle time of each worker, its own overhead, and which worker was the straggler.
+//! A stage is one part of a job and runs in steps. In each step, workers process their shards of the rows and send back
+//! *blocks*, the merged partial results (partials) of several shards.
+//!
+//! Workers report their own read, compute and merge times. The coordinator times each step with a [`StepClock`]. From
+//! the two it derives the idle time of each worker, its own overhead, and which worker was the straggler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,7 +24,8 @@ pub struct StageTimings {
     /// The sum over all steps.
     pub steps: StepTotals,
     /// By worker id, the total time that other workers waited for it in steps where it was the slowest, in nanoseconds.
-    pub waited_for: BTreeMap<u64, u64>,
+    #[serde(rename = "waited_for")]
+    pub straggler_delay_ns: BTreeMap<u64, u64>,
 }
 
 /// The timings and counters of one worker in a stage.
@@ -108,8 +112,8 @@ impl StageTimings {
         for (worker, worker_timings) in &other.workers {
             self.workers.entry(*worker).or_default().add(worker_timings);
         }
-        for (worker, ns) in &other.waited_for {
-            *self.waited_for.entry(*worker).or_default() += ns;
+        for (worker, ns) in &other.straggler_delay_ns {
+            *self.straggler_delay_ns.entry(*worker).or_default() += ns;
         }
     }
 
@@ -134,8 +138,8 @@ impl StageTimings {
         worker_timings.bytes_sent += bytes;
     }
 
-    /// Counts the result of a partition that was accepted from a worker.
-    pub fn count_result(&mut self, worker: u64, bytes: u64) {
+    /// Records the size of a reduce-scatter partition result that was accepted from a worker.
+    pub fn record_partition_result(&mut self, worker: u64, bytes: u64) {
         self.workers.entry(worker).or_default().bytes_sent += bytes;
     }
 
@@ -165,16 +169,8 @@ pub struct StepClock {
 impl StepClock {
     /// Starts the clock when the step input is ready.
     pub fn begin(now: Instant) -> Self {
-        let (assigned_at, busy, lost) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self {
-            started_at: now,
-            broadcast_ended_at: None,
-            completed_at: None,
-            assigned_at,
-            busy_ns: busy,
-            fetch_ns: 0,
-            lost_workers: lost,
-        }
+        let (assigned_at, busy_ns, lost_workers) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        Self { started_at: now, broadcast_ended_at: None, completed_at: None, assigned_at, busy_ns, fetch_ns: 0, lost_workers }
     }
 
     /// Records that a worker was assigned shards in this step.
@@ -208,24 +204,26 @@ impl StepClock {
     pub fn end(self, now: Instant, timings: &mut StageTimings) -> Option<EndedStep> {
         let completed_at = self.completed_at?;
         let mut idle_ns = BTreeMap::new();
+        // The time from the start of the step until the last partial arrived.
         let collect_ns = nanos_between(completed_at, self.started_at);
         let max_busy_ns = self.busy_ns.values().copied().max().unwrap_or(0);
         let mut straggler_delay_ns = 0;
+        // A worker was idle whenever it was not busy between its assignment and the completion of the step.
         for (worker, assignment_time) in self.assigned_at.iter().filter(|(worker, _)| !self.lost_workers.contains(worker)) {
-            let busy = self.busy_ns.get(worker).copied().unwrap_or(0);
+            let busy_ns = self.busy_ns.get(worker).copied().unwrap_or(0);
             let worker_timings = timings.workers.entry(*worker).or_default();
-            let wait_ns = nanos_between(completed_at, *assignment_time).saturating_sub(busy);
+            let wait_ns = nanos_between(completed_at, *assignment_time).saturating_sub(busy_ns);
             idle_ns.insert(*worker, wait_ns);
             worker_timings.wait_ns += wait_ns;
             worker_timings.steps += 1;
             // Cap the wait at the time since this worker's assignment: a worker that joined late was not waiting before
             // then.
-            straggler_delay_ns += max_busy_ns.saturating_sub(busy).min(nanos_between(completed_at, *assignment_time));
+            straggler_delay_ns += max_busy_ns.saturating_sub(busy_ns).min(nanos_between(completed_at, *assignment_time));
         }
         // Attribute the delay to the busiest worker. The lowest worker id breaks ties.
-        let slowest = self.busy_ns.iter().max_by_key(|(worker, busy)| (**busy, std::cmp::Reverse(**worker)));
+        let slowest = self.busy_ns.iter().max_by_key(|(worker, busy_ns)| (**busy_ns, std::cmp::Reverse(**worker)));
         if let (Some((worker, _)), true) = (slowest, straggler_delay_ns > 0) {
-            *timings.waited_for.entry(*worker).or_default() += straggler_delay_ns;
+            *timings.straggler_delay_ns.entry(*worker).or_default() += straggler_delay_ns;
         }
         let broadcast_ns = self.broadcast_ended_at.map_or(0, |sent| nanos_between(sent, self.started_at)) + self.fetch_ns;
         let compute_ns = max_busy_ns.min(collect_ns);
@@ -271,7 +269,7 @@ fn nanos_between(later: Instant, earlier: Instant) -> u64 {
 mod tests {
     use super::*;
 
-    fn spent(compute_ns: u64) -> v1::Spent {
+    fn worker_times(compute_ns: u64) -> v1::Spent {
         v1::Spent { read_ns: 10, compute_ns, merge_ns: 5, rows: 100, bytes_read: 1000, fetch_ns: 3 }
     }
 
@@ -282,46 +280,46 @@ mod tests {
     #[test]
     fn step_time_is_broken_down_and_straggler_is_identified() {
         let start = Instant::now();
-        let mut account = StageTimings::default();
+        let mut timings = StageTimings::default();
         let mut clock = StepClock::begin(start);
         for worker in [1, 2, 3] {
             clock.record_assignment(worker, at(start, 2));
         }
         clock.record_broadcast_end(at(start, 4));
         for (worker, compute) in [(1, 85), (2, 485)] {
-            clock.record_worker_times(worker, &spent(compute));
-            account.record_worker_times(worker, &spent(compute), true);
-            account.record_block(worker, 4, 100);
+            clock.record_worker_times(worker, &worker_times(compute));
+            timings.record_worker_times(worker, &worker_times(compute), /* is_first_step */ true);
+            timings.record_block(worker, 4, 100);
         }
         clock.record_worker_loss(3);
         clock.record_completion(at(start, 602));
-        let step = clock.end(at(start, 652), &mut account);
+        let step = clock.end(at(start, 652), &mut timings);
         let expected =
             StepTotals { count: 1, wall_ns: 652, broadcast_ns: 7, compute_ns: 500, update_ns: 50, overhead_ns: 602 - 500 - 7 };
         assert_eq!(step, Some(EndedStep { totals: expected, idle_ns: BTreeMap::from([(1, 500), (2, 100)]) }));
-        assert_eq!(account.workers[&1].wait_ns, 600 - 100);
-        assert_eq!(account.workers[&2].wait_ns, 600 - 500);
-        assert!(!account.workers.contains_key(&3));
-        assert_eq!(account.waited_for, BTreeMap::from([(2, 400)]));
-        assert_eq!((account.rows, account.count_contributors()), (200, 2));
+        assert_eq!(timings.workers[&1].wait_ns, 600 - 100);
+        assert_eq!(timings.workers[&2].wait_ns, 600 - 500);
+        assert!(!timings.workers.contains_key(&3));
+        assert_eq!(timings.straggler_delay_ns, BTreeMap::from([(2, 400)]));
+        assert_eq!((timings.rows, timings.count_contributors()), (200, 2));
         assert_eq!(step.map(|s| s.totals.non_compute_time()), Some(Duration::from_nanos(152)));
     }
 
     #[test]
     fn a_step_that_never_completed_is_not_counted() {
         let start = Instant::now();
-        let mut account = StageTimings::default();
-        assert_eq!(StepClock::begin(start).end(at(start, 9), &mut account), None);
-        assert_eq!(account, StageTimings::default());
+        let mut timings = StageTimings::default();
+        assert_eq!(StepClock::begin(start).end(at(start, 9), &mut timings), None);
+        assert_eq!(timings, StageTimings::default());
     }
 
     #[test]
     fn stage_timings_can_be_summed() {
-        let mut one = StageTimings { wall_ns: 5, ..StageTimings::default() };
-        one.record_worker_times(1, &spent(1), true);
-        one.waited_for.insert(1, 4);
-        let mut sum = one.clone();
-        sum.add(&one);
-        assert_eq!((sum.wall_ns, sum.rows, sum.workers[&1].busy_ns(), sum.waited_for[&1]), (10, 200, 32, 8));
+        let mut single_stage = StageTimings { wall_ns: 5, ..StageTimings::default() };
+        single_stage.record_worker_times(1, &worker_times(1), /* is_first_step */ true);
+        single_stage.straggler_delay_ns.insert(1, 4);
+        let mut sum = single_stage.clone();
+        sum.add(&single_stage);
+        assert_eq!((sum.wall_ns, sum.rows, sum.workers[&1].busy_ns(), sum.straggler_delay_ns[&1]), (10, 200, 32, 8));
     }
 }

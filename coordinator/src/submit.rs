@@ -1,10 +1,13 @@
-//! Job submission: validates a request, writes it to the log once per idempotency key, and queues it.
+//! Job submission: validates a request, writes it to the Raft log once per idempotency key, and queues it.
+//!
+//! Submission also fixes the job's current time (`now_ns`) and the model versions that it refers to, so that a retry
+//! sees the same values.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::{JobId, Millis};
+use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_proto::v1;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use tokio::sync::{Mutex, MutexGuard, oneshot};
@@ -15,7 +18,7 @@ use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::crash;
 use crate::event_loop::LoopInput;
 use crate::validate::{PinnedModels, ValidatedRequest, validate};
-use crate::wire::{internal_status, unavailable_status, wire_error};
+use crate::wire::{internal_status, job_error_to_proto, unavailable_status};
 
 /// The number of lock stripes, which bounds how many requests are validated concurrently.
 const LOCK_STRIPES: usize = 16;
@@ -29,6 +32,7 @@ const MAX_NAMESPACE_BYTES: usize = 63;
 pub struct SubmitLocks([Mutex<()>; LOCK_STRIPES]);
 
 impl SubmitLocks {
+    /// Locks the stripe that `key` hashes to.
     async fn lock_key(&self, key: &str) -> MutexGuard<'_, ()> {
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
@@ -68,7 +72,7 @@ impl SubmitOptions {
 
     /// Returns the job that was already submitted with this key, if any.
     pub async fn find_existing_job(&self, context: &CoordinatorContext) -> Result<Option<JobId>, ExecutionError> {
-        context.read(|jobs| jobs.0.keys.get(&self.key).cloned()).await
+        context.read(|jobs| jobs.0.jobs_by_key.get(&self.key).cloned()).await
     }
 }
 
@@ -85,7 +89,8 @@ pub struct SubmitOutcome {
     pub estimate: Option<v1::JobEstimate>,
 }
 
-/// Accepts a job request, or returns its validation errors. A time that is already pinned in `spec` is kept.
+/// Accepts a job request, or returns its validation errors. If `spec` already fixes the job's current time, as for a
+/// retry, that time is kept.
 pub async fn submit(
     context: &CoordinatorContext,
     locks: &SubmitLocks,
@@ -101,10 +106,10 @@ pub async fn submit(
     let spec = match validate_request(context, spec, accepted_at).await {
         Ok(spec) => spec,
         Err(error) if error.kind == ExecutionErrorKind::Internal => return Err(internal_status(error)),
-        Err(error) => return Ok(SubmitOutcome { errors: wire_errors(error), ..SubmitOutcome::default() }),
+        Err(error) => return Ok(SubmitOutcome { errors: validation_errors_to_proto(error), ..SubmitOutcome::default() }),
     };
-    let hash = context.documents.put(&spec).await.map_err(internal_status)?;
-    let (job, is_new) = enqueue(context, hash, options, accepted_at).await.map_err(internal_status)?;
+    let spec_hash = context.documents.put(&spec).await.map_err(internal_status)?;
+    let (job, is_new) = enqueue(context, spec_hash, options, accepted_at).await.map_err(internal_status)?;
     Ok(SubmitOutcome { job: job.0, is_new, errors: Vec::new(), estimate: Some((&spec.estimate).into()) })
 }
 
@@ -116,12 +121,13 @@ async fn find_duplicate(
 ) -> Result<Option<SubmitOutcome>, Status> {
     let owned_key = key.to_owned();
     let lookup = context.log.read(move |jobs| {
-        let job = jobs.0.keys.get(&owned_key)?;
+        let job = jobs.0.jobs_by_key.get(&owned_key)?;
         Some((job.clone(), jobs.0.jobs.get(job)?.spec.clone()))
     });
-    let Some((job, hash)) = lookup.await.map_err(unavailable_status)? else { return Ok(None) };
-    let existing_spec: AcceptedJobSpec = context.documents.get(&hash).await.map_err(internal_status)?;
-    // Pin the new request to the original time first, so that a later submission time does not count as a difference.
+    let Some((job, spec_hash)) = lookup.await.map_err(unavailable_status)? else { return Ok(None) };
+    let existing_spec: AcceptedJobSpec = context.documents.get(&spec_hash).await.map_err(internal_status)?;
+    // Give the new request the original job's current time first, so that a later submission time does not count as a
+    // difference.
     if !spec.request.clone().with_now(existing_spec.now_ns).is_resubmission_of(&existing_spec.request)
         || spec.retry_of != existing_spec.retry_of
     {
@@ -134,41 +140,36 @@ async fn find_duplicate(
     Ok(Some(SubmitOutcome { job: job.0, is_new: false, errors: Vec::new(), estimate: Some((&existing_spec.estimate).into()) }))
 }
 
-/// Pins the request's time and validates the request against the data.
+/// Fixes the job's current time and validates the request against the data.
 async fn validate_request(
     context: &CoordinatorContext,
     spec: AcceptedJobSpec,
     accepted_at: Millis,
 ) -> Result<AcceptedJobSpec, ExecutionError> {
-    // A time of 0 means that none has been pinned yet.
+    // A time of 0 means that none has been fixed yet.
     let now_ns = if spec.now_ns == 0 { accepted_at.0 as i64 * 1_000_000 } else { spec.now_ns };
     let request = spec.request.with_now(now_ns);
     let pinned_models = PinnedModels { existing_model: spec.existing, warm_start_model: spec.warm_start_model };
-    let ValidatedRequest {
-        data_fingerprint: data,
-        mut estimate,
-        existing_model: existing,
-        warm_start_model: earlier,
-        scoring_fingerprint: scored,
-    } = validate(context, &request, pinned_models, now_ns).await?;
+    let ValidatedRequest { data_fingerprint, mut estimate, existing_model: existing, warm_start_model, scoring_fingerprint } =
+        validate(context, &request, pinned_models, now_ns).await?;
     let workers = list_workers(context).await.map_err(|status| ExecutionError::internal(status.message()))?;
     estimate.workers = workers.len() as u32;
     estimate.memory_bytes = workers.iter().map(|worker| worker.memory_bytes).sum();
     Ok(AcceptedJobSpec {
         request,
         now_ns,
-        data_fingerprint: data,
+        data_fingerprint,
         existing,
-        warm_start_model: earlier,
-        scoring_fingerprint: scored,
+        warm_start_model,
+        scoring_fingerprint,
         estimate,
         retry_of: spec.retry_of,
         cause: spec.cause,
     })
 }
 
-/// Writes the job to the log and queues it. `spec` is the document hash of its specification. Returns the job id and
-/// whether the job is new.
+/// Writes the job to the Raft log and queues it. `spec` is the document hash of its specification. Returns the job id
+/// and whether the job is new.
 async fn enqueue(
     context: &CoordinatorContext,
     spec: String,
@@ -177,7 +178,8 @@ async fn enqueue(
 ) -> Result<(JobId, bool), ExecutionError> {
     let SubmitOptions { key, namespace, priority, deadline_ms } = options;
     let job = JobId(ulid::Ulid::new().to_string());
-    context.write_gc_roots(&job, vec![spec.clone()], false).await?;
+    // Protect the specification from garbage collection before the log refers to it.
+    context.write_gc_roots(&job, vec![spec.clone()], /* ended */ false).await?;
     let deadline = deadline_ms.map(|ms| accepted_at.plus(Millis(ms)));
     let key = Some(key);
     let entry =
@@ -185,23 +187,25 @@ async fn enqueue(
     let context = context.clone();
     // Use a separate task, so that a client disconnect cannot leave a job logged but not queued.
     let accept_task = tokio::spawn(async move {
-        let LogEntryReply::Submitted { job, is_new: fresh } = context.propose(entry).await? else {
+        let LogEntryReply::Submitted { job, is_new } = context.propose(entry).await? else {
             return Err(ExecutionError::internal("the log returned an unexpected reply to a job submission"));
         };
-        crash::point("after-submit-logged");
-        if fresh {
+        // Fault injection point for recovery tests.
+        crash::crash_point("after-submit-logged");
+        if is_new {
             let queued = SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted: accepted_at };
             context.events.send(LoopInput::Event(queued));
         }
-        Ok((job, fresh))
+        Ok((job, is_new))
     });
     accept_task.await.map_err(|e| ExecutionError::internal(format!("the task that accepts the job failed: {e}")))?
 }
 
-fn wire_errors(error: ExecutionError) -> Vec<v1::JobError> {
+/// Converts a validation failure to its list of job errors, or to a single error without a path if it has no list.
+fn validation_errors_to_proto(error: ExecutionError) -> Vec<v1::JobError> {
     match error.errors.is_empty() {
         true => vec![v1::JobError { path: String::new(), message: error.message, hint: String::new() }],
-        false => error.errors.iter().map(wire_error).collect(),
+        false => error.errors.iter().map(job_error_to_proto).collect(),
     }
 }
 

@@ -1,14 +1,18 @@
 //! Job validation: checks the whole job against the data before anything runs, so that mistakes fail fast.
 //!
-//! As many errors as possible are reported together.
+//! [`validate`] runs when a job is submitted, and [`plan_job`] serves `sheaf plan`. As many errors as possible are
+//! reported together, each with its path in the job file.
+//!
+//! The *prepared* rows are the result of the job's `prepare` query. They are divided into *shards*, fixed ranges of
+//! rows whose boundaries are the same on every cluster (hence "canonical").
 
 pub mod baseline;
 mod evaluation;
 mod existing_model;
 pub mod monitor;
+pub mod output_sections;
 mod outputs;
 mod search;
-pub mod sections;
 mod warm_start;
 
 use arrow_schema::SchemaRef;
@@ -25,7 +29,7 @@ use sheaf_records::documents::DocumentStore;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::{ExistingModelJob, JobRequest, ModelId, PredictRequest};
 use sheaf_records::registry::ModelRegistry;
-use sheaf_score::watcher::DriftMonitor;
+use sheaf_score::drift_monitor::DriftMonitor;
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
@@ -76,16 +80,18 @@ pub struct ValidatedJobPlan {
     pub sql: String,
     /// Every prepared column, with its role and the reason why it is or is not used.
     pub columns: Vec<ColumnUse>,
-    /// Rows before filters.
+    /// The number of rows before filters are applied.
     pub rows: u64,
-    /// Load units (row groups).
-    pub units: u32,
+    /// The number of load units, the Parquet row groups that a worker reads and decodes at once.
+    #[serde(rename = "units")]
+    pub load_units: u32,
     /// The number of canonical shards, as far as it is known before filters are applied.
     pub shards: u32,
-    /// Estimate of the encoded training data in all workers, bytes.
+    /// The estimated size of the encoded training data on all workers together, in bytes.
     pub memory_bytes: u64,
-    /// Fingerprint of the pinned data.
-    pub data: String,
+    /// The fingerprint of the input data, which covers the versions of the files that the job reads.
+    #[serde(rename = "data")]
+    pub data_fingerprint: String,
     /// Warnings from planning.
     pub warnings: Vec<String>,
     /// The existing model that the job refers to.
@@ -124,16 +130,16 @@ pub async fn validate(
                 let job: &Job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
                 context.plans.insert(job.clone(), dataset_plan);
             }
-            let (units, shards) = (u64::from(plan.units), u64::from(plan.shards));
+            let (units, shards) = (u64::from(plan.load_units), u64::from(plan.shards));
             let estimate = JobSizeEstimate {
                 rows: plan.rows,
-                units,
+                row_groups: units,
                 shards,
                 encoded_bytes: plan.memory_bytes,
                 ..JobSizeEstimate::default()
             };
             Ok(ValidatedRequest {
-                data_fingerprint: plan.data,
+                data_fingerprint: plan.data_fingerprint,
                 estimate,
                 existing_model: plan.existing_model,
                 warm_start_model: plan.warm_start_model,
@@ -149,6 +155,7 @@ pub async fn plan_job(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -
     plan_with_pinned_models(sources, job, PinnedModels::default(), now_ns).await
 }
 
+/// Plans the job according to its kind (existing model, warm start or plain training), and then checks its outputs.
 async fn plan_with_pinned_models(
     sources: &ValidationSources<'_>,
     job: &Job,
@@ -156,8 +163,12 @@ async fn plan_with_pinned_models(
     now_ns: i64,
 ) -> Result<ValidatedJobPlan, ExecutionError> {
     let plan = match (&job.model, job.warm_start()) {
-        (Some(reference), _) => existing_model::plan_with(sources, job, reference, pinned.existing_model, now_ns).await,
-        (None, Some(reference)) => warm_start::plan_with(sources, job, reference, pinned.warm_start_model, now_ns).await,
+        (Some(reference), _) => {
+            existing_model::plan_with_existing_model(sources, job, reference, pinned.existing_model, now_ns).await
+        }
+        (None, Some(reference)) => {
+            warm_start::plan_with_warm_start(sources, job, reference, pinned.warm_start_model, now_ns).await
+        }
         (None, None) => plan_training(sources, job, now_ns).await,
     }?;
     outputs::check(sources, job, &plan, now_ns).await?;
@@ -168,7 +179,7 @@ async fn plan_with_pinned_models(
 async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) -> Result<ValidatedJobPlan, ExecutionError> {
     let stores = sources.stores;
     let mut errors = static_errors(job);
-    errors.extend(sections::check_output_directories(stores, job).await);
+    errors.extend(output_sections::check_output_directories(stores, job).await);
     let dataset_plan = match plan(job, stores, now_ns).await {
         Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
@@ -177,7 +188,7 @@ async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) 
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(check_errors(stores, job, &dataset_plan, now_ns).await?);
+    errors.extend(validate_data_checks(stores, job, &dataset_plan, now_ns).await?);
     let fitter = match PipelineFitter::new(job, &dataset_plan.schema) {
         Ok(fitter) if errors.is_empty() => fitter,
         Ok(_) => return Err(ExecutionError::job(errors)),
@@ -191,18 +202,20 @@ async fn plan_training(sources: &ValidationSources<'_>, job: &Job, now_ns: i64) 
         evaluation::check(sources, job, task_of(train), &dataset_plan).await?;
         monitor::check(job, task_of(train), &dataset_plan)?;
     }
-    let columns = fitter.roles();
+    let columns = fitter.column_uses();
     monitor::check_drift_columns(job, &columns)?;
     let scoring_plan = match &job.predict {
-        Some(section) => Some(sections::plan_scored(stores, job, section, &dataset_plan, &columns, now_ns).await?),
+        Some(section) => {
+            Some(output_sections::plan_scoring_after_training(stores, job, section, &dataset_plan, &columns, now_ns).await?)
+        }
         None => None,
     };
     let plan = describe_plan(job, &dataset_plan, columns, scoring_plan);
     Ok(ValidatedJobPlan { dataset_plan: Some(dataset_plan), ..plan })
 }
 
-/// Returns the errors in the job's checks, including checks on other tables.
-async fn check_errors(
+/// Returns the errors in the job's `checks` section (its data quality checks), including checks on other tables.
+async fn validate_data_checks(
     stores: &StoreRegistry,
     job: &Job,
     dataset_plan: &DatasetPlan,
@@ -213,9 +226,10 @@ async fn check_errors(
     let check_context = checks::CheckContext { prepared_schema: &dataset_plan.schema, cutoff_dates: &[now_ns, 0] };
     for group in checks::group_checks(job) {
         let path = group.job_path();
+        // A check on rows other than the prepared rows is planned as a generated job, to obtain its schema.
         let schema = match &group.source {
             checks::CheckSource::Prepared => dataset_plan.schema.clone(),
-            rows => match rows.to_job(job, &path, check_context) {
+            source => match source.to_job(job, &path, check_context) {
                 Ok(check_job) => match plan(&check_job, stores, now_ns).await {
                     Ok(dataset_plan) => dataset_plan.schema,
                     // The error's path refers to a generated job, so replace it with the path of the check.
@@ -244,11 +258,13 @@ fn check_features(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     learner_error.or_else(|| check_export(job, fitter)).or_else(|| reject_sparse_contributions(job, fitter))
 }
 
-/// Returns an error if the job asks for the contributions of trees over sparse features.
+/// Returns an error if the job requests feature contributions (SHAP values) from trees over sparse features.
 fn reject_sparse_contributions(job: &Job, fitter: &PipelineFitter) -> Option<JobError> {
     job.predict.as_ref()?.details.explain?;
     let learner = job.train.as_ref()?.algorithm.as_str();
-    let is_tree_learner = registry::ALGORITHMS.iter().any(|entry| entry.name == learner && entry.details.contains(&"leaves"));
+    // Tree learners are those that can output leaf indices.
+    let is_tree_learner =
+        registry::ALGORITHMS.iter().any(|entry| entry.name == learner && entry.extra_outputs.contains(&"leaves"));
     (is_tree_learner && fitter.unfitted_schema().is_sparse()).then(|| {
         JobError::at("predict.explain", "contributions are not available for trees over sparse features")
             .hint("remove `explain`, and use the model's importances instead")
@@ -279,7 +295,7 @@ fn describe_plan(
     let rows = dataset_plan.rows;
     let mut phases = vec!["plan"];
     match dataset_plan.required_pass {
-        RequiredPass::Nothing => phases.push("prepare (shards point into the files)"),
+        RequiredPass::NotNeeded => phases.push("prepare (shards point into the files)"),
         RequiredPass::Count => phases.push("prepare (counts what the filter keeps)"),
         RequiredPass::Materialize => phases.push("prepare (writes canonical shards)"),
         RequiredPass::Query => phases.push("prepare (runs the query on the workers and writes canonical shards)"),
@@ -289,14 +305,17 @@ fn describe_plan(
     phases.extend(job.write.prepared.as_ref().map(|_| "write prepared"));
     let split_needs_pass = matches!(job.split, Some(SplitSpec::Time(_) | SplitSpec::Random { strata: Some(_), .. }));
     phases.extend((split_needs_pass || (job.folds().is_some() && job.fold_group().is_some())).then_some("split"));
+    // A job that uses an existing model fits no features.
     phases.extend(job.model.is_none().then_some(["profile", "fit features"]).into_iter().flatten());
     phases.extend(job.tune.as_ref().map(|_| "tune"));
     phases.extend(job.write.features.as_ref().map(|_| "write features"));
     phases.extend(job.folds().filter(|_| job.tune.is_none()).map(|_| "cross-validate"));
     phases.extend(job.train.as_ref().map(|_| "train"));
+    // The `decide` phase fits the calibration and selects the decision threshold.
     phases.extend((job.evaluate.calibrate.is_some() || job.evaluate.threshold.is_some()).then_some("decide"));
     let is_evaluated = |train: &&TrainSpec| job.columns.target.is_some() || task_of(train) == PredictionTask::Cluster;
     phases.extend(job.train.as_ref().filter(is_evaluated).map(|_| "evaluate"));
+    // The `assess` phase runs the detailed model analysis.
     phases.extend(job.evaluate.needs_detailed_analysis().then_some("assess"));
     phases.extend(job.evaluate.explain.as_ref().map(|_| "explain"));
     phases.extend(job.train.as_ref().map(|_| "publish"));
@@ -308,11 +327,11 @@ fn describe_plan(
         sql: dataset_plan.explain.clone(),
         columns,
         rows,
-        units: dataset_plan.dataset.units(),
-        shards: dataset_plan.shards(),
+        load_units: dataset_plan.dataset.unit_count(),
+        shards: dataset_plan.shard_count(),
         // A rough estimate: 8 bytes per value, for the used columns plus two more values per row.
         memory_bytes: rows * (used_columns + 2) * 8,
-        data: dataset_plan.dataset.fingerprint(),
+        data_fingerprint: dataset_plan.dataset.fingerprint(),
         warnings,
         existing_model: None,
         warm_start_model: None,
@@ -398,7 +417,7 @@ fn check_early_stopping(job: &Job, train: &TrainSpec) -> Option<JobError> {
 /// Returns an error if an anomaly detector is to be evaluated or tuned without a target.
 fn check_anomaly_target(job: &Job, train: &TrainSpec) -> Option<JobError> {
     let is_anomaly = task_of(train) == PredictionTask::Anomaly;
-    // Any setting in `evaluate` other than `segments` requests an evaluation.
+    // Any setting in `evaluate` other than the list of data splits (job-file key `segments`) requests an evaluation.
     let evaluate_settings = EvaluateSpec { splits: Vec::new(), ..job.evaluate.clone() };
     let needs_target = is_anomaly && (evaluate_settings != EvaluateSpec::default() || job.tune.is_some());
     let error = || JobError::at("evaluate", "evaluating anomaly scores requires a target");
@@ -445,6 +464,7 @@ pub fn task_of(train: &TrainSpec) -> PredictionTask {
     registry::task(&train.algorithm, &train.params).unwrap_or(PredictionTask::Regression)
 }
 
+/// Validates a request to score rows with an existing model.
 async fn validate_prediction(
     context: &CoordinatorContext,
     request: &PredictRequest,
@@ -457,14 +477,13 @@ async fn validate_prediction(
     let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
     let output_schema = output_rows.compile(dataset_plan.schema.clone(), &session).map_err(ExecutionError::from)?.schema();
     // Check that the output can be written before anything runs.
-    let target = request.target(String::new());
+    let target = request.output_target(String::new());
     target.check(&context.stores).await?;
-    // `true` means that the schema lists all output columns.
-    target.check_columns(&context.stores, output_schema, true).await?;
+    target.check_columns(&context.stores, output_schema, /* is_complete */ true).await?;
     let dataset = &dataset_plan.dataset;
-    let (units, shards) = (u64::from(dataset.units()), u64::from(dataset_plan.shards()));
+    let (units, shards) = (u64::from(dataset.unit_count()), u64::from(dataset_plan.shard_count()));
     // Scoring caches no encoded data, so its memory estimate is zero.
-    let estimate = JobSizeEstimate { rows: dataset_plan.rows, units, shards, ..JobSizeEstimate::default() };
+    let estimate = JobSizeEstimate { rows: dataset_plan.rows, row_groups: units, shards, ..JobSizeEstimate::default() };
     let data_fingerprint = dataset.fingerprint();
     context.plans.insert(Job::clone(&request.job), dataset_plan);
     Ok(ValidatedRequest { data_fingerprint, estimate, existing_model: None, warm_start_model: None, scoring_fingerprint: None })

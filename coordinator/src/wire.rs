@@ -1,7 +1,7 @@
 //! Conversions of job results and errors to the forms that clients receive.
 
 use serde_json::json;
-use sheaf_cluster::durable::FailKind;
+use sheaf_cluster::replicated_state::FailKind;
 use sheaf_job::JobError;
 use sheaf_proto::v1;
 use sheaf_records::error::ExecutionError;
@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::context::CoordinatorContext;
 
 /// Converts a failure kind to protobuf.
-pub fn wire_kind(kind: FailKind) -> v1::FailKind {
+pub fn fail_kind_to_proto(kind: FailKind) -> v1::FailKind {
     match kind {
         FailKind::Job => v1::FailKind::Job,
         FailKind::Input | FailKind::Data => v1::FailKind::Data,
@@ -22,7 +22,7 @@ pub fn wire_kind(kind: FailKind) -> v1::FailKind {
 }
 
 /// Converts a job error to protobuf.
-pub fn wire_error(error: &JobError) -> v1::JobError {
+pub fn job_error_to_proto(error: &JobError) -> v1::JobError {
     v1::JobError { path: error.path.clone(), message: error.message.clone(), hint: error.hint.clone().unwrap_or_default() }
 }
 

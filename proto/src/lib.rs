@@ -14,7 +14,8 @@ pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 /// The maximum size of a gRPC message, in both directions.
 pub const MAX_MESSAGE_BYTES: usize = 128 << 20;
 
-/// The size of the pieces in which large documents, step inputs and partials are transferred.
+/// The size of the pieces in which large payloads are transferred: documents, the inputs of training steps, and partial
+/// results.
 pub const PIECE_BYTES: usize = 32 << 20;
 
 #[cfg(test)]

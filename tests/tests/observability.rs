@@ -244,7 +244,7 @@ fn draining_processes_are_not_ready() {
     // Suspend the coordinator, so that the worker cannot finish draining immediately.
     processes.signal("coordinator", "-STOP");
     processes.signal("worker-1", "-TERM");
-    assert_draining(&admins[1], "it is draining");
+    assert_draining(&admins[1], "the worker is draining");
     processes.signal("coordinator", "-CONT");
     assert_eq!(processes.wait("worker-1"), Some(0));
 
@@ -258,7 +258,7 @@ fn draining_processes_are_not_ready() {
         assert_eq!(next_status().await, Some(ServingStatus::Serving as i32));
         processes.signal("coordinator", "-TERM");
         assert_eq!(next_status().await, Some(ServingStatus::NotServing as i32));
-        assert_draining(&admins[0], "it is stopping");
+        assert_draining(&admins[0], "the coordinator is stopping");
     });
     assert_eq!(processes.wait("coordinator"), Some(0));
 }

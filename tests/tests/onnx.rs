@@ -38,7 +38,7 @@ fn schema() -> EncodedSchema {
     let number = |name: &str, shift, scale| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift, scale } };
     let categorical = |name: &str, count: usize| {
         let names = (0..count).map(|i| format!("{name} {i}")).collect();
-        EncodedFeature { name: name.into(), kind: FeatureKind::Slots { names } }
+        EncodedFeature { name: name.into(), kind: FeatureKind::Categorical { names } }
     };
     let features = vec![
         number("a", 0.0, 1.0),

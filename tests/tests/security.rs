@@ -14,7 +14,7 @@ use sheaf_proto::v1::{EnrollNodeRequest, EnrollNodeResponse};
 use sheaf_records::exit::ExitReason;
 use sheaf_runtime::auth::{MethodAccess, PeerRole, find_access};
 use sheaf_runtime::connect::{
-    ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_to_join, join,
+    ClusterChannel, ClusterCredentials, ConnectError, ConnectionTarget, connect, connect_for_enrollment, join,
 };
 use sheaf_runtime::pki::{CertificateAuthority, JoinToken};
 use sheaf_runtime::secret::ClusterSecret;
@@ -51,7 +51,7 @@ async fn every_method_requires_a_certificate_with_its_role() {
         let channel = connect(&coordinator.target(*role, DAY)).await.unwrap();
         check_every_method(&channel, &[*role], role.name()).await;
     }
-    let anonymous = connect_to_join(&coordinator.address(), &coordinator.authority.fingerprint()).await.unwrap();
+    let anonymous = connect_for_enrollment(&coordinator.address(), &coordinator.authority.fingerprint()).await.unwrap();
     check_every_method(&anonymous, &[], "a peer without a certificate").await;
     coordinator.stop().await;
 }
@@ -72,7 +72,7 @@ async fn certificate_from_another_authority_is_rejected() {
             error.to_string().contains("the client certificate was not issued by the cluster's certificate authority"),
             "{error}"
         );
-        assert_eq!((error.exit(), error.is_retryable()), (ExitReason::Denied, false));
+        assert_eq!((error.exit_reason(), error.is_retryable()), (ExitReason::Denied, false));
         // Conversely, a client that only trusts the other CA rejects this cluster.
         files.ca = elsewhere.path().join("pki/ca.pem");
         let error = connect(&ConnectionTarget { address: coordinator.address(), credentials: ClusterCredentials::Tls(files) })
@@ -81,7 +81,7 @@ async fn certificate_from_another_authority_is_rejected() {
         assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
     }
     // Enrollment fails if the pinned fingerprint belongs to another CA.
-    let error = connect_to_join(&coordinator.address(), &other.fingerprint()).await.unwrap_err();
+    let error = connect_for_enrollment(&coordinator.address(), &other.fingerprint()).await.unwrap_err();
     assert!(matches!(error, ConnectError::Untrusted { .. }), "{error}");
     coordinator.stop().await;
 }
@@ -243,7 +243,7 @@ async fn enroll(
     request: Vec<u8>,
     name: &str,
 ) -> Result<EnrollNodeResponse, tonic::Status> {
-    let channel = connect_to_join(&coordinator.address(), &coordinator.authority.fingerprint()).await.unwrap();
+    let channel = connect_for_enrollment(&coordinator.address(), &coordinator.authority.fingerprint()).await.unwrap();
     let request = EnrollNodeRequest { token: token.to_owned(), request, name: name.to_owned() };
     NodeServiceClient::new(channel).enroll_node(request).await.map(tonic::Response::into_inner)
 }
@@ -260,7 +260,7 @@ fn request() -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn join_token_is_single_use_across_restarts() {
     let mut coordinator = SecuredCoordinator::tls().await;
-    let token = coordinator.authority.token(PeerRole::Worker, DAY).unwrap();
+    let token = coordinator.authority.issue_token(PeerRole::Worker, DAY).unwrap();
     // An invalid name does not use up the token.
     let wrong = enroll(&coordinator, token.expose(), request(), "two words").await.unwrap_err();
     assert_eq!(wrong.code(), Code::InvalidArgument, "{wrong}");
@@ -268,7 +268,7 @@ async fn join_token_is_single_use_across_restarts() {
     let response = enroll(&coordinator, token.expose(), first.clone(), "w1").await.unwrap();
     let certificate = coordinator.dir.path().join("issued.pem");
     std::fs::write(&certificate, &response.certificate).unwrap();
-    let leaf = CertificateInfo::read(&read_certificates(&certificate).unwrap()[0]).unwrap();
+    let leaf = CertificateInfo::parse(&read_certificates(&certificate).unwrap()[0]).unwrap();
     assert_eq!((leaf.name.as_str(), leaf.role, leaf.hosts.len()), ("w1", Some(PeerRole::Worker), 0));
     // The same node may repeat its request, in case the response was lost. Another node with the same token is
     // rejected.
@@ -288,7 +288,7 @@ async fn invalid_tokens_are_rejected_with_a_reason() {
     let coordinator = SecuredCoordinator::tls().await;
     let elsewhere = tempfile::tempdir().unwrap();
     let other = CertificateAuthority::init(&elsewhere.path().join("pki"), "other", DAY).unwrap();
-    let other_token = other.token(PeerRole::Worker, DAY).unwrap();
+    let other_token = other.issue_token(PeerRole::Worker, DAY).unwrap();
     let error = enroll(&coordinator, other_token.expose(), request(), "w").await.unwrap_err();
     assert!(error.message().contains("is for another cluster"), "{error}");
     // A real node fails even earlier, because the cluster's CA does not match the fingerprint in the token.
@@ -297,7 +297,7 @@ async fn invalid_tokens_are_rejected_with_a_reason() {
     let error = join(&coordinator.address(), &path, "w", &elsewhere.path().join("state")).await.unwrap_err();
     assert!(error.to_string().contains("is not trusted") && !error.is_retryable(), "{error}");
 
-    let brief = coordinator.authority.token(PeerRole::Worker, Duration::from_secs(1)).unwrap();
+    let brief = coordinator.authority.issue_token(PeerRole::Worker, Duration::from_secs(1)).unwrap();
     let began = Instant::now();
     while coordinator.authority.verify_token(brief.expose()).is_ok() {
         assert!(began.elapsed() < Duration::from_secs(20), "the token does not expire");
@@ -305,10 +305,11 @@ async fn invalid_tokens_are_rejected_with_a_reason() {
     }
     let error = enroll(&coordinator, brief.expose(), request(), "w").await.unwrap_err();
     assert!(error.message().contains("the join token expired") && error.message().contains("make a new one"), "{error}");
-    assert!(JoinToken::read("not a token").unwrap_err().to_string().contains("the complete output"));
-    let error = enroll(&coordinator, coordinator.authority.token(PeerRole::Worker, DAY).unwrap().expose(), b"junk".to_vec(), "w")
-        .await
-        .unwrap_err();
+    assert!(JoinToken::parse("not a token").unwrap_err().to_string().contains("the complete output"));
+    let error =
+        enroll(&coordinator, coordinator.authority.issue_token(PeerRole::Worker, DAY).unwrap().expose(), b"junk".to_vec(), "w")
+            .await
+            .unwrap_err();
     assert!(error.message().contains("malformed signing request"), "{error}");
     coordinator.stop().await;
 }
@@ -318,12 +319,12 @@ async fn certificate_renewal_keeps_the_connection_alive() {
     let lifetime = Duration::from_secs(12);
     let coordinator = SecuredCoordinator::tls_with(lifetime).await;
     let (token, state) = (coordinator.dir.path().join("token"), coordinator.dir.path().join("state"));
-    std::fs::write(&token, coordinator.authority.token(PeerRole::Worker, DAY).unwrap().expose()).unwrap();
+    std::fs::write(&token, coordinator.authority.issue_token(PeerRole::Worker, DAY).unwrap().expose()).unwrap();
     let target = join(&coordinator.address(), &token, "w1", &state).await.unwrap();
     // A restart reuses the valid certificate and needs no second token.
     let first = join(&coordinator.address(), &token, "w1", &state).await.unwrap();
     let ClusterCredentials::Tls(files) = &first.credentials else { panic!("no certificate") };
-    let end = || CertificateInfo::read(&read_certificates(&files.certificate).unwrap()[0]).unwrap().not_after;
+    let end = || CertificateInfo::parse(&read_certificates(&files.certificate).unwrap()[0]).unwrap().not_after;
     let (issued, channel) = (end(), connect(&target).await.unwrap());
     // Open a second connection with a copy of the certificate, which is not renewed.
     let copy = TlsFiles { key: coordinator.dir.path().join("copy.pem"), ..files.clone() };

@@ -93,10 +93,10 @@ impl LocalBackend {
             .unwrap();
         let mut local = LocalSqlSession::new(&stores, variant.partitions, variant.batch_rows, NOW_NS);
         for (name, files) in write_tables(folder.path(), variant.layout) {
-            runtime.block_on(local.table(name, &files)).unwrap();
+            runtime.block_on(local.add_table(name, &files)).unwrap();
         }
-        VIEWS.into_iter().for_each(|(name, sql)| local.view(name, sql));
-        params().into_iter().for_each(|(name, value)| local.param(&name, value));
+        VIEWS.into_iter().for_each(|(name, sql)| local.add_view(name, sql));
+        params().into_iter().for_each(|(name, value)| local.set_param(&name, value));
         Self { local, runtime, _folder: folder }
     }
 }

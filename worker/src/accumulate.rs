@@ -1,4 +1,5 @@
-//! Parallel accumulation of partials that can be added in any order, with one accumulator per thread and shard range.
+//! Parallel accumulation of partial results ("partials") that can be added in any order, such as integer histograms.
+//! There is one accumulator per thread and shard range.
 //!
 //! Each accumulator holds a memory reservation. When memory is scarce, fewer threads take part, but always at least
 //! one.
@@ -102,7 +103,7 @@ pub(crate) fn accumulate_ranges<T: Send>(
         add_to_total(&totals, accumulator, last_shard, &merge)
     };
     (0..rayon::current_num_threads()).into_par_iter().with_max_len(1).map(run_thread).collect::<Result<(), _>>()?;
-    let sums = totals.into_iter().map(|slot| slot.into_inner().unwrap_or_else(PoisonError::into_inner));
+    let sums = totals.into_iter().map(|total| total.into_inner().unwrap_or_else(PoisonError::into_inner));
     Ok((ranges.iter().cloned().zip(sums).collect(), rows.into_inner()))
 }
 
@@ -114,11 +115,11 @@ fn add_to_total<T>(
     shard: u32,
     merge: impl Fn(T, T) -> Result<T, ExecutionError>,
 ) -> Result<(), ShardFault> {
-    let (Some(slot), Some(value)) = (totals.get(accumulator.range_index), accumulator.sum) else { return Ok(()) };
+    let (Some(range_total), Some(value)) = (totals.get(accumulator.range_index), accumulator.sum) else { return Ok(()) };
     let mut accumulator = ReservedPartial { value, grant: accumulator.grant };
     loop {
         let other = {
-            let mut total = slot.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut total = range_total.lock().unwrap_or_else(PoisonError::into_inner);
             match total.take() {
                 Some(other) => other,
                 None => {
@@ -141,26 +142,26 @@ mod tests {
     fn measure_peak_concurrency(sums_that_fit: u64, bytes: u64) -> usize {
         let pool = rayon::ThreadPoolBuilder::new().num_threads(8).build().unwrap();
         let budget = MemoryBudget::new(sums_that_fit * bytes.max(1));
-        let (now, peak, gate) = (AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(()));
+        let (active_calls, peak, gate) = (AtomicUsize::new(0), AtomicUsize::new(0), Mutex::new(()));
         let add = |shard: u32, sum: &mut Option<u64>| {
-            peak.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+            peak.fetch_max(active_calls.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             // Make the admitted threads contend, so that their calls overlap.
             drop(gate.lock().unwrap());
             std::thread::yield_now();
             *sum = Some(sum.unwrap_or(0) + u64::from(shard));
-            now.fetch_sub(1, Ordering::SeqCst);
+            active_calls.fetch_sub(1, Ordering::SeqCst);
             Ok(2)
         };
         let ranges = [3..40, 40..41, 41..90];
         let memory = AccumulatorMemory::new(&budget, bytes);
-        let (found, rows) = pool.install(|| accumulate_ranges(&ranges, &memory, add, |a, b| Ok(a + b))).unwrap();
-        assert_eq!((rows, found.len()), (2 * 87, ranges.len()));
-        for (range, sum) in &found {
+        let (range_sums, rows) = pool.install(|| accumulate_ranges(&ranges, &memory, add, |a, b| Ok(a + b))).unwrap();
+        assert_eq!((rows, range_sums.len()), (2 * 87, ranges.len()));
+        for (range, sum) in &range_sums {
             assert_eq!(sum.as_ref().unwrap().value, range.clone().map(u64::from).sum::<u64>());
         }
         // The results hold their reservations until they are dropped.
         assert_eq!(budget.used(), ranges.len() as u64 * bytes);
-        drop(found);
+        drop(range_sums);
         assert_eq!(budget.used(), 0);
         peak.into_inner()
     }

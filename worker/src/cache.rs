@@ -1,7 +1,8 @@
 //! Shard cache: encoded shards in memory, under the worker's memory budget, with spilling to disk.
 //!
-//! The unit of caching is a *part* of a shard, such as one column or the target, so stages that use the same columns
-//! share them. Parts that do not fit are written to the spill directory and read back on each use.
+//! A shard is a fixed range of rows, and encoding converts it into the input columns of an algorithm. The unit of
+//! caching is a *part* of a shard, such as one column or the target, so stages that use the same columns share them.
+//! Parts that do not fit are written to the spill directory and read back on each use.
 //!
 //! The shards that are inserted first stay in memory. Training scans all shards repeatedly, so LRU eviction would
 //! always evict the shard that is needed next. Everything in the cache can be recomputed from the source data.
@@ -17,11 +18,11 @@ use sheaf_records::error::ExecutionError;
 use sheaf_runtime::memory::{MemoryBudget, MemoryGrant};
 
 use crate::heap::{HeapTrimmer, release_free_pages};
-use crate::parts::PartValues;
+use crate::shard_parts::PartValues;
 use crate::spill::{self, SpilledPart};
 use crate::state_file::StateDirectory;
 
-/// Identifies one part of an encoded view of a dataset.
+/// The cache key of one part, such as an encoded column. It covers everything that the part's values depend on.
 pub type PartKey = Arc<str>;
 
 /// The cache of encoded shards. Clones share the state.
@@ -132,6 +133,7 @@ impl Drop for PinnedShards {
     }
 }
 
+/// The values of one part for one shard, in memory or on disk.
 enum CacheEntry {
     Memory { values: PartValues, _grant: MemoryGrant },
     Spilled(SpilledPart),
@@ -207,8 +209,8 @@ impl ShardCache {
         guards
     }
 
-    /// Reserves cached memory for other data, evicting unused parts if necessary. Returns `None` if it still does not
-    /// fit.
+    /// Reserves memory from the cache's share of the budget for data that is held elsewhere, evicting unused parts if
+    /// necessary. Returns `None` if it still does not fit.
     pub fn reserve_with_eviction(&self, bytes: u64) -> Option<MemoryGrant> {
         self.reserve_all(&[bytes]).and_then(|mut grants| grants.pop())
     }
@@ -222,7 +224,8 @@ impl ShardCache {
                 values.into_iter().zip(grants).map(|(values, _grant)| CacheEntry::Memory { values, _grant }).collect()
             }
             None => {
-                // A step cannot run without its encoded shards, but it can recompute spilled state.
+                // If the write fails, delete spilled per-shard state to free disk space, and retry. A step cannot run
+                // without its encoded shards, but it can recompute that state.
                 let retry = |fault| if self.inner.state_directory.delete_all() { self.spill(shard, &values) } else { Err(fault) };
                 self.spill(shard, &values).or_else(retry)?.into_iter().map(CacheEntry::Spilled).collect()
             }
@@ -336,6 +339,7 @@ impl ShardCache {
         (self.inner.budget.used(), spilled_bytes + self.inner.state_directory.bytes())
     }
 
+    /// Writes parts of a shard to a new file in the spill directory.
     fn spill(&self, shard: u32, values: &[PartValues]) -> Result<Vec<SpilledPart>, ExecutionError> {
         // File names are never reused, so a file that is being read cannot be overwritten.
         let file_number = self.inner.next_file_number.fetch_add(1, Ordering::Relaxed);
@@ -389,10 +393,10 @@ mod tests {
             );
         }
         assert_eq!(cache.missing(&part_keys, 3..7), vec![(5, vec![0, 1]), (6, vec![0, 1])]);
-        // Another view shares one of the parts and lacks the other.
+        // Another stage shares one of the parts and lacks the other.
         let other_keys = keys(&["b", "c"]);
         assert_eq!(cache.missing(&other_keys, 0..1), vec![(0, vec![1])]);
-        let _used = cache.mark_in_use(&other_keys);
+        let _other_guard = cache.mark_in_use(&other_keys);
         drop(usage_guard);
         // Part `a` is now unused and is evicted to make room. The shared part `b` stays.
         insert(&cache, &keys(&["c"]), 0);
@@ -407,7 +411,7 @@ mod tests {
         let spill_dir = tempfile::tempdir().unwrap();
         let cache = ShardCache::new(MemoryBudget::new(BYTES * 2 * 4 / 3 + 4), spill_dir.path());
         let part_keys = keys(&["a", "b"]);
-        let _used = cache.mark_in_use(&part_keys);
+        let _usage_guard = cache.mark_in_use(&part_keys);
         insert(&cache, &part_keys, 0);
         insert(&cache, &part_keys, 1);
         assert_eq!(cache.sizes(), (BYTES * 2, BYTES * 2));

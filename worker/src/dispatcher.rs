@@ -1,4 +1,9 @@
-//! Command dispatch: executes the coordinator's commands during one session.
+//! Command dispatch: executes the coordinator's commands during one session (one connection to the coordinator).
+//!
+//! The coordinator opens a *stage*, which is a distributed algorithm or a set of independent tasks, and sends a
+//! `Compute` command for each of its steps. The worker responds with the *partials* (partial results) of its shards. In
+//! a reduce-scatter step, workers keep their partials, and a `Reduce` command tells a worker to merge one partition of
+//! them.
 //!
 //! When the session ends, all work in progress is canceled. The shard cache is retained for the next session.
 
@@ -23,19 +28,22 @@ use crate::error::ShardFault;
 use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
 use crate::file_pages::PageCache;
+use crate::iterative_stage::FetchedStepInput;
 use crate::push::{PushHeader, push_partials, push_result};
 use crate::resources::WorkerResources;
 use crate::stage::StageRunner;
-use crate::steps::FetchedStepInput;
 use crate::timing::elapsed_nanos;
 
 /// Tracks the open stages of a session and spawns a task for each command.
 pub(crate) struct CommandDispatcher {
+    /// The number that the coordinator assigned to this worker.
     worker: u64,
     client: CoordinatorClient,
+    /// The sender for reports on the control stream to the coordinator.
     reports: mpsc::Sender<v1::JoinClusterRequest>,
     resources: WorkerResources,
     exchange: Arc<WorkerExchange>,
+    /// The cached pages of input file lists, which stage specifications refer to.
     pages: Arc<PageCache>,
     stages: BTreeMap<StageId, Arc<OpenStage>>,
 }
@@ -54,9 +62,11 @@ struct OpenStage {
     /// The content hash of the stage specification.
     spec_hash: String,
     runner: OnceCell<Arc<StageRunner>>,
+    /// Canceled when the stage is closed.
     closed: tokio_util::sync::CancellationToken,
     /// The latest step for which a `Compute` command has arrived.
     latest_step: watch::Sender<u64>,
+    /// The partials of reduce-scatter steps, which other workers fetch.
     held_partials: Arc<HeldPartials>,
 }
 
@@ -91,8 +101,8 @@ struct ComputeRequest {
     step_input: Bytes,
     /// Whether the step input must be fetched separately.
     needs_fetch: bool,
-    /// The document key under which the step input is fetched through the relays. If it is empty, the input is fetched
-    /// by stage and step.
+    /// The key under which the step input is fetched through other workers that relay it. If the key is empty, the
+    /// input is fetched from the coordinator by stage and step.
     step_input_key: String,
     /// In a reduce-scatter step, tells the algorithm how to split its partials.
     routing: Option<Bytes>,
@@ -120,6 +130,8 @@ impl CommandDispatcher {
             Command::OpenStage(open) => {
                 let DecodedStage(stage) = open.stage.try_into()?;
                 let DecodedToken(token) = open.token.try_into()?;
+                // The protocol field `work` holds the hash of the stage specification. Its name is kept for
+                // compatibility.
                 let create_stage = || {
                     let (runner, closed, latest_step) = (OnceCell::new(), Default::default(), watch::Sender::new(0));
                     Arc::new(OpenStage {
@@ -138,6 +150,8 @@ impl CommandDispatcher {
                 let DecodedStage(stage) = compute.stage.try_into()?;
                 let DecodedToken(token) = compute.token.try_into()?;
                 let ranges = compute.ranges.iter().map(|r| r.start..r.end).collect();
+                // For compatibility, the protocol calls the step input `message` and the broadcast variables
+                // `chapters`.
                 let v1::Compute { step, message, fetch, message_key, routing, chapters, .. } = compute;
                 let request = ComputeRequest {
                     stage,
@@ -187,6 +201,7 @@ impl CommandDispatcher {
         Ok(())
     }
 
+    /// Spawns a task that opens the stage, preloads `ranges`, and reports the outcome.
     fn spawn_prepare(&self, stage: StageId, token: FencingToken, stage_state: Arc<OpenStage>, ranges: Vec<Range<u32>>) {
         let (context, span) = (self.task_context(), stage_span(self.worker, &stage));
         let closed = stage_state.closed.clone();
@@ -305,6 +320,7 @@ impl CommandContext {
         runner: &StageRunner,
     ) -> Result<FetchedStepInput, ExecutionError> {
         let missing = runner.missing_broadcasts(request.broadcast_count).await;
+        // Fetch the broadcast variables, which the protocol calls chapters. A response may hold only some of them.
         let (first_missing, mut fetched) = (missing.start, Vec::new());
         loop {
             let (from, to) = (first_missing + fetched.len() as u32, request.broadcast_count);
@@ -320,23 +336,23 @@ impl CommandContext {
                 )));
             }
             for (index, variable) in response.chapters.into_iter().enumerate() {
-                // A large variable is sent as a key and fetched through the relays.
+                // A large variable is sent as a key, and fetched through other workers that relay it.
                 fetched.push(match response.keys.get(index).filter(|key| !key.is_empty()) {
                     Some(key) => self.fetch_broadcast(key).await.map_err(|s| rpc_fault("fetch a broadcast variable", &s))?,
                     None => variable,
                 });
             }
         }
-        let mut message = std::mem::take(&mut request.step_input);
+        let mut step_input = std::mem::take(&mut request.step_input);
         if request.needs_fetch {
             let fetched = match request.step_input_key.as_str() {
                 "" => fetch::step_input(&self.client, &request.stage, request.step, self.resources.piece_bytes()).await,
                 key => self.fetch_broadcast(key).await,
             };
-            message = fetched.map_err(|s| rpc_fault("fetch the step input", &s))?;
+            step_input = fetched.map_err(|s| rpc_fault("fetch the step input", &s))?;
         }
         Ok(FetchedStepInput {
-            step_input: message,
+            step_input,
             broadcast_count: request.broadcast_count,
             first_broadcast_index: first_missing,
             fetched_broadcasts: fetched,
@@ -405,6 +421,7 @@ impl CommandContext {
 
     async fn report_failure(&self, stage: &StageId, token: FencingToken, shard: u32, fault: &ExecutionError) {
         let (kind, message) = (to_proto_kind(fault.kind).into(), fault.message.clone());
+        // The protocol field `own` is set if the failure may be specific to this worker.
         let report = v1::ShardFailed {
             stage: Some(stage.into()),
             token: Some(token.into()),
@@ -425,11 +442,11 @@ impl CommandContext {
 
 /// Returns `ranges` without `shard`.
 fn remove_shard(ranges: Vec<Range<u32>>, shard: u32) -> Vec<Range<u32>> {
-    let parts = |r: Range<u32>| match r.contains(&shard) {
+    let split_range = |r: Range<u32>| match r.contains(&shard) {
         true => [r.start..shard, shard + 1..r.end],
         false => [r.clone(), r.end..r.end],
     };
-    ranges.into_iter().flat_map(parts).filter(|r| !r.is_empty()).collect()
+    ranges.into_iter().flat_map(split_range).filter(|r| !r.is_empty()).collect()
 }
 
 fn to_proto_kind(kind: ExecutionErrorKind) -> v1::FailKind {
@@ -442,6 +459,7 @@ fn to_proto_kind(kind: ExecutionErrorKind) -> v1::FailKind {
     }
 }
 
+/// Converts a failed RPC into a retryable error.
 fn rpc_fault(action: &str, status: &tonic::Status) -> ExecutionError {
     retryable(format!("{action}: {}", status.message()))
 }

@@ -33,7 +33,7 @@ impl WorkerError {
     /// Returns the process exit code for this error.
     pub fn exit_reason(&self) -> ExitReason {
         match self {
-            Self::Connect(error) => error.exit(),
+            Self::Connect(error) => error.exit_reason(),
             Self::Denied(_) => ExitReason::Denied,
             Self::ReconnectTimeout { .. } => ExitReason::Unreachable,
             Self::Rejected(_) | Self::Orphan(_) => ExitReason::Failed,
@@ -50,6 +50,7 @@ pub struct ShardFault {
     pub fault: ExecutionError,
 }
 
+/// Returns an internal error after which the coordinator may retry the work.
 pub(crate) fn retryable(message: &str) -> ExecutionError {
     ExecutionError { retry: true, ..ExecutionError::internal(message) }
 }

@@ -1,4 +1,7 @@
 //! Chunked downloads from the coordinator, for values that may exceed the gRPC message size limit.
+//!
+//! A *document* is a value that is addressed by its content hash, such as a stage specification. A request selects a
+//! piece by its offset (`from`) and its maximum length (`most`).
 
 use bytes::{Bytes, BytesMut};
 use sheaf_cluster::id::StageId;
@@ -36,6 +39,7 @@ pub(crate) async fn step_input(
     piece_bytes: usize,
 ) -> Result<Bytes, Status> {
     fetch_all_pieces(piece_bytes, |piece| async move {
+        // The protocol calls the step input a message.
         let request = v1::FetchMessageRequest { stage: Some(stage.into()), step, piece: Some(piece) };
         let response = client.clone().fetch_message(request).await?.into_inner();
         Ok((response.message, response.size))
@@ -49,14 +53,14 @@ async fn fetch_all_pieces<F>(piece_bytes: usize, fetch_piece: impl Fn(v1::Piece)
 where
     F: Future<Output = Result<(Bytes, u64), Status>>,
 {
-    let piece = |from: usize| fetch_piece(v1::Piece { from: from as u64, most: piece_bytes as u64 });
-    let (first_piece, size) = piece(0).await?;
+    let fetch_from = |from: usize| fetch_piece(v1::Piece { from: from as u64, most: piece_bytes as u64 });
+    let (first_piece, size) = fetch_from(0).await?;
     if first_piece.len() as u64 >= size {
         return Ok(first_piece);
     }
     let mut buffer = BytesMut::from(first_piece);
     while (buffer.len() as u64) < size {
-        let (next_piece, _) = piece(buffer.len()).await?;
+        let (next_piece, _) = fetch_from(buffer.len()).await?;
         if next_piece.is_empty() {
             return Err(Status::data_loss(format!("received only {} of {size} bytes", buffer.len())));
         }

@@ -1,4 +1,7 @@
 //! Fetches and caches the paged file lists of large tables, so that the stages of a job fetch each page once.
+//!
+//! A long file list is not embedded in the stage specification. It is split into *pages*, and an *index* lists them.
+//! Both are fetched by content hash, so a worker loads only the pages that it needs.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::pages::{PageIndex, PageSource, StageDataset};
+use sheaf_dataflow::paged_file_list::{PageIndex, PageSource, StageDataset};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::stage_spec::StageSpecification;
 use sheaf_storage::error::DataError;

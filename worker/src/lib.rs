@@ -1,6 +1,8 @@
-//! The worker process. It joins a coordinator, encodes and caches the shards that are leased to it, and computes their
-//! partials (partial results) in each step. It also runs query tasks. All scheduling decisions are made by the
-//! coordinator.
+//! The worker process of a Sheaf cluster.
+//!
+//! A worker joins a coordinator, which leases (assigns) shards to it. A shard is a fixed range of rows. The worker
+//! encodes and caches its shards, and computes their *partials* (partial results, such as gradients) in each step of a
+//! distributed algorithm. It also runs query tasks. All scheduling decisions are made by the coordinator.
 
 mod accumulate;
 pub mod cache;
@@ -12,23 +14,23 @@ mod exchange;
 mod fetch;
 mod file_pages;
 mod heap;
+mod iterative_stage;
 pub mod metrics;
 mod options;
 mod owner_cache;
 mod partial_merge;
 mod partition_owner;
-pub mod parts;
 mod push;
 pub mod queries;
 pub mod reconnect;
 pub mod resources;
 pub mod session;
+pub mod shard_parts;
 mod shard_state;
 pub mod spill;
 mod split_partial;
 pub mod stage;
 mod state_file;
-mod steps;
 mod timing;
 mod value_batches;
 

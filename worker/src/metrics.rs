@@ -1,8 +1,14 @@
 //! Prometheus metrics of a worker, and its admin endpoints.
+//!
+//! In the help texts, a *partial* is the partial result of some shards in one step, and a *block* is a partial that
+//! covers an aligned subtree of the reduction tree.
+//!
+//! Metric names and labels are kept for compatibility: `answers` counts finished `Compute` commands, and the label
+//! `again` tells whether a failed shard may be retried.
 
 use std::sync::Arc;
 
-use sheaf_runtime::admin::{AdminPages, ReadinessState};
+use sheaf_runtime::admin::{AdminEndpoints, ReadinessState};
 use sheaf_runtime::memory::MemoryBudget;
 use sheaf_runtime::metrics::{CounterMetric, FixedLabelFamily, GaugeMetric, MetricsRegistry, SecondsCounter};
 
@@ -51,7 +57,7 @@ impl WorkerMetrics {
     pub fn new() -> Self {
         let mut registry = MetricsRegistry::new("worker");
         let inner = MetricHandles {
-            readiness: ReadinessState::new_not_ready("it has not joined a cluster yet"),
+            readiness: ReadinessState::new_not_ready("the worker has not joined a cluster yet"),
             connected: registry.gauge("connected", "1 while the worker is a member of a cluster"),
             joins: registry.counter("joins", "Times that the worker joined; each after the first is a reconnection"),
             cache_bytes: registry.gauge("cache_bytes", "Encoded shards in memory"),
@@ -163,7 +169,7 @@ pub struct WorkerAdminPages {
 }
 
 #[tonic::async_trait]
-impl AdminPages for WorkerAdminPages {
+impl AdminEndpoints for WorkerAdminPages {
     async fn metrics(&self) -> Result<String, String> {
         let (cached, spilled) = self.cache.sizes();
         let inner = &self.metrics.inner;
@@ -176,16 +182,16 @@ impl AdminPages for WorkerAdminPages {
         for (gauge, bytes) in gauges {
             gauge.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
-        inner.registry.text()
+        inner.registry.encode_text()
     }
 
-    async fn live(&self) -> Result<(), String> {
+    async fn check_liveness(&self) -> Result<(), String> {
         // This runs on the control runtime, so any response shows that the runtime is alive.
         Ok(())
     }
 
-    async fn ready(&self) -> Result<(), String> {
-        self.metrics.readiness().state()
+    async fn check_readiness(&self) -> Result<(), String> {
+        self.metrics.readiness().check()
     }
 }
 
@@ -200,14 +206,14 @@ mod tests {
         let budget = MemoryBudget::new(1 << 20);
         let cache = ShardCache::new(budget.clone(), spill_dir.path());
         let pages = WorkerAdminPages { metrics: metrics.clone(), cache, budget };
-        assert_eq!(pages.ready().await.unwrap_err(), "it has not joined a cluster yet");
+        assert_eq!(pages.check_readiness().await.unwrap_err(), "the worker has not joined a cluster yet");
         metrics.record_join();
         metrics.record_result(&ComputeResult { rows: 7, read_ns: 500_000_000, bytes_read: 9, ..ComputeResult::default() });
         metrics.record_push(2, 100);
         metrics.record_shard_failure(true);
-        assert_eq!(pages.ready().await, Ok(()));
-        metrics.record_disconnect("it is draining");
-        assert_eq!(pages.ready().await.unwrap_err(), "it is draining");
+        assert_eq!(pages.check_readiness().await, Ok(()));
+        metrics.record_disconnect("the worker is draining");
+        assert_eq!(pages.check_readiness().await.unwrap_err(), "the worker is draining");
         let text = pages.metrics().await.unwrap();
         for line in [
             "sheaf_rows_total 7",

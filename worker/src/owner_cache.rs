@@ -26,6 +26,8 @@ impl OwnerCaches {
         lock(&self.0).remove(&partition).map(|entry| entry.cache).unwrap_or_default()
     }
 
+    /// Stores the cache of a partition unless one of the same or a later step exists, and drops the caches of idle
+    /// partitions.
     pub(crate) fn put(&self, partition: u32, entry: PartitionCache) {
         let (mut caches, step) = (lock(&self.0), entry.last_step);
         caches.retain(|_, other| other.last_step + MAX_IDLE_STEPS > step);
@@ -35,6 +37,7 @@ impl OwnerCaches {
     }
 }
 
+/// The data that the algorithm keeps for one partition between steps, with its memory reservation.
 pub(crate) struct PartitionCache {
     pub(crate) last_step: u64,
     pub(crate) cache: ErasedOwnerCache,

@@ -1,4 +1,7 @@
-//! Streaming merge of per-shard partials along the reduction tree.
+//! Streaming merge of per-shard partial results ("partials") along the reduction tree.
+//!
+//! The reduction tree is a fixed binary tree over the shard numbers, which makes floating-point merges reproducible. A
+//! *block* is a complete, aligned subtree of it.
 //!
 //! With wide data, one partial can take megabytes. Partials are therefore merged while other shards are still being
 //! computed. At any time, there is only one per thread, plus those of the blocks that are waiting for their siblings.
@@ -54,6 +57,7 @@ pub(crate) fn compute_and_merge<T: Send>(
                 (block, value) = (parent, merge_optional(left, right, merge_pair).map_err(|fault| ShardFault { shard, fault })?);
             }
         };
+    // List the shards to compute, each with the index of its range.
     let mut shards: Vec<(usize, u32)> = Vec::new();
     for (range_index, range) in ranges.iter().enumerate() {
         let Some(active_shards) = active_shards else {
@@ -109,15 +113,15 @@ mod tests {
         // The parentheses in the result record the order of the merges.
         let merge = |a: String, b: String| Ok(format!("({a} {b})"));
         let leaf = |shard: u32| Ok(((!shard.is_multiple_of(7)).then(|| shard.to_string()), 2));
-        for fits in [0, 1, 1_000] {
-            let budget = MemoryBudget::new(fits * 100);
-            let found = pool
+        for partials_that_fit in [0, 1, 1_000] {
+            let budget = MemoryBudget::new(partials_that_fit * 100);
+            let merged = pool
                 .install(|| compute_and_merge(&ranges, None, 101, &AccumulatorMemory::new(&budget, 100), leaf, merge))
                 .unwrap();
-            assert_eq!(found.rows, 2 * 73);
+            assert_eq!(merged.rows, 2 * 73);
             // Only the remaining values hold a reservation.
-            let left = found.blocks.iter().filter(|(_, value)| value.is_some()).count() as u64;
-            assert_eq!(budget.used(), left * 100);
+            let remaining_count = merged.blocks.iter().filter(|(_, value)| value.is_some()).count() as u64;
+            assert_eq!(budget.used(), remaining_count * 100);
             let mut expected = Vec::new();
             for range in &ranges {
                 let mut merger = ReductionTreeMerger::new(101);
@@ -126,8 +130,8 @@ mod tests {
                 }
                 expected.extend(merger.into_blocks());
             }
-            let found = found.blocks.into_iter().map(|(block, sum)| (block, sum.map(|sum| sum.value)));
-            assert_eq!(found.collect::<Vec<_>>(), expected);
+            let merged = merged.blocks.into_iter().map(|(block, sum)| (block, sum.map(|sum| sum.value)));
+            assert_eq!(merged.collect::<Vec<_>>(), expected);
         }
     }
 
@@ -138,9 +142,10 @@ mod tests {
         let merge = |a: String, b: String| Ok(format!("({a} {b})"));
         for active in [vec![], vec![100], vec![0, 2, 3, 4, 17, 39, 40, 70, 99], (0..101).collect::<Vec<u32>>()] {
             let leaf = |shard: u32| Ok((active.contains(&shard).then(|| shard.to_string()), 1));
-            let run = |list: Option<&[u32]>| {
-                let found = compute_and_merge(&ranges, list, 101, &AccumulatorMemory::new(&budget, 0), leaf, merge).unwrap();
-                (found.blocks.into_iter().map(|(block, sum)| (block, sum.map(|sum| sum.value))).collect::<Vec<_>>(), found.rows)
+            let run = |active_shards: Option<&[u32]>| {
+                let merged =
+                    compute_and_merge(&ranges, active_shards, 101, &AccumulatorMemory::new(&budget, 0), leaf, merge).unwrap();
+                (merged.blocks.into_iter().map(|(block, sum)| (block, sum.map(|sum| sum.value))).collect::<Vec<_>>(), merged.rows)
             };
             let (blocks, visited) = run(Some(&active));
             assert_eq!(blocks, run(None).0);

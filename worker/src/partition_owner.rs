@@ -1,4 +1,9 @@
-//! The owner of a partition: fetches its piece of every accepted partial, merges the pieces, and reduces them to a result.
+//! The reduce side of a reduce-scatter step, in which workers merge large partial results ("partials") among
+//! themselves.
+//!
+//! Each *holder*, a worker that has computed partials, splits them into one piece per partition. The *owner* of a
+//! partition fetches its piece of every partial that the coordinator accepted, merges the pieces, and reduces them to a
+//! result for the coordinator.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,9 +20,9 @@ use tonic::Status;
 use crate::error::retryable;
 use crate::exchange::{HeldPartials, WorkerExchange};
 use crate::fetch;
+use crate::iterative_stage::IterativeStage;
 use crate::owner_cache::PartitionCache;
 use crate::resources::WorkerResources;
-use crate::steps::IterativeStage;
 
 /// The number of holders (workers that have computed partials) that an owner reads from concurrently.
 const CONCURRENT_HOLDERS: usize = 64;
@@ -112,7 +117,7 @@ impl WorkerExchange {
             }
         }
         if pieces.len() != ranges.len() {
-            return Err(Status::data_loss(format!("it sent {} of {} partials", pieces.len(), ranges.len())));
+            return Err(Status::data_loss(format!("the worker sent {} of {} partials", pieces.len(), ranges.len())));
         }
         Ok(ranges.into_iter().zip(pieces).collect())
     }
@@ -120,13 +125,16 @@ impl WorkerExchange {
 
 /// Returns the shards of each partial of a holder: one integer sum per range, or the blocks of the reduction tree that cover it.
 fn list_partials(holder: &v1::PartialHolder, stage: &IterativeStage) -> Vec<Range<u32>> {
-    let (ranges, shards) = (holder.ranges.iter().map(|range| range.start..range.end), stage.count_shards());
+    let (ranges, shard_count) = (holder.ranges.iter().map(|range| range.start..range.end), stage.count_shards());
     match stage.program().merge_strategy() {
         MergeStrategy::Sum => ranges.collect(),
-        MergeStrategy::Tree => ranges.flat_map(|range| covering_blocks(range, shards)).map(|block| block.range(shards)).collect(),
+        MergeStrategy::Tree => {
+            ranges.flat_map(|range| covering_blocks(range, shard_count)).map(|block| block.range(shard_count)).collect()
+        }
     }
 }
 
+/// Runs a task on the compute thread pool, and converts a panic into a retryable error.
 async fn run_on_pool<T: Send + 'static>(
     resources: &WorkerResources,
     task: impl FnOnce() -> Result<T, ExecutionError> + Send + 'static,

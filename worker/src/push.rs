@@ -1,4 +1,7 @@
-//! Upload of partials and partition results to the coordinator, on the data connection and in messages of bounded size.
+//! Uploads partial results ("partials") and the results of reduce-scatter partitions to the coordinator.
+//!
+//! Uploads use the data connection and messages of bounded size. A *block* is an aligned subtree of the reduction tree
+//! over the shards; the protocol uses `BlockValue` for every uploaded value.
 
 use std::ops::Range;
 
@@ -40,8 +43,8 @@ pub(crate) async fn push_partials(
         fetch_ns: result.fetch_ns,
     };
     // Hold the memory reservation until the last block is sent.
-    let ComputeResult { blocks, shard_count: shards, grant: _grant, .. } = result;
-    let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shards, value)).collect();
+    let ComputeResult { blocks, shard_count, grant: _grant, .. } = result;
+    let values = blocks.into_iter().map(|(range, value)| describe_partial(range, shard_count, value)).collect();
     send(client, header, values, Some(timings), resources).await
 }
 
@@ -57,6 +60,7 @@ pub(crate) async fn push_result(
     send(client, header, vec![value], None, resources).await
 }
 
+/// Sends values in batches, with `timings` attached to the first one.
 async fn send(
     client: &mut CoordinatorClient,
     header: &PushHeader,
@@ -109,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_labelled_as_a_block_only_if_it_is_one() {
+    fn a_range_is_labeled_as_a_block_only_if_it_is_one() {
         let labels = |range| describe_partial(range, 7, None);
         assert_eq!((labels(4..7).block, labels(4..7).range), (Some(v1::Block { level: 2, index: 1 }), None));
         assert_eq!((labels(3..7).block, labels(3..7).range), (None, Some(v1::ShardRange { start: 3, end: 7 })));

@@ -14,7 +14,7 @@ use sheaf_proto::v1::follow_queries_response::Signal;
 use sheaf_proto::v1::{FollowQueriesRequest, FollowQueriesResponse, LeaveQueriesRequest};
 use sheaf_query::{ExecutorOptions, QueryExecutor, QueryMemory, QueryWorker};
 use sheaf_runtime::auth::{AuthLayer, AuthMethod, PeerRole};
-use sheaf_runtime::connect::{self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen};
+use sheaf_runtime::connect::{self, ClusterChannel, ClusterCredentials, ClusterPeers, ConnectionTarget, check_listen_address};
 use sheaf_runtime::listen::accept;
 use sheaf_runtime::tls::ServerTls;
 use tokio::net::TcpListener;
@@ -67,7 +67,7 @@ impl WorkerQueryService {
             Some(listen) => listen,
             None => default_listen(&options.join)?,
         };
-        check_listen(listen, credentials)?;
+        check_listen_address(listen, credentials)?;
         let (auth, tls) = match credentials {
             ClusterCredentials::Secret(secret) => (AuthMethod::secret(secret), None),
             ClusterCredentials::Tls(files) => (AuthMethod::Certificate, Some(ServerTls::open(files.clone(), PeerRole::Worker)?)),
@@ -100,7 +100,7 @@ impl WorkerQueryService {
         let routes =
             executor.routes().add_service(resources.exchange.create_service(resources.metrics.clone(), resources.upload_bytes()));
         let server_task = async move {
-            let router = connect::server().layer(AuthLayer::new(auth)).add_routes(routes);
+            let router = connect::server_builder().layer(AuthLayer::new(auth)).add_routes(routes);
             if let Err(error) = router.serve_with_incoming(accept(listener, tls)).await {
                 warn!(%error, "the shuffle server stopped");
             }
@@ -131,7 +131,7 @@ impl WorkerQueryService {
             };
             self.lock_registration().name = None;
             // Just retry. The control stream decides whether the worker is still in the cluster.
-            debug!(why = reason, "disconnected from the query scheduler; retrying");
+            debug!(reason, "disconnected from the query scheduler; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
@@ -160,7 +160,7 @@ impl WorkerQueryService {
             Ok(_) => self.executor.drain_readers().await,
             // Without the coordinator, there is no point in finishing the tasks.
             Err(status) => {
-                debug!(why = status.message(), "cannot drain the query executor because the coordinator is unreachable")
+                debug!(reason = status.message(), "cannot drain the query executor because the coordinator is unreachable")
             }
         }
         debug!("no query needs this worker any more");
@@ -226,6 +226,8 @@ struct QueryMemoryShare {
 }
 
 impl QueryMemory for QueryMemoryShare {
+    /// Reserves the share of queries, halving the request until it fits. Returns the reserved bytes and a guard that
+    /// releases them.
     fn reserve_all(&self) -> (u64, Box<dyn Send + Sync>) {
         let mut request_bytes = (self.cache.budget().limit() / QUERY_MEMORY_DIVISOR).max(MIN_QUERY_MEMORY_BYTES);
         loop {

@@ -114,6 +114,7 @@ async fn run_reconnect_loop(
         let session_start = Instant::now();
         let outcome = run_session(options, resources, queries, &mut shutdown).await;
         resources.metrics.record_disconnect(outcome.not_ready_reason());
+        // Decide whether to exit or to reconnect.
         let (reason, joined) = match outcome {
             SessionOutcome::Drained => return Ok(WorkerExit::Drained),
             SessionOutcome::Stopped => return Ok(WorkerExit::Stopped),
@@ -166,9 +167,9 @@ impl CoordinatorOutage {
         let (outage_s, pause_ms) = (self.since.elapsed().as_secs(), delay.as_millis() as u64);
         if self.last_warning.is_none_or(|logged_at| logged_at.elapsed() >= WARNING_INTERVAL) {
             self.last_warning = Some(Instant::now());
-            warn!(why = reason, away_s = outage_s, pause_ms, "not connected to the coordinator; retrying");
+            warn!(reason, outage_s, pause_ms, "not connected to the coordinator; retrying");
         } else {
-            debug!(why = reason, away_s = outage_s, pause_ms, "not connected to the coordinator; retrying");
+            debug!(reason, outage_s, pause_ms, "not connected to the coordinator; retrying");
         }
     }
 }
@@ -196,6 +197,7 @@ fn exit_with_parent(parent: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns an error if `parent` is no longer the parent of this process.
 fn check_parent(parent: u32) -> anyhow::Result<()> {
     anyhow::ensure!(std::os::unix::process::parent_id() == parent, WorkerError::Orphan(parent));
     Ok(())

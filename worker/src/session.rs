@@ -10,7 +10,7 @@ use sheaf_learn::kernels::SimdLevel;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::worker_service_client::WorkerServiceClient;
 use sheaf_proto::v1::{self, join_cluster_request::Report, join_cluster_response::Command};
-use sheaf_runtime::connect::{ClusterChannel, ConnectError, connect_worker, connect_worker_data};
+use sheaf_runtime::connect::{ClusterChannel, ConnectError, connect_worker_control, connect_worker_data};
 use sheaf_runtime::shutdown::{ShutdownRequest, ShutdownSignal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -52,10 +52,10 @@ impl SessionOutcome {
     /// Returns the reason that the readiness endpoint reports.
     pub(crate) fn not_ready_reason(&self) -> &str {
         match self {
-            SessionOutcome::Drained => "it has left the cluster",
-            SessionOutcome::Stopped => "it is stopping",
-            SessionOutcome::Disconnected { .. } => "it has lost its coordinator and is reconnecting",
-            SessionOutcome::Rejected(_) => "the coordinator rejected it",
+            SessionOutcome::Drained => "the worker has left the cluster",
+            SessionOutcome::Stopped => "the worker is stopping",
+            SessionOutcome::Disconnected { .. } => "the worker has lost its coordinator and is reconnecting",
+            SessionOutcome::Rejected(_) => "the coordinator rejected the worker",
         }
     }
 }
@@ -89,6 +89,7 @@ type SessionConnections = (
     Streaming<v1::JoinClusterResponse>,
 );
 
+/// Opens the control and data connections, sends `Hello`, and opens the control stream.
 async fn join(
     options: &WorkerOptions,
     resources: &WorkerResources,
@@ -99,7 +100,7 @@ async fn join(
         true => disconnected(error.to_string()),
         false => SessionOutcome::Rejected(WorkerError::Connect(error)),
     };
-    let channel = connect_worker(&options.join).await.map_err(classify)?;
+    let channel = connect_worker_control(&options.join).await.map_err(classify)?;
     // A connection is driven by the runtime that opens it, so open the data connection on the network runtime.
     let target = options.join.clone();
     let data_connection =
@@ -131,6 +132,8 @@ fn classify_join_error(status: &Status) -> SessionOutcome {
     }
 }
 
+/// Builds the first message of a session. `kernels` is the result of the numeric self-test, and `level` names the SIMD
+/// instruction set.
 fn hello(options: &WorkerOptions, level: SimdLevel, peer_address: &str) -> v1::Hello {
     v1::Hello {
         build: env!("CARGO_PKG_VERSION").to_owned(),
@@ -198,7 +201,7 @@ impl WorkerSession<'_> {
                     }
                     info!(timeout_s = self.options.drain_timeout.as_secs(), "draining: accepting no new leases and finishing work in progress");
                     deadline = Some(Instant::now() + self.options.drain_timeout);
-                    self.resources.metrics.readiness().set_not_ready("it is draining");
+                    self.resources.metrics.readiness().set_not_ready("the worker is draining");
                     self.start_query_drain();
                     if !is_released && self.reports.send(wrap_report(Report::Leaving(v1::Leaving {}))).await.is_err() {
                         return SessionOutcome::Drained;

@@ -66,12 +66,15 @@ struct StateTable {
     clock: u64,
 }
 
+/// The state of one shard, in memory, on disk, or both.
 #[derive(Default)]
 struct StateEntry {
     resident: Option<(ErasedShardState, MemoryGrant)>,
     /// Outdated while the state is resident, but kept so that a later spill need not write the constant sections again.
     file: Option<StateFile>,
+    /// The value of [`StateTable::clock`] at the last use of the state.
     last_use: u64,
+    /// The value of the clock at the use before that.
     previous_use: u64,
 }
 
@@ -223,7 +226,7 @@ impl StateContext<'_> {
                 self.metrics.record_state_write(written_bytes);
                 if SPILL_WARNING.is_due() {
                     warn!(
-                        folder = %directory.path().display(),
+                        directory = %directory.path().display(),
                         "the job's per-shard state does not fit in memory and is spilled to disk, which is slower; \
                          raise --memory or add workers"
                     );
@@ -240,7 +243,7 @@ impl StateContext<'_> {
     fn warn_about_disk(&self, error: &dyn Display) {
         if DISK_WARNING.is_due() {
             warn!(
-                folder = %self.cache.state_directory().path().display(),
+                directory = %self.cache.state_directory().path().display(),
                 %error,
                 "cannot use the spill directory for per-shard state, so it is recomputed, which is much slower; \
                  free disk space, choose another --spill directory or raise --memory"

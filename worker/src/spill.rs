@@ -1,7 +1,8 @@
 //! Spill files for encoded shards.
 //!
-//! Only this process reads a spill file, so it holds raw values in their in-memory layout. Their types, offsets and
-//! checksums stay in memory. The checksum of a part is verified whenever it is read.
+//! The shard cache writes the *parts* of a shard (its columns, target, weights and so on) here when they do not fit in
+//! memory. Only this process reads a spill file, so it holds raw values in their in-memory layout. Their types, offsets
+//! and checksums stay in memory. The checksum of a part is verified whenever it is read.
 
 use std::fs::File;
 use std::io::{BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
@@ -14,7 +15,7 @@ use sheaf_learn::shard::{EncodedColumn, ShardRowLayout, SharedSlice};
 use sheaf_records::error::ExecutionError;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::parts::PartValues;
+use crate::shard_parts::PartValues;
 
 /// A spill file that is deleted when dropped.
 #[derive(Debug)]
@@ -54,16 +55,27 @@ pub struct SpilledPart {
     checksum: u64,
 }
 
-/// The type and the element counts of a spilled part.
+/// The type and the element counts of a spilled part. The variants mirror those of [`PartValues`] and
+/// [`EncodedColumn`].
 #[derive(Debug, Clone)]
 enum PartLayout {
-    Frame(ShardRowLayout),
+    /// A row layout is small, so it stays in memory and nothing is written.
+    RowLayout(ShardRowLayout),
     F32(usize),
     F64(usize),
     Code(usize),
-    Sparse { offsets: usize, entries: usize },
-    Packed { offsets: usize, entries: usize },
-    Bytes { codes: usize, lengths: Vec<u32> },
+    Sparse {
+        offsets: usize,
+        entries: usize,
+    },
+    Packed {
+        offsets: usize,
+        entries: usize,
+    },
+    Bytes {
+        codes: usize,
+        lengths: Vec<u32>,
+    },
     Numbers(usize),
     Ids(usize),
 }
@@ -98,6 +110,7 @@ pub fn write(path: &Path, shard: u32, parts: &[PartValues]) -> Result<Vec<Spille
     let to_spill_error = |e: std::io::Error| {
         let directory = path.parent().unwrap_or(path).display();
         let help = "free disk space, or give the worker another --spill directory or more --memory";
+        // `own` marks the error as specific to this machine, so that another worker may succeed.
         ExecutionError {
             own: true,
             ..retryable_fault(format!("spill {bytes} bytes of shard {shard} to {directory}: {e}; {help}"))
@@ -120,6 +133,7 @@ pub fn write(path: &Path, shard: u32, parts: &[PartValues]) -> Result<Vec<Spille
     Ok(spilled_parts)
 }
 
+/// Writes the values of parts, and tracks the checksum and size of the current part.
 struct PartWriter {
     file: BufWriter<File>,
     hash: Xxh3,
@@ -129,7 +143,7 @@ struct PartWriter {
 impl PartWriter {
     fn write_part(&mut self, values: &PartValues) -> std::io::Result<PartLayout> {
         Ok(match values {
-            PartValues::Frame(frame) => PartLayout::Frame(frame.clone()),
+            PartValues::RowLayout(row_layout) => PartLayout::RowLayout(row_layout.clone()),
             PartValues::Column(EncodedColumn::F32(v)) => PartLayout::F32(self.write_slice(v)?),
             PartValues::Column(EncodedColumn::F64(v)) => PartLayout::F64(self.write_slice(v)?),
             PartValues::Column(EncodedColumn::Code(v)) => PartLayout::Code(self.write_slice(v)?),
@@ -156,6 +170,7 @@ impl PartWriter {
         })
     }
 
+    /// Writes the raw bytes of `values` and returns the number of elements.
     fn write_slice<T: ArrowNativeType>(&mut self, values: &[T]) -> std::io::Result<usize> {
         self.write_bytes(values.to_byte_slice())?;
         Ok(values.len())
@@ -168,6 +183,7 @@ impl PartWriter {
     }
 }
 
+/// Reads the values of one part and computes their checksum.
 struct PartReader {
     file: File,
     hash: Xxh3,
@@ -176,7 +192,7 @@ struct PartReader {
 impl PartReader {
     fn read_part(&mut self, layout: &PartLayout) -> std::io::Result<PartValues> {
         Ok(match layout {
-            PartLayout::Frame(frame) => PartValues::Frame(frame.clone()),
+            PartLayout::RowLayout(row_layout) => PartValues::RowLayout(row_layout.clone()),
             PartLayout::F32(n) => PartValues::Column(EncodedColumn::F32(self.read_vec(*n)?.into())),
             PartLayout::F64(n) => PartValues::Column(EncodedColumn::F64(self.read_vec(*n)?.into())),
             PartLayout::Code(n) => PartValues::Column(EncodedColumn::Code(self.read_vec(*n)?.into())),
@@ -220,7 +236,7 @@ mod tests {
 
     fn parts_of_every_type() -> Vec<PartValues> {
         vec![
-            PartValues::Frame(ShardRowLayout { split_rows: [2, 0, 1], folds: vec![1, 1] }),
+            PartValues::RowLayout(ShardRowLayout { split_rows: [2, 0, 1], folds: vec![1, 1] }),
             PartValues::Column(EncodedColumn::F32(vec![1.5, f32::NAN, -0.0].into())),
             PartValues::Column(EncodedColumn::F64(vec![f64::NAN, 0.1, f64::NEG_INFINITY].into())),
             PartValues::Column(EncodedColumn::Code(vec![0, u32::MAX, 7].into())),

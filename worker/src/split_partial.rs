@@ -9,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 #[derive(Debug)]
 pub struct SplitPartial {
     pub(crate) shards: Range<u32>,
-    /// Empty if the shards have no rows of interest.
+    /// The encoded piece of each partition, or `None` for an empty one. The list is empty if the shards contribute
+    /// nothing to the step.
     pub(crate) pieces: Vec<Option<Bytes>>,
 }
 

@@ -1,8 +1,13 @@
 //! Stage execution on a worker.
 //!
-//! A [`StageRunner`] compiles a stage specification. For an iterative stage, it loads the leased shards into the cache
-//! once and computes their partials in each step (see [`crate::steps`]). Other stages consist of one-off tasks, such as
-//! counting rows or writing files. No computation runs on the control runtime.
+//! A [`StageRunner`] compiles a stage specification. For an iterative stage, it loads the shards that are leased
+//! (assigned) to this worker into the cache once, and computes their *partials* (partial results) in each step (see
+//! [`IterativeStage`]). Other stages consist of one-off tasks, such as counting rows or writing files. No computation
+//! runs on the control runtime.
+//!
+//! A *load unit* is a Parquet row group, which is decoded once and divided into shards. A *chunk* is the range of
+//! shards of one task. A *block* is an aligned subtree of the reduction tree, along which partials are merged in a
+//! fixed order.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +18,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use sheaf_dataflow::microseconds;
 use sheaf_dataflow::output_rows::CompiledRows;
-use sheaf_dataflow::pages::StageDataset;
+use sheaf_dataflow::paged_file_list::StageDataset;
 use sheaf_dataflow::reader::ShardReader;
 use sheaf_dataflow::sink::materialize;
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger};
@@ -28,9 +33,9 @@ use crate::compute_result::ComputeResult;
 pub use crate::error::ShardFault;
 use crate::error::retryable;
 use crate::file_pages::StagePages;
-use crate::parts::split_into_parts;
+use crate::iterative_stage::{FetchedStepInput, IterativeStage, PartEncoder};
 use crate::resources::WorkerResources;
-use crate::steps::{FetchedStepInput, IterativeStage, PartEncoder};
+use crate::shard_parts::split_into_parts;
 use crate::timing::elapsed_nanos;
 
 /// Executes the commands of one stage.
@@ -45,14 +50,14 @@ pub struct StageRunner {
 
 enum StageKind {
     /// An iterative algorithm over encoded shards.
-    Steps(Arc<IterativeStage>),
+    Iterative(Arc<IterativeStage>),
     /// Counts the rows of each load unit.
-    Count(ShardReader),
+    CountRows(ShardReader),
     /// Checks whether microsecond precision suffices for some timestamp columns.
-    Times { reader: ShardReader, chunks: Vec<u32> },
-    /// Writes the prepared rows to the job's directory, in a single task.
-    Materialise { dataset: StageDataset, area: String },
-    /// Transforms each chunk of shards, and writes the rows if there is a destination.
+    CheckTimestampPrecision { reader: ShardReader, chunks: Vec<u32> },
+    /// Writes the prepared rows to the directory `area`, which belongs to the job, in a single task.
+    Materialize { dataset: StageDataset, area: String },
+    /// Transforms each chunk of shards, and writes the rows if there is a destination `to`.
     Write { reader: ShardReader, rows: CompiledRows, chunks: Vec<u32>, to: Option<ChunkDestination> },
 }
 
@@ -72,27 +77,27 @@ impl StageRunner {
             StageSpecification::Count { dataset } => {
                 let dataset = pages.attach(dataset)?;
                 (
-                    dataset.without_paged_files().units(),
-                    StageKind::Count(ShardReader::open(dataset, resources.stores.clone(), None).await?),
+                    dataset.without_paged_files().unit_count(),
+                    StageKind::CountRows(ShardReader::open(dataset, resources.stores.clone(), None).await?),
                 )
             }
-            StageSpecification::Times { dataset, columns, chunks } => {
+            StageSpecification::CheckTimestamps { dataset, columns, chunk_bounds: chunks } => {
                 let reader = ShardReader::open(pages.attach(dataset)?, resources.stores.clone(), Some(columns)).await?;
                 // `chunks` holds boundaries, so there is one task fewer than it has entries.
-                (chunks.len().saturating_sub(1) as u32, StageKind::Times { reader, chunks })
+                (chunks.len().saturating_sub(1) as u32, StageKind::CheckTimestampPrecision { reader, chunks })
             }
-            StageSpecification::Materialise { dataset, output_dir: area } => {
-                (1, StageKind::Materialise { dataset: pages.attach(dataset)?, area })
+            StageSpecification::Materialize { dataset, output_dir: area } => {
+                (1, StageKind::Materialize { dataset: pages.attach(dataset)?, area })
             }
-            StageSpecification::Steps { dataset, view, program } => {
+            StageSpecification::Algorithm { dataset, encoding: view, algorithm: program } => {
                 let program = sheaf_learn::registry::build_with_simd(&program, resources.instruction_set)?;
                 let dataset = pages.attach(dataset)?;
                 (
-                    dataset.without_paged_files().shards(),
-                    StageKind::Steps(Arc::new(IterativeStage::open(dataset, *view, program, &resources).await?)),
+                    dataset.without_paged_files().shard_count(),
+                    StageKind::Iterative(Arc::new(IterativeStage::open(dataset, *view, program, &resources).await?)),
                 )
             }
-            StageSpecification::Write { dataset, rows, chunks, output_dir: to } => {
+            StageSpecification::Write { dataset, rows, chunk_bounds: chunks, output_dir: to } => {
                 let (leaf_count, now_ns) = (chunks.len().saturating_sub(1) as u32, dataset.now_ns.unwrap_or_default());
                 // The worker applies its own store restrictions, whatever the coordinator requests.
                 let to = to.map(|to| ChunkDestination::open(&resources.stores, &to)).transpose()?;
@@ -108,7 +113,7 @@ impl StageRunner {
     /// Returns the indices of the first `count` broadcast variables that this worker does not have yet.
     pub async fn missing_broadcasts(&self, count: u32) -> Range<u32> {
         match &self.kind {
-            StageKind::Steps(stage) => stage.count_broadcasts().await..count,
+            StageKind::Iterative(stage) => stage.count_broadcasts().await..count,
             _ => count..count,
         }
     }
@@ -118,7 +123,7 @@ impl StageRunner {
         let _guard = self.compute_lock.lock().await;
         let mut result = ComputeResult { shard_count: self.leaf_count, ..ComputeResult::default() };
         match &self.kind {
-            StageKind::Steps(stage) => self.run_step(stage, ranges, input, &mut result).await?,
+            StageKind::Iterative(stage) => self.run_step(stage, ranges, input, &mut result).await?,
             _ => self.run_tasks(ranges, &mut result).await?,
         }
         let bytes: usize = result.blocks.iter().filter_map(|(_, value)| value.as_ref()).map(Vec::len).sum();
@@ -129,12 +134,12 @@ impl StageRunner {
 
     /// Returns the state of an iterative stage, or `None` for a stage of one-off tasks.
     pub(crate) fn iterative_stage(&self) -> Option<Arc<IterativeStage>> {
-        if let StageKind::Steps(stage) = &self.kind { Some(Arc::clone(stage)) } else { None }
+        if let StageKind::Iterative(stage) = &self.kind { Some(Arc::clone(stage)) } else { None }
     }
 
     /// Drops the per-shard state. Encoded shards stay in the cache for later stages.
     pub fn close(&self) {
-        if let StageKind::Steps(stage) = &self.kind {
+        if let StageKind::Iterative(stage) = &self.kind {
             stage.clear_state();
         }
     }
@@ -185,7 +190,7 @@ impl StageRunner {
     /// Reads and encodes the parts of the shards in `ranges` that are not cached. The work is split at load unit (row
     /// group) boundaries and runs in parallel.
     pub async fn prepare(self: &Arc<Self>, ranges: &[Range<u32>]) -> Result<(), ShardFault> {
-        let StageKind::Steps(stage) = &self.kind else { return Ok(()) };
+        let StageKind::Iterative(stage) = &self.kind else { return Ok(()) };
         let _guards = self.resources.cache.lock_missing_parts(&stage.keys, ranges).await;
         // Group the shards by their missing parts, because each combination needs its own encoder.
         let mut by_missing_parts: BTreeMap<Vec<usize>, Vec<u32>> = BTreeMap::new();
@@ -203,12 +208,12 @@ impl StageRunner {
             return Ok(());
         }
         let start = |(encoder, piece): (Arc<OnceCell<PartEncoder>>, Range<u32>)| {
-            let (runner, to_shard_fault) = (Arc::clone(self), piece.start);
+            let (runner, first_shard) = (Arc::clone(self), piece.start);
             let task = self.resources.io_runtime.spawn(async move { runner.load_shards(&encoder, piece).await });
             let task = AbortOnDropHandle::new(task);
             async move {
                 task.await.unwrap_or_else(|e| {
-                    Err(ShardFault { shard: to_shard_fault, fault: retryable(&format!("reading panicked: {e}")) })
+                    Err(ShardFault { shard: first_shard, fault: retryable(&format!("reading panicked: {e}")) })
                 })
             }
         };
@@ -220,13 +225,14 @@ impl StageRunner {
         Ok(())
     }
 
-    async fn load_shards(&self, encoder: &OnceCell<PartEncoder>, piece: Range<u32>) -> Result<(), ShardFault> {
+    /// Reads and encodes a contiguous range of shards, and inserts their parts into the cache.
+    async fn load_shards(&self, encoder: &OnceCell<PartEncoder>, shard_range: Range<u32>) -> Result<(), ShardFault> {
         let Some(PartEncoder { reader, view, parts, keys }) = encoder.get() else { return Ok(()) };
-        let mut shard = piece.start;
-        let to_range_fault = |fault| ShardFault { shard: piece.start, fault };
-        let bytes = reader.estimate_working_bytes(piece.clone()).await.map_err(|e| to_range_fault(e.into()))?;
+        let mut shard = shard_range.start;
+        let to_range_fault = |fault| ShardFault { shard: shard_range.start, fault };
+        let bytes = reader.estimate_working_bytes(shard_range.clone()).await.map_err(|e| to_range_fault(e.into()))?;
         let _grant = self.resources.cache.budget().reserve_working(bytes).await;
-        let mut stream = std::pin::pin!(reader.shards(piece.clone()));
+        let mut stream = std::pin::pin!(reader.shards(shard_range.clone()));
         while let Some(prepared) = stream.next().await {
             let to_shard_fault = |fault: ExecutionError| ShardFault { shard, fault };
             let prepared = prepared.map_err(|e| to_shard_fault(e.into()))?;
@@ -245,17 +251,17 @@ impl StageRunner {
         let mut running_tasks: FuturesUnordered<_> = FuturesUnordered::new();
         let mut pending_tasks = ranges.iter().cloned().flatten();
         let mut leaves: Vec<LeafResult<Vec<u8>>> = Vec::new();
-        let start = |task: u32| {
+        let start_task = |task: u32| {
             let runner = Arc::clone(self);
             let handle = AbortOnDropHandle::new(self.resources.io_runtime.spawn(async move { runner.run_task(task).await }));
             async move { (task, handle.await.unwrap_or_else(|e| Err(retryable(&format!("task {task} panicked: {e}"))))) }
         };
-        running_tasks.extend(pending_tasks.by_ref().take(self.resources.threads).map(start));
+        running_tasks.extend(pending_tasks.by_ref().take(self.resources.threads).map(start_task));
         while let Some((task, result)) = running_tasks.next().await {
-            let (output, (rows, tally)) = result.map_err(|fault| ShardFault { shard: task, fault })?;
+            let (output, (rows, drift_counts)) = result.map_err(|fault| ShardFault { shard: task, fault })?;
             stage_result.rows += rows;
-            leaves.push((task, Some(encode_outputs(&[TaskOutput { task, output, drift_counts: tally }]))));
-            running_tasks.extend(pending_tasks.next().map(start));
+            leaves.push((task, Some(encode_outputs(&[TaskOutput { task, output, drift_counts }]))));
+            running_tasks.extend(pending_tasks.next().map(start_task));
         }
         stage_result.read_ns = elapsed_nanos(start_time);
         let start_time = Instant::now();
@@ -269,18 +275,18 @@ impl StageRunner {
     /// Runs one task, and returns its output as JSON with statistics about the rows that it processed.
     async fn run_task(&self, task: u32) -> Result<(String, ChunkSummary), ExecutionError> {
         match &self.kind {
-            StageKind::Steps(_) => Err(ExecutionError::internal("an iterative stage has no one-off tasks")),
-            StageKind::Count(reader) => {
+            StageKind::Iterative(_) => Err(ExecutionError::internal("an iterative stage has no one-off tasks")),
+            StageKind::CountRows(reader) => {
                 let rows = reader.count_unit_rows(task).await?;
                 Ok((rows.to_string(), (rows, None)))
             }
-            StageKind::Times { reader, chunks } => {
+            StageKind::CheckTimestampPrecision { reader, chunks } => {
                 let shards = chunks[task as usize]..chunks[task as usize + 1];
                 let _grant =
                     self.resources.cache.budget().reserve_working(reader.estimate_working_bytes(shards.clone()).await?).await;
                 Ok((microseconds::is_lossless(reader, shards).await?.to_string(), (0, None)))
             }
-            StageKind::Materialise { dataset, area } => {
+            StageKind::Materialize { dataset, area } => {
                 let materialized = materialize(&dataset.load_with_all_files().await?, &self.resources.stores, area).await?;
                 let rows = materialized.rows();
                 Ok((serde_json::to_string(&materialized).map_err(ExecutionError::internal)?, (rows, None)))
@@ -288,14 +294,14 @@ impl StageRunner {
             StageKind::Write { reader, rows, chunks, to } => {
                 let shards = chunks[task as usize]..chunks[task as usize + 1];
                 // Reserve memory for the output as well: one row group and one batch.
-                let chunk_output = ROW_GROUP_BYTES.saturating_add(rows.batch_bytes());
-                let bytes = reader.estimate_working_bytes(shards.clone()).await?.saturating_add(chunk_output as u64);
+                let output_bytes = ROW_GROUP_BYTES.saturating_add(rows.batch_bytes());
+                let bytes = reader.estimate_working_bytes(shards.clone()).await?.saturating_add(output_bytes as u64);
                 let _grant = self.resources.cache.budget().reserve_working(bytes).await;
-                let (files, chunk_output) = match to {
+                let (files, summary) = match to {
                     Some(to) => write_chunk(reader, rows, shards, to, task).await?,
                     None => (Vec::new(), monitor_chunk(reader, rows, shards).await?),
                 };
-                Ok((serde_json::to_string(&files).map_err(ExecutionError::internal)?, chunk_output))
+                Ok((serde_json::to_string(&files).map_err(ExecutionError::internal)?, summary))
             }
         }
     }

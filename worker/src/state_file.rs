@@ -1,5 +1,8 @@
-//! Spill files of per-shard state. A file holds the checksummed sections of one shard and is updated in place: a save
-//! only writes the sections that changed or moved. The section table stays in memory.
+//! Spill files of per-shard state, which an algorithm keeps between steps, such as the bins and scores of trees.
+//!
+//! The algorithm serializes the state of a shard as a list of byte *sections*. A file holds the checksummed sections of
+//! one shard and is updated in place: a save only writes the sections that changed or moved. The section table stays in
+//! memory.
 
 use std::fs::File;
 use std::io;
@@ -25,6 +28,7 @@ const MAX_RESERVE_BYTES: u64 = 1 << 30;
 pub(crate) struct StateDirectory {
     path: PathBuf,
     next_file_number: AtomicU64,
+    /// The total size of the state files.
     bytes: AtomicU64,
 }
 

@@ -2,7 +2,8 @@
 
 use sheaf_proto::v1::BlockValue;
 
-/// Groups values into messages of about `max_bytes` bytes. A larger value is split across several messages of its own.
+/// Groups values into messages of about `max_bytes` bytes. A larger value is split across several messages of its own,
+/// in each of which `more` is the number of bytes still to come.
 pub(crate) fn batch_values(values: Vec<BlockValue>, max_bytes: usize) -> Vec<Vec<BlockValue>> {
     let mut messages: Vec<Vec<BlockValue>> = Vec::new();
     let mut free_bytes = 0;

@@ -44,7 +44,7 @@ pub struct ConnectArgs {
     pub context: Option<String>,
     /// Credentials.
     #[command(flatten)]
-    pub proof: CredentialArgs,
+    pub credentials: CredentialArgs,
 }
 
 /// Flags shared by commands that send a request to a cluster: the output format and the connection.
@@ -146,7 +146,7 @@ pub struct CoordinatorArgs {
     pub alerts: super::AlertArgs,
     /// Retention policy.
     #[command(flatten, next_help_heading = "Retention (any of these enables hourly cleanup of the store)")]
-    pub keep: super::RetentionArgs,
+    pub retention: super::RetentionArgs,
 }
 
 /// Arguments of `sheaf worker`.
@@ -174,7 +174,7 @@ pub struct WorkerArgs {
     pub allow: Vec<String>,
     /// Exits if the coordinator is unreachable for this long [default: retry forever]
     #[arg(long = "reconnect-timeout", alias = "give-up-after", value_name = "TIME", value_parser = duration)]
-    pub give_up_after: Option<Duration>,
+    pub reconnect_timeout: Option<Duration>,
     /// Time allowed to finish running work when draining; unfinished work is then reassigned
     #[arg(long, default_value = "25s", value_name = "TIME", value_parser = duration)]
     pub drain_timeout: Duration,
@@ -198,7 +198,7 @@ pub struct WorkerArgs {
     pub state: Option<PathBuf>,
     /// Credentials.
     #[command(flatten)]
-    pub proof: CredentialArgs,
+    pub credentials: CredentialArgs,
     /// Exits when this process exits; it must be the worker's parent
     #[arg(long, hide = true, value_name = "PID")]
     pub parent: Option<u32>,
@@ -260,7 +260,7 @@ pub struct StartArgs {
 pub struct StatusArgs {
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf cluster drain`.
@@ -276,7 +276,7 @@ pub struct DrainArgs {
     pub timeout: Option<Duration>,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Subcommands of `sheaf context`.
@@ -322,7 +322,7 @@ pub struct ContextAddArgs {
     pub namespace: Option<String>,
     /// Credentials.
     #[command(flatten)]
-    pub proof: CredentialArgs,
+    pub credentials: CredentialArgs,
 }
 
 /// Parses a `NAMESPACE=N` value of `--namespace-limit`.

@@ -45,13 +45,13 @@ pub struct SubmitArgs {
     pub wait: bool,
     /// Timeout.
     #[command(flatten)]
-    pub patience: WaitArgs,
+    pub wait_args: WaitArgs,
     /// Hides the estimate and progress output
     #[arg(short, long)]
     pub quiet: bool,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Subcommands of `sheaf jobs`.
@@ -94,13 +94,13 @@ pub struct JobsListArgs {
     pub namespace: Option<String>,
     /// Lists running and recently finished ad-hoc SQL queries instead of jobs
     #[arg(long = "queries", alias = "questions", conflicts_with = "namespace")]
-    pub questions: bool,
+    pub queries: bool,
     /// Maximum number of entries; 0 lists all
     #[arg(long, default_value_t = 50, value_name = "N")]
     pub limit: u32,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs show`.
@@ -110,7 +110,7 @@ pub struct ShowJobArgs {
     pub job: String,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs report`.
@@ -133,13 +133,13 @@ pub struct WatchArgs {
     pub job: String,
     /// Timeout.
     #[command(flatten)]
-    pub patience: WaitArgs,
+    pub wait_args: WaitArgs,
     /// Hides progress output
     #[arg(short, long)]
     pub quiet: bool,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs logs`.
@@ -174,10 +174,10 @@ pub struct CancelArgs {
     pub wait: bool,
     /// Timeout.
     #[command(flatten)]
-    pub patience: WaitArgs,
+    pub wait_args: WaitArgs,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf jobs retry`.
@@ -196,5 +196,5 @@ pub struct RetryArgs {
     pub quiet: bool,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }

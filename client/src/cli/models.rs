@@ -72,13 +72,13 @@ pub enum ModelsCommand {
 pub struct AliasArgs {
     /// The model version, store and output format.
     #[command(flatten)]
-    pub of: ShowArgs,
+    pub target: ShowArgs,
     /// Alias to move
     #[arg(default_value = "production")]
     pub alias: String,
     /// Reason to record in the alias history
     #[arg(long = "reason", alias = "why", default_value = "", hide_default_value = true, value_name = "TEXT")]
-    pub why: String,
+    pub reason: String,
 }
 
 /// Arguments of `sheaf models card`.
@@ -124,7 +124,7 @@ pub struct PublishArgs {
     pub alias: Option<String>,
     /// The model that the search produced, and the settings for retraining.
     #[command(flatten)]
-    pub again: ReproduceArgs,
+    pub reproduce: ReproduceArgs,
 }
 
 /// Arguments of `sheaf models import`.

@@ -68,7 +68,7 @@ pub struct PredictArgs {
 
 impl PredictArgs {
     /// Returns the extra outputs to write along with the predictions.
-    pub fn details(&self) -> PredictionDetails {
+    pub fn prediction_details(&self) -> PredictionDetails {
         PredictionDetails { explain: self.explain, leaves: self.leaves, staged: self.staged, margins: self.margins }
     }
 }
@@ -101,29 +101,29 @@ mod tests {
     use super::*;
     use crate::cli::{CliArgs, CliCommand};
 
-    fn details(more: &[&str]) -> Result<PredictionDetails, String> {
-        let words = ["sheaf", "predict", "m@1", "--input", "x", "--to", "out"].iter().chain(more);
-        let matches = CliArgs::command().try_get_matches_from(words).map_err(|e| e.to_string())?;
+    fn parse_details(extra_args: &[&str]) -> Result<PredictionDetails, String> {
+        let argv = ["sheaf", "predict", "m@1", "--input", "x", "--to", "out"].iter().chain(extra_args);
+        let matches = CliArgs::command().try_get_matches_from(argv).map_err(|e| e.to_string())?;
         match CliArgs::from_arg_matches(&matches).unwrap().command {
-            CliCommand::Predict(args) => Ok(args.details()),
+            CliCommand::Predict(args) => Ok(args.prediction_details()),
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn explain_and_staged_take_an_optional_number() {
-        assert_eq!(details(&[]).unwrap(), PredictionDetails::default());
-        let all = details(&["--explain", "--leaves", "--staged", "--margins"]).unwrap();
+        assert_eq!(parse_details(&[]).unwrap(), PredictionDetails::default());
+        let without_numbers = parse_details(&["--explain", "--leaves", "--staged", "--margins"]).unwrap();
         assert_eq!(
-            all,
+            without_numbers,
             PredictionDetails { explain: Some(ContributionOutput::All), leaves: true, staged: Some(1), margins: true }
         );
-        let some = details(&["--explain=5", "--staged=10"]).unwrap();
+        let with_numbers = parse_details(&["--explain=5", "--staged=10"]).unwrap();
         assert_eq!(
-            some,
+            with_numbers,
             PredictionDetails { explain: Some(ContributionOutput::Largest(5)), leaves: false, staged: Some(10), margins: false }
         );
-        assert!(details(&["--explain=0"]).unwrap_err().contains("from 1 to 2000"));
-        assert!(details(&["--staged=0"]).is_err());
+        assert!(parse_details(&["--explain=0"]).unwrap_err().contains("from 1 to 2000"));
+        assert!(parse_details(&["--staged=0"]).is_err());
     }
 }

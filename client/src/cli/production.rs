@@ -10,7 +10,7 @@ use sheaf_runtime::memory::parse_size;
 use sheaf_runtime::webhook::{AlertWebhook, WebhookFormat};
 
 use super::{AllowRootArgs, EmbeddedArgs, OnOff, OutputFormat, StoreArgs, duration, parse_name_value};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Alert webhook settings.
 #[derive(Debug, Args)]
@@ -182,7 +182,7 @@ impl RetentionArgs {
 pub struct CleanArgs {
     /// Retention policy.
     #[command(flatten)]
-    pub keep: RetentionArgs,
+    pub retention: RetentionArgs,
     /// Keeps files newer than this. Must exceed the duration of a submit or an import, and the clock skew between
     /// machines
     #[arg(long, default_value = "1h", value_parser = duration, value_name = "TIME")]

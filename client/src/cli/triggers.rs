@@ -36,11 +36,12 @@ pub struct TriggerArgs {
     pub name: String,
     /// Output format and cluster connection.
     #[command(flatten)]
-    pub ask: ClusterRequestArgs,
+    pub request: ClusterRequestArgs,
 }
 
 /// Arguments of `sheaf triggers add`.
 #[derive(Debug, Args)]
+// Exactly one flag of the group `cause` must be given. The flags of the group `times` apply only to `--cron`.
 #[command(group(ArgGroup::new("cause").required(true)))]
 #[command(group(ArgGroup::new("times").multiple(true).conflicts_with_all(["on_files", "after", "on_limit"])))]
 pub struct AddTriggerArgs {
@@ -79,7 +80,7 @@ pub struct AddTriggerArgs {
     /// With --on-limit: time before the trigger fires again for a threshold that is still violated
     #[arg(long = "cooldown", alias = "again", default_value = "1d", value_parser = duration, value_name = "TIME")]
     #[arg(conflicts_with_all = ["cron", "after", "on_files"])]
-    pub again: Duration,
+    pub cooldown: Duration,
     /// Namespace of the triggered jobs [default: from the context]
     #[arg(long)]
     pub namespace: Option<String>,

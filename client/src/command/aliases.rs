@@ -8,24 +8,24 @@ use sheaf_records::registry::{AliasChangeReason, ModelRecord, ModelRegistry, mod
 
 use super::{models, print_result};
 use crate::cli::{AliasArgs, ShowArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::monitoring;
 
 /// Points an alias at a model version.
 pub async fn promote(args: AliasArgs) -> Result<ExitReason, CommandError> {
-    let registry = models::open_registry(&args.of.store)?;
-    let record = registry.resolve(&args.of.model).await?;
-    let current = registry.aliases(model_name(&args.of.model)).await?.remove(&args.alias);
-    move_alias(&registry, &args, &record, current, false).await
+    let registry = models::open_registry(&args.target.store)?;
+    let record = registry.resolve(&args.target.model).await?;
+    let current = registry.aliases(model_name(&args.target.model)).await?.remove(&args.alias);
+    move_alias(&registry, &args, &record, current, /* is_rollback */ false).await
 }
 
 /// Moves an alias back to a version that had it earlier.
 pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
-    let (registry, name, alias) = (models::open_registry(&args.of.store)?, model_name(&args.of.model), &args.alias);
+    let (registry, name, alias) = (models::open_registry(&args.target.store)?, model_name(&args.target.model), &args.alias);
     let current = registry.resolve(&format!("{name}@{alias}")).await?.version;
     // After `@`, only a version number or the alias being rolled back is valid.
     if let Some((_, other_alias)) =
-        args.of.model.split_once('@').filter(|(_, selector)| selector != alias && selector.parse::<u32>().is_err())
+        args.target.model.split_once('@').filter(|(_, selector)| selector != alias && selector.parse::<u32>().is_err())
     {
         return Err(CommandError::usage(format!(
             "`{other_alias}` is not a version number\n  hint: to roll back that alias, run `sheaf models rollback {name} {other_alias}`"
@@ -40,10 +40,11 @@ pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
             )));
         }
         // Without an explicit version, roll back to the previous one.
-        Some(last) if args.of.model == name || args.of.model == format!("{name}@{alias}") => format!("{name}@{last}"),
-        Some(_) => args.of.model.clone(),
+        Some(last) if args.target.model == name || args.target.model == format!("{name}@{alias}") => format!("{name}@{last}"),
+        Some(_) => args.target.model.clone(),
     };
     let record = registry.resolve(&target_reference).await?;
+    // The target must be one of the versions that had the alias before the current one.
     if record.version == current || !earlier_versions.iter().any(|version| Some(*version) == record.version) {
         let problem = if record.version == current {
             format!("already has the alias {alias}")
@@ -54,7 +55,7 @@ pub async fn rollback(args: AliasArgs) -> Result<ExitReason, CommandError> {
             "{target_reference} {problem}\n  hint: specify the version to roll back to, or just `{name}` for the previous one"
         )));
     }
-    move_alias(&registry, &args, &record, current, true).await
+    move_alias(&registry, &args, &record, current, /* is_rollback */ true).await
 }
 
 /// Points the alias at `record`. Fails if the alias no longer points at `current` (compare-and-swap).
@@ -79,7 +80,7 @@ async fn move_alias(
     };
     // Check that the model loads, because servers that follow the alias will switch to it.
     ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?;
-    let user = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::environment);
+    let user = ["SHEAF_USER", "USER", "LOGNAME"].into_iter().find_map(crate::connect::env_var);
     let user = user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
     if !registry
         .set_alias(
@@ -88,7 +89,7 @@ async fn move_alias(
             version,
             &AliasChangeReason {
                 author: user,
-                message: args.why.clone(),
+                message: args.reason.clone(),
                 job: None,
                 rollback: is_rollback,
                 expected_version: Some(current),
@@ -104,7 +105,7 @@ async fn move_alias(
         ));
     }
     let result = json!({"name": name, "alias": alias, "version": version, "before": current, "sha256": record.sha256});
-    print_result(args.of.output, &result, |_, _| match current {
+    print_result(args.target.output, &result, |_, _| match current {
         Some(current) if current == version => format!("{name}@{version} already has the alias {alias}"),
         Some(current) => format!("{name}@{version} is now {alias}, replacing {name}@{current}"),
         None => format!("{name}@{version} is now {alias}"),

@@ -6,12 +6,12 @@ use sheaf_records::gc::{self, RetentionPolicy};
 
 use super::{models, print_result};
 use crate::cli::CleanArgs;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{format, key_value_list};
 
 /// Cleans the store and prints what was deleted.
 pub async fn clean(
-    CleanArgs { keep, min_age, abandoned, dry_run, store, output }: CleanArgs,
+    CleanArgs { retention: keep, min_age, abandoned, dry_run, store, output }: CleanArgs,
 ) -> Result<ExitReason, CommandError> {
     if !store.store.contains("://") && !std::path::Path::new(&store.store).is_dir() {
         return Err(CommandError::new(

@@ -10,7 +10,7 @@ use super::{print, print_json, with_timeout};
 use crate::cli::{DrainArgs, OutputFormat, StatusArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{ColumnAlign, OutputStyle, format, key_value_list, table};
 
 /// Polling interval while waiting for a worker to drain.
@@ -18,10 +18,10 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows the coordinator and its workers.
 pub async fn status(args: StatusArgs) -> Result<ExitReason, CommandError> {
-    let connection = resolve_connection(&args.ask.connect)?;
+    let connection = resolve_connection(&args.request.connect)?;
     let mut client = connect(&connection).await?;
     let cluster = client.get_cluster(v1::GetClusterRequest {}).await?.into_inner();
-    match args.ask.output {
+    match args.request.output {
         OutputFormat::Json => print_json(&cluster_json(&connection.target.address, &cluster)),
         OutputFormat::Table => print(&render_status(&connection.target.address, &cluster, &OutputStyle::stdout())),
     }
@@ -29,7 +29,7 @@ pub async fn status(args: StatusArgs) -> Result<ExitReason, CommandError> {
 
 /// Drains a worker, and optionally waits until it has left.
 pub async fn drain(args: DrainArgs) -> Result<ExitReason, CommandError> {
-    let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
+    let mut client = connect(&resolve_connection(&args.request.connect)?).await?;
     let workers = list_workers(&mut client).await?;
     let worker = resolve_worker(&workers, &args.worker)?;
     client.drain_worker(v1::DrainWorkerRequest { worker }).await?;
@@ -39,7 +39,7 @@ pub async fn drain(args: DrainArgs) -> Result<ExitReason, CommandError> {
     } else {
         "draining"
     };
-    match args.ask.output {
+    match args.request.output {
         OutputFormat::Json => print_json(&json!({"worker": worker, "state": state})),
         OutputFormat::Table if args.wait => print(&format!("worker {worker} has left the cluster")),
         OutputFormat::Table => print(&format!("worker {worker} is draining and will exit after finishing its assigned shards")),
@@ -77,10 +77,11 @@ fn resolve_worker(workers: &[v1::WorkerSummary], text: &str) -> Result<u64, Comm
     }
 }
 
+/// Formats the cluster status as a summary, a table of workers, and the problems reported for any of them.
 fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &OutputStyle) -> String {
-    let threads: u32 = cluster.workers.iter().map(|w| w.threads).sum();
-    let memory: u64 = cluster.workers.iter().map(|w| w.memory_bytes).sum();
-    let mut out = key_value_list(
+    let threads: u32 = cluster.workers.iter().map(|summary| summary.threads).sum();
+    let memory: u64 = cluster.workers.iter().map(|summary| summary.memory_bytes).sum();
+    let mut output = key_value_list(
         &[
             ("coordinator".into(), format!("{address}, version {}, term {}", cluster.version, cluster.term)),
             ("store".into(), cluster.store.clone()),
@@ -93,8 +94,8 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
         style,
     );
     if cluster.workers.is_empty() {
-        out.push_str(&format!("\nno workers: start some with `sheaf worker --join {address}`\n"));
-        return out;
+        output.push_str(&format!("\nno workers: start some with `sheaf worker --join {address}`\n"));
+        return output;
     }
     let headers = [
         ("worker", ColumnAlign::Right),
@@ -108,27 +109,29 @@ fn render_status(address: &str, cluster: &v1::GetClusterResponse, style: &Output
         ("simd", ColumnAlign::Left),
         ("address", ColumnAlign::Left),
     ];
-    let row = |w: &v1::WorkerSummary| {
+    let worker_row = |summary: &v1::WorkerSummary| {
         vec![
-            w.worker.to_string(),
-            w.name.clone(),
-            w.state.clone(),
-            w.threads.to_string(),
-            format::bytes(w.memory_bytes),
-            format::bytes(w.cache_bytes),
-            format::bytes(w.spilled_bytes),
-            w.owed_shards.to_string(),
-            w.level.clone(),
-            w.address.clone(),
+            summary.worker.to_string(),
+            summary.name.clone(),
+            summary.state.clone(),
+            summary.threads.to_string(),
+            format::bytes(summary.memory_bytes),
+            format::bytes(summary.cache_bytes),
+            format::bytes(summary.spilled_bytes),
+            // The protocol calls the assigned shards `owed_shards`, and the SIMD instruction set `level`.
+            summary.owed_shards.to_string(),
+            summary.level.clone(),
+            summary.address.clone(),
         ]
     };
-    let rows: Vec<Vec<String>> = cluster.workers.iter().map(row).collect();
-    out.push('\n');
-    out.push_str(&table(style, &headers, &rows));
+    let rows: Vec<Vec<String>> = cluster.workers.iter().map(worker_row).collect();
+    output.push('\n');
+    output.push_str(&table(style, &headers, &rows));
+    // `trouble` is the reason why the worker was last excluded from scheduling, or empty.
     for worker in cluster.workers.iter().filter(|worker| !worker.trouble.is_empty()) {
-        out.push_str(&format!("\n{}\n", worker.trouble));
+        output.push_str(&format!("\n{}\n", worker.trouble));
     }
-    out
+    output
 }
 
 /// Returns the cluster status as JSON.
@@ -145,6 +148,10 @@ pub fn cluster_json(address: &str, cluster: &v1::GetClusterResponse) -> Value {
 }
 
 /// Returns a worker's status as JSON.
+///
+/// Some key names are kept for compatibility: `level` is the SIMD instruction set, `owed_shards` is the older name of
+/// `assigned_shards`, `blocks` counts the partial results accepted from the worker, and `trouble` is the reason why the
+/// worker was last excluded from scheduling.
 pub fn worker_json(worker: &v1::WorkerSummary) -> Value {
     json!({
         "worker": worker.worker,

@@ -11,14 +11,14 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use futures::StreamExt as _;
 use serde_json::{Map, Value, json};
 use sheaf_dataflow::dataset::{Dataset, NO_ROWS};
+use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_input};
+use sheaf_dataflow::score::{match_imported_names, pipeline_features, set_scoring_input};
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
-use sheaf_dataflow::view::{AuxiliaryColumn, EncodingSpec};
 use sheaf_job::{ColumnRoles, ConfidenceSpec, Job, LabelUse};
-use sheaf_learn::metrics::assess::{self, AssessmentResult, AssessmentSpec};
 use sheaf_learn::metrics::intervals::MetricDifference;
+use sheaf_learn::metrics::model_assessment::{self, AssessmentResult, AssessmentSpec};
 use sheaf_learn::metrics::{MetricDefinition, default_metric_names};
 use sheaf_learn::model::{Model, PredictionTask, most_probable_class};
 use sheaf_learn::program::{self, ProgramSpec};
@@ -37,11 +37,12 @@ use sheaf_storage::stores::StoreRegistry;
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
 use super::{print, print_json, setup};
 use crate::cli::{CompareArgs, OutputFormat};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{OutputStyle, comparison};
 
 /// One of the models being compared.
 struct ComparedModel {
+    /// The model as the user named it on the command line, such as `churn@3`.
     reference: String,
     record: ModelRecord,
     artifact: ModelArtifact,
@@ -54,6 +55,7 @@ struct ComparedModel {
 struct ModelScores {
     /// Predictions in row-major order, with `outputs` values per row.
     scores: Vec<f64>,
+    /// Number of predicted values per row.
     outputs: usize,
     /// Values of the key and `--keep` columns as strings, one vector per column.
     id_columns: Vec<Vec<String>>,
@@ -65,6 +67,7 @@ struct ModelScores {
     threshold: f64,
     /// True if the rows have neither weights nor groups, which DeLong's test requires.
     supports_delong: bool,
+    /// Metrics and their bootstrap replicates; `None` if there are no labels to evaluate against.
     metrics: Option<AssessmentResult>,
 }
 
@@ -72,6 +75,7 @@ struct ModelScores {
 struct PreparedRows {
     job: Job,
     dataset: Dataset,
+    /// The value of `now()` in the SQL, in nanoseconds since the Unix epoch.
     now_ns: i64,
     /// False if the SQL that computes or filters the label was dropped, because the rows have no labels.
     has_labels: bool,
@@ -80,8 +84,9 @@ struct PreparedRows {
 /// Evaluates models on the same rows and prints the comparison.
 pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
     let store = setup::store_location(&args.store)?;
-    let sql_source = setup::open_stores(setup::store_options(&store, &[])?)?;
-    let (registry, documents) = (ModelRegistry::new(sql_source.clone(), &store), DocumentStore::new(sql_source, &store));
+    let registry_stores = setup::open_stores(setup::store_options(&store, &[])?)?;
+    let (registry, documents) =
+        (ModelRegistry::new(registry_stores.clone(), &store), DocumentStore::new(registry_stores, &store));
     let mut records = Vec::new();
     for reference in &args.models {
         records.push(registry.resolve(reference).await?);
@@ -117,15 +122,16 @@ pub async fn compare(args: CompareArgs) -> Result<ExitReason, CommandError> {
         )));
     }
     let mut tables = Vec::new();
+    // Run each distinct preparation job once, in its own scratch subdirectory.
     for (i, mut job) in jobs.into_iter().enumerate() {
-        let readers: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
-        describe_input(&args, &mut job, &readers);
+        let table_models: Vec<&ComparedModel> = models.iter().filter(|model| model.table_index == i).collect();
+        configure_scoring_input(&args, &mut job, &table_models);
         tables.push(prepare_rows(job, &stores, &scratch.path().join(i.to_string())).await?);
     }
-    let primary = models[primary].artifact.pipeline.target.clone();
+    let primary_target = models[primary].artifact.pipeline.target.clone();
     let mut model_scores = Vec::new();
     for model in &models {
-        let scores = score_model(&args, model, &tables[model.table_index], primary.as_ref(), &stores).await;
+        let scores = score_model(&args, model, &tables[model.table_index], primary_target.as_ref(), &stores).await;
         model_scores.push(scores.map_err(|e| CommandError { message: format!("{}: {}", model.reference, e.message), ..e })?);
     }
     let result = comparison_json(&args, &models, &model_scores)?;
@@ -157,23 +163,24 @@ fn preparation_job(
     Ok((Job { columns, name: "compare".to_owned(), seed: 0, ..job }, roots))
 }
 
-/// Tells the planner the training types and the features of the models that score a job's rows.
-fn describe_input(args: &CompareArgs, job: &mut Job, readers: &[&ComparedModel]) {
+/// Records in `job` the column types and features that `models` were trained with, so that its rows are read
+/// accordingly.
+fn configure_scoring_input(args: &CompareArgs, job: &mut Job, models: &[&ComparedModel]) {
     let training_tables =
-        readers.iter().find(|model| model.record.imported.is_none()).map_or(&[][..], |model| &model.record.tables[..]);
+        models.iter().find(|model| model.record.imported.is_none()).map_or(&[][..], |model| &model.record.tables[..]);
     let mut types: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (name, kind) in readers.iter().flat_map(|model| pipeline_features(&model.artifact.pipeline)) {
-        types.entry(name).or_default().insert(kind);
+    for (name, data_type) in models.iter().flat_map(|model| pipeline_features(&model.artifact.pipeline)) {
+        types.entry(name).or_default().insert(data_type);
     }
     // Prepared rows are read with the types of the features. If the models disagree on one, each converts it itself.
     if args.input.is_some() || training_tables.is_empty() {
-        types.retain(|_, kinds| kinds.len() == 1);
+        types.retain(|_, data_types| data_types.len() == 1);
     }
     let features: Vec<(String, String)> =
-        types.into_iter().filter_map(|(name, mut kinds)| Some((name, kinds.pop_first()?))).collect();
-    set_input(job, training_tables, &features, LabelUse::Required);
+        types.into_iter().filter_map(|(name, mut data_types)| Some((name, data_types.pop_first()?))).collect();
+    set_scoring_input(job, training_tables, &features, LabelUse::Required);
     if let Some(input) = &mut job.scoring {
-        input.keep = args.keep.iter().chain(&args.target).cloned().collect();
+        input.passthrough_columns = args.keep.iter().chain(&args.target).cloned().collect();
     }
 }
 
@@ -241,7 +248,8 @@ async fn score_model(
     let has_column = |name: &str| schema.column_with_name(name).is_some();
     let mut pipeline = compared.artifact.pipeline.clone();
     match_imported_names(&mut pipeline, &schema);
-    let column = args
+    // The target column is named by `--target`, else by the job, else by the model.
+    let target_column = args
         .target
         .clone()
         .or_else(|| rows.job.columns.target.clone())
@@ -251,17 +259,18 @@ async fn score_model(
     }
     let if_present = |name: &Option<String>| name.clone().filter(|name| has_column(name));
     // If the SQL that computes the label was dropped, use the column only when `--target` names it.
-    let column = column.filter(|column| has_column(column) && (rows.has_labels || args.target.is_some()));
+    let target_column =
+        target_column.filter(|target_column| has_column(target_column) && (rows.has_labels || args.target.is_some()));
     let mut encoding = EncodingSpec {
-        target: column.and_then(|column| target_spec(compared, primary_target, &column)),
+        target: target_column.and_then(|target_column| target_spec(compared, primary_target, &target_column)),
         weight: if_present(&rows.job.columns.weight).filter(|_| rows.has_labels),
-        query: if_present(&rows.job.columns.query),
+        query_id_column: if_present(&rows.job.columns.query),
         ..EncodingSpec::scoring(&pipeline)
     };
-    let group_column = encoding.query.clone().or(if_present(&rows.job.columns.group));
+    let group_column = encoding.query_id_column.clone().or(if_present(&rows.job.columns.group));
     let supports_delong = group_column.is_none() && encoding.weight.is_none();
-    // Append the bootstrap key as the last encoded column.
-    encoding.add_auxiliary(AuxiliaryColumn::Lot(group_column));
+    // Append the bootstrap key (a per-row or per-group sampling key) as the last encoded column.
+    encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(group_column));
     let id_names: Vec<String> = rows.job.columns.key.iter().chain(&args.keep).filter(|name| has_column(name)).cloned().collect();
     let mut inputs = encoding.inputs();
     inputs.extend(id_names.iter().cloned());
@@ -279,7 +288,7 @@ async fn score_model(
         ..ModelScores::default()
     };
     let mut shards = Vec::new();
-    let mut stream = std::pin::pin!(reader.shards(0..rows.dataset.shards()));
+    let mut stream = std::pin::pin!(reader.shards(0..rows.dataset.shard_count()));
     while let Some(shard) = stream.next().await {
         let shard = shard?;
         for (name, values) in id_names.iter().zip(&mut result.id_columns) {
@@ -320,7 +329,7 @@ fn compute_metrics(
     let feature =
         |index: usize| EncodedFeature { name: index.to_string(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let spec = ProgramSpec {
-        name: assess::NAME.to_owned(),
+        name: model_assessment::NAME.to_owned(),
         params: json!(AssessmentSpec {
             threshold: model.decision_threshold(),
             sampling_key_column: Some(outputs),
@@ -336,33 +345,34 @@ fn compute_metrics(
     serde_json::from_value(value).map_err(|e| failed(&e))
 }
 
-/// Tests for each metric whether `other` differs from `first`.
+/// Tests for each metric whether `candidate` differs from `baseline`.
 ///
 /// Returns `None` unless both models scored the same rows with the same labels and bootstrap keys, which a paired test
 /// requires.
 fn significance_tests(
     task: PredictionTask,
-    first: &ModelScores,
-    other: &ModelScores,
+    baseline: &ModelScores,
+    candidate: &ModelScores,
     row_matches: &[Option<usize>],
 ) -> Option<Map<String, Value>> {
-    let (first_metrics, other_metrics) = (first.metrics.as_ref()?, other.metrics.as_ref()?);
+    let (first_metrics, other_metrics) = (baseline.metrics.as_ref()?, candidate.metrics.as_ref()?);
     let row_matches: Vec<usize> = row_matches.iter().copied().collect::<Option<_>>()?;
-    let is_same = |(row, other_row): (usize, &usize)| {
-        (first.bootstrap_keys[row], first.target[row]) == (other.bootstrap_keys[*other_row], other.target[*other_row])
+    let has_same_key_and_label = |(row, other_row): (usize, &usize)| {
+        (baseline.bootstrap_keys[row], baseline.target[row])
+            == (candidate.bootstrap_keys[*other_row], candidate.target[*other_row])
     };
-    if row_matches.len() != other.bootstrap_keys.len() || !row_matches.iter().enumerate().all(is_same) {
+    if row_matches.len() != candidate.bootstrap_keys.len() || !row_matches.iter().enumerate().all(has_same_key_and_label) {
         return None;
     }
-    let level = ConfidenceSpec::default().level;
+    let confidence_level = ConfidenceSpec::default().level;
     let test_metric = |name: &String| {
-        let test = if name == "auc" && first.supports_delong && other.supports_delong {
-            let second: Vec<f64> = row_matches.iter().map(|other_row| other.scores[*other_row]).collect();
+        let test = if name == "auc" && baseline.supports_delong && candidate.supports_delong {
+            let aligned_scores: Vec<f64> = row_matches.iter().map(|other_row| candidate.scores[*other_row]).collect();
             MetricDifference::delong(
-                &first.scores,
-                &second,
-                &first.target.iter().map(|class| *class == 1.0).collect::<Vec<_>>(),
-                level,
+                &baseline.scores,
+                &aligned_scores,
+                &baseline.target.iter().map(|class| *class == 1.0).collect::<Vec<_>>(),
+                confidence_level,
             )?
         } else {
             let difference = other_metrics.models[0].value(name)? - first_metrics.models[0].value(name)?;
@@ -370,7 +380,7 @@ fn significance_tests(
                 difference,
                 &first_metrics.replicate_values(name),
                 &other_metrics.replicate_values(name),
-                level,
+                confidence_level,
             )?
         };
         let mut entry = json!(test);
@@ -416,7 +426,7 @@ fn comparison_json(
 ) -> Result<Value, CommandError> {
     let first = &model_scores[0];
     let task = compared_models[0].artifact.model.task();
-    let model = |(compared, scored): (&ComparedModel, &ModelScores)| {
+    let model_json = |(compared, scored): (&ComparedModel, &ModelScores)| {
         let metrics = scored.metrics.as_ref().map(|assessment| &assessment.models[0].metrics);
         let undefined = scored.metrics.as_ref().map(|assessment| &assessment.models[0].undefined);
         json!({
@@ -424,7 +434,7 @@ fn comparison_json(
             "rows": scored.scores.len() / scored.outputs, "metrics": metrics, "undefined": undefined,
         })
     };
-    let models: Vec<Value> = compared_models.iter().zip(model_scores).map(model).collect();
+    let models: Vec<Value> = compared_models.iter().zip(model_scores).map(model_json).collect();
     let key_count = id_column_names(args, compared_models).len() - args.keep.len();
     let mut differences = Vec::new();
     for (compared, other) in compared_models.iter().zip(model_scores).skip(1) {
@@ -459,13 +469,16 @@ fn id_column_names(args: &CompareArgs, models: &[ComparedModel]) -> Vec<String> 
 }
 
 /// Summarizes the differences between two models' predictions, and lists the rows that differ most.
+///
+/// In the JSON, `mean` and `largest` summarize the absolute differences, `other_class` counts the rows whose predicted
+/// class differs, and `furthest` lists the rows with the largest differences.
 fn difference_json(
     args: &CompareArgs,
     task: PredictionTask,
     first: &ModelScores,
     other: &ModelScores,
     row_matches: &[Option<usize>],
-    names: &[String],
+    id_names: &[String],
     reference: &str,
 ) -> Value {
     let outputs = first.outputs;
@@ -488,10 +501,10 @@ fn difference_json(
         distances.push((distance, row, *other_row));
     }
     let rows = distances.len();
-    // Sort by decreasing distance, and break ties by row index.
+    // Each entry is `(distance, row, other_row)`. Sort by decreasing distance, and break ties by row index.
     distances.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     let top_rows = distances.iter().take(args.rows).filter(|(distance, ..)| *distance > 0.0).map(|(distance, row, other_row)| {
-        let id_values = names.iter().zip(&first.id_columns).map(|(name, values)| (name.clone(), json!(values[*row])));
+        let id_values = id_names.iter().zip(&first.id_columns).map(|(name, values)| (name.clone(), json!(values[*row])));
         let columns: Map<String, Value> = id_values.collect();
         json!({
             "row": row, "columns": columns, "target": first.target.get(*row),

@@ -6,14 +6,14 @@ use sheaf_runtime::connect::ClusterCredentials;
 
 use super::{print, print_json};
 use crate::cli::{ContextAddArgs, ContextCommand, OutputFormat};
-use crate::connect::{credentials_from_flags, environment};
+use crate::connect::{credentials_from_flags, env_var};
 use crate::context::{self, ClusterContext, ContextFile, ContextTlsFiles};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{ColumnAlign, OutputStyle, table};
 
 /// Runs a `sheaf context` subcommand, which reads or updates the context file.
 pub fn context(command: ContextCommand) -> Result<ExitReason, CommandError> {
-    let file = context::path(&environment)?;
+    let file = context::path(&env_var)?;
     let mut contexts = context::read(&file)?;
     let message = match command {
         ContextCommand::List { output: OutputFormat::Json } => return print_json(&list_json(&contexts)),
@@ -43,7 +43,7 @@ fn context_from_args(args: ContextAddArgs) -> Result<ClusterContext, CommandErro
         return Err(CommandError::usage(format!("expected HOST:PORT, got `{}`", args.addr)));
     }
     let mut context = ClusterContext { address: args.addr, namespace: args.namespace, ..ClusterContext::default() };
-    match credentials_from_flags(&args.proof)? {
+    match credentials_from_flags(&args.credentials)? {
         Some(ClusterCredentials::Secret(secret)) => context.secret = Some(secret.expose().to_owned()),
         Some(ClusterCredentials::Tls(files)) => {
             let mut tls = ContextTlsFiles { ca: files.ca, certificate: files.certificate, key: files.key };
@@ -86,6 +86,7 @@ fn render_list(contexts: &ContextFile) -> String {
     table(&OutputStyle::stdout(), &headers, &rows)
 }
 
+/// Returns the contexts as JSON. The key `proof`, which is kept for compatibility, holds the kind of credentials.
 fn list_json(contexts: &ContextFile) -> Value {
     let context_json = |(name, context): (&String, &ClusterContext)| {
         json!({

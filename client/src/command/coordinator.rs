@@ -15,9 +15,9 @@ use tracing::info;
 
 use super::{print, setup};
 use crate::cli::{CoordinatorArgs, StoreArgs};
-use crate::connect::{environment, tls_from_env, tls_from_flags};
+use crate::connect::{env_var, tls_from_env, tls_from_flags};
 use crate::context::{self, ClusterContext, ContextFile, LOCAL_CONTEXT, read_secret, write_private};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Hint for a job on a standalone cluster that accesses a location that is not allowed.
 pub(super) const ALLOW_HINT: &str = "start the coordinator and its workers with `--allow` for this location";
@@ -27,9 +27,10 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let store = setup::store_location(&StoreArgs { store: args.store.clone() })?;
     // The store directory exists by now, so it can be allowed like any other location.
     let locations: Vec<String> = args.allow.iter().chain([&store]).cloned().collect();
-    let stores = setup::allow_options(&locations, ALLOW_HINT)?;
+    let store_options = setup::allow_options(&locations, ALLOW_HINT)?;
     create_state_directory(&args.state)?;
-    let credentials = match tls_from_flags(&args.tls).map_or_else(|| tls_from_env(&environment), |tls| Ok(Some(tls)))? {
+    // Use TLS if the flags or the environment configure it, and a shared secret otherwise.
+    let credentials = match tls_from_flags(&args.tls).map_or_else(|| tls_from_env(&env_var), |tls| Ok(Some(tls)))? {
         Some(tls) => ClusterCredentials::Tls(tls),
         None => ClusterCredentials::Secret(load_or_create_secret(&args.state)?),
     };
@@ -38,7 +39,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         state: args.state.clone(),
         state_is_scratch: false,
         store: store.clone(),
-        stores: stores.clone(),
+        stores: store_options.clone(),
         credentials: credentials.clone(),
         enrollment: args.pki.clone().map(EnrollmentOptions::in_directory),
         worker_timeout: args.worker_timeout,
@@ -50,9 +51,9 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
         admin: args.admin,
         checkpoint_interval: args.checkpoint_every,
         background: BackgroundTaskOptions {
-            poll_every: args.poll_every,
+            poll_interval: args.poll_every,
             alerts: args.alerts.webhook()?,
-            retention: args.keep.to_policy(),
+            retention: args.retention.to_policy(),
         },
     };
     // From here on, a signal causes a graceful shutdown.
@@ -65,7 +66,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     let server = Coordinator::start(options).await?;
     let address = server.address.to_string();
     if let (ClusterCredentials::Secret(secret), Some((file, contexts))) = (&credentials, contexts) {
-        save_context(&file, contexts, &address, secret, &stores)?;
+        save_context(&file, contexts, &address, secret, &store_options)?;
     }
     write_address(args.admin_file.as_deref(), server.admin)?;
     write_address(args.address_file.as_deref(), Some(server.address))?;
@@ -80,7 +81,7 @@ pub async fn coordinator(args: CoordinatorArgs) -> Result<ExitReason, CommandErr
     }
     info!("shutting down; jobs resume when the coordinator is restarted with the same state directory");
     tokio::select! {
-        result = server.stop() => result.map(|()| ExitReason::Done).map_err(CommandError::from),
+        result = server.stop() => result.map(|()| ExitReason::Success).map_err(CommandError::from),
         _ = shutdown.wait_for(ShutdownRequest::Immediate) => Ok(ExitReason::Interrupted),
     }
 }
@@ -106,10 +107,10 @@ fn create_state_directory(directory: &Path) -> Result<(), CommandError> {
 /// The secret comes from the environment or from the state directory. A new one is saved there, so that workers and
 /// clients can reconnect after a restart.
 fn load_or_create_secret(state: &Path) -> Result<ClusterSecret, CommandError> {
-    if let Some(secret) = environment("SHEAF_SECRET") {
+    if let Some(secret) = env_var("SHEAF_SECRET") {
         return Ok(ClusterSecret::from_text(secret));
     }
-    if let Some(file) = environment("SHEAF_SECRET_FILE") {
+    if let Some(file) = env_var("SHEAF_SECRET_FILE") {
         return Ok(ClusterSecret::from_text(read_secret(Path::new(&file))?));
     }
     let file = state.join("secret");
@@ -126,7 +127,7 @@ fn load_or_create_secret(state: &Path) -> Result<ClusterSecret, CommandError> {
 /// Returns the path and contents of the user's context file, or `None` if there is no configuration directory, as under
 /// systemd.
 pub(super) fn load_contexts() -> Result<Option<(PathBuf, ContextFile)>, CommandError> {
-    match context::path(&environment) {
+    match context::path(&env_var) {
         Ok(file) => context::read(&file).map(|contexts| Some((file, contexts))),
         Err(_) => {
             info!("neither SHEAF_CONFIG_DIR nor HOME is set, so no context is saved; clients need --secret-file");
@@ -141,9 +142,9 @@ pub(super) fn save_context(
     mut contexts: ContextFile,
     address: &str,
     secret: &ClusterSecret,
-    stores: &StoreOptions,
+    store_options: &StoreOptions,
 ) -> Result<(), CommandError> {
-    let allow = stores.local_roots.iter().map(|root| root.to_string_lossy().into_owned()).collect();
+    let allow = store_options.local_roots.iter().map(|root| root.to_string_lossy().into_owned()).collect();
     let secret = Some(secret.expose().to_owned());
     contexts.put(LOCAL_CONTEXT, ClusterContext { address: address.to_owned(), secret, allow, ..ClusterContext::default() })?;
     context::write(file, &contexts)

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use sheaf_demo_data::{DemoDataset, GenerateOptions, find_dataset};
 use sheaf_records::exit::ExitReason;
 
-use super::data::generate_with_progress;
+use super::generate::generate_with_progress;
 use super::run::run;
 use crate::cli::{AllowRootArgs, DemoArgs, JobFileArgs, OutputFormat, RunArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::ProgressReporter;
 
-/// The example job file of each dataset.
+/// The example job file of each dataset, as `(dataset name, YAML text)`.
 const DEMO_JOBS: &[(&str, &str)] = &[
     ("card-fraud", include_str!("../../../examples/card-fraud/job.yaml")),
     ("churn", include_str!("../../../examples/churn/job.yaml")),
@@ -58,7 +58,7 @@ pub async fn demo(args: DemoArgs) -> Result<ExitReason, CommandError> {
         deadline: None,
     })
     .await?;
-    if output == OutputFormat::Table && exit == ExitReason::Done {
+    if output == OutputFormat::Table && exit == ExitReason::Success {
         super::print(&next_steps(dataset, &directory, &file))?;
     }
     Ok(exit)
@@ -106,9 +106,9 @@ mod tests {
     #[test]
     fn each_table_gets_a_directory_of_its_name() {
         for dataset in DATASETS {
-            let folder = output_directory(Path::new("data"), dataset);
-            let parts = folder.components().count();
-            assert_eq!(parts, if dataset.tables.len() == 1 { 2 } else { 1 }, "{}", dataset.name);
+            let directory = output_directory(Path::new("data"), dataset);
+            let depth = directory.components().count();
+            assert_eq!(depth, if dataset.tables.len() == 1 { 2 } else { 1 }, "{}", dataset.name);
         }
     }
 }

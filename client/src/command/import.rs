@@ -5,7 +5,7 @@ use std::path::Path;
 use chrono::{SecondsFormat, Utc};
 use serde_json::json;
 use sheaf_job::file::is_registry_name;
-use sheaf_records::canonical::hash_bytes;
+use sheaf_records::canonical_json::hash_bytes;
 use sheaf_records::documents::DocumentStore;
 use sheaf_records::exit::ExitReason;
 use sheaf_records::model_import::{self, ImportError, ImportOptions, ImportOrigin};
@@ -14,7 +14,7 @@ use sheaf_records::registry::{ModelRecord, ModelRegistry};
 
 use super::{print, print_json, setup};
 use crate::cli::{ImportArgs, OutputFormat};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Maximum size of a model file.
 const MAX_FILE_BYTES: u64 = 8 << 30;
@@ -47,11 +47,15 @@ pub async fn import(args: ImportArgs) -> Result<ExitReason, CommandError> {
     let options = read_options(&args)?;
     let import_failure = |error: ImportError| CommandError::usage(format!("{path}: {}\n  hint: {}", error.message, error.hint));
     let imported = model_import::import(&bytes, &name, &options).map_err(import_failure)?;
-    let file = args.file.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
-    let origin =
-        ImportOrigin { library: imported.library.clone(), file, sha256: hash_bytes(&bytes), columns: imported.inputs.clone() };
+    let file_name = args.file.file_name().map_or_else(String::new, |name| name.to_string_lossy().into_owned());
+    let origin = ImportOrigin {
+        library: imported.library.clone(),
+        file: file_name,
+        sha256: hash_bytes(&bytes),
+        columns: imported.inputs.clone(),
+    };
     let document = documents.put(&imported.artifact).await?;
-    let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
+    let now = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, /* use_z */ true);
     let record = registry.publish(&name, imported.record(origin, document, now)?).await?;
     let pipeline = &imported.artifact.pipeline;
     let version = record.version.unwrap_or_default();

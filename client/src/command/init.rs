@@ -9,7 +9,7 @@ use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, UInt64Type};
 use sheaf_dataflow::inspect::{self, ColumnInfo};
 use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
+use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_job::{CsvOptions, TableFormat, TableSpec};
 use sheaf_records::exit::ExitReason;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use super::scoring_input::implicit_root;
 use super::{print_warning, setup};
 use crate::cli::InitArgs;
-use crate::failure::CommandError;
-use crate::proposal::{self, ColumnFacts, JoinedTable, MAX_TARGET_CLASSES, ProposedTarget, TableFacts};
+use crate::error::CommandError;
 use crate::render::escape::escape_value;
+use crate::starter_job::{self, ColumnSummary, JoinedTable, MAX_TARGET_CLASSES, ProposedTarget, TableSummary};
 
 /// Maximum number of columns to compute statistics for, which keeps the command fast on wide tables.
 const MAX_PROFILED_COLUMNS: usize = 400;
@@ -35,14 +35,14 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
     }
     let mut tables = Vec::new();
     for path in &args.paths {
-        let mut inspected = InspectedTable::inspect_path(path, args.text.options(), &tables).await?;
+        let mut inspected = InspectedTable::inspect_path(path, args.csv.options(), &tables).await?;
         // A column name that also occurs as a value suggests that the first line is data, not a header.
-        if let Some(name) = proposal::name_among_values(&inspected.facts).map(|column| column.name.clone()) {
+        if let Some(name) = starter_job::name_among_values(&inspected.summary).map(|column| column.name.clone()) {
             let evidence = format!("{path}: `{name}` in the first line is also a value of its column");
-            let header_has_target = inspected.facts.columns.iter().any(|column| Some(&column.name) == args.target.as_ref());
-            if proposal::first_line_is_data(&inspected.facts) && !header_has_target {
+            let header_has_target = inspected.summary.columns.iter().any(|column| Some(&column.name) == args.target.as_ref());
+            if starter_job::first_line_is_data(&inspected.summary) && !header_has_target {
                 inspected =
-                    InspectedTable::inspect_path(path, CsvOptions { header: false, ..args.text.options() }, &tables).await?;
+                    InspectedTable::inspect_path(path, CsvOptions { header: false, ..args.csv.options() }, &tables).await?;
                 print_warning(&format!(
                     "{evidence}, so the line is read as data; if it is a header, name a column with --target"
                 ));
@@ -54,34 +54,38 @@ pub async fn init(args: InitArgs) -> Result<ExitReason, CommandError> {
         tables.push(inspected);
     }
     // The table with the most rows is the training table. The others are joined to it.
-    let largest_index = (0..tables.len()).max_by_key(|index| (tables[*index].facts.rows, usize::MAX - index)).unwrap_or_default();
-    let main = tables.swap_remove(largest_index);
-    if main.facts.rows == 0 {
-        return Err(CommandError::usage(format!("{} has no rows", main.facts.path)));
+    //
+    // Among tables of equal size, the one that was given first wins.
+    let largest_index =
+        (0..tables.len()).max_by_key(|index| (tables[*index].summary.rows, usize::MAX - index)).unwrap_or_default();
+    let main_table = tables.swap_remove(largest_index);
+    if main_table.summary.rows == 0 {
+        return Err(CommandError::usage(format!("{} has no rows", main_table.summary.path)));
     }
-    let target = main.choose_target(args.target).await?;
+    let target = main_table.choose_target(args.target).await?;
+    // The key is the first likely key column whose values are unique.
     let mut key = None;
-    for candidate in proposal::likely_keys(&main.facts, &target.name) {
-        if key.is_none() && main.is_unique(candidate).await? {
+    for candidate in starter_job::likely_keys(&main_table.summary, &target.name) {
+        if key.is_none() && main_table.is_unique(candidate).await? {
             key = Some(candidate);
         }
     }
     let mut joined = Vec::new();
     for other in tables {
-        let join_key = other.find_join_key(&main.facts, &target.name).await?;
-        joined.push(JoinedTable { facts: other.facts, join_key });
+        let join_key = other.find_join_key(&main_table.summary, &target.name).await?;
+        joined.push(JoinedTable { summary: other.summary, join_key });
     }
-    let text = proposal::render_job_file(&main.facts, &joined, &target, key);
+    let text = starter_job::render_job_file(&main_table.summary, &joined, &target, key);
     if !to_file {
         print!("{text}");
-        return Ok(ExitReason::Done);
+        return Ok(ExitReason::Success);
     }
     std::fs::write(&args.to, &text)
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write {}: {e}", args.to)))?;
     let required_roots = args.paths.iter().filter_map(|path| required_root(path, &args.to));
     let roots: String = required_roots.map(|root| format!(" --allow-root {root}")).collect();
     println!("{text}\nwritten to {}\n\nnext steps\n  sheaf plan {0}{roots}\n  sheaf run {0}{roots}", args.to);
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 /// Returns the directory to pass to `--allow-root` if `path` is outside the directory of `job_file`.
@@ -96,7 +100,8 @@ fn required_root(path: &str, job_file: &str) -> Option<String> {
 
 /// An input table with its column statistics.
 struct InspectedTable {
-    facts: TableFacts,
+    /// The name, row count and column statistics from which the job file is proposed.
+    summary: TableSummary,
     table: TableSpec,
     stores: StoreRegistry,
     /// Warnings from reading its files.
@@ -108,15 +113,20 @@ impl InspectedTable {
     async fn inspect_path(path: &str, csv: CsvOptions, earlier_tables: &[InspectedTable]) -> Result<Self, CommandError> {
         let location = setup::absolute_location(path)?;
         let roots: Vec<_> = implicit_root(&location).into_iter().filter(|root| is_remote(&location) || root.is_dir()).collect();
-        let stores = setup::open_stores(setup::read_options(&roots)?)?;
+        let stores = setup::open_stores(setup::store_options_for_roots(&roots)?)?;
         let table = TableSpec { rules: sheaf_job::read_rules::ReadRules::NEWEST, csv, ..TableSpec::from_path("t", location) };
         let info = inspect::inspect_table(&stores, &table).await?;
-        let taken: Vec<&str> = earlier_tables.iter().map(|other| other.facts.name.as_str()).collect();
+        let used_names: Vec<&str> = earlier_tables.iter().map(|other| other.summary.name.as_str()).collect();
         let csv = if info.format == TableFormat::Csv { table.csv.clone() } else { CsvOptions::default() };
-        let facts =
-            TableFacts { name: table_name(path, &taken), path: path.to_owned(), csv, rows: info.rows, columns: Vec::new() };
+        let summary = TableSummary {
+            name: table_name(path, &used_names),
+            path: path.to_owned(),
+            csv,
+            rows: info.rows,
+            columns: Vec::new(),
+        };
         let has_header = info.format == TableFormat::Csv && table.csv.header;
-        let mut inspected = Self { facts, table, stores, warnings: info.warnings };
+        let mut inspected = Self { summary, table, stores, warnings: info.warnings };
         inspected
             .collect_column_statistics(info.columns.into_iter().filter(|column| column.readable).collect(), has_header)
             .await?;
@@ -159,20 +169,21 @@ impl InspectedTable {
 
     /// Computes the non-null count and approximate distinct count of the columns in one pass.
     async fn collect_column_statistics(&mut self, columns: Vec<ColumnInfo>, has_header: bool) -> Result<(), CommandError> {
-        let may_repeat_name = |kind: &str| has_header && kind.contains("utf8");
-        let is_time = |kind: &str| kind.starts_with("timestamp");
-        let counts_distinct = |kind: &str| kind.contains("int") || kind.contains("utf8");
+        // A string column is searched for its own name, to detect a first line that is data rather than a header.
+        let may_repeat_name = |data_type: &str| has_header && data_type.contains("utf8");
+        let is_timestamp = |data_type: &str| data_type.starts_with("timestamp");
+        let has_distinct_count = |data_type: &str| data_type.contains("int") || data_type.contains("utf8");
         // Each column adds up to three aggregates: its non-null count, its distinct count (or, for timestamps, the
         // count of values in the nanosecond range), and the count of values that equal its name.
         let mut sql = String::from("SELECT count(*) AS n");
         for (index, column) in columns.iter().enumerate().take(MAX_PROFILED_COLUMNS) {
             let name = format!("\"{}\"", column.name.replace('"', "\"\""));
             sql.push_str(&format!(", count({name}) AS f{index}"));
-            if counts_distinct(&column.data_type) {
+            if has_distinct_count(&column.data_type) {
                 sql.push_str(&format!(", approx_distinct({name}) AS d{index}"));
-            } else if is_time(&column.data_type) {
-                let years = format!("{name} BETWEEN TIMESTAMP '1678-01-01' AND TIMESTAMP '2261-12-31'");
-                sql.push_str(&format!(", count(CASE WHEN {years} THEN 1 END) AS d{index}"));
+            } else if is_timestamp(&column.data_type) {
+                let in_nanosecond_range = format!("{name} BETWEEN TIMESTAMP '1678-01-01' AND TIMESTAMP '2261-12-31'");
+                sql.push_str(&format!(", count(CASE WHEN {in_nanosecond_range} THEN 1 END) AS d{index}"));
             }
             if may_repeat_name(&column.data_type) {
                 sql.push_str(&format!(
@@ -183,24 +194,24 @@ impl InspectedTable {
         }
         // Read the results in the order in which the aggregates were added.
         let mut counts = self.query_counts(sql + " FROM t").await?.into_iter();
-        self.facts.rows = counts.next().unwrap_or(self.facts.rows);
+        self.summary.rows = counts.next().unwrap_or(self.summary.rows);
         for (index, column) in columns.into_iter().enumerate() {
             let is_profiled = index < MAX_PROFILED_COLUMNS;
-            let non_null = if is_profiled { counts.next() } else { None }.unwrap_or(self.facts.rows);
-            let second_count = if is_profiled && (counts_distinct(&column.data_type) || is_time(&column.data_type)) {
+            let non_null = if is_profiled { counts.next() } else { None }.unwrap_or(self.summary.rows);
+            let second_count = if is_profiled && (has_distinct_count(&column.data_type) || is_timestamp(&column.data_type)) {
                 counts.next()
             } else {
                 None
             };
             let name_matches = if is_profiled && may_repeat_name(&column.data_type) { counts.next() } else { None }.unwrap_or(0);
-            let in_range = !is_time(&column.data_type) || second_count == Some(non_null);
-            let distinct = second_count.filter(|_| counts_distinct(&column.data_type));
-            self.facts.columns.push(ColumnFacts {
+            let in_range = !is_timestamp(&column.data_type) || second_count == Some(non_null);
+            let distinct = second_count.filter(|_| has_distinct_count(&column.data_type));
+            self.summary.columns.push(ColumnSummary {
                 name: column.name,
-                kind: column.data_type,
+                data_type: column.data_type,
                 non_null,
                 distinct,
-                in_range,
+                in_timestamp_range: in_range,
                 name_matches,
             });
         }
@@ -215,8 +226,8 @@ impl InspectedTable {
 
     /// Determines the target column from `--target`, else by prompting on a terminal, else by guessing.
     async fn choose_target(&self, target_flag: Option<String>) -> Result<ProposedTarget, CommandError> {
-        let names: Vec<&str> = self.facts.columns.iter().map(|column| column.name.as_str()).collect();
-        let guess = proposal::likely_target(&self.facts);
+        let names: Vec<&str> = self.summary.columns.iter().map(|column| column.name.as_str()).collect();
+        let guess = starter_job::likely_target(&self.summary);
         let reply = match &target_flag {
             None if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() => prompt_for_target(&names, guess),
             _ => None,
@@ -231,7 +242,7 @@ impl InspectedTable {
         if !names.contains(&name.as_str()) {
             return Err(CommandError::usage(format!(
                 "{} has no column `{name}`; available columns: {}",
-                self.facts.path,
+                self.summary.path,
                 names.join(", ")
             )));
         }
@@ -254,12 +265,13 @@ impl InspectedTable {
         Ok(ProposedTarget { name, is_guess, classes })
     }
 
-    /// Returns a join key: a column that `main` also has and that is unique in this table.
-    async fn find_join_key(&self, main: &TableFacts, target: &str) -> Result<Option<String>, CommandError> {
-        for column in &self.facts.columns {
-            let is_same_column =
-                |other: &&ColumnFacts| other.name == column.name && other.kind == column.kind && column.name != target;
-            if main.columns.iter().any(|other| is_same_column(&other)) && self.is_unique(&column.name).await? {
+    /// Returns a join key: a column that `main_table` also has and that is unique in this table.
+    async fn find_join_key(&self, main_table: &TableSummary, target: &str) -> Result<Option<String>, CommandError> {
+        for column in &self.summary.columns {
+            let is_same_column = |other: &&ColumnSummary| {
+                other.name == column.name && other.data_type == column.data_type && column.name != target
+            };
+            if main_table.columns.iter().any(|other| is_same_column(&other)) && self.is_unique(&column.name).await? {
                 return Ok(Some(column.name.clone()));
             }
         }
@@ -280,16 +292,16 @@ fn prompt_for_target(names: &[&str], default_target: Option<&str>) -> Option<Str
     }
 }
 
-/// Derives a table name from a path. The name is a valid unquoted SQL identifier and is not in `taken`.
-fn table_name(path: &str, taken: &[&str]) -> String {
-    let last = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
-    let stem = last.split('.').find(|part| !part.is_empty()).unwrap_or(last).to_lowercase();
+/// Derives a table name from a path. The name is a valid unquoted SQL identifier and is not in `used_names`.
+fn table_name(path: &str, used_names: &[&str]) -> String {
+    let file_name = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
+    let stem = file_name.split('.').find(|part| !part.is_empty()).unwrap_or(file_name).to_lowercase();
     let mut name: String = stem.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     name = name.trim_matches('_').to_owned();
     if name.is_empty() || name.starts_with(|c: char| c.is_ascii_digit()) || RESERVED_NAMES.contains(&name.as_str()) {
         name = format!("data_{name}").trim_matches('_').to_owned();
     }
-    let is_available = |name: &String| !taken.contains(&name.as_str());
+    let is_available = |name: &String| !used_names.contains(&name.as_str());
     if is_available(&name) { name } else { (2..).map(|n| format!("{name}_{n}")).find(is_available).unwrap_or_default() }
 }
 

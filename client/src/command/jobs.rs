@@ -16,7 +16,7 @@ use super::{print, print_json, print_raw, with_timeout};
 use crate::cli::{CancelArgs, JobsListArgs, LogsArgs, OutputFormat, ReportArgs, ShowJobArgs};
 use crate::connect::{connect, resolve_connection};
 use crate::embedded::JobClient;
-use crate::failure::{CommandError, is_transient};
+use crate::error::{CommandError, is_transient};
 use crate::render::jobs::{job_card, job_table, log_line};
 use crate::render::queries::{query_card, query_json, query_table, stages_json};
 use crate::render::{OutputStyle, ProgressReporter};
@@ -30,32 +30,34 @@ const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 
 /// Lists jobs.
 pub async fn list(args: JobsListArgs) -> Result<ExitReason, CommandError> {
-    let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
+    let mut client = connect(&resolve_connection(&args.request.connect)?).await?;
+    // The protocol calls ad-hoc queries "questions".
     let request = v1::ListJobsRequest {
         state: args.state.unwrap_or_default(),
         namespace: args.namespace.unwrap_or_default(),
         limit: args.limit,
-        ended_questions: args.questions,
+        ended_questions: args.queries,
     };
     let response = client.list_jobs(request).await?.into_inner();
     let (now_ms, style) = (super::setup::now_ms(), OutputStyle::stdout());
-    let jobs = || job_table(&response.jobs, response.matched, now_ms, &style);
-    let queries = || query_table(&response.questions, now_ms, &style);
-    match args.ask.output {
-        OutputFormat::Json if args.questions => print_json(&response.questions.iter().map(query_json).collect()),
+    let render_jobs = || job_table(&response.jobs, response.matched, now_ms, &style);
+    let render_queries = || query_table(&response.questions, now_ms, &style);
+    match args.request.output {
+        OutputFormat::Json if args.queries => print_json(&response.questions.iter().map(query_json).collect()),
         OutputFormat::Json => print_json(&Value::Array(response.jobs.iter().map(job_json).collect())),
-        OutputFormat::Table if args.questions => print(&queries()),
-        OutputFormat::Table if response.questions.is_empty() => print(&jobs()),
-        OutputFormat::Table => print(&format!("{}\n\n{}", jobs().trim_end(), queries())),
+        OutputFormat::Table if args.queries => print(&render_queries()),
+        OutputFormat::Table if response.questions.is_empty() => print(&render_jobs()),
+        OutputFormat::Table => print(&format!("{}\n\n{}", render_jobs().trim_end(), render_queries())),
     }
 }
 
 /// Shows the details of a job or an ad-hoc query.
 pub async fn show(args: ShowJobArgs) -> Result<ExitReason, CommandError> {
-    let mut client = connect(&resolve_connection(&args.ask.connect)?).await?;
+    let mut client = connect(&resolve_connection(&args.request.connect)?).await?;
     let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
+    // The protocol's `question` field is set if the ID belongs to an ad-hoc query.
     if let Some(query) = &response.question {
-        return match args.ask.output {
+        return match args.request.output {
             OutputFormat::Json => print_json(&query_json(query)),
             OutputFormat::Table => print(&query_card(query, super::setup::now_ms(), &OutputStyle::stdout())),
         };
@@ -63,10 +65,11 @@ pub async fn show(args: ShowJobArgs) -> Result<ExitReason, CommandError> {
     let job = job_from_response(response, &args.job)?;
     let result = parse_job_result(&job)?;
     let timings: Option<Vec<PhaseTiming>> = parse_json_field(&job.work, &job.job)?;
-    match args.ask.output {
+    match args.request.output {
         OutputFormat::Json => {
             let mut value = job_json(&job);
-            // A running job reports its stage timings directly. A finished job has them in its result.
+            // The key `work` holds the stage timings. A running job reports them directly, and a finished job has them
+            // in its result.
             value["work"] = json!(timings.or_else(|| result.as_ref()?.work.clone()));
             value["result"] = json!(result);
             print_json(&value)
@@ -96,6 +99,7 @@ pub async fn logs(args: LogsArgs) -> Result<ExitReason, CommandError> {
     }
 }
 
+/// Streams the job's log until it ends, reconnecting after transient failures if `--follow` is set.
 async fn print_lines(args: &LogsArgs) -> Result<ExitReason, CommandError> {
     let connection = resolve_connection(&args.connect)?;
     let mut client = connect(&connection).await?;
@@ -105,8 +109,8 @@ async fn print_lines(args: &LogsArgs) -> Result<ExitReason, CommandError> {
         let request =
             v1::GetJobLogRequest { job: job.clone(), follow: args.follow, tail: printer.tail(), trace: args.level == "trace" };
         let reason = match stream_log(&mut client, request, &mut printer).await {
-            Ok(true) => return Ok(ExitReason::Done),
-            Ok(false) => "it closed the log stream".to_owned(),
+            Ok(true) => return Ok(ExitReason::Success),
+            Ok(false) => "the log stream was closed".to_owned(),
             Err(LogStreamError::Lost(status)) if args.follow => status.message().to_owned(),
             Err(LogStreamError::Lost(status)) => return Err(status.into()),
             Err(LogStreamError::Failed(failure)) => return Err(failure),
@@ -150,8 +154,10 @@ async fn stream_log(
 
 /// Prints log lines at or above a minimum level, skipping duplicates.
 struct LogPrinter {
+    /// Index into [`LEVELS`] of the least severe level to print.
     min_level: usize,
     output: OutputFormat,
+    /// The value of `--tail`: the number of existing lines to start with, or 0 for all.
     tail: u32,
     /// The timestamp and text of each line received so far.
     seen_lines: BTreeSet<(u64, String)>,
@@ -190,23 +196,24 @@ impl LogPrinter {
 
 /// Cancels a job or an ad-hoc query.
 pub async fn cancel(args: CancelArgs) -> Result<ExitReason, CommandError> {
-    let connection = resolve_connection(&args.ask.connect)?;
+    let connection = resolve_connection(&args.request.connect)?;
     let mut client = connect(&connection).await?;
     let response = client.cancel_job(v1::CancelJobRequest { job: args.job.clone() }).await?.into_inner();
     let (job, previous_state) = (response.job, response.state);
     let has_ended = !matches!(previous_state.as_str(), "queued" | "running");
+    // The protocol's `question` flag means that the ID belongs to an ad-hoc query.
     let kind = if response.question { "query" } else { "job" };
     let final_state = if !has_ended && response.question {
         "cancelled".to_owned()
     } else if !has_ended && args.wait {
         let consequence = format!("job {job} is still being cancelled");
-        with_timeout(args.patience.timeout, &consequence, follow(&connection, client.clone(), &job, &ProgressReporter::quiet()))
+        with_timeout(args.wait_args.timeout, &consequence, follow(&connection, client.clone(), &job, &ProgressReporter::quiet()))
             .await?;
         fetch_job(&mut connect(&connection).await?, &job).await?.state
     } else {
         previous_state.clone()
     };
-    match args.ask.output {
+    match args.request.output {
         OutputFormat::Json => {
             print_json(&json!({"job": job, "was": previous_state, "state": final_state, "cancelling": !has_ended}))
         }
@@ -247,26 +254,27 @@ fn parse_json_field<T: DeserializeOwned>(text: &str, job: &str) -> Result<Option
 
 /// Returns a job summary as JSON.
 pub fn job_json(job: &v1::JobSummary) -> Value {
-    let time = |ms: u64| if ms == 0 { Value::Null } else { json!(ms) };
-    let text = |text: &str| if text.is_empty() { Value::Null } else { json!(text) };
+    // The protocol encodes an absent value as zero or an empty string, which becomes JSON null.
+    let time_or_null = |ms: u64| if ms == 0 { Value::Null } else { json!(ms) };
+    let text_or_null = |text_or_null: &str| if text_or_null.is_empty() { Value::Null } else { json!(text_or_null) };
     json!({
         "job": job.job,
         "name": job.name,
         "namespace": job.namespace,
         "priority": job.priority,
         "state": job.state,
-        "phase": text(&job.phase),
-        "waiting": text(&job.waiting),
+        "phase": text_or_null(&job.phase),
+        "waiting": text_or_null(&job.waiting),
         "progress": job.progress.as_ref().map(progress_json),
         "submitted_ms": job.submitted_ms,
-        "started_ms": time(job.started_ms),
-        "ended_ms": time(job.ended_ms),
-        "deadline_ms": time(job.deadline_ms),
+        "started_ms": time_or_null(job.started_ms),
+        "ended_ms": time_or_null(job.ended_ms),
+        "deadline_ms": time_or_null(job.deadline_ms),
         "cancel_requested": job.cancel_requested,
         "restarts": job.restarts,
-        "retry_of": text(&job.retry_of),
-        "error": text(&job.error),
-        "error_kind": text(kind_name(job.error_kind())),
+        "retry_of": text_or_null(&job.retry_of),
+        "error": text_or_null(&job.error),
+        "error_kind": text_or_null(kind_name(job.error_kind())),
         "phases": job.phases.iter().map(phase_json).collect::<Vec<_>>(),
         "stages": stages_json(&job.stages),
         "estimate": job.estimate.as_ref().map(estimate_json),

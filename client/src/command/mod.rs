@@ -8,8 +8,8 @@ mod cluster;
 mod compare;
 mod context;
 mod coordinator;
-mod data;
 mod demo;
+mod generate;
 mod import;
 mod init;
 mod jobs;
@@ -48,7 +48,7 @@ use crate::cli::{
     CliArgs, CliCommand, ClusterCommand, DataCommand, JobsCommand, ModelsCommand, OutputFormat, SchemaCommand, StoreCommand,
 };
 use crate::embedded::STORES_VARIABLE;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::OutputStyle;
 use crate::render::escape::{escape_message, escape_styled};
 
@@ -102,7 +102,7 @@ fn execute(command: CliCommand) -> Result<ExitReason, CommandError> {
         CliCommand::Completions { shell } => shell::completions(shell),
         CliCommand::Man { dir } => shell::man(dir.as_deref()),
         CliCommand::Sql(args) => block_on(sql::sql(*args)),
-        CliCommand::Data(DataCommand::Generate(args)) => data::generate(&args),
+        CliCommand::Data(DataCommand::Generate(args)) => generate::generate(&args),
         CliCommand::Data(DataCommand::Head(args)) => block_on(preview::head(args)),
         CliCommand::Data(DataCommand::Schema(args)) => block_on(preview::schema(args)),
         CliCommand::Data(DataCommand::Profile(args)) => block_on(profile::profile(args)),
@@ -174,7 +174,7 @@ async fn with_timeout<T>(
     }
 }
 
-/// Prints `value` as JSON, or as the human-readable text that `text` renders from it.
+/// Prints `value` as JSON, or as the human-readable text that `render_text` produces from it.
 fn print_result(
     output: OutputFormat,
     value: &serde_json::Value,
@@ -218,6 +218,6 @@ fn print_raw(text: &str) -> Result<ExitReason, CommandError> {
         Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(CommandError::new(ExitReason::Failed, format!("failed to write to standard output: {e}")))
         }
-        _ => Ok(ExitReason::Done),
+        _ => Ok(ExitReason::Success),
     }
 }

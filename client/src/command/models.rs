@@ -18,7 +18,7 @@ use sheaf_records::{onnx, portable};
 
 use super::{print, print_json, setup};
 use crate::cli::{CardArgs, ExportArgs, ListArgs, OutputFormat, ShowArgs, StoreArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{OutputStyle, model_card, models_table};
 
 /// Opens the registry of a store.
@@ -62,9 +62,9 @@ pub async fn card(args: CardArgs) -> Result<ExitReason, CommandError> {
     manifest["inputs"] =
         json!(ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline.inputs);
     let mut observations = ObservationLog::for_model(registry.json_store(), model_name(&model))
-        .newest(super::monitor::MAX_PLOTTED_OBSERVATIONS)
+        .read_latest(super::monitor::MAX_PLOTTED_OBSERVATIONS)
         .await?;
-    observations.retain(|observations| observations.model == model);
+    observations.retain(|observation| observation.model == model);
     write_atomically(&args.out, crate::report::render_model_card(&model, &manifest, &record.result, &observations).as_bytes())
         .map_err(|e| {
             CommandError::new(
@@ -84,6 +84,8 @@ async fn detailed_manifest(registry: &ModelRegistry, record: &ModelRecord) -> Re
         profile.columns.iter_mut().chain(&mut profile.predictions).for_each(|column| column.histogram = None);
         manifest["profile"] = json!(profile);
     }
+    // A parent is the model that this one was warm-started from ("continues"), or a version from which it took over an
+    // alias ("replaces"). The JSON key `how` holds that relation.
     let mut parents: Vec<Value> =
         record.warm_start.iter().map(|parent| json!({"model": parent.pinned_reference(), "how": "continues"})).collect();
     if let (Some(name), Some(version)) = (&record.name, record.version) {
@@ -136,14 +138,14 @@ pub async fn export(args: ExportArgs) -> Result<ExitReason, CommandError> {
 }
 
 /// Writes a file atomically, by renaming a temporary file in the same directory.
-fn write_atomically(out: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let directory = out.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+fn write_atomically(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut builder = tempfile::Builder::new();
     // Use the default mode of new files, subject to the umask. Temporary files are otherwise private.
     let mut file = builder.prefix(".sheaf-").permissions(Permissions::from_mode(0o666)).tempfile_in(directory)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
-    file.persist(out)?;
+    file.persist(path)?;
     Ok(())
 }
 

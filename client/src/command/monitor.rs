@@ -17,7 +17,7 @@ use super::run::{RunOutcome, job_exit, run_on_embedded_cluster, write_report};
 use super::scoring_input::{ScoringDataFlags, implicit_root};
 use super::{models, print_job_result, print_result, setup};
 use crate::cli::MonitorArgs;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{ProgressReporter, monitoring};
 use crate::watch::WatchOutcome;
 
@@ -33,13 +33,13 @@ pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
     let record = registry.resolve(&args.model).await?;
     let history = ObservationLog::for_model(registry.json_store(), model_name(&args.model));
     if let Some(limit) = args.history {
-        let mut observations = history.newest(limit).await?;
+        let mut observations = history.read_latest(limit).await?;
         // A bare model name covers all versions.
         observations.retain(|observation| !args.model.contains('@') || observation.model == record.pinned_reference());
         if let Some(file) = &args.report {
-            let newest =
+            let latest_result =
                 JobResult { name: Some(args.model.clone()), monitor: observations.last().cloned(), ..JobResult::default() };
-            write_report(file, &newest, &observations)?;
+            write_report(file, &latest_result, &observations)?;
         }
         return print_result(local.output, &json!(observations), |_, style| {
             monitoring::observations_table(&observations).render_all(style, "no monitoring results for this model yet")
@@ -54,7 +54,7 @@ pub async fn monitor(args: MonitorArgs) -> Result<ExitReason, CommandError> {
             eprintln!("warning: failed to deliver the alert: {reason}");
         }
         if let Some(file) = &args.report {
-            write_report(file, result, &history.newest(MAX_PLOTTED_OBSERVATIONS).await?)?;
+            write_report(file, result, &history.read_latest(MAX_PLOTTED_OBSERVATIONS).await?)?;
         }
     }
     job_exit(outcome, |error| ExecutionError::from(error).into())
@@ -76,10 +76,10 @@ async fn run_monitoring_job(args: &MonitorArgs, record: &ModelRecord) -> Result<
     let job = Job { model: Some(record.pinned_reference()), params, tables, monitor: Some(monitor), ..Job::named(name) };
     let (local, roots) = (&args.embedded.local, [roots, args.roots.allow_root.clone()].concat());
     let store = setup::store_location(&local.store)?;
-    let (stores, progress) =
+    let (store_options, progress) =
         (setup::store_options(&store, &roots)?, if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() });
     match run_on_embedded_cluster(
-        setup::embedded_options(&local.cluster, args.embedded.workers, store, stores),
+        setup::embedded_options(&local.cluster, args.embedded.workers, store, store_options),
         &JobRequest::Run { job },
         None,
         &progress,

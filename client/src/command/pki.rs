@@ -14,7 +14,7 @@ use sheaf_runtime::tls::{CertificateInfo, TlsError, fingerprint, read_certificat
 
 use crate::cli::OutputFormat;
 use crate::cli::pki::{AuthorityArgs, IssueArgs, PkiCommand, PkiInitArgs, PkiShowArgs, TokenArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Runs a `sheaf pki` subcommand.
 pub fn pki(command: PkiCommand) -> Result<ExitReason, CommandError> {
@@ -28,17 +28,21 @@ pub fn pki(command: PkiCommand) -> Result<ExitReason, CommandError> {
 
 fn init(args: &PkiInitArgs) -> Result<ExitReason, CommandError> {
     let dir = &args.authority.pki;
-    let authority = CertificateAuthority::init(dir, &args.name, days(args.days))?;
+    let authority = CertificateAuthority::init(dir, &args.name, duration_from_days(args.days))?;
     println!("created certificate authority `{}` in {}, valid for {} days", args.name, dir.display(), args.days);
     println!("  {CA_CERTIFICATE}  public certificate, fingerprint: {}", authority.fingerprint());
     println!("  {CA_KEY}  private key: it can grant anyone access, so give it only to coordinators started with --pki");
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 fn issue(args: &IssueArgs) -> Result<ExitReason, CommandError> {
     let authority = open_authority(&args.authority)?;
-    let request =
-        CertificateSpec { role: args.role, name: args.name.clone(), hosts: args.host.clone(), lifetime: days(args.days) };
+    let request = CertificateSpec {
+        role: args.role,
+        name: args.name.clone(),
+        hosts: args.host.clone(),
+        lifetime: duration_from_days(args.days),
+    };
     let issued = authority.issue(&request)?;
     let out = &args.out;
     std::fs::create_dir_all(out)
@@ -63,7 +67,7 @@ fn issue(args: &IssueArgs) -> Result<ExitReason, CommandError> {
          --tls-ca",
         args.name, args.role, args.days
     );
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 /// Writes the CA certificate to `path`. Fails if the file exists and belongs to another CA.
@@ -85,22 +89,22 @@ fn write_ca_certificate(path: &Path, pem: &str) -> Result<(), CommandError> {
 }
 
 fn token(args: &TokenArgs) -> Result<ExitReason, CommandError> {
-    let token = open_authority(&args.authority)?.token(args.role, args.ttl)?;
+    let token = open_authority(&args.authority)?.issue_token(args.role, args.ttl)?;
     println!("{}", token.expose());
     eprintln!(
         "this token admits one {} within {} s; anyone who has it can join, so keep it secret",
         args.role,
         args.ttl.as_secs()
     );
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 fn show(args: &PkiShowArgs) -> Result<ExitReason, CommandError> {
     let mut certificates = Vec::new();
     for path in &args.files {
         for certificate in read_certificates(path)? {
-            let content_error = |reason| TlsError::Content { what: "certificate", path: path.clone(), reason };
-            let info = CertificateInfo::read(&certificate).map_err(content_error)?;
+            let content_error = |reason| TlsError::Content { subject: "certificate", path: path.clone(), reason };
+            let info = CertificateInfo::parse(&certificate).map_err(content_error)?;
             certificates.push((path, info, fingerprint(&certificate)));
         }
     }
@@ -113,7 +117,7 @@ fn show(args: &PkiShowArgs) -> Result<ExitReason, CommandError> {
         }
         OutputFormat::Table => certificates.iter().for_each(|(path, info, sha256)| print_certificate(path, info, sha256, now)),
     }
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 fn certificate_json(path: &Path, info: &CertificateInfo, fingerprint: &str) -> Value {
@@ -155,8 +159,8 @@ fn format_timestamp(seconds: i64) -> String {
 }
 
 fn open_authority(args: &AuthorityArgs) -> Result<CertificateAuthority, CommandError> {
-    let missing = !args.pki.join(CA_CERTIFICATE).exists();
-    CertificateAuthority::open(&args.pki).map_err(|error| match missing {
+    let is_missing = !args.pki.join(CA_CERTIFICATE).exists();
+    CertificateAuthority::open(&args.pki).map_err(|error| match is_missing {
         true => CommandError::new(
             ExitReason::NotFound,
             format!(
@@ -168,6 +172,6 @@ fn open_authority(args: &AuthorityArgs) -> Result<CertificateAuthority, CommandE
     })
 }
 
-fn days(days: u32) -> Duration {
+fn duration_from_days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 86_400)
 }

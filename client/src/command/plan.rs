@@ -9,7 +9,7 @@ use sheaf_records::registry::ModelRegistry;
 
 use super::{print, print_json, setup};
 use crate::cli::{OutputFormat, PlanArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::escape::escape_message;
 use crate::render::{ColumnAlign, OutputStyle, format, table};
 
@@ -26,17 +26,18 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     let (registry, documents) = (ModelRegistry::new(stores.clone(), &store), DocumentStore::new(stores.clone(), &store));
     let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
     let plan = plan_job(&sources, &job, now_ns).await.map_err(|error| planning_failure(&loaded, error))?;
-    let history = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
-    let history = history.map(sheaf_job::history::without_spec);
+    // If the job has a `history` section (point-in-time features), show the SQL that was generated for it.
+    let history_sql = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
+    let history_sql = history_sql.map(sheaf_job::history::without_spec);
     match args.output {
         OutputFormat::Json => {
             let mut value = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
-            if let Some(sql) = history {
+            if let Some(sql) = history_sql {
                 value["history"] = sql.into();
             }
             print_json(&value)
         }
-        OutputFormat::Table => print(&escape_message(&render_plan(&plan, history, args.sql, &OutputStyle::stdout()))),
+        OutputFormat::Table => print(&escape_message(&render_plan(&plan, history_sql, args.sql, &OutputStyle::stdout()))),
     }
 }
 
@@ -47,17 +48,18 @@ fn planning_failure(loaded: &setup::LoadedJobFile, error: ExecutionError) -> Com
     if internal { failure } else { CommandError { exit: ExitReason::Usage, ..failure } }
 }
 
-fn render_plan(plan: &ValidatedJobPlan, history: Option<&str>, with_sql: bool, style: &OutputStyle) -> String {
+/// Formats a plan for the terminal: column roles, phases, SQL, size estimates and warnings.
+fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: bool, style: &OutputStyle) -> String {
     let columns: Vec<Vec<String>> = plan
         .columns
         .iter()
-        .map(|c| {
+        .map(|column| {
             vec![
-                c.name.clone(),
-                c.data_type.clone(),
-                c.role.clone(),
-                if c.used { "yes" } else { "no" }.to_owned(),
-                c.reason.clone(),
+                column.name.clone(),
+                column.data_type.clone(),
+                column.role.clone(),
+                if column.used { "yes" } else { "no" }.to_owned(),
+                column.reason.clone(),
             ]
         })
         .collect();
@@ -69,7 +71,7 @@ fn render_plan(plan: &ValidatedJobPlan, history: Option<&str>, with_sql: bool, s
         ("reason", ColumnAlign::Left),
     ];
     let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(style, &headers, &columns), plan.phases.join("\n  "));
-    if let Some(sql) = history {
+    if let Some(sql) = history_sql {
         out.push_str("\nPoint-in-time features (`history`), as SQL\n");
         sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
@@ -77,12 +79,18 @@ fn render_plan(plan: &ValidatedJobPlan, history: Option<&str>, with_sql: bool, s
         out.push_str("\nSQL\n");
         plan.sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
+    // A shard is a fixed range of rows. A load unit is a Parquet row group, which a worker reads and divides into
+    // shards.
     out.push_str(&match plan.rows {
         0 => "\nthe number of rows is unknown until the query has run\n".to_owned(),
         rows => format!(
             "\n{} rows before filters in {}{} shards; about {} of memory for the encoded data, across all workers\n",
             format::count(rows),
-            if plan.units > 0 { format!("{} load units, ", format::count(u64::from(plan.units))) } else { String::new() },
+            if plan.load_units > 0 {
+                format!("{} load units, ", format::count(u64::from(plan.load_units)))
+            } else {
+                String::new()
+            },
             format::count(u64::from(plan.shards)),
             format::bytes(plan.memory_bytes)
         ),

@@ -10,7 +10,7 @@ use sheaf_dataflow::microseconds;
 use sheaf_dataflow::output_rows::CompiledRows;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::reader::ShardReader;
-use sheaf_dataflow::score::{pipeline_features, set_input, training_parse_options};
+use sheaf_dataflow::score::{pipeline_features, set_scoring_input, training_parse_options};
 use sheaf_job::{CsvOptions, LabelUse, PredictionDetails};
 use sheaf_learn::algorithm::MergeablePartial as _;
 use sheaf_learn::drift::DriftCounts;
@@ -23,7 +23,7 @@ use sheaf_records::job_result::{JobResult, PhaseDuration};
 use sheaf_records::output::StagedFile;
 use sheaf_records::registry::{ModelRecord, ModelRegistry};
 use sheaf_score::chunk::{ChunkDestination, write_chunk};
-use sheaf_score::watcher::{self, DriftMonitor};
+use sheaf_score::drift_monitor::{self, DriftMonitor};
 use sheaf_sql::session::create_session;
 use sheaf_storage::scratch::ScratchDir;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
@@ -32,7 +32,7 @@ use super::run::{RunOutcome, job_exit, run_on_embedded_cluster};
 use super::scoring_input::{ScoringDataFlags, prepare_dataset};
 use super::{print_job_result, setup, streaming};
 use crate::cli::{OnOff, PredictArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::ProgressReporter;
 use crate::watch::interrupted;
 
@@ -48,8 +48,8 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     let (mut job, mut roots) = data_flags.scoring_job(&record)?;
     let features =
         pipeline_features(&ModelArtifact::load(&registry.documents(), &record.artifact, &record.sha256).await?.pipeline);
-    set_input(&mut job, &record.tables, &features, LabelUse::Optional);
-    job.scoring.iter_mut().for_each(|input| input.keep.clone_from(&args.keep));
+    set_scoring_input(&mut job, &record.tables, &features, LabelUse::Optional);
+    job.scoring.iter_mut().for_each(|input| input.passthrough_columns.clone_from(&args.keep));
     roots.extend(args.allow_root.iter().cloned());
     let destination = setup::absolute_location(&args.to)?;
     let request = PredictRequest {
@@ -57,12 +57,14 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
         model: record.sha256.clone(),
         artifact: record.artifact.clone(),
         reference: args.model.clone(),
-        to: destination,
+        destination,
         mode: args.mode.unwrap_or_default(),
         format: args.format,
-        keep: args.keep.clone(),
+        passthrough_columns: args.keep.clone(),
         writer: None,
         details,
+        // Drift is monitored if `--monitor` says so. By default it is monitored if the model's job has a `monitor`
+        // section and the rows are not piped.
         monitored_model: args
             .monitor
             .map_or(record.job.monitor.is_some() && !is_piped, OnOff::is_on)
@@ -71,9 +73,10 @@ pub async fn predict(args: PredictArgs) -> Result<ExitReason, CommandError> {
     if is_piped {
         return predict_streaming(&args, &request, training_parse_options(&record.tables), &store).await;
     }
-    roots.extend(output_root(&request.to)?);
+    roots.extend(output_root(&request.destination)?);
     let options = setup::store_options(&store, &roots)?;
     let progress = if args.local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
+    // Without `--workers`, score in this process.
     let Some(workers) = args.workers else {
         let scratch = ScratchDir::new(None, "sheaf-predict-");
         let scratch =
@@ -118,6 +121,7 @@ async fn predict_streaming(
     scorer.drift = monitor.as_ref().map(|monitor| Arc::clone(&monitor.drift_spec));
     let threads = args.local.cluster.threads.map(|threads| threads as usize);
     let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    // Rows given with `--input` are already prepared, so the job's SQL is needed only for `--table`.
     let job = args.input.is_none().then(|| {
         let mut job = request.job.clone();
         pin_now(&mut job, setup::now_ns());
@@ -143,12 +147,12 @@ async fn record_observation(
     let observation = monitor.zip(drift_counts).map(|(monitor, drift_counts)| {
         monitor.observe(&drift_counts, &ulid::Ulid::new().to_string(), "predict", setup::now_ns())
     });
-    watcher::report_observation(registry, observation, result).await
+    drift_monitor::report_observation(registry, observation, result).await
 }
 
 /// Converts a description of violated thresholds into an error with exit code 8.
 fn check_violations(violations: Option<String>) -> Result<ExitReason, CommandError> {
-    violations.map_or(Ok(ExitReason::Done), |violations| Err(CommandError::new(ExitReason::Limit, violations)))
+    violations.map_or(Ok(ExitReason::Success), |violations| Err(CommandError::new(ExitReason::Limit, violations)))
 }
 
 fn print_prediction_result(args: &PredictArgs, result: &JobResult) -> Result<ExitReason, CommandError> {
@@ -157,7 +161,7 @@ fn print_prediction_result(args: &PredictArgs, result: &JobResult) -> Result<Exi
 
 /// Returns the requested extra outputs, after checking that the model's algorithm supports them.
 fn validate_extra_outputs(args: &PredictArgs, record: &ModelRecord) -> Result<PredictionDetails, CommandError> {
-    let details = args.details();
+    let details = args.prediction_details();
     match record.job.train.as_ref().and_then(|train| details.unsupported_error(&train.algorithm)) {
         None => Ok(details),
         Some(error) => {
@@ -181,6 +185,8 @@ fn output_root(destination: &str) -> Result<Option<PathBuf>, CommandError> {
 }
 
 /// Scores in this process, with the same planning, reading and scoring functions that workers use.
+///
+/// Returns the job result and a description of any violated monitoring thresholds.
 async fn predict_in_process(
     request: &PredictRequest,
     registry: &ModelRegistry,
@@ -195,8 +201,9 @@ async fn predict_in_process(
     let mut job = request.job.clone();
     pin_now(&mut job, now_ns);
     let job_plan = plan(&job, stores, now_ns).await?;
+    // The token identifies this process's attempt to write the output.
     let token = format!("{}-{now_ns}", std::process::id());
-    let target = request.target(token);
+    let target = request.output_target(token);
     target.check(stores).await?;
     let output_spec = sheaf_score::scored_output(artifact, request, monitor.as_ref(), &job_plan.schema);
     // Check the schema of an existing Delta table before any rows are prepared.
@@ -205,7 +212,7 @@ async fn predict_in_process(
             .compile(Arc::clone(&job_plan.schema), &create_session(stores, job_plan.now_ns))
             .map_err(ExecutionError::from)?
             .schema();
-        target.check_columns(stores, columns, true).await?;
+        target.check_columns(stores, columns, /* is_complete */ true).await?;
     }
     let dataset = prepare_dataset(&job_plan, stores, scratch).await?;
     let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), output_spec.inputs()).await?;
@@ -215,24 +222,25 @@ async fn predict_in_process(
     // Write timestamps in microseconds if all their values fit that precision.
     if !timestamp_columns.is_empty() {
         let timestamp_columns = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), Some(timestamp_columns)).await?;
-        if microseconds::is_lossless(&timestamp_columns, 0..dataset.shards()).await? {
+        if microseconds::is_lossless(&timestamp_columns, 0..dataset.shard_count()).await? {
             compiled = CompiledRows::InMicroseconds(Box::new(compiled));
         }
     }
     let phase = progress.phase("score", Some(dataset.rows()), "rows");
     let mut output = target.open(stores).await?;
     let layout = output.plan_layout(compiled.schema()).await;
-    let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
+    let chunk_boundaries = file_boundaries(dataset.boundaries(), dataset.shard_count());
     // Merge the drift statistics along the same reduction tree as a cluster does, so that the results are identical.
-    let mut drift_merger = ReductionTreeMerger::new(chunks.len() as u32 - 1);
+    let mut drift_merger = ReductionTreeMerger::new(chunk_boundaries.len() as u32 - 1);
+    // Score each chunk (a range of shards) into staged files, which become visible only when they are committed below.
     let write = async || -> Result<Vec<StagedFile>, ExecutionError> {
         let compiled = match layout? {
             Some(layout) => compiled.into_delta(layout)?,
             None => compiled,
         };
-        let destination = ChunkDestination::open(stores, &output.staging())?;
+        let destination = ChunkDestination::open(stores, &output.staging_directory())?;
         let mut files = Vec::new();
-        for (index, bounds) in chunks.windows(2).enumerate() {
+        for (index, bounds) in chunk_boundaries.windows(2).enumerate() {
             let (staged_files, (row_count, drift_counts)) =
                 write_chunk(&reader, &compiled, bounds[0]..bounds[1], &destination, index as u32).await?;
             drift_merger.insert(

@@ -23,7 +23,7 @@ use super::scoring_input::implicit_root;
 use super::setup::LoadedJobFile;
 use super::{print, print_json, print_warning, setup};
 use crate::cli::{DataSchemaArgs, HeadArgs, JobFileArgs, OutputFormat, PreviewArgs, PreviewStage, PreviewStageArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{ColumnAlign, OutputStyle, format, table};
 
@@ -37,12 +37,12 @@ const MAX_JOB_FILE_BYTES: usize = 1 << 20;
 pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
     let start = std::time::Instant::now();
     let mut writer = ResultWriter::new(args.output, None)?.with_csv_safe(args.csv_safe)?;
-    let data = PreviewData::open(&args.look)?;
+    let data = PreviewData::open(&args.preview)?;
     let mut rows = match requested_stage(&args.after)? {
         Some(PreviewStage::Prepare) => data.prepared_rows(args.rows).await?,
         Some(PreviewStage::Features) => data.fit_features(&args.after).await?.rows(args.rows as usize, &data)?,
         None => {
-            let table = data.table(args.look.table.as_deref(), "--table NAME or --after prepare")?;
+            let table = data.table(args.preview.table.as_deref(), "--table NAME or --after prepare")?;
             let head =
                 inspect::preview_table(&data.stores, &table, args.rows as usize).await.map_err(|e| data.report_error(e))?;
             if !head.unreadable.is_empty() {
@@ -55,7 +55,7 @@ pub async fn head(args: HeadArgs) -> Result<ExitReason, CommandError> {
     let count = write_rows(&mut rows, &mut writer, &data).await?;
     rows.warnings.iter().for_each(|warning| print_warning(warning));
     writer.finish(&ResultSummary { rows: count, truncated: false, seconds: start.elapsed().as_secs_f64() })?;
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 /// Writes all rows to `writer` and returns their number.
@@ -71,7 +71,7 @@ async fn write_rows(rows: &mut QueryRows, writer: &mut ResultWriter, data: &Prev
 
 /// Shows the columns and their types.
 pub async fn schema(args: DataSchemaArgs) -> Result<ExitReason, CommandError> {
-    let data = PreviewData::open(&args.look)?;
+    let data = PreviewData::open(&args.preview)?;
     match requested_stage(&args.after)? {
         Some(PreviewStage::Prepare) => return print_stage_columns(&args, &data.prepared_columns().await?, None),
         Some(PreviewStage::Features) => {
@@ -80,7 +80,7 @@ pub async fn schema(args: DataSchemaArgs) -> Result<ExitReason, CommandError> {
         }
         None => {}
     }
-    let table = data.table(args.look.table.as_deref(), "--table NAME, or --after prepare")?;
+    let table = data.table(args.preview.table.as_deref(), "--table NAME, or --after prepare")?;
     let info = inspect::inspect_table(&data.stores, &table).await.map_err(|e| data.report_error(e))?;
     match args.output {
         OutputFormat::Json => {
@@ -130,9 +130,9 @@ fn render_stage_columns(columns: &[StageColumn], style: &OutputStyle) -> String 
 }
 
 /// Returns the requested stage, after checking that `--fit-rows` applies to it.
-fn requested_stage(after: &PreviewStageArgs) -> Result<Option<PreviewStage>, CommandError> {
-    match (after.stage, after.fit_rows) {
-        (Some(PreviewStage::Features), _) | (_, None) => Ok(after.stage),
+fn requested_stage(stage_args: &PreviewStageArgs) -> Result<Option<PreviewStage>, CommandError> {
+    match (stage_args.stage, stage_args.fit_rows) {
+        (Some(PreviewStage::Features), _) | (_, None) => Ok(stage_args.stage),
         (_, Some(_)) => Err(CommandError::usage("--fit-rows can only be used with --after features")),
     }
 }
@@ -155,6 +155,7 @@ impl PreviewedFeatures {
     }
 }
 
+/// Describes the rows on which the feature steps were fitted.
 fn fit_summary(sample: &PreviewSample) -> String {
     let rows = format::count(sample.rows);
     match (sample.training_rows, sample.has_more_rows) {
@@ -169,19 +170,19 @@ fn fit_summary(sample: &PreviewSample) -> String {
 
 /// Renders a table's format and size, followed by one line per column.
 fn render_table_info(path: &str, info: &TableInfo, style: &OutputStyle) -> String {
-    let kind = info.format.title();
+    let type_label = info.format.title();
     let pluralize = |n: u64, noun: &str| format!("{} {noun}{}", format::count(n), if n == 1 { "" } else { "s" });
-    let mut facts =
-        vec![kind.to_owned(), pluralize(info.files as u64, "file"), pluralize(info.rows, "row"), format::bytes(info.bytes)];
-    facts.extend(info.row_groups.map(|groups| pluralize(groups as u64, "row group")));
+    let mut summary_parts =
+        vec![type_label.to_owned(), pluralize(info.files as u64, "file"), pluralize(info.rows, "row"), format::bytes(info.bytes)];
+    summary_parts.extend(info.row_groups.map(|groups| pluralize(groups as u64, "row group")));
     let headers = [("column", ColumnAlign::NoWrap), ("type", ColumnAlign::Left), ("nulls", ColumnAlign::Right)];
     let line = |column: &inspect::ColumnInfo| {
-        let kind =
+        let type_label =
             if column.readable { column.data_type.clone() } else { format!("{} (unsupported SQL type)", column.data_type) };
-        vec![column.name.clone(), kind, column.nulls.map_or_else(|| "?".to_owned(), format::count)]
+        vec![column.name.clone(), type_label, column.nulls.map_or_else(|| "?".to_owned(), format::count)]
     };
     let lines: Vec<_> = info.columns.iter().map(line).collect();
-    format!("{path}\n{}\n\n{}", facts.join(", "), table(style, &headers, &lines))
+    format!("{path}\n{}\n\n{}", summary_parts.join(", "), table(style, &headers, &lines))
 }
 
 /// The data to preview, with the object stores to read it from.
@@ -190,6 +191,7 @@ struct PreviewData {
     source: PreviewSource,
 }
 
+/// The origin of the previewed data.
 enum PreviewSource {
     /// A table given by its path.
     Path(Box<TableSpec>),
@@ -198,10 +200,11 @@ enum PreviewSource {
 }
 
 impl PreviewData {
+    /// Resolves the path or job file in `args`, and opens the object stores that it may read.
     fn open(args: &PreviewArgs) -> Result<Self, CommandError> {
         let (source, mut roots) = if is_job_file(&args.path) { job_source(args)? } else { path_source(args)? };
         roots.extend(args.roots.allow_root.iter().cloned());
-        Ok(Self { stores: setup::open_stores(setup::read_options(&roots)?)?, source })
+        Ok(Self { stores: setup::open_stores(setup::store_options_for_roots(&roots)?)?, source })
     }
 
     /// Returns the selected table. `choices` lists the flags that select one, for the error message.
@@ -248,7 +251,7 @@ impl PreviewData {
     /// Returns the job's first prepared rows.
     async fn prepared_rows(&self, rows: u32) -> Result<QueryRows, CommandError> {
         let (job, now_ns) = self.job()?;
-        self.local_runner().prepared(&job, now_ns, Some(u64::from(rows))).await.map_err(|e| self.report_error(e))
+        self.local_runner().prepared_rows(&job, now_ns, Some(u64::from(rows))).await.map_err(|e| self.report_error(e))
     }
 
     /// Returns the columns of the job's prepared data.
@@ -258,13 +261,14 @@ impl PreviewData {
     }
 
     /// Fits the feature steps on the job's first rows.
-    async fn fit_features(&self, after: &PreviewStageArgs) -> Result<PreviewedFeatures, CommandError> {
+    async fn fit_features(&self, stage_args: &PreviewStageArgs) -> Result<PreviewedFeatures, CommandError> {
         let (job, now_ns) = self.job()?;
-        let max_rows = Some(after.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|max_rows| *max_rows > 0);
+        let max_rows = Some(stage_args.fit_rows.unwrap_or(DEFAULT_FIT_ROWS)).filter(|max_rows| *max_rows > 0);
         let preview = FeaturePreview::fit(&self.local_runner(), &self.stores, &job, now_ns, max_rows).await;
         preview.map(PreviewedFeatures).map_err(|e| self.report_preview_error(e))
     }
 
+    /// Converts a preview error to a command error. For a job file, it prints the location in the file.
     fn report_preview_error(&self, error: PreviewError) -> CommandError {
         match (error, &self.source) {
             (PreviewError::Job(errors), PreviewSource::Job(loaded)) => loaded.report_error(ExecutionError::job(errors)),
@@ -296,8 +300,9 @@ pub(super) fn is_job_file(path: &str) -> bool {
     }
 }
 
+/// Loads the job file at `args.path`. Also returns the locations that may be read, which is the file's directory.
 fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
-    let has_default_csv_options = args.text.options() == CsvOptions::default();
+    let has_default_csv_options = args.csv.options() == CsvOptions::default();
     if !has_default_csv_options {
         return Err(CommandError::usage(
             "CSV options such as --delimiter cannot be used with a job file; set them under `tables.NAME.csv` instead",
@@ -309,14 +314,15 @@ fn job_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), Comma
     Ok((PreviewSource::Job(Box::new(loaded)), roots))
 }
 
+/// Describes the table at `args.path`. Also returns the locations that must be allowed to read it.
 fn path_source(args: &PreviewArgs) -> Result<(PreviewSource, Vec<PathBuf>), CommandError> {
     if args.table.is_some() || !args.set.is_empty() {
         return Err(CommandError::usage("--table and --set can only be used with a job file (.yaml, .yml, .json)"));
     }
     let path = setup::absolute_location(&args.path)?;
     let roots = implicit_root(&path).into_iter().filter(|root| is_remote(&path) || root.is_dir()).collect();
-    let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.text);
-    let has_csv_options = args.text.options() != CsvOptions::default();
+    let mut table = super::sql::table_from_flag(("data".to_owned(), path), &args.csv);
+    let has_csv_options = args.csv.options() != CsvOptions::default();
     // CSV options imply the CSV format, whatever the file's extension.
     table.format = has_csv_options.then_some(FileFormat::Csv);
     Ok((PreviewSource::Path(Box::new(table)), roots))
@@ -329,18 +335,23 @@ mod tests {
 
     #[test]
     fn fit_summary_reports_the_training_rows() {
-        let text = |training_rows, more| fit_summary(&PreviewSample { rows: 100_000, training_rows, has_more_rows: more });
-        assert_eq!(text(None, true), "no feature step needed fitting");
-        assert_eq!(text(Some(80_123), false), "steps fitted on all 80,123 training rows");
-        let first =
+        let summarize =
+            |training_rows, has_more_rows| fit_summary(&PreviewSample { rows: 100_000, training_rows, has_more_rows });
+        assert_eq!(summarize(None, true), "no feature step needed fitting");
+        assert_eq!(summarize(Some(80_123), false), "steps fitted on all 80,123 training rows");
+        let expected_for_sample =
             "steps fitted on the 80,123 training rows among the first 100,000 prepared rows (--fit-rows); the job uses all rows";
-        assert_eq!(text(Some(80_123), true), first);
+        assert_eq!(summarize(Some(80_123), true), expected_for_sample);
     }
 
     #[test]
     fn renders_table_info() {
-        let column =
-            |name: &str, kind: &str, nulls, readable| ColumnInfo { name: name.into(), data_type: kind.into(), nulls, readable };
+        let column = |name: &str, data_type: &str, nulls, readable| ColumnInfo {
+            name: name.into(),
+            data_type: data_type.into(),
+            nulls,
+            readable,
+        };
         let columns = vec![
             column("id", "int64", Some(0), true),
             column("amount", "float64", Some(12_345), true),

@@ -9,7 +9,7 @@ use sheaf_dataflow::data_profile::{
 };
 use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
 use sheaf_job::checks::PREPARED;
-use sheaf_job::features::frame::suggest_name;
+use sheaf_job::features::schema::suggest_name;
 use sheaf_job::file::parse_query_param;
 use sheaf_job::{CsvOptions, Job, TableFormat as FileFormat, TableSpec};
 use sheaf_learn::statistics::profile::{ColumnProfile, NumberProfile, PROBABILITIES, ProfileValue};
@@ -22,7 +22,7 @@ use super::preview::is_job_file;
 use super::scoring_input::implicit_root;
 use super::{print, print_json, setup, sql};
 use crate::cli::{JobFileArgs, OutputFormat, ProfileArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::escape::{escape_message, escape_value};
 use crate::render::{ColumnAlign, OutputStyle, format, plot, table};
 
@@ -37,28 +37,28 @@ const LOW_CARDINALITY: u64 = 6;
 pub async fn profile(args: ProfileArgs) -> Result<ExitReason, CommandError> {
     let (mut job, mut roots) = job_to_profile(&args)?;
     roots.extend(args.roots.allow_root.iter().cloned());
-    let (stores, now_ns) = (setup::open_stores(setup::read_options(&roots)?)?, setup::now_ns());
+    let (stores, now_ns) = (setup::open_stores(setup::store_options_for_roots(&roots)?)?, setup::now_ns());
     pin_now(&mut job, now_ns);
     let target = args.target.clone().or_else(|| job.columns.target.clone());
     // One partition reads the rows in file order, which makes the floating-point results reproducible.
     let runner = LocalQueryRunner::new(stores.clone(), LocalOptions { partitions: NonZeroUsize::MIN, memory_bytes: None });
-    let describe = async |job: &Job, profile_options: DataProfileOptions| {
-        let rows = DataProfiler { runner: &runner, stores: &stores, job, now_ns };
-        rows.describe(&profile_options).await.map_err(ExecutionError::from)
+    let compute_profile = async |job: &Job, profile_options: DataProfileOptions| {
+        let profiler = DataProfiler { runner: &runner, stores: &stores, job, now_ns };
+        profiler.compute_profile(&profile_options).await.map_err(ExecutionError::from)
     };
     let (weight, time) = (args.weight.clone(), args.time.clone());
     let options = DataProfileOptions { target: target.clone(), duplicates: false, bins: args.histogram, weight, time };
-    let data_profile = describe(&job, DataProfileOptions { duplicates: args.duplicates, ..options.clone() }).await?;
+    let data_profile = compute_profile(&job, DataProfileOptions { duplicates: args.duplicates, ..options.clone() }).await?;
     let mut groups = Vec::new();
     if let Some(group_column) = &args.by {
         for (label, predicate) in group_predicates(&data_profile, group_column)? {
-            let rows = describe(&filter_job(&job, &predicate), options.clone()).await?;
-            if rows.rows == 0 {
+            let group_profile = compute_profile(&filter_job(&job, &predicate), options.clone()).await?;
+            if group_profile.rows == 0 {
                 let hint = "timestamps and long strings cannot be grouped by; derive a column of short values in a SELECT, such \
                      as `CAST(at AS DATE)`";
                 return Err(CommandError::usage(format!("--by: no rows match the value {label} of `{group_column}`; {hint}")));
             }
-            groups.push((label, rows));
+            groups.push((label, group_profile));
         }
     }
     let group_column = args.by.as_deref().unwrap_or_default();
@@ -66,16 +66,17 @@ pub async fn profile(args: ProfileArgs) -> Result<ExitReason, CommandError> {
         OutputFormat::Json => {
             let mut output = json!(data_profile);
             if !groups.is_empty() {
+                // In each group, the key `rows` holds the profile of the group's rows.
                 output["groups"] =
-                    groups.iter().map(|(value, rows)| json!({"by": group_column, "value": value, "rows": rows})).collect();
+                    groups.iter().map(|(value, profile)| json!({"by": group_column, "value": value, "rows": profile})).collect();
             }
             print_json(&output)
         }
         OutputFormat::Table => {
             let style = OutputStyle::stdout();
             let mut out = render_profile(&data_profile, target.as_deref(), &style);
-            groups.iter().for_each(|(value, rows)| {
-                out += &format!("\n{group_column} = {value}: {}", render_profile(rows, target.as_deref(), &style))
+            groups.iter().for_each(|(value, profile)| {
+                out += &format!("\n{group_column} = {value}: {}", render_profile(profile, target.as_deref(), &style))
             });
             print(&escape_message(&out))
         }
@@ -119,18 +120,20 @@ fn filter_job(job: &Job, predicate: &str) -> Job {
 
 /// Returns a job whose prepared rows are the data to profile, and the locations that it may read.
 fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathBuf>), CommandError> {
-    let first_word = args.what.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
-    let is_query = args.what.trim().contains(char::is_whitespace) && ["select", "with", "(select"].contains(&first_word.as_str());
-    if is_job_file(&args.what) && !is_query {
-        let file = JobFileArgs { file: PathBuf::from(&args.what), set: args.set.clone(), table: args.table.clone() };
+    // The positional argument `source` is a SELECT statement, a job file or the path of a table.
+    let first_word = args.source.split_whitespace().next().unwrap_or_default().to_ascii_lowercase();
+    let is_query =
+        args.source.trim().contains(char::is_whitespace) && ["select", "with", "(select"].contains(&first_word.as_str());
+    if is_job_file(&args.source) && !is_query {
+        let file = JobFileArgs { file: PathBuf::from(&args.source), set: args.set.clone(), table: args.table.clone() };
         let loaded = setup::load_job_file(&file)?;
         return Ok((loaded.file.job.clone(), vec![loaded.directory.clone()]));
     }
-    let named_paths = if is_query { args.table.clone() } else { vec![("data".to_owned(), args.what.clone())] };
-    let has_csv_options = args.text.options() != CsvOptions::default();
+    let named_paths = if is_query { args.table.clone() } else { vec![("data".to_owned(), args.source.clone())] };
+    let has_csv_options = args.csv.options() != CsvOptions::default();
     let to_table = |named_paths| TableSpec {
         format: has_csv_options.then_some(FileFormat::Csv),
-        ..sql::table_from_flag(named_paths, &args.text)
+        ..sql::table_from_flag(named_paths, &args.csv)
     };
     let tables: Vec<TableSpec> = setup::absolute_tables(&named_paths)?.into_iter().map(to_table).collect();
     let roots = tables
@@ -142,10 +145,12 @@ fn job_to_profile(args: &ProfileArgs) -> Result<(Job, Vec<PathBuf>), CommandErro
         Err(e) => Err(CommandError::usage(format!("--set {name}: {e}"))),
     };
     let params = args.set.iter().map(param).collect::<Result<_, _>>()?;
-    let job = profiling_job(tables, is_query.then(|| args.what.clone()), params).map_err(ExecutionError::from)?;
+    let job = profiling_job(tables, is_query.then(|| args.source.clone()), params).map_err(ExecutionError::from)?;
     Ok((job, roots))
 }
 
+/// Formats a profile for the terminal: column statistics, then any target associations, weighted statistics, histograms
+/// and warnings.
 fn render_profile(data_profile: &DataProfileReport, target: Option<&str>, style: &OutputStyle) -> String {
     let headers = [
         ("column", ColumnAlign::NoWrap),
@@ -159,11 +164,11 @@ fn render_profile(data_profile: &DataProfileReport, target: Option<&str>, style:
     let mut out = format!("{} rows\n\n{}", format::count(data_profile.rows), table(style, &headers, &rows));
     if let Some(target) = target.filter(|_| !data_profile.target.is_empty()) {
         let headers = [("column", ColumnAlign::NoWrap), ("explained", ColumnAlign::Right), ("p-value", ColumnAlign::Right)];
-        let line = |associations: &sheaf_dataflow::data_profile::TargetAssociation| {
+        let line = |association: &sheaf_dataflow::data_profile::TargetAssociation| {
             vec![
-                associations.column.clone(),
-                format::percent(associations.explained_fraction),
-                format!("{:.1e}", associations.p_value),
+                association.column.clone(),
+                format::percent(association.explained_fraction),
+                format!("{:.1e}", association.p_value),
             ]
         };
         let associations: Vec<Vec<String>> = data_profile.target.iter().take(MAX_ASSOCIATIONS).map(line).collect();
@@ -215,8 +220,10 @@ fn render_histogram(column: &ColumnProfile, histogram: &ColumnHistogram, style: 
     format!("\nHistogram of {}\n{}", column.name, table(style, &headers, &lines))
 }
 
+/// Returns the table row that summarizes one column.
 fn column_row(column: &ColumnProfile, style: &OutputStyle) -> Vec<String> {
     let approximate_mark = if column.exact { "" } else { "~" };
+    // The mean is omitted for dates and times.
     let mean = column
         .numbers
         .as_ref()
@@ -257,6 +264,7 @@ fn format_value(column: &ColumnProfile, x: f64) -> String {
         "bool" => Some((x != 0.0).to_string()),
         _ => None,
     };
+    // Integers with up to 12 digits are printed in full.
     typed_text.unwrap_or_else(|| if x.fract() == 0.0 && x.abs() < 1e12 { format!("{x}") } else { format::number(x) })
 }
 

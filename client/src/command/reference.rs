@@ -11,7 +11,7 @@ use sheaf_records::exit::ExitReason;
 
 use super::{print, print_json};
 use crate::cli::{MetricsArgs, OutputFormat, ReferenceArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{ColumnAlign, OutputStyle, key_value_list, table};
 
 /// Lists all algorithms, or shows one with its parameters.
@@ -37,7 +37,7 @@ pub fn algorithms(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
     let render_details = |style: &OutputStyle| {
         let mut lines =
             vec![("description".to_owned(), entry.summary.to_owned()), ("tasks".to_owned(), reference::format_task_names(entry))];
-        lines.push(("features".to_owned(), reference::describe_supported_features(entry).replace('`', "")));
+        lines.push(("features".to_owned(), reference::describe_supported_inputs(entry).replace('`', "")));
         lines.push(("aliases".to_owned(), entry.aliases.join(", ")));
         format!("{}\n{}\n{}", entry.name, key_value_list(&lines, style), parameter_table(style, entry.params))
     };
@@ -47,12 +47,12 @@ pub fn algorithms(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
 /// Lists all feature steps, or shows one with its parameters.
 pub fn steps(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
     let Some(name) = &args.name else {
-        let rows: Vec<_> = STEPS.iter().map(|step| vec![step.name.to_owned(), step.doc.to_owned()]).collect();
+        let params: Vec<_> = STEPS.iter().map(|step| vec![step.name.to_owned(), step.doc.to_owned()]).collect();
         let columns = [("step", ColumnAlign::NoWrap), ("description", ColumnAlign::Left)];
         return print_reference(
             args.output,
             || Value::from_iter(STEPS.iter().map(step_json)),
-            |style| table(style, &columns, &rows),
+            |style| table(style, &columns, &params),
         );
     };
     let names: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
@@ -61,7 +61,7 @@ pub fn steps(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
         let parameters = match step.syntax {
             StepSyntax::Expressions => "  sql: {new: expression}\n".to_owned(),
             StepSyntax::Renames => "  rename: {old: new}\n".to_owned(),
-            StepSyntax::Keys(rows, _) => parameter_table(style, rows),
+            StepSyntax::Parameters(params, _) => parameter_table(style, params),
         };
         format!("{}\n{}\n{parameters}", step.name, key_value_list(&[("description".to_owned(), step.doc.to_owned())], style))
     };
@@ -71,7 +71,7 @@ pub fn steps(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
 /// Lists all data checks, or shows one with its parameters.
 pub fn checks(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
     let Some(name) = &args.name else {
-        let rows: Vec<_> = KINDS.iter().map(|kind| vec![kind.name.to_owned(), kind.doc.to_owned()]).collect();
+        let rows: Vec<_> = KINDS.iter().map(|check| vec![check.name.to_owned(), check.doc.to_owned()]).collect();
         let columns = [("check", ColumnAlign::NoWrap), ("passes when", ColumnAlign::Left)];
         return print_reference(
             args.output,
@@ -79,13 +79,13 @@ pub fn checks(args: &ReferenceArgs) -> Result<ExitReason, CommandError> {
             |style| table(style, &columns, &rows),
         );
     };
-    let names: Vec<&str> = KINDS.iter().map(|kind| kind.name).collect();
-    let kind = reference::find_check(name).ok_or_else(|| unknown_name_error(name, "check", &names))?;
+    let names: Vec<&str> = KINDS.iter().map(|check| check.name).collect();
+    let check = reference::find_check(name).ok_or_else(|| unknown_name_error(name, "check", &names))?;
     let render_details = |style: &OutputStyle| {
-        let summary = key_value_list(&[("passes when".to_owned(), kind.doc.to_owned())], style);
-        format!("{}\n{summary}\n{}", kind.name, parameter_table(style, kind.keys))
+        let summary = key_value_list(&[("passes when".to_owned(), check.doc.to_owned())], style);
+        format!("{}\n{summary}\n{}", check.name, parameter_table(style, check.keys))
     };
-    print_reference(args.output, || check_json(kind), render_details)
+    print_reference(args.output, || check_json(check), render_details)
 }
 
 /// Lists all metrics, grouped by task.
@@ -104,6 +104,8 @@ pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
     };
     let metric_json = |metric: &metrics::MetricDefinition| {
         let tasks = |tasks: &[sheaf_learn::task::PredictionTask]| tasks.iter().map(|task| task.name()).collect::<Vec<_>>();
+        // The key `usual` lists the tasks that report the metric by default, and `also_called` lists its aliases. Both
+        // names are kept for compatibility.
         json!({
             "name": metric.name, "tasks": tasks(metric.tasks), "usual": tasks(metric.default_for), "doc": metric.doc,
             "higher_is_better": metric.higher_is_better, "also_called": metric.aliases
@@ -112,6 +114,7 @@ pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
     print_reference(args.output, || Value::from_iter(metrics::all_metrics().map(metric_json)), render_tables)
 }
 
+/// Prints either the JSON or the text form of a reference entry, and builds only the one that is needed.
 fn print_reference(
     output: OutputFormat,
     json: impl Fn() -> Value,
@@ -123,6 +126,7 @@ fn print_reference(
     }
 }
 
+/// Returns a "not found" error that suggests the closest valid name. `kind` is a noun such as "algorithm".
 fn unknown_name_error(name: &str, kind: &str, valid_names: &[&str]) -> CommandError {
     let hint = match closest_name(name, valid_names.iter().copied()) {
         Some(suggestion) => format!("did you mean {suggestion}?"),
@@ -150,6 +154,7 @@ fn parameter_table(style: &OutputStyle, rows: &[ParameterSpec]) -> String {
     )
 }
 
+/// Returns a parameter as JSON. The key `unsaid` is the older name of `default`, and `also_called` lists the aliases.
 fn parameter_json(param: &ParameterSpec) -> Value {
     let [name, value, default, doc, _] = reference::describe_param(param);
     json!({
@@ -158,6 +163,8 @@ fn parameter_json(param: &ParameterSpec) -> Value {
     })
 }
 
+/// Returns an algorithm as JSON. The keys `takes_text` and `takes_missing` tell whether it accepts categorical features
+/// and missing values.
 fn learner_json(entry: &RegistryEntry) -> Value {
     let tasks: Vec<&str> = entry.tasks.iter().map(|task| task.name()).collect();
     let params: Vec<Value> = entry.params.iter().map(parameter_json).collect();
@@ -167,14 +174,14 @@ fn learner_json(entry: &RegistryEntry) -> Value {
     })
 }
 
-fn check_json(kind: &CheckDefinition) -> Value {
-    let keys: Vec<Value> = kind.keys.iter().map(parameter_json).collect();
-    json!({"name": kind.name, "doc": kind.doc, "also_called": kind.aliases, "keys": keys})
+fn check_json(check: &CheckDefinition) -> Value {
+    let keys: Vec<Value> = check.keys.iter().map(parameter_json).collect();
+    json!({"name": check.name, "doc": check.doc, "also_called": check.aliases, "keys": keys})
 }
 
 fn step_json(step: &StepDefinition) -> Value {
     let keys: Vec<Value> = match step.syntax {
-        StepSyntax::Keys(rows, _) => rows.iter().map(parameter_json).collect(),
+        StepSyntax::Parameters(params, _) => params.iter().map(parameter_json).collect(),
         StepSyntax::Expressions | StepSyntax::Renames => Vec::new(),
     };
     json!({"name": step.name, "doc": step.doc, "also_called": step.aliases, "keys": keys})

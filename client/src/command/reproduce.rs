@@ -20,7 +20,7 @@ use super::run::{RunOutcome, job_exit, run_on_embedded_cluster};
 use super::scoring_input::replace_tables;
 use super::{models, print, print_job_result, print_json, setup};
 use crate::cli::{OutputFormat, PublishArgs, ReproduceArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{OutputStyle, ProgressReporter, key_value_list};
 use crate::watch::WatchOutcome;
 
@@ -31,17 +31,17 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
     let record = registry.resolve(&args.model).await?;
     let mut job = training_job(&record, &args.model)?;
     // Keep only the evaluation settings that affect the model itself.
-    let EvaluateSpec { custom_metrics: own, calibrate, threshold, .. } = job.evaluate;
-    job.evaluate = EvaluateSpec { custom_metrics: own, calibrate, threshold, ..EvaluateSpec::default() };
+    let EvaluateSpec { custom_metrics, calibrate, threshold, .. } = job.evaluate;
+    job.evaluate = EvaluateSpec { custom_metrics, calibrate, threshold, ..EvaluateSpec::default() };
     (job.publish, job.checks) = (None, Vec::new());
     // A search that was cut short by its time budget is not reproducible, so retrain only its best trial.
     if let Some(tune) = record.result.tune.as_ref().filter(|tune| !tune.reproducible) {
         restrict_to_trial(&mut job, &record, tune.best as u64)?;
     }
     let outcome = rerun_job(job, &args).await?;
-    let id = outcome.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
+    let job_id = outcome.result.as_ref().and_then(|result| result.job.get()).cloned().unwrap_or_default();
     job_exit(outcome, |error| ExecutionError::from(error).into())?;
-    let retrained = registry.resolve(&id).await?;
+    let retrained = registry.resolve(&job_id).await?;
     let store = setup::store_location(&local.store)?;
     let documents = DocumentStore::new(setup::open_stores(setup::store_options(&store, &[])?)?, &store);
     // In artifact format 1 the hash covers more than the pipeline and the model, so recompute it in the current format.
@@ -50,10 +50,10 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
     let (is_identical, changes) = (expected == retrained.sha256, describe_changes(&record, &retrained));
     match local.output {
         OutputFormat::Json => print_json(&json!({
-            "model": args.model, "same": is_identical, "sha256": record.sha256, "expected": expected, "found": retrained.sha256, "job": id, "changes": changes,
+            "model": args.model, "same": is_identical, "sha256": record.sha256, "expected": expected, "found": retrained.sha256, "job": job_id, "changes": changes,
         }))?,
         OutputFormat::Table => {
-            let hashes = [("expected", expected), ("found", retrained.sha256), ("job", id)].into_iter();
+            let hashes = [("expected", expected), ("found", retrained.sha256), ("job", job_id)].into_iter();
             let lines: Vec<_> = hashes
                 .chain(changes.into_iter().map(|change| ("changed", change)))
                 .map(|(name, value)| (name.to_owned(), value))
@@ -62,30 +62,34 @@ pub async fn reproduce(args: ReproduceArgs) -> Result<ExitReason, CommandError> 
             print(&format!("{} retrained: {verdict}\n{}", args.model, key_value_list(&lines, &OutputStyle::stdout())))?
         }
     };
-    Ok(if is_identical { ExitReason::Done } else { ExitReason::Limit })
+    Ok(if is_identical { ExitReason::Success } else { ExitReason::Limit })
 }
 
 /// Describes the changes in numeric version and data between the original run and the new one.
+///
+/// The numeric version increases with every change to Sheaf after which the same job may produce a different model.
 fn describe_changes(record: &ModelRecord, retrained: &ModelRecord) -> Vec<String> {
+    // `NUMERIC_CHANGES` has one entry per numeric version, starting at 1.
     let later_changes = (1..).zip(NUMERIC_CHANGES).filter(|(version, _)| *version > record.numeric_version);
-    let mut out: Vec<String> = later_changes.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
+    let mut changes: Vec<String> =
+        later_changes.map(|(version, change)| format!("numeric version {version}: {change}")).collect();
     if record.numeric_version > NUMERIC_VERSION {
-        out.push(format!(
+        changes.push(format!(
             "the model has numeric version {}, but this program has {NUMERIC_VERSION}; use version {}",
             record.numeric_version, record.code_version
         ));
     }
     if record.data_fingerprint != retrained.data_fingerprint {
         let [original_rows, now] = [record, retrained].map(|record| json!(record.result.row_count(PREPARED_ROWS)));
-        out.push(format!(
+        changes.push(format!(
             "the data: files were moved or rewritten, or the SQL calls now(); {original_rows} prepared rows originally, {now} now"
         ));
     }
-    out
+    changes
 }
 
 /// Retrains one trial of a hyperparameter search and publishes it.
-pub async fn publish(PublishArgs { trial, name, alias, again: args }: PublishArgs) -> Result<ExitReason, CommandError> {
+pub async fn publish(PublishArgs { trial, name, alias, reproduce: args }: PublishArgs) -> Result<ExitReason, CommandError> {
     let is_version = |alias: &&String| *alias == "latest" || alias.parse::<u32>().is_ok();
     if let Some(invalid) =
         name.iter().chain(&alias).find(|candidate| !is_registry_name(candidate)).or(alias.iter().find(is_version))
@@ -114,6 +118,7 @@ fn training_job(record: &ModelRecord, reference: &str) -> Result<Job, CommandErr
         .train
         .as_mut()
         .ok_or_else(|| CommandError::usage(format!("{reference} is an imported model, so it has no training job to rerun")))?;
+    // If the model was warm-started, start from exactly the same parent version again.
     train
         .params
         .extend(record.warm_start.as_ref().map(|parent| (warm_start::NAME.to_owned(), Value::from(parent.pinned_reference()))));
@@ -144,10 +149,10 @@ async fn rerun_job(mut job: Job, args: &ReproduceArgs) -> Result<WatchOutcome, C
         [vec![setup::absolute_location(".")?.into()], args.roots.allow_root.clone(), replace_tables(&mut job, &args.table)?]
             .concat();
     let store = setup::store_location(&local.store)?;
-    let stores = setup::store_options(&store, &roots)?;
+    let store_options = setup::store_options(&store, &roots)?;
     let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
     match run_on_embedded_cluster(
-        setup::embedded_options(&local.cluster, args.embedded.workers, store, stores),
+        setup::embedded_options(&local.cluster, args.embedded.workers, store, store_options),
         &JobRequest::Run { job },
         None,
         &progress,

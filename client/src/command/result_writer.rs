@@ -10,9 +10,9 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
 use crate::cli::RowFormat;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::{OutputStyle, format, rows_table};
-use crate::rows::{BrokenPipeFlag, OutputSink, RowWriter, TableCells, escape_formulas, write_failure};
+use crate::row_output::{BrokenPipeFlag, FormattedTable, OutputSink, RowWriter, escape_formulas, write_error};
 
 /// Writes the record batches of a query result in the requested format.
 pub struct ResultWriter {
@@ -20,14 +20,15 @@ pub struct ResultWriter {
     /// If true, strings that a spreadsheet would evaluate as formulas are escaped.
     csv_safe: bool,
     state: WriterState,
-    closed: BrokenPipeFlag,
+    broken_pipe: BrokenPipeFlag,
 }
 
+/// The progress of a [`ResultWriter`], with the sink or buffer that it currently owns.
 enum WriterState {
     /// The schema is not known yet.
     Waiting(OutputSink),
     /// Rows are being buffered for a table.
-    Table(OutputSink, TableCells),
+    Table(OutputSink, FormattedTable),
     /// Rows are written as they arrive.
     Writing(RowWriter<OutputSink>),
     /// The reader closed the pipe, writing failed, or the output is finished.
@@ -54,8 +55,8 @@ impl ResultWriter {
             )));
         }
         let sink = path.map_or_else(|| Ok(OutputSink::stdout()), OutputSink::file)?;
-        let closed = sink.closed();
-        Ok(Self { format, csv_safe: false, state: WriterState::Waiting(sink), closed })
+        let closed = sink.broken_pipe_flag();
+        Ok(Self { format, csv_safe: false, state: WriterState::Waiting(sink), broken_pipe: closed })
     }
 
     /// Applies the `--csv-safe` flag, which only CSV output accepts.
@@ -73,10 +74,11 @@ impl ResultWriter {
         }
         let WriterState::Waiting(sink) = std::mem::replace(&mut self.state, WriterState::Stopped) else { return Ok(()) };
         self.state = match self.format {
-            RowFormat::Table => WriterState::Table(sink, TableCells::new(schema)),
+            RowFormat::Table => WriterState::Table(sink, FormattedTable::new(schema)),
             format => {
+                // Escaping formulas may change the schema, so derive it by escaping an empty batch.
                 let schema = match self.csv_safe {
-                    true => escape_formulas(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_failure)?.schema(),
+                    true => escape_formulas(&RecordBatch::new_empty(SchemaRef::clone(schema))).map_err(write_error)?.schema(),
                     false => SchemaRef::clone(schema),
                 };
                 self.ignore_broken_pipe(RowWriter::new(format, &schema, sink))?.map_or(WriterState::Stopped, WriterState::Writing)
@@ -86,14 +88,14 @@ impl ResultWriter {
     }
 
     /// Appends a record batch.
-    pub fn add(&mut self, rows: &RecordBatch) -> Result<(), CommandError> {
-        self.start(&rows.schema())?;
+    pub fn add(&mut self, batch: &RecordBatch) -> Result<(), CommandError> {
+        self.start(&batch.schema())?;
         let result = match &mut self.state {
-            WriterState::Table(_, cells) => cells.add(rows).map_err(write_failure),
+            WriterState::Table(_, cells) => cells.append_batch(batch).map_err(write_error),
             WriterState::Writing(writer) if self.csv_safe => {
-                escape_formulas(rows).map_err(write_failure).and_then(|rows| writer.write(&rows))
+                escape_formulas(batch).map_err(write_error).and_then(|batch| writer.write(&batch))
             }
-            WriterState::Writing(writer) => writer.write(rows),
+            WriterState::Writing(writer) => writer.write(batch),
             WriterState::Waiting(_) | WriterState::Stopped => Ok(()),
         };
         self.ignore_broken_pipe(result).map(drop)
@@ -101,7 +103,7 @@ impl ResultWriter {
 
     /// Returns true if the reader has closed the pipe.
     pub fn is_reader_closed(&self) -> bool {
-        self.closed.is_closed()
+        self.broken_pipe.is_closed()
     }
 
     /// Flushes and commits the output, and reports the row count or truncation.
@@ -111,7 +113,7 @@ impl ResultWriter {
         let result = match state {
             WriterState::Table(mut sink, cells) => {
                 let text = format!("{}{}\n", rows_table(&cells, &style), footer(summary));
-                sink.write_all(text.as_bytes()).map_err(write_failure).and_then(|()| sink.commit())
+                sink.write_all(text.as_bytes()).map_err(write_error).and_then(|()| sink.commit())
             }
             WriterState::Writing(writer) => {
                 warn_if_truncated(summary);
@@ -125,12 +127,13 @@ impl ResultWriter {
     /// Returns `Ok(None)` instead of the error if the reader has closed the pipe.
     fn ignore_broken_pipe<T>(&self, result: Result<T, CommandError>) -> Result<Option<T>, CommandError> {
         match result {
-            Err(_) if self.closed.is_closed() => Ok(None),
+            Err(_) if self.broken_pipe.is_closed() => Ok(None),
             other => other.map(Some),
         }
     }
 }
 
+/// Returns the line below a table: the row count and elapsed time, or a truncation notice.
 fn footer(summary: &ResultSummary) -> String {
     let rows = if summary.rows == 1 { "row" } else { "rows" };
     match summary.truncated {

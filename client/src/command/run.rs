@@ -14,7 +14,7 @@ use sheaf_storage::stores::StoreOptions;
 use super::{print_job_result, setup};
 use crate::cli::RunArgs;
 use crate::embedded::{EmbeddedCluster, EmbeddedOptions, JobClient};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::ProgressReporter;
 use crate::report;
 use crate::watch::{CANCEL_GRACE, WatchOutcome, interrupted, watch};
@@ -29,9 +29,9 @@ pub async fn run(args: RunArgs) -> Result<ExitReason, CommandError> {
     let store = setup::store_location(&local.store)?;
     let mut roots = args.roots.allow_root.clone();
     roots.push(loaded.directory.clone());
-    let stores: StoreOptions = setup::store_options(&store, &roots)?;
+    let store_options: StoreOptions = setup::store_options(&store, &roots)?;
     let progress = if local.quiet { ProgressReporter::quiet() } else { ProgressReporter::stderr() };
-    let options = setup::embedded_options(&local.cluster, workers, store, stores);
+    let options = setup::embedded_options(&local.cluster, workers, store, store_options);
     let request = JobRequest::Run { job: loaded.file.job.clone() };
     let run_outcome = run_on_embedded_cluster(options, &request, args.deadline, &progress).await?;
     match run_outcome {
@@ -101,6 +101,7 @@ async fn wait_for_workers(client: &mut JobClient, count: usize) -> Result<(), Co
     Ok(())
 }
 
+/// Submits a job request and, if it is valid, watches the job until it ends.
 async fn submit_and_watch(
     client: &mut JobClient,
     job_request: &JobRequest,
@@ -110,6 +111,7 @@ async fn submit_and_watch(
     let job_request = serde_json::to_string(job_request)
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
     let deadline_ms = deadline.map_or(0, |d| d.as_millis() as u64);
+    // The protocol's `order` field holds the job request as JSON.
     let request = v1::SubmitJobRequest {
         idempotency_key: String::new(),
         order: job_request,
@@ -134,7 +136,7 @@ async fn cancel_all_jobs(cluster: &mut EmbeddedCluster) -> Result<RunOutcome, Co
         // A job that does not stop within the grace period is stopped with the cluster.
         let outcome = tokio::time::timeout(CANCEL_GRACE, watch(&mut client, &job.job, &ProgressReporter::quiet())).await;
         if let Ok(Ok(outcome)) = outcome
-            && outcome.exit == ExitReason::Done
+            && outcome.exit == ExitReason::Success
         {
             return Ok(RunOutcome::Ended(outcome));
         }
@@ -145,8 +147,8 @@ async fn cancel_all_jobs(cluster: &mut EmbeddedCluster) -> Result<RunOutcome, Co
 /// Converts a job's outcome to an exit code or an error. `report_error` reports errors that have a location in the job
 /// file.
 pub fn job_exit(outcome: WatchOutcome, report_error: impl FnOnce(JobError) -> CommandError) -> Result<ExitReason, CommandError> {
-    if outcome.exit == ExitReason::Done {
-        return Ok(ExitReason::Done);
+    if outcome.exit == ExitReason::Success {
+        return Ok(ExitReason::Success);
     }
     match outcome.error {
         Some(error) => Err(CommandError { exit: outcome.exit, ..report_error(job_error_from_proto(error)) }),

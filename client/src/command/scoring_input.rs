@@ -17,7 +17,7 @@ use sheaf_records::registry::ModelRecord;
 use sheaf_storage::stores::{StoreRegistry, is_remote};
 
 use super::setup;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// The command-line flags that specify the data to score.
 pub struct ScoringDataFlags<'a> {
@@ -44,7 +44,7 @@ impl ScoringDataFlags<'_> {
             let path = setup::absolute_location(input)?;
             roots.extend(implicit_root(&path));
             job.prepare = None;
-            job.tables = vec![TableSpec { rules: record.reading_rules(), ..TableSpec::from_path("prepared", path) }];
+            job.tables = vec![TableSpec { rules: record.read_rules(), ..TableSpec::from_path("prepared", path) }];
         }
         roots.extend(replace_tables(&mut job, self.table)?);
         if self.input.is_none() && self.table.is_empty() {
@@ -99,6 +99,7 @@ fn parse_as_same_type(current: &JobParam, text: &str) -> Result<JobParam, String
 /// Returns the directory or object store prefix to allow for a path. A path that the user gave on the command line is
 /// allowed implicitly.
 pub fn implicit_root(path: &str) -> Option<PathBuf> {
+    // For a glob, only the part before the first wildcard determines the root.
     let literal_prefix = path.split(['*', '?', '[']).next().unwrap_or(path);
     if is_remote(path) {
         let prefix = if literal_prefix.len() == path.len() {
@@ -121,22 +122,25 @@ fn require_rows(dataset: Dataset) -> Result<Dataset, CommandError> {
 /// Builds the prepared dataset of a plan in this process. Rows are materialized in `scratch` if necessary.
 pub async fn prepare_dataset(plan: &DatasetPlan, stores: &StoreRegistry, scratch: &Path) -> Result<Dataset, CommandError> {
     let dataset = plan.dataset.clone();
-    let write = async |dataset: Dataset| -> Result<Dataset, CommandError> {
+    let materialize_rows = async |dataset: Dataset| -> Result<Dataset, CommandError> {
         require_rows(materialize(&dataset, stores, &scratch.to_string_lossy()).await?)
     };
+    // The plan states which pass over the data is needed before the dataset's shard boundaries are known.
     match plan.required_pass {
-        RequiredPass::Nothing => Ok(dataset),
-        RequiredPass::Materialize => write(dataset).await,
+        RequiredPass::NotNeeded => Ok(dataset),
+        RequiredPass::Materialize => materialize_rows(dataset).await,
         RequiredPass::Query => require_rows(plan.materialize_locally(stores, &scratch.to_string_lossy()).await?),
+        // Count the rows of each load unit (Parquet row group). The counts decide whether the source files can be read
+        // directly.
         RequiredPass::Count => {
             let reader = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), None).await?;
             let mut counts = Vec::new();
-            for unit in 0..dataset.units() {
+            for unit in 0..dataset.unit_count() {
                 counts.push(reader.count_unit_rows(unit).await?);
             }
             match dataset.with_counts(counts) {
                 CountOutcome::Ready(dataset) => Ok(dataset),
-                CountOutcome::Materialize(dataset) => write(dataset).await,
+                CountOutcome::Materialize(dataset) => materialize_rows(dataset).await,
             }
         }
     }

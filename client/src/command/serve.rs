@@ -7,7 +7,7 @@ use sheaf_serve::{ModelServer, ServeOptions};
 use super::coordinator::write_address;
 use super::{block_on_with_threads, models, print};
 use crate::cli::{OnOff, ServeArgs};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Runs until SIGTERM or Ctrl-C.
 pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
@@ -21,7 +21,7 @@ pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
         threads: args.threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from),
         reload_interval: args.follow_every,
         monitor: args.monitor.map(OnOff::is_on),
-        monitor_every: args.monitor_every,
+        monitor_interval: args.monitor_every,
         alerts: args.alerts.webhook()?,
     };
     block_on_with_threads(options.threads, async {
@@ -37,7 +37,7 @@ pub fn serve(args: ServeArgs) -> Result<ExitReason, CommandError> {
         write_address(args.address_file.as_deref(), Some(server.address))?;
         let mut forced_shutdown = shutdown.clone();
         tokio::select! {
-            () = server.run(async { shutdown.wait_for(ShutdownRequest::Graceful).await; }) => Ok(ExitReason::Done),
+            () = server.run(async { shutdown.wait_for(ShutdownRequest::Graceful).await; }) => Ok(ExitReason::Success),
             _ = forced_shutdown.wait_for(ShutdownRequest::Immediate) => Ok(ExitReason::Interrupted),
         }
     })

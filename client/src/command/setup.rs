@@ -12,7 +12,7 @@ use sheaf_storage::stores::{RemoteStoreConfig, StoreOptions, StoreRegistry, is_r
 
 use crate::cli::{ClusterArgs, JobFileArgs, StoreArgs};
 use crate::embedded::EmbeddedOptions;
-use crate::failure::{CommandError, exit_code_for_kind};
+use crate::error::{CommandError, exit_code_for_kind};
 use crate::machine_memory::default_worker_memory;
 use crate::render::escape::escape_message;
 
@@ -40,9 +40,11 @@ pub fn load_job_file(args: &JobFileArgs) -> Result<LoadedJobFile, CommandError> 
         CommandError::new(exit, format!("failed to read job file {name}: {e}"))
     })?;
     let directory = parent_directory(&args.file)?;
-    let source =
-        JobSource::from_bytes(name.clone(), &bytes).map_err(|d| CommandError::usage(format!("{name}: {}", d.message)))?;
+    let source = JobSource::from_bytes(name.clone(), &bytes)
+        .map_err(|diagnostic| CommandError::usage(format!("{name}: {}", diagnostic.message)))?;
     // Record each environment variable that the file reads, so that a trigger can store it.
+    //
+    // The receiver is drained after the file has been read.
     let (env_sender, env) = std::sync::mpsc::channel();
     let overrides = JobOverrides {
         set: args.set.clone(),
@@ -157,7 +159,7 @@ pub fn store_options(store: &str, roots: &[PathBuf]) -> Result<StoreOptions, Com
 }
 
 /// Returns options that allow access to `roots` only, for commands that do not use a store.
-pub fn read_options(roots: &[PathBuf]) -> Result<StoreOptions, CommandError> {
+pub fn store_options_for_roots(roots: &[PathBuf]) -> Result<StoreOptions, CommandError> {
     // Pass a placeholder store, then remove it. It is the last local root.
     let mut options = store_options("/", roots)?;
     options.local_roots.pop();
@@ -198,6 +200,7 @@ fn allow_remote(remotes: &mut Vec<RemoteStoreConfig>, prefix: &str) {
 /// Environment variables that list object store prefixes with their credentials. `SHEAF_S3` is the legacy name.
 const STORE_VARIABLES: [&str; 2] = ["SHEAF_STORES", "SHEAF_S3"];
 
+/// Parses the object store settings in the environment variables [`STORE_VARIABLES`].
 fn configured_remotes() -> Result<Vec<RemoteStoreConfig>, CommandError> {
     let mut remotes = Vec::new();
     for name in STORE_VARIABLES {

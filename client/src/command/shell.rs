@@ -7,7 +7,7 @@ use sheaf_records::exit::ExitReason;
 
 use super::print;
 use crate::cli::CliArgs;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Prints a completion script.
 pub fn completions(shell: clap_complete::Shell) -> Result<ExitReason, CommandError> {
@@ -27,5 +27,5 @@ pub fn man(dir: Option<&Path>) -> Result<ExitReason, CommandError> {
     std::fs::create_dir_all(dir)
         .and_then(|()| clap_mangen::generate_to(CliArgs::command(), dir))
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to write man pages to {}: {e}", dir.display())))?;
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }

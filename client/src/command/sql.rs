@@ -24,7 +24,7 @@ use super::{print, print_json, print_warning, setup};
 use crate::cli::{CsvArgs, RowFormat, SqlArgs};
 use crate::connect::{connect_query_service, resolve_connection};
 use crate::embedded::{EmbeddedCluster, QueryClient};
-use crate::failure::{CommandError, is_transient};
+use crate::error::{CommandError, is_transient};
 use crate::render::{ColumnAlign, OutputStyle, PhaseTracker, ProgressReporter, format, table as table_of};
 use crate::watch::interrupted;
 
@@ -51,7 +51,7 @@ pub async fn sql(args: SqlArgs) -> Result<ExitReason, CommandError> {
     match execute_query(&args, request, &mut writer, &progress_display(&args, format)).await? {
         QueryOutcome::Plan(plan) if format == RowFormat::Json => print_json(&json!({"plan": plan})),
         QueryOutcome::Plan(plan) => print(&plan),
-        QueryOutcome::ReaderClosed => Ok(ExitReason::Done),
+        QueryOutcome::ReaderClosed => Ok(ExitReason::Success),
         QueryOutcome::Rows(end) => {
             let exit = finish_output(&args, writer, &end)?;
             if let Some(upload) = upload {
@@ -65,8 +65,11 @@ pub async fn sql(args: SqlArgs) -> Result<ExitReason, CommandError> {
 /// Lists the SQL functions whose name or description contains `keyword`.
 fn print_functions(keyword: &str, output: Option<RowFormat>) -> Result<ExitReason, CommandError> {
     let keyword = keyword.to_lowercase();
-    let matches_keyword = |f: &SqlFunctionInfo| {
-        [&f.name, &f.description].into_iter().chain(&f.aliases).any(|text| text.to_lowercase().contains(&keyword))
+    let matches_keyword = |function: &SqlFunctionInfo| {
+        [&function.name, &function.description]
+            .into_iter()
+            .chain(&function.aliases)
+            .any(|text| text.to_lowercase().contains(&keyword))
     };
     let functions: Vec<SqlFunctionInfo> = list_functions().into_iter().filter(matches_keyword).collect();
     if functions.is_empty() {
@@ -76,7 +79,7 @@ fn print_functions(keyword: &str, output: Option<RowFormat>) -> Result<ExitReaso
         return print_json(&serde_json::to_value(&functions).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?);
     }
     let style = OutputStyle::stdout();
-    let row = |f: SqlFunctionInfo| vec![f.usage, f.kind.to_owned(), f.description];
+    let row = |function: SqlFunctionInfo| vec![function.usage, function.kind.to_owned(), function.description];
     let columns = [("function", ColumnAlign::Left), ("kind", ColumnAlign::Left), ("description", ColumnAlign::Left)];
     print(&table_of(&style, &columns, &functions.into_iter().map(row).collect::<Vec<_>>()))
 }
@@ -93,7 +96,7 @@ fn finish_output(args: &SqlArgs, writer: ResultWriter, end: &v1::QueryEnd) -> Re
     if !args.quiet {
         end.warnings.iter().for_each(|warning| print_warning(warning));
     }
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 /// Returns the requested output format, or infers it from the file extension.
@@ -117,9 +120,10 @@ fn output_format(requested: Option<RowFormat>, output_path: Option<&Path>) -> Re
     }
 }
 
+/// Builds the gRPC request from the flags. A limit or partition count of 0 means that none was given.
 fn build_request(args: &SqlArgs, format: RowFormat) -> Result<v1::RunQueryRequest, CommandError> {
     let tables: Vec<TableSpec> =
-        setup::absolute_tables(&args.table)?.into_iter().map(|t| table_from_flag(t, &args.text)).collect();
+        setup::absolute_tables(&args.table)?.into_iter().map(|t| table_from_flag(t, &args.csv)).collect();
     let param = |(name, value): &(String, String)| -> Result<(String, JobParam), CommandError> {
         let param = parse_query_param(name, value).map_err(|e| CommandError::usage(format!("--set {name}: {e}")))?;
         Ok((name.clone(), param))
@@ -202,8 +206,8 @@ async fn execute_query(
         };
     };
     let store = setup::store_location(&args.store)?;
-    let stores = setup::store_options(&store, &allowed_roots(args)?)?;
-    let mut cluster = EmbeddedCluster::start(setup::embedded_options(&args.cluster, workers, store, stores)).await?;
+    let store_options = setup::store_options(&store, &allowed_roots(args)?)?;
+    let mut cluster = EmbeddedCluster::start(setup::embedded_options(&args.cluster, workers, store, store_options)).await?;
     let query_result = match cluster.query_client().await {
         Err(error) => Err(error.into()),
         Ok(client) => tokio::select! {
@@ -241,17 +245,17 @@ async fn receive_result(
     writer: &mut ResultWriter,
     progress: &ProgressReporter,
 ) -> Result<QueryOutcome, CommandError> {
-    let mut parts: Streaming<v1::RunQueryResponse> = client.run_query(request).await?.into_inner();
+    let mut responses: Streaming<v1::RunQueryResponse> = client.run_query(request).await?.into_inner();
     let (mut decoder, mut plan) = (QueryResultDecoder::default(), None);
     let phase = progress.phase("query", None, "tasks");
     let end = loop {
-        let Some(part) = parts.message().await.map_err(stream_failure)? else {
+        let Some(response) = responses.message().await.map_err(stream_failure)? else {
             return Err(CommandError::new(
                 ExitReason::Unreachable,
                 "the coordinator closed the stream before the result was complete",
             ));
         };
-        match part.part {
+        match response.part {
             Some(Part::Rows(chunk)) => {
                 for rows in decoder.decode(chunk)? {
                     writer.add(&rows)?;

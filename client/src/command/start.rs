@@ -10,7 +10,7 @@ use super::coordinator::{ALLOW_HINT, load_contexts, save_context};
 use super::{print, print_json, setup};
 use crate::cli::{OutputFormat, StartArgs};
 use crate::embedded::{EmbeddedCluster, EmbeddedOptions};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::watch::interrupted;
 
 /// Maximum number of concurrent jobs, the same as the default of `sheaf coordinator`.
@@ -22,13 +22,13 @@ pub async fn start(args: StartArgs) -> Result<ExitReason, CommandError> {
     let default_locations = || [".".to_owned()];
     let mut locations = if args.allow.is_empty() { default_locations().to_vec() } else { args.allow.clone() };
     locations.push(store.clone());
-    let stores = setup::allow_options(&locations, ALLOW_HINT)?;
+    let store_options = setup::allow_options(&locations, ALLOW_HINT)?;
     let contexts = if args.no_context { None } else { load_contexts()? };
-    let options = setup::embedded_options(&args.cluster, args.workers, store, stores.clone());
+    let options = setup::embedded_options(&args.cluster, args.workers, store, store_options.clone());
     let mut cluster = EmbeddedCluster::start(EmbeddedOptions { running_jobs: RUNNING_JOBS, ..options }).await?;
     let address = cluster.address().to_string();
     if let Some((file, contexts)) = contexts {
-        save_context(&file, contexts, &address, cluster.secret(), &stores)?;
+        save_context(&file, contexts, &address, cluster.secret(), &store_options)?;
     }
     match args.output {
         OutputFormat::Json => {
@@ -37,8 +37,8 @@ pub async fn start(args: StartArgs) -> Result<ExitReason, CommandError> {
         OutputFormat::Table => print(&format!("{} workers; listening on {address}", args.workers))?,
     };
     let result = tokio::select! {
-        () = interrupted() => Ok(ExitReason::Done),
-        () = wait_for_stdin_eof(), if args.until_eof => Ok(ExitReason::Done),
+        () = interrupted() => Ok(ExitReason::Success),
+        () = wait_for_stdin_eof(), if args.until_eof => Ok(ExitReason::Success),
         reason = cluster.wait_for_failure() => Err(CommandError::new(ExitReason::Failed, reason)),
     };
     cluster.stop().await?;

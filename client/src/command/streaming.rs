@@ -23,7 +23,7 @@ use sheaf_storage::stores::StoreRegistry;
 use super::result_writer::{ResultSummary, ResultWriter};
 use super::setup;
 use crate::cli::{PredictArgs, RowFormat};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// The path that denotes standard input or output.
 const PIPE: &str = "-";
@@ -36,8 +36,8 @@ const CHUNK_ROWS: usize = 1 << 15;
 /// # Errors
 /// Fails if only the input or only the output is a pipe, or if another flag conflicts with streaming.
 pub fn is_piped(args: &PredictArgs) -> Result<bool, CommandError> {
-    let given = args.input.iter().chain(args.table.iter().map(|(_, path)| path));
-    let (piped_input, piped_output) = (given.filter(|path| *path == PIPE).count(), args.to == PIPE);
+    let input_paths = args.input.iter().chain(args.table.iter().map(|(_, path)| path));
+    let (piped_input, piped_output) = (input_paths.filter(|path| *path == PIPE).count(), args.to == PIPE);
     // Either both ends are pipes or neither is, and only one table can be streamed.
     if (piped_input > 0) != piped_output || piped_input > 1 || (piped_output && args.table.len() > 1) {
         let message = "streaming needs a pipe for both input and output: use `--input - --to -`, or `--table NAME=- --to -` with a \
@@ -46,7 +46,7 @@ pub fn is_piped(args: &PredictArgs) -> Result<bool, CommandError> {
     }
     let piped_input = piped_input > 0;
     let incompatible_flags = [("--workers", args.workers.is_some()), ("--format", args.format.is_some())];
-    match incompatible_flags.into_iter().find(|(_, given)| piped_input && *given) {
+    match incompatible_flags.into_iter().find(|(_, is_set)| piped_input && *is_set) {
         Some((name, _)) => Err(CommandError::usage(format!("{name} cannot be used with `--to -`"))),
         None => Ok(piped_input),
     }
@@ -78,7 +78,7 @@ pub fn score_stdin(
         None => StreamingScorer::for_prepared_rows(scorer, &schema, csv_options, &session),
         Some(job) => runtime.block_on(StreamingScorer::for_table(scorer, job, &schema, &session, now_ns)),
     };
-    let drift_counts = scorer.drift.as_ref().map(|watch| Arc::new(Mutex::new(watch.empty_counts())));
+    let drift_counts = scorer.drift.as_ref().map(|drift_spec| Arc::new(Mutex::new(drift_spec.empty_counts())));
     let mut writer = ResultWriter::new(RowFormat::Arrow, None)?;
     let start = std::time::Instant::now();
     let rows = match job {
@@ -151,8 +151,8 @@ fn score_in_parallel(
     }
     let chunks_per_thread = chunks.len().div_ceil(threads.max(1));
     std::thread::scope(|scope| {
-        let share = |share: &'_ [RecordBatch]| share.iter().map(score_chunk).collect::<Vec<_>>();
-        let handles: Vec<_> = chunks.chunks(chunks_per_thread).map(|part| scope.spawn(move || share(part))).collect();
+        let score_group = |group: &'_ [RecordBatch]| group.iter().map(score_chunk).collect::<Vec<_>>();
+        let handles: Vec<_> = chunks.chunks(chunks_per_thread).map(|group| scope.spawn(move || score_group(group))).collect();
         let join_thread = |thread: std::thread::ScopedJoinHandle<'_, Vec<_>>| match thread.join() {
             Ok(results) => results,
             Err(panic) => std::panic::resume_unwind(panic),

@@ -18,7 +18,7 @@ use super::{print, print_job_result, print_json, setup, with_timeout};
 use crate::cli::{OutputFormat, RetryArgs, SubmitArgs, WatchArgs};
 use crate::connect::{ClusterConnection, connect, resolve_connection};
 use crate::embedded::JobClient;
-use crate::failure::{CommandError, is_transient};
+use crate::error::{CommandError, is_transient};
 use crate::render::ProgressReporter;
 use crate::render::jobs::estimate_text;
 use crate::watch::{WatchOutcome, follow, interrupted};
@@ -31,20 +31,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Submits a job file.
 pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
-    if args.patience.timeout.is_some() && !args.watch && !args.wait {
+    if args.wait_args.timeout.is_some() && !args.watch && !args.wait {
         return Err(CommandError::usage("--timeout requires --wait or --watch"));
     }
     let loaded = setup::load_job_file(&args.file)?;
-    let connection = resolve_connection(&args.ask.connect)?;
+    let connection = resolve_connection(&args.request.connect)?;
     let mut job = loaded.file.job.clone();
     if let Some(name) = &args.name {
         job.name.clone_from(name);
     }
-    let order = serde_json::to_string(&JobRequest::Run { job })
+    let request_json = serde_json::to_string(&JobRequest::Run { job })
         .map_err(|e| CommandError::new(ExitReason::Failed, format!("failed to serialize the job request: {e}")))?;
+    // The protocol's `order` field holds the job request as JSON.
     let request = v1::SubmitJobRequest {
         idempotency_key: args.key.clone().unwrap_or_else(new_idempotency_key),
-        order,
+        order: request_json,
         priority: args.priority,
         namespace: args.namespace.clone().unwrap_or_else(|| connection.namespace.clone()),
         deadline_ms: args.deadline.map_or(0, |d| d.as_millis() as u64),
@@ -66,15 +67,15 @@ pub async fn submit(args: SubmitArgs) -> Result<ExitReason, CommandError> {
     let quiet = args.quiet;
     submitted.announce(quiet);
     if !args.watch && !args.wait {
-        return submitted.print(args.ask.output);
+        return submitted.print(args.request.output);
     }
-    let waiter = JobWaiter { timeout: args.patience.timeout, output: args.ask.output, quiet: quiet || args.wait };
+    let waiter = JobWaiter { timeout: args.wait_args.timeout, output: args.request.output, quiet: quiet || args.wait };
     waiter.wait_for(&connection, client, &submitted.job, |error| loaded.report_job_errors(&[error], ExitReason::Usage)).await
 }
 
 /// Resubmits the request of an earlier job as a new job.
 pub async fn retry(args: RetryArgs) -> Result<ExitReason, CommandError> {
-    let connection = resolve_connection(&args.ask.connect)?;
+    let connection = resolve_connection(&args.request.connect)?;
     let mut client = connect(&connection).await?;
     let request =
         v1::RetryJobRequest { job: args.job.clone(), idempotency_key: args.key.clone().unwrap_or_else(new_idempotency_key) };
@@ -93,19 +94,19 @@ pub async fn retry(args: RetryArgs) -> Result<ExitReason, CommandError> {
     let submitted = SubmittedJob { job: response.job, is_new: response.fresh, estimate: response.estimate, retry_of };
     submitted.announce(args.quiet);
     if !args.watch {
-        return submitted.print(args.ask.output);
+        return submitted.print(args.request.output);
     }
-    let waiter = JobWaiter { timeout: None, output: args.ask.output, quiet: args.quiet };
+    let waiter = JobWaiter { timeout: None, output: args.request.output, quiet: args.quiet };
     waiter.wait_for(&connection, client, &submitted.job, |error| ExecutionError::from(error).into()).await
 }
 
 /// Watches an existing job until it ends.
 pub async fn watch(args: WatchArgs) -> Result<ExitReason, CommandError> {
-    let connection = resolve_connection(&args.ask.connect)?;
+    let connection = resolve_connection(&args.request.connect)?;
     let mut client = connect(&connection).await?;
     let response = client.get_job(v1::GetJobRequest { job: args.job.clone() }).await?.into_inner();
     let job = response.job.map_or(args.job, |job| job.job);
-    let waiter = JobWaiter { timeout: args.patience.timeout, output: args.ask.output, quiet: args.quiet };
+    let waiter = JobWaiter { timeout: args.wait_args.timeout, output: args.request.output, quiet: args.quiet };
     waiter.wait_for(&connection, client, &job, |error| ExecutionError::from(error).into()).await
 }
 
@@ -149,6 +150,7 @@ where
 
 /// A job that the cluster has accepted.
 struct SubmittedJob {
+    /// The job ID.
     job: String,
     /// False if a job with the same idempotency key already existed.
     is_new: bool,
@@ -173,6 +175,7 @@ impl SubmittedJob {
         }
     }
 
+    /// Prints the job ID on standard output. In JSON, `fresh` is true if this request created the job.
     fn print(&self, output: OutputFormat) -> Result<ExitReason, CommandError> {
         match output {
             OutputFormat::Table => print(&self.job),
@@ -186,7 +189,7 @@ impl SubmittedJob {
     }
 }
 
-/// Returns a resource estimate as JSON.
+/// Returns a resource estimate as JSON. The key `units` is the number of load units (Parquet row groups).
 pub fn estimate_json(estimate: &v1::JobEstimate) -> serde_json::Value {
     json!({
         "rows": estimate.rows,

@@ -7,7 +7,7 @@ use sheaf_records::exit::ExitReason;
 use super::{block_on, print, print_json};
 use crate::cli::{OutputFormat, TopArgs};
 use crate::connect::{ClusterConnection, connect, resolve_connection};
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::top::{ClusterSnapshot, ConnectFn, ScreenState, SnapshotHistory, draw, fetch_snapshot, run_dashboard};
 
 /// Number of log lines in a printed snapshot.
@@ -35,7 +35,7 @@ pub fn top(args: TopArgs) -> Result<ExitReason, CommandError> {
     }
     let address = connection.target.address.clone();
     block_on(run_dashboard(address, connector(connection)))?;
-    Ok(ExitReason::Done)
+    Ok(ExitReason::Success)
 }
 
 async fn connect_and_fetch(connection: &ClusterConnection) -> Result<ClusterSnapshot, CommandError> {
@@ -43,6 +43,7 @@ async fn connect_and_fetch(connection: &ClusterConnection) -> Result<ClusterSnap
     Ok(fetch_snapshot(&mut client, &connection.target.address, None).await?)
 }
 
+/// Returns the function with which the dashboard connects and reconnects to the coordinator.
 fn connector(connection: ClusterConnection) -> ConnectFn {
     Box::new(move || {
         let connection = connection.clone();
@@ -61,11 +62,12 @@ fn render_snapshot(snapshot: &ClusterSnapshot) -> Result<String, CommandError> {
         |e: &dyn std::fmt::Display| CommandError::new(ExitReason::Failed, format!("failed to render the dashboard: {e}"));
     let width = comfy_table::Table::new().width().unwrap_or(120).clamp(40, 200);
     // Choose a height at which every table fits in its share of the screen. Empty lines are removed below.
-    let rows = snapshot.rows().len().max(snapshot.workers.len()) + snapshot.query_lines();
+    let rows = snapshot.job_table_rows().len().max(snapshot.workers.len()) + snapshot.query_line_count();
     let height = u16::try_from(rows * 3 + 40).unwrap_or(u16::MAX).min(400);
     let mut history = SnapshotHistory::default();
-    history.add(snapshot);
+    history.record(snapshot);
     let screen = ScreenState { history, ..ScreenState::default() };
+    // Draw into an in-memory buffer, and convert its cells to lines of text.
     let mut terminal = ratatui::Terminal::new(ratatui::backend::TestBackend::new(width, height)).map_err(|e| failed(&e))?;
     terminal.draw(|frame| draw(frame, snapshot, &screen)).map_err(|e| failed(&e))?;
     let buffer = terminal.backend().buffer();

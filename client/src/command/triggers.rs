@@ -10,19 +10,20 @@ use sheaf_records::trigger::{JobTemplate, JobTrigger, TriggerCondition, TriggerS
 use super::{print_result, setup};
 use crate::cli::{AddTriggerArgs, TriggersCommand};
 use crate::connect::resolve_connection;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::render::triggers::{trigger_card, trigger_table};
 
 /// Runs a `sheaf triggers` subcommand against the cluster.
 pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandError> {
-    let common = match &command {
-        TriggersCommand::Add(args) => &args.trigger.ask,
-        TriggersCommand::List(common) => common,
-        TriggersCommand::Show(args) | TriggersCommand::Remove(args) => &args.ask,
+    let request_args = match &command {
+        TriggersCommand::Add(args) => &args.trigger.request,
+        TriggersCommand::List(request_args) => request_args,
+        TriggersCommand::Show(args) | TriggersCommand::Remove(args) => &args.request,
     };
-    let connection = resolve_connection(&common.connect)?;
+    let connection = resolve_connection(&request_args.connect)?;
     let mut client = TriggerServiceClient::new(sheaf_runtime::connect::connect(&connection.target).await?)
         .max_decoding_message_size(MAX_MESSAGE_BYTES);
+    // The protocol's `standing` field holds the status of a trigger as JSON.
     let parse_status = |text: &String| serde_json::from_str::<TriggerStatus>(text).map_err(ExecutionError::internal);
     let mut statuses = async || -> Result<Vec<TriggerStatus>, CommandError> {
         Ok(client
@@ -37,7 +38,7 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
     let status = match &command {
         TriggersCommand::List(_) => {
             let statuses = statuses().await?;
-            return print_result(common.output, &json!(statuses), |_, style| trigger_table(&statuses, style));
+            return print_result(request_args.output, &json!(statuses), |_, style| trigger_table(&statuses, style));
         }
         TriggersCommand::Show(args) => {
             let matching_status = statuses().await?.into_iter().find(|entry| entry.trigger.name == args.name);
@@ -50,35 +51,38 @@ pub async fn triggers(command: TriggersCommand) -> Result<ExitReason, CommandErr
         }
         TriggersCommand::Remove(args) => {
             client.remove_trigger(v1::RemoveTriggerRequest { name: args.name.clone() }).await?;
-            return print_result(common.output, &json!({"removed": args.name}), |_, _| format!("removed trigger {}", args.name));
+            return print_result(request_args.output, &json!({"removed": args.name}), |_, _| {
+                format!("removed trigger {}", args.name)
+            });
         }
     };
-    print_result(common.output, &json!(status), |_, style| trigger_card(&status, style))
+    print_result(request_args.output, &json!(status), |_, style| trigger_card(&status, style))
 }
 
 /// Builds the request that adds a trigger. It includes the job file's text, its overrides and the environment variables
 /// that it references.
 fn build_request(args: &AddTriggerArgs, namespace: String) -> Result<v1::PutTriggerRequest, CommandError> {
-    let cause = match (&args.cron, &args.on_files, &args.on_limit) {
-        (Some(cron), ..) => TriggerCondition::Time {
+    let condition = match (&args.cron, &args.on_files, &args.on_limit) {
+        (Some(cron), ..) => TriggerCondition::Schedule {
             cron: cron.clone(),
-            zone: args.zone.clone(),
-            from_ms: args.from,
+            time_zone: args.zone.clone(),
+            start_ms: args.from,
             only_latest: args.only_latest,
         },
-        (_, Some(directory), _) => {
-            TriggerCondition::Files { directory: setup::absolute_location(directory)?, settle_ms: args.settle.as_millis() as i64 }
-        }
-        (.., Some(model)) => TriggerCondition::Limit {
-            model: if model.contains('@') { model.clone() } else { format!("{model}@production") },
-            repeat_interval_ms: args.again.as_millis() as i64,
+        (_, Some(directory), _) => TriggerCondition::FilesChanged {
+            directory: setup::absolute_location(directory)?,
+            settle_ms: args.settle.as_millis() as i64,
         },
-        _ => TriggerCondition::Job { name: args.after.clone().unwrap_or_default() },
+        (.., Some(model)) => TriggerCondition::ThresholdViolated {
+            model: if model.contains('@') { model.clone() } else { format!("{model}@production") },
+            repeat_interval_ms: args.cooldown.as_millis() as i64,
+        },
+        // clap requires exactly one condition, so the remaining case is `--after`.
+        _ => TriggerCondition::JobSucceeded { name: args.after.clone().unwrap_or_default() },
     };
     let (namespace, deadline_ms) =
         (args.namespace.clone().unwrap_or(namespace), args.deadline.map(|deadline| deadline.as_millis() as u64));
-    let trigger =
-        JobTrigger { name: args.trigger.name.clone(), condition: cause, namespace, priority: args.priority, deadline_ms };
+    let trigger = JobTrigger { name: args.trigger.name.clone(), condition, namespace, priority: args.priority, deadline_ms };
     let setup::LoadedJobFile { source, directory, env, .. } = setup::load_job_file(&args.file)?;
     let (set, tables) = (args.file.set.clone(), setup::absolute_tables(&args.file.table)?);
     let template: Value =

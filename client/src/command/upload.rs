@@ -8,11 +8,12 @@ use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tempfile::TempDir;
 
 use super::setup;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
-/// An object that is about to be written.
+/// A query result that is staged in a temporary file until it is uploaded.
 pub struct PendingUpload {
     stores: StoreRegistry,
+    /// The URL of the destination object.
     location: String,
     temp_dir: TempDir,
 }
@@ -21,7 +22,7 @@ impl PendingUpload {
     /// Checks the destination of `--to`. Returns `None` if it is a local path.
     pub fn prepare(destination: &Path) -> Result<Option<Self>, CommandError> {
         let Some(location) = destination.to_str().filter(|location| is_remote(location)) else { return Ok(None) };
-        let stores = setup::open_stores(setup::read_options(&[destination.to_owned()])?)?;
+        let stores = setup::open_stores(setup::store_options_for_roots(&[destination.to_owned()])?)?;
         stores.check_writable(location).map_err(ExecutionError::from)?;
         let (_, path) = stores.resolve(location).map_err(ExecutionError::from)?;
         if location.ends_with('/') || path.as_ref().is_empty() {

@@ -14,9 +14,9 @@ use sheaf_worker::{WorkerExit, WorkerOptions};
 use super::{block_on, setup};
 use crate::allocator;
 use crate::cli::{ConnectArgs, WorkerArgs};
-use crate::connect::{credentials_from_env, environment, resolve_connection};
+use crate::connect::{credentials_from_env, env_var, resolve_connection};
 use crate::embedded::STORES_VARIABLE;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 use crate::machine_memory::default_worker_memory;
 
 /// Hint for a worker that accesses a location that is not allowed.
@@ -27,7 +27,7 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
     let memory_bytes = args.memory.unwrap_or_else(|| default_worker_memory(1));
     allocator::configure_for_memory_limit(memory_bytes);
     let name = args.name.clone().unwrap_or_else(host_name);
-    let (join, stores) = match (std::env::var(STORES_VARIABLE), &args.token_file) {
+    let (target, stores) = match (std::env::var(STORES_VARIABLE), &args.token_file) {
         (Ok(stores), _) => embedded_settings(&args, &stores)?,
         (Err(_), Some(_)) => enrolled_settings(&args, &name)?,
         (Err(_), None) => standalone_settings(&args)?,
@@ -39,7 +39,7 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
     }
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let options = WorkerOptions {
-        join,
+        join: target,
         threads: args.threads.map_or_else(cores, |threads| threads as usize),
         memory_bytes,
         spill_dir: args.spill,
@@ -47,7 +47,7 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
         paranoid: args.paranoid,
         kernel_level: args.kernel_level,
         name,
-        reconnect_timeout: args.give_up_after,
+        reconnect_timeout: args.reconnect_timeout,
         drain_timeout: args.drain_timeout,
         parent_pid: args.parent,
         admin: args.admin,
@@ -55,7 +55,7 @@ pub fn worker(args: WorkerArgs) -> Result<ExitReason, CommandError> {
         advertise: args.advertise,
     };
     match sheaf_worker::run(options)? {
-        WorkerExit::Drained => Ok(ExitReason::Done),
+        WorkerExit::Drained => Ok(ExitReason::Success),
         WorkerExit::Stopped => Ok(ExitReason::Interrupted),
     }
 }
@@ -66,7 +66,7 @@ fn embedded_settings(args: &WorkerArgs, stores: &str) -> Result<(ConnectionTarge
     let stores =
         serde_json::from_str(stores).map_err(|e| CommandError::usage(format!("failed to parse {STORES_VARIABLE}: {e}")))?;
     let credentials =
-        credentials_from_env(&environment)?.ok_or_else(|| CommandError::usage(format!("{SECRET_VARIABLE} is not set")))?;
+        credentials_from_env(&env_var)?.ok_or_else(|| CommandError::usage(format!("{SECRET_VARIABLE} is not set")))?;
     Ok((ConnectionTarget { address: args.join.clone(), credentials }, stores))
 }
 
@@ -76,7 +76,7 @@ fn enrolled_settings(args: &WorkerArgs, name: &str) -> Result<(ConnectionTarget,
     let (Some(token), Some(state)) = (&args.token_file, &args.state) else {
         return Err(CommandError::usage("--token-file and --state must be used together"));
     };
-    let enrollment = join_with_retry(&args.join, token, name, state, args.give_up_after);
+    let enrollment = join_with_retry(&args.join, token, name, state, args.reconnect_timeout);
     let target = block_on(async { Ok(enrollment.await?) })?;
     Ok((target, setup::allow_options(&args.allow, ALLOW_HINT)?))
 }
@@ -84,7 +84,7 @@ fn enrolled_settings(args: &WorkerArgs, name: &str) -> Result<(ConnectionTarget,
 /// Returns the connection and store settings for a standalone worker. It may access the `--allow` locations or, without
 /// that flag, those of a coordinator on the same machine.
 fn standalone_settings(args: &WorkerArgs) -> Result<(ConnectionTarget, StoreOptions), CommandError> {
-    let connect = ConnectArgs { addr: Some(args.join.clone()), context: None, proof: args.proof.clone() };
+    let connect = ConnectArgs { addr: Some(args.join.clone()), context: None, credentials: args.credentials.clone() };
     let connection = resolve_connection(&connect)?;
     let mut stores = setup::allow_options(&args.allow, ALLOW_HINT)?;
     if args.allow.is_empty() {

@@ -1,8 +1,9 @@
 //! Model analysis tables: hyperparameter search, backtests, calibration and decision threshold, confidence intervals,
 //! metrics by slice, fairness and permutation feature importance.
 //!
-//! The tables are shared by the terminal output and the HTML report. Reads these optional keys: `tune`, `folds`,
-//! `decision`, `intervals`, `baselines`, `slices`, `fairness` and `explanation`.
+//! The tables are shared by the terminal output and the HTML report. They are built from these optional fields of the
+//! job result: `tune`, `folds`, `decision`, `intervals`, `baselines`, `slices`, `fairness` and `explanation`. The job
+//! result calls a data split (train, validation or test) a `segment`.
 
 use serde_json::{Value, json};
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
@@ -10,8 +11,8 @@ use sheaf_records::job_result::{
     BaselineComparison, JobResult, MetricDifference, PermutationImportance, SliceMetrics, TrialResult,
 };
 
+use super::json_access::{display_value, format_optional, text};
 use super::tables::{self, ColumnAlign};
-use super::value::{display_value, format_optional, text};
 use super::{OutputStyle, format, wrap};
 
 /// Maximum number of rows of a table that are shown in a terminal.
@@ -62,6 +63,7 @@ impl TitledTable {
     /// below.
     pub fn render(&self, style: &OutputStyle) -> String {
         let rows = &self.rows[..self.rows.len().min(MAX_TERMINAL_ROWS)];
+        // The width of a column is that of its widest cell or header, plus one space of padding on each side.
         let width = |column: usize| {
             rows.iter()
                 .map(|row| &row[column])
@@ -108,6 +110,7 @@ pub fn backtest_table(result: &JobResult) -> Option<TitledTable> {
         let values = folds.metrics.values().map(|metric| format_optional(metric.values.get(fold).copied().flatten()));
         [start_time.clone(), rows].into_iter().chain(values).collect()
     };
+    // `from` holds the start time of each fold's test period.
     let rows: Vec<Vec<String>> = folds.from.iter().enumerate().rev().map(row).collect();
     if rows.is_empty() {
         return None;
@@ -132,6 +135,7 @@ pub fn leaderboard(result: &JobResult) -> Option<TitledTable> {
         let mut parameters: Vec<String> =
             has_several_learners.then(|| format!("{}[{}]", trial.algorithm, trial.learner)).into_iter().collect();
         parameters.extend(trial.settings.iter().map(setting));
+        // Mark a trial that failed, or that was stopped early; `after` tells how far it got.
         parameters.extend(
             trial.error.as_ref().map(|_| "(failed)".to_owned()).or(trial.after.as_ref().map(|progress| format!("({progress})"))),
         );
@@ -162,6 +166,7 @@ pub fn leaderboard(result: &JobResult) -> Option<TitledTable> {
 /// Returns the calibration method and the decision threshold as pairs of label and description.
 pub fn decision_properties(result: &JobResult) -> Vec<(String, String)> {
     let Some(decision) = &result.decision else { return Vec::new() };
+    // `on` names the data on which the decision rule was fitted, and `by` the criterion that chose the threshold.
     let fitted_on = if decision.on.as_deref() == Some("folds") { "the cross-validation folds" } else { "the validation set" };
     let methods = decision.calibration.iter().map(|calibration| match calibration {
         ProbabilityCalibration::Isotonic(_) => "isotonic",
@@ -181,13 +186,16 @@ pub fn decision_properties(result: &JobResult) -> Vec<(String, String)> {
 /// Returns a table of bootstrap confidence intervals, followed by one comparison table per baseline model.
 pub fn confidence_interval_tables(result: &JobResult) -> Vec<TitledTable> {
     let Some(intervals) = &result.intervals else { return Vec::new() };
-    let (split, level) = (&intervals.segment, intervals.level);
+    let (split, confidence_level) = (&intervals.segment, intervals.level);
     let row = |(name, bounds): (&String, &Option<[Option<f64>; 2]>)| {
         let [low, high] = bounds.unwrap_or_default().map(format_optional);
         Some(vec![name.clone(), format_optional(*result.split_metrics(split)?.get(name)?), low, high])
     };
-    let title =
-        format!("{} confidence intervals ({split}, {} bootstrap replicates)", format::percent(level), intervals.replicates);
+    let title = format!(
+        "{} confidence intervals ({split}, {} bootstrap replicates)",
+        format::percent(confidence_level),
+        intervals.replicates
+    );
     let interval_table =
         TitledTable::new(title, "metric", ["value", "lower", "upper"], intervals.metrics.iter().filter_map(row).collect());
     let difference = |(name, test): (&String, &MetricDifference)| -> Vec<String> {
@@ -235,29 +243,29 @@ pub fn slice_and_fairness_tables(result: &JobResult) -> Vec<TitledTable> {
                 slices.iter().take(1).flat_map(|slice| slice.metrics.keys()).map(String::as_str).filter(is_shown).collect();
             let row = |slice: &&SliceMetrics| {
                 let values: Vec<&str> = slice.values.iter().map(|value| value.as_deref().unwrap_or("(null)")).collect();
-                let first = [values.join(", "), format::count(slice.rows)];
-                first
+                let leading_cells = [values.join(", "), format::count(slice.rows)];
+                leading_cells
                     .into_iter()
                     .chain(names.iter().map(|name| format_optional(slice.metrics.get(*name).copied().flatten())))
                     .collect()
             };
-            let heads = std::iter::once("rows").chain(names.iter().copied());
+            let headers = std::iter::once("rows").chain(names.iter().copied());
             tables.push(TitledTable::new(
                 format!("metrics by slice: {column} ({split})"),
                 column,
-                heads,
+                headers,
                 slices.iter().map(row).collect(),
             ));
         }
         if let Some(fairness) = fairness
-            && let Some(first) = fairness.values().next()
+            && let Some(leading_cells) = fairness.values().next()
         {
             let row = |name: &String| {
                 std::iter::once(name.clone())
                     .chain(fairness.values().map(|column_metrics| format_optional(column_metrics.get(name).copied().flatten())))
                     .collect()
             };
-            let rows = first.keys().map(row).collect();
+            let rows = leading_cells.keys().map(row).collect();
             let title = format!("fairness metrics ({split}): ideal is 1 for disparate impact, 0 for the others");
             tables.push(TitledTable::new(title, "metric", fairness.keys().map(String::as_str), rows));
         }

@@ -1,15 +1,15 @@
 //! Data quality check results, with example rows below each failed check.
 //!
-//! Reads these optional keys: `checks [{name, passed, severity, violations, rows, message, examples {columns, rows}}]`.
+//! Renders the optional `checks` field of a job result, for the terminal summary of a job.
 
 use serde_json::{Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_job::CheckSeverity;
 use sheaf_records::job_result::JobResult;
 
+use super::json_access::display_value;
 use super::report::section;
 use super::tables::{self, ColumnAlign};
-use super::value::display_value;
 use super::{OutputStyle, StatusMark, format, wrap};
 
 /// Maximum width of a value in an example row, in characters.
@@ -24,6 +24,7 @@ pub(super) fn checks_section(result: &JobResult, style: &OutputStyle) -> Option<
     )
 }
 
+/// Renders a check's status symbol and name, followed by its failure message or its row counts.
 fn status_line(check: &CheckOutcome, style: &OutputStyle) -> String {
     let mark = match (check.passed, check.severity) {
         (true, _) => StatusMark::Pass,
@@ -37,6 +38,7 @@ fn status_line(check: &CheckOutcome, style: &OutputStyle) -> String {
         let rows = format!("{} rows", format::count(check.rows));
         text += &if violations == 0 { format!("  ({rows})") } else { format!("  ({} of {rows})", format::count(violations)) };
     }
+    // The indentation and the status symbol take up to 7 characters.
     format!("  {} {}\n", style.mark(mark), wrap(&text, style.width - 7, 4))
 }
 
@@ -73,6 +75,7 @@ fn example_rows(check: &CheckOutcome, style: &OutputStyle) -> String {
     tables::table(style, &columns, &visible_rows).lines().map(|line| format!("      {line}\n")).collect()
 }
 
+/// Formats a value of an example row, truncating long strings.
 fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),

@@ -1,16 +1,15 @@
-//! Per-class metrics and the confusion matrix.
+//! Per-class metrics and the confusion matrix, for the terminal summary of a job and for `sheaf models show`.
 //!
 //! Both show one data split: test if it was evaluated, otherwise validation, otherwise train. `-o json` has every
 //! split.
 //!
-//! Reads these optional keys: `classes {segment: [{class, precision, recall, f1, support}]}` and `confusion {segment:
-//! {classes: [..], counts: [[..]]}}`.
+//! The data comes from the optional `classes` and `confusion` fields of the job result, which are keyed by data split.
 
 use sheaf_learn::metrics::ClassMetrics;
 use sheaf_records::job_result::{JobResult, PerSplit};
 
+use super::json_access::format_optional;
 use super::tables::{self, ColumnAlign};
-use super::value::format_optional;
 use super::{OutputStyle, format};
 
 /// Data splits in order of preference.
@@ -68,6 +67,7 @@ pub(super) fn confusion_matrix(result: &JobResult, style: &OutputStyle) -> Optio
     let (split, confusion) = preferred_split(result.confusion.as_ref()?)?;
     let names: Vec<&str> = confusion.classes.iter().map(String::as_str).collect();
     let counts = &confusion.counts;
+    // The matrix must be square, with one row and one column per class.
     if names.is_empty() || counts.len() != names.len() || counts.iter().any(|line| line.len() != names.len()) {
         return None;
     }
@@ -86,13 +86,13 @@ fn render_matrix(names: &[&str], counts: &[Vec<f64>], header_width: usize, style
     let headers: Vec<String> = names.iter().map(|name| truncate(name, header_width, style)).collect();
     let mut columns = vec![("", ColumnAlign::NoWrap)];
     columns.extend(headers.iter().map(|name| (name.as_str(), ColumnAlign::Right)));
-    let row = |(name, line): (&&str, &Vec<f64>)| {
-        std::iter::once(truncate(name, header_width.max(10), style)).chain(line.iter().map(cell)).collect::<Vec<String>>()
+    let row = |(name, class_counts): (&&str, &Vec<f64>)| {
+        std::iter::once(truncate(name, header_width.max(10), style)).chain(class_counts.iter().map(cell)).collect::<Vec<String>>()
     };
     let rows: Vec<Vec<String>> = names.iter().zip(counts).map(row).collect();
     let char_count = |text: &str| text.chars().count();
-    let width = |(j, (name, _)): (usize, &(&str, ColumnAlign))| {
-        let widest = rows.iter().map(|row| char_count(&row[j])).max().unwrap_or(0);
+    let width = |(column, (name, _)): (usize, &(&str, ColumnAlign))| {
+        let widest = rows.iter().map(|row| char_count(&row[column])).max().unwrap_or(0);
         // Each cell is padded with one space on each side.
         widest.max(char_count(name)) + 2
     };
@@ -105,14 +105,22 @@ fn render_matrix(names: &[&str], counts: &[Vec<f64>], header_width: usize, style
 fn top_misclassifications(names: &[&str], counts: &[Vec<f64>], style: &OutputStyle) -> Option<String> {
     // Each entry holds the true class, the predicted class and the count.
     let mut errors: Vec<(usize, usize, f64)> = Vec::new();
-    for (i, line) in counts.iter().enumerate() {
-        errors.extend(line.iter().enumerate().filter(|(j, n)| i != *j && **n > 0.0).map(|(j, n)| (i, j, *n)));
+    for (true_class, class_counts) in counts.iter().enumerate() {
+        errors.extend(
+            class_counts
+                .iter()
+                .enumerate()
+                .filter(|(predicted_class, count)| true_class != *predicted_class && **count > 0.0)
+                .map(|(predicted_class, count)| (true_class, predicted_class, *count)),
+        );
     }
     if errors.is_empty() {
         return None;
     }
     errors.sort_by(|a, b| b.2.total_cmp(&a.2));
-    let row = |(i, j, n): &(usize, usize, f64)| vec![names[*i].to_owned(), names[*j].to_owned(), format_weighted_count(*n)];
+    let row = |(true_class, predicted_class, count): &(usize, usize, f64)| {
+        vec![names[*true_class].to_owned(), names[*predicted_class].to_owned(), format_weighted_count(*count)]
+    };
     let rows: Vec<Vec<String>> = errors.iter().take(MAX_MISCLASSIFICATIONS).map(row).collect();
     Some(tables::table(
         style,
@@ -165,16 +173,16 @@ mod tests {
         }))
     }
 
-    fn check(text: Option<String>, golden_file: &str) {
+    fn assert_matches_golden(text: Option<String>, golden_file: &str) {
         let text = text.unwrap_or_default();
         crate::golden::assert_golden(&text, golden_file);
     }
 
     #[test]
     fn renders_per_class_metrics_and_confusion_matrix() {
-        check(per_class_metrics(&result(), &OutputStyle::plain(60)), "render/classes/measures.txt");
-        check(confusion_matrix(&result(), &OutputStyle::plain(60)), "render/classes/confusion_60.txt");
-        check(confusion_matrix(&result(), &OutputStyle::terminal(40)), "render/classes/confusion_40.txt");
+        assert_matches_golden(per_class_metrics(&result(), &OutputStyle::plain(60)), "render/classes/measures.txt");
+        assert_matches_golden(confusion_matrix(&result(), &OutputStyle::plain(60)), "render/classes/confusion_60.txt");
+        assert_matches_golden(confusion_matrix(&result(), &OutputStyle::terminal(40)), "render/classes/confusion_40.txt");
         assert_eq!(class_names(&result()).as_deref(), Some("cat, hippopotamus amphibius, yak"));
     }
 
@@ -187,13 +195,13 @@ mod tests {
             (0..40).map(|i| json!({"class": names[i], "f1": 1.0 - i as f64 / 100.0, "support": 9})).collect();
         let wide =
             parse_result(json!({"confusion": {"test": {"classes": names, "counts": counts}}, "classes": {"test": classes}}));
-        for look in [OutputStyle::plain(80), OutputStyle::terminal(40)] {
-            let text = confusion_matrix(&wide, &look).unwrap_or_default();
+        for style in [OutputStyle::plain(80), OutputStyle::terminal(40)] {
+            let text = confusion_matrix(&wide, &style).unwrap_or_default();
             assert!(
                 text.starts_with("confusion matrix (test)\n  most frequent misclassifications\n") && text.lines().count() == 14,
                 "{text}"
             );
-            assert!(text.lines().skip(1).all(|line| line.chars().count() <= look.width), "{text}");
+            assert!(text.lines().skip(1).all(|line| line.chars().count() <= style.width), "{text}");
             assert!(!text.contains("50"), "correct predictions must not be listed: {text}");
         }
         let text = per_class_metrics(&wide, &OutputStyle::plain(80)).unwrap_or_default();
@@ -203,9 +211,14 @@ mod tests {
 
     #[test]
     fn missing_or_malformed_input_renders_nothing() {
-        for odd in [json!({}), json!({"confusion": {"test": {"classes": ["a"], "counts": [[1, 2]]}}})].map(parse_result) {
+        for result_without_matrix in
+            [json!({}), json!({"confusion": {"test": {"classes": ["a"], "counts": [[1, 2]]}}})].map(parse_result)
+        {
             assert_eq!(
-                (per_class_metrics(&odd, &OutputStyle::plain(80)), confusion_matrix(&odd, &OutputStyle::plain(80))),
+                (
+                    per_class_metrics(&result_without_matrix, &OutputStyle::plain(80)),
+                    confusion_matrix(&result_without_matrix, &OutputStyle::plain(80))
+                ),
                 (None, None)
             );
         }

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
+use super::json_access::{count, entries, list, number, text};
 use super::tables::{self, ColumnAlign};
-use super::value::{count, entries, list, number, text};
 use super::{OutputStyle, analysis, format};
 
 /// Renders the metrics of the models side by side, then compares each further model with the first.
@@ -13,19 +13,20 @@ use super::{OutputStyle, analysis, format};
 pub fn model_comparison(result: &Value, style: &OutputStyle) -> String {
     let models = list(result, "models");
     let mut parts = vec![metrics_table(models, style)];
-    let first = models.first().and_then(|model| text(model, "reference")).unwrap_or_default();
+    let baseline = models.first().and_then(|model| text(model, "reference")).unwrap_or_default();
     for difference in list(result, "differences") {
         let title = format!(
-            "metric differences: {} minus {first}, with 95 % confidence intervals",
+            "metric differences: {} minus {baseline}, with 95 % confidence intervals",
             text(difference, "model").unwrap_or_default()
         );
         let tests = Some(entries(difference, "tests")).filter(|tests| !tests.is_empty());
         parts.extend(tests.map(|tests| analysis::metric_difference_table(title, tests).render(style)));
-        parts.push(prediction_differences(first, difference, style));
+        parts.push(prediction_differences(baseline, difference, style));
     }
     parts.join("\n")
 }
 
+/// Renders a table with one row per metric and one column per model, followed by the row counts.
 fn metrics_table(models: &[Value], style: &OutputStyle) -> String {
     let mut names: Vec<&str> = models.iter().flat_map(|model| entries(model, "metrics")).map(|(name, _)| name).collect();
     names.sort_unstable();
@@ -43,17 +44,20 @@ fn metrics_table(models: &[Value], style: &OutputStyle) -> String {
 }
 
 /// Summarizes how two models' predictions differ, and lists the rows with the largest differences.
-fn prediction_differences(first: &str, difference: &Value, style: &OutputStyle) -> String {
+///
+/// In `difference`, the key `other_class` counts the rows whose predicted class differs, and `furthest` lists the rows
+/// with the largest differences.
+fn prediction_differences(baseline: &str, difference: &Value, style: &OutputStyle) -> String {
     let other = text(difference, "model").unwrap_or_default();
     let rows = count(difference, "rows").unwrap_or_default();
     let mean = format::number(number(difference, "mean").unwrap_or_default());
     let largest = format::number(number(difference, "largest").unwrap_or_default());
     let mut out = format!(
-        "predictions of {first} and {other} differ by {mean} on average and {largest} at most, over {} rows",
+        "predictions of {baseline} and {other} differ by {mean} on average and {largest} at most, over {} rows",
         format::count(rows)
     );
-    if let Some(classes) = count(difference, "other_class") {
-        out += &format!("; the predicted class differs for {}", format::count(classes));
+    if let Some(class_changes) = count(difference, "other_class") {
+        out += &format!("; the predicted class differs for {}", format::count(class_changes));
     }
     let top_rows = list(difference, "furthest");
     let Some(first_row) = top_rows.first() else { return out + "\n" };
@@ -64,7 +68,7 @@ fn prediction_differences(first: &str, difference: &Value, style: &OutputStyle) 
     };
     let mut columns: Vec<(&str, ColumnAlign)> = if names.is_empty() { vec![("row", ColumnAlign::Right)] } else { Vec::new() };
     columns.extend(names.iter().map(|name| (*name, ColumnAlign::Left)));
-    columns.extend([("target", ColumnAlign::Right), (first, ColumnAlign::Right), (other, ColumnAlign::Right)]);
+    columns.extend([("target", ColumnAlign::Right), (baseline, ColumnAlign::Right), (other, ColumnAlign::Right)]);
     let row = |row: &Value| {
         let id_values = names.iter().map(|name| text(&row["columns"], name).unwrap_or_default().to_owned());
         let mut cells: Vec<String> = if names.is_empty() { vec![row["row"].to_string()] } else { id_values.collect() };

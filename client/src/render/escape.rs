@@ -9,6 +9,7 @@ pub fn is_unprintable(c: char) -> bool {
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
+/// Replaces unprintable characters, except those in `allowed`, with Rust-style escape sequences.
 fn escape_except<'t>(text: &'t str, allowed: &[char]) -> Cow<'t, str> {
     let needs_escape = |c: char| is_unprintable(c) && !allowed.contains(&c);
     if !text.contains(needs_escape) {

@@ -20,12 +20,12 @@ pub fn seconds(seconds: f64) -> String {
 /// scientific notation.
 pub fn number(x: f64) -> String {
     match x.abs() {
-        a if !a.is_finite() => x.to_string(),
+        magnitude if !magnitude.is_finite() => x.to_string(),
         0.0 => "0".to_owned(),
-        a if !(0.000_1..1e7).contains(&a) => format!("{x:.3e}"),
-        a if a < 0.1 => format!("{x:.5}"),
-        a if a < 100.0 => format!("{x:.4}"),
-        a if a < 10_000.0 => format!("{x:.2}"),
+        magnitude if !(0.000_1..1e7).contains(&magnitude) => format!("{x:.3e}"),
+        magnitude if magnitude < 0.1 => format!("{x:.5}"),
+        magnitude if magnitude < 100.0 => format!("{x:.4}"),
+        magnitude if magnitude < 10_000.0 => format!("{x:.2}"),
         _ => format!("{x:.1}"),
     }
 }
@@ -33,9 +33,9 @@ pub fn number(x: f64) -> String {
 /// Formats a rate per second: `476,190 rows/s`, `0.8 shards/s`. Returns an empty string if no time has passed.
 pub fn rate(n: u64, elapsed_seconds: f64, unit: &str) -> String {
     match n as f64 / elapsed_seconds {
-        r if !r.is_finite() => String::new(),
-        r if r < 9.95 => format!("{r:.1} {unit}/s"),
-        r => format!("{} {unit}/s", count(r.round() as u64)),
+        per_second if !per_second.is_finite() => String::new(),
+        per_second if per_second < 9.95 => format!("{per_second:.1} {unit}/s"),
+        per_second => format!("{} {unit}/s", count(per_second.round() as u64)),
     }
 }
 

@@ -5,7 +5,7 @@ use sheaf_records::job_result::{JobResult, PhaseTiming};
 
 use super::escape::escape_message;
 use super::queries::{running_stage_summary, stage_section};
-use super::{ColumnAlign, OutputStyle, StatusMark, format, job_result, key_value_list, table, timing};
+use super::{ColumnAlign, OutputStyle, StatusMark, format, job_result, key_value_list, render_timing, table};
 
 /// Number of characters that a listing keeps from the start and from the end of a long string.
 ///
@@ -87,6 +87,7 @@ fn status_summary(job: &v1::JobSummary) -> String {
     parts.join("; ")
 }
 
+/// Formats the current training step and loss, or else the amount of completed work.
 fn progress_text(progress: &v1::JobProgress) -> Option<String> {
     match (progress.step, progress.loss) {
         (Some(step), Some(loss)) => Some(format!("step {step}, loss {}", format::number(loss))),
@@ -119,11 +120,13 @@ pub fn job_card(job: &v1::JobSummary, result: Option<&JobResult>, now_ms: u64, s
 
 /// Renders the time breakdown of a job that has no result yet. Timings that cannot be parsed are omitted.
 fn partial_timings(job: &v1::JobSummary, style: &OutputStyle) -> String {
+    // The protocol's `work` field holds the timings of each phase as JSON.
     let timings: Vec<PhaseTiming> = serde_json::from_str(&job.work).unwrap_or_default();
-    let text = timing(&timings, style);
+    let text = render_timing(&timings, style);
     if text.is_empty() { text } else { format!("\n{}\n{text}", style.bold("Time breakdown")) }
 }
 
+/// Returns the details of a job as pairs of label and value. Those that do not apply are omitted.
 fn job_properties(job: &v1::JobSummary, now_ms: u64) -> Vec<(String, String)> {
     let mut properties = vec![
         ("name".to_owned(), job.name.clone()),
@@ -176,7 +179,7 @@ pub(super) fn format_time_ago(ms: u64, now_ms: u64) -> String {
 /// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
 fn format_timestamp(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(chrono::DateTime::from_timestamp_millis);
-    time.map_or_else(|| format!("{ms} ms"), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
+    time.map_or_else(|| format!("{ms} ms"), |time| time.to_rfc3339_opts(chrono::SecondsFormat::Millis, /* use_z */ true))
 }
 
 fn phases_table(job: &v1::JobSummary, now_ms: u64, style: &OutputStyle) -> String {
@@ -282,7 +285,7 @@ mod tests {
         assert!(!listed(&[job()]).contains("priority"));
         let urgent = v1::JobSummary { priority: 5, ..job() };
         let both = listed(&[job(), urgent]);
-        assert!(both.lines().next().is_some_and(|heads| heads.contains("priority")), "{both}");
+        assert!(both.lines().next().is_some_and(|headers| headers.contains("priority")), "{both}");
         assert!(both.lines().any(|line| line.contains(" 5 ")), "{both}");
     }
 
@@ -312,8 +315,11 @@ mod tests {
     #[test]
     fn estimate_describes_size_and_memory() {
         let estimate = v1::JobEstimate { rows: 2_000_000, units: 20, shards: 31, encoded_bytes: 3 << 30, ..Default::default() };
-        let none = estimate_text(&estimate);
-        assert!(none.contains("2,000,000 rows") && none.ends_with("so the job will wait"), "{none}");
+        let without_workers = estimate_text(&estimate);
+        assert!(
+            without_workers.contains("2,000,000 rows") && without_workers.ends_with("so the job will wait"),
+            "{without_workers}"
+        );
         let fits = estimate_text(&v1::JobEstimate { workers: 2, memory_bytes: 4 << 30, ..estimate });
         assert!(fits.ends_with("about 3.0 GiB encoded, which fits in 4.0 GiB of worker memory"), "{fits}");
         let spills = estimate_text(&v1::JobEstimate { workers: 2, memory_bytes: 1 << 30, spills: true, ..estimate });

@@ -9,6 +9,7 @@ pub mod comparison;
 pub mod escape;
 pub mod format;
 pub mod jobs;
+mod json_access;
 pub mod models;
 pub mod monitoring;
 pub mod plot;
@@ -20,19 +21,18 @@ pub mod rows;
 pub mod tables;
 pub mod timing;
 pub mod triggers;
-mod value;
 
 use std::io::IsTerminal;
 
 use self::escape::escape_message;
+#[cfg(test)]
+pub(crate) use self::json_access::parse_result;
 pub use self::models::{model_card, models_table};
 pub use self::progress::{PhaseTracker, ProgressReporter};
 pub use self::report::job_result;
 pub use self::rows::rows_table;
 pub use self::tables::{ColumnAlign, key_value_list, table};
-pub use self::timing::{bottleneck_summary, timing};
-#[cfg(test)]
-pub(crate) use self::value::parse_result;
+pub use self::timing::{bottleneck_summary, render_timing};
 
 const BOLD: &str = "\u{1b}[1m";
 const RED: &str = "\u{1b}[31m";

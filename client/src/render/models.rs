@@ -3,8 +3,8 @@
 use serde_json::Value;
 use sheaf_records::job_result::JobResult;
 
+use super::json_access::{count, display_value, entries, list, number, text};
 use super::tables::{self, ColumnAlign};
-use super::value::{count, display_value, entries, list, number, text};
 use super::{OutputStyle, classes, format, plot, profile, report};
 
 /// Maximum number of features in a table of coefficients, importances or cluster centers.
@@ -51,14 +51,14 @@ fn main_metric(model: &Value) -> Option<String> {
     names.find_map(|name| Some(format!("{split} {name} {}", format::number(number(&model["metrics"][split], name)?))))
 }
 
-/// Renders a model's manifest for `sheaf models show`. The output ends with a newline.
+/// Renders a model's manifest (its registry record as JSON) for `sheaf models show`. The output ends with a newline.
 ///
 /// Reads these keys:
 ///
 /// * identity: `name`, `version`, `aliases`, `algorithm`, `parameters`, `created`, `sha256`
 /// * evaluation: `metrics` and `rows` by data split, `classes` and `confusion` (see [`super::classes`])
-/// * fitted values: `intercept`, `coefficients`, `standard_errors`, `centres`, `importances`
-/// * training data: `profile` (see [`super::profile_table`])
+/// * fitted values: `intercept`, `coefficients`, `standard_errors`, `centres` (cluster centers), `importances`
+/// * training data: `profile` (see [`super::profile::profile_table`])
 /// * lineage: `job_id`, `job`, `data_fingerprint`, `numeric_version`, `code_version`, `artifact`
 pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> String {
     let name = manifest.get("name").map_or_else(|| "model".to_owned(), display_value);
@@ -81,6 +81,8 @@ pub fn model_card(manifest: &Value, result: &JobResult, style: &OutputStyle) -> 
     sections.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
+/// Renders the list below the title: algorithm, creation time, hash, parameters, classes, decision rule, aliases and
+/// exports.
 fn model_properties(manifest: &Value, result: &JobResult, style: &OutputStyle) -> String {
     let mut properties = labeled_values(manifest, &["algorithm", "created"]);
     if let Some(sha256) = text(manifest, "sha256") {
@@ -180,24 +182,24 @@ fn coefficients_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
     }
     coefficients.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
     let largest = coefficients[0].1.abs();
-    let errors = manifest.get("standard_errors").filter(|e| e.is_object());
+    let standard_errors = manifest.get("standard_errors").filter(|e| e.is_object());
     let mut columns = vec![("feature", ColumnAlign::Left), ("coefficient", ColumnAlign::Right)];
-    if errors.is_some() {
+    if standard_errors.is_some() {
         columns.push(("std. error", ColumnAlign::Right));
     }
     columns.push(("", ColumnAlign::NoWrap));
-    let row = |name: &str, value: f64, share: f64| {
+    let row = |name: &str, value: f64, fraction: f64| {
         let mut cells = vec![name.to_owned(), format::number(value)];
-        if let Some(errors) = errors {
-            cells.push(number(errors, name).map(format::number).unwrap_or_default());
+        if let Some(standard_errors) = standard_errors {
+            cells.push(number(standard_errors, name).map(format::number).unwrap_or_default());
         }
-        cells.push(plot::bar(share, (style.width / 5).min(16), style));
+        cells.push(plot::bar(fraction, (style.width / 5).min(16), style));
         cells
     };
     let mut rows: Vec<Vec<String>> =
         number(manifest, "intercept").map(|value| row("(intercept)", value, 0.0)).into_iter().collect();
-    let share = |value: f64| if largest > 0.0 { value.abs() / largest } else { 0.0 };
-    rows.extend(coefficients.iter().take(MAX_FEATURES).map(|(name, value)| row(name, *value, share(*value))));
+    let fraction = |value: f64| if largest > 0.0 { value.abs() / largest } else { 0.0 };
+    rows.extend(coefficients.iter().take(MAX_FEATURES).map(|(name, value)| row(name, *value, fraction(*value))));
     let mut text = tables::table(style, &columns, &rows);
     if coefficients.len() > MAX_FEATURES {
         let omitted = format::count((coefficients.len() - MAX_FEATURES) as u64);
@@ -217,11 +219,11 @@ fn importances_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
     }
     importances.sort_by(|a, b| b.2.total_cmp(&a.2).then_with(|| a.0.cmp(b.0)));
     let largest = importances[0].2;
-    let share = |gain: f64, denominator: f64| if denominator > 0.0 { gain / denominator } else { 0.0 };
+    let fraction = |gain: f64, denominator: f64| if denominator > 0.0 { gain / denominator } else { 0.0 };
     let row = |(name, value, gain): &(&str, &Value, f64)| {
         let splits = count(value, "splits").map(format::count).unwrap_or_default();
-        let bar = plot::bar(share(*gain, largest), (style.width / 5).min(16), style);
-        vec![(*name).to_owned(), format!("{:.1} %", 100.0 * share(*gain, total_gain)), splits, bar]
+        let bar = plot::bar(fraction(*gain, largest), (style.width / 5).min(16), style);
+        vec![(*name).to_owned(), format!("{:.1} %", 100.0 * fraction(*gain, total_gain)), splits, bar]
     };
     let columns =
         [("feature", ColumnAlign::Left), ("gain", ColumnAlign::Right), ("splits", ColumnAlign::Right), ("", ColumnAlign::NoWrap)];

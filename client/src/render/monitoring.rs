@@ -11,8 +11,8 @@ use sheaf_records::job_result::JobResult;
 use sheaf_records::observation::{MonitoringObservation, ThresholdCheck};
 
 use super::analysis::TitledTable;
+use super::json_access::{display_value, format_optional};
 use super::tables::ColumnAlign::{Left, NoWrap, Right};
-use super::value::{display_value, format_optional};
 use super::{OutputStyle, StatusMark, format, report, wrap};
 
 /// The drift metrics that are shown for each column.
@@ -25,12 +25,15 @@ const MAX_LINES: usize = 20;
 /// The drift or quality metrics of one column or slice, by name.
 type SubjectMetrics = BTreeMap<String, f64>;
 
-fn items(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
+/// Iterates over a JSON array. Any other value yields nothing.
+fn array_items(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// Returns the columns of an observation with their drift metrics, sorted by descending PSI.
+/// Returns the columns of an observation with their drift metrics, sorted by descending population stability index
+/// (PSI).
 pub fn columns_by_drift(observation: &MonitoringObservation) -> Vec<(&String, &SubjectMetrics)> {
+    // `figures` holds the metrics of every column and slice. Keep the entries that have a drift metric.
     let mut columns: Vec<_> = observation.figures.iter().collect();
     columns.retain(|(_, metrics)| DRIFT_METRICS.iter().any(|metric| metrics.contains_key(metric.name)));
     // Columns without a PSI sort first.
@@ -68,6 +71,7 @@ pub fn drift_tables(observation: &MonitoringObservation) -> Vec<TitledTable> {
 /// Describes one threshold of an observation: the metric's value, its bounds, and when the violation began.
 pub fn describe_threshold(observation: &MonitoringObservation, threshold: &ThresholdCheck) -> String {
     let (name, side) = (&threshold.name, |bound: Option<f64>, label| bound.map(|x| format!(", {label} {x}")).unwrap_or_default());
+    // `standing` maps each active violation to the time at which it began.
     let since = observation.standing.get(name).map(|since| format!("; violated since {since}")).unwrap_or_default();
     format!(
         "{name} is {}{}{}{since}",
@@ -84,7 +88,7 @@ pub(super) fn monitoring_section(result: &JobResult, style: &OutputStyle) -> Opt
     let mut lines: String = observation
         .violations()
         .take(MAX_LINES)
-        .map(|limit| line(StatusMark::Fail, describe_threshold(observation, limit)))
+        .map(|threshold| line(StatusMark::Fail, describe_threshold(observation, threshold)))
         .collect();
     lines.extend(observation.notes.iter().take(MAX_LINES).map(|note| line(StatusMark::Warn, note.clone())));
     let check_count = observation.limits.len();
@@ -109,13 +113,14 @@ pub(super) fn monitoring_section(result: &JobResult, style: &OutputStyle) -> Opt
 pub fn observations_table(observations: &[MonitoringObservation]) -> TitledTable {
     let row = |observation: &MonitoringObservation| {
         let mut names: Vec<String> =
-            observation.violations().take(MAX_NAMED_VIOLATIONS).map(|limit| limit.name.clone()).collect();
+            observation.violations().take(MAX_NAMED_VIOLATIONS).map(|threshold| threshold.name.clone()).collect();
         names.extend(
             observation
                 .violations()
                 .nth(MAX_NAMED_VIOLATIONS)
                 .map(|_| format!("{} more", observation.violations().count() - MAX_NAMED_VIOLATIONS)),
         );
+        // An observation without threshold checks (`limits`) has not been checked.
         names.extend(observation.limits.is_empty().then(|| "(not checked)".to_owned()));
         let top_drift = columns_by_drift(observation)
             .first()
@@ -140,6 +145,7 @@ pub fn observations_table(observations: &[MonitoringObservation]) -> TitledTable
 /// Returns a table of alias changes, newest first.
 pub fn alias_history_table(changes: &Value) -> TitledTable {
     let row = |change: &Value| {
+        // The stored keys correspond, in order, to the column headers below. The last one, `why`, is the reason.
         let mut cells = ["at", "alias", "version", "before", "by", "why"].map(|key| display_value(&change[key]));
         if change["rollback"] == true {
             cells[5].insert_str(0, "(rollback) ");
@@ -149,6 +155,6 @@ pub fn alias_history_table(changes: &Value) -> TitledTable {
     TitledTable::with_columns(
         "aliases",
         &[("time", NoWrap), ("alias", Left), ("version", Right), ("previous", Right), ("changed by", Left), ("reason", Left)],
-        items(changes).rev().map(row).collect(),
+        array_items(changes).rev().map(row).collect(),
     )
 }

@@ -5,19 +5,19 @@ use super::OutputStyle;
 /// Partial blocks, indexed by their width in eighths of a character.
 const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
 /// Sparkline characters, from lowest to highest.
-const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// ASCII replacements for [`LEVELS`].
-const PLAIN_LEVELS: [char; 8] = ['_', '.', '-', '~', '=', '+', '*', '#'];
+const SPARKLINE_CHARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+/// ASCII replacements for [`SPARKLINE_CHARS`].
+const ASCII_SPARKLINE_CHARS: [char; 8] = ['_', '.', '-', '~', '=', '+', '*', '#'];
 
-/// Returns a bar that fills the fraction `share` (0 to 1) of `width` columns. Any positive fraction is visible.
-pub fn bar(share: f64, width: usize, style: &OutputStyle) -> String {
-    let share = if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 };
+/// Returns a bar that fills `fraction` (0 to 1) of `width` columns. Any positive fraction is visible.
+pub fn bar(fraction: f64, width: usize, style: &OutputStyle) -> String {
+    let fraction = if fraction.is_finite() { fraction.clamp(0.0, 1.0) } else { 0.0 };
     if style.plain {
-        let full = (share * width as f64).round() as usize;
-        return "#".repeat(full.max(usize::from(share > 0.0)));
+        let full = (fraction * width as f64).round() as usize;
+        return "#".repeat(full.max(usize::from(fraction > 0.0)));
     }
-    let eighths = (share * width as f64 * 8.0).round() as usize;
-    let eighths = eighths.max(usize::from(share > 0.0));
+    let eighths = (fraction * width as f64 * 8.0).round() as usize;
+    let eighths = eighths.max(usize::from(fraction > 0.0));
     format!("{}{}", "█".repeat(eighths / 8), EIGHTHS[eighths % 8])
 }
 
@@ -28,14 +28,14 @@ pub fn sparkline(values: &[f64], width: usize, style: &OutputStyle) -> String {
     let columns = values.len().min(width);
     let finite = || values.iter().copied().filter(|v| v.is_finite());
     let (low, high) = (finite().fold(f64::INFINITY, f64::min), finite().fold(f64::NEG_INFINITY, f64::max));
-    let levels = if style.plain { PLAIN_LEVELS } else { LEVELS };
-    let level = |value: f64| match value {
+    let symbols = if style.plain { ASCII_SPARKLINE_CHARS } else { SPARKLINE_CHARS };
+    let symbol_for = |value: f64| match value {
         v if !v.is_finite() => ' ',
-        v if high > low => levels[(((v - low) / (high - low)) * 7.0).round() as usize],
-        _ => levels[0],
+        v if high > low => symbols[(((v - low) / (high - low)) * 7.0).round() as usize],
+        _ => symbols[0],
     };
     let sample_index = |column: usize| column * (values.len() - 1) / (columns - 1).max(1);
-    (0..columns).map(|column| level(values[sample_index(column)])).collect()
+    (0..columns).map(|column| symbol_for(values[sample_index(column)])).collect()
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
+use super::json_access::{count, list, text};
 use super::tables::{self, ColumnAlign};
-use super::value::{count, list, text};
 use super::{OutputStyle, format};
 
 /// Maximum number of input columns, and of prediction columns, that are shown.
@@ -34,6 +34,7 @@ pub fn profile_table(manifest: &Value, style: &OutputStyle) -> Option<String> {
     Some(output)
 }
 
+/// Returns the table row of one column. A `~` marks an approximate distinct count.
 fn profile_row(profile: &Value, column: &Value, style: &OutputStyle) -> Vec<String> {
     let (rows, missing) = (count(column, "rows").unwrap_or(0), count(column, "missing").unwrap_or(0));
     let distinct = count(column, "distinct").unwrap_or(0);
@@ -65,12 +66,12 @@ fn format_quantiles(profile: &Value, column: &Value, numbers: &Value, style: &Ou
 fn format_top_values(column: &Value) -> String {
     let sampled = count(column, "sampled").unwrap_or(0).max(1) as f64;
     let format_entry = |value: &Value| {
-        let share = format::percent(count(value, "rows").unwrap_or(0) as f64 / sampled);
+        let percentage = format::percent(count(value, "rows").unwrap_or(0) as f64 / sampled);
         let name = value.get("value").map(|value| match value.as_f64() {
             Some(number) => format_typed_value(number, column),
-            None => super::value::display_value(value),
+            None => super::json_access::display_value(value),
         });
-        format!("{} {share}", name.unwrap_or_default())
+        format!("{} {percentage}", name.unwrap_or_default())
     };
     list(column, "top").iter().take(MAX_TOP_VALUES).map(format_entry).collect::<Vec<_>>().join(", ")
 }
@@ -120,8 +121,8 @@ mod tests {
             " category            0 %          9   grocery 31 %, fuel 12 %, travel 9.9 %\n",
             " night               0 %          2   false 90 %, true 10 %\n",
         );
-        let found = profile_table(&manifest, &OutputStyle::plain(80)).unwrap_or_default();
-        assert_eq!(found, expected, "\n{found}");
+        let rendered = profile_table(&manifest, &OutputStyle::plain(80)).unwrap_or_default();
+        assert_eq!(rendered, expected, "\n{rendered}");
         assert_eq!(profile_table(&json!({}), &OutputStyle::plain(80)), None);
     }
 }

@@ -35,6 +35,7 @@ const BAR_WIDTH: (usize, usize) = (8, 28);
 #[derive(Clone)]
 pub struct ProgressReporter(ProgressOutput);
 
+/// The destination and format of progress output.
 #[derive(Clone)]
 enum ProgressOutput {
     Bars(MultiProgress),
@@ -74,17 +75,17 @@ impl ProgressReporter {
     /// Starts a phase. `total` is the amount of work, if known, counted in `unit` (such as `rows` or `steps`).
     pub fn phase(&self, name: &str, total: Option<u64>, unit: &'static str) -> PhaseTracker {
         let state = Arc::new(Mutex::new(PhaseState { total, ..PhaseState::default() }));
-        let inner = PhaseInfo { name: escape_value(name).into_owned(), unit, started: Instant::now(), output: self.0.clone() };
+        let info = PhaseInfo { name: escape_value(name).into_owned(), unit, started: Instant::now(), output: self.0.clone() };
         let bar = match &self.0 {
-            ProgressOutput::Bars(bars) => Some(bars.add(new_bar(&inner, &state))),
+            ProgressOutput::Bars(bars) => Some(bars.add(new_bar(&info, &state))),
             ProgressOutput::Lines(_) | ProgressOutput::Quiet => None,
             ProgressOutput::JsonLines(writer) => {
-                write_line(writer, &json_events::running(&inner, &lock(&state)));
+                write_line(writer, &json_events::running(&info, &lock(&state)));
                 None
             }
         };
         bar.iter().for_each(|bar| bar.enable_steady_tick(Duration::from_millis(200)));
-        PhaseTracker { inner, bar, state }
+        PhaseTracker { info, bar, state }
     }
 
     /// Prints a message, such as a warning, without disturbing the progress bars.
@@ -103,7 +104,7 @@ impl ProgressReporter {
 ///
 /// If it is dropped without [`PhaseTracker::finish`], the phase is reported as interrupted.
 pub struct PhaseTracker {
-    inner: PhaseInfo,
+    info: PhaseInfo,
     bar: Option<ProgressBar>,
     state: Arc<Mutex<PhaseState>>,
 }
@@ -117,8 +118,10 @@ struct PhaseInfo {
     output: ProgressOutput,
 }
 
+// The counters of a phase, which change while it runs.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct PhaseState {
+    /// Amount of completed work, in the phase's unit.
     done: u64,
     total: Option<u64>,
     /// Number of rows in one pass over the data.
@@ -128,7 +131,9 @@ struct PhaseState {
     step: Option<(u64, f64)>,
     /// Completed trees or epochs, with that unit. Each takes several steps.
     rounds: Option<(u64, &'static str)>,
+    /// The time at which the last log line or JSON event was written.
     last_line: Option<Instant>,
+    /// Whether the phase was finished or detached, so that dropping its tracker reports nothing.
     finished: bool,
 }
 
@@ -170,9 +175,9 @@ impl PhaseTracker {
     pub fn finish(self) {
         let mut state = self.lock();
         state.finished = true;
-        let line = match &self.inner.output {
-            ProgressOutput::JsonLines(_) => json_events::finished(&self.inner, &state),
-            _ => finished_line(&self.inner, &state, self.inner.started.elapsed().as_secs_f64()),
+        let line = match &self.info.output {
+            ProgressOutput::JsonLines(_) => json_events::finished(&self.info, &state),
+            _ => finished_line(&self.info, &state, self.info.started.elapsed().as_secs_f64()),
         };
         drop(state);
         self.end(&line);
@@ -181,7 +186,7 @@ impl PhaseTracker {
     /// Stops tracking the phase without reporting it as finished or interrupted.
     pub fn detach(self) {
         self.lock().finished = true;
-        if let (ProgressOutput::Bars(bars), Some(bar)) = (&self.inner.output, &self.bar) {
+        if let (ProgressOutput::Bars(bars), Some(bar)) = (&self.info.output, &self.bar) {
             bar.finish_and_clear();
             bars.remove(bar);
         }
@@ -197,24 +202,24 @@ impl PhaseTracker {
         let previous_step = state.step;
         change(&mut state);
         let now = Instant::now();
-        if let ProgressOutput::JsonLines(writer) = &self.inner.output
+        if let ProgressOutput::JsonLines(writer) = &self.info.output
             && state.last_line.is_none_or(|last| now - last >= JSON_INTERVAL)
         {
             state.last_line = Some(now);
-            write_line(writer, &json_events::running(&self.inner, &state));
+            write_line(writer, &json_events::running(&self.info, &state));
         }
-        let ProgressOutput::Lines(writer) = &self.inner.output else { return };
-        let elapsed = now - state.last_line.unwrap_or(self.inner.started);
+        let ProgressOutput::Lines(writer) = &self.info.output else { return };
+        let elapsed = now - state.last_line.unwrap_or(self.info.started);
         let is_milestone_step = state.step != previous_step && state.step.is_some_and(|(step, _)| step.is_power_of_two());
         if elapsed >= LINE_INTERVAL || (is_milestone_step && elapsed >= STEP_LINE_INTERVAL) {
             state.last_line = Some(now);
-            write_line(writer, &running_line(&self.inner, &state, self.inner.started.elapsed().as_secs_f64()));
+            write_line(writer, &running_line(&self.info, &state, self.info.started.elapsed().as_secs_f64()));
         }
     }
 
     /// Removes the progress bar, if any, and writes the final line of the phase.
     fn end(&self, line: &str) {
-        match &self.inner.output {
+        match &self.info.output {
             ProgressOutput::Bars(bars) => {
                 if let Some(bar) = &self.bar {
                     bar.finish_and_clear();
@@ -233,10 +238,10 @@ impl Drop for PhaseTracker {
     fn drop(&mut self) {
         let state = self.lock().clone();
         if !state.finished {
-            let seconds = self.inner.started.elapsed().as_secs_f64();
-            self.end(&match &self.inner.output {
-                ProgressOutput::JsonLines(_) => json_events::interrupted(&self.inner, &state),
-                _ => format!("{}: interrupted after {}", self.inner.name, format::seconds(seconds)),
+            let seconds = self.info.started.elapsed().as_secs_f64();
+            self.end(&match &self.info.output {
+                ProgressOutput::JsonLines(_) => json_events::interrupted(&self.info, &state),
+                _ => format!("{}: interrupted after {}", self.info.name, format::seconds(seconds)),
             });
         }
     }
@@ -253,6 +258,8 @@ fn write_line(writer: &Mutex<Box<dyn Write + Send>>, line: &str) {
     drop(writeln!(writer, "{line}").and_then(|()| writer.flush()));
 }
 
+/// Formats the training progress, such as `step 12, loss 0.0123` or `3 trees, loss 0.0123`. Empty before the first
+/// step.
 fn step_text(state: &PhaseState) -> String {
     let Some((step, loss)) = state.step else { return String::new() };
     let done = state.rounds.map_or_else(|| format!("step {step}"), |(count, unit)| pluralize(count, unit));
@@ -265,8 +272,8 @@ fn running_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64) -> String {
     let amount = match state.total {
         _ if state.step.is_some() => step_text(state),
         Some(total) if total > 0 => {
-            let share = format::percent(state.done.min(total) as f64 / total as f64);
-            format!("{} of {} {} ({share})", format::count(state.done), format::count(total), phase.unit)
+            let percentage = format::percent(state.done.min(total) as f64 / total as f64);
+            format!("{} of {} {} ({percentage})", format::count(state.done), format::count(total), phase.unit)
         }
         _ if state.done > 0 => pluralize(state.done, phase.unit),
         _ => return format!("{}: running", phase.name),
@@ -313,7 +320,7 @@ fn format_worker_count(workers: u32) -> String {
 fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -> String {
     let name: String = phase.name.chars().take(width / 3).collect();
     let known_total = state.total.filter(|total| *total > 0);
-    let share = known_total.map(|total| state.done.min(total) as f64 / total as f64);
+    let fraction = known_total.map(|total| state.done.min(total) as f64 / total as f64);
     let done = match known_total {
         Some(total) => format!("{}/{} {}", format::count(state.done), format::count(total), phase.unit),
         None if state.done > 0 => pluralize(state.done, phase.unit),
@@ -328,7 +335,8 @@ fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -
     // The fields in display order, each with a rank. The highest rank is dropped first.
     let parts = [(done, 1), (rate, 2), (step_text(state), 0), (workers, 3)];
     // Reserve the name, which is padded to 12 characters, a space, and the minimum bar width.
-    let mut spare_width = width.saturating_sub(name.chars().count().max(12) + 1 + if share.is_some() { BAR_WIDTH.0 } else { 0 });
+    let mut spare_width =
+        width.saturating_sub(name.chars().count().max(12) + 1 + if fraction.is_some() { BAR_WIDTH.0 } else { 0 });
     let mut is_visible = [false; 4];
     for priority in 0..parts.len() {
         let Some(index) = parts.iter().position(|(text, rank)| *rank == priority && !text.is_empty()) else { continue };
@@ -339,8 +347,9 @@ fn bar_line(phase: &PhaseInfo, state: &PhaseState, seconds: f64, width: usize) -
         }
     }
     let bar_width = (BAR_WIDTH.0 + spare_width).min(BAR_WIDTH.1);
-    let bar = share
-        .map_or_else(String::new, |share| format!(" {:<bar_width$}", plot::bar(share, bar_width, &OutputStyle::terminal(80))));
+    let bar = fraction.map_or_else(String::new, |fraction| {
+        format!(" {:<bar_width$}", plot::bar(fraction, bar_width, &OutputStyle::terminal(80)))
+    });
     let texts = parts.iter().zip(is_visible).filter(|(_, is_visible)| *is_visible).map(|((text, _), _)| format!("  {text}"));
     format!("{name:<12}{bar}{}", texts.collect::<String>()).trim_end().to_owned()
 }
@@ -414,14 +423,14 @@ mod tests {
 
     #[test]
     fn phases_end_with_a_line() {
-        let (progress, caught) = capture_progress();
-        let done = progress.phase("prepare", Some(10), "rows");
-        done.advance(4);
-        done.set(10);
-        done.finish();
+        let (progress, captured) = capture_progress();
+        let prepare = progress.phase("prepare", Some(10), "rows");
+        prepare.advance(4);
+        prepare.set(10);
+        prepare.finish();
         drop(progress.phase("train", None, "steps"));
         progress.note("a note");
-        let text = caught.text();
+        let text = captured.text();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 3);
         assert!(lines[0].starts_with("prepare: done in ") && lines[0].contains(", 10 rows"), "{}", lines[0]);

@@ -1,4 +1,7 @@
-//! Ad-hoc SQL queries and their stages, rendered as text or as JSON.
+//! Ad-hoc SQL queries and their stages, rendered as text or as JSON for `sheaf jobs`.
+//!
+//! The gRPC protocol and the JSON output keep some older names for compatibility: a `question` is an ad-hoc query,
+//! `asker` is the authenticated identity that submitted it, and a stage's `does` lists its operators.
 
 use serde_json::{Value, json};
 use sheaf_proto::v1;
@@ -20,14 +23,14 @@ pub fn query_table(queries: &[v1::QuestionSummary], now_ms: u64, style: &OutputS
         ("time", ColumnAlign::NoWrap),
         ("statement", ColumnAlign::Left),
     ];
-    let row = |q: &v1::QuestionSummary| {
+    let row = |query: &v1::QuestionSummary| {
         vec![
-            q.question.clone(),
-            submitter_name(q),
-            q.state.clone(),
-            elide_middle(&status_summary(q)),
-            format_elapsed(q, now_ms),
-            elide_middle(&collapse_whitespace(&q.sql)),
+            query.question.clone(),
+            submitter_name(query),
+            query.state.clone(),
+            elide_middle(&status_summary(query)),
+            format_elapsed(query, now_ms),
+            elide_middle(&collapse_whitespace(&query.sql)),
         ]
     };
     table(style, &headers, &queries.iter().map(row).collect::<Vec<_>>())
@@ -74,10 +77,11 @@ pub fn stage_section(stages: &[v1::QueryStage], style: &OutputStyle) -> String {
 ///
 /// Row counts are formatted with `count`.
 pub fn stage_cells(stage: &v1::QueryStage, count: fn(u64) -> String) -> [String; 7] {
-    let spread = |spread: Option<v1::Spread>, write: fn(u64) -> String| {
-        spread.map(|s| [s.min, s.median, s.max].map(write).join("/")).unwrap_or_default()
+    let spread = |spread: Option<v1::Spread>, format_value: fn(u64) -> String| {
+        spread.map(|s| [s.min, s.median, s.max].map(format_value).join("/")).unwrap_or_default()
     };
     let if_started = |text: String| if stage.tasks > 0 { text } else { String::new() };
+    // Task durations are in seconds, with two decimals below 10 seconds and none above.
     [
         stage.stage.to_string(),
         stage.state.clone(),
@@ -114,6 +118,7 @@ pub fn collapse_whitespace(sql: &str) -> String {
     sql.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Summarizes the status of a query: its row count, its error, the reason it is waiting, or its progress.
 fn status_summary(query: &v1::QuestionSummary) -> String {
     let is_computed = query.stages.last().is_some_and(|stage| stage.state == "done");
     match query.rows {
@@ -179,15 +184,15 @@ mod tests {
         let (state, spread) = ("running".to_owned(), Some(v1::Spread { min: 10, median: 20, max: 31_000 }));
         let stage =
             v1::QueryStage { stage: 1, state, tasks: 6, tasks_done: 5, task_rows: spread, task_ms: spread, ..Default::default() };
-        let mut question =
+        let mut query =
             v1::QuestionSummary { asker: "local".into(), user: "ada".into(), stages: vec![stage], ..Default::default() };
-        let card = query_card(&question, 4_000, &OutputStyle::plain(120));
+        let card = query_card(&query, 4_000, &OutputStyle::plain(120));
         for part in ["local (ada)", "4.0 s", "stage 1 of 1, 5 of 6 tasks", "10/20/31,000", "0.01/0.02/31"] {
             assert!(card.contains(part), "{part} is not in\n{card}");
         }
-        question.stages[0].state = "done".into();
-        assert_eq!(status_summary(&question), "sending rows");
-        question.stages.clear();
-        assert_eq!(status_summary(&question), "planning");
+        query.stages[0].state = "done".into();
+        assert_eq!(status_summary(&query), "sending rows");
+        query.stages.clear();
+        assert_eq!(status_summary(&query), "planning");
     }
 }

@@ -1,17 +1,8 @@
-//! Job result summary: the human-readable form of the object that `-o json` prints.
+//! Job result summary: the human-readable form of the [`JobResult`] that `-o json` prints.
 //!
-//! Reads these optional keys:
-//!
-//! * `job`, `name`, `state`, `error`, `outputs`, `warnings`, `store`
-//! * `model {name, version, sha256}` or `model {reference, sha256}`
-//! * `metrics {segment: {metric: value}}` and `undefined {segment: {metric: reason}}`
-//! * `classes` and `confusion` (see [`super::classes`])
-//! * `rows {prepared, segment: n}`
-//! * `limits [{name, min, max, value, passed}]`
-//! * `folds {count, metrics {metric: {mean, std, values}}}`
-//! * `checks` (see [`super::checks_section`])
-//! * `phases [{name, seconds, rows}]` and `work` (see [`super::timing`])
-//! * `training {iterations, converged, unit, early_stopping, loss, validation_loss}`
+//! [`job_result`] renders one section for each part of the result that is present, such as the metrics, checks,
+//! training loss and timings. In the result, `limits` holds the outcomes of the job's metric thresholds, and `work`
+//! holds the workers' time breakdown (see [`super::render_timing`]).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,8 +10,8 @@ use std::path::Path;
 use sheaf_records::job_result::{FoldMetric, JobResult, LimitResult, MetricValues, PREPARED_ROWS, ResultState, SCORED_ROWS};
 
 use super::escape::escape_value;
+use super::json_access::format_optional;
 use super::tables::{self, ColumnAlign};
-use super::value::format_optional;
 use super::{OutputStyle, StatusMark, analysis, checks, classes, format, plot, wrap};
 use crate::cli::DEFAULT_STORE;
 
@@ -70,6 +61,7 @@ pub(super) fn section(style: &OutputStyle, heading: &str, body: String) -> Optio
     (!body.is_empty()).then(|| format!("{}\n{body}", style.bold(heading)))
 }
 
+/// Renders the job's name, state, row count and duration, followed by its ID and any error.
 fn headline(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let state = result.state.map_or("unknown", ResultState::name);
     let seconds = result.total_seconds();
@@ -117,8 +109,8 @@ pub(super) fn tabulate_metrics(result: &JobResult, style: &OutputStyle) -> Optio
     let splits = sorted_splits(result.metrics.as_ref());
     let mut names: Vec<&str> = Vec::new();
     for (_, metrics) in &splits {
-        let new = metrics.keys().map(String::as_str);
-        names.extend(new.filter(|n| !names.contains(n)).collect::<Vec<_>>());
+        let split_metric_names = metrics.keys().map(String::as_str);
+        names.extend(split_metric_names.filter(|n| !names.contains(n)).collect::<Vec<_>>());
     }
     if names.is_empty() {
         return None;
@@ -167,17 +159,19 @@ fn cross_validation_section(result: &JobResult, style: &OutputStyle) -> Option<S
     (!rows.is_empty()).then(|| format!("{heading}\n{}", tables::table(style, &columns, &rows)))
 }
 
+/// Renders one line per metric threshold, with the metric's value and whether it passed.
 fn thresholds_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
-    let line = |limit: &LimitResult| {
-        let name = escape_value(&limit.name);
-        let bound = |bound: Option<f64>, sign: &str| match &limit.model {
+    let line = |threshold: &LimitResult| {
+        let name = escape_value(&threshold.name);
+        let bound = |bound: Option<f64>, sign: &str| match &threshold.model {
             Some(model) => bound.map(|n| format!("{sign} {} ({model})", format::number(n))),
             None => bound.map(|n| format!("{sign} {n}")),
         };
         let (min_sign, max_sign) = if style.plain { (">=", "<=") } else { ("≥", "≤") };
-        let bounds: Vec<String> = [bound(limit.min, min_sign), bound(limit.max, max_sign)].into_iter().flatten().collect();
-        let value = limit.value.map_or_else(|| "undefined".to_owned(), format::number);
-        let mark = style.mark(if limit.passed { StatusMark::Pass } else { StatusMark::Fail });
+        let bounds: Vec<String> =
+            [bound(threshold.min, min_sign), bound(threshold.max, max_sign)].into_iter().flatten().collect();
+        let value = threshold.value.map_or_else(|| "undefined".to_owned(), format::number);
+        let mark = style.mark(if threshold.passed { StatusMark::Pass } else { StatusMark::Fail });
         let requirement = if bounds.is_empty() {
             "no baseline to compare with".to_owned()
         } else {
@@ -188,6 +182,7 @@ fn thresholds_section(result: &JobResult, style: &OutputStyle) -> Option<String>
     section(style, "metric thresholds", result.limits.iter().flatten().map(line).collect())
 }
 
+/// Renders the number of iterations, the reason training stopped, and a sparkline of the loss.
 fn training_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let training = result.training.get()?;
     let losses: Vec<f64> = training.loss.iter().map(|l| l.unwrap_or(f64::NAN)).collect();
@@ -214,6 +209,7 @@ fn training_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     section(style, "training", body)
 }
 
+/// Renders a bar chart of the phase durations, followed by the workers' time breakdown.
 fn timing_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     // Each entry holds the name, the duration in seconds and the row count.
     let phases: Vec<(&str, f64, Option<u64>)> =
@@ -225,14 +221,14 @@ fn timing_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     // The duration, the percentage and the gaps take 24 characters.
     let bar_width = style.width.saturating_sub(name_width + rate_width + 24).clamp(4, 40);
     let line = |(name, seconds, rows): &(&str, f64, Option<u64>)| {
-        let share = if total > 0.0 { seconds / total } else { 0.0 };
-        let (bar, rate) = (plot::bar(share, bar_width, style), rate(*seconds, *rows));
-        let (seconds, share) = (format::seconds(*seconds), format::percent(share));
-        let text = format!("  {name:<name_width$}  {seconds:>10}  {share:>6}  {bar:<bar_width$}  {rate}");
+        let fraction = if total > 0.0 { seconds / total } else { 0.0 };
+        let (bar, rate) = (plot::bar(fraction, bar_width, style), rate(*seconds, *rows));
+        let (seconds, fraction) = (format::seconds(*seconds), format::percent(fraction));
+        let text = format!("  {name:<name_width$}  {seconds:>10}  {fraction:>6}  {bar:<bar_width$}  {rate}");
         format!("{}\n", text.trim_end())
     };
     let mut body: String = phases.iter().map(line).collect();
-    let worker_timings = super::timing::timing(result.work.as_deref().unwrap_or_default(), style);
+    let worker_timings = super::timing::render_timing(result.work.as_deref().unwrap_or_default(), style);
     if !worker_timings.is_empty() {
         body += &format!("\n{worker_timings}");
     }
@@ -255,6 +251,7 @@ fn published_reference(result: &JobResult) -> Option<String> {
     result.model.get()?.published_reference()
 }
 
+/// Renders the model's hash and whether the model was published, reused or only stored with the job.
 fn model_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let model = result.model.get()?;
     let mut properties = Vec::new();
@@ -276,6 +273,7 @@ pub(super) fn abbreviate_hash(hash: &str, width: usize) -> String {
     if hash.len() <= width { hash.to_owned() } else { format!("{}...", hash.chars().take(32).collect::<String>()) }
 }
 
+/// Suggests commands to run next, or explains why nothing was published.
 fn next_steps_section(result: &JobResult, style: &OutputStyle) -> Option<String> {
     let failed = result.state == Some(ResultState::Failed);
     let has_violation = result.limits.iter().flatten().any(|limit| !limit.passed);
@@ -294,8 +292,10 @@ fn next_steps_section(result: &JobResult, style: &OutputStyle) -> Option<String>
         _ => Vec::new(),
     };
     // Do not wrap commands that include a store path, so that they can be copied.
-    let has_store_path = |l: &String| l.contains(" --store ");
-    let line = |l: &String| if has_store_path(l) { format!("  {l}\n") } else { format!("  {}\n", wrap(l, style.width - 2, 2)) };
+    let has_store_path = |text: &String| text.contains(" --store ");
+    let line = |text: &String| {
+        if has_store_path(text) { format!("  {text}\n") } else { format!("  {}\n", wrap(text, style.width - 2, 2)) }
+    };
     section(style, "next steps", lines.iter().map(line).collect())
 }
 

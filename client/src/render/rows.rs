@@ -6,7 +6,7 @@
 use super::escape::escape_value;
 use super::tables::{self, ColumnAlign};
 use super::{OutputStyle, wrap};
-use crate::rows::TableCells;
+use crate::row_output::FormattedTable;
 
 /// Maximum width of a string column.
 const MAX_WIDTH: usize = 60;
@@ -21,28 +21,29 @@ const CELL_GAP: usize = 3;
 const NULL: &str = "NULL";
 
 /// Renders the rows below their column names. The output ends with a newline.
-pub fn rows_table(cells: &TableCells, style: &OutputStyle) -> String {
-    if cells.columns.is_empty() {
+pub fn rows_table(table: &FormattedTable, style: &OutputStyle) -> String {
+    if table.columns.is_empty() {
         return String::new();
     }
     let formatted_rows: Vec<Vec<String>> =
-        cells.rows.iter().map(|row| row.iter().map(|cell| format_cell(cell.as_deref())).collect()).collect();
-    let names: Vec<String> = cells.columns.iter().map(|column| escape_value(&column.name).into_owned()).collect();
-    // The table has one space before the first column and one after the last.
-    let widths = fit_columns(natural_widths(cells, &names, &formatted_rows), style.width.saturating_sub(2) + CELL_GAP);
+        table.rows.iter().map(|row| row.iter().map(|cell| format_cell(cell.as_deref())).collect()).collect();
+    let names: Vec<String> = table.columns.iter().map(|column| escape_value(&column.name).into_owned()).collect();
+    // The table has one space before the first column and one after the last. `fit_columns` also counts a gap after the
+    // last column, which is not printed.
+    let widths = fit_columns(natural_widths(table, &names, &formatted_rows), style.width.saturating_sub(2) + CELL_GAP);
     let align = |numeric| if numeric { ColumnAlign::Right } else { ColumnAlign::NoWrap };
     let headers: Vec<(String, ColumnAlign)> = names
         .iter()
         .zip(&widths)
-        .zip(&cells.columns)
+        .zip(&table.columns)
         .map(|((name, width), c)| (truncate(name, *width), align(c.numeric)))
         .collect();
     let headers: Vec<(&str, ColumnAlign)> = headers.iter().map(|(name, align)| (name.as_str(), *align)).collect();
-    let line = |row: &Vec<String>| row.iter().zip(&widths).map(|(text, width)| truncate(text, *width)).collect();
-    let mut text = tables::table(style, &headers, &formatted_rows.iter().map(line).collect::<Vec<_>>());
+    let truncate_row = |row: &Vec<String>| row.iter().zip(&widths).map(|(text, width)| truncate(text, *width)).collect();
+    let mut text = tables::table(style, &headers, &formatted_rows.iter().map(truncate_row).collect::<Vec<_>>());
     if widths.len() < names.len() {
-        let hidden = format!("columns that do not fit: {}", names[widths.len()..].join(", "));
-        text.push_str(&format!("{}\n", wrap(&hidden, style.width, 2)));
+        let omitted_note = format!("columns that do not fit: {}", names[widths.len()..].join(", "));
+        text.push_str(&format!("{}\n", wrap(&omitted_note, style.width, 2)));
     }
     text
 }
@@ -54,8 +55,10 @@ struct ColumnWidth {
     minimum: usize,
 }
 
-fn natural_widths(cells: &TableCells, names: &[String], formatted_rows: &[Vec<String>]) -> Vec<ColumnWidth> {
-    let column = |(index, column): (usize, &crate::rows::ColumnHead)| {
+/// Returns the preferred and minimum width of each column. Columns marked `no_truncation` always fit their widest
+/// value.
+fn natural_widths(table: &FormattedTable, names: &[String], formatted_rows: &[Vec<String>]) -> Vec<ColumnWidth> {
+    let column = |(index, column): (usize, &crate::row_output::ColumnHeader)| {
         let value_width = formatted_rows.iter().map(|row| char_count(&row[index])).max().unwrap_or(0);
         let name_width = char_count(&names[index]);
         match column.no_truncation {
@@ -69,7 +72,7 @@ fn natural_widths(cells: &TableCells, names: &[String], formatted_rows: &[Vec<St
             }
         }
     };
-    cells.columns.iter().enumerate().map(column).collect()
+    table.columns.iter().enumerate().map(column).collect()
 }
 
 /// Returns the widths of as many leading columns as fit in `available_width`, counting a gap after each. The widest
@@ -87,6 +90,7 @@ fn fit_columns(mut columns: Vec<ColumnWidth>, available_width: usize) -> Vec<usi
     columns.into_iter().map(|column| column.preferred).collect()
 }
 
+/// Escapes a value for display. A null is shown as `NULL`, and the string "NULL" is quoted to distinguish it.
 fn format_cell(cell: Option<&str>) -> String {
     match cell {
         None => NULL.to_owned(),
@@ -110,33 +114,34 @@ fn truncate(text: &str, width: usize) -> String {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::rows::{ColumnHead, samples};
+    use crate::row_output::{ColumnHeader, samples};
 
-    fn check(text: &str, golden_file: &str, width: usize) {
+    fn assert_golden_and_fits(text: &str, golden_file: &str, width: usize) {
         crate::golden::assert_golden(text, golden_file);
         assert!(text.lines().all(|line| line.chars().count() <= width), "wider than {width}");
     }
 
-    fn cells() -> TableCells {
+    fn sample_table() -> FormattedTable {
         let rows = samples::rows();
-        let mut cells = TableCells::new(&rows.schema());
-        cells.add(&rows).unwrap();
+        let mut cells = FormattedTable::new(&rows.schema());
+        cells.append_batch(&rows).unwrap();
         cells
     }
 
     #[test]
     fn rows_at_three_widths() {
-        check(&rows_table(&cells(), &OutputStyle::terminal(160)), "render/rows/all_160.txt", 160);
-        check(&rows_table(&cells(), &OutputStyle::terminal(100)), "render/rows/all_100.txt", 100);
-        check(&rows_table(&cells(), &OutputStyle::plain(50)), "render/rows/all_50.txt", 50);
+        assert_golden_and_fits(&rows_table(&sample_table(), &OutputStyle::terminal(160)), "render/rows/all_160.txt", 160);
+        assert_golden_and_fits(&rows_table(&sample_table(), &OutputStyle::terminal(100)), "render/rows/all_100.txt", 100);
+        assert_golden_and_fits(&rows_table(&sample_table(), &OutputStyle::plain(50)), "render/rows/all_50.txt", 50);
     }
 
     #[test]
     fn long_strings_are_truncated_but_numbers_are_not() {
-        let head = |name: &str| ColumnHead { name: name.into(), numeric: name != "text", no_truncation: name != "text" };
-        let columns = ["text", "a_long_name_of_a_number"].map(head);
+        let column_header =
+            |name: &str| ColumnHeader { name: name.into(), numeric: name != "text", no_truncation: name != "text" };
+        let columns = ["text", "a_long_name_of_a_number"].map(column_header);
         let rows = vec![vec![Some("x".repeat(200)), Some("123456789012345678".to_owned())]];
-        let text = rows_table(&TableCells { columns: columns.into(), rows }, &OutputStyle::plain(40));
+        let text = rows_table(&FormattedTable { columns: columns.into(), rows }, &OutputStyle::plain(40));
         let expected = concat!(
             " text                a_long_name_of_a_…\n",
             "----------------------------------------\n",
@@ -148,17 +153,17 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        let columns = vec![ColumnHead { name: "a\u{1b}[2J".into(), numeric: false, no_truncation: false }];
+        let columns = vec![ColumnHeader { name: "a\u{1b}[2J".into(), numeric: false, no_truncation: false }];
         let rows = vec![vec![Some("\u{1b}]0;t\u{7}\r\nb\tc\u{202e}".to_owned())], vec![Some(String::new())], vec![None]];
-        let text = rows_table(&TableCells { columns, rows }, &OutputStyle::terminal(80));
+        let text = rows_table(&FormattedTable { columns, rows }, &OutputStyle::terminal(80));
         assert!(text.contains("\\u{1b}]0;t\\u{7}\\r\\nb\\tc\\u{202e}") && text.contains(" NULL"), "{text}");
         assert!(text.chars().all(|c| c == '\n' || !c.is_control()), "{text:?}");
     }
 
     #[test]
     fn empty_result_still_has_a_header() {
-        let text = rows_table(&TableCells { rows: Vec::new(), ..cells() }, &OutputStyle::plain(100));
+        let text = rows_table(&FormattedTable { rows: Vec::new(), ..sample_table() }, &OutputStyle::plain(100));
         assert!(text.starts_with(" id   x   price   flag"), "{text}");
-        assert_eq!(rows_table(&TableCells::default(), &OutputStyle::plain(80)), "");
+        assert_eq!(rows_table(&FormattedTable::default(), &OutputStyle::plain(80)), "");
     }
 }

@@ -23,9 +23,9 @@ pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<S
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(u16::try_from(style.width).unwrap_or(u16::MAX));
     table.force_no_tty();
-    let line = if style.plain { '-' } else { '─' };
-    for part in [TableComponent::HeaderLines, TableComponent::MiddleHeaderIntersections] {
-        table.set_style(part, line);
+    let rule_char = if style.plain { '-' } else { '─' };
+    for component in [TableComponent::HeaderLines, TableComponent::MiddleHeaderIntersections] {
+        table.set_style(component, rule_char);
     }
     table.set_header(columns.iter().map(|(name, align)| Cell::new(escape_value(name)).set_alignment(alignment(*align))));
     for row in rows {
@@ -38,7 +38,7 @@ pub fn table(style: &OutputStyle, columns: &[(&str, ColumnAlign)], rows: &[Vec<S
             column.set_constraint(ColumnConstraint::ContentWidth);
         }
     }
-    table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
+    table.lines().map(|rule_char| format!("{}\n", rule_char.trim_end())).collect()
 }
 
 fn alignment(align: ColumnAlign) -> CellAlignment {
@@ -52,6 +52,7 @@ fn alignment(align: ColumnAlign) -> CellAlignment {
 pub fn key_value_list(entries: &[(String, String)], style: &OutputStyle) -> String {
     let name_width = entries.iter().map(|(name, _)| escape_value(name).chars().count()).max().unwrap_or(0);
     let line = |(name, value): &(String, String)| {
+        // The value starts after the two-space indent, the name and a two-space gap.
         let (name, indent) = (escape_value(name), name_width + 4);
         let text = super::wrap(value, style.width.saturating_sub(indent).max(20), 0);
         let text = text.replace('\n', &format!("\n{}", " ".repeat(indent)));
@@ -89,10 +90,10 @@ mod tests {
 
     #[test]
     fn key_value_list_aligns_values() {
-        let facts = |width| {
+        let render_list = |width| {
             super::key_value_list(&[("a".into(), "one".into()), ("long".into(), "x ".repeat(20))], &OutputStyle::plain(width))
         };
-        assert_eq!(facts(80), "  a     one\n  long  x x x x x x x x x x x x x x x x x x x x\n");
-        assert_eq!(facts(40), "  a     one\n  long  x x x x x x x x x x x x x x x x\n        x x x x\n");
+        assert_eq!(render_list(80), "  a     one\n  long  x x x x x x x x x x x x x x x x x x x x\n");
+        assert_eq!(render_list(40), "  a     one\n  long  x x x x x x x x x x x x x x x x\n        x x x x\n");
     }
 }

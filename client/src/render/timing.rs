@@ -1,11 +1,12 @@
 //! Time breakdown of a job by phase, worker and step, with a one-line summary of the bottleneck.
 //!
-//! The input is the `work` list of a job result or of a running job. These optional keys are read from each entry:
+//! The input is the list of per-phase timings, which a job result or a running job reports under the JSON key `work`.
+//! These optional keys are read from each entry:
 //!
 //! * `phase`, `wall_s`, `bytes_read`, `shards`
 //! * `read_s`, `compute_s`, `merge_s`, `wait_s`, each summed over all workers
 //! * `workers {number: {read_s, compute_s, merge_s, wait_s, rows, shards}}`
-//! * `waited_for {number: seconds}`
+//! * `waited_for {number: seconds}`, the time spent waiting for each straggler
 //! * `steps {count, wall_s, broadcast_s, compute_s, update_s, overhead_s}`
 
 use sheaf_records::job_result::{PhaseTiming, WorkerSkew, WorkerTiming};
@@ -31,7 +32,7 @@ fn activity_seconds(entry: &PhaseTiming) -> [f64; 4] {
 /// Renders the time per phase, the bottleneck, and the steps and workers of the longest phase.
 ///
 /// Returns an empty string if `phases` is empty.
-pub fn timing(phases: &[PhaseTiming], style: &OutputStyle) -> String {
+pub fn render_timing(phases: &[PhaseTiming], style: &OutputStyle) -> String {
     let Some(longest) = longest_phase(phases) else { return phase_table(phases, style) };
     let mut out = phase_table(phases, style);
     if let Some(line) = bottleneck_summary(phases) {
@@ -56,16 +57,19 @@ pub fn bottleneck_summary(phases: &[PhaseTiming]) -> Option<String> {
     stragglers.sort_by(|a, b| b.1.total_cmp(&a.1));
     // Split the waiting time into waiting for stragglers and waiting for everything else.
     let straggler_wait = stragglers.iter().map(|(_, s)| s).sum::<f64>().min(wait);
-    let slowest = stragglers.first().map_or_else(String::new, |(worker, _)| match stragglers.len() {
+    let straggler_description = stragglers.first().map_or_else(String::new, |(worker, _)| match stragglers.len() {
         1 => format!("waiting for worker {worker}, the slowest"),
         _ => format!("waiting for the slowest worker, usually worker {worker}"),
     });
-    let bytes = Some(entry.bytes_read).filter(|bytes| *bytes > 0).map(|b| format!(" {}", format::bytes(b))).unwrap_or_default();
+    let bytes_suffix = Some(entry.bytes_read)
+        .filter(|bytes_suffix| *bytes_suffix > 0)
+        .map(|b| format!(" {}", format::bytes(b)))
+        .unwrap_or_default();
     let candidates = [
         (entry.compute_s, "computing".to_owned()),
-        (entry.read_s, format!("reading and encoding{bytes}")),
+        (entry.read_s, format!("reading and encoding{bytes_suffix}")),
         (entry.merge_s, "merging partial results".to_owned()),
-        (straggler_wait, slowest),
+        (straggler_wait, straggler_description),
         (wait - straggler_wait, "waiting for the coordinator and the network".to_owned()),
     ];
     let (seconds, activity) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)).filter(|_| total_seconds > 0.0)?;
@@ -81,14 +85,15 @@ fn longest_phase(phases: &[PhaseTiming]) -> Option<&PhaseTiming> {
 
 /// Renders the time per activity in each phase, summed over all workers, and the number of shards per worker.
 fn phase_table(phases: &[PhaseTiming], style: &OutputStyle) -> String {
+    // Shard counts are listed per worker only for up to four workers.
     let has_few_workers = |entry: &PhaseTiming| (1..=4).contains(&entry.shards.len());
     let show_shards = phases.iter().any(has_few_workers);
     let mut columns = vec![("phase", ColumnAlign::Left)];
     columns.extend(ACTIVITIES.map(|(name, ..)| (name, ColumnAlign::Right)));
     columns.extend(show_shards.then_some(("shards by worker", ColumnAlign::Right)));
     let row = |entry: &PhaseTiming| {
-        let parts = activity_seconds(entry).map(format::seconds);
-        let mut cells: Vec<String> = std::iter::once(entry.phase.clone()).chain(parts).collect();
+        let durations = activity_seconds(entry).map(format::seconds);
+        let mut cells: Vec<String> = std::iter::once(entry.phase.clone()).chain(durations).collect();
         let shard_counts: Vec<String> = entry.shards.values().map(u64::to_string).collect();
         cells.extend(show_shards.then(|| match shard_counts.len() {
             0 => "-".to_owned(),
@@ -119,38 +124,42 @@ fn step_summary(entry: &PhaseTiming) -> Option<String> {
 
 /// Renders the workers of a phase, busiest first, each with a stacked bar of its activities.
 fn worker_table(entry: &PhaseTiming, style: &OutputStyle) -> String {
+    // Each entry holds the worker's name, its seconds per activity and its full timings.
     let mut workers: Vec<(&str, [f64; 4], &WorkerTiming)> = entry
         .workers
         .iter()
         .map(|(name, worker)| (name.as_str(), [worker.read_s, worker.compute_s, worker.merge_s, worker.wait_s], worker))
         .collect();
     // Busy time is everything except waiting, which is the last activity.
-    let busy = |parts: &[f64; 4]| parts[0] + parts[1] + parts[2];
-    workers.sort_by(|a, b| busy(&b.1).total_cmp(&busy(&a.1)));
+    let busy_seconds = |durations: &[f64; 4]| durations[0] + durations[1] + durations[2];
+    workers.sort_by(|a, b| busy_seconds(&b.1).total_cmp(&busy_seconds(&a.1)));
     let (worker_count, longest) =
-        (workers.len(), workers.iter().map(|(_, parts, _)| parts.iter().sum::<f64>()).fold(0.0, f64::max));
+        (workers.len(), workers.iter().map(|(_, durations, _)| durations.iter().sum::<f64>()).fold(0.0, f64::max));
     if worker_count == 0 || longest <= 0.0 {
         return String::new();
     }
+    // Reserve 66 characters for the other columns.
     let bar_width = (style.width >= MIN_WIDTH_FOR_BARS).then(|| (style.width - 66).min(40));
     let mut columns = vec![(entry.phase.as_str(), ColumnAlign::Left)];
     columns.extend(ACTIVITIES.map(|(name, ..)| (name, ColumnAlign::Right)));
     columns.extend([("rows/s", ColumnAlign::Right)]);
     columns.extend(bar_width.map(|_| ("", ColumnAlign::NoWrap)));
-    let row = |(name, parts, worker): &(&str, [f64; 4], &WorkerTiming)| {
+    let row = |(name, durations, worker): &(&str, [f64; 4], &WorkerTiming)| {
         let mut cells = vec![format!("worker {name}")];
-        cells.extend(parts.map(format::seconds));
-        let rate = Some(worker.rows).filter(|_| busy(parts) > 0.0).map(|rows| (rows as f64 / busy(parts)).round() as u64);
+        cells.extend(durations.map(format::seconds));
+        let rate = Some(worker.rows)
+            .filter(|_| busy_seconds(durations) > 0.0)
+            .map(|rows| (rows as f64 / busy_seconds(durations)).round() as u64);
         cells.push(rate.map_or_else(|| "-".to_owned(), format::count));
-        cells.extend(bar_width.map(|width| stacked_bar(parts, longest, width, style)));
+        cells.extend(bar_width.map(|width| stacked_bar(durations, longest, width, style)));
         cells
     };
     let rows: Vec<Vec<String>> = workers.iter().take(MAX_WORKERS).map(row).collect();
     let mut out = tables::table(style, &columns, &rows);
     if bar_width.is_some() {
-        let names: Vec<String> =
+        let legend: Vec<String> =
             ACTIVITIES.iter().map(|(name, symbol, plain)| format!("{} {name}", bar_char(style, *symbol, *plain))).collect();
-        out += &format!("  {}\n", names.join("  "));
+        out += &format!("  {}\n", legend.join("  "));
     }
     if worker_count > MAX_WORKERS {
         out += &format!("  {}\n", unlisted_workers_summary(entry, worker_count));
@@ -160,8 +169,10 @@ fn worker_table(entry: &PhaseTiming, style: &OutputStyle) -> String {
 
 /// Formats the number of unlisted workers and the minimum, median and maximum busy time.
 fn unlisted_workers_summary(entry: &PhaseTiming, worker_count: usize) -> String {
-    let busy = |part: fn(&WorkerSkew) -> f64| entry.skew.as_ref().map(part).map_or_else(|| "-".to_owned(), format::seconds);
-    let (min, median, max) = (busy(|skew| skew.min_s), busy(|skew| skew.median_s), busy(|skew| skew.max_s));
+    let format_statistic =
+        |statistic: fn(&WorkerSkew) -> f64| entry.skew.as_ref().map(statistic).map_or_else(|| "-".to_owned(), format::seconds);
+    let (min, median, max) =
+        (format_statistic(|skew| skew.min_s), format_statistic(|skew| skew.median_s), format_statistic(|skew| skew.max_s));
     format!("and {} more; busy time: min {min}, median {median}, max {max}", worker_count - MAX_WORKERS)
 }
 
@@ -170,10 +181,10 @@ fn bar_char(style: &OutputStyle, symbol: char, plain: char) -> char {
 }
 
 /// Returns a stacked bar in the order of [`ACTIVITIES`], scaled so that `longest` seconds fill `width` columns.
-fn stacked_bar(parts: &[f64; 4], longest: f64, width: usize, style: &OutputStyle) -> String {
+fn stacked_bar(durations: &[f64; 4], longest: f64, width: usize, style: &OutputStyle) -> String {
     let (mut out, mut sum, mut filled_columns) = (String::new(), 0.0, 0);
-    for (part, (.., symbol, plain)) in parts.iter().zip(ACTIVITIES) {
-        sum += part;
+    for (seconds, (.., symbol, plain)) in durations.iter().zip(ACTIVITIES) {
+        sum += seconds;
         // Round the cumulative end positions instead of the lengths, so that rounding errors do not add up.
         let end = ((sum / longest) * width as f64).round() as usize;
         out.extend(std::iter::repeat_n(bar_char(style, symbol, plain), end.saturating_sub(filled_columns)));
@@ -188,11 +199,11 @@ mod tests {
 
     use super::*;
 
-    fn parse_work(work: &[Value]) -> Vec<PhaseTiming> {
-        serde_json::from_value(json!(work)).expect("the test's timings are well-formed")
+    fn parse_timings(entries: &[Value]) -> Vec<PhaseTiming> {
+        serde_json::from_value(json!(entries)).expect("the test's timings are well-formed")
     }
 
-    fn work() -> Vec<Value> {
+    fn sample_timings() -> Vec<Value> {
         let worker = |read: f64, compute: f64, wait: f64| json!({"read_s": read, "compute_s": compute, "merge_s": 0.01, "wait_s": wait, "rows": 1_000_000, "shards": 8});
         vec![
             json!({"phase": "profile", "wall_s": 0.3, "read_s": 0.2, "compute_s": 0.1, "merge_s": 0.0, "wait_s": 0.0}),
@@ -210,18 +221,18 @@ mod tests {
 
     #[test]
     fn summary_names_the_bottleneck() {
-        let line = |work: &[Value]| bottleneck_summary(&parse_work(work)).unwrap_or_default();
-        assert_eq!(line(&work()), "49 % of the workers' time in train was waiting for worker 3, the slowest");
-        let mut reading = work();
+        let summary = |work: &[Value]| bottleneck_summary(&parse_timings(work)).unwrap_or_default();
+        assert_eq!(summary(&sample_timings()), "49 % of the workers' time in train was waiting for worker 3, the slowest");
+        let mut reading = sample_timings();
         reading[1]["read_s"] = json!(20.0);
         reading[1]["bytes_read"] = json!(3 << 20);
-        assert_eq!(line(&reading), "64 % of the workers' time in train was reading and encoding 3.0 MiB");
-        let mut idle = work();
+        assert_eq!(summary(&reading), "64 % of the workers' time in train was reading and encoding 3.0 MiB");
+        let mut idle = sample_timings();
         idle[1]["wait_s"] = json!(60.0);
-        assert_eq!(line(&idle), "84 % of the workers' time in train was waiting for the coordinator and the network");
-        let mut several = work();
+        assert_eq!(summary(&idle), "84 % of the workers' time in train was waiting for the coordinator and the network");
+        let mut several = sample_timings();
         several[1]["waited_for"] = json!({"1": 1.0, "3": 4.5});
-        assert_eq!(line(&several), "49 % of the workers' time in train was waiting for the slowest worker, usually worker 3");
+        assert_eq!(summary(&several), "49 % of the workers' time in train was waiting for the slowest worker, usually worker 3");
         assert_eq!(bottleneck_summary(&[]), None);
         assert_eq!(bottleneck_summary(&[PhaseTiming::default()]), None);
     }
@@ -229,23 +240,23 @@ mod tests {
     #[test]
     fn output_fits_every_width() {
         for width in [40, 60, 80, 120] {
-            for look in [OutputStyle::plain(width), OutputStyle::terminal(width)] {
-                let text = timing(&parse_work(&work()), &look);
+            for style in [OutputStyle::plain(width), OutputStyle::terminal(width)] {
+                let text = render_timing(&parse_timings(&sample_timings()), &style);
                 assert!(text.lines().all(|line| line.chars().count() <= width), "wider than {width}:\n{text}");
             }
         }
-        let text = timing(&parse_work(&work()), &OutputStyle::plain(80));
+        let text = render_timing(&parse_timings(&sample_timings()), &OutputStyle::plain(80));
         crate::golden::assert_golden(&text, "render/timing/plain_80.txt");
-        assert_eq!(timing(&[], &OutputStyle::plain(80)), "");
+        assert_eq!(render_timing(&[], &OutputStyle::plain(80)), "");
     }
 
     #[test]
     fn extra_workers_are_summarized() {
-        let mut many = work();
+        let mut timings = sample_timings();
         let workers: serde_json::Map<String, Value> =
             (0..20).map(|i| (i.to_string(), json!({"compute_s": 1.0 + f64::from(i), "rows": 10}))).collect();
-        many[1]["workers"] = Value::Object(workers);
-        let text = timing(&parse_work(&many), &OutputStyle::terminal(100));
+        timings[1]["workers"] = Value::Object(workers);
+        let text = render_timing(&parse_timings(&timings), &OutputStyle::terminal(100));
         assert!(text.contains("worker 19") && !text.contains("worker 3 "), "{text}");
         assert!(text.contains("and 12 more; busy time: min 510 ms"), "{text}");
     }

@@ -1,4 +1,6 @@
-//! Trigger listings, and the details and firing history of one trigger.
+//! Renders the output of `sheaf triggers`: the list of triggers, and the details and firing history of one trigger.
+//!
+//! A trigger submits a job whenever its condition is met. Each such occasion is a firing.
 
 use sheaf_records::trigger::{TriggerFiring, TriggerStatus};
 
@@ -6,12 +8,13 @@ use super::analysis::TitledTable;
 use super::tables::ColumnAlign::{Left, NoWrap, Right};
 use super::{OutputStyle, key_value_list};
 
+/// Formats milliseconds since the Unix epoch as an RFC 3339 timestamp.
 fn format_time(ms: i64) -> String {
     sheaf_records::format_rfc3339(ms.saturating_mul(1_000_000))
 }
 
 fn firing_state(firing: &TriggerFiring) -> String {
-    format!("{:?}", firing.state).to_lowercase()
+    firing.state.name().to_owned()
 }
 
 /// Renders a list of triggers.
@@ -30,23 +33,23 @@ pub fn trigger_table(triggers: &[TriggerStatus], style: &OutputStyle) -> String 
 
 /// Renders the details of a trigger and its firings, newest first.
 pub fn trigger_card(status: &TriggerStatus, style: &OutputStyle) -> String {
-    let TriggerStatus { trigger, created_by: by, next_ms, error: trouble, firings } = status.clone();
+    let TriggerStatus { trigger, created_by: creator, next_ms, error: error_message, firings } = status.clone();
     let properties = [
         ("when", Some(trigger.condition.to_string())),
         ("next", next_ms.map(format_time)),
         ("namespace", Some(trigger.namespace)),
-        ("added by", Some(by)),
-        ("error", trouble),
+        ("added by", Some(creator)),
+        ("error", error_message),
     ];
     let properties: Vec<_> = properties.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?))).collect();
     let row = |firing: &TriggerFiring| {
-        let lines =
+        let details =
             [Some(firing.cause.clone()), firing.job.as_ref().map(|job| format!("job {job}")), Some(firing.message.clone())];
         vec![
             firing.number.to_string(),
             format_time(firing.now_ms),
             firing_state(firing),
-            lines.into_iter().flatten().filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; "),
+            details.into_iter().flatten().filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; "),
         ]
     };
     let firings = TitledTable::with_columns(

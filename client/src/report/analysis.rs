@@ -25,6 +25,7 @@ pub fn html_tables(tables: impl IntoIterator<Item = TitledTable>) -> Option<Stri
     tables.into_iter().filter_map(render_table).reduce(|above, below| above + &below)
 }
 
+/// Renders the leaderboard of the hyperparameter search.
 pub fn hyperparameter_search(result: &JobResult) -> Option<String> {
     html_tables(analysis::leaderboard(result))
 }
@@ -49,6 +50,7 @@ pub fn decision_threshold(result: &JobResult) -> Option<String> {
     table(&[("", false), ("", false)], &rows)
 }
 
+/// Draws the permutation feature importance, and a partial dependence chart for each feature and class.
 pub fn explanation_charts(result: &JobResult) -> Option<String> {
     let explanation = result.explanation.as_ref()?;
     let importance_entry = |feature: &PermutationImportance| Some((feature.feature.clone(), feature.mean?));
@@ -68,6 +70,8 @@ pub fn explanation_charts(result: &JobResult) -> Option<String> {
     chart_grid(figures)
 }
 
+/// Draws the mean prediction per feature value: a bar chart for a categorical feature, and a line chart for a numeric
+/// one.
 fn partial_dependence_chart(values: &[Value], means: &[Option<f64>]) -> Option<String> {
     if !values.iter().any(Value::is_number) {
         return bar_chart(

@@ -43,8 +43,8 @@ pub fn line_chart(axes: &ChartAxes, lines: &[ChartSeries]) -> Option<String> {
     }
     let all_points = || lines.iter().flat_map(|line| line.points.iter().copied());
     let (x, y) = axis_ranges(axes, all_points())?;
-    render_svg(|text| {
-        let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
+    render_svg(|svg| {
+        let root = SVGBackend::with_string(svg, SIZE).into_drawing_area();
         let mut chart = draw_axes(&root, axes, x, y)?;
         for (index, line) in lines.iter().filter(|line| !line.points.is_empty()).enumerate() {
             let color = if line.faint {
@@ -75,8 +75,8 @@ pub fn line_chart(axes: &ChartAxes, lines: &[ChartSeries]) -> Option<String> {
 pub fn scatter_plot(axes: &ChartAxes, points: &[(f64, f64)]) -> Option<String> {
     let (x, y) = axis_ranges(axes, points.iter().copied())?;
     let (low, high) = (x.start.max(y.start), x.end.min(y.end));
-    render_svg(|text| {
-        let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
+    render_svg(|svg| {
+        let root = SVGBackend::with_string(svg, SIZE).into_drawing_area();
         let mut chart = draw_axes(&root, axes, x, y)?;
         if low < high {
             chart.draw_series(LineSeries::new([(low, low), (high, high)], GRID.stroke_width(2)))?;
@@ -98,8 +98,8 @@ pub fn histogram(axes: &ChartAxes, values: &[f64]) -> Option<String> {
     let mut counts = [0_u32; BINS];
     values.iter().for_each(|x| counts[(((x - low) / width) as usize).min(BINS - 1)] += 1);
     let max_count = f64::from(counts.iter().copied().max()?);
-    render_svg(|text| {
-        let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
+    render_svg(|svg| {
+        let root = SVGBackend::with_string(svg, SIZE).into_drawing_area();
         let mut chart = draw_axes(&root, axes, low..high, 0.0..max_count * 1.05)?;
         let bar = |(bin, count): (usize, &u32)| {
             let left_edge = low + width * bin as f64;
@@ -121,8 +121,8 @@ pub fn bar_chart(values: &[(String, f64)]) -> Option<String> {
         return None;
     }
     let size = (SIZE.0, (values.len() as i32 * ROW_HEIGHT + 8) as u32);
-    render_svg(|text| {
-        let root = SVGBackend::with_string(text, size).into_drawing_area();
+    render_svg(|svg| {
+        let root = SVGBackend::with_string(svg, size).into_drawing_area();
         let font = ("sans-serif", 13).into_font().color(&FOREGROUND);
         for (row, (name, value)) in (0..).zip(values) {
             // Reserve 90 pixels after the longest bar for its value label.
@@ -217,9 +217,9 @@ where
 ///
 /// Returns `None` if `plotters` fails, in which case the chart is omitted.
 fn render_svg(draw: impl FnOnce(&mut String) -> DrawResult<()>) -> Option<String> {
-    let mut text = String::new();
-    draw(&mut text).ok()?;
-    Some(CSS_COLORS.iter().fold(text, |text, (color, name)| text.replace(color, name)))
+    let mut svg = String::new();
+    draw(&mut svg).ok()?;
+    Some(CSS_COLORS.iter().fold(svg, |svg, (color, name)| svg.replace(color, name)))
 }
 
 /// Escapes text for use in HTML.
@@ -243,9 +243,9 @@ mod tests {
         assert_eq!(dots.matches("<circle").count(), 3);
         let bins = histogram(&axes, &(0..300).map(|i| f64::from(i * 7 % 97)).collect::<Vec<_>>()).expect("values");
         assert!(bins.matches("<rect").count() >= 30);
-        let named = bar_chart(&[("age <b>".to_owned(), 2.0), ("income".to_owned(), -1.0)]).expect("bars");
-        assert!(named.contains("age &lt;b&gt;") && named.contains("var(--second)") && !named.contains("<b>"));
-        for text in [curve, dots, bins, named] {
+        let bars = bar_chart(&[("age <b>".to_owned(), 2.0), ("income".to_owned(), -1.0)]).expect("bars");
+        assert!(bars.contains("age &lt;b&gt;") && bars.contains("var(--second)") && !bars.contains("<b>"));
+        for text in [curve, dots, bins, bars] {
             assert!(!text.contains("#010203") && !text.contains("#040506"));
         }
         assert!(

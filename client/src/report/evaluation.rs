@@ -22,14 +22,15 @@ pub fn evaluation_plots(result: &JobResult) -> Option<String> {
 /// Draws the ROC, precision-recall and calibration curves from `[score, positive weight, negative weight]` entries in
 /// descending order of score.
 fn classification_plots(scores: &[[f64; 3]]) -> Option<String> {
+    // Sum the weights of the positive and the negative rows.
     let (positive, negative) = scores.iter().fold((0.0, 0.0), |(p, n), [_, positive, negative]| (p + positive, n + negative));
     let (mut true_positives, mut false_positives) = (0.0, 0.0);
-    let (mut roc, mut precision) = (vec![(0.0, 0.0)], Vec::new());
+    let (mut roc, mut precision_recall) = (vec![(0.0, 0.0)], Vec::new());
     for [_, positive_weight, negative_weight] in scores {
         true_positives += positive_weight;
         false_positives += negative_weight;
         roc.push((false_positives / negative, true_positives / positive));
-        precision.push((true_positives / positive, true_positives / (true_positives + false_positives)));
+        precision_recall.push((true_positives / positive, true_positives / (true_positives + false_positives)));
     }
     let line = |points| ChartSeries { name: "", points, faint: false };
     let reference_line = |points: [(f64, f64); 2]| ChartSeries { name: "", points: points.to_vec(), faint: true };
@@ -41,20 +42,20 @@ fn classification_plots(scores: &[[f64; 3]]) -> Option<String> {
         figure("ROC curve", line_chart(&roc_axes, &[line(roc), reference_line([(0.0, 0.0), (1.0, 1.0)])])),
         figure(
             "Precision-recall curve",
-            line_chart(&precision_axes, &[line(precision), reference_line([(0.0, base_rate), (1.0, base_rate)])]),
+            line_chart(&precision_axes, &[line(precision_recall), reference_line([(0.0, base_rate), (1.0, base_rate)])]),
         ),
         figure("Calibration curve", scatter_plot(&calibration_axes, &calibration_curve(scores, positive + negative))),
     ])
 }
 
 /// Returns the mean prediction and the fraction of positives in bins of roughly equal weight.
-fn calibration_curve(scores: &[[f64; 3]], total: f64) -> Vec<(f64, f64)> {
+fn calibration_curve(scores: &[[f64; 3]], total_weight: f64) -> Vec<(f64, f64)> {
     // The current bin accumulates the weighted score, the positive weight and the total weight.
     let (mut out, mut bin) = (Vec::new(), [0.0; 3]);
     for (index, [score, positive, negative]) in scores.iter().enumerate() {
         let weight = positive + negative;
         bin = [bin[0] + score * weight, bin[1] + positive, bin[2] + weight];
-        if bin[2] >= total / CALIBRATION_BINS || index + 1 == scores.len() {
+        if bin[2] >= total_weight / CALIBRATION_BINS || index + 1 == scores.len() {
             out.push((bin[0] / bin[2], bin[1] / bin[2]));
             bin = [0.0; 3];
         }
@@ -62,6 +63,7 @@ fn calibration_curve(scores: &[[f64; 3]], total: f64) -> Vec<(f64, f64)> {
     out
 }
 
+/// Draws the actual against the predicted values, and a histogram of the residuals, from `[predicted, actual]` pairs.
 fn regression_plots(rows: &[[f64; 2]]) -> Option<String> {
     let points: Vec<(f64, f64)> = rows.iter().map(|[predicted, actual]| (*predicted, *actual)).collect();
     let residuals: Vec<f64> = rows.iter().map(|[predicted, actual]| actual - predicted).collect();
@@ -91,9 +93,9 @@ pub fn confusion_matrix(result: &JobResult) -> Option<String> {
         let total: f64 = row.iter().sum();
         let cell = |count: &f64| {
             // Cap the opacity at 70%.
-            let share = if total > 0.0 { 70.0 * count / total } else { 0.0 };
+            let opacity_percent = if total > 0.0 { 70.0 * count / total } else { 0.0 };
             format!(
-                "<td class=\"cell\" style=\"background:color-mix(in srgb, var(--first) {share:.0}%, transparent)\">{}</td>",
+                "<td class=\"cell\" style=\"background:color-mix(in srgb, var(--first) {opacity_percent:.0}%, transparent)\">{}</td>",
                 format::count(*count as u64)
             )
         };

@@ -4,10 +4,10 @@
 
 mod analysis;
 mod charts;
+mod data_and_features;
 mod evaluation;
 mod model_card;
 mod monitoring;
-mod recipe;
 
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_records::job_result::{
@@ -27,12 +27,12 @@ pub fn render_report(result: &JobResult, observations: &[MonitoringObservation])
     let name = result.name.as_deref().unwrap_or("job");
     let sections = [
         page_header(result),
-        section("Monitoring", result.monitor.as_ref().and_then(|newest| monitoring::monitoring_section(newest, observations))),
+        section("Monitoring", result.monitor.as_ref().and_then(|latest| monitoring::monitoring_section(latest, observations))),
         metrics_summary(result),
         section("Backtests", analysis::backtests(result)),
-        section("Data and split", recipe::data_and_split(result)),
+        section("Data and split", data_and_features::data_and_split(result)),
         section("Data quality checks", checks_table(result)),
-        section("Feature engineering", recipe::feature_steps(result)),
+        section("Feature engineering", data_and_features::feature_steps(result)),
         section("Hyperparameter search", analysis::hyperparameter_search(result)),
         section("Calibration and decision threshold", analysis::decision_threshold(result)),
         section("Confidence intervals", analysis::confidence_intervals(result)),
@@ -49,6 +49,7 @@ pub fn render_report(result: &JobResult, observations: &[MonitoringObservation])
     html_document(name, sections)
 }
 
+/// Wraps the sections that are present in an HTML page with an inline style sheet.
 fn html_document(name: &str, sections: impl IntoIterator<Item = Option<String>>) -> String {
     let body: String = sections.into_iter().flatten().collect();
     format!(
@@ -59,6 +60,7 @@ fn html_document(name: &str, sections: impl IntoIterator<Item = Option<String>>)
     )
 }
 
+/// Wraps `body` in a titled `<section>`, or returns `None` if there is no body.
 fn section(title: &str, body: Option<String>) -> Option<String> {
     body.map(|body| format!("<section><h2>{title}</h2>\n{body}</section>\n"))
 }
@@ -68,6 +70,7 @@ fn figure(title: &str, svg: Option<String>) -> Option<String> {
     svg.map(|svg| format!("<figure><figcaption>{title}</figcaption>{svg}</figure>\n"))
 }
 
+/// Arranges the figures that are present in a grid, or returns `None` if there are none.
 fn chart_grid(figures: impl IntoIterator<Item = Option<String>>) -> Option<String> {
     let figures: String = figures.into_iter().flatten().collect();
     (!figures.is_empty()).then(|| format!("<div class=\"charts\">{figures}</div>\n"))
@@ -83,12 +86,12 @@ fn table(headers: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
     let class = |is_number: bool| if is_number { " class=\"number\"" } else { "" };
     let head: String =
         headers.iter().map(|(name, is_number)| format!("<th{}>{}</th>", class(*is_number), escape_html(name))).collect();
-    let cells = |row: &Vec<String>| -> String {
-        let cells: String =
+    let render_row = |row: &Vec<String>| -> String {
+        let cells_html: String =
             row.iter().zip(headers).map(|(cell, (_, is_number))| format!("<td{}>{cell}</td>", class(*is_number))).collect();
-        format!("<tr>{cells}</tr>\n")
+        format!("<tr>{cells_html}</tr>\n")
     };
-    let body: String = rows.iter().take(MAX_TABLE_ROWS).map(cells).collect();
+    let body: String = rows.iter().take(MAX_TABLE_ROWS).map(render_row).collect();
     let omitted_note = if rows.len() > MAX_TABLE_ROWS {
         format!("<p class=\"quiet\">and {} more</p>", rows.len() - MAX_TABLE_ROWS)
     } else {
@@ -99,6 +102,7 @@ fn table(headers: &[(&str, bool)], rows: &[Vec<String>]) -> Option<String> {
     ))
 }
 
+/// Renders the job's name and, if known, its final state, row count, duration and error.
 fn page_header(result: &JobResult) -> Option<String> {
     let name = escape_html(result.name.as_deref().unwrap_or("job"));
     let Some(state) = result.state else { return Some(format!("<header><h1>{name}</h1></header>\n")) };
@@ -116,10 +120,10 @@ fn page_header(result: &JobResult) -> Option<String> {
 
 /// Renders the headline metrics of the last data split, a table of all metrics, and the metric thresholds.
 fn metrics_summary(result: &JobResult) -> Option<String> {
-    let order = ["train", "validation", "folds", "test"];
+    let split_order = ["train", "validation", "folds", "test"];
     let mut splits: Vec<(&str, &MetricValues)> =
         result.metrics.iter().flatten().map(|(name, values)| (name.as_str(), values)).collect();
-    splits.sort_by_key(|(name, _)| order.iter().position(|known| known == name).unwrap_or(order.len()));
+    splits.sort_by_key(|(name, _)| split_order.iter().position(|split_name| split_name == name).unwrap_or(split_order.len()));
     let (last_split, headline_metrics) = splits.last()?;
     let format_value = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), format_number);
     let headline_html: String = headline_metrics
@@ -138,6 +142,7 @@ fn metrics_summary(result: &JobResult) -> Option<String> {
     let mut rows: Vec<Vec<String>> = names.iter().map(row).collect();
     let count = |split: &str| result.row_count(split).map_or_else(|| "–".to_owned(), format::count);
     rows.push(std::iter::once("rows".to_owned()).chain(splits.iter().map(|(name, _)| count(name))).collect());
+    // The `limits` of a result are the metric thresholds that the job required.
     let limit = |limit: &LimitResult| {
         let format_bound = |bound: Option<f64>, label: &str| bound.map(|x| format!("{label} {}", format_number(x)));
         let bounds: Vec<String> =
@@ -177,6 +182,7 @@ fn feature_importance_chart(result: &JobResult) -> Option<String> {
     chart_grid([figure(title, bar_chart(&largest))])
 }
 
+/// Plots the training and validation loss per step, followed by a summary of how training ended.
 fn learning_curve(result: &JobResult) -> Option<String> {
     let training = result.training.get()?;
     let curve = |losses: &[Option<f64>], name: &'static str| ChartSeries {
@@ -201,6 +207,7 @@ fn learning_curve(result: &JobResult) -> Option<String> {
 }
 
 fn timing_chart(result: &JobResult) -> Option<String> {
+    // Round the durations up to whole milliseconds.
     let phase = |phase: &PhaseDuration| (phase.name.clone(), (phase.seconds * 1e3).ceil() / 1e3);
     let phases: Vec<(String, f64)> = result.phases.iter().flatten().map(phase).collect();
     chart_grid([figure("Time per phase (seconds)", bar_chart(&phases))])
@@ -211,6 +218,7 @@ fn warning_list(result: &JobResult) -> Option<String> {
     (!items.is_empty()).then(|| format!("<ul>{items}</ul>\n"))
 }
 
+/// Renders the identifiers that trace the result to its job, model, data and parameters.
 fn lineage_table(result: &JobResult) -> Option<String> {
     let model = result.model.get();
     let published = model.and_then(ModelIdentity::published_reference);
@@ -221,12 +229,12 @@ fn lineage_table(result: &JobResult) -> Option<String> {
         ("trigger", result.trigger.clone()),
         ("model hash", model.map(|model| model.sha256.clone())),
         ("data fingerprint", result.data.clone()),
-        ("parameters", result.params.as_ref().and_then(recipe::format_parameters)),
+        ("parameters", result.params.as_ref().and_then(data_and_features::format_parameters)),
     ];
-    let row = |(name, value): (&str, Option<String>)| {
+    let property_row = |(name, value): (&str, Option<String>)| {
         value.map(|value| vec![name.to_owned(), format!("<code>{}</code>", escape_html(value))])
     };
-    let rows: Vec<Vec<String>> = properties.into_iter().filter_map(row).collect();
+    let rows: Vec<Vec<String>> = properties.into_iter().filter_map(property_row).collect();
     table(&[("", false), ("", false)], &rows)
 }
 

@@ -52,10 +52,12 @@ pub fn render_model_card(model: &str, manifest: &Value, result: &JobResult, obse
     html_document(model, sections)
 }
 
+/// Returns the string under `key`.
 fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
     value.get(key)?.as_str()
 }
 
+/// Returns the array under `key`, or an empty slice if there is none.
 fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
@@ -68,22 +70,28 @@ fn key_value_table(entries: impl IntoIterator<Item = (String, String)>) -> Optio
     table(&[("", false), ("", false)], &rows)
 }
 
+/// Renders each model input with its type, its share of missing values, and its range or most frequent values in the
+/// training data.
 fn inputs_table(manifest: &Value) -> Option<String> {
     let row = |input: &Value| {
-        let [name, kind] = [0, 1].map(|index| input[index].as_str().unwrap_or_default());
+        // Each input is a `[name, type]` pair.
+        let [name, type_name] = [0, 1].map(|index| input[index].as_str().unwrap_or_default());
         let column = list(&manifest["profile"], "columns").iter().find(|column| column["name"] == name).unwrap_or(&Value::Null);
         let missing =
             column["missing"].as_f64().zip(column["rows"].as_f64()).map(|(missing, rows)| format::percent(missing / rows));
+        // The profile stores timestamps as nanoseconds and dates as days since the epoch. A date is shown as the first
+        // ten characters of its timestamp.
         let format_bound = |key: &str| {
-            column["numbers"][key].as_f64().map(|x| match kind {
+            column["numbers"][key].as_f64().map(|x| match type_name {
                 "timestamp" => sheaf_records::format_rfc3339(x as i64),
                 "date" => format!("{:.10}", sheaf_records::format_rfc3339((x * 86_400e9) as i64)),
                 _ => format_number(x),
             })
         };
-        let frequent = || list(column, "top").iter().filter_map(|top| text(top, "value")).take(5).collect::<Vec<_>>().join(", ");
-        let values = format_bound("min").zip(format_bound("max")).map_or_else(frequent, |(min, max)| format!("{min} to {max}"));
-        vec![escape_html(name), escape_html(kind), missing.unwrap_or_default(), escape_html(values)]
+        let top_values =
+            || list(column, "top").iter().filter_map(|top| text(top, "value")).take(5).collect::<Vec<_>>().join(", ");
+        let values = format_bound("min").zip(format_bound("max")).map_or_else(top_values, |(min, max)| format!("{min} to {max}"));
+        vec![escape_html(name), escape_html(type_name), missing.unwrap_or_default(), escape_html(values)]
     };
     table(
         &[("column", false), ("type", false), ("missing", true), ("range or top values", false)],

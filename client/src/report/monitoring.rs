@@ -1,4 +1,8 @@
 //! The monitoring section of the HTML report: the latest observation, and charts of its metrics over time.
+//!
+//! An observation is the result of one monitoring run. Its `figures` field (a JSON key that is kept for compatibility)
+//! maps each subject to its metrics. A subject is typically a column, or [`LABELED_SUBJECT`] for the metrics that are
+//! computed from labeled rows. The `limits` of an observation are the thresholds on those metrics.
 
 use sheaf_job::LABEL_FREE_FAIRNESS_METRICS;
 use sheaf_records::observation::{LABELED_SUBJECT, MonitoringObservation};
@@ -8,7 +12,7 @@ use super::charts::{ChartAxes, ChartSeries, bar_chart, escape_html, line_chart};
 use super::{chart_grid, figure};
 use crate::render::monitoring::{columns_by_drift, describe_threshold, drift_tables, observations_table};
 
-/// Maximum number of columns in the PSI bar chart.
+/// Maximum number of columns in the bar chart of the population stability index (PSI).
 const MAX_BARS: usize = 15;
 /// Maximum number of trend charts for each kind of metric.
 const MAX_TREND_CHARTS: usize = 4;
@@ -62,6 +66,7 @@ pub fn monitoring_section(newest: &MonitoringObservation, history: &[MonitoringO
 
 /// Plots one metric across observations, together with its threshold.
 fn trend_chart(history: &[MonitoringObservation], subject: &str, name: &str) -> Option<String> {
+    // Thresholds are named `metric` for labeled rows, and otherwise `subject.metric` or `metric[subject]`.
     let threshold_names = if subject == LABELED_SUBJECT {
         vec![name.to_owned()]
     } else {

@@ -11,11 +11,11 @@ use sheaf_proto::v1;
 use sheaf_records::exit::ExitReason;
 use tokio::sync::mpsc;
 
+use super::dashboard::draw;
 use super::screen::{ScreenState, UserCommand};
 use super::snapshot::{ClusterSnapshot, fetch_snapshot};
-use super::view::draw;
 use crate::embedded::JobClient;
-use crate::failure::CommandError;
+use crate::error::CommandError;
 
 /// Interval between two snapshots of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +37,9 @@ enum PollerRequest {
 /// An update from the poller to the UI.
 enum PollerEvent {
     Snapshot(Box<ClusterSnapshot>),
+    /// The coordinator is unreachable, for the given reason.
     Disconnected(String),
+    /// A user's command has completed, with this message for the status line.
     CommandFinished(String),
 }
 
@@ -50,7 +52,7 @@ pub async fn run_dashboard(address: String, connect: ConnectFn) -> Result<(), Co
     let (request_sender, request_receiver) = mpsc::channel(16);
     let (event_sender, event_receiver) = mpsc::channel(16);
     let poller = tokio::spawn(
-        ClusterPoller { address, connect, client: Some(client), selected: None, events: event_sender }.run(request_receiver),
+        ClusterPoller { address, connect, client: Some(client), selected_job: None, events: event_sender }.run(request_receiver),
     );
     let result = run_ui(&mut terminal, spawn_input_thread(), request_sender, event_receiver).await;
     poller.abort();
@@ -77,6 +79,7 @@ fn spawn_input_thread() -> mpsc::Receiver<std::io::Result<Event>> {
     receiver
 }
 
+/// Redraws after every key press and poller event, until the user quits or a channel closes.
 async fn run_ui(
     terminal: &mut DefaultTerminal,
     mut keys: mpsc::Receiver<std::io::Result<Event>>,
@@ -117,7 +120,7 @@ async fn run_ui(
                         screen.message = "reconnected to the coordinator".to_owned();
                     }
                     screen.disconnected = false;
-                    screen.history.add(&latest);
+                    screen.history.record(&latest);
                     snapshot = *latest;
                 }
                 Some(PollerEvent::Disconnected(reason)) => {
@@ -136,7 +139,8 @@ struct ClusterPoller {
     address: String,
     connect: ConnectFn,
     client: Option<JobClient>,
-    selected: Option<String>,
+    /// The ID of the job whose log is fetched.
+    selected_job: Option<String>,
     events: mpsc::Sender<PollerEvent>,
 }
 
@@ -149,7 +153,7 @@ impl ClusterPoller {
                 _ = ticks.tick() => self.poll_snapshot().await,
                 request = requests.recv() => match request {
                     Some(PollerRequest::Select(job)) => {
-                        self.selected = job;
+                        self.selected_job = job;
                         self.poll_snapshot().await
                     }
                     Some(PollerRequest::Execute(command)) => self.execute(command).await,
@@ -162,6 +166,7 @@ impl ClusterPoller {
         }
     }
 
+    /// Fetches a snapshot, reconnecting first if necessary. A failure drops the connection.
     async fn poll_snapshot(&mut self) -> PollerEvent {
         if self.client.is_none() {
             match tokio::time::timeout(RESPONSE_TIMEOUT, (self.connect)()).await {
@@ -171,7 +176,7 @@ impl ClusterPoller {
             }
         }
         let Some(client) = &mut self.client else { return PollerEvent::Disconnected(timeout_message()) };
-        match tokio::time::timeout(RESPONSE_TIMEOUT, fetch_snapshot(client, &self.address, self.selected.as_deref())).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, fetch_snapshot(client, &self.address, self.selected_job.as_deref())).await {
             Ok(Ok(snapshot)) => PollerEvent::Snapshot(Box::new(snapshot)),
             Ok(Err(status)) => {
                 self.client = None;

@@ -13,13 +13,15 @@ const WINDOW_SNAPSHOTS: usize = 10;
 /// Values accumulated since the dashboard was opened.
 #[derive(Debug, Clone, Default)]
 pub struct SnapshotHistory {
+    /// The `(step, loss)` pairs of each job, by job ID.
     losses: BTreeMap<String, Vec<(u64, f64)>>,
+    /// The cumulative activity times in the latest snapshots, oldest first, by worker number.
     worker_times: BTreeMap<u64, VecDeque<ActivityTimes>>,
 }
 
 impl SnapshotHistory {
     /// Records a snapshot, and forgets the jobs and workers that are no longer in it.
-    pub fn add(&mut self, snapshot: &ClusterSnapshot) {
+    pub fn record(&mut self, snapshot: &ClusterSnapshot) {
         self.losses.retain(|job, _| snapshot.jobs.iter().any(|row| row.job == *job));
         self.worker_times.retain(|worker, _| snapshot.workers.iter().any(|row| row.worker == *worker));
         for job in &snapshot.jobs {

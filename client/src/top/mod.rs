@@ -8,23 +8,23 @@
 //! | `snapshot.rs` | The state of the cluster at one moment |
 //! | `history.rs` | Losses and worker timings, accumulated across snapshots |
 //! | `screen.rs` | Selection, dialogs and key bindings |
-//! | `view.rs`, `tables.rs` | Drawing |
+//! | `dashboard.rs`, `tables.rs` | Drawing |
 //! | `queries.rs` | Ad-hoc SQL queries and query stages |
 //! | `event_loop.rs` | Polling the cluster, reading keys and redrawing |
 
+mod dashboard;
 mod event_loop;
 mod history;
 mod queries;
 mod screen;
 mod snapshot;
 mod tables;
-mod view;
 
+pub use dashboard::draw;
 pub use event_loop::{ConnectFn, run_dashboard};
 pub use history::SnapshotHistory;
 pub use screen::{FocusedPane, ScreenState, UserCommand};
 pub use snapshot::{ActivityTimes, ClusterSnapshot, JobRow, LogRow, WorkerRow, fetch_snapshot};
-pub use view::draw;
 
 #[cfg(test)]
 mod tests;

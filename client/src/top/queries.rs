@@ -1,6 +1,7 @@
 //! SQL queries in `sheaf top`.
 //!
-//! Each ad-hoc query is a row in the jobs table. The stages of all queries are listed in a separate table below it.
+//! Each ad-hoc query is a row in the jobs table. The stages of all queries are listed in a separate table below it. For
+//! compatibility, the gRPC API and the JSON output call an ad-hoc query a `question`.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
@@ -20,7 +21,7 @@ pub fn query_row(query: &v1::QuestionSummary) -> JobRow {
         phase: "sql".to_owned(),
         done: query.stages.iter().map(|stage| u64::from(stage.tasks_done)).sum(),
         total: query.stages.iter().map(|stage| u64::from(stage.tasks)).sum(),
-        note: query.waiting.clone(),
+        status_message: query.waiting.clone(),
         stages: query.stages.clone(),
         ..JobRow::default()
     }
@@ -29,9 +30,15 @@ pub fn query_row(query: &v1::QuestionSummary) -> JobRow {
 /// Returns a title line and the stages of each query, with the selected query first.
 ///
 /// If `max_lines` is too small for every stage, only running stages are included.
-pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, max_lines: usize) -> Vec<Line<'static>> {
-    let show_all_stages = snapshot.query_lines() <= max_lines;
-    let mut rows = snapshot.rows();
+pub fn query_pane_lines(
+    snapshot: &ClusterSnapshot,
+    selected: Option<&str>,
+    width: usize,
+    max_lines: usize,
+) -> Vec<Line<'static>> {
+    let show_all_stages = snapshot.query_line_count() <= max_lines;
+    let mut rows = snapshot.job_table_rows();
+    // `false` sorts before `true`, so the selected query comes first.
     rows.sort_by_key(|row| Some(row.job.as_str()) != selected);
     let mut lines = Vec::new();
     for row in rows {
@@ -48,7 +55,10 @@ pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, m
             None if row.stages.is_empty() => continue,
             None => format!("{} prepare query of {}", row.job, row.name),
         };
-        lines.push(Line::styled(pad_or_truncate(&title, width, false), Style::new().add_modifier(Modifier::BOLD)));
+        lines.push(Line::styled(
+            pad_or_truncate(&title, width, /* right_aligned */ false),
+            Style::new().add_modifier(Modifier::BOLD),
+        ));
         for stage in row.stages.iter().filter(|stage| show_all_stages || stage.state == "running") {
             let color = if stage.state == "running" { Color::Reset } else { Color::Gray };
             lines.push(Line::styled(stage_line(stage, width), Style::new().fg(color)));
@@ -58,7 +68,7 @@ pub fn lines(snapshot: &ClusterSnapshot, selected: Option<&str>, width: usize, m
 }
 
 /// Serializes ad-hoc queries in the JSON format of `sheaf jobs`.
-pub fn write_questions<S: Serializer>(queries: &[v1::QuestionSummary], serializer: S) -> Result<S::Ok, S::Error> {
+pub fn serialize_queries<S: Serializer>(queries: &[v1::QuestionSummary], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(queries.iter().map(query_json))
 }
 

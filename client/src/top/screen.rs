@@ -42,7 +42,7 @@ pub enum ModalDialog {
 #[derive(Debug, Clone, Default)]
 pub struct ScreenState {
     /// The table that has the keyboard focus.
-    pub pane: FocusedPane,
+    pub focused_pane: FocusedPane,
     /// The ID of the selected job. The first job is selected if no job has this ID.
     pub job: Option<String>,
     /// The number of the selected worker. The first worker is selected if no worker has this number.
@@ -60,7 +60,7 @@ pub struct ScreenState {
 impl ScreenState {
     /// Returns the row index of the selected job.
     pub fn selected_job_index(&self, snapshot: &ClusterSnapshot) -> usize {
-        let index_of = |id: &String| snapshot.rows().iter().position(|job| job.job == *id);
+        let index_of = |id: &String| snapshot.job_table_rows().iter().position(|job| job.job == *id);
         self.job.as_ref().and_then(index_of).unwrap_or(0)
     }
 
@@ -71,8 +71,8 @@ impl ScreenState {
     }
 
     /// Returns the selected job or ad-hoc query.
-    pub fn selected(&self, snapshot: &ClusterSnapshot) -> Option<JobRow> {
-        snapshot.rows().into_iter().nth(self.selected_job_index(snapshot))
+    pub fn selected_job(&self, snapshot: &ClusterSnapshot) -> Option<JobRow> {
+        snapshot.job_table_rows().into_iter().nth(self.selected_job_index(snapshot))
     }
 
     fn selected_worker<'s>(&self, snapshot: &'s ClusterSnapshot) -> Option<&'s WorkerRow> {
@@ -93,7 +93,7 @@ impl ScreenState {
         match key.code {
             KeyCode::Char('q') | KeyCode::Esc => return Some(UserCommand::Quit),
             KeyCode::Tab | KeyCode::BackTab | KeyCode::Left | KeyCode::Right => {
-                self.pane = if self.pane == FocusedPane::Jobs { FocusedPane::Workers } else { FocusedPane::Jobs };
+                self.focused_pane = if self.focused_pane == FocusedPane::Jobs { FocusedPane::Workers } else { FocusedPane::Jobs };
             }
             KeyCode::Up | KeyCode::Char('k') => self.move_selection(snapshot, |index, _| index.saturating_sub(1)),
             KeyCode::Down | KeyCode::Char('j') => self.move_selection(snapshot, |index, last| (index + 1).min(last)),
@@ -109,10 +109,10 @@ impl ScreenState {
 
     /// Moves the selection in the focused table. `next_index` maps the current and the last row index to the new index.
     fn move_selection(&mut self, snapshot: &ClusterSnapshot, next_index: impl Fn(usize, usize) -> usize) {
-        match self.pane {
+        match self.focused_pane {
             FocusedPane::Jobs => {
-                let index = next_index(self.selected_job_index(snapshot), snapshot.rows().len().saturating_sub(1));
-                self.job = snapshot.rows().get(index).map(|job| job.job.clone());
+                let index = next_index(self.selected_job_index(snapshot), snapshot.job_table_rows().len().saturating_sub(1));
+                self.job = snapshot.job_table_rows().get(index).map(|job| job.job.clone());
             }
             FocusedPane::Workers => {
                 let index = next_index(self.selected_worker_index(snapshot), snapshot.workers.len().saturating_sub(1));
@@ -122,7 +122,7 @@ impl ScreenState {
     }
 
     fn prompt_cancel(&mut self, snapshot: &ClusterSnapshot) {
-        match self.selected(snapshot) {
+        match self.selected_job(snapshot) {
             Some(job) if matches!(job.state.as_str(), "queued" | "running") => {
                 let kind = if snapshot.find_query(&job.job).is_some() { "the query by" } else { "job" };
                 let prompt = format!("Cancel {kind} {} ({})?", job.name, job.job);

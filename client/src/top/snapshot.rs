@@ -24,7 +24,7 @@ pub struct ClusterSnapshot {
     pub version: String,
     /// The coordinator's Raft term.
     pub term: u64,
-    /// The location of the store, which holds models and job files.
+    /// The location of the store, the directory or object store prefix that holds models and job files.
     pub store: String,
     /// The jobs, with running jobs first.
     pub jobs: Vec<JobRow>,
@@ -36,8 +36,8 @@ pub struct ClusterSnapshot {
     pub workers: Vec<WorkerRow>,
     /// The latest log lines of the selected job.
     pub log: Vec<LogRow>,
-    /// The running ad-hoc queries, newest first.
-    #[serde(serialize_with = "queries::write_questions")]
+    /// The running ad-hoc queries, newest first. The JSON key and the gRPC API call them questions, for compatibility.
+    #[serde(serialize_with = "queries::serialize_queries")]
     #[serde(rename = "questions")]
     pub queries: Vec<v1::QuestionSummary>,
     /// The time of the snapshot, in milliseconds since the Unix epoch.
@@ -47,7 +47,7 @@ pub struct ClusterSnapshot {
 
 impl ClusterSnapshot {
     /// Returns the rows of the jobs table: running jobs, then ad-hoc queries, then the other jobs.
-    pub fn rows(&self) -> Vec<JobRow> {
+    pub fn job_table_rows(&self) -> Vec<JobRow> {
         let (running, rest) = self.jobs.split_at(self.jobs.iter().take_while(|job| job.state == "running").count());
         running.iter().cloned().chain(self.queries.iter().map(queries::query_row)).chain(rest.iter().cloned()).collect()
     }
@@ -58,7 +58,7 @@ impl ClusterSnapshot {
     }
 
     /// Returns the number of lines that are needed to show every query with all of its stages.
-    pub fn query_lines(&self) -> usize {
+    pub fn query_line_count(&self) -> usize {
         let job_stage_counts = self.jobs.iter().map(|job| job.stages.len()).filter(|stages| *stages > 0);
         // Each query needs a title line in addition to its stages.
         job_stage_counts.chain(self.queries.iter().map(|query| query.stages.len())).map(|stages| stages + 1).sum()
@@ -91,7 +91,8 @@ pub struct JobRow {
     /// The loss after the last step.
     pub loss: Option<f64>,
     /// The reason why the job is waiting, or its error.
-    pub note: String,
+    #[serde(rename = "note")]
+    pub status_message: String,
     /// The stages of the job's running query.
     #[serde(serialize_with = "queries::write_stages")]
     pub stages: Vec<v1::QueryStage>,
@@ -114,17 +115,18 @@ pub struct WorkerRow {
     pub cache_bytes: u64,
     /// The size of the encoded shards that were spilled to disk.
     pub spilled_bytes: u64,
-    /// The number of assigned shards that are still outstanding.
+    /// The number of assigned shards that are still outstanding. The JSON key is kept for compatibility.
     #[serde(rename = "owed_shards")]
     pub assigned_shards: u64,
     /// The number of running query tasks.
     pub query_tasks: u32,
     /// The throughput over the last few seconds.
     pub rows_per_second: f64,
-    /// The time per activity since the worker joined.
+    /// The time per activity since the worker joined. The JSON key is kept for compatibility.
     #[serde(rename = "spent")]
     pub activity_times: ActivityTimes,
-    /// The reason why the worker was last excluded from scheduling, or an empty string.
+    /// The reason why the worker was last excluded from scheduling, or an empty string. The JSON key is kept for
+    /// compatibility.
     #[serde(rename = "trouble")]
     pub exclusion_reason: String,
 }
@@ -229,7 +231,7 @@ fn job_rows(jobs: Vec<v1::JobSummary>) -> Vec<JobRow> {
 
 fn job_row(job: v1::JobSummary) -> JobRow {
     let progress = job.progress.unwrap_or_default();
-    let note = if job.waiting.is_empty() { job.error } else { job.waiting };
+    let status_message = if job.waiting.is_empty() { job.error } else { job.waiting };
     JobRow {
         job: job.job,
         name: job.name,
@@ -242,7 +244,7 @@ fn job_row(job: v1::JobSummary) -> JobRow {
         rows_per_second: progress.rows_per_second,
         step: progress.step,
         loss: progress.loss,
-        note,
+        status_message,
         stages: job.stages,
     }
 }

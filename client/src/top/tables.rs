@@ -31,6 +31,8 @@ const fn column(heading: &'static str, width: usize, right_aligned: bool, min_ta
     ColumnLayout { heading, width, right_aligned, min_table_width }
 }
 
+/// The columns of the jobs table. The arguments are the heading, the width, whether the column is right-aligned, and
+/// the minimum table width at which it is shown.
 const JOB_COLUMNS: [ColumnLayout; 10] = [
     column("job", 10, false, 100),
     column("name", 14, false, 0),
@@ -47,6 +49,7 @@ const JOB_COLUMNS: [ColumnLayout; 10] = [
 /// The index of the first progress column in the jobs table.
 const PROGRESS_COLUMN: usize = 3;
 
+/// The columns of the workers table, with the same arguments as in [`JOB_COLUMNS`].
 const WORKER_COLUMNS: [ColumnLayout; 9] = [
     column("worker", 6, true, 0),
     column("name", 12, false, 76),
@@ -74,6 +77,7 @@ const STAGE_COLUMNS: [ColumnLayout; 7] = [
 fn visible_columns(layouts: &[ColumnLayout], width: usize) -> Vec<(usize, usize, &ColumnLayout)> {
     let visible: Vec<(usize, &ColumnLayout)> =
         layouts.iter().enumerate().filter(|(_, column)| column.min_table_width <= width).collect();
+    // Adjacent columns are separated by one space.
     let fixed_width: usize = visible.iter().map(|(_, column)| column.width).sum::<usize>() + visible.len().saturating_sub(1);
     let remaining_width = width.saturating_sub(fixed_width);
     visible
@@ -95,6 +99,7 @@ pub fn pad_or_truncate(text: &str, width: usize, right_aligned: bool) -> String 
 
 /// Formats a number compactly: `999`, `12.3k`, `4.8M`, `1.2G`.
 pub fn compact_number(n: f64) -> String {
+    // Each bound is the smallest value that would be rounded up to 1000 of its unit.
     match n {
         n if !n.is_finite() || n < 0.0 => "-".to_owned(),
         n if n < 999.5 => format!("{n:.0}"),
@@ -112,6 +117,7 @@ pub fn compact_bytes(n: u64) -> String {
         value /= 1024.0;
         unit += 1;
     }
+    // Show one decimal only for scaled values that are below 10 after rounding.
     if unit == 0 || value >= 9.95 { format!("{value:.0}{}", UNITS[unit]) } else { format!("{value:.1}{}", UNITS[unit]) }
 }
 
@@ -132,12 +138,15 @@ pub fn stage_heading(width: usize) -> String {
 
 /// Formats a row of the stages table.
 pub fn stage_line(stage: &v1::QueryStage, width: usize) -> String {
-    let cells = stage_cells(stage, |rows| compact_number(rows as f64));
-    let cell = |(index, width, column): (usize, usize, &ColumnLayout)| match cells[index].chars().count().saturating_sub(width) {
-        // Truncate the list of operators at its start, because joins and aggregations come last.
-        overflow @ 1.. if column.width == 0 => format!("…{}", cells[index].chars().skip(overflow + 1).collect::<String>()),
-        _ => pad_or_truncate(&cells[index], width, column.right_aligned),
-    };
+    let cell_texts = stage_cells(stage, |rows| compact_number(rows as f64));
+    let cell =
+        |(index, width, column): (usize, usize, &ColumnLayout)| match cell_texts[index].chars().count().saturating_sub(width) {
+            // Truncate the list of operators at its start, because joins and aggregations come last.
+            overflow @ 1.. if column.width == 0 => {
+                format!("…{}", cell_texts[index].chars().skip(overflow + 1).collect::<String>())
+            }
+            _ => pad_or_truncate(&cell_texts[index], width, column.right_aligned),
+        };
     visible_columns(&STAGE_COLUMNS, width).into_iter().map(cell).collect::<Vec<_>>().join(" ")
 }
 
@@ -152,11 +161,11 @@ fn heading(layouts: &[ColumnLayout], width: usize) -> String {
 /// Formats a row of the jobs table.
 pub fn job_line(job: &JobRow, screen: &ScreenState, width: usize) -> Line<'static> {
     let mut spans = Vec::new();
-    let (mut remaining, show_note) = (width, job.state != "running" && !job.note.is_empty());
+    let (mut remaining, show_status_message) = (width, job.state != "running" && !job.status_message.is_empty());
     for (index, width, column) in visible_columns(&JOB_COLUMNS, width) {
-        if index == PROGRESS_COLUMN && show_note {
+        if index == PROGRESS_COLUMN && show_status_message {
             // A job that is not running has no progress, so its wait reason or error fills the rest of the row.
-            spans.push(Span::raw(pad_or_truncate(&job.note, remaining, false)));
+            spans.push(Span::raw(pad_or_truncate(&job.status_message, remaining, /* right_aligned */ false)));
             return Line::from(spans).style(Style::new().fg(job_color(job)));
         }
         remaining = remaining.saturating_sub(width + 1);
@@ -171,7 +180,7 @@ pub fn job_line(job: &JobRow, screen: &ScreenState, width: usize) -> Line<'stati
             6 => job.loss.map_or_else(String::new, format::number),
             7 => job.namespace.clone(),
             8 => job.priority.to_string(),
-            _ => note_or_loss_curve(job, screen, width),
+            _ => status_message_or_loss_curve(job, screen, width),
         };
         spans.push(Span::raw(pad_or_truncate(&text, width, column.right_aligned)));
         spans.push(Span::raw(" "));
@@ -184,7 +193,7 @@ fn job_color(job: &JobRow) -> Color {
     match job.state.as_str() {
         "failed" => Color::Red,
         "succeeded" => Color::Green,
-        "running" if !job.note.is_empty() => Color::Yellow,
+        "running" if !job.status_message.is_empty() => Color::Yellow,
         "running" => Color::Reset,
         _ => Color::Gray,
     }
@@ -203,10 +212,10 @@ fn format_rate(rows_per_second: f64) -> String {
 }
 
 /// Returns the job's wait reason or error, or else a sparkline of its loss.
-fn note_or_loss_curve(job: &JobRow, screen: &ScreenState, width: usize) -> String {
-    match job.note.is_empty() {
+fn status_message_or_loss_curve(job: &JobRow, screen: &ScreenState, width: usize) -> String {
+    match job.status_message.is_empty() {
         true => plot::sparkline(&screen.history.losses(&job.job), width, &OutputStyle::terminal(80)),
-        false => job.note.clone(),
+        false => job.status_message.clone(),
     }
 }
 
@@ -247,11 +256,12 @@ fn display_state(worker: &WorkerRow) -> &str {
 
 /// Returns a stacked bar of a worker's activities, which is empty if no time was recorded.
 pub fn activity_bar(times: &ActivityTimes, width: usize) -> Vec<Span<'static>> {
-    let parts = times.to_array();
-    let (total, mut sum, mut filled_columns) = (parts.iter().sum::<u64>(), 0, 0);
+    let durations = times.to_array();
+    let (total, mut sum, mut filled_columns) = (durations.iter().sum::<u64>(), 0, 0);
     let mut spans = Vec::new();
-    for (part, (symbol, color)) in parts.into_iter().zip(ACTIVITY_STYLES).filter(|_| total > 0) {
-        sum += part;
+    for (duration_ns, (symbol, color)) in durations.into_iter().zip(ACTIVITY_STYLES).filter(|_| total > 0) {
+        sum += duration_ns;
+        // Round the cumulative end positions instead of the lengths, so that rounding errors do not add up.
         let end = ((sum as f64 / total as f64) * width as f64).round() as usize;
         spans.push(Span::styled(symbol.repeat(end.saturating_sub(filled_columns)), Style::new().fg(color)));
         filled_columns = filled_columns.max(end);
@@ -265,6 +275,7 @@ pub fn log_line(line: &LogRow, width: usize) -> Line<'static> {
     let time = time.unwrap_or_else(|| "--:--:--".to_owned());
     // Replace control characters, so that every message takes exactly one line.
     let message: String = line.text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+    // A narrow pane omits the level and the phase.
     let text = match width {
         0..56 => format!("{time} {message}"),
         _ => format!("{time} {:<5} {:<10} {message}", line.level, line.phase),
@@ -275,5 +286,5 @@ pub fn log_line(line: &LogRow, width: usize) -> Line<'static> {
         "debug" => Color::DarkGray,
         _ => Color::Reset,
     };
-    Line::styled(pad_or_truncate(&text, width, false), Style::new().fg(color))
+    Line::styled(pad_or_truncate(&text, width, /* right_aligned */ false), Style::new().fg(color))
 }

@@ -46,8 +46,11 @@ fn snapshot() -> ClusterSnapshot {
                 loss: Some(0.0123),
                 ..job("01KM3F0000A", "card-fraud", "running")
             },
-            JobRow { note: "waits for its turn: 4 jobs run, 0 are ahead".into(), ..job("01KM3F0000B", "churn", "queued") },
-            JobRow { note: "shard 7 failed 3 times".into(), ..job("01KM3F0000C", "prices", "failed") },
+            JobRow {
+                status_message: "waits for its turn: 4 jobs run, 0 are ahead".into(),
+                ..job("01KM3F0000B", "churn", "queued")
+            },
+            JobRow { status_message: "shard 7 failed 3 times".into(), ..job("01KM3F0000C", "prices", "failed") },
         ],
         queued_jobs: 1,
         running_jobs: 1,
@@ -67,9 +70,9 @@ fn screen(snapshot: &ClusterSnapshot) -> ScreenState {
         then.jobs[0].step = Some(step);
         then.jobs[0].loss = Some(1.0 / step as f64);
         then.workers.iter_mut().for_each(|worker| worker.activity_times = ActivityTimes::default());
-        screen.history.add(&then);
+        screen.history.record(&then);
     }
-    screen.history.add(snapshot);
+    screen.history.record(snapshot);
     screen
 }
 
@@ -150,11 +153,11 @@ fn commands_require_confirmation() {
 fn selection_follows_the_job_when_rows_move() {
     let (mut snapshot, mut screen) = (snapshot(), ScreenState::default());
     press(&mut screen, &snapshot, KeyCode::Down);
-    assert_eq!(screen.selected(&snapshot).unwrap().name, "churn");
+    assert_eq!(screen.selected_job(&snapshot).unwrap().name, "churn");
     snapshot.jobs.swap(0, 1);
-    assert_eq!(screen.selected(&snapshot).unwrap().name, "churn");
+    assert_eq!(screen.selected_job(&snapshot).unwrap().name, "churn");
     snapshot.jobs.remove(0);
-    assert_eq!(screen.selected(&snapshot).unwrap().name, "card-fraud");
+    assert_eq!(screen.selected_job(&snapshot).unwrap().name, "card-fraud");
     for _ in 0..9 {
         press(&mut screen, &snapshot, KeyCode::Down);
     }
@@ -167,11 +170,11 @@ fn history_is_bounded() {
     for step in 0..5_000 {
         snapshot.jobs[0].step = Some(step);
         snapshot.jobs[0].loss = Some(f64::from(5_000 - step as u32));
-        history.add(&snapshot);
+        history.record(&snapshot);
     }
     let losses = history.losses("01KM3F0000A");
     assert!(losses.len() <= 240 && losses.windows(2).all(|pair| pair[0] > pair[1]), "{}", losses.len());
-    history.add(&ClusterSnapshot::default());
+    history.record(&ClusterSnapshot::default());
     assert!(history.losses("01KM3F0000A").is_empty());
 }
 

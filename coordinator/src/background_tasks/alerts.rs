@@ -46,6 +46,7 @@ pub struct AlertSender {
     failure: Mutex<Option<FailedAttempt>>,
 }
 
+/// A failed delivery, and the pause before the next attempt.
 struct FailedAttempt {
     failed_at: Instant,
     pause: Duration,
@@ -59,18 +60,19 @@ impl AlertSender {
         if let Some(last) = failure.as_ref().filter(|last| last.failed_at.elapsed() < last.pause) {
             return Err(last.error.clone());
         }
-        let pause = failure.take().map_or(options.poll_every, |last| last.pause * 2).min(MAX_RETRY_PAUSE);
+        let pause = failure.take().map_or(options.poll_interval, |last| last.pause * 2).min(MAX_RETRY_PAUSE);
         let outcome = send_queued(context, options).await;
         *failure = outcome.clone().err().map(|error| FailedAttempt { failed_at: Instant::now(), pause, error });
         outcome
     }
 }
 
+/// Delivers the queued alerts in order, and stops at the first transient failure unless the queue is full.
 async fn send_queued(context: &CoordinatorContext, options: &BackgroundTaskOptions) -> Result<(), ExecutionError> {
     let Some(webhook) = &options.alerts else { return Ok(()) };
     let [sent, failed] = ["sent", "failed"].map(|outcome| context.metrics.background().alerts.with_labels([outcome]));
     let mut queued: BTreeMap<String, WebhookAlert> = key_value::scan_prefix(context, QUEUE_PREFIX).await?;
-    while let Some((name, alert)) = queued.pop_first() {
+    while let Some((key, alert)) = queued.pop_first() {
         let delivery = webhook.send(&alert).await;
         if delivery.is_ok() { &sent } else { &failed }.inc();
         match delivery {
@@ -80,7 +82,7 @@ async fn send_queued(context: &CoordinatorContext, options: &BackgroundTaskOptio
             }
             Err(error) => error!(%error, text = alert.text, "an alert was dropped"),
         }
-        key_value::commit(context, vec![(format!("{QUEUE_PREFIX}{name}"), None)]).await?;
+        key_value::commit(context, vec![(format!("{QUEUE_PREFIX}{key}"), None)]).await?;
     }
     Ok(())
 }
@@ -105,27 +107,31 @@ impl ObservationPoller {
     }
 }
 
+/// Exports the new observations of one model and queues their alerts.
+///
+/// `last_read` is the last observation that any process has checked for alerts, as stored in the log. `last_exported`
+/// is the last one that this process has exported as metrics.
 async fn poll_model(
     context: &CoordinatorContext,
     options: &BackgroundTaskOptions,
-    name: &str,
+    model_name: &str,
     last_read: Option<u64>,
     last_exported: &mut u64,
 ) -> Result<(), ExecutionError> {
-    let history = ObservationLog::for_model(context.registry.json_store(), name);
-    let last = history.last().await?;
+    let history = ObservationLog::for_model(context.registry.json_store(), model_name);
+    let last = history.latest_number().await?;
     let recent = last.saturating_sub(INITIAL_OBSERVATIONS);
     let last_read = last_read.unwrap_or(recent);
     // Export recent observations even if they were processed before a restart, but queue alerts only for new ones.
     for number in last_read.min(recent).max(*last_exported) + 1..=last {
         let Some(observation) = history.get(number).await? else { continue };
-        context.metrics.background().monitoring.export(name, &observation);
+        context.metrics.background().monitoring.export(model_name, &observation);
         if number > last_read {
             let alert =
                 WebhookAlert::from_observation(&observation).map(|alert| prepare_alert(options, &alert)).transpose()?.flatten();
             key_value::commit(
                 context,
-                alert.into_iter().chain([key_value::set(format!("{LAST_READ_PREFIX}{name}"), &number)?]).collect(),
+                alert.into_iter().chain([key_value::set(format!("{LAST_READ_PREFIX}{model_name}"), &number)?]).collect(),
             )
             .await?;
         }

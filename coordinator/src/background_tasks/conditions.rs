@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::durable::{JobOutcome, JobState};
 use sheaf_cluster::id::{JobId, Millis};
-use sheaf_records::canonical::hash_bytes;
+use sheaf_cluster::replicated_state::{JobOutcome, JobState};
+use sheaf_records::canonical_json::hash_bytes;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::observation::ObservationLog;
 use sheaf_records::registry::model_name;
@@ -19,6 +19,8 @@ use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 
 /// The scan position of a trigger. Each kind of condition uses its own fields.
+///
+/// The cursor is stored in the Raft log as JSON, so the serialized field names must not change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TriggerCursor {
@@ -27,7 +29,8 @@ pub struct TriggerCursor {
     /// For new files: the location of the stored listing of known files, relative to the store root.
     pub files: Option<String>,
     /// For new files: the name of a changed listing and the time since which it has been stable.
-    settling: Option<(String, i64)>,
+    #[serde(rename = "settling")]
+    pending_listing: Option<(String, i64)>,
     /// For jobs: the latest end time processed, and the jobs that ended at that time.
     #[serde(rename = "ended")]
     processed_jobs: (Millis, Vec<JobId>),
@@ -43,6 +46,7 @@ pub struct TriggerCursor {
 pub struct TriggerEvent {
     /// The value of `$now` for the triggered job, in milliseconds since the Unix epoch.
     pub now_ms: i64,
+    /// The cause of the firing, as shown to users.
     pub description: String,
     /// Whether the event is only recorded, without starting a job.
     pub is_skipped: bool,
@@ -65,7 +69,8 @@ fn invalid_trigger(message: String) -> ExecutionError {
     ExecutionError::new(ExecutionErrorKind::Job, message)
 }
 
-/// Returns whether a path component is hidden or marks a file that is still being written.
+/// Returns whether a path component is hidden or marks a file that is still being written. The `_delta_log` directory
+/// of a Delta Lake table does not count as hidden.
 pub fn is_hidden(component: &str) -> bool {
     (component.starts_with(['.', '_']) && component != "_delta_log")
         || component.ends_with(".tmp")
@@ -81,28 +86,30 @@ impl ConditionEvaluator<'_> {
     pub async fn initial_cursor(&self) -> Result<TriggerCursor, ExecutionError> {
         let mut cursor = TriggerCursor::default();
         match &self.trigger.condition {
-            TriggerCondition::Time { cron, zone, from_ms, .. } => {
+            TriggerCondition::Schedule { cron, time_zone: zone, start_ms: from_ms, .. } => {
+                // Subtract 1 ms so that an occurrence exactly at the start time is included.
                 let first = CronSchedule::new(cron, zone)
                     .map_err(invalid_trigger)?
                     .next_after(from_ms.map_or(now().0 as i64, |start_ms| start_ms - 1));
                 cursor.next_ms =
                     Some(first.ok_or_else(|| invalid_trigger(format!("the schedule `{cron}` has no future occurrence")))?);
             }
-            TriggerCondition::Files { directory: folder, .. } => {
-                if folder.contains(['*', '?']) || self.context.stores.size(folder).await?.is_some_and(|bytes| bytes > 0) {
+            TriggerCondition::FilesChanged { directory, .. } => {
+                // Reject glob patterns and regular files.
+                if directory.contains(['*', '?']) || self.context.stores.size(directory).await?.is_some_and(|bytes| bytes > 0) {
                     return Err(invalid_trigger(format!(
-                        "{folder} is not a directory; specify the directory in which new files arrive"
+                        "{directory} is not a directory; specify the directory in which new files arrive"
                     )));
                 }
-                let (name, listing) = self.list_files(folder).await?;
+                let (name, listing) = self.list_files(directory).await?;
                 self.context.registry.json_store().write(&name, &listing).await?;
                 cursor.files = Some(name);
             }
-            TriggerCondition::Job { .. } => cursor.processed_jobs.0 = now(),
-            TriggerCondition::Limit { model, .. } => {
+            TriggerCondition::JobSucceeded { .. } => cursor.processed_jobs.0 = now(),
+            TriggerCondition::ThresholdViolated { model, .. } => {
                 let current = self.context.registry.resolve(model).await?.pinned_reference();
                 let history = ObservationLog::for_model(self.context.registry.json_store(), model_name(model));
-                let last = history.last().await?;
+                let last = history.latest_number().await?;
                 cursor.last_observation = last;
                 // Start just before the latest checked observation of the current version, so that a current violation
                 // fires.
@@ -124,14 +131,14 @@ impl ConditionEvaluator<'_> {
     /// Returns the next event, if any. Conditions that read a store are evaluated only if `poll` is set.
     pub async fn next_event(&self, cursor: &mut TriggerCursor, poll: bool) -> Result<Option<TriggerEvent>, ExecutionError> {
         match &self.trigger.condition {
-            TriggerCondition::Time { cron, zone, only_latest, .. } => {
+            TriggerCondition::Schedule { cron, time_zone: zone, only_latest, .. } => {
                 Ok(check_schedule(&CronSchedule::new(cron, zone).map_err(invalid_trigger)?, *only_latest, cursor))
             }
-            TriggerCondition::Job { name } => self.check_finished_jobs(name, cursor).await,
+            TriggerCondition::JobSucceeded { name } => self.check_finished_jobs(name, cursor).await,
             _ if !poll => Ok(None),
-            TriggerCondition::Files { directory: folder, settle_ms } => self.check_new_files(folder, *settle_ms, cursor).await,
-            TriggerCondition::Limit { model, repeat_interval_ms: again_ms } => {
-                self.check_violations(model, *again_ms, cursor).await
+            TriggerCondition::FilesChanged { directory, settle_ms } => self.check_new_files(directory, *settle_ms, cursor).await,
+            TriggerCondition::ThresholdViolated { model, repeat_interval_ms: cooldown_ms } => {
+                self.check_violations(model, *cooldown_ms, cursor).await
             }
         }
     }
@@ -155,14 +162,16 @@ impl ConditionEvaluator<'_> {
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
         let ((name, listing), now_ms, store) =
             (self.list_files(directory).await?, now().0 as i64, self.context.registry.json_store());
+        // The wait restarts whenever the listing changes.
         let stable_since_ms = cursor
-            .settling
+            .pending_listing
             .take()
-            .filter(|(settling_name, _)| *settling_name == name)
+            .filter(|(pending_name, _)| *pending_name == name)
             .map_or(now_ms, |(_, stable_since_ms)| stable_since_ms);
+        // There is nothing to do if the listing equals the stored one.
         let Some(previous_name) = cursor.files.as_ref().filter(|previous_name| **previous_name != name) else { return Ok(None) };
         if now_ms - stable_since_ms < settle_ms {
-            cursor.settling = Some((name, stable_since_ms));
+            cursor.pending_listing = Some((name, stable_since_ms));
             return Ok(None);
         }
         let previous_listing: FileListing = store.read(previous_name).await?.unwrap_or_default();
@@ -170,7 +179,7 @@ impl ConditionEvaluator<'_> {
         // Keep the old listing if files only disappeared, so that a temporarily unmounted disk does not fire the
         // trigger when it returns.
         let Some((first, ..)) = new_files.first() else {
-            cursor.settling = Some((name, stable_since_ms));
+            cursor.pending_listing = Some((name, stable_since_ms));
             return Ok(None);
         };
         store.write(&name, &listing).await?;
@@ -190,6 +199,7 @@ impl ConditionEvaluator<'_> {
     /// The event inherits that job's `$now`, so that all jobs in a chain refer to the same time.
     async fn check_finished_jobs(&self, name: &str, cursor: &mut TriggerCursor) -> Result<Option<TriggerEvent>, ExecutionError> {
         let (ended_at, processed) = cursor.processed_jobs.clone();
+        // Collect the jobs that ended at or after the cursor's time and have not been processed yet.
         let ended_jobs = self.context.read(|jobs| {
             let unprocessed =
                 jobs.0.ended_jobs.range((ended_at, JobId(String::new()))..).filter(|(_, job)| !processed.contains(job));
@@ -233,7 +243,7 @@ impl ConditionEvaluator<'_> {
     ) -> Result<Option<TriggerEvent>, ExecutionError> {
         let (history, now_ms) =
             (ObservationLog::for_model(self.context.registry.json_store(), model_name(model)), now().0 as i64);
-        let last = history.last().await?;
+        let last = history.latest_number().await?;
         if last == cursor.last_observation {
             return Ok(None);
         }
@@ -260,7 +270,7 @@ fn check_schedule(schedule: &CronSchedule, only_latest: bool, cursor: &mut Trigg
     let now_ms = now().0 as i64;
     let due = cursor.next_ms.filter(|next| *next <= now_ms)?;
     let due_text = format_rfc3339(due * 1_000_000);
-    if let Some((skipped @ 1.., latest)) = only_latest.then(|| schedule.latest(due, now_ms)) {
+    if let Some((skipped @ 1.., latest)) = only_latest.then(|| schedule.latest_occurrence(due, now_ms)) {
         cursor.next_ms = Some(latest);
         return Some(TriggerEvent {
             now_ms: due,

@@ -30,7 +30,7 @@ const GC_INTERVAL: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone)]
 pub struct BackgroundTaskOptions {
     /// The interval at which stores are polled for new files and observations.
-    pub poll_every: Duration,
+    pub poll_interval: Duration,
     /// The webhook that receives alerts.
     pub alerts: Option<AlertWebhook>,
     /// The retention policy of the store. `None` disables garbage collection.
@@ -39,25 +39,25 @@ pub struct BackgroundTaskOptions {
 
 impl Default for BackgroundTaskOptions {
     fn default() -> Self {
-        Self { poll_every: Duration::from_secs(10), alerts: None, retention: None }
+        Self { poll_interval: Duration::from_secs(10), alerts: None, retention: None }
     }
 }
 
 /// Runs the background tasks until the future is dropped. Observations are polled only by a coordinator with a durable
 /// log.
 pub async fn run(context: &CoordinatorContext, options: &BackgroundTaskOptions, triggers: &TriggerManager) -> Infallible {
-    let (observations, poll) = (alerts::ObservationPoller::default(), options.poll_every);
+    let (observations, poll_interval) = (alerts::ObservationPoller::default(), options.poll_interval);
     let sender = alerts::AlertSender::default();
     let collect_garbage = || async {
         let Some(retention) = &options.retention else { return Ok(()) };
         let report = collect_garbage(&context.registry, retention).await?;
-        info!(files = report.files, bytes = report.bytes, held_by = report.oldest_running_job, "store cleaned");
+        info!(files = report.files, bytes = report.bytes, oldest_running_job = report.oldest_running_job, "store cleaned");
         Ok(())
     };
     tokio::select! {
-        never = run_periodically(TRIGGER_INTERVAL.min(poll), "could not evaluate triggers", || triggers.advance_all()) => never,
-        never = run_periodically(poll, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
-        never = run_periodically(poll, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
+        never = run_periodically(TRIGGER_INTERVAL.min(poll_interval), "could not evaluate triggers", || triggers.advance_all()) => never,
+        never = run_periodically(poll_interval, "could not read monitoring observations", || observations.poll(context, options)), if context.is_durable => never,
+        never = run_periodically(poll_interval, "could not deliver alerts; they remain queued", || sender.send(context, options)) => never,
         never = run_periodically(GC_INTERVAL, "garbage collection of the store failed", collect_garbage) => never,
     }
 }

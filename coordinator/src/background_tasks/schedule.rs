@@ -27,11 +27,11 @@ impl CronSchedule {
     /// Returns the first occurrence after `ms`. Times are in milliseconds since the Unix epoch.
     pub fn next_after(&self, ms: i64) -> Option<i64> {
         let from = DateTime::from_timestamp(ms.div_euclid(1000), 0)?.with_timezone(&self.1);
-        self.0.find_next_occurrence(&from, false).ok().map(|next| next.timestamp_millis())
+        self.0.find_next_occurrence(&from, /* inclusive */ false).ok().map(|next| next.timestamp_millis())
     }
 
     /// Finds the last occurrence between `first` and `now`. Returns the number of occurrences before it, and its time.
-    pub fn latest(&self, first: i64, now: i64) -> (u64, i64) {
+    pub fn latest_occurrence(&self, first: i64, now: i64) -> (u64, i64) {
         let due = std::iter::successors(Some(first), |time| self.next_after(*time).filter(|next| *next <= now));
         (0..=MAX_SKIPPED).zip(due).last().unwrap_or((0, first))
     }

@@ -1,14 +1,14 @@
-//! Triggers: submit a job exactly once for each event, and never skip an event silently.
+//! Triggers, which submit a job whenever an event satisfies their condition. Each such occasion is a firing.
 //!
-//! A single log entry advances the trigger's cursor and records the firing as due. The job is then submitted with an
-//! idempotency key derived from the firing, so the submission can be retried. The next event is not processed until
-//! that job has ended.
+//! A job is submitted exactly once for each event, and no event is skipped silently. A single entry of the Raft log
+//! advances the trigger's cursor and records the firing as due. The job is then submitted with an idempotency key
+//! derived from the firing, so the submission can be retried. The next event is not processed until that job has ended.
 
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::durable::{JobOutcome, JobState};
 use sheaf_cluster::id::JobId;
+use sheaf_cluster::replicated_state::{JobOutcome, JobState};
 use sheaf_job::Job;
 use sheaf_job::file::is_registry_name;
 use sheaf_records::alert::WebhookAlert;
@@ -46,7 +46,9 @@ struct TriggerState {
     template: String,
     /// The name of the jobs that the trigger submits.
     job_name: String,
+    /// The position up to which the trigger has scanned for events.
     cursor: TriggerCursor,
+    /// The trigger's definition and recent firings. The stored key is kept for compatibility.
     #[serde(rename = "standing")]
     status: TriggerStatus,
 }
@@ -103,15 +105,16 @@ impl TriggerManager {
 
     /// Rejects a job that writes to the directory that its trigger watches, because it would retrigger itself.
     fn check_output_locations(&self, trigger: &JobTrigger, job: &Job) -> Result<(), ExecutionError> {
-        let TriggerCondition::Files { directory: folder, .. } = &trigger.condition else { return Ok(()) };
+        let TriggerCondition::FilesChanged { directory: watched_directory, .. } = &trigger.condition else { return Ok(()) };
         let canonical_prefix = |location: &str| {
             self.context.stores.canonical(location).map(|location| format!("{}/", location.trim_end_matches('/')))
         };
         let output_locations =
             job.predict.iter().map(|section| &section.to).chain(&job.write.prepared).chain(&job.write.features);
         for location in output_locations.chain([&self.context.store_root]) {
+            // A location inside the watched directory is harmless only if it is hidden from the listing.
             if canonical_prefix(location)?
-                .strip_prefix(&canonical_prefix(folder)?)
+                .strip_prefix(&canonical_prefix(watched_directory)?)
                 .is_some_and(|relative_path| !relative_path.split('/').any(is_hidden))
             {
                 return Err(ExecutionError::new(
@@ -140,19 +143,20 @@ impl TriggerManager {
     /// Advances every trigger as far as currently possible.
     pub(super) async fn advance_all(&self) -> Result<(), ExecutionError> {
         let mut last_poll = self.update_lock.lock().await;
-        let poll = last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_every);
-        *last_poll = poll.then(Instant::now).or(*last_poll);
+        let should_poll = last_poll.is_none_or(|time| time.elapsed() >= self.options.poll_interval);
+        *last_poll = should_poll.then(Instant::now).or(*last_poll);
         for (name, mut state) in key_value::scan_prefix::<TriggerState>(&self.context, PREFIX).await? {
             // Create the counters at zero, so that a Prometheus `rate` includes the first firing.
             ["started", "refused", "skipped"]
                 .into_iter()
                 .for_each(|outcome| drop(self.context.metrics.background().firings.with_labels([&name, outcome])));
             // Retry a blocked trigger only once per polling interval.
-            if state.status.error.is_some() && !poll {
+            if state.status.error.is_some() && !should_poll {
                 continue;
             }
             for _ in 0..MAX_TRANSITIONS_PER_ROUND {
-                let (next, alert) = self.next_state(&state, poll).await.unwrap_or_else(|error| record_error(&state, &error));
+                let (next, alert) =
+                    self.next_state(&state, should_poll).await.unwrap_or_else(|error| record_error(&state, &error));
                 if next == state {
                     break;
                 }
@@ -187,7 +191,11 @@ impl TriggerManager {
     }
 
     /// Computes one state transition: submits a due firing, checks on a started one, or looks for a new event.
-    async fn next_state(&self, state: &TriggerState, poll: bool) -> Result<(TriggerState, Option<WebhookAlert>), ExecutionError> {
+    async fn next_state(
+        &self,
+        state: &TriggerState,
+        should_poll: bool,
+    ) -> Result<(TriggerState, Option<WebhookAlert>), ExecutionError> {
         let (mut next, trigger) = (state.clone(), &state.status.trigger);
         let (firings, mut promoted) = (&mut next.status.firings, None);
         match firings.last_mut() {
@@ -195,20 +203,23 @@ impl TriggerManager {
             Some(firing) if firing.state == FiringState::Started => promoted = self.update_from_job(firing).await?,
             last => {
                 let number = last.map_or(0, |last| last.number) + 1;
-                firings.extend(self.evaluator(&state.id, trigger).next_event(&mut next.cursor, poll).await?.map(|event| {
-                    let state = if event.is_skipped { FiringState::Skipped } else { FiringState::Due };
-                    TriggerFiring {
-                        number,
-                        now_ms: event.now_ms,
-                        cause: event.description,
-                        job: None,
-                        state,
-                        message: String::new(),
-                    }
-                }));
+                firings.extend(self.evaluator(&state.id, trigger).next_event(&mut next.cursor, should_poll).await?.map(
+                    |event| {
+                        let state = if event.is_skipped { FiringState::Skipped } else { FiringState::Due };
+                        TriggerFiring {
+                            number,
+                            now_ms: event.now_ms,
+                            cause: event.description,
+                            job: None,
+                            state,
+                            message: String::new(),
+                        }
+                    },
+                ));
                 firings.drain(..firings.len().saturating_sub(MAX_FIRINGS));
             }
         }
+        // If the latest firing has changed, truncate its message and report it.
         let changed = firings.last_mut().filter(|firing| Some(&**firing) != state.status.firings.last());
         let alert = changed.and_then(|firing| {
             firing.message = format!("{:.MAX_MESSAGE_CHARS$}", firing.message);
@@ -218,8 +229,9 @@ impl TriggerManager {
         Ok((next, alert))
     }
 
+    /// Submits the job of a due firing, and marks the firing as started or, if the job is invalid, as refused.
     async fn submit_firing(&self, state: &TriggerState, firing: &mut TriggerFiring) -> Result<(), ExecutionError> {
-        crash::point("after-firing");
+        crash::crash_point("after-firing");
         let (trigger, now_ns) = (&state.status.trigger, firing.now_ms * 1_000_000);
         let options =
             submit_options(trigger, format!("trigger/{}/{}", state.id, firing.number)).map_err(ExecutionError::internal)?;
@@ -232,7 +244,7 @@ impl TriggerManager {
         let template = template
             .ok_or_else(|| ExecutionError::internal("the trigger's job file is missing from the store; add the trigger again"))?;
         (firing.state, firing.job, firing.message) = match template.instantiate(now_ns) {
-            Err(reason) => (FiringState::Refused, None, reason),
+            Err(reason) => (FiringState::Rejected, None, reason),
             Ok(job) => {
                 let spec = AcceptedJobSpec {
                     now_ns,
@@ -244,7 +256,7 @@ impl TriggerManager {
                     .map_err(|status| ExecutionError::internal(status.message()))?;
                 match response.errors.first() {
                     None => (FiringState::Started, Some(response.job), String::new()),
-                    Some(error) => (FiringState::Refused, None, format!("{}: {}", error.path, error.message)),
+                    Some(error) => (FiringState::Rejected, None, format!("{}: {}", error.path, error.message)),
                 }
             }
         };
@@ -278,13 +290,13 @@ impl TriggerManager {
     /// Logs and counts a firing whose state has changed. Returns an alert if users should be notified.
     fn report_firing(&self, state: &TriggerState, firing: &TriggerFiring, promoted: Option<bool>) -> Option<WebhookAlert> {
         let (name, job) = (&state.status.trigger.name, firing.job.as_deref().unwrap_or_default());
-        let outcome = format!("{:?}", firing.state).to_lowercase();
+        let outcome = firing.state.name();
         info!(trigger = name, number = firing.number, outcome, job, cause = firing.cause, "trigger fired");
-        if matches!(firing.state, FiringState::Started | FiringState::Refused | FiringState::Skipped) {
-            self.context.metrics.background().firings.with_labels([name, &outcome]).inc();
+        if matches!(firing.state, FiringState::Started | FiringState::Rejected | FiringState::Skipped) {
+            self.context.metrics.background().firings.with_labels([name, outcome]).inc();
         }
         let (event, advice) = match (firing.state, promoted) {
-            (FiringState::Refused, _) => (
+            (FiringState::Rejected, _) => (
                 "trigger_failed",
                 "fix the job file or its data and submit the job manually; this firing will not be retried".to_owned(),
             ),
@@ -339,6 +351,7 @@ fn record_error(state: &TriggerState, failure: &ExecutionError) -> (TriggerState
     )
 }
 
+/// Checks the trigger's options and name, the limit on the number of triggers, and that it creates no cycle of jobs.
 fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState]) -> Result<(), String> {
     submit_options(trigger, String::new())?;
     if !is_registry_name(&trigger.name) {
@@ -347,7 +360,7 @@ fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState
     if others.len() >= MAX_TRIGGERS {
         return Err(format!("a cluster can have at most {MAX_TRIGGERS} triggers; remove one first"));
     }
-    let TriggerCondition::Job { name } = &trigger.condition else { return Ok(()) };
+    let TriggerCondition::JobSucceeded { name } = &trigger.condition else { return Ok(()) };
     let mut others: Vec<&TriggerState> =
         others.iter().filter(|other| other.status.trigger.namespace == trigger.namespace).collect();
     // Follow the chain of job triggers from this trigger's job, to detect a cycle.
@@ -356,8 +369,10 @@ fn validate_trigger(trigger: &JobTrigger, job_name: &str, others: &[TriggerState
         if job == name {
             return Err(format!("running `{job_name}` after `{name}` would create a cycle in which the job triggers itself"));
         }
-        let downstream = others
-            .extract_if(.., |other| matches!(&other.status.trigger.condition, TriggerCondition::Job { name } if name == job));
+        let downstream = others.extract_if(
+            ..,
+            |other| matches!(&other.status.trigger.condition, TriggerCondition::JobSucceeded { name } if name == job),
+        );
         pending_jobs.extend(downstream.map(|other| other.job_name.as_str()));
     }
     Ok(())

@@ -1,5 +1,7 @@
-//! The thread on which Raft runs. Its timers and log writes never wait behind partials, planning or type inference, which share
-//! the coordinator's main runtime.
+//! The dedicated thread on which Raft runs.
+//!
+//! It keeps Raft's timers and log writes from waiting behind the merging of partial results, query planning or type
+//! inference, which share the coordinator's main runtime.
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -7,10 +9,12 @@ use tokio::sync::oneshot;
 /// A single-threaded runtime that runs until this value is dropped.
 pub(crate) struct RaftExecutor {
     handle: Handle,
+    /// Dropping this sender stops the runtime.
     _stop: oneshot::Sender<()>,
 }
 
 impl RaftExecutor {
+    /// Spawns the thread and waits until its runtime has been built.
     pub(crate) fn start() -> std::io::Result<Self> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (started, handle) = std::sync::mpsc::channel();

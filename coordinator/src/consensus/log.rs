@@ -20,6 +20,7 @@ type Result<T> = std::result::Result<T, StorageError<u64>>;
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     store: Arc<RaftDatabase>,
+    /// The last committed log id, which is persisted with the next append.
     committed: Arc<Mutex<Option<LogId<u64>>>>,
 }
 
@@ -29,6 +30,7 @@ impl LogStore {
     pub(crate) fn open(store: Arc<RaftDatabase>) -> std::result::Result<Self, StoreError> {
         let purged: Option<LogId<u64>> = store.get(PURGED)?;
         let snapshot = store.get::<StoredSnapshot>(SNAPSHOT)?.and_then(|snapshot| snapshot.meta.last_log_id);
+        // Read the vote only to verify its checksum.
         store.get::<Vote<u64>>(VOTE)?;
         if purged > snapshot {
             return Err(StoreError::Corrupt("the log was compacted but the snapshot of the removed entries is missing".into()));

@@ -131,20 +131,20 @@ pub enum ConsensusError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The entry or batch is too large. Write the content to the object store and propose a pointer to it.
-    #[error("{what} of {bytes} bytes exceeds the limit of {limit}; store the content as an object and propose its pointer")]
+    #[error("{subject} of {bytes} bytes exceeds the limit of {limit}; store the content as an object and propose its pointer")]
     TooLarge {
         /// `entry` or `batch`.
-        what: &'static str,
+        subject: &'static str,
         /// The encoded size in bytes.
         bytes: usize,
         /// The maximum size in bytes.
         limit: usize,
     },
     /// The entry or reply type does not round-trip through postcard. This is a bug.
-    #[error("{what} cannot be encoded or decoded: {source}")]
+    #[error("{subject} cannot be encoded or decoded: {source}")]
     Codec {
         /// `entry` or `reply`.
-        what: &'static str,
+        subject: &'static str,
         /// The error from postcard.
         source: postcard::Error,
     },
@@ -155,10 +155,10 @@ pub enum ConsensusError {
         leader: Option<u64>,
     },
     /// An election or a snapshot timed out. Try again later.
-    #[error("{what} took longer than {seconds} s")]
+    #[error("{subject} took longer than {seconds} s")]
     Timeout {
         /// The operation that timed out.
-        what: &'static str,
+        subject: &'static str,
         /// The timeout in seconds.
         seconds: u64,
     },

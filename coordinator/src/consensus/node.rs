@@ -22,10 +22,14 @@ use crate::consensus::{ConsensusError, ConsensusOptions, MAX_BATCH_BYTES, MAX_EN
 type Result<T> = std::result::Result<T, ConsensusError>;
 type Metrics = RaftMetrics<u64, BasicNode>;
 
+/// The minimum election timeout of the member with rank 0.
+///
 /// openraft samples its election timeout once per process. Giving each member a separate range prevents endless split
 /// votes.
 const ELECTION_BASE_MS: u64 = 500;
+/// The increase of the election timeout per rank.
 const ELECTION_RANK_MS: u64 = 150;
+/// The width of each member's range of election timeouts.
 const ELECTION_SPREAD_MS: u64 = 100;
 const HEARTBEAT_MS: u64 = 100;
 /// The number of entries retained in the log before a snapshot, so that a briefly disconnected member can catch up
@@ -91,7 +95,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
             // Release the directory before returning the error. A second failure is only logged, so that it does not
             // hide the first.
             if let Err(shutdown_error) = node.shutdown().await {
-                tracing::warn!(second = %shutdown_error, "the log could not be closed after it failed to open");
+                tracing::warn!(error = %shutdown_error, "the log could not be closed after it failed to open");
             }
             return Err(error);
         }
@@ -123,7 +127,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
             RaftError::Fatal(fatal) => stopped_error(&fatal),
         })?;
         let replies = response.data.0.iter().map(|bytes| postcard::from_bytes(bytes));
-        replies.collect::<std::result::Result<_, _>>().map_err(|source| ConsensusError::Codec { what: "reply", source })
+        replies.collect::<std::result::Result<_, _>>().map_err(|source| ConsensusError::Codec { subject: "reply", source })
     }
 
     /// Performs a linearizable read, which sees every write acknowledged before the call. Only the leader can read.
@@ -207,7 +211,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
             self.raft.trigger().snapshot().await.map_err(|error| stopped_error(&error))?;
             let wait_result = self.raft.wait(Some(Duration::from_millis(250))).metrics(is_done, "snapshot").await;
             if wait_result.is_err() && Instant::now() > deadline {
-                return Err(ConsensusError::Timeout { what: "a snapshot of the log", seconds: SNAPSHOT_WAIT_SECONDS });
+                return Err(ConsensusError::Timeout { subject: "a snapshot of the log", seconds: SNAPSHOT_WAIT_SECONDS });
             }
         }
         self.check_running()
@@ -259,7 +263,7 @@ impl<M: ReplicatedMachine> ConsensusLog<M> {
         match self.raft.wait(Some(Duration::from_secs(ELECTION_WAIT_SECONDS))).metrics(has_leader, "leader").await {
             Ok(_) | Err(WaitError::ShuttingDown) => self.check_running()?,
             Err(WaitError::Timeout(..)) => {
-                return Err(ConsensusError::Timeout { what: "an election", seconds: ELECTION_WAIT_SECONDS });
+                return Err(ConsensusError::Timeout { subject: "an election", seconds: ELECTION_WAIT_SECONDS });
             }
         }
         self.raft.runtime_config().elect(true);
@@ -307,7 +311,7 @@ fn build_raft_config(options: &ConsensusOptions) -> Result<Config> {
 ///
 /// Each entry is also decoded as a check, because an undecodable entry would stop the log now and at every later start.
 fn encode_batch<M: ReplicatedMachine>(entries: &[M::Entry]) -> Result<EntryBatch> {
-    let codec_error = |source| ConsensusError::Codec { what: "entry", source };
+    let codec_error = |source| ConsensusError::Codec { subject: "entry", source };
     let mut batch = Vec::with_capacity(entries.len());
     let mut total = 0;
     for entry in entries {
@@ -321,8 +325,8 @@ fn encode_batch<M: ReplicatedMachine>(entries: &[M::Entry]) -> Result<EntryBatch
     Ok(EntryBatch(batch))
 }
 
-fn check_size(what: &'static str, bytes: usize, limit: usize) -> Result<()> {
-    if bytes > limit { Err(ConsensusError::TooLarge { what, bytes, limit }) } else { Ok(()) }
+fn check_size(subject: &'static str, bytes: usize, limit: usize) -> Result<()> {
+    if bytes > limit { Err(ConsensusError::TooLarge { subject, bytes, limit }) } else { Ok(()) }
 }
 
 /// Waits for the Raft core to stop and publishes the reason, unless the stop was requested.

@@ -26,31 +26,34 @@ use crate::consensus::state_machine::Types;
 type Entry = openraft::Entry<Types>;
 type Result<T> = std::result::Result<T, StoreError>;
 
+/// The log entries, by index.
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-/// Named single records, called slots: the vote, the snapshot, and so on.
-const SLOTS: TableDefinition<&str, &[u8]> = TableDefinition::new("slots");
+/// The metadata table, which holds named single records: the vote, the snapshot, and so on. The table's stored name is
+/// `slots`.
+const METADATA: TableDefinition<&str, &[u8]> = TableDefinition::new("slots");
 const DATABASE_FILE: &str = "log.redb";
 const ANCHOR_FILE: &str = "anchor";
 /// The storage format version. Increase it whenever older records could be misread.
 ///
 /// Format 2 differs only in the state machine's snapshots, and the state machine can still read those.
 const FORMAT: u32 = 3;
+/// The oldest format that this release can open.
 const OLDEST_FORMAT: u32 = 2;
 /// The redb cache size. Its default of 1 GiB is far more than the short log needs.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 const CRC_BYTES: usize = 4;
 
-/// The slot of the [`StoreIdentity`].
+/// The metadata key of the [`StoreIdentity`].
 const IDENTITY: &str = "identity";
-/// The slot of the sequence number of the last commit.
+/// The metadata key of the sequence number of the last commit.
 const SEQUENCE: &str = "sequence";
-/// The slot of the vote.
+/// The metadata key of the vote.
 pub(crate) const VOTE: &str = "vote";
-/// The slot of the last log id known to be committed.
+/// The metadata key of the last log id known to be committed.
 pub(crate) const COMMITTED: &str = "committed";
-/// The slot of the last purged log id.
+/// The metadata key of the last purged log id.
 pub(crate) const PURGED: &str = "purged";
-/// The slot of the snapshot.
+/// The metadata key of the snapshot.
 pub(crate) const SNAPSHOT: &str = "snapshot";
 
 /// An error of the log database.
@@ -64,12 +67,12 @@ pub(crate) enum StoreError {
     Format { found: u32 },
     #[error("corrupt: {0}")]
     Corrupt(String),
-    #[error("{what}: {source}")]
-    File { what: &'static str, source: io::Error },
+    #[error("{subject}: {source}")]
+    File { subject: &'static str, source: io::Error },
     #[error("database: {0}")]
     Database(redb::Error),
-    #[error("encode {what}: {source}")]
-    Encode { what: String, source: postcard::Error },
+    #[error("encode {subject}: {source}")]
+    Encode { subject: String, source: postcard::Error },
     #[error("the log was shut down")]
     Closed,
     #[error("the writer stopped: {0}")]
@@ -104,6 +107,7 @@ impl From<redb::Error> for StoreError {
     }
 }
 
+// Converts each of redb's specific error types through `redb::Error`.
 macro_rules! from_redb {
     ($($error:ty),*) => {$(
         impl From<$error> for StoreError {
@@ -129,6 +133,7 @@ struct StoreIdentity {
 
 /// The database of one member. Reads are not blocked while a write waits for the disk.
 pub(crate) struct RaftDatabase {
+    /// The database, or `None` after it has been closed.
     db: RwLock<Option<Database>>,
     writer: Mutex<WriterState>,
     observer: OnceLock<WriteObserver>,
@@ -147,6 +152,7 @@ impl Debug for RaftDatabase {
 /// The state that only the single writer may access.
 #[derive(Debug)]
 struct WriterState {
+    /// The sequence number of the last commit.
     sequence: u64,
     anchor: CommitAnchor,
 }
@@ -181,15 +187,15 @@ impl RaftDatabase {
         Ok(store)
     }
 
-    /// Returns the record in a slot.
-    pub(crate) fn get<T: DeserializeOwned>(&self, slot: &str) -> Result<Option<T>> {
+    /// Returns the metadata record with the given key.
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
         self.read(|txn| {
-            let table = match txn.open_table(SLOTS) {
+            let table = match txn.open_table(METADATA) {
                 Ok(table) => table,
                 Err(TableError::TableDoesNotExist(_)) => return Ok(None),
                 Err(error) => return Err(error.into()),
             };
-            table.get(slot)?.map(|record| decode_record(RecordKey::Slot(slot), record.value())).transpose()
+            table.get(key)?.map(|record| decode_record(RecordKey::Metadata(key), record.value())).transpose()
         })
     }
 
@@ -256,6 +262,7 @@ impl RaftDatabase {
         self.lock_writer()?.anchor.file.unlock().map_err(file_error("unlock the directory"))
     }
 
+    /// Commits a change under the next sequence number, and then advances the anchor.
     fn write_blocking(&self, change: impl FnOnce(&mut StoreTransaction<'_>) -> Result<()>) -> Result<()> {
         let mut writer = self.lock_writer()?;
         let start = Instant::now();
@@ -267,7 +274,7 @@ impl RaftDatabase {
             txn.set_durability(Durability::None)?;
         }
         {
-            let mut changes = StoreTransaction { log: txn.open_table(LOG)?, slots: txn.open_table(SLOTS)? };
+            let mut changes = StoreTransaction { log: txn.open_table(LOG)?, metadata: txn.open_table(METADATA)? };
             change(&mut changes)?;
             changes.put(SEQUENCE, &sequence)?;
         }
@@ -290,19 +297,19 @@ impl RaftDatabase {
 /// An open write transaction.
 pub(crate) struct StoreTransaction<'t> {
     log: Table<'t, u64, &'static [u8]>,
-    slots: Table<'t, &'static str, &'static [u8]>,
+    metadata: Table<'t, &'static str, &'static [u8]>,
 }
 
 impl StoreTransaction<'_> {
-    /// Replaces the record in a slot.
-    pub(crate) fn put<T: Serialize>(&mut self, slot: &str, value: &T) -> Result<()> {
-        self.slots.insert(slot, encode_record(RecordKey::Slot(slot), value)?.as_slice())?;
+    /// Replaces the metadata record with the given key.
+    pub(crate) fn put<T: Serialize>(&mut self, key: &str, value: &T) -> Result<()> {
+        self.metadata.insert(key, encode_record(RecordKey::Metadata(key), value)?.as_slice())?;
         Ok(())
     }
 
-    /// Returns the record in a slot, as seen by this transaction.
-    pub(crate) fn get<T: DeserializeOwned>(&self, slot: &str) -> Result<Option<T>> {
-        self.slots.get(slot)?.map(|record| decode_record(RecordKey::Slot(slot), record.value())).transpose()
+    /// Returns the metadata record with the given key, as seen by this transaction.
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
+        self.metadata.get(key)?.map(|record| decode_record(RecordKey::Metadata(key), record.value())).transpose()
     }
 
     /// Writes a log entry at its index.
@@ -337,11 +344,11 @@ impl CommitAnchor {
         let mut file = options.open(path).map_err(self::file_error("open the anchor file"))?;
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => StoreError::AlreadyOpen,
-            TryLockError::Error(source) => StoreError::File { what: "lock the anchor file", source },
+            TryLockError::Error(source) => StoreError::File { subject: "lock the anchor file", source },
         })?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(self::file_error("read the anchor file"))?;
-        let anchor_sequence = decode_record::<[u8; 8]>(RecordKey::Slot(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
+        let anchor_sequence = decode_record::<[u8; 8]>(RecordKey::Metadata(ANCHOR_FILE), &bytes).map(u64::from_be_bytes).ok();
         if anchor_sequence.is_none() {
             if !bytes.is_empty() {
                 tracing::warn!(dir = %dir.display(), "the anchor file is unreadable and will be rewritten");
@@ -352,7 +359,7 @@ impl CommitAnchor {
     }
 
     fn set(&mut self, sequence: u64) -> Result<()> {
-        let record = encode_record(RecordKey::Slot(ANCHOR_FILE), &sequence.to_be_bytes())?;
+        let record = encode_record(RecordKey::Metadata(ANCHOR_FILE), &sequence.to_be_bytes())?;
         let result = self.file.seek(SeekFrom::Start(0)).and_then(|_| self.file.write_all(&record));
         result.map_err(file_error("write the anchor file"))
     }
@@ -396,14 +403,14 @@ fn check_sequence(sequence: Option<u64>, anchor_sequence: Option<u64>) -> Result
 /// The key of a record. The checksum covers it, so that a record under the wrong key is detected as corrupt.
 #[derive(Clone, Copy)]
 enum RecordKey<'k> {
-    Slot(&'k str),
+    Metadata(&'k str),
     Entry(u64),
 }
 
 impl Display for RecordKey<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Slot(slot) => write!(f, "record {slot}"),
+            Self::Metadata(slot) => write!(f, "record {slot}"),
             Self::Entry(index) => write!(f, "log entry {index}"),
         }
     }
@@ -411,8 +418,8 @@ impl Display for RecordKey<'_> {
 
 /// Encodes a value and prepends the checksum of its key and bytes.
 fn encode_record<T: Serialize>(key: RecordKey<'_>, value: &T) -> Result<Vec<u8>> {
-    let mut record =
-        postcard::to_extend(value, vec![0; CRC_BYTES]).map_err(|source| StoreError::Encode { what: key.to_string(), source })?;
+    let mut record = postcard::to_extend(value, vec![0; CRC_BYTES])
+        .map_err(|source| StoreError::Encode { subject: key.to_string(), source })?;
     let crc = checksum(key, &record[CRC_BYTES..]);
     record[..CRC_BYTES].copy_from_slice(&crc);
     Ok(record)
@@ -431,15 +438,16 @@ fn decode_record<T: DeserializeOwned>(key: RecordKey<'_>, record: &[u8]) -> Resu
 fn checksum(key: RecordKey<'_>, value: &[u8]) -> [u8; CRC_BYTES] {
     let mut hasher = crc32fast::Hasher::new();
     match key {
-        RecordKey::Slot(slot) => hasher.update(slot.as_bytes()),
+        RecordKey::Metadata(name) => hasher.update(name.as_bytes()),
         RecordKey::Entry(index) => hasher.update(&index.to_be_bytes()),
     }
     hasher.update(value);
     hasher.finalize().to_le_bytes()
 }
 
-fn file_error(what: &'static str) -> impl FnOnce(io::Error) -> StoreError {
-    move |source| StoreError::File { what, source }
+/// Returns a function that wraps an I/O error with the operation that failed.
+fn file_error(subject: &'static str) -> impl FnOnce(io::Error) -> StoreError {
+    move |source| StoreError::File { subject, source }
 }
 
 #[cfg(test)]

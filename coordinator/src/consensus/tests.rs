@@ -177,13 +177,13 @@ async fn invalid_entries_are_rejected_without_stopping_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).await;
     let error = log.propose(add("x".repeat(MAX_ENTRY_BYTES))).await.unwrap_err();
-    assert!(matches!(error, ConsensusError::TooLarge { what: "entry", .. }), "{error}");
+    assert!(matches!(error, ConsensusError::TooLarge { subject: "entry", .. }), "{error}");
     assert!(error.to_string().contains("exceeds the limit of 262144"), "{error}");
     let chunk = "x".repeat(MAX_ENTRY_BYTES - 64);
     let error = log.propose_all(vec![add(chunk.clone()); 1 + MAX_BATCH_BYTES / chunk.len()]).await.unwrap_err();
-    assert!(matches!(error, ConsensusError::TooLarge { what: "batch", .. }), "{error}");
+    assert!(matches!(error, ConsensusError::TooLarge { subject: "batch", .. }), "{error}");
     let error = log.propose_all(vec![add("a"), Change::Undecodable(Opaque)]).await.unwrap_err();
-    assert!(matches!(error, ConsensusError::Codec { what: "entry", .. }), "{error}");
+    assert!(matches!(error, ConsensusError::Codec { subject: "entry", .. }), "{error}");
     assert_eq!(log.propose(add(chunk)).await.unwrap(), 1);
     assert_eq!(log.read(|tally| tally.0.len()).await.unwrap(), 1);
     log.shutdown().await.unwrap();

@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::algorithm::{LearnError, MergeablePartial as _};
 use sheaf_learn::decision::calibration::ProbabilityCalibration;
@@ -22,9 +22,10 @@ use sheaf_records::job_result::DecisionRule;
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};
 use super::folds::FoldResults;
-use super::held_out::HoldoutEvaluator;
-use super::lane::StageLane;
+use super::holdout::HoldoutEvaluator;
+use super::stage_runner::StageRunner;
 
+/// The fitted calibration and threshold, which are journaled as the result of the `decide` phase.
 #[derive(Default, Serialize, Deserialize)]
 struct FittedDecision {
     calibration: Option<ProbabilityCalibration>,
@@ -38,7 +39,7 @@ struct FittedDecision {
 pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
-    rows: &EvaluationData<'_>,
+    data: &EvaluationData<'_>,
     folds: Option<&FoldResults>,
     artifact: &mut ModelArtifact,
 ) -> Result<Option<DecisionRule>, ExecutionError> {
@@ -46,18 +47,18 @@ pub async fn run(
     if evaluate.calibrate.is_none() && evaluate.threshold.is_none() {
         return Ok(None);
     }
-    let FittedDecision { calibration, threshold_choice: chosen } = match driver.enter_phase("decide", "").await? {
+    let FittedDecision { calibration, threshold_choice: chosen_threshold } = match driver.enter_phase("decide", "").await? {
         Some(decision) => decision,
         None => {
-            let mut lane = StageLane::single(driver, rows.dataset);
-            let decision = fit_decision_rule(&mut lane, job, rows, folds, artifact).await?;
-            driver.record_lane_timings(lane.timings);
+            let mut runner = StageRunner::single(driver, data.dataset);
+            let decision = fit_decision_rule(&mut runner, job, data, folds, artifact).await?;
+            driver.record_runner_timings(runner.timings);
             driver.finish_phase(&decision).await?;
             decision
         }
     };
     let ChosenThreshold { threshold, precision, recall } =
-        chosen.unwrap_or(ChosenThreshold { threshold: DEFAULT_THRESHOLD, precision: None, recall: None });
+        chosen_threshold.unwrap_or(ChosenThreshold { threshold: DEFAULT_THRESHOLD, precision: None, recall: None });
     let fitted_on = evaluate.needs_holdout().then(|| folds.map_or(DataSplit::Validation.name(), FoldResults::split_name));
     let criterion = evaluate.threshold.as_ref().map(ThresholdCriterion::describe);
     let summary = DecisionRule {
@@ -72,10 +73,11 @@ pub async fn run(
     Ok(Some(summary))
 }
 
+/// Fits the calibration, and then chooses the threshold on the calibrated predictions.
 async fn fit_decision_rule(
-    lane: &mut StageLane<'_>,
+    runner: &mut StageRunner<'_>,
     job: &Job,
-    rows: &EvaluationData<'_>,
+    data: &EvaluationData<'_>,
     folds: Option<&FoldResults>,
     artifact: &ModelArtifact,
 ) -> Result<FittedDecision, ExecutionError> {
@@ -84,54 +86,61 @@ async fn fit_decision_rule(
         None => models.push((artifact.pipeline.clone(), artifact.model.clone())),
         Some(folds) => {
             for document in &folds.models {
-                models.push(lane.driver.context.documents.get(document).await?);
+                models.push(runner.driver.context.documents.get(document).await?);
             }
         }
     }
-    let views: Vec<EncodingSpec> =
-        (0..).zip(&models).map(|(fold, (pipeline, _))| HoldoutEvaluator::new(job, fold).view(pipeline)).collect();
+    let encodings: Vec<EncodingSpec> =
+        (0..).zip(&models).map(|(fold, (pipeline, _))| HoldoutEvaluator::new(job, fold).encoding(pipeline)).collect();
     let mut decision = FittedDecision::default();
     if let Some(method) = job.evaluate.calibrate {
-        let fitted =
-            ProbabilityCalibration::fit(method, &pool_scores(lane, None, &pair_models_with_views(&views, &models)).await?);
+        let fitted = ProbabilityCalibration::fit(
+            method,
+            &pool_scores(runner, None, &pair_models_with_encodings(&encodings, &models)).await?,
+        );
         decision.calibration = Some(fitted.map_err(|error| ExecutionError::from(error).context("evaluate.calibrate"))?);
         models.iter_mut().for_each(|(_, model)| {
             *model = with_calibration_and_threshold(model, decision.calibration.clone(), DEFAULT_THRESHOLD)
         });
     }
     if let Some(rule) = &job.evaluate.threshold {
-        let chosen = choose_threshold(lane, rule, &rows.custom_metrics, &pair_models_with_views(&views, &models)).await?;
+        let chosen =
+            choose_threshold(runner, rule, &data.custom_metrics, &pair_models_with_encodings(&encodings, &models)).await?;
         decision.threshold_choice = Some(chosen.map_err(|error| ExecutionError::from(error).context("evaluate.threshold"))?);
     }
     Ok(decision)
 }
 
-fn pair_models_with_views<'a>(views: &'a [EncodingSpec], models: &'a [(FeaturePipeline, Model)]) -> Vec<EvaluatedModel<'a>> {
-    views.iter().zip(models).map(|(view, (pipeline, model))| EvaluatedModel { view, pipeline, model }).collect()
+fn pair_models_with_encodings<'a>(
+    encodings: &'a [EncodingSpec],
+    models: &'a [(FeaturePipeline, Model)],
+) -> Vec<EvaluatedModel<'a>> {
+    encodings.iter().zip(models).map(|(view, (pipeline, model))| EvaluatedModel { encoding: view, pipeline, model }).collect()
 }
 
 /// Chooses a threshold from the pooled validation predictions of these models. The inner error explains why none could
 /// be chosen.
 pub async fn choose_threshold(
-    lane: &mut StageLane<'_>,
-    rule: &ThresholdCriterion,
+    runner: &mut StageRunner<'_>,
+    criterion: &ThresholdCriterion,
     custom_metrics: &CustomMetricPlan,
     models: &[EvaluatedModel<'_>],
 ) -> Result<Result<ChosenThreshold, LearnError>, ExecutionError> {
-    let formula = rule.metric().and_then(|name| custom_metrics.formula(name));
+    let formula = criterion.metric().and_then(|name| custom_metrics.formula(name));
     // A fixed threshold needs no predictions.
-    let to_score = if matches!(rule, ThresholdCriterion::At(_)) { &[] } else { models };
-    Ok(rule.choose(&pool_scores(lane, formula.map(|_| custom_metrics), to_score).await?, formula))
+    let to_score = if matches!(criterion, ThresholdCriterion::Fixed(_)) { &[] } else { models };
+    Ok(criterion.choose(&pool_scores(runner, formula.map(|_| custom_metrics), to_score).await?, formula))
 }
 
+/// Merges the distributions of the models' predicted probabilities on their validation rows.
 async fn pool_scores(
-    lane: &mut StageLane<'_>,
+    runner: &mut StageRunner<'_>,
     custom_metrics: Option<&CustomMetricPlan>,
     models: &[EvaluatedModel<'_>],
 ) -> Result<ScoreDistribution, ExecutionError> {
     let mut distribution = ScoreDistribution::default();
     for model in models {
-        distribution.merge(lane.compute(model.scores_request(custom_metrics)).await?);
+        distribution.merge(runner.compute(model.scores_request(custom_metrics)).await?);
     }
     Ok(distribution)
 }

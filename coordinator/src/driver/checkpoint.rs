@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::durable::{CheckpointLocation, CheckpointRecord, ClusterLogEntry, MAX_INLINE_CHECKPOINT_BYTES};
 use sheaf_cluster::id::{JobId, StageId};
+use sheaf_cluster::replicated_state::{CheckpointLocation, CheckpointRecord, ClusterLogEntry, MAX_INLINE_CHECKPOINT_BYTES};
 use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_records::NUMERIC_VERSION;
-use sheaf_records::canonical::hash_bytes;
+use sheaf_records::canonical_json::hash_bytes;
 use sheaf_records::documents::join;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::retry;
@@ -45,7 +45,7 @@ struct CheckpointHeader {
 fn encode(snapshot: StageSnapshot) -> Vec<u8> {
     let StageSnapshot { step, state, reports } = snapshot;
     let header = CheckpointHeader { format: FORMAT, numeric_version: NUMERIC_VERSION, step, reports };
-    let mut bytes = postcard::to_stdvec(&header).expect("a head holds only types with known lengths");
+    let mut bytes = postcard::to_stdvec(&header).expect("a checkpoint header contains only types with known lengths");
     bytes.extend_from_slice(&state);
     bytes
 }
@@ -86,7 +86,7 @@ pub async fn load(context: &CoordinatorContext, job: &JobId, record: &Checkpoint
 pub async fn delete_all(context: &CoordinatorContext, job: &JobId) {
     let directory = checkpoint_directory(context, job);
     if let Err(error) = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await {
-        warn!(%job, folder = directory, %error, "could not delete the job's checkpoints");
+        warn!(%job, directory, %error, "could not delete the job's checkpoints");
     }
 }
 
@@ -123,7 +123,7 @@ impl CheckpointWriter {
                 Err(CheckpointError::Log(error)) => return error.context("write checkpoint"),
                 Err(CheckpointError::Store(reason)) => {
                     // The job can continue without this checkpoint. A later step tries again.
-                    warn!(job = %self.stage.job, stage = self.stage.number, why = reason, "could not write a checkpoint; a coordinator failure would lose more work than usual");
+                    warn!(job = %self.stage.job, stage = self.stage.number, reason, "could not write a checkpoint; a coordinator failure would lose more work than usual");
                 }
             }
             self.schedule.iter().for_each(|schedule| schedule.mark_written());
@@ -143,14 +143,14 @@ impl CheckpointWriter {
             let location = location(&self.context, &self.stage.job, &hash);
             let result = retry::with_store_retries(|| self.context.stores.put_atomic(&location, bytes.clone())).await;
             result.map_err(|e| CheckpointError::Store(sheaf_records::error::format_error_chain(&e)))?;
-            crash::point("after-checkpoint-object");
+            crash::crash_point("after-checkpoint-object");
             (CheckpointLocation::Object { hash: hash.clone(), bytes: size as u64 }, Some(hash))
         };
-        crash::point("before-pointer");
+        crash::crash_point("before-pointer");
         let entry =
             ClusterLogEntry::Checkpoint { job: self.stage.job.clone(), stage: self.stage.number, step, state, now: now() };
         self.context.propose(entry).await.map_err(CheckpointError::Log)?;
-        crash::point("after-pointer");
+        crash::crash_point("after-pointer");
         self.context.metrics.record_checkpoint(size, start.elapsed());
         let previous_object = std::mem::replace(&mut self.current_object, object);
         if let Some(previous_object) =
@@ -177,7 +177,7 @@ enum CheckpointError {
 
 /// The default time between checkpoints. A leader failure loses at most this much work, or one step if that takes
 /// longer.
-pub const CHECKPOINT_EVERY: Duration = Duration::from_secs(5);
+pub const DEFAULT_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -27,18 +27,22 @@ pub async fn run(
     if job.checks.is_empty() {
         return Ok(Vec::new());
     }
+    // Group the checks by the rows that they read, and prepare the rows of each group.
     let mut groups = Vec::new();
     for (number, group) in checks::group_checks(job).into_iter().enumerate() {
         groups.push(match &group.source {
             CheckSource::Prepared => (group, planned.schema.clone(), dataset.clone()),
-            rows => {
+            source => {
                 driver.dataset_role = DatasetRole::Check(number as u32);
-                let dates = match rows {
-                    CheckSource::LookAhead(past) => find_replay_dates(driver, job, past, planned, dataset).await?,
+                let dates = match source {
+                    CheckSource::LookAhead(look_ahead) => find_replay_dates(driver, job, look_ahead, planned, dataset).await?,
                     _ => Vec::new(),
                 };
-                let check_job =
-                    rows.to_job(job, &group.job_path(), CheckContext { prepared_schema: &planned.schema, cutoff_dates: &dates })?;
+                let check_job = source.to_job(
+                    job,
+                    &group.job_path(),
+                    CheckContext { prepared_schema: &planned.schema, cutoff_dates: &dates },
+                )?;
                 let planned = plan(&check_job, &driver.context.stores, driver.now_ns).await?;
                 let dataset = phases::prepare_allowing_empty(driver, &check_job, &planned).await?;
                 driver.dataset_role = DatasetRole::Job;
@@ -64,7 +68,7 @@ pub async fn run(
     Ok(outcomes)
 }
 
-/// Returns the past dates at which the look-ahead check recomputes the rows.
+/// Returns the past dates at which the look-ahead check recomputes the rows to detect features that use future data.
 async fn find_replay_dates(
     driver: &mut JobDriver,
     job: &Job,
@@ -76,8 +80,8 @@ async fn find_replay_dates(
         return Ok(dates);
     }
     let request = checks::cutoff_dates_request(job, look_ahead, &planned.schema)?;
-    // The last argument disables checkpoints.
-    let result = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
+    // The cutoff dates are quantiles of the time column.
+    let result = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
     let dates = time_quantiles::read_quantiles(&request, result)?;
     driver.finish_phase(&dates).await?;
     Ok(dates)
@@ -93,13 +97,13 @@ async fn evaluate_group(
     let mut results = if dataset.rows() == 0 { planned.empty_results() } else { Vec::new() };
     // An empty dataset has no shards to run a stage on.
     for request in planned.requests().into_iter().filter(|_| dataset.rows() > 0) {
-        results.push(phases::run_algorithm(driver, dataset, request, false).await?.0);
+        results.push(phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?.0);
     }
     let mut outcomes = Vec::new();
     for mut evaluated in planned.evaluate(&results)? {
         if let Some(request) = planned.examples_request(&evaluated).filter(|_| examples_left > 0) {
             examples_left -= 1;
-            let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
+            let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
             let examples: ExamplesOutput = serde_json::from_value(value)
                 .map_err(|e| ExecutionError::internal(format!("read the rows that fail a check: {e}")))?;
             evaluated.outcome.examples = Some(examples).filter(|examples| !examples.rows.is_empty());

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::durable::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
 use sheaf_cluster::id::JobId;
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_cluster::replicated_state::{ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::documents::join;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind, truncate_message};
 use sheaf_records::gc_roots::{ROOTS_FILE, RUNNING_FILE};
@@ -30,7 +30,7 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
         }
     };
     store_log(context, job).await;
-    crash::point("before-end");
+    crash::crash_point("before-end");
     if let Err(failure) = context.propose(ClusterLogEntry::JobEnded { job: job.clone(), outcome, now: now() }).await {
         error!(%job, error = %failure, "could not record the job's end in the log");
         end_event = failure_outcome(failure.context("record the job's end")).1;
@@ -39,7 +39,7 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
     info!(%job, state = end_event.state, "job ended");
     delete_temporary_files(context, job).await;
     context.events.send(LoopInput::Event(SchedulerEvent::JobEnded { job: job.clone() }));
-    context.feeds.for_job(job).send(Watch::Ended(end_event));
+    context.feeds.for_job(job).send(WatchEvent::Ended(end_event));
     // Store the job log again, now including its final line.
     store_log(context, job).await;
 }
@@ -47,10 +47,11 @@ pub async fn complete_job(context: &CoordinatorContext, job: &JobId, result: Res
 /// Deletes the checkpoints and intermediate data of a job.
 async fn delete_temporary_files(context: &CoordinatorContext, job: &JobId) {
     checkpoint::delete_all(context, job).await;
-    for kind in ["prepared", "exchange"] {
-        let directory = join(&context.store_root, &format!("jobs/{job}/{kind}"));
+    // The `exchange` directory holds the shuffle data of the job's queries.
+    for subdirectory in ["prepared", "exchange"] {
+        let directory = join(&context.store_root, &format!("jobs/{job}/{subdirectory}"));
         if let Err(error) = retry::with_store_retries(|| context.stores.delete_directory(&directory)).await {
-            warn!(%job, area = directory, %error, "could not delete the job's intermediate data");
+            warn!(%job, directory, %error, "could not delete the job's intermediate data");
         }
     }
     if let Err(error) = release_gc_roots(context, job).await {
@@ -67,7 +68,7 @@ async fn release_gc_roots(context: &CoordinatorContext, job: &JobId) -> Result<(
         JobOutcome::Failed { result, .. } => result,
         JobOutcome::Cancelled => None,
     };
-    context.write_gc_roots(job, [spec].into_iter().chain(result).collect(), true).await?;
+    context.write_gc_roots(job, [spec].into_iter().chain(result).collect(), /* ended */ true).await?;
     context.registry.json_store().remove(&format!("jobs/{job}/{RUNNING_FILE}")).await
 }
 
@@ -90,9 +91,10 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
         objects.iter().filter_map(|object| object.strip_suffix(ROOTS_FILE)?.rsplit('/').nth(1)).collect();
     let job_to_clean = |object: &String| {
         let mut parts = object.rsplit_once("/jobs/")?.1.split('/');
-        let (job, kind) = (JobId(parts.next()?.to_owned()), parts.next()?);
+        let (job, entry_name) = (JobId(parts.next()?.to_owned()), parts.next()?);
         // Clean an ended job if it still has temporary files or has no garbage collection roots.
-        ((matches!(kind, "prepared" | "exchange" | "checkpoints" | RUNNING_FILE) || !with_gc_roots.contains(job.0.as_str()))
+        ((matches!(entry_name, "prepared" | "exchange" | "checkpoints" | RUNNING_FILE)
+            || !with_gc_roots.contains(job.0.as_str()))
             && ended_jobs.contains(&job))
         .then_some(job)
     };
@@ -105,7 +107,7 @@ pub async fn clean_up_ended_jobs(context: CoordinatorContext, ended_jobs: BTreeS
 
 /// Stores the job log. A failure is only logged, and does not change the job's outcome.
 async fn store_log(context: &CoordinatorContext, job: &JobId) {
-    if let Err(failure) = job_log::store(context, job).await {
+    if let Err(failure) = job_log::store_log(context, job).await {
         warn!(%job, error = %failure, "the job's log lines cannot be stored");
     }
 }
@@ -144,9 +146,9 @@ fn failure_outcome(failure: ExecutionError) -> (JobOutcome, v1::JobEnded) {
     let kind = to_fail_kind(failure.kind);
     let end_event = v1::JobEnded {
         state: "failed".into(),
-        kind: crate::wire::wire_kind(kind).into(),
+        kind: crate::wire::fail_kind_to_proto(kind).into(),
         message: failure.message.clone(),
-        error: failure.errors.first().map(crate::wire::wire_error),
+        error: failure.errors.first().map(crate::wire::job_error_to_proto),
         result: String::new(),
     };
     (JobOutcome::Failed { kind, message: failure.message, result: None }, end_event)

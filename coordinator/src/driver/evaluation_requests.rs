@@ -1,14 +1,17 @@
-//! Request builders for model evaluation and threshold tuning. Nothing in this module runs a stage.
+//! Builds the requests with which the driver evaluates a model or collects its predictions for threshold tuning.
+//!
+//! A [`FitRequest`] names a distributed algorithm and the [`EncodingSpec`] that converts prepared rows into its input
+//! columns. Nothing in this module runs a stage.
 
 use serde_json::{Value, json};
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest};
 use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::decision::scores;
-use sheaf_learn::metrics::assess::{self, AssessmentSpec};
+use sheaf_learn::metrics::model_assessment::{self, AssessmentSpec};
 use sheaf_learn::model::{Model, PredictionTask};
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::DataSplit;
@@ -27,17 +30,18 @@ impl<'a> EvaluationData<'a> {
     }
 }
 
-/// A model to evaluate, with its feature pipeline and encoded view.
+/// A model to evaluate, with its feature pipeline and the encoding of its input columns.
 #[derive(Clone, Copy)]
 pub struct EvaluatedModel<'a> {
-    pub view: &'a EncodingSpec,
+    pub encoding: &'a EncodingSpec,
     pub pipeline: &'a FeaturePipeline,
     pub model: &'a Model,
 }
 
-/// An assessment and the encoded view that it reads. Callers may extend both before building the request.
+/// The metrics to compute and the encoding of the columns that they read. Callers may extend both before building the
+/// request.
 pub struct AssessmentRequest {
-    pub view: EncodingSpec,
+    pub encoding: EncodingSpec,
     pub assessment: AssessmentSpec,
 }
 
@@ -49,14 +53,14 @@ impl EvaluatedModel<'_> {
         metrics: Vec<String>,
         custom_metrics: &CustomMetricPlan,
     ) -> AssessmentRequest {
-        let mut view = self.view.clone();
-        let assessment = AssessmentSpec::new(self.model.task(), vec![self.model.clone()], view.outputs.len(), split, metrics);
+        let mut encoding = self.encoding.clone();
+        let assessment = AssessmentSpec::new(self.model.task(), vec![self.model.clone()], encoding.outputs.len(), split, metrics);
         AssessmentRequest {
             assessment: AssessmentSpec {
-                custom_metrics: custom_metrics.add_to(&mut view, self.pipeline, self.model),
+                custom_metrics: custom_metrics.add_to(&mut encoding, self.pipeline, self.model),
                 ..assessment
             },
-            view,
+            encoding,
         }
     }
 
@@ -64,26 +68,30 @@ impl EvaluatedModel<'_> {
     ///
     /// If `custom_metrics` is given, their terms are collected too, so that a threshold can optimize them.
     pub fn scores_request(self, custom_metrics: Option<&CustomMetricPlan>) -> FitRequest {
-        let mut view = self.view.clone();
+        let mut encoding = self.encoding.clone();
         let terms = custom_metrics
-            .map(|custom_metrics| custom_metrics.add_to(&mut view, self.pipeline, self.model).terms)
+            .map(|custom_metrics| custom_metrics.add_to(&mut encoding, self.pipeline, self.model).terms)
             .unwrap_or_default();
         build_fit_request(
             "decide",
             scores::NAME,
-            view,
-            json!({"model": self.model, "features": self.view.outputs.len(), "terms": terms}),
+            encoding,
+            json!({"model": self.model, "features": self.encoding.outputs.len(), "terms": terms}),
         )
     }
 }
 
 impl AssessmentRequest {
     pub fn into_fit_request(self) -> FitRequest {
-        build_fit_request("evaluate", assess::NAME, self.view, json!(self.assessment))
+        build_fit_request("evaluate", model_assessment::NAME, self.encoding, json!(self.assessment))
     }
 }
 
-/// Creates a request that runs a distributed algorithm over all columns of a view.
-pub fn build_fit_request(label: &str, program: &str, view: EncodingSpec, params: Value) -> FitRequest {
-    FitRequest { label: label.to_owned(), program: ProgramSpec { name: program.to_owned(), params, schema: view.schema() }, view }
+/// Creates a request that runs a distributed algorithm over all columns of an encoding.
+pub fn build_fit_request(label: &str, algorithm: &str, encoding: EncodingSpec, params: Value) -> FitRequest {
+    FitRequest {
+        label: label.to_owned(),
+        program: ProgramSpec { name: algorithm.to_owned(), params, schema: encoding.schema() },
+        encoding,
+    }
 }

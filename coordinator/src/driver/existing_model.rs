@@ -11,7 +11,7 @@ use sheaf_records::job_result::{ModelIdentity, ResultState};
 use super::evaluation_requests::EvaluationData;
 use super::run::{self, JobReportBuilder};
 use super::{DriverOutput, JobDriver, checks, monitor, phases, predict, thresholds, write_section};
-use crate::evaluation_view::evaluation_view;
+use crate::evaluation_view::evaluation_encoding;
 
 /// Runs all phases of the job.
 pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<DriverOutput, ExecutionError> {
@@ -27,22 +27,22 @@ pub async fn run(driver: &mut JobDriver, existing: &ExistingModelJob) -> Result<
         sha256: model.sha256.clone(),
     });
     if let Some(violation) = run::describe_failed_checks(&report.checks) {
-        return Ok(DriverOutput { result: report.result(driver, job, ResultState::Failed), violation: Some(violation) });
+        return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
     let artifact = ModelArtifact::load(&driver.context.documents, &model.artifact, &model.sha256).await?;
     write_section::write_prepared(driver, job, &dataset, &mut report).await?;
     write_section::write_features(driver, job, &artifact.pipeline, &plan, &dataset, &mut report).await?;
-    if existing.monitors {
+    if existing.is_monitoring_job {
         return Box::pin(monitor::run(driver, existing, &artifact, (&plan, &dataset), report)).await;
     }
-    if existing.evaluates() {
-        let view = evaluation_view(job, &artifact, true);
-        let rows = EvaluationData::new(job, artifact.model.task(), &plan, &dataset)?;
-        run::evaluate(driver, job, &rows, &view, &artifact, &mut report).await?;
+    if existing.evaluates_model() {
+        let encoding = evaluation_encoding(job, &artifact, /* with_labels */ true);
+        let data = EvaluationData::new(job, artifact.model.task(), &plan, &dataset)?;
+        run::evaluate(driver, job, &data, &encoding, &artifact, &mut report).await?;
     }
     let mut violation = thresholds::check_thresholds(job, &mut report);
     let state = if violation.is_some() { ResultState::Failed } else { ResultState::Succeeded };
-    let mut result = report.result(driver, job, state);
+    let mut result = report.build_result(driver, job, state);
     if let (Some(section), None) = (&job.predict, &violation) {
         violation = predict::run_section(driver, job, section, model.clone(), &mut result).await?;
     }

@@ -3,14 +3,14 @@
 
 use serde_json::json;
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
-use sheaf_dataflow::view::AuxiliaryColumn;
-use sheaf_job::features::frame::suggest_name;
+use sheaf_dataflow::encoding::AuxiliaryColumn;
+use sheaf_job::features::schema::suggest_name;
 use sheaf_job::{ExplanationSpec, Job, JobError};
 use sheaf_learn::explain::dependence::{PartialDependence, partial_dependence};
 use sheaf_learn::explain::sample::{self, RowSample};
 use sheaf_learn::metrics::MetricDefinition;
-use sheaf_learn::metrics::assess::{AssessmentResult, AssessmentSpec, CaseMetrics};
-use sheaf_learn::metrics::intervals::mean_and_deviation;
+use sheaf_learn::metrics::intervals::mean_and_std_dev;
+use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::PredictionTask;
 use sheaf_learn::shard::{DataSplit, EncodedSchema};
 use sheaf_records::error::ExecutionError;
@@ -18,7 +18,7 @@ use sheaf_records::job_result::{ModelExplanation, PermutationImportance};
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData, build_fit_request};
-use super::lane::StageLane;
+use super::stage_runner::StageRunner;
 
 /// The approximate number of values (rows times features) in the sample.
 const SAMPLE_VALUES: usize = 1 << 18;
@@ -43,7 +43,7 @@ pub fn resolve_dependence_features(job: &Job, schema: &EncodedSchema) -> Result<
 pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
-    rows: &EvaluationData<'_>,
+    data: &EvaluationData<'_>,
     evaluated_model: EvaluatedModel<'_>,
     split: Option<DataSplit>,
 ) -> Result<Option<ModelExplanation>, ExecutionError> {
@@ -51,15 +51,17 @@ pub async fn run(
     if let Some(explanation) = driver.enter_phase("explain", "").await? {
         return Ok(Some(explanation));
     }
-    let mut lane = StageLane::single(driver, rows.dataset);
-    let explanation = explain(&mut lane, job, options, evaluated_model, split).await?;
-    driver.record_lane_timings(lane.timings);
+    let mut runner = StageRunner::single(driver, data.dataset);
+    let explanation = explain(&mut runner, job, options, evaluated_model, split).await?;
+    driver.record_runner_timings(runner.timings);
     driver.finish_phase(&explanation).await?;
     Ok(Some(explanation))
 }
 
+/// Samples rows, measures how much permuting each feature worsens the metric, and computes the partial dependence
+/// curves.
 async fn explain(
-    lane: &mut StageLane<'_>,
+    runner: &mut StageRunner<'_>,
     job: &Job,
     options: &ExplanationSpec,
     evaluated_model: EvaluatedModel<'_>,
@@ -67,29 +69,34 @@ async fn explain(
 ) -> Result<ModelExplanation, ExecutionError> {
     let (task, schema) = (evaluated_model.model.task(), &evaluated_model.pipeline.schema);
     let metric = MetricDefinition::parse(task, options.metric.as_ref().unwrap_or(&job.evaluate.metric_names(task)[0]))?;
-    let mut assessment = evaluated_model.assessment_request(split, vec![metric.name.to_owned()], &CustomMetricPlan::default());
-    let row_key_column = Some(assessment.view.add_auxiliary(AuxiliaryColumn::Lot(None)));
+    let mut request = evaluated_model.assessment_request(split, vec![metric.name.to_owned()], &CustomMetricPlan::default());
+    // Add a column with a per-row sampling key, which makes the permutations reproducible.
+    let row_key_column = Some(request.encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(None)));
+    // The sampler's JSON parameters are the data split (`segment`), the seed and the maximum number of rows (`most`).
     let params = json!({"segment": split, "seed": job.seed, "most": (SAMPLE_VALUES / schema.features.len().max(1)).clamp(SAMPLE_ROW_RANGE.0, SAMPLE_ROW_RANGE.1)});
     // The sampled rows supply the permuted values, and are also the background rows for partial dependence.
     let sampled_rows: RowSample =
-        lane.compute(build_fit_request("sample rows", sample::NAME, assessment.view.clone(), params)).await?;
+        runner.compute(build_fit_request("sample rows", sample::NAME, request.encoding.clone(), params)).await?;
     let background = sampled_rows.to_shard(schema);
-    assessment.assessment = AssessmentSpec {
+    request.assessment = AssessmentSpec {
         sampling_key_column: row_key_column,
         seed: job.seed,
         repeats: options.repeats,
         donors: sampled_rows,
-        ..assessment.assessment
+        ..request.assessment
     };
-    let result: AssessmentResult = lane.compute(assessment.into_fit_request()).await?;
+    let result: AssessmentResult = runner.compute(request.into_fit_request()).await?;
 
     // The importance of a feature is the mean worsening of the metric when that feature is permuted.
     let sign = if metric.higher_is_better { 1.0 } else { -1.0 };
     // Adding 0.0 turns a negative zero into a positive one.
-    let loss = |shuffled: &CaseMetrics| Some(sign * (result.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
+    let worsening =
+        |shuffled: &CaseMetrics| Some(sign * (result.models[0].value(metric.name)? - shuffled.value(metric.name)?) + 0.0);
     let summarize = |(feature_index, repeats): (usize, &Vec<CaseMetrics>)| {
-        Some((feature_index, mean_and_deviation(&repeats.iter().map(loss).collect::<Vec<_>>())?))
+        Some((feature_index, mean_and_std_dev(&repeats.iter().map(worsening).collect::<Vec<_>>())?))
     };
+    // Each entry is a feature index with the mean and standard deviation of its importance. The most important feature
+    // comes first.
     let mut importances: Vec<(usize, (f64, f64))> = result.shuffled.iter().enumerate().filter_map(summarize).collect();
     importances.sort_by(|a, b| b.1.0.total_cmp(&a.1.0));
     let importance = importances
@@ -108,6 +115,7 @@ async fn explain(
     let classes = (task == PredictionTask::Multiclass).then(|| schema.classes.clone());
     let (model, outputs, schema) =
         (evaluated_model.model.create_scorer(schema), evaluated_model.model.output_count(schema), schema.clone());
+    // The curves are computed on the coordinator, on a blocking thread.
     let curves = move || {
         curve_features
             .into_iter()

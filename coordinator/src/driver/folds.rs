@@ -9,22 +9,23 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_job::{FOLDS, Job, SplitSpec, TrainSpec, format_time};
-use sheaf_learn::metrics::intervals::mean_and_deviation;
+use sheaf_learn::metrics::intervals::mean_and_std_dev;
 use sheaf_learn::shard::DataSplit;
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_result::{CrossValidation, FoldMetric, JobResult, MetricValues, NullableField};
 
 use super::JobDriver;
 use super::evaluation_requests::EvaluationData;
-use super::held_out::{HoldoutEvaluator, HoldoutResult};
-use super::lane::{MAX_CONCURRENT_LANES, StageLane};
+use super::holdout::{HoldoutEvaluator, HoldoutResult};
+use super::stage_runner::{MAX_CONCURRENT_RUNNERS, StageRunner};
 use crate::stage_timings::StageTimings;
 use crate::validate::task_of;
 
 /// The results of cross-validation. Each list has one element per fold.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct FoldResults {
+    /// The number of held-out rows.
     rows: Vec<u64>,
     /// The number of training rounds or steps.
     iterations: Vec<u32>,
@@ -44,18 +45,19 @@ pub struct FoldResults {
 impl FoldResults {
     /// Collects the results of a job's first `results.len()` folds.
     pub fn from_results(job: &Job, results: Vec<HoldoutResult>) -> Self {
-        let from = (0..results.len() as u32).filter_map(|fold| fold_start_time(job, fold)).collect();
-        let mut out = Self { start_times: from, ..Self::default() };
-        for (fold, HoldoutResult { iterations, metrics: measured, model, .. }) in results.into_iter().enumerate() {
+        let start_times = (0..results.len() as u32).filter_map(|fold| fold_start_time(job, fold)).collect();
+        let mut out = Self { start_times, ..Self::default() };
+        for (fold, HoldoutResult { iterations, metrics: fold_metrics, model, .. }) in results.into_iter().enumerate() {
             out.iterations.push(iterations);
-            out.rows.push(measured.rows);
+            out.rows.push(fold_metrics.rows);
             out.models.extend(model);
-            for (name, value) in measured.metrics {
+            for (name, value) in fold_metrics.metrics {
                 let values = out.metrics.entry(name).or_default();
+                // Pad with `None` for earlier folds that did not report this metric.
                 values.resize(fold, None);
                 values.push(value);
             }
-            for (name, reason) in measured.undefined {
+            for (name, reason) in fold_metrics.undefined {
                 out.undefined.entry(name).or_insert(format!("fold {}: {reason}", fold + 1));
             }
         }
@@ -100,8 +102,11 @@ impl FoldResults {
 
     /// Returns the summary for the job result.
     pub fn summary(&self) -> CrossValidation {
-        let summarize =
-            |values: &Vec<Option<f64>>| FoldMetric { mean: mean(values), std: deviation(values), values: values.clone() };
+        let summarize = |values: &Vec<Option<f64>>| FoldMetric {
+            mean: mean(values),
+            std: standard_deviation(values),
+            values: values.clone(),
+        };
         CrossValidation {
             count: self.rows.len(),
             rows: self.rows.clone(),
@@ -113,11 +118,11 @@ impl FoldResults {
 }
 
 fn mean(values: &[Option<f64>]) -> Option<f64> {
-    mean_and_deviation(values).map(|(mean, _)| mean)
+    mean_and_std_dev(values).map(|(mean, _)| mean)
 }
 
-fn deviation(values: &[Option<f64>]) -> Option<f64> {
-    mean_and_deviation(values).map(|(_, deviation)| deviation)
+fn standard_deviation(values: &[Option<f64>]) -> Option<f64> {
+    mean_and_std_dev(values).map(|(_, deviation)| deviation)
 }
 
 /// Cross-validates the learner, if the job has folds.
@@ -125,16 +130,16 @@ pub async fn cross_validate(
     driver: &mut JobDriver,
     job: &Job,
     train: &TrainSpec,
-    rows: &EvaluationData<'_>,
+    data: &EvaluationData<'_>,
     pipeline: &FeaturePipeline,
 ) -> Result<Option<FoldResults>, ExecutionError> {
     let Some(folds) = job.folds() else { return Ok(None) };
     if let Some(folds) = driver.enter_phase("cross-validate", &format!("{folds} folds")).await? {
         return Ok(Some(folds));
     }
-    let evaluations: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, rows, pipeline, fold)).collect();
+    let evaluations: Vec<_> = (0..folds).map(|fold| evaluate_fold(driver, job, train, data, pipeline, fold)).collect();
     let results: Vec<(HoldoutResult, StageTimings)> =
-        futures::stream::iter(evaluations).buffered(MAX_CONCURRENT_LANES).try_collect().await?;
+        futures::stream::iter(evaluations).buffered(MAX_CONCURRENT_RUNNERS).try_collect().await?;
     let mut timings = StageTimings::default();
     let mut warnings: BTreeMap<&String, usize> = BTreeMap::new();
     for (result, fold_timings) in &results {
@@ -144,7 +149,7 @@ pub async fn cross_validate(
     for (warning, count) in warnings {
         driver.warn(format!("in {count} of {folds} folds: {warning}"));
     }
-    driver.record_lane_timings(timings);
+    driver.record_runner_timings(timings);
     let folds = FoldResults::from_results(job, results.into_iter().map(|(result, _)| result).collect());
     driver.finish_phase(&folds).await?;
     Ok(Some(folds))
@@ -156,26 +161,28 @@ fn fold_start_time(job: &Job, fold: u32) -> Option<String> {
     Some(format_time(split.round_up(split.backtest_fold(fold)?.bounds?.validation[0])))
 }
 
+/// Fits the features and the model without one fold, evaluates the model on that fold, and reports the first metrics to
+/// watchers.
 async fn evaluate_fold(
     driver: &JobDriver,
     job: &Job,
     train: &TrainSpec,
-    rows: &EvaluationData<'_>,
+    data: &EvaluationData<'_>,
     pipeline: &FeaturePipeline,
     fold: u32,
 ) -> Result<(HoldoutResult, StageTimings), ExecutionError> {
-    let (fold_count, held_out) = (job.folds().unwrap_or_default(), HoldoutEvaluator::new(job, fold));
-    let mut lane = StageLane::new(driver, rows.dataset, driver.stage + fold, fold_count);
+    let (fold_count, evaluator) = (job.folds().unwrap_or_default(), HoldoutEvaluator::new(job, fold));
+    let mut runner = StageRunner::new(driver, data.dataset, driver.next_stage_number + fold, fold_count);
     let (name, metrics) = (format!("fold {} of {fold_count}", fold + 1), job.evaluate.metric_names(task_of(train)));
     let pipeline =
-        held_out.fit_features(&mut lane, rows, pipeline.target.as_ref()).await.map_err(|error| error.context(&name))?;
-    let result = held_out.train_and_evaluate(&mut lane, rows, &pipeline, std::slice::from_ref(train), &metrics).await;
+        evaluator.fit_features(&mut runner, data, pipeline.target.as_ref()).await.map_err(|error| error.context(&name))?;
+    let result = evaluator.train_and_evaluate(&mut runner, data, &pipeline, std::slice::from_ref(train), &metrics).await;
     let result = result.map_err(|error| error.context(&name))?.swap_remove(0);
-    let value = |name: &String| Some(format!("{name} {:.5}", result.metrics.value(name)?));
-    let values: Vec<String> = metrics.iter().filter_map(value).take(3).collect();
+    let format_metric = |name: &String| Some(format!("{name} {:.5}", result.metrics.value(name)?));
+    let values: Vec<String> = metrics.iter().filter_map(format_metric).take(3).collect();
     let start_suffix = fold_start_time(job, fold).map(|start_suffix| format!(", from {start_suffix}")).unwrap_or_default();
-    driver.emit(Watch::Note(v1::Note { text: format!("{name}{start_suffix}: {}", values.join(", ")) }));
-    Ok((result, lane.timings))
+    driver.emit(WatchEvent::Note(v1::Note { text: format!("{name}{start_suffix}: {}", values.join(", ")) }));
+    Ok((result, runner.timings))
 }
 
 /// Adds the cross-validation results to the job result.
@@ -200,11 +207,11 @@ mod tests {
     use super::*;
 
     fn fold_result(iterations: u32, auc: Option<f64>) -> HoldoutResult {
-        let mut tested = HoldoutResult { iterations, ..HoldoutResult::default() };
-        tested.metrics.rows = 10;
-        tested.metrics.metrics.insert("auc".to_owned(), auc);
-        tested.metrics.undefined.extend(auc.is_none().then(|| ("auc".to_owned(), "no positive rows".to_owned())));
-        tested
+        let mut result = HoldoutResult { iterations, ..HoldoutResult::default() };
+        result.metrics.rows = 10;
+        result.metrics.metrics.insert("auc".to_owned(), auc);
+        result.metrics.undefined.extend(auc.is_none().then(|| ("auc".to_owned(), "no positive rows".to_owned())));
+        result
     }
 
     #[test]

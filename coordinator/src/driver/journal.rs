@@ -1,13 +1,13 @@
-//! Phase journal for crash recovery.
+//! The phase journal, from which a job's driver resumes after a coordinator restart.
 //!
-//! Each finished phase stores its result, warnings and timings, so that a resumed job reports the same result as an
-//! uninterrupted one.
+//! Each finished phase stores its result, warnings and timings as a document in the store, and the Raft log records the
+//! document's hash. A resumed job therefore reports the same result as an uninterrupted one.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_cluster::durable::PhaseRecord;
 use sheaf_cluster::id::Millis;
+use sheaf_cluster::replicated_state::PhaseRecord;
 
 use crate::stage_timings::StageTimings;
 
@@ -18,7 +18,7 @@ pub struct JournaledPhase<T> {
     pub value: T,
     /// The warnings that the phase produced.
     pub warnings: Vec<String>,
-    /// The timings of its stages.
+    /// The timings of its stages, each with the name of the phase. The stored key is kept for compatibility.
     #[serde(rename = "accounts")]
     pub timings: Vec<(String, StageTimings)>,
     /// The duration of the phase.

@@ -23,6 +23,7 @@ const MIN_HELD_OUT_ROWS: u64 = 200;
 /// Returns a warning for the first id column whose entities a random split would divide between training and test.
 pub fn check_group_leakage(job: &Job, columns: &[ColumnProfile]) -> Option<String> {
     let ColumnRoles { target, group, query, categorical, .. } = &job.columns;
+    // Only a random split without a group or query column can separate the rows of an entity.
     if !matches!(job.split, Some(SplitSpec::Random { .. })) || group.is_some() || query.is_some() {
         return None;
     }

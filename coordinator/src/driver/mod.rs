@@ -1,6 +1,7 @@
 //! Job drivers: one asynchronous task per running job, which takes the job through its phases.
 //!
-//! The result of each phase is journaled, so that a new leader resumes after the last finished phase.
+//! A phase, such as prepare, train or evaluate, runs one or more stages on the workers. The result of each phase is
+//! journaled in the Raft log, so that a new leader (a restarted coordinator) resumes after the last finished phase.
 
 mod calibration;
 pub mod checkpoint;
@@ -10,9 +11,8 @@ mod evaluation_requests;
 mod existing_model;
 mod explain;
 mod folds;
-mod held_out;
+mod holdout;
 mod journal;
-mod lane;
 mod leakage;
 mod model_analysis;
 mod monitor;
@@ -22,6 +22,7 @@ mod profile;
 mod promote;
 mod run;
 mod split;
+mod stage_runner;
 mod thresholds;
 pub mod timing_report;
 mod tune;
@@ -40,10 +41,10 @@ use futures::FutureExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::durable::{CheckpointRecord, ClusterLogEntry};
 use sheaf_cluster::id::{JobId, StageId};
+use sheaf_cluster::replicated_state::{CheckpointRecord, ClusterLogEntry};
 use sheaf_cluster::stage::StagePlan;
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::error::ExecutionError;
 use sheaf_records::gc_roots::{RUNNING_FILE, RunningMarker};
 use sheaf_records::job_request::{JobRequest, ModelId};
@@ -96,15 +97,16 @@ pub async fn supervise(context: CoordinatorContext, mut commands: mpsc::Unbounde
     }
 }
 
+/// Runs a job until it finishes, panics or is stopped. Then discards any uncommitted output and records the outcome.
 async fn drive_job(context: CoordinatorContext, job: JobId, stop_receiver: oneshot::Receiver<DriverStopReason>) {
-    let staged = StagedOutput::default();
+    let staged_output = StagedOutput::default();
     let result = tokio::select! {
-        result = AssertUnwindSafe(JobDriver::run(context.clone(), job.clone(), staged.clone())).catch_unwind() => {
+        result = AssertUnwindSafe(JobDriver::run(context.clone(), job.clone(), staged_output.clone())).catch_unwind() => {
             result.unwrap_or_else(|_| Err(ExecutionError::internal("the job's driver panicked"))).map_err(DriverStopReason::Fail)
         }
         Ok(reason) = stop_receiver => Err(reason),
     };
-    staged.discard().await;
+    staged_output.discard().await;
     completion::complete_job(&context, &job, result).await;
 }
 
@@ -133,6 +135,7 @@ enum DatasetRole {
 struct JobDriver {
     context: CoordinatorContext,
     job: JobId,
+    /// The value of `now()` in this job, in nanoseconds since the Unix epoch.
     now_ns: i64,
     /// The fingerprint of the data that the request was validated against.
     data_fingerprint: String,
@@ -149,17 +152,17 @@ struct JobDriver {
     /// The latest checkpoints written by a previous leader, by stage number.
     checkpoints: BTreeMap<u32, CheckpointRecord>,
     /// The number of the current phase.
-    phase: u32,
+    phase_number: u32,
     /// The number of the next stage.
-    stage: u32,
+    next_stage_number: u32,
     open_phase: Option<OpenPhase>,
     /// The duration of each finished phase, in seconds.
     phase_seconds: Vec<(String, f64)>,
     /// The stage timings, each with the name of its phase.
     timings: Vec<(String, StageTimings)>,
     warnings: Vec<String>,
-    /// The output that workers are writing.
-    staged: StagedOutput,
+    /// The output that workers are writing and that has not been committed yet.
+    staged_output: StagedOutput,
     spec_writer: StageSpecWriter,
 }
 
@@ -181,6 +184,7 @@ impl OpenPhase {
 }
 
 impl JobDriver {
+    /// Loads the job from the log, marks it as running, and runs the phases for its kind of request.
     async fn run(context: CoordinatorContext, job: JobId, staged: StagedOutput) -> Result<DriverOutput, ExecutionError> {
         let job_id = job.clone();
         let record = context.read(move |jobs| jobs.0.jobs.get(&job_id).cloned()).await?;
@@ -203,13 +207,13 @@ impl JobDriver {
             dataset_role: DatasetRole::Job,
             journal: PhaseJournal::new(record.phases),
             checkpoints: record.checkpoints,
-            phase: 0,
-            stage: 0,
+            phase_number: 0,
+            next_stage_number: 0,
             open_phase: None,
             phase_seconds: Vec::new(),
             timings: Vec::new(),
             warnings: Vec::new(),
-            staged,
+            staged_output: staged,
             spec_writer: StageSpecWriter::default(),
         };
         if record.started.is_some() {
@@ -235,7 +239,7 @@ impl JobDriver {
     }
 
     /// Sends an event to the job's feed.
-    fn emit(&self, event: Watch) {
+    fn emit(&self, event: WatchEvent) {
         self.context.feeds.for_job(&self.job).send(event);
     }
 
@@ -246,14 +250,14 @@ impl JobDriver {
             "warn" => warn!(job = %self.job, phase, step, "{text}"),
             _ => info!(job = %self.job, phase, step, "{text}"),
         }
-        self.emit(Watch::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
+        self.emit(WatchEvent::Log(v1::LogLine { level: level.to_owned(), phase, step, text, ..Default::default() }));
     }
 
     /// Adds a warning to the result and sends it to watchers. Duplicates are ignored.
     fn warn(&mut self, text: impl Into<String>) {
         let text = text.into();
         if !self.warnings.contains(&text) {
-            self.emit(Watch::Note(v1::Note { text: format!("warning: {text}") }));
+            self.emit(WatchEvent::Note(v1::Note { text: format!("warning: {text}") }));
             self.warnings.push(text);
         }
     }
@@ -268,22 +272,29 @@ impl JobDriver {
             DatasetRole::Check(_) => &format!("{phase} for checks"),
             _ => phase,
         };
-        let elapsed_before_s = self.journal.entered_at(self.phase).map_or(0.0, |entered| now().since(entered).0 as f64 / 1e3);
+        let elapsed_before_s =
+            self.journal.entered_at(self.phase_number).map_or(0.0, |entered| now().since(entered).0 as f64 / 1e3);
         let (name, started_at) = (phase.to_owned(), Instant::now());
-        let (warnings, timings) = (self.warnings.len(), self.timings.len());
-        self.open_phase = Some(OpenPhase { name, started_at, elapsed_before_s, first_warning: warnings, first_timing: timings });
+        let (first_warning, timings) = (self.warnings.len(), self.timings.len());
+        self.open_phase = Some(OpenPhase { name, started_at, elapsed_before_s, first_warning, first_timing: timings });
         tracing::Span::current().record("phase", phase);
         info!(detail, "phase started");
-        self.emit(Watch::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
-        if let Some(document) = self.journal.document(self.phase) {
-            let JournaledPhase { value, warnings, timings, seconds } = self.context.documents.get(document).await?;
-            warnings.into_iter().for_each(|warning: String| self.warn(warning));
+        self.emit(WatchEvent::PhaseStarted(v1::PhaseStarted { phase: phase.to_owned(), detail: detail.to_owned() }));
+        if let Some(document) = self.journal.document(self.phase_number) {
+            let JournaledPhase { value, warnings: first_warning, timings, seconds } =
+                self.context.documents.get(document).await?;
+            // Restore the warnings and timings that the phase produced when it ran.
+            first_warning.into_iter().for_each(|warning: String| self.warn(warning));
             self.timings.extend(timings);
             self.leave_phase(seconds);
             return Ok(Some(value));
         }
-        let entry =
-            ClusterLogEntry::PhaseEntered { job: self.job.clone(), phase: phase.to_owned(), number: self.phase, now: now() };
+        let entry = ClusterLogEntry::PhaseEntered {
+            job: self.job.clone(),
+            phase: phase.to_owned(),
+            number: self.phase_number,
+            now: now(),
+        };
         self.context.propose(entry).await?;
         Ok(None)
     }
@@ -295,20 +306,21 @@ impl JobDriver {
         let seconds = open.seconds();
         let (warnings, timings) = (self.warnings[open.first_warning..].to_vec(), self.timings[open.first_timing..].to_vec());
         let document = self.context.documents.put(&JournaledPhase { value, warnings, timings, seconds }).await?;
-        let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase, document, now: now() };
+        let entry = ClusterLogEntry::PhaseFinished { job: self.job.clone(), number: self.phase_number, document, now: now() };
         self.context.propose(entry).await?;
-        crash::point("after-journal");
+        crash::crash_point("after-journal");
         self.leave_phase(seconds);
         Ok(())
     }
 
+    /// Closes the current phase, reports its duration, and advances to the next phase number.
     fn leave_phase(&mut self, seconds: f64) {
-        self.phase += 1;
+        self.phase_number += 1;
         // Each phase has its own range of stage numbers, so that a resumed job assigns the same numbers.
-        self.stage = self.phase * STAGES_PER_PHASE;
+        self.next_stage_number = self.phase_number * STAGES_PER_PHASE;
         if let Some(open) = self.open_phase.take() {
             info!(seconds, "phase finished");
-            self.emit(Watch::PhaseFinished(v1::PhaseFinished { phase: open.name.clone(), seconds }));
+            self.emit(WatchEvent::PhaseFinished(v1::PhaseFinished { phase: open.name.clone(), seconds }));
             self.phase_seconds.push((open.name, seconds));
         }
     }
@@ -343,9 +355,9 @@ impl JobDriver {
         spec: StageSpecification,
         use_checkpoints: bool,
     ) -> Result<FinishedStage, ExecutionError> {
-        let number = self.stage;
-        self.stage += 1;
-        let finished_stage = self.run_stage(number, plan, spec, use_checkpoints, false).await?;
+        let number = self.next_stage_number;
+        self.next_stage_number += 1;
+        let finished_stage = self.run_stage(number, plan, spec, use_checkpoints, /* is_concurrent */ false).await?;
         self.timings.push((self.phase_name(), finished_stage.timings.clone()));
         Ok(finished_stage)
     }
@@ -367,11 +379,11 @@ impl JobDriver {
         let phase = self.phase_name();
         let stage = StageId { job: self.job.clone(), number };
         let (resume, record) = if use_checkpoints { self.load_checkpoint(&stage).await } else { Default::default() };
-        let schedule = use_checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_every)));
+        let schedule = use_checkpoints.then(|| Arc::new(CheckpointSchedule::new(self.context.checkpoint_interval)));
         let checkpoint_writer = CheckpointWriter::new(self.context.clone(), stage.clone(), schedule.clone(), record.as_ref());
         let (step, reports) = (resume.step, resume.reports.clone());
         let (position, position_receiver) = watch::channel(StagePosition { step, reports, snapshot: None });
-        let document = self.spec_writer.put(&self.context.documents, &spec).await?;
+        let spec_hash = self.spec_writer.put(&self.context.documents, &spec).await?;
         let (reply, stage_result) = oneshot::channel();
         let aggregator = StageAggregator::start(
             stage.clone(),
@@ -388,7 +400,7 @@ impl JobDriver {
             phase: phase.clone(),
             is_concurrent,
             plan: plan.with_phase(&phase),
-            spec_hash: document,
+            spec_hash,
             spec: Arc::new(spec),
             aggregator,
             position,
@@ -396,6 +408,7 @@ impl JobDriver {
         };
         self.context.events.send(LoopInput::OpenStage(Box::new(launch)));
         let _guard = CloseOnDrop { context: self.context.clone(), stage: stage.clone() };
+        // Wait for the stage's result while writing its checkpoints. The writer returns only on failure.
         tokio::select! {
             stage_result = stage_result => match stage_result {
                 Ok(stage_result) => stage_result,

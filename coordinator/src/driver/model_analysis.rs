@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sheaf_dataflow::view::{AuxiliaryColumn, EncodingSpec};
+use sheaf_dataflow::encoding::{AuxiliaryColumn, EncodingSpec};
 use sheaf_job::{Job, JobError, MetricThreshold};
 use sheaf_learn::metrics::MetricsOutput;
-use sheaf_learn::metrics::assess::{AssessmentResult, CaseMetrics, SliceValues};
 use sheaf_learn::metrics::fairness::{FairnessGroups, GroupMetrics, REQUIRED_GROUP_METRICS};
 use sheaf_learn::metrics::intervals::{MetricDifference, percentile_interval};
+use sheaf_learn::metrics::model_assessment::{AssessmentResult, CaseMetrics, SliceValues};
 use sheaf_learn::shard::DataSplit;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::ModelId;
@@ -17,13 +17,15 @@ use sheaf_records::job_result::{BaselineComparison, ConfidenceIntervals, JobResu
 
 use super::JobDriver;
 use super::evaluation_requests::{EvaluatedModel, EvaluationData};
-use super::lane::StageLane;
+use super::stage_runner::StageRunner;
 use crate::validate::baseline;
 
 /// The metrics of each slice, with the column values that define the slice.
 pub type SlicedMetrics = Vec<(SliceValues, CaseMetrics)>;
 
 /// The metrics of a model on one data split.
+///
+/// This type and those that contain it are journaled as JSON, so renamed fields keep their original keys.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SplitAnalysis {
     /// The metrics over all rows of the split.
@@ -53,13 +55,14 @@ pub struct ModelAnalysis {
     /// Whether the favorable class of the fairness analysis is the positive class.
     #[serde(rename = "favours_positive")]
     favors_positive: bool,
+    /// The bootstrap confidence intervals on the last evaluated split, if the job requests them.
     intervals: Option<ConfidenceIntervals>,
 }
 
 /// Returns whether the job's favorable class is the positive class. Fails if it is not one of `classes`.
 pub fn is_favorable_class_positive(job: &Job, classes: &[String]) -> Result<bool, JobError> {
     let Some(fairness) = &job.evaluate.fairness else { return Ok(true) };
-    sheaf_score::watcher::is_positive("evaluate.fairness.favorable", &fairness.favorable, classes)
+    sheaf_score::drift_monitor::is_positive_class("evaluate.fairness.favorable", &fairness.favorable, classes)
 }
 
 /// Returns the last evaluated split in the order train, validation, test. It best indicates performance on new data.
@@ -71,7 +74,7 @@ pub fn last_evaluated_split(metrics: &MetricsOutput) -> Option<DataSplit> {
 pub async fn run(
     driver: &mut JobDriver,
     job: &Job,
-    rows: &EvaluationData<'_>,
+    data: &EvaluationData<'_>,
     evaluated_model: EvaluatedModel<'_>,
     metrics: &mut MetricsOutput,
 ) -> Result<ModelAnalysis, ExecutionError> {
@@ -81,9 +84,10 @@ pub async fn run(
     let analysis = match driver.enter_phase::<ModelAnalysis>("assess", "").await? {
         Some(analysis) => analysis,
         None => {
-            let mut analyzer = ModelAnalyzer { lane: StageLane::single(driver, rows.dataset), job, rows, last_split };
+            let mut analyzer = ModelAnalyzer { runner: StageRunner::single(driver, data.dataset), job, data, last_split };
             let analysis = analyzer.analyze(evaluated_model, metrics).await?;
-            driver.record_lane_timings(analyzer.lane.timings);
+            driver.record_runner_timings(analyzer.runner.timings);
+            // Warn about each baseline that a threshold refers to but that was not found.
             for name in job
                 .evaluate
                 .metric_thresholds
@@ -94,17 +98,17 @@ pub async fn run(
             {
                 driver.warn(format!(
                     "baseline model {} does not exist yet; skipping the comparison with it",
-                    baseline::reference(job, name)
+                    baseline::qualified_reference(job, name)
                 ));
             }
             driver.finish_phase(&analysis).await?;
             analysis
         }
     };
-    for (split, SplitAnalysis { overall: all, .. }) in &analysis.splits {
+    for (split, SplitAnalysis { overall: overall_metrics, .. }) in &analysis.splits {
         for name in job.evaluate.custom_metrics.keys() {
-            metrics.splits.entry(split.clone()).or_default().insert(name.clone(), all.value(name));
-            if let Some(reason) = all.undefined.get(name) {
+            metrics.splits.entry(split.clone()).or_default().insert(name.clone(), overall_metrics.value(name));
+            if let Some(reason) = overall_metrics.undefined.get(name) {
                 metrics.undefined.entry(split.clone()).or_default().insert(name.clone(), reason.clone());
             }
         }
@@ -112,14 +116,18 @@ pub async fn run(
     Ok(analysis)
 }
 
+/// Runs the stages of the analysis for a job's model and its baselines.
 struct ModelAnalyzer<'a> {
-    lane: StageLane<'a>,
+    runner: StageRunner<'a>,
     job: &'a Job,
-    rows: &'a EvaluationData<'a>,
+    data: &'a EvaluationData<'a>,
+    /// The split on which confidence intervals and baseline differences are computed; see [`last_evaluated_split`].
     last_split: DataSplit,
 }
 
 impl ModelAnalyzer<'_> {
+    /// Evaluates the model on each split that needs it, computes the confidence intervals, and compares the model with
+    /// each baseline.
     async fn analyze(
         &mut self,
         evaluated_model: EvaluatedModel<'_>,
@@ -150,17 +158,18 @@ impl ModelAnalyzer<'_> {
         }
         splits.retain(|split| self.needs_full_analysis(*split));
         for name in evaluate.baselines() {
-            let context = &self.lane.driver.context;
-            let Some((model, artifact)) = baseline::find(&context.registry, &context.documents, self.job, name).await? else {
+            let context = &self.runner.driver.context;
+            let Some((model, artifact)) = baseline::load_baseline(&context.registry, &context.documents, self.job, name).await?
+            else {
                 continue;
             };
             baseline::check_same_classes(&model, &artifact.pipeline.schema.classes, &evaluated_model.pipeline.schema.classes)?;
-            let view = &EncodingSpec {
-                target: evaluated_model.view.target.clone(),
+            let encoding = &EncodingSpec {
+                target: evaluated_model.encoding.target.clone(),
                 ..EncodingSpec::features(self.job, &artifact.pipeline)
             };
             let baseline_result = self
-                .evaluate_splits(EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model }, &splits)
+                .evaluate_splits(EvaluatedModel { encoding, pipeline: &artifact.pipeline, model: &artifact.model }, &splits)
                 .await;
             let (splits, baseline_bootstrap) = baseline_result.map_err(|error| error.context(model.pinned_reference()))?;
             let paired_difference = |name: &String| {
@@ -185,8 +194,9 @@ impl ModelAnalyzer<'_> {
     /// Returns whether a split needs more than custom metrics: it is the last split, or a threshold on it uses slices
     /// or a baseline.
     fn needs_full_analysis(&self, split: DataSplit) -> bool {
-        let mut limits = self.job.evaluate.metric_thresholds.iter().filter(|limit| limit.split == split.name());
-        split == self.last_split || limits.any(|limit| !limit.slice.is_empty() || limit.baselines().next().is_some())
+        let mut thresholds = self.job.evaluate.metric_thresholds.iter().filter(|threshold| threshold.split == split.name());
+        split == self.last_split
+            || thresholds.any(|threshold| !threshold.slice.is_empty() || threshold.baselines().next().is_some())
     }
 
     /// Evaluates a model on the given splits. Also returns the assessment of the last one, which holds the bootstrap
@@ -203,21 +213,23 @@ impl ModelAnalyzer<'_> {
         );
         let (mut by_split, mut last_result) = (BTreeMap::new(), AssessmentResult::default());
         for split in splits {
+            // Without a full analysis, only the custom metrics are computed.
             let (names, slicings) =
                 if self.needs_full_analysis(*split) { (names.clone(), evaluate.slice_columns()) } else { Default::default() };
-            let mut request = evaluated_model.assessment_request(*split, names, &self.rows.custom_metrics);
+            let mut request = evaluated_model.assessment_request(*split, names, &self.data.custom_metrics);
             for slicing in &slicings {
                 request.assessment.slices.push(
-                    slicing.iter().map(|column| request.view.add_auxiliary(AuxiliaryColumn::Text(column.clone()))).collect(),
+                    slicing.iter().map(|column| request.encoding.add_auxiliary(AuxiliaryColumn::Text(column.clone()))).collect(),
                 );
             }
             if let Some(confidence) = evaluate.confidence.filter(|_| *split == self.last_split) {
                 // Rows of the same query or group are correlated, so the bootstrap resamples them together.
-                request.assessment.sampling_key_column =
-                    Some(request.view.add_auxiliary(AuxiliaryColumn::Lot(columns.query.clone().or(columns.group.clone()))));
+                request.assessment.sampling_key_column = Some(
+                    request.encoding.add_auxiliary(AuxiliaryColumn::SamplingKey(columns.query.clone().or(columns.group.clone()))),
+                );
                 (request.assessment.seed, request.assessment.replicates) = (*seed, confidence.replicates);
             }
-            last_result = self.lane.compute(request.into_fit_request()).await?;
+            last_result = self.runner.compute(request.into_fit_request()).await?;
             let slices = slicings.iter().map(|columns| columns.join(",")).zip(last_result.slices.drain(..)).collect();
             by_split.insert(split.name().to_owned(), SplitAnalysis { overall: last_result.models.swap_remove(0), slices });
         }
@@ -256,11 +268,11 @@ impl ModelAnalysis {
             }
         }
         result.intervals.clone_from(&self.intervals);
-        for (name, BaselineAnalysis { model, splits: segments, differences }) in &self.baselines {
+        for (name, BaselineAnalysis { model, splits: baseline_splits, differences }) in &self.baselines {
             let comparison = BaselineComparison {
                 model: model.pinned_reference(),
                 sha256: model.sha256.clone(),
-                metrics: segments
+                metrics: baseline_splits
                     .iter()
                     .map(|(split, split_analysis)| (split.clone(), split_analysis.overall.metrics.clone()))
                     .collect(),

@@ -11,11 +11,11 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::ExistingModelJob;
 use sheaf_records::job_result::{JobResult, LimitResult, MetricValues, ResultState};
 use sheaf_records::observation::{LABELED_SUBJECT, MonitoringObservation, ThresholdCheck};
-use sheaf_score::watcher::{self, DriftMonitor};
+use sheaf_score::drift_monitor::{self, DriftMonitor};
 
 use super::run::{self, JobReportBuilder};
 use super::{DatasetRole, DriverOutput, JobDriver, evaluation_requests, phases, thresholds, write_output};
-use crate::evaluation_view::evaluation_view;
+use crate::evaluation_view::evaluation_encoding;
 use crate::validate::monitor::{labeled_job, open_monitor};
 
 /// Runs the phases of a monitoring job that follow its checks.
@@ -26,18 +26,18 @@ pub async fn run(
     (planned, dataset): (&DatasetPlan, &Dataset),
     mut report: JobReportBuilder,
 ) -> Result<DriverOutput, ExecutionError> {
-    let (drift_monitor, rows) = open_monitor(&driver.context.registry, existing, artifact, planned).await?;
-    let mut observation = observe(driver, &drift_monitor, (dataset, rows), None, "monitor").await?;
+    let (drift_monitor, output_rows) = open_monitor(&driver.context.registry, existing, artifact, planned).await?;
+    let mut observation = observe(driver, &drift_monitor, (dataset, output_rows), None, "monitor").await?;
     let job = labeled_job(existing, artifact, planned)?;
     let skip_reason = match &job {
         Some(job) => evaluate_labeled_rows(driver, job, artifact, drift_monitor.spec.effective_min_rows(), &mut report).await?,
         None => Some("the rows have no labels; pass a table of labels with `--labels`".to_owned()),
     };
     observation.notes.extend(skip_reason.map(|reason| format!("quality is not measured: {reason}")));
-    let limits = std::mem::take(&mut report.threshold_results);
-    let mut result = report.result(driver, job.as_ref().unwrap_or(&existing.job), ResultState::Succeeded);
-    add_labeled_metrics(&mut observation, &result, &limits);
-    let violation = watcher::report_observation(&driver.context.registry, Some(observation), &mut result).await?;
+    let threshold_results = std::mem::take(&mut report.threshold_results);
+    let mut result = report.build_result(driver, job.as_ref().unwrap_or(&existing.job), ResultState::Succeeded);
+    add_labeled_metrics(&mut observation, &result, &threshold_results);
+    let violation = drift_monitor::report_observation(&driver.context.registry, Some(observation), &mut result).await?;
     Ok(DriverOutput { result, violation })
 }
 
@@ -45,7 +45,7 @@ pub async fn run(
 pub async fn observe(
     driver: &mut JobDriver,
     drift_monitor: &DriftMonitor,
-    (dataset, rows): (&Dataset, OutputRows),
+    (dataset, output_rows): (&Dataset, OutputRows),
     counts: Option<DriftCounts>,
     source: &str,
 ) -> Result<MonitoringObservation, ExecutionError> {
@@ -54,7 +54,7 @@ pub async fn observe(
     }
     let counts = match counts {
         Some(counts) => counts,
-        None => write_output::collect_monitoring_counts(driver, dataset, rows).await?,
+        None => write_output::collect_monitoring_counts(driver, dataset, output_rows).await?,
     };
     let observation = drift_monitor.observe(&counts, &driver.job.0, source, driver.now_ns);
     driver.finish_phase(&observation).await?;
@@ -76,8 +76,8 @@ async fn evaluate_labeled_rows(
     if dataset.rows() < min_rows {
         return Ok(Some(format!("only {} rows have labels, but `min_rows` is {min_rows}", dataset.rows())));
     }
-    let rows = evaluation_requests::EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
-    run::evaluate(driver, job, &rows, &evaluation_view(job, artifact, true), artifact, report).await?;
+    let data = evaluation_requests::EvaluationData::new(job, artifact.model.task(), &planned, &dataset)?;
+    run::evaluate(driver, job, &data, &evaluation_encoding(job, artifact, /* with_labels */ true), artifact, report).await?;
     thresholds::check_thresholds(job, report);
     Ok(None)
 }
@@ -85,14 +85,16 @@ async fn evaluate_labeled_rows(
 /// Adds the metrics, slices, fairness metrics and threshold outcomes of a result to an observation.
 ///
 /// An undefined metric produces a note rather than an alert: for example, a day without any fraud has no AUC.
-fn add_labeled_metrics(observation: &mut MonitoringObservation, result: &JobResult, limits: &[LimitResult]) {
+fn add_labeled_metrics(observation: &mut MonitoringObservation, result: &JobResult, threshold_results: &[LimitResult]) {
     let finite = |value: Option<f64>| value.filter(|value| value.is_finite());
+    // An observation's `figures` map each subject (all labeled rows, a column or a slice) to its metrics.
     let mut add = |subject: &str, values_by_metric: &MetricValues| {
         for (name, value) in values_by_metric.iter().filter_map(|(name, value)| Some((name, finite(*value)?))) {
             // A value that was computed over all rows takes precedence.
             observation.figures.entry(subject.to_owned()).or_default().entry(name.clone()).or_insert(value);
         }
     };
+    // The labeled rows are evaluated as the `test` split.
     if let Some(metrics) = result.split_metrics("test") {
         add(LABELED_SUBJECT, metrics);
     }
@@ -104,7 +106,7 @@ fn add_labeled_metrics(observation: &mut MonitoringObservation, result: &JobResu
             add(&format!("{column}={}", values.join(",")), &slice.metrics);
         }
     }
-    for limit in limits {
+    for limit in threshold_results {
         let name = limit.name.trim_start_matches("test.").to_owned();
         match [limit.value, limit.min, limit.max].map(finite) {
             [None, ..] => observation.notes.push(format!("{name} was not checked: it is undefined on the labeled rows")),

@@ -1,5 +1,8 @@
-//! Phases and stages shared by training and prediction: planning, counting, materializing, and running algorithms over
-//! encoded views.
+//! Phases and stages shared by training and prediction: planning the input, preparing its rows as shards, and running
+//! distributed algorithms over them.
+//!
+//! Shards are fixed ranges of the prepared rows, and are the same on every cluster. They either point into the source
+//! files or are materialized, that is, written to the job's directory in the store.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +13,7 @@ use sheaf_dataflow::pipeline::FitRequest;
 use sheaf_dataflow::plan::{DatasetPlan, MATERIALIZED_SPLIT_WARNING, RequiredPass};
 use sheaf_dataflow::query::QueryProgress;
 use sheaf_job::Job;
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_query::{PrepareQueryOptions, StageState};
 use sheaf_records::documents::join;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
@@ -21,7 +24,7 @@ use crate::event_loop::FinishedStage;
 use crate::query_registry::{QueryEndState, QueryOwner};
 use crate::stage_aggregator::StageOutput;
 
-/// Returns the job's plan. If its tables had to be listed again, they must be what they were when it was accepted.
+/// Returns the job's plan, and fails if the input tables have changed since the job was accepted.
 pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<DatasetPlan, ExecutionError> {
     let journaled: Option<String> = driver.enter_phase("plan", "").await?;
     let planned = Box::pin(driver.context.plans.take_or_plan(job, &driver.context.stores, driver.now_ns)).await?;
@@ -39,27 +42,29 @@ pub async fn plan_and_verify(driver: &mut JobDriver, job: &Job) -> Result<Datase
     Ok(planned)
 }
 
-/// Prepares the planned rows as canonical shards, and fails if there are no rows.
+/// Prepares the planned rows as shards, and fails if there are no rows.
 pub async fn prepare(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -> Result<Dataset, ExecutionError> {
     let dataset = prepare_allowing_empty(driver, job, planned).await?;
     dataset.check_rows()?;
     Ok(dataset)
 }
 
-/// Prepares the planned rows as canonical shards, counting filtered rows or materializing them as the plan requires.
+/// Prepares the planned rows as shards, counting filtered rows or materializing them as the plan requires.
 pub async fn prepare_allowing_empty(driver: &mut JobDriver, job: &Job, planned: &DatasetPlan) -> Result<Dataset, ExecutionError> {
     if let Some(dataset) = driver.enter_phase::<Dataset>("prepare", "").await? {
         return Ok(dataset);
     }
     let source = planned.dataset.clone();
     let dataset = match planned.required_pass {
-        RequiredPass::Nothing => source,
+        RequiredPass::NotNeeded => source,
         RequiredPass::Materialize => materialize(driver, source).await?,
         RequiredPass::Query => run_prepare_query(driver, planned, None).await?,
         RequiredPass::Count => {
-            let plan = StagePlan::tasks(source.units());
-            let finished_stage =
-                driver.run_next_stage(plan, StageSpecification::Count { dataset: source.clone() }, false).await?;
+            // Count the rows that pass the filter, with one task per row group.
+            let plan = StagePlan::tasks(source.unit_count());
+            let finished_stage = driver
+                .run_next_stage(plan, StageSpecification::Count { dataset: source.clone() }, /* use_checkpoints */ false)
+                .await?;
             let counts: Vec<u64> = task_outputs(&finished_stage)?;
             match source.with_counts(counts) {
                 CountOutcome::Ready(dataset) => dataset,
@@ -96,10 +101,16 @@ async fn materialize_filtered(
     Ok(written)
 }
 
+/// Writes the dataset's rows as shards in a single task.
 async fn materialize(driver: &mut JobDriver, dataset: Dataset) -> Result<Dataset, ExecutionError> {
     let output_dir = join(&driver.context.store_root, &driver.prepared_directory());
-    let finished_stage =
-        driver.run_next_stage(StagePlan::one_task(), StageSpecification::Materialise { dataset, output_dir }, false).await?;
+    let finished_stage = driver
+        .run_next_stage(
+            StagePlan::one_task(),
+            StageSpecification::Materialize { dataset, output_dir },
+            /* use_checkpoints */ false,
+        )
+        .await?;
     let mut datasets: Vec<Dataset> = task_outputs(&finished_stage)?;
     datasets.pop().ok_or_else(|| ExecutionError::internal("the task that writes the shards returned no dataset"))
 }
@@ -110,7 +121,8 @@ async fn run_prepare_query(
     planned: &DatasetPlan,
     result_bytes: Option<u64>,
 ) -> Result<Dataset, ExecutionError> {
-    let replica_dir = format!("jobs/{}/exchange/{}", driver.job, driver.phase);
+    // Replicas of the query's shuffle data are stored under `exchange`.
+    let replica_dir = format!("jobs/{}/exchange/{}", driver.job, driver.phase_number);
     let (output_dir, replica_dir) =
         (join(&driver.context.store_root, &driver.prepared_directory()), join(&driver.context.store_root, &replica_dir));
     let options = PrepareQueryOptions { output_dir, replica_dir, partitions: None, result_bytes };
@@ -140,7 +152,7 @@ async fn run_prepare_query(
             log_ended_stages();
             let (done, total) = (u64::from(progress.tasks_done), u64::from(progress.tasks));
             let phase = "prepare".to_owned();
-            driver.emit(Watch::PhaseProgress(v1::PhaseProgress { phase, done, total, ..Default::default() }));
+            driver.emit(WatchEvent::PhaseProgress(v1::PhaseProgress { phase, done, total, ..Default::default() }));
         }
     });
     let prepared = prepared.await;
@@ -167,7 +179,7 @@ pub fn task_outputs<T: DeserializeOwned>(stage: &FinishedStage) -> Result<Vec<T>
         .collect()
 }
 
-/// Runs a distributed algorithm over an encoded view of the dataset.
+/// Runs a distributed algorithm over the dataset, encoded as the request specifies.
 pub async fn run_algorithm(
     driver: &mut JobDriver,
     dataset: &Dataset,
@@ -182,8 +194,12 @@ pub async fn run_algorithm(
 pub fn plan_algorithm_stage(dataset: &Dataset, request: FitRequest) -> (StagePlan, StageSpecification, String) {
     // Derive a key from the data's fingerprint, so that stages over the same data get the same shard placement.
     let affinity_key = u64::from_str_radix(&dataset.fingerprint()[..16], 16).ok();
-    let plan = StagePlan::shards(dataset.shards(), dataset.boundaries(), affinity_key);
-    let spec = StageSpecification::Steps { dataset: dataset.clone(), view: Box::new(request.view), program: request.program };
+    let plan = StagePlan::shards(dataset.shard_count(), dataset.boundaries(), affinity_key);
+    let spec = StageSpecification::Algorithm {
+        dataset: dataset.clone(),
+        encoding: Box::new(request.encoding),
+        algorithm: request.program,
+    };
     (plan, spec, request.label)
 }
 

@@ -5,7 +5,7 @@ use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::{ModelId, PredictRequest, predict_request_for_section};
 use sheaf_records::job_result::{JobResult, NullableField, PhaseDuration, SCORED_ROWS};
 use sheaf_records::observation::MonitoringObservation;
-use sheaf_score::watcher::{self, DriftMonitor};
+use sheaf_score::drift_monitor::{self, DriftMonitor};
 
 use super::write_output::{self, OutputDestination, WrittenOutput};
 use super::{DatasetRole, DriverOutput, JobDriver, monitor, phases, timing_report};
@@ -21,7 +21,7 @@ pub async fn run(driver: &mut JobDriver, request: &PredictRequest) -> Result<Dri
         warnings: Some(driver.warnings.clone()),
         ..JobResult::from_prediction(request, written.rows, written.path)
     };
-    let violation = watcher::report_observation(&driver.context.registry, observation, &mut result).await?;
+    let violation = drift_monitor::report_observation(&driver.context.registry, observation, &mut result).await?;
     Ok(DriverOutput { result, violation })
 }
 
@@ -46,7 +46,7 @@ pub async fn run_section(
     result.phases = Some(phase_list(driver));
     result.work = Some(timing_report::summarize_timings(&driver.timings));
     result.warnings = Some(driver.warnings.clone());
-    watcher::report_observation(&driver.context.registry, observation, result).await
+    drift_monitor::report_observation(&driver.context.registry, observation, result).await
 }
 
 /// Scores the rows and writes the predictions. Also returns the drift observation if the rows are monitored.
@@ -59,7 +59,7 @@ async fn score(
     let artifact = load_artifact(&driver.context, request).await?;
     let drift_monitor = DriftMonitor::for_request(&driver.context.registry, request, &artifact).await?;
     let output_rows = sheaf_score::scored_output(artifact, request, drift_monitor.as_ref(), &dataset_plan.schema);
-    let (to, mode, format) = (request.to.as_str(), request.mode, request.format);
+    let (to, mode, format) = (request.destination.as_str(), request.mode, request.format);
     let destination =
         OutputDestination { to, mode, format, writer: request.writer(), phase: "score", detail: &request.reference };
     let mut written = write_output::write(driver, &dataset, output_rows.clone(), &destination).await?;

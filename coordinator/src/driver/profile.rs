@@ -7,14 +7,14 @@ use std::collections::HashMap;
 
 use serde_json::json;
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FitRequest;
 use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_dataflow::profile;
-use sheaf_dataflow::view::EncodingSpec;
+use sheaf_dataflow::training_profile;
 use sheaf_job::Job;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler};
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::profile::TrainingProfile;
@@ -31,14 +31,14 @@ pub async fn profile_columns(
     if let Some(profile) = driver.enter_phase("profile", "").await? {
         return Ok(profile);
     }
-    let request = profile::request(job, &dataset_plan.schema, dataset.rows());
-    let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
+    let request = training_profile::request(job, &dataset_plan.schema, dataset.rows());
+    let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
     let mut profile: ProfileOutput =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the profile: {e}")))?;
     let data_types: HashMap<&String, &String> =
         dataset_plan.dataset.columns.iter().map(|column| (&column.name, &column.kind)).collect();
     for column in &mut profile.columns {
-        column.data_type = data_types.get(&column.name).map(|kind| (*kind).clone()).unwrap_or_default();
+        column.data_type = data_types.get(&column.name).map(|data_type| (*data_type).clone()).unwrap_or_default();
     }
     driver.finish_phase(&profile).await?;
     Ok(profile)
@@ -67,12 +67,12 @@ pub fn report_missing_history(driver: &JobDriver, job: &Job, profile: &ProfileOu
     if incomplete_columns.len() > MAX_LISTED_COLUMNS {
         text.push_str(&format!(", and {} more columns", incomplete_columns.len() - MAX_LISTED_COLUMNS));
     }
-    driver.emit(Watch::Note(v1::Note { text }));
+    driver.emit(WatchEvent::Note(v1::Note { text }));
 }
 
 /// Returns the sample of training rows whose predictions are profiled.
 pub fn prediction_sample(job: &Job, dataset: &Dataset) -> ProfileSampler {
-    profile::sample_spec(job, dataset.rows())
+    training_profile::sample_spec(job, dataset.rows())
 }
 
 /// Stores the training profile of a model and returns its document hash. Computes the predictions if evaluation has not
@@ -98,9 +98,10 @@ async fn profile_predictions(
     artifact: &ModelArtifact,
     dataset: &Dataset,
 ) -> Result<Vec<ColumnProfile>, ExecutionError> {
+    // The `draw` parameter selects the sample of rows to score.
     let params = json!({"model": artifact.model, "draw": prediction_sample(job, dataset)});
     let program = ProgramSpec { name: "predictions".into(), params, schema: artifact.pipeline.schema.clone() };
-    let request = FitRequest { label: "predictions".into(), view: EncodingSpec::features(job, &artifact.pipeline), program };
-    let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
+    let request = FitRequest { label: "predictions".into(), encoding: EncodingSpec::features(job, &artifact.pipeline), program };
+    let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
     serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the predictions: {e}")))
 }

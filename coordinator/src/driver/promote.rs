@@ -45,11 +45,9 @@ pub async fn update_aliases(
         },
     };
     // Move the alias only if it still points to the version that the model was compared with.
-    let instead_of = Some(champion.and_then(|champion| champion.model.version));
+    let expected_version = Some(champion.and_then(|champion| champion.model.version));
     if promoted
-        && !registry
-            .set_alias(name, alias, version, &AliasChangeReason { expected_version: instead_of, ..reason(&explanation) })
-            .await?
+        && !registry.set_alias(name, alias, version, &AliasChangeReason { expected_version, ..reason(&explanation) }).await?
     {
         (promoted, explanation) = (false, format!("the alias {alias} was moved after the models were compared"));
     }
@@ -103,11 +101,11 @@ fn compare_with_champion(rule: &PromotionRule, comparison: Option<&MetricDiffere
     };
     // Negate the difference of a minimized metric, so that a positive value is always an improvement.
     let [gain, low, high] = if *maximize { [*difference, *low, *high] } else { [-difference, -high, -low] };
-    let side = if low > *margin { "above" } else { "not entirely above" };
+    let relation = if low > *margin { "above" } else { "not entirely above" };
     (
         low > *margin,
         format!(
-            "it improves {metric} by {gain:.4} over {champion}; the confidence interval [{low:.4}, {high:.4}] is {side} {margin}"
+            "it improves {metric} by {gain:.4} over {champion}; the confidence interval [{low:.4}, {high:.4}] is {relation} {margin}"
         ),
     )
 }
@@ -118,10 +116,10 @@ mod tests {
 
     #[test]
     fn promotion_requires_the_whole_interval_to_exceed_the_margin() {
-        let wins = |maximize, by, interval| {
-            let contest = PromotionRule { alias: String::new(), metric: String::new(), maximize, margin: by };
+        let wins = |maximize, margin, interval| {
+            let rule = PromotionRule { alias: String::new(), metric: String::new(), maximize, margin };
             compare_with_champion(
-                &contest,
+                &rule,
                 Some(&MetricDifference { difference: 0.0, interval, p_value: 0.0, test: String::new() }),
                 "",
             )

@@ -1,4 +1,8 @@
-//! Training pipeline: runs a job through all of its phases, from planning to publishing, and assembles the job result.
+//! The training pipeline: runs a job through all of its phases, from planning to publishing, and assembles the job
+//! result.
+//!
+//! The job's driver calls [`run`] for every job that does not refer to an existing model. Each phase is journaled, so
+//! after a coordinator restart the finished phases return their stored results.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_dataflow::checks::CheckOutcome;
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter, profile_warnings};
 use sheaf_dataflow::plan::DatasetPlan;
 use sheaf_dataflow::read_options;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::{CheckSeverity, ExportFormat, Job, PublishSpec, TrainSpec};
 use sheaf_learn::algorithm::ProgressMetric;
 use sheaf_learn::algorithms::warm_start;
@@ -39,20 +43,22 @@ use super::{
     timing_report, tune, write_section,
 };
 use crate::crash;
-use crate::validate::sections::scoring_job;
+use crate::validate::output_sections::scoring_job;
 use crate::validate::{EARLY_STOPPING, stops_early, task_of};
 
 /// Runs all phases of a job.
 pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, ExecutionError> {
     let submitted_job = job;
+    // Plan and prepare the rows, and stop if they fail a data quality check.
     let dataset_plan = phases::plan_and_verify(driver, job).await?;
     let dataset = phases::prepare(driver, job, &dataset_plan).await?;
     let mut report = JobReportBuilder::new(&dataset);
     report.checks = checks::run(driver, job, &dataset_plan, &dataset).await?;
     if let Some(violation) = describe_failed_checks(&report.checks) {
-        return Ok(DriverOutput { result: report.result(driver, job, ResultState::Failed), violation: Some(violation) });
+        return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Failed), violation: Some(violation) });
     }
     write_section::write_prepared(driver, job, &dataset, &mut report).await?;
+    // From here on, `job` has the parts of its split that depend on the data, such as time boundaries, resolved.
     let (unresolved_job, job) = (job, &split::resolve_split(driver, job, &dataset_plan, &dataset).await?);
     report.profile = profile::profile_columns(driver, job, &dataset_plan, &dataset).await?;
     profile::report_missing_history(driver, job, &report.profile);
@@ -78,17 +84,21 @@ pub async fn run(driver: &mut JobDriver, job: &Job) -> Result<DriverOutput, Exec
     }
     let job = &job;
     report.recipe = Some(describe_recipe(job));
+    // Validate the features to explain now, so that a wrong name fails before training.
     explain::resolve_dependence_features(job, &pipeline.schema)?;
     for warning in profile_warnings(&pipeline, &json!(report.profile.moments))? {
         driver.warn(warning);
     }
     write_section::write_features(driver, job, &pipeline, &dataset_plan, &dataset, &mut report).await?;
+    // A job without a `train` section ends after fitting the features.
     let Some(train) = &job.train else {
-        return Ok(DriverOutput { result: report.result(driver, job, ResultState::Succeeded), violation: None });
+        return Ok(DriverOutput { result: report.build_result(driver, job, ResultState::Succeeded), violation: None });
     };
+    // A hyperparameter search has already cross-validated its winner.
     if job.tune.is_none() {
         report.folds = folds::cross_validate(driver, job, train, evaluation_data, &pipeline).await?;
     }
+    // Train the final model, and then calibrate and evaluate it.
     let params = final_params(job, train, report.folds.as_ref());
     let early_stopping = stops_early(train) && params.contains_key(EARLY_STOPPING);
     let trained = train_model(driver, job, (train, params), &pipeline, &dataset, warm_start_model.as_ref()).await?;
@@ -147,11 +157,13 @@ async fn trained_model_id(driver: &JobDriver, artifact: &ModelArtifact, result: 
 #[derive(Default)]
 pub struct JobReportBuilder {
     data_fingerprint: String,
+    /// The number of prepared rows.
     rows: u64,
     /// The outcomes of the checks.
     pub checks: Vec<CheckOutcome>,
     profile: ProfileOutput,
     training: Option<TrainingSummary>,
+    /// The metrics of each data split, if the model was evaluated.
     pub metrics: Option<MetricsOutput>,
     /// The cross-validation results.
     pub folds: Option<FoldResults>,
@@ -193,7 +205,7 @@ impl JobReportBuilder {
     }
 
     /// Builds the job result.
-    pub fn result(&self, driver: &JobDriver, job: &Job, state: ResultState) -> JobResult {
+    pub fn build_result(&self, driver: &JobDriver, job: &Job, state: ResultState) -> JobResult {
         let metrics = self.metrics.as_ref();
         let mut rows = BTreeMap::from([(PREPARED_ROWS.to_owned(), self.rows)]);
         rows.extend(self.split_row_counts());
@@ -269,11 +281,11 @@ async fn fit_features(
     };
     let mut fitter = fitter.map_err(ExecutionError::job)?;
     while let Some(request) = fitter.request()? {
-        let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
-        fitter.supply(value)?;
+        let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
+        fitter.supply_result(value)?;
     }
     let warnings = fitter.warnings().to_vec();
-    let pipeline = warm_start_model.map_or_else(|| fitter.pipeline(), |warm_start_model| warm_start_model.pipeline.clone());
+    let pipeline = warm_start_model.map_or_else(|| fitter.into_pipeline(), |warm_start_model| warm_start_model.pipeline.clone());
     warnings.into_iter().for_each(|w| driver.warn(w));
     driver.finish_phase(&pipeline).await?;
     Ok(pipeline)
@@ -289,12 +301,14 @@ struct TrainingOutcome {
 
 impl TrainingOutcome {
     fn new(fitted: FitResult, reports: &[Vec<ProgressMetric>]) -> Self {
-        let value = |report: &[ProgressMetric], name: &str| report.iter().find(|r| r.name == name).map(|r| r.value);
+        let metric_value = |report: &[ProgressMetric], name: &str| report.iter().find(|r| r.name == name).map(|r| r.value);
         // One tree may take several steps, each of which reports the same loss. Keep one value per tree.
-        let trees = |report: &[ProgressMetric]| value(report, "trees");
-        let is_new_round =
-            |step: &usize| *step == 0 || trees(&reports[*step]).is_none() || trees(&reports[*step]) != trees(&reports[step - 1]);
-        let series = |name| (0..reports.len()).filter(is_new_round).filter_map(|step| value(&reports[step], name)).collect();
+        let tree_count = |report: &[ProgressMetric]| metric_value(report, "trees");
+        let is_new_round = |step: &usize| {
+            *step == 0 || tree_count(&reports[*step]).is_none() || tree_count(&reports[*step]) != tree_count(&reports[step - 1])
+        };
+        let series =
+            |name| (0..reports.len()).filter(is_new_round).filter_map(|step| metric_value(&reports[step], name)).collect();
         Self { fitted, losses: series("loss"), validation_losses: series("validation_loss") }
     }
 
@@ -357,9 +371,10 @@ async fn train_model(
     }
     let params = json!(params);
     let program = ProgramSpec { name: train.algorithm.clone(), params, schema: pipeline.schema.clone() };
-    let request = FitRequest { label: "train".into(), view: EncodingSpec::features(job, pipeline).for_training(job), program };
-    // `true` enables checkpoints, so that a new leader can resume training.
-    let (value, finished_stage) = phases::run_algorithm(driver, dataset, request, true).await?;
+    let request =
+        FitRequest { label: "train".into(), encoding: EncodingSpec::features(job, pipeline).for_training(job), program };
+    // Checkpoints let a restarted coordinator resume training.
+    let (value, finished_stage) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ true).await?;
     let fitted: FitResult =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read the fitted model: {e}")))?;
     for warning in &fitted.warnings {
@@ -370,16 +385,16 @@ async fn train_model(
     Ok(outcome)
 }
 
-/// Evaluates a model on an encoded view of the rows: metrics, detailed analysis and explanation.
+/// Evaluates a model on the rows, encoded as `encoding` specifies: metrics, detailed analysis and explanation.
 pub async fn evaluate(
     driver: &mut JobDriver,
     job: &Job,
     evaluation_data: &EvaluationData<'_>,
-    view: &EncodingSpec,
+    encoding: &EncodingSpec,
     artifact: &ModelArtifact,
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
-    let evaluated_model = EvaluatedModel { view, pipeline: &artifact.pipeline, model: &artifact.model };
+    let evaluated_model = EvaluatedModel { encoding, pipeline: &artifact.pipeline, model: &artifact.model };
     let mut metrics = compute_metrics(driver, job, evaluation_data.dataset, evaluated_model).await?;
     report.analysis = Box::pin(model_analysis::run(driver, job, evaluation_data, evaluated_model, &mut metrics)).await?;
     report.explanation =
@@ -401,14 +416,16 @@ async fn compute_metrics(
     if let Some(output) = driver.enter_phase("evaluate", &metric_names_to_compute.join(", ")).await? {
         return Ok(output);
     }
+    // The `segments` parameter lists the data splits to evaluate.
     let mut params = json!({"model": evaluated_model.model, "task": task, "metrics": metric_names_to_compute, "segments": job.evaluate.splits});
-    // A training job also profiles a sample of the predictions in this pass, for the training profile.
+    // A training job also profiles a sample of the predictions (the `draw` parameter) in this pass, for the training
+    // profile.
     if job.train.is_some() {
         params["draw"] = json!(profile::prediction_sample(job, dataset));
     }
     let program = ProgramSpec { name: "metrics".into(), params, schema: evaluated_model.pipeline.schema.clone() };
-    let request = FitRequest { label: "evaluate".into(), view: evaluated_model.view.clone(), program };
-    let (value, _) = phases::run_algorithm(driver, dataset, request, false).await?;
+    let request = FitRequest { label: "evaluate".into(), encoding: evaluated_model.encoding.clone(), program };
+    let (value, _) = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?;
     let output: MetricsOutput =
         serde_json::from_value(value).map_err(|e| ExecutionError::internal(format!("read metrics: {e}")))?;
     driver.finish_phase(&output).await?;
@@ -439,6 +456,7 @@ async fn publish(
     report.model = Some(unpublished_identity.clone());
     let importances = artifact.model.kind().importances(schema);
     report.features = top_features(schema, importances.as_ref(), coefficients.as_ref());
+    // The record is stored with the job first, without a name or version. Publishing adds them.
     let record = ModelRecord {
         name: None,
         version: None,
@@ -450,11 +468,11 @@ async fn publish(
         data_fingerprint: report.data_fingerprint.clone(),
         numeric_version: artifact.numeric_version,
         code_version: env!("CARGO_PKG_VERSION").to_owned(),
-        result: report.result(driver, job, state),
+        result: report.build_result(driver, job, state),
         intercept: intercept.flatten(),
         coefficients,
         importances,
-        centres: artifact.model.kind().cluster_centers(schema),
+        centers: artifact.model.kind().cluster_centers(schema),
         warm_start: driver.warm_start_model.clone(),
         imported: None,
         exports: BTreeMap::new(),
@@ -465,13 +483,13 @@ async fn publish(
     registry.store_with_job(&record).await.map_err(ExecutionError::internal)?;
     if let Some(monitor) = &job.monitor {
         // Check that the `monitor` section works with this model, so that a published model can always be served.
-        sheaf_score::watcher::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
+        sheaf_score::drift_monitor::DriftMonitor::open(&registry, &record, artifact, Some(monitor)).await?;
     }
     if let (Some(publish_spec), None) = (&job.publish, &violation) {
         let name = publish_spec.model.clone().unwrap_or_else(|| job.name.clone());
         let exports = export_model(driver, publish_spec, &name, artifact).await?;
         let published = registry.publish(&name, ModelRecord { exports, ..record }).await.map_err(ExecutionError::internal)?;
-        crash::point("after-publish");
+        crash::crash_point("after-publish");
         report.model = Some(ModelIdentity {
             name: NullableField::Present(name.clone()),
             version: published.version.into(),
@@ -480,8 +498,8 @@ async fn publish(
         report.promotion =
             promote::update_aliases(driver, job, (&name, published.version.unwrap_or_default()), &report.analysis).await?;
     }
-    driver.finish_phase(&report.result(driver, job, state)).await?;
-    Ok(DriverOutput { result: report.result(driver, job, state), violation })
+    driver.finish_phase(&report.build_result(driver, job, state)).await?;
+    Ok(DriverOutput { result: report.build_result(driver, job, state), violation })
 }
 
 /// The maximum number of features listed in the job result.
@@ -501,7 +519,7 @@ fn top_features(
         (None, Some(scores)) => (RankingCriterion::Coefficient, scores.iter().map(|(name, value)| (name, *value)).collect()),
         (None, None) => return None,
     };
-    scores.retain(|(name, _)| !hashed_prefixes.iter().any(|hashed_prefixes| name.starts_with(hashed_prefixes)));
+    scores.retain(|(name, _)| !hashed_prefixes.iter().any(|prefix| name.starts_with(prefix)));
     scores.sort_by(|a, b| b.1.abs().total_cmp(&a.1.abs()).then_with(|| a.0.cmp(b.0)));
     scores.truncate(MAX_LISTED_FEATURES);
     Some(FeatureRanking { by: criterion, largest: scores.into_iter().map(|(name, value)| (name.clone(), Some(value))).collect() })
@@ -521,7 +539,8 @@ async fn export_model(
             ExportFormat::Onnx => tokio::task::spawn_blocking(move || onnx::export(&artifact_copy)),
         };
         let bytes = export_task.await.map_err(|e| ExecutionError::internal(format!("export the model: {e}")))??;
-        let export = driver.context.registry.export(name, format.name(), bytes.into()).await.map_err(ExecutionError::internal)?;
+        let export =
+            driver.context.registry.store_export(name, format.name(), bytes.into()).await.map_err(ExecutionError::internal)?;
         exports.insert(format.name().to_owned(), export);
     }
     Ok(exports)

@@ -3,10 +3,10 @@
 
 use sheaf_dataflow::dataset::Dataset;
 use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_dataflow::{group_folds, strata, time_quantiles};
+use sheaf_dataflow::{group_folds, stratification, time_quantiles};
 use sheaf_job::features::FeatureType;
 use sheaf_job::{GroupFolds, Job, SplitSpec, Stratification, TimeSplit, format_time};
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::error::ExecutionError;
 
 use super::{JobDriver, phases};
@@ -46,15 +46,16 @@ async fn resolve_time_split(
                 &dataset_plan.schema,
                 &split.quantile_probabilities(),
             );
-            let quantiles = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
-            let is_date_column = request.view.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
+            let quantiles = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
+            let is_date_column =
+                request.encoding.columns.iter().any(|(name, ty)| Some(name) == column && *ty == FeatureType::Date);
             let resolved =
                 TimeSplit { is_date_column, ..split.clone() }.resolve(&time_quantiles::read_quantiles(&request, quantiles)?)?;
             driver.finish_phase(&resolved).await?;
             resolved
         }
     };
-    driver.emit(Watch::Note(v1::Note { text: describe_time_split(&resolved) }));
+    driver.emit(WatchEvent::Note(v1::Note { text: describe_time_split(&resolved) }));
     Ok(SplitSpec::Time(resolved))
 }
 
@@ -67,23 +68,23 @@ async fn resolve_stratified_split(
     dataset: &Dataset,
 ) -> Result<SplitSpec, ExecutionError> {
     let SplitSpec::Random { test, validation, seed, folds, .. } = split else { return Ok(split.clone()) };
-    let cuts = match driver.enter_phase::<Vec<strata::ClassCuts>>("split", "by class").await? {
+    let cuts = match driver.enter_phase::<Vec<stratification::ClassCuts>>("split", "by class").await? {
         Some(cuts) => cuts,
         None => {
             let column = strata.column.as_ref().or(job.columns.target.as_ref()).map_or("", String::as_str);
-            let request = strata::cuts_request(
+            let request = stratification::cuts_request(
                 column,
                 &dataset_plan.schema,
                 seed.unwrap_or(job.seed),
                 &cumulative_fractions(*test, *validation, *folds),
             );
-            let output = phases::run_algorithm(driver, dataset, request.clone(), false).await?.0;
-            let cuts = strata::read_cuts(&request, output)?;
+            let output = phases::run_algorithm(driver, dataset, request.clone(), /* use_checkpoints */ false).await?.0;
+            let cuts = stratification::read_cuts(&request, output)?;
             driver.finish_phase(&cuts).await?;
             cuts
         }
     };
-    let strata = Some(Stratification { cuts, ..strata.clone() });
+    let strata = Some(Stratification { bucket_boundaries: cuts, ..strata.clone() });
     Ok(SplitSpec::Random { test: *test, validation: *validation, seed: *seed, folds: *folds, strata, groups: Vec::new() })
 }
 
@@ -98,14 +99,14 @@ async fn resolve_group_folds(
     let mut split = split.clone();
     let Some(column) = job.fold_group().filter(|_| job.folds().is_some()) else { return Ok(split) };
     // A job that was started by an older release has no such phase in its journal, and continues with hashed folds.
-    if driver.journal.name(driver.phase).is_some_and(|name| name != "split") {
+    if driver.journal.name(driver.phase_number).is_some_and(|name| name != "split") {
         return Ok(split);
     }
     let assignment = match driver.enter_phase::<GroupFolds>("split", "by group").await? {
         Some(assignment) => assignment,
         None => {
             let request = group_folds::count_request(job, column, &dataset_plan.schema);
-            let group_counts = phases::run_algorithm(driver, dataset, request, false).await?.0;
+            let group_counts = phases::run_algorithm(driver, dataset, request, /* use_checkpoints */ false).await?.0;
             let assignment = group_folds::assign_groups(job, column, group_counts)?;
             driver.finish_phase(&assignment).await?;
             assignment
@@ -121,8 +122,8 @@ async fn resolve_group_folds(
 /// last.
 fn cumulative_fractions(test: f64, validation: f64, folds: Option<u32>) -> Vec<f64> {
     let (held_out, fold_count) = (test + validation, folds.unwrap_or(1));
-    let fold = (1..fold_count).map(|fold| held_out + (1.0 - held_out) * f64::from(fold) / f64::from(fold_count));
-    [test, held_out].into_iter().chain(fold).collect()
+    let fold_ends = (1..fold_count).map(|fold_ends| held_out + (1.0 - held_out) * f64::from(fold_ends) / f64::from(fold_count));
+    [test, held_out].into_iter().chain(fold_ends).collect()
 }
 
 /// Returns a human-readable description of a job's resolved split.
@@ -141,7 +142,7 @@ pub fn describe_split(job: &Job) -> String {
 /// Returns a human-readable description of the boundaries of a time-based split.
 fn describe_time_split(split: &TimeSplit) -> String {
     let Some(bounds) = split.bounds else { return String::new() };
-    let mut text = format!("training uses rows before {}", format_time(split.round_up(bounds.train)));
+    let mut text = format!("training uses rows before {}", format_time(split.round_up(bounds.train_end)));
     for (name, length, [from, _]) in [("validation", &split.validation, bounds.validation), ("test", &split.test, bounds.test)] {
         if length.is_some() {
             text.push_str(&format!(", {name} begins at {}", format_time(split.round_up(from))));

@@ -1,8 +1,8 @@
-//! Metric thresholds: compares the evaluated metrics with `evaluate.limits`. An undefined metric violates its
-//! threshold.
+//! Metric thresholds: compares the evaluated metrics with the job file's `evaluate.limits`. The job file, the job
+//! result and messages call a threshold a limit. An undefined metric violates its threshold.
 
 use sheaf_job::{BaselineModel, Job, MetricThreshold};
-use sheaf_learn::metrics::assess::SliceValues;
+use sheaf_learn::metrics::model_assessment::SliceValues;
 use sheaf_learn::metrics::{canonical_name, fairness};
 use sheaf_records::job_result::LimitResult;
 
@@ -66,6 +66,7 @@ fn check_threshold(
     slice: Option<&SliceValues>,
     JobReportBuilder { metrics, folds, analysis: model_analysis, .. }: &JobReportBuilder,
 ) -> (LimitResult, Option<String>) {
+    // Look up the metric among the slices, the cross-validation means or the data splits.
     let actual = match folds.as_ref().filter(|folds| folds.split_name() == threshold.split) {
         _ if !threshold.slice.is_empty() => {
             metric_value(threshold, slice, model_analysis.splits.get(&threshold.split), model_analysis)
@@ -75,7 +76,7 @@ fn check_threshold(
     };
     // Returns the tighter of the fixed bound and the baseline model's bound, with the baseline's name if that one is
     // tighter. `sign` is 1 for a lower bound and -1 for an upper bound.
-    let bound = |fixed_bound: Option<f64>, baseline: &Option<BaselineModel>, sign: f64| {
+    let effective_bound = |fixed_bound: Option<f64>, baseline: &Option<BaselineModel>, sign: f64| {
         let baseline_bound = baseline.as_ref().and_then(|baseline| {
             let baseline_analysis = model_analysis.baselines.get(&baseline.model)?;
             Some((
@@ -90,7 +91,7 @@ fn check_threshold(
         (tighter.or(fixed_bound), model)
     };
     let ((min, min_baseline), (max, max_baseline)) =
-        (bound(threshold.min, &threshold.not_below, 1.0), bound(threshold.max, &threshold.not_above, -1.0));
+        (effective_bound(threshold.min, &threshold.not_below, 1.0), effective_bound(threshold.max, &threshold.not_above, -1.0));
     let passed = actual.is_some_and(|v| min.is_none_or(|min| v >= min) && max.is_none_or(|max| v <= max));
     let format_slice_value =
         |(column, value): (&String, &Option<String>)| format!("{column}={}", value.as_deref().unwrap_or("null"));

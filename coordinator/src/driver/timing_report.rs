@@ -1,4 +1,5 @@
-//! Timing report: the `work` field of a job's JSON result, which is also available while the job runs.
+//! Summarizes stage timings by phase, for a job's JSON result and for the status of a running job. The JSON key of the
+//! summary is `work`.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +22,12 @@ pub fn summarize_timings(timings: &[(String, StageTimings)]) -> Vec<PhaseTiming>
 /// Summarizes a phase: totals, per-worker timings, skew, stragglers and the breakdown of step time.
 fn summarize_phase(phase: &str, timings: &StageTimings) -> PhaseTiming {
     let sum = |field: fn(&WorkerStageTimings) -> u64| timings.workers.values().map(field).sum::<u64>();
+    // A block is a merged partial result for a range of shards. Only workers that sent at least one are listed.
     let per_contributor = |field: fn(&WorkerStageTimings) -> u64| -> BTreeMap<String, u64> {
         timings.workers.iter().filter(|(_, w)| w.blocks > 0).map(|(worker, w)| (worker.to_string(), field(w))).collect()
     };
     let workers = timings.workers.iter().map(|(worker, w)| (worker.to_string(), summarize_worker(w))).collect();
-    let waited_for = timings.waited_for.iter().map(|(worker, ns)| (worker.to_string(), seconds(*ns))).collect();
+    let waited_for = timings.straggler_delay_ns.iter().map(|(worker, ns)| (worker.to_string(), seconds(*ns))).collect();
     PhaseTiming {
         phase: phase.to_owned(),
         wall_s: seconds(timings.wall_ns),

@@ -1,7 +1,7 @@
-//! Output writing: writes the rows of a dataset to a local directory or an object store.
+//! Writes the rows of a dataset, its feature matrix or its predictions to a local directory or an object store.
 //!
-//! Each chunk of shards becomes one Parquet file, in canonical order. The output is committed exactly once, even across
-//! failures.
+//! Each task writes a contiguous range of shards to one Parquet file, in the order of the prepared rows. The output is
+//! committed exactly once, even across failures.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -76,30 +76,31 @@ impl StagedOutput {
 pub async fn write(
     driver: &mut JobDriver,
     dataset: &Dataset,
-    output_rows: OutputRows,
-    target: &OutputDestination<'_>,
+    row_count: OutputRows,
+    destination_spec: &OutputDestination<'_>,
 ) -> Result<WrittenOutput, ExecutionError> {
-    if let Some(written) = driver.enter_phase(target.phase, target.detail).await? {
+    if let Some(written) = driver.enter_phase(destination_spec.phase, destination_spec.detail).await? {
         return Ok(written);
     }
     let stores = driver.context.stores.clone();
     let destination = output::OutputTarget {
-        location: target.to.to_owned(),
-        mode: target.mode,
-        format: target.format,
-        writer: target.writer.clone(),
+        location: destination_spec.to.to_owned(),
+        mode: destination_spec.mode,
+        format: destination_spec.format,
+        writer: destination_spec.writer.clone(),
         token: driver.job.0.clone(),
     };
     // A previous leader may have committed the output without journaling the phase.
     let written = match destination.find_committed(&stores).await? {
-        Some((path, output_rows)) => WrittenOutput { path, rows: output_rows, drift_counts: None },
-        None => write_and_commit(driver, dataset, output_rows, &destination).await?,
+        Some((path, row_count)) => WrittenOutput { path, rows: row_count, drift_counts: None },
+        None => write_and_commit(driver, dataset, row_count, &destination).await?,
     };
-    crash::point("after-output");
+    crash::crash_point("after-output");
     driver.finish_phase(&written).await?;
     Ok(written)
 }
 
+/// Has the workers write the files to a staging directory, verifies the row count, and commits the output.
 async fn write_and_commit(
     driver: &mut JobDriver,
     dataset: &Dataset,
@@ -108,6 +109,7 @@ async fn write_and_commit(
 ) -> Result<WrittenOutput, ExecutionError> {
     let (rows, schema) = choose_timestamp_unit(driver, dataset, rows).await?;
     let mut output = destination.open(&driver.context.stores).await?;
+    // A Delta Lake table requires its own file layout.
     let rows = match output.plan_layout(schema).await {
         Ok(Some(layout)) => OutputRows::Delta { rows: Box::new(rows), layout: Box::new(layout) },
         Ok(None) => rows,
@@ -117,18 +119,25 @@ async fn write_and_commit(
         }
     };
     // There is one task per output file. `chunks` holds the boundaries of the files, so it has one more entry.
-    let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
+    let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let spec = StageSpecification::Write { dataset: dataset.clone(), rows, chunks, output_dir: Some(output.staging()) };
-    driver.staged.replace(Some(output));
-    let finished_stage = driver.run_next_stage(plan, spec, false).await?;
+    let spec = StageSpecification::Write {
+        dataset: dataset.clone(),
+        rows,
+        chunk_bounds: chunks,
+        output_dir: Some(output.staging_directory()),
+    };
+    driver.staged_output.replace(Some(output));
+    let finished_stage = driver.run_next_stage(plan, spec, /* use_checkpoints */ false).await?;
     let files: Vec<_> = phases::task_outputs::<Vec<output::StagedFile>>(&finished_stage)?.into_iter().flatten().collect();
     let rows: u64 = files.iter().map(|file| file.rows).sum();
     if rows != dataset.rows() {
         return Err(ExecutionError::internal(format!("{rows} rows were written, but {} were prepared", dataset.rows())));
     }
-    let output =
-        driver.staged.replace(None).ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
+    let output = driver
+        .staged_output
+        .replace(None)
+        .ok_or_else(|| ExecutionError::internal("the output was discarded before its commit"))?;
     Ok(WrittenOutput { path: output.commit(files).await?, rows, drift_counts: extract_monitoring_counts(&finished_stage)? })
 }
 
@@ -138,10 +147,14 @@ pub async fn collect_monitoring_counts(
     dataset: &Dataset,
     rows: OutputRows,
 ) -> Result<DriftCounts, ExecutionError> {
-    let chunks = file_boundaries(dataset.boundaries(), dataset.shards());
+    let chunks = file_boundaries(dataset.boundaries(), dataset.shard_count());
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
     let finished_stage = driver
-        .run_next_stage(plan, StageSpecification::Write { dataset: dataset.clone(), rows, chunks, output_dir: None }, false)
+        .run_next_stage(
+            plan,
+            StageSpecification::Write { dataset: dataset.clone(), rows, chunk_bounds: chunks, output_dir: None },
+            /* use_checkpoints */ false,
+        )
         .await?;
     extract_monitoring_counts(&finished_stage)?
         .ok_or_else(|| ExecutionError::internal("no monitoring counts were collected for the monitored rows"))
@@ -164,14 +177,21 @@ async fn choose_timestamp_unit(
     let input_schema = ShardReader::open(Arc::new(dataset.clone()), stores.clone(), rows.inputs()).await?.schema();
     let output_schema =
         rows.compile(SchemaRef::clone(&input_schema), &create_session(stores, dataset.now_ns.unwrap_or_default()))?.schema();
-    let (columns, chunks) =
-        (microseconds::columns_to_check(&input_schema, &output_schema), file_boundaries(dataset.boundaries(), dataset.shards()));
+    let (columns, chunks) = (
+        microseconds::columns_to_check(&input_schema, &output_schema),
+        file_boundaries(dataset.boundaries(), dataset.shard_count()),
+    );
     if columns.is_empty() {
         return Ok((rows, output_schema));
     }
     let plan = StagePlan::tasks(chunks.len() as u32 - 1);
-    let finished_stage =
-        driver.run_next_stage(plan, StageSpecification::Times { dataset: dataset.clone(), columns, chunks }, false).await?;
+    let finished_stage = driver
+        .run_next_stage(
+            plan,
+            StageSpecification::CheckTimestamps { dataset: dataset.clone(), columns, chunk_bounds: chunks },
+            /* use_checkpoints */ false,
+        )
+        .await?;
     // A task returns `false` if converting its timestamps to microseconds would lose precision.
     Ok(match phases::task_outputs::<bool>(&finished_stage)?.contains(&false) {
         true => (rows, output_schema),
@@ -179,8 +199,8 @@ async fn choose_timestamp_unit(
     })
 }
 
-/// Returns the first shard of each output file, followed by the number of shards. There is one file per load unit that
-/// starts a shard.
+/// Returns the first shard of each output file, followed by the number of shards. There is one file per load unit (a
+/// Parquet row group of the input) that starts a shard.
 pub fn file_boundaries(mut boundaries: Vec<u32>, shards: u32) -> Vec<u32> {
     if boundaries.first() != Some(&0) {
         boundaries.insert(0, 0);

@@ -21,9 +21,9 @@ pub async fn write_prepared(
     dataset: &Dataset,
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
-    let Some(to) = &job.write.prepared else { return Ok(()) };
+    let Some(location) = &job.write.prepared else { return Ok(()) };
     let destination = OutputDestination {
-        to,
+        to: location,
         mode: job.write.mode,
         format: job.write.format,
         writer: output_owner(job, "prepared"),
@@ -43,7 +43,7 @@ pub async fn write_features(
     dataset: &Dataset,
     report: &mut JobReportBuilder,
 ) -> Result<(), ExecutionError> {
-    let Some(to) = &job.write.features else { return Ok(()) };
+    let Some(location) = &job.write.features else { return Ok(()) };
     let omitted_columns = if driver.warm_start_model.is_some() { Vec::new() } else { unencoded_columns(job, dataset_plan)? };
     for column in omitted_columns {
         driver.warn(format!(
@@ -52,7 +52,7 @@ pub async fn write_features(
     }
     let matrix = feature_matrix(job, pipeline, dataset);
     let destination = OutputDestination {
-        to,
+        to: location,
         mode: job.write.mode,
         format: job.write.format,
         writer: output_owner(job, "features"),
@@ -75,9 +75,9 @@ fn unencoded_columns(job: &Job, dataset_plan: &DatasetPlan) -> Result<Vec<String
 /// Describes the feature matrix. The key, target, weight and offset columns are included if the dataset has them.
 fn feature_matrix(job: &Job, pipeline: &FeaturePipeline, dataset: &Dataset) -> FeatureMatrixSpec {
     let columns = &job.columns;
-    let roles = [&columns.target, &columns.weight, &columns.offset].into_iter().flatten();
+    let role_columns = [&columns.target, &columns.weight, &columns.offset].into_iter().flatten();
     let exists = |name: &&String| dataset.columns.iter().any(|column| column.name == **name);
-    let passthrough_columns = columns.key.iter().chain(roles).filter(exists).cloned().collect();
+    let passthrough_columns = columns.key.iter().chain(role_columns).filter(exists).cloned().collect();
     let split = job.split.as_ref().map(|_| SplitRule::for_job(job));
     FeatureMatrixSpec { pipeline: pipeline.clone(), passthrough_columns, split }
 }

@@ -1,9 +1,9 @@
 //! Diagnostics for users: writes scheduling events to the job log, and adds the data location to job failures.
 
-use sheaf_cluster::durable::FailKind;
 use sheaf_cluster::id::{JobId, StageId};
+use sheaf_cluster::replicated_state::FailKind;
 use sheaf_cluster::{SchedulingNote, SchedulingNoteKind};
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use tracing::{info, warn};
 
@@ -13,7 +13,8 @@ use crate::clock::now;
 /// A line of a job's log.
 struct SchedulingLogLine {
     is_warning: bool,
-    /// The kind of scheduling event. It is logged under the key `what`.
+    /// The kind of scheduling event. It is logged under the key `what`, which matches the label of the
+    /// `sheaf_stage_notes` metric.
     what: &'static str,
     text: String,
     phase: String,
@@ -35,32 +36,41 @@ impl EventLoop {
 
     /// Records a scheduling event in the job log and the metrics.
     pub(super) fn record_scheduling_event(&mut self, event: SchedulingNote) {
-        let SchedulingNote { stage, step, worker, shards, kind: note_kind, text } = event;
-        if note_kind == SchedulingNoteKind::Excluded
+        let SchedulingNote { stage, step, worker, shards, kind: event_kind, text } = event;
+        // The gRPC field `trouble` holds the reason why the worker was excluded.
+        if event_kind == SchedulingNoteKind::Excluded
             && let Some(entry) = worker.and_then(|worker| self.workers.get_mut(&worker))
         {
             entry.summary.trouble.clone_from(&text);
         }
         let phase = self.stages.get(&stage).map(|entry| entry.launch.phase.clone()).unwrap_or_default();
         let (step, worker) = (step.map(|step| step.0), worker.map(|worker| worker.0));
-        self.metrics.record_scheduling_event(note_kind.name(), shards.iter().map(|r| r.len() as u64).sum());
+        self.metrics.record_scheduling_event(event_kind.name(), shards.iter().map(|r| r.len() as u64).sum());
         let shards = shards.iter().map(|r| format!("{}..{}", r.start, r.end)).collect::<Vec<_>>().join(",");
         self.log(
             &stage.job,
-            &SchedulingLogLine { is_warning: note_kind.is_problem(), what: note_kind.name(), text, phase, step, worker, shards },
+            &SchedulingLogLine {
+                is_warning: event_kind.is_problem(),
+                what: event_kind.name(),
+                text,
+                phase,
+                step,
+                worker,
+                shards,
+            },
         );
     }
 
     /// Writes a line to both the job log and the process log.
     fn log(&self, job: &JobId, line: &SchedulingLogLine) {
-        let SchedulingLogLine { is_warning: is_problem, what, text, phase, step, worker, shards } = line;
-        match is_problem {
+        let SchedulingLogLine { is_warning, what, text, phase, step, worker, shards } = line;
+        match is_warning {
             true => warn!(%job, phase, step, worker, shards, what, "{text}"),
             false => info!(%job, phase, step, worker, shards, what, "{text}"),
         }
-        let level = if *is_problem { "warn" } else { "info" }.to_owned();
+        let level = if *is_warning { "warn" } else { "info" }.to_owned();
         let (time_ms, phase, text) = (now().0, phase.clone(), text.clone());
-        self.feeds.for_job(job).send(Watch::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
+        self.feeds.for_job(job).send(WatchEvent::Log(v1::LogLine { time_ms, level, phase, step: *step, worker: *worker, text }));
     }
 
     /// Builds the error of a failed job. It keeps the kind that the worker reported, because the scheduler only knows

@@ -1,4 +1,7 @@
-//! Message types of the event loop: its inputs, its commands to drivers, and the handle for sending inputs.
+//! Message types of the event loop: its inputs, its commands to job drivers, and the handle for sending inputs.
+//!
+//! A *partial* is a worker's partial result for some shards in one step of a stage. The stage's aggregator merges the
+//! partials and computes the input of the next step.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ pub enum LoopInput {
     /// An event that only concerns the scheduler state machine.
     Event(SchedulerEvent),
     /// A worker has connected.
-    Joined {
+    WorkerJoined {
         /// The worker's handshake message.
         hello: v1::Hello,
         /// The worker's remote address.
@@ -37,7 +40,7 @@ pub enum LoopInput {
         reply: oneshot::Sender<WorkerId>,
     },
     /// A worker has pushed partials.
-    Blocks(PushedPartials),
+    Partials(PushedPartials),
     /// A worker could not compute a shard.
     ShardFailed {
         /// The reporting worker.
@@ -96,7 +99,7 @@ pub enum LoopInput {
     FetchPayload(String, oneshot::Sender<Option<Bytes>>),
     /// Provides the channel for starting and stopping drivers. It is sent once, when the coordinator becomes the
     /// leader.
-    Drivers(mpsc::UnboundedSender<DriverCommand>),
+    SetDriverChannel(mpsc::UnboundedSender<DriverCommand>),
     /// Requests the list of connected workers.
     ListWorkers(oneshot::Sender<Vec<v1::WorkerSummary>>),
     /// A worker's heartbeat, with its cache usage.
@@ -106,7 +109,7 @@ pub enum LoopInput {
     /// Requests the stage timings of a job.
     GetTimings(JobId, oneshot::Sender<Vec<(String, StageTimings)>>),
     /// Requests the reason why a job is waiting.
-    WhyWaiting(JobId, oneshot::Sender<Option<String>>),
+    GetWaitReason(JobId, oneshot::Sender<Option<String>>),
 }
 
 /// A step that is ready to start.
@@ -114,9 +117,9 @@ pub enum LoopInput {
 pub struct ReadyStep {
     /// Its stage.
     pub stage: StageId,
-    /// The number by which workers know this attempt.
+    /// The step number that is sent to workers. A repeated attempt at a step gets a new number.
     pub step: Step,
-    /// The number of completed steps, which is lower if attempts were aborted.
+    /// The number of completed steps, which is lower than `step` if attempts were aborted.
     pub completed_steps: u64,
     /// The step input, which is sent to all workers.
     pub step_input: KeyedPayload,
@@ -130,12 +133,13 @@ pub struct ReadyStep {
     pub report: Option<Vec<ProgressMetric>>,
 }
 
-/// A partial, or the result of a partition, as a worker has pushed it.
+/// A value that a worker has pushed to the coordinator: a partial, or the reduced result of a partition.
 #[derive(Debug)]
 pub struct PushedValue {
     /// The part of the step that it is for.
     pub label: ValueLabel,
-    /// The serialized value. `None` is an empty leaf of the reduction tree.
+    /// The serialized value. `None` is an empty leaf of the reduction tree, the fixed order in which partials are
+    /// merged.
     pub value: Option<Bytes>,
     /// The hash of `value`.
     pub digest: u64,
@@ -165,7 +169,7 @@ pub struct PushedPartials {
     pub token: FencingToken,
     /// The partials or results.
     pub values: Vec<PushedValue>,
-    /// The times that the worker reports.
+    /// The time that the worker spent on each activity.
     pub worker_times: v1::Spent,
 }
 

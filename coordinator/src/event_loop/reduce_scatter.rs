@@ -1,14 +1,18 @@
 //! Reduce-scatter and relayed broadcasts in the event loop: sends workers their peers' addresses and their reduce
 //! tasks, and looks up payloads by content key.
+//!
+//! In a reduce-scatter step, also called an *exchange*, the partial results are divided into partitions. Each partition
+//! is merged by one worker, which fetches its inputs from its peers, so that the coordinator receives only the merged
+//! results.
 
 use bytes::Bytes;
 use sheaf_cluster::exchange::{ExchangeCommand, ExchangeMessage};
 use sheaf_cluster::id::{StageId, WorkerId};
-use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ShuffleCapacity};
-use sheaf_proto::v1::{self, join_cluster_response::Command as Wire};
+use sheaf_learn::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
+use sheaf_proto::v1::{self, join_cluster_response::Command as WireCommand};
 use sheaf_runtime::broadcast::compute_transient_key;
 
-use super::{EventLoop, MAX_INLINE_BYTES, wire_ranges};
+use super::{EventLoop, MAX_INLINE_BYTES, to_proto_ranges};
 use crate::stage_aggregator::AggregatorCommand;
 
 /// With fewer workers, the extra round trips of an exchange cost more than the coordinator's merging.
@@ -28,16 +32,16 @@ pub enum ReduceScatterMode {
     Never,
 }
 
-/// Bytes for workers. Large ones have a content key, by which workers fetch them in pieces.
+/// A serialized payload for workers. A large one has a content key, by which workers fetch it in pieces.
 #[derive(Debug, Clone, Default)]
 pub struct KeyedPayload {
     pub(super) bytes: Bytes,
-    /// Empty for bytes that are sent as they are.
+    /// The content key, or an empty string if the payload has none.
     pub(super) key: String,
 }
 
 impl KeyedPayload {
-    /// Hashes large bytes, and so must not be called by the event loop.
+    /// Creates a payload, with a content key if it is large. Hashing takes time, so the event loop must not call this.
     pub(crate) fn new(bytes: Vec<u8>) -> Self {
         let key = if bytes.len() > MAX_INLINE_BYTES { compute_transient_key(&bytes) } else { String::new() };
         Self { bytes: bytes.into(), key }
@@ -54,6 +58,7 @@ impl KeyedPayload {
 }
 
 impl EventLoop {
+    /// Returns the number of workers from which reduce-scatter is used.
     fn min_workers(&self) -> usize {
         match self.reduce_scatter {
             ReduceScatterMode::Auto => MIN_WORKERS,
@@ -62,21 +67,23 @@ impl EventLoop {
         }
     }
 
-    /// Returns whether there are enough workers, and none of them is of a release without the exchange.
+    /// Returns whether there are enough workers and all of them support reduce-scatter. Workers of older releases have
+    /// no peer address.
     fn can_exchange(&self) -> bool {
         self.workers.len() >= self.min_workers() && self.workers.values().all(|entry| !entry.peer_address.is_empty())
     }
 
-    /// Describes the cluster for the next step of a stage.
-    pub(super) fn create_offer(&self, stage: &StageId) -> ExchangeOffer {
+    /// Returns the number of workers and the memory that the next step of a stage may use for a reduce-scatter or a
+    /// shuffle.
+    pub(super) fn exchange_capacity(&self, stage: &StageId) -> ExchangeResources {
         let stage_workers = self.scheduler.progress(stage).map_or(0, |progress| progress.workers);
-        // A worker without a load unit computes nothing, and so owns nothing.
+        // A worker without a load unit (a Parquet row group) has no shards, so it is not given a partition.
         let workers = stage_workers.min(self.stages.get(stage).map_or(0, |entry| entry.load_unit_count));
         let shuffle = self.measure_shuffle_capacity(workers as u32);
         // Offering zero workers disables reduce-scatter for the step.
         let workers = if self.can_exchange() && workers >= self.min_workers() { workers as u32 } else { 0 };
         let min_bytes = if self.reduce_scatter == ReduceScatterMode::Always { 0 } else { MIN_BYTES };
-        ExchangeOffer { workers, min_bytes, are_caches_lost: false, shuffle }
+        ExchangeResources { workers, min_bytes, are_caches_lost: false, shuffle }
     }
 
     /// Returns the capacity of this many workers for a shuffle of row values. The worker with the least free memory limits it.
@@ -100,7 +107,8 @@ impl EventLoop {
         // Worker ids only increase, so the count and the highest id identify the set of workers.
         let peer_set = self.workers.last_key_value().map(|(last, _)| (self.workers.len(), *last));
         let Some(entry) = self.workers.get(&worker).filter(|entry| entry.known_peers != peer_set) else { return };
-        // A step that began with enough workers needs the addresses to its end.
+        // A reduce-scatter step that has already begun needs the addresses until it ends, even if too few workers
+        // remain.
         let is_exchanging = self.stages.values().any(|stage| stage.exchange.is_some());
         // Skip a worker that does not support the exchange, and defer the first list until an exchange is possible.
         if entry.peer_address.is_empty() || (entry.known_peers.is_none() && !is_exchanging && !self.can_exchange()) {
@@ -108,12 +116,14 @@ impl EventLoop {
         }
         let reachable = self.workers.iter().filter(|(_, entry)| !entry.peer_address.is_empty());
         let peers = reachable.map(|(worker, entry)| v1::Peer { worker: worker.0, address: entry.peer_address.clone() }).collect();
-        self.send_to_worker(worker, Wire::Peers(v1::Peers { peers }));
+        self.send_to_worker(worker, WireCommand::Peers(v1::Peers { peers }));
         if let Some(entry) = self.workers.get_mut(&worker) {
             entry.known_peers = peer_set;
         }
     }
 
+    /// Executes a scheduler command for a reduce-scatter step: assigns a partition, accepts its result, or repeats the
+    /// step.
     pub(super) fn execute_exchange(
         &mut self,
         message: ExchangeMessage<ExchangeCommand>,
@@ -129,9 +139,10 @@ impl EventLoop {
                 let Some(task) = entry.exchange.as_ref().and_then(|plan| plan.tasks.get(partition as usize)?.as_ref()) else {
                     return;
                 };
+                // The holders are the workers that have the partials to merge. They are omitted if the task needs none.
                 let holders = holders.iter().filter(|_| task.needs_partials);
-                let holders =
-                    holders.map(|(holder, ranges)| v1::PartialHolder { worker: holder.0, ranges: wire_ranges(ranges.clone()) });
+                let holders = holders
+                    .map(|(holder, ranges)| v1::PartialHolder { worker: holder.0, ranges: to_proto_ranges(ranges.clone()) });
                 let request = task.request.inline_bytes();
                 self.metrics.step_input_sent(request.len());
                 let reduce = v1::Reduce {
@@ -143,19 +154,19 @@ impl EventLoop {
                     request,
                     request_key: task.request.key.clone(),
                 };
-                self.send_to_worker(worker, Wire::Reduce(reduce));
+                self.send_to_worker(worker, WireCommand::Reduce(reduce));
             }
             ExchangeCommand::AcceptResult { partition } => {
                 let Some((worker, result)) = payload else { return };
                 let result = result.unwrap_or_default();
                 self.metrics.partition_reduced();
-                entry.timings.count_result(worker.0, result.len() as u64);
+                entry.timings.record_partition_result(worker.0, result.len() as u64);
                 entry.launch.aggregator.send(AggregatorCommand::Gather(partition, result));
             }
             ExchangeCommand::Abort => {
-                self.metrics.exchange_aborted();
+                self.metrics.reduce_scatter_aborted();
                 let aggregator = entry.launch.aggregator.clone();
-                aggregator.send(AggregatorCommand::Repeat(self.create_offer(&stage)));
+                aggregator.send(AggregatorCommand::Repeat(self.exchange_capacity(&stage)));
             }
         }
     }

@@ -67,7 +67,7 @@ impl StageEntry {
 
 impl EventLoop {
     /// Returns the clock of a stage's current step.
-    pub(super) fn clock(&mut self, stage: &StageId) -> Option<&mut StepClock> {
+    pub(super) fn step_clock(&mut self, stage: &StageId) -> Option<&mut StepClock> {
         self.stages.get_mut(stage)?.clock.as_mut()
     }
 

@@ -10,7 +10,7 @@ use sheaf_runtime::metrics::{
 
 use crate::metrics::OUTCOMES;
 
-/// Values of the `kind` label: ad-hoc queries and the `prepare` queries of jobs.
+/// Values of the `kind` label: ad-hoc queries (`question`, kept for compatibility) and the `prepare` queries of jobs.
 const KINDS: &[&str] = &["question", "prepare"];
 
 /// Skew is recorded only if the longest task takes at least this long. Differences between shorter tasks are noise.
@@ -24,7 +24,10 @@ pub struct SqlQueryMetrics {
     rows: FixedLabelFamily<CounterMetric>,
     duration: DurationHistogram,
     task_seconds: SecondsCounter,
+    /// The ratio of the longest to the median task duration, per query stage.
     skew: RatioHistogram,
+    /// The number of shards and query tasks that remain to be computed, plus the jobs and queries that are waiting for
+    /// a first worker.
     pending_work: GaugeMetric,
     /// The part of `pending_work` that comes from the scheduler state machine. It is not exported separately.
     pending_job_work: GaugeMetric,
@@ -54,10 +57,12 @@ impl SqlQueryMetrics {
     /// available.
     pub fn observe_scheduler(&self, scheduler: &SchedulerStateMachine) {
         let started_stages = scheduler.stages().into_iter().filter(|stage| stage.step.is_some());
-        let shards: i64 = started_stages.map(|stage| i64::from(stage.shards.saturating_sub(stage.covered))).sum();
+        // `covered` is the number of shards whose results for the current step have arrived.
+        let unfinished_shards: i64 = started_stages.map(|stage| i64::from(stage.shards.saturating_sub(stage.covered))).sum();
         let no_active_workers = scheduler.workers().iter().all(|worker| worker.draining);
-        let jobs = if no_active_workers { scheduler.running().len() + scheduler.queue().len() } else { 0 };
-        self.pending_job_work.set(shards + jobs as i64);
+        let jobs_without_workers =
+            if no_active_workers { scheduler.running_jobs().len() + scheduler.queued_jobs().len() } else { 0 };
+        self.pending_job_work.set(unfinished_shards + jobs_without_workers as i64);
     }
 
     /// Adds the pending work of queries and publishes the sum.
@@ -76,8 +81,8 @@ impl SqlQueryMetrics {
         for stage in &progress.stages {
             self.rows.with_label(kind).inc_by(stage.rows);
             self.task_seconds.add(Duration::from_millis(stage.busy_ms));
-            if let Some(ms) = stage.task_ms.filter(|ms| stage.tasks > 1 && ms.max >= MIN_SKEW_TASK_MS) {
-                self.skew.observe(ms.max as f64 / ms.median.max(1) as f64);
+            if let Some(task_ms) = stage.task_ms.filter(|task_ms| stage.tasks > 1 && task_ms.max >= MIN_SKEW_TASK_MS) {
+                self.skew.observe(task_ms.max as f64 / task_ms.median.max(1) as f64);
             }
         }
     }
@@ -93,15 +98,16 @@ mod tests {
 
     #[test]
     fn pending_work_counts_jobs_shards_and_query_tasks() {
-        let (counts, mut engine) = (
+        let (metrics, mut scheduler) = (
             SqlQueryMetrics::new(&mut MetricsRegistry::new("test")),
             SchedulerStateMachine::new(SchedulingOptions::default(), Term(1)),
         );
-        let mut after = |event| {
-            engine.handle(event, Millis(1));
-            counts.observe_scheduler(&engine);
-            counts.observe_queries(100);
-            counts.pending_work.get()
+        // Queries contribute a constant 100. The job adds 1 until a worker joins, and its step adds 8 shards.
+        let mut pending_work_after = |event| {
+            scheduler.handle(event, Millis(1));
+            metrics.observe_scheduler(&scheduler);
+            metrics.observe_queries(100);
+            metrics.pending_work.get()
         };
         let stage = StageId { job: "a".into(), number: 0 };
         let job = SchedulerEvent::JobQueued {
@@ -111,9 +117,9 @@ mod tests {
             deadline: None,
             submitted: Millis(0),
         };
-        assert_eq!(after(job), 101);
-        assert_eq!(after(SchedulerEvent::StageOpened { stage: stage.clone(), plan: StagePlan::tasks(8) }), 101);
-        assert_eq!(after(SchedulerEvent::StepReady { stage, step: Step(0) }), 109);
-        assert_eq!(after(SchedulerEvent::WorkerJoined { worker: WorkerId(1), threads: 1 }), 108);
+        assert_eq!(pending_work_after(job), 101);
+        assert_eq!(pending_work_after(SchedulerEvent::StageOpened { stage: stage.clone(), plan: StagePlan::tasks(8) }), 101);
+        assert_eq!(pending_work_after(SchedulerEvent::StepReady { stage, step: Step(0) }), 109);
+        assert_eq!(pending_work_after(SchedulerEvent::WorkerJoined { worker: WorkerId(1), threads: 1 }), 108);
     }
 }

@@ -1,16 +1,22 @@
 //! The job service: the gRPC API with which clients submit, watch, list and cancel jobs, and inspect the cluster.
+//!
+//! A job's durable record is in the Raft log, and its request is in the document store. Its progress events and log
+//! lines are in its *feed*, an in-memory list that the streaming calls follow.
+//!
+//! Some protobuf names are kept for compatibility: `order` is the job request, `fresh` means newly created, a
+//! `question` is an ad-hoc SQL query, and `trouble` describes a problem with a worker.
 
-mod find;
+mod lookup;
 mod summary;
-mod times;
+mod timings;
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use sheaf_cluster::SchedulerEvent;
-use sheaf_cluster::durable::{ClusterLogEntry, JobOutcome, JobRecord, JobState};
 use sheaf_cluster::id::{JobId, WorkerId};
-use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as Watch};
+use sheaf_cluster::replicated_state::{ClusterLogEntry, JobOutcome, JobRecord, JobState};
+use sheaf_proto::v1::{self, job_service_server::JobService, watch_job_response::Event as WatchEvent};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,11 +26,11 @@ use tonic::{Request, Response, Status};
 use crate::clock::now;
 use crate::context::{AcceptedJobSpec, CoordinatorContext, stopping_status};
 use crate::event_loop::LoopInput;
-use crate::feed::{JobFeed, TRACE};
+use crate::job_events::{JobFeed, TRACE};
 use crate::job_log;
 use crate::query_registry::is_query_id;
 use crate::submit::list_workers;
-use crate::wire::{internal_status, unavailable_status, wire_kind};
+use crate::wire::{fail_kind_to_proto, internal_status, unavailable_status};
 
 use self::summary::{JobSummarizer, state_name};
 use crate::submit::{self, SubmitLocks, SubmitOptions};
@@ -63,7 +69,7 @@ impl JobService for JobServiceImpl {
 
     async fn retry_job(&self, request: Request<v1::RetryJobRequest>) -> Result<Response<v1::RetryJobResponse>, Status> {
         let request = request.into_inner();
-        let (job, record) = find::find_job(&self.context, &request.job).await?;
+        let (job, record) = lookup::find_job(&self.context, &request.job).await?;
         match &record.state {
             JobState::Ended(JobOutcome::Failed { .. } | JobOutcome::Cancelled) => {}
             other => {
@@ -72,7 +78,8 @@ impl JobService for JobServiceImpl {
             }
         }
         let original_spec: AcceptedJobSpec = self.context.documents.get(&record.spec).await.map_err(internal_status)?;
-        // Keep the pinned time, so that the retry produces the same model as the first attempt would have.
+        // Keep the job's fixed current time (`now_ns`), so that the retry produces the same model as the first attempt
+        // would have.
         let spec = AcceptedJobSpec { retry_of: Some(job.0.clone()), ..original_spec };
         let deadline_ms = record.deadline.map(|deadline| deadline.since(record.submitted).0);
         let options = SubmitOptions::new(request.idempotency_key, record.namespace, record.priority, deadline_ms)?;
@@ -87,12 +94,12 @@ impl JobService for JobServiceImpl {
     }
 
     async fn watch_job(&self, request: Request<v1::WatchJobRequest>) -> Result<Response<JobEventStream>, Status> {
-        let (job, record) = find::find_job(&self.context, &request.into_inner().job).await?;
+        let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
-            // The job ended under a previous leader, so its feed is gone, but the log has its outcome. Leave the feed
-            // empty, so that a later request for the job's log lines still loads them from the store.
-            let end = v1::WatchJobResponse { event: Some(Watch::Ended(self.build_end_event(&record).await?)) };
+            // The job ended under a previous leader, so its feed is gone, but the Raft log has its outcome. Leave the
+            // feed empty, so that a later request for the job's log lines still loads them from the store.
+            let end = v1::WatchJobResponse { event: Some(WatchEvent::Ended(self.build_end_event(&record).await?)) };
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok::<_, Status>(end)))));
         }
         let (events, stream) = mpsc::channel(64);
@@ -102,11 +109,11 @@ impl JobService for JobServiceImpl {
 
     async fn get_job_log(&self, request: Request<v1::GetJobLogRequest>) -> Result<Response<LogLineStream>, Status> {
         let request = request.into_inner();
-        let (job, record) = find::find_job(&self.context, &request.job).await?;
+        let (job, record) = lookup::find_job(&self.context, &request.job).await?;
         let feed = self.context.feeds.for_job(&job);
         if record.has_ended() && feed.is_empty() {
             // The job ended under a previous leader. Its lines are in the store, and its outcome is in the Raft log.
-            let mut lines = job_log::load(&self.context, &job).await.map_err(internal_status)?;
+            let mut lines = job_log::load_log(&self.context, &job).await.map_err(internal_status)?;
             // The final line is added below, whether or not the previous leader managed to store it.
             let final_line_prefix = format!("job {}", state_name(&record.state));
             let stored_final_line = lines.pop_if(|line| line.text.starts_with(&final_line_prefix));
@@ -125,17 +132,17 @@ impl JobService for JobServiceImpl {
             let query = self.context.query_registry.find_query(&request.get_ref().job)?;
             return Ok(Response::new(v1::GetJobResponse { job: None, question: Some(query) }));
         }
-        let (job, record) = find::find_job(&self.context, &request.into_inner().job).await?;
+        let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
         let mut summary = self.summaries.summary(&self.context, &job, &record).await?;
-        summary.result = summary::result(&self.context, &record).await?;
+        summary.result = summary::load_result_json(&self.context, &record).await?;
         summary.stages = self.context.query_registry.stages(&job);
-        times::add_timings(&self.context, &job, &mut summary).await?;
+        timings::add_timings(&self.context, &job, &mut summary).await?;
         Ok(Response::new(v1::GetJobResponse { job: Some(summary), question: None }))
     }
 
     async fn list_jobs(&self, request: Request<v1::ListJobsRequest>) -> Result<Response<v1::ListJobsResponse>, Status> {
-        let queries = find::list_queries(&self.context, request.get_ref());
-        let (records, matched) = find::list_jobs(&self.context, request.into_inner()).await?;
+        let queries = lookup::list_queries(&self.context, request.get_ref());
+        let (records, matched) = lookup::list_jobs(&self.context, request.into_inner()).await?;
         let mut jobs = Vec::with_capacity(records.len());
         for (job, record) in &records {
             jobs.push(self.summaries.summary_for_listing(&self.context, job, record).await?);
@@ -148,7 +155,7 @@ impl JobService for JobServiceImpl {
             let previous = self.context.query_registry.cancel(&request.get_ref().job)?;
             return Ok(Response::new(v1::CancelJobResponse { job: previous.question, state: previous.state, question: true }));
         }
-        let (job, record) = find::find_job(&self.context, &request.into_inner().job).await?;
+        let (job, record) = lookup::find_job(&self.context, &request.into_inner().job).await?;
         if !record.has_ended() {
             // The entry is rejected only if the job has ended in the meantime, and then there is nothing to cancel.
             self.context
@@ -162,19 +169,20 @@ impl JobService for JobServiceImpl {
     }
 
     async fn get_cluster(&self, _: Request<v1::GetClusterRequest>) -> Result<Response<v1::GetClusterResponse>, Status> {
-        let (mut workers, tasks) = (list_workers(&self.context).await?, self.context.query_registry.count_running_tasks());
+        let (mut workers, running_tasks) =
+            (list_workers(&self.context).await?, self.context.query_registry.count_running_tasks());
         let excluded = self.context.queries.scheduler().excluded_workers();
         for worker in &mut workers {
-            worker.query_tasks = tasks.get(&worker.worker).copied().unwrap_or_default();
+            worker.query_tasks = running_tasks.get(&worker.worker).copied().unwrap_or_default();
             if let Some(reason) = excluded.get(&worker.worker) {
                 worker.trouble = format!("worker {} is excluded from queries: {reason}", worker.worker);
             }
         }
-        let count = |jobs: &crate::replicated_state::ReplicatedJobs| {
+        let count_jobs = |jobs: &crate::replicated_state::ReplicatedJobs| {
             let count_in_state = |state: JobState| jobs.0.jobs.values().filter(|job| job.state == state).count() as u64;
             (count_in_state(JobState::Queued), count_in_state(JobState::Running))
         };
-        let (queued_jobs, running_jobs) = self.context.log.read(count).await.map_err(unavailable_status)?;
+        let (queued_jobs, running_jobs) = self.context.log.read(count_jobs).await.map_err(unavailable_status)?;
         Ok(Response::new(v1::GetClusterResponse {
             workers,
             term: self.context.log.term(),
@@ -202,12 +210,13 @@ impl JobServiceImpl {
         Self { context, summaries: JobSummarizer::default(), submit_locks: SubmitLocks::default(), started_ms: now().0 }
     }
 
+    /// Builds the final event of a job that has ended, from its record in the Raft log.
     async fn build_end_event(&self, record: &JobRecord) -> Result<v1::JobEnded, Status> {
         let (kind, message) = match &record.state {
-            JobState::Ended(JobOutcome::Failed { kind, message, .. }) => (wire_kind(*kind), message.clone()),
+            JobState::Ended(JobOutcome::Failed { kind, message, .. }) => (fail_kind_to_proto(*kind), message.clone()),
             _ => (v1::FailKind::Unspecified, String::new()),
         };
-        let result = summary::result(&self.context, record).await?;
+        let result = summary::load_result_json(&self.context, record).await?;
         Ok(v1::JobEnded { state: state_name(&record.state).to_owned(), kind: kind.into(), message, error: None, result })
     }
 }
@@ -218,14 +227,14 @@ async fn forward_events(
     events: mpsc::Sender<Result<v1::WatchJobResponse, Status>>,
     closing: CancellationToken,
 ) {
-    let mut changes = feed.changes();
+    let mut changes = feed.subscribe();
     let mut cursor = 0;
     loop {
         changes.borrow_and_update();
         let (new_events, next_cursor) = feed.events_since(cursor);
         cursor = next_cursor;
         for event in new_events {
-            let is_last = matches!(event.event, Some(Watch::Ended(_)));
+            let is_last = matches!(event.event, Some(WatchEvent::Ended(_)));
             if events.send(Ok(event)).await.is_err() || is_last {
                 return;
             }
@@ -248,7 +257,7 @@ async fn forward_lines(
     tail: usize,
     trace: bool,
 ) {
-    let mut changes = feed.changes();
+    let mut changes = feed.subscribe();
     let (mut cursor, mut is_first_batch) = (0, true);
     loop {
         changes.borrow_and_update();
@@ -276,6 +285,6 @@ async fn forward_lines(
 /// Returns the reason why a job is waiting, or an empty string if it is not.
 async fn waiting_reason(context: &CoordinatorContext, job: &JobId) -> Result<String, Status> {
     let (reply, waiting) = oneshot::channel();
-    context.events.send(LoopInput::WhyWaiting(job.clone(), reply));
+    context.events.send(LoopInput::GetWaitReason(job.clone(), reply));
     Ok(waiting.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?.unwrap_or_default())
 }

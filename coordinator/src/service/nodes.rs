@@ -1,13 +1,16 @@
-//! The node service: certificate enrollment with a join token, and renewal with an existing certificate.
+//! The node service: issues TLS certificates to the machines of a cluster.
+//!
+//! A new node enrolls with a single-use join token, whose use is recorded in the Raft log. It later renews its
+//! certificate over a connection that is authenticated with the current one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use sheaf_cluster::durable::{ClusterLogEntry, LogEntryReply};
 use sheaf_cluster::id::Millis;
+use sheaf_cluster::replicated_state::{ClusterLogEntry, LogEntryReply};
 use sheaf_proto::v1::{self, node_service_server::NodeService};
 use sheaf_runtime::auth::{AuthenticatedPeer, ConnectionOrigin, PeerRole};
-use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, NodeRequest, PkiError, TokenError};
+use sheaf_runtime::pki::{CertificateAuthority, CertificateSpec, EnrollmentOptions, NodeSigningRequest, PkiError, TokenError};
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 
@@ -41,7 +44,7 @@ impl NodeServiceImpl {
     fn sign(
         &self,
         authority: &CertificateAuthority,
-        request: &NodeRequest,
+        request: &NodeSigningRequest,
         role: PeerRole,
         name: String,
     ) -> Result<String, Status> {
@@ -53,28 +56,28 @@ impl NodeServiceImpl {
 #[tonic::async_trait]
 impl NodeService for NodeServiceImpl {
     async fn enroll_node(&self, request: Request<v1::EnrollNodeRequest>) -> Result<Response<v1::EnrollNodeResponse>, Status> {
-        let from = request.extensions().get::<ConnectionOrigin>().map_or_else(String::new, |o| o.address.clone());
+        let client_address = request.extensions().get::<ConnectionOrigin>().map_or_else(String::new, |o| o.address.clone());
         let authority = self.authority()?;
         let enrollment = request.into_inner();
         let token = authority.verify_token(&enrollment.token).map_err(|error| {
-            warn!(from, %error, "a node was not enrolled");
+            warn!(from = client_address, %error, "a node was not enrolled");
             match error {
                 TokenError::Malformed => Status::invalid_argument(error.to_string()),
                 _ => Status::permission_denied(error.to_string()),
             }
         })?;
-        let signing_request = NodeRequest::read(&enrollment.request).map_err(pki_status)?;
+        let signing_request = NodeSigningRequest::parse(&enrollment.request).map_err(pki_status)?;
         // Sign before consuming the token, so that an invalid name does not use it up.
         let certificate = self.sign(authority, &signing_request, token.role(), enrollment.name.clone())?;
-        let expires = Millis(u64::try_from(token.expires()).unwrap_or(0).saturating_mul(1000));
+        let expires = Millis(u64::try_from(token.expires_at()).unwrap_or(0).saturating_mul(1000));
         let entry = ClusterLogEntry::TokenUsed { token: token.digest(), key: signing_request.key_digest(), expires, now: now() };
         match self.context.log.propose(entry).await.map_err(|e| Status::unavailable(e.to_string()))? {
             LogEntryReply::Rejected(reason) => {
-                warn!(from, token = token.digest(), reason, "a node was not enrolled");
+                warn!(from = client_address, token = token.digest(), reason, "a node was not enrolled");
                 Err(Status::permission_denied(reason))
             }
             LogEntryReply::Ok | LogEntryReply::Submitted { .. } => {
-                info!(from, name = enrollment.name, role = %token.role(), token = token.digest(), "node enrolled");
+                info!(from = client_address, name = enrollment.name, role = %token.role(), token = token.digest(), "node enrolled");
                 Ok(Response::new(v1::EnrollNodeResponse { certificate, authority: authority.pem().to_owned() }))
             }
         }
@@ -93,16 +96,17 @@ impl NodeService for NodeServiceImpl {
                 "renewal requires a connection that is authenticated with the current certificate",
             ));
         };
+        // A certificate carries exactly one role, unlike a loopback connection.
         let &[role] = peer.roles else {
             return Err(Status::failed_precondition(
                 "loopback connections do not use certificates, so there is nothing to renew",
             ));
         };
-        let signing_request = NodeRequest::read(&request.into_inner().request).map_err(pki_status)?;
+        let signing_request = NodeSigningRequest::parse(&request.into_inner().request).map_err(pki_status)?;
         let certificate = self.sign(authority, &signing_request, role, peer.name.clone())?;
         // Extend the connection's validity to that of the new certificate.
         let valid_until = i64::try_from(now().0 / 1000 + self.certificate_lifetime.as_secs()).unwrap_or(i64::MAX);
-        origin.expiry.extend(valid_until.min(authority.leaf().not_after));
+        origin.expiry.extend(valid_until.min(authority.certificate_info().not_after));
         info!(name = peer.name, from = origin.address, "certificate renewed");
         Ok(Response::new(v1::RenewCertificateResponse { certificate, authority: authority.pem().to_owned() }))
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sheaf_dataflow::query::wire::{QueryResultEncoder, split_batch};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, RunQueries};
+use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, QueryRunner};
 use sheaf_job::JobError;
 use sheaf_proto::MAX_MESSAGE_BYTES;
 use sheaf_proto::v1::{self, query_service_server::QueryService, run_query_response::Part};
@@ -20,7 +20,7 @@ use tonic::{Request, Response, Status};
 use crate::clock::now;
 use crate::context::{CoordinatorContext, stopping_status};
 use crate::query_registry::{AdHocQueryInfo, QueryEndState, QueryOwner, QueryRegistration};
-use crate::wire::wire_error;
+use crate::wire::job_error_to_proto;
 
 /// The maximum number of partitions that a client may request.
 const MAX_PARTITIONS: usize = 1024;
@@ -40,6 +40,7 @@ const MAX_ROW_BYTES: usize = MAX_MESSAGE_BYTES - 4096;
 /// Implements [`QueryService`] using the query engine.
 pub struct QueryServiceImpl {
     context: CoordinatorContext,
+    /// Holds one permit for each query that may run concurrently.
     permits: Arc<Semaphore>,
 }
 
@@ -93,9 +94,9 @@ impl DecodedQuery {
         let current_time = || i64::try_from(now().0.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let now_ns = now_ns.unwrap_or_else(current_time);
         // Compute one extra row, to detect whether the result was truncated.
-        let stop_after = (max_rows > 0).then(|| max_rows.saturating_add(1));
+        let row_limit = (max_rows > 0).then(|| max_rows.saturating_add(1));
         let partitions = (partitions > 0).then(|| (partitions as usize).min(MAX_PARTITIONS));
-        let request = QueryRequest { sql, tables, params, now_ns, row_limit: stop_after, partitions };
+        let request = QueryRequest { sql, tables, params, now_ns, row_limit, partitions };
         let zero_to_unlimited = |limit: u64| if limit == 0 { u64::MAX } else { limit };
         Ok(Self { request, max_rows: zero_to_unlimited(max_rows), max_bytes: zero_to_unlimited(max_bytes), explain })
     }
@@ -109,7 +110,7 @@ async fn serve_query(
     responses: ResponseSender,
     permit: OwnedSemaphorePermit,
 ) {
-    let queries = context.queries.with_progress_tracker(&registration.progress);
+    let runner = context.queries.with_progress_tracker(&registration.progress);
     let outcome = tokio::select! {
         biased;
         () = responses.closed() => return,
@@ -117,7 +118,7 @@ async fn serve_query(
         () = registration.cancel.cancelled() => {
             Err(Status::cancelled(format!("query {} was cancelled with `sheaf jobs cancel` or in `sheaf top`", registration.id)))
         }
-        outcome = execute_query(&queries, query, &responses) => outcome,
+        outcome = execute_query(&runner, query, &responses) => outcome,
     };
     registration.end(outcome.clone().unwrap_or_else(|status| QueryEndState::Failed(status.message().to_owned())));
     // Release the permit first, because a client that is not reading may never receive the last message.
@@ -128,15 +129,18 @@ async fn serve_query(
     }
 }
 
+/// Runs or explains a query and sends the response.
+///
+/// An error in the query text is sent in the final message of the stream. Any other error is returned as a gRPC status.
 async fn execute_query(
-    queries: &dyn RunQueries,
+    runner: &dyn QueryRunner,
     query: DecodedQuery,
     responses: &ResponseSender,
 ) -> Result<QueryEndState, Status> {
     let start_time = Instant::now();
     let end = match query.explain {
-        true => queries.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
-        false => send_rows_and_progress(queries, query, responses).await.map(|end| (None, end)),
+        true => runner.explain(query.request).await.map(|plan| (Some(Part::Plan(plan)), v1::QueryEnd::default())),
+        false => send_rows_and_progress(runner, query, responses).await.map(|end| (None, end)),
     };
     let (plan, end) = match end {
         Ok(output) => output,
@@ -152,8 +156,9 @@ async fn execute_query(
     Ok(outcome)
 }
 
+/// Returns the final message of a query that failed because of an error in its text.
 fn error_end_message(error: &JobError) -> v1::QueryEnd {
-    v1::QueryEnd { error: Some(wire_error(error)), ..v1::QueryEnd::default() }
+    v1::QueryEnd { error: Some(job_error_to_proto(error)), ..v1::QueryEnd::default() }
 }
 
 /// Sends one part of the response. A disconnected client is detected by [`serve_query`].
@@ -163,14 +168,14 @@ async fn send(responses: &ResponseSender, part: Part) {
 
 /// Runs the query, and sends its rows and progress updates.
 async fn send_rows_and_progress(
-    queries: &dyn RunQueries,
+    runner: &dyn QueryRunner,
     query: DecodedQuery,
     responses: &ResponseSender,
 ) -> Result<v1::QueryEnd, DataError> {
     let (progress, updates) = watch::channel(QueryProgress::default());
     let DecodedQuery { request, max_rows, max_bytes, .. } = query;
     let rows = async {
-        let result = queries.run(request, progress).await?;
+        let result = runner.run(request, progress).await?;
         stream_rows(result, max_rows, max_bytes, responses).await
     };
     tokio::select! {
@@ -190,6 +195,9 @@ async fn send_progress(mut updates: watch::Receiver<QueryProgress>, responses: &
     std::future::pending().await
 }
 
+/// Sends the encoded rows until the result ends or a limit is reached, and returns the final message.
+///
+/// The `cut` field of that message tells which limit, if any, truncated the result.
 async fn stream_rows(
     mut result: QueryRows,
     max_rows: u64,

@@ -1,4 +1,8 @@
-//! Reassembly of partials that are too large for one gRPC message and arrive in several pieces.
+//! Reassembly of partial results (partials) that are too large for one gRPC message.
+//!
+//! A worker sends such a partial as a sequence of `PushBlocks` requests with one piece each. The protobuf field `more`
+//! holds the number of bytes that are still to come, and `spent` holds the worker's timings. The worker service passes
+//! every request through [`PartialAssembler::add_piece`].
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,12 +29,14 @@ struct IncompletePartial {
     value: BytesMut,
     /// The number of bytes still missing.
     remaining: u64,
-    /// Its share of the merge queue.
+    /// The capacity that the partial has reserved in the merge queue.
     ticket: Option<QueueTicket>,
     last_piece_at: Instant,
 }
 
-/// Returns a request with one value, without that value: it identifies the partial of which the value is a piece.
+/// Returns the identity of the partial that a request carries a piece of: the request without its bytes and timings.
+///
+/// Returns `None` unless the request has exactly one value, since only such requests can carry a piece.
 fn identify_partial(request: &PushBlocksRequest) -> Option<PushBlocksRequest> {
     let [block] = &request.blocks[..] else { return None };
     let blocks = vec![BlockValue { value: Default::default(), more: 0, ..block.clone() }];
@@ -38,14 +44,15 @@ fn identify_partial(request: &PushBlocksRequest) -> Option<PushBlocksRequest> {
 }
 
 impl PartialAssembler {
-    /// Returns whether the request has a further piece of a partial that has begun to arrive.
+    /// Returns whether the request carries the next piece of an incomplete partial.
     pub(crate) fn is_continued_by(&self, request: &PushBlocksRequest) -> bool {
         let pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(partials) = pending.get(&request.worker).filter(|partials| !partials.is_empty()) else { return false };
         identify_partial(request).is_some_and(|identity| partials.iter().any(|pending| pending.identity == identity))
     }
 
-    /// Frees the queue shares of partials whose senders have stopped, usually because the step went on without them.
+    /// Releases the queue capacity of partials whose senders have stalled, usually because the step completed without
+    /// them.
     pub(crate) fn release_stalled(&self, timeout: Duration) {
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pending
@@ -81,14 +88,14 @@ impl PartialAssembler {
         if remaining_bytes == 0 && in_progress.is_none() {
             return Ok(Some(attach_ticket(request, ticket)));
         }
-        let last_piece = Instant::now();
+        let received_at = Instant::now();
         let mut partial = in_progress.unwrap_or_else(|| IncompletePartial {
             identity,
             worker_times: request.spent,
             value: BytesMut::new(),
             remaining: 0,
             ticket,
-            last_piece_at: last_piece,
+            last_piece_at: received_at,
         });
         let Some(piece) = request.blocks.first_mut() else { return Ok(None) };
         if remaining_bytes.saturating_add(partial.value.len() as u64 + length) > MAX_PARTIAL_BYTES {
@@ -98,7 +105,7 @@ impl PartialAssembler {
             partial.value.reserve(piece.value.len() + remaining_bytes as usize);
         }
         partial.value.extend_from_slice(&piece.value);
-        (partial.remaining, partial.last_piece_at) = (remaining_bytes, last_piece);
+        (partial.remaining, partial.last_piece_at) = (remaining_bytes, received_at);
         if remaining_bytes > 0 {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(request.worker).or_default().push(partial);
             return Ok(None);

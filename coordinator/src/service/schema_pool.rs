@@ -1,7 +1,8 @@
-//! Sends schema inference tasks to workers, over one `InferSchemas` stream per worker.
+//! Sends schema inference tasks, which read input files to determine their columns and types, to workers over one
+//! `InferSchemas` stream per worker.
 //!
-//! Inference comes before a job exists and has no side effects, so it needs neither the log nor leases. A task goes to the
-//! least loaded worker. If that worker is lost or cannot read the file, the task goes to another one.
+//! Inference happens before a job exists and has no side effects, so it bypasses the Raft log and the scheduler. A task
+//! goes to the least loaded worker. If that worker is lost or cannot read the file, the task goes to another one.
 
 use crate::metrics::schema_inference::SchemaMetrics;
 use std::collections::{BTreeMap, HashMap};
@@ -20,16 +21,18 @@ use tracing::warn;
 
 /// The longest wait for workers that have been started and have not connected yet.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of workers that may be lost while they run one task. More suggest that its file is the cause.
+/// The number of workers lost while running one task at which the task fails, because its file is the likely cause.
 const MAX_LOSSES: usize = 3;
 /// The number of workers on which a task may fail for a reason that is not specific to the worker.
 const MAX_FAILURES: usize = 2;
 
-type Commands = mpsc::UnboundedSender<Result<v1::InferSchemasResponse, Status>>;
+/// The sending half of a worker's `InferSchemas` response stream.
+type CommandSender = mpsc::UnboundedSender<Result<v1::InferSchemasResponse, Status>>;
 
 /// The workers that accept schema inference tasks.
 pub struct SchemaPool {
     state: Mutex<PoolState>,
+    /// Notified whenever a worker connects.
     connected: Notify,
     metrics: SchemaMetrics,
 }
@@ -37,7 +40,7 @@ pub struct SchemaPool {
 #[derive(Default)]
 struct PoolState {
     workers: BTreeMap<u64, PoolWorker>,
-    /// The last number that was given to a worker's stream or to a task.
+    /// The most recently assigned id. Workers and tasks share this counter.
     last_id: u64,
     /// The number of workers that are starting, and the time until which they are awaited.
     expected_workers: Option<(usize, Instant)>,
@@ -45,8 +48,9 @@ struct PoolState {
 
 struct PoolWorker {
     name: String,
+    /// The number of tasks that the worker can run concurrently.
     slots: usize,
-    commands: Commands,
+    commands: CommandSender,
     /// The tasks that were sent and not answered. Dropping a sender reports the loss of the worker.
     pending: HashMap<u64, oneshot::Sender<v1::SchemaTaskResult>>,
     /// Whether a failure of this worker has been logged. Later failures are only counted.
@@ -98,28 +102,32 @@ impl SchemaPool {
     pub(crate) async fn accept(
         self: Arc<Self>,
         mut reports: Streaming<v1::InferSchemasRequest>,
-        commands: Commands,
+        commands: CommandSender,
     ) -> Result<(), Status> {
+        // The first message, called an offer in the protocol, states the worker's name, protocol version and
+        // concurrency.
         let Some(Report::Offer(offer)) = reports.message().await?.and_then(|request| request.report) else {
             return Err(Status::invalid_argument("the first message must be an offer"));
         };
         if offer.protocol != TASK_PROTOCOL {
-            let message =
-                format!("the worker infers schemas as version {}, and the coordinator as {TASK_PROTOCOL}", offer.protocol);
+            let message = format!(
+                "the worker uses version {} of the schema inference protocol, but the coordinator uses version {TASK_PROTOCOL}",
+                offer.protocol
+            );
             return Err(Status::failed_precondition(format!("{message}; use the same release")));
         }
         let slots = offer.slots.max(1) as usize;
-        let id = self.add(PoolWorker { name: offer.name, slots, commands, pending: HashMap::new(), has_failed: false });
+        let id = self.add_worker(PoolWorker { name: offer.name, slots, commands, pending: HashMap::new(), has_failed: false });
         tokio::spawn(async move {
             while let Ok(Some(v1::InferSchemasRequest { report: Some(Report::Finished(result)) })) = reports.message().await {
-                self.finish(id, result);
+                self.finish_task(id, result);
             }
-            self.remove(id);
+            self.remove_worker(id);
         });
         Ok(())
     }
 
-    fn add(&self, worker: PoolWorker) -> u64 {
+    fn add_worker(&self, worker: PoolWorker) -> u64 {
         let mut state = self.lock();
         state.last_id += 1;
         let id = state.last_id;
@@ -129,20 +137,25 @@ impl SchemaPool {
         id
     }
 
-    fn remove(&self, worker: u64) {
+    fn remove_worker(&self, worker: u64) {
         let mut state = self.lock();
         state.workers.remove(&worker);
         self.metrics.workers.set(state.workers.len() as i64);
     }
 
-    fn finish(&self, worker: u64, result: v1::SchemaTaskResult) {
+    /// Delivers a worker's result to the caller that is waiting for it.
+    fn finish_task(&self, worker: u64, result: v1::SchemaTaskResult) {
         self.metrics.bytes.inc_by(result.bytes_read);
         let mut state = self.lock();
         let Some(worker) = state.workers.get_mut(&worker) else { return };
         if let Some(error) = result.error.as_deref()
             && !std::mem::replace(&mut worker.has_failed, true)
         {
-            warn!(worker = worker.name, error, "a worker could not read a file to infer its schema; it is read elsewhere");
+            warn!(
+                worker = worker.name,
+                error,
+                "a worker could not read a file to infer its schema; the file will be read on another worker or on the coordinator"
+            );
         }
         if let Some(reply) = worker.pending.remove(&result.id) {
             // The task may have been cancelled in the meantime.
@@ -210,6 +223,7 @@ impl SchemaWorkers for SchemaPool {
                 return Ok(Some(result.output));
             }
             self.metrics.tasks.with_label("failed").inc();
+            // A failure that is specific to one worker does not count toward the limit.
             failures += usize::from(!result.is_worker_specific);
         }
         // No worker could run the task, so the caller reads the file on the coordinator.

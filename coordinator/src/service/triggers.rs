@@ -1,4 +1,7 @@
-//! The trigger service: the gRPC API for adding, listing and removing triggers.
+//! The trigger service: the gRPC API for adding, listing and removing triggers, which submit a job automatically when a
+//! condition is met.
+//!
+//! The protobuf field `standing` holds a [`TriggerStatus`] as JSON. The name is kept for compatibility.
 
 use std::sync::Arc;
 
@@ -21,9 +24,9 @@ impl TriggerService for TriggerServiceImpl {
         let trigger = serde_json::from_str(&request.get_ref().trigger).map_err(malformed)?;
         let template = serde_json::from_str(&request.get_ref().template).map_err(malformed)?;
         let triggers = Arc::clone(&self.0);
-        let put = tokio::spawn(async move { triggers.put(trigger, &template, peer_name).await }).await;
+        let put_result = tokio::spawn(async move { triggers.put(trigger, &template, peer_name).await }).await;
         Ok(Response::new(v1::PutTriggerResponse {
-            standing: serialize_status(&put.map_err(ExecutionError::internal).flatten().map_err(to_status)?)?,
+            standing: serialize_status(&put_result.map_err(ExecutionError::internal).flatten().map_err(to_status)?)?,
         }))
     }
 

@@ -1,4 +1,12 @@
-//! The worker service: the gRPC API with which workers join the cluster, fetch inputs and push partials.
+//! The worker service: the gRPC API with which workers join the cluster, fetch their inputs and push their partial
+//! results (partials).
+//!
+//! Most calls are forwarded to the coordinator's event loop. Workers also use this service to join the distributed
+//! query engine and to receive schema inference tasks.
+//!
+//! Some protobuf names are kept for compatibility: a `message` is the input of one step of a distributed algorithm, a
+//! `chapter` is a broadcast variable, `spent` holds a worker's timings, and a `Piece` requests at most `most` bytes
+//! starting at offset `from`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,7 +34,7 @@ use crate::context::{CoordinatorContext, stopping_status};
 use crate::event_loop::{LoopHandle, LoopInput, PushedPartials, PushedValue, ValueLabel};
 use crate::merge_pool::{QueueTicket, SMALL_PARTIAL_BYTES};
 
-/// The time without a further piece after which a partial no longer keeps other senders waiting.
+/// The time without a new piece after which an incomplete partial loses its reservation in the merge queue.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// Implements [`WorkerService`] using the event loop.
@@ -43,10 +51,15 @@ pub struct WorkerServiceImpl {
 }
 
 impl WorkerServiceImpl {
-    /// Waits until the merge queue has room for the partials that begin with this request.
+    /// Waits until the merge queue has capacity for the partials that begin with this request, and reserves it.
+    ///
+    /// Returns `None` without waiting if the partials are small, or if the request continues a partial that was already
+    /// admitted.
     async fn admit(&self, request: &v1::PushBlocksRequest) -> Option<QueueTicket> {
-        // Results of partitions are all kept until the step ends, so they must not wait for each other.
+        // The partition results of a reduce-scatter step are all retained until the step ends, so they must not wait
+        // for each other.
         let partials = request.blocks.iter().filter(|block| block.partition.is_none());
+        // `more` is the number of bytes that later requests will carry.
         let bytes =
             partials.fold(0, |bytes: u64, block| bytes.saturating_add(block.more).saturating_add(block.value.len() as u64));
         if bytes <= SMALL_PARTIAL_BYTES as u64 || self.assembler.is_continued_by(request) {
@@ -61,7 +74,7 @@ impl WorkerServiceImpl {
         }
     }
 
-    /// Returns a piece of the step input, reduce request or broadcast variable with this content key.
+    /// Returns a byte range of the step input, reduce request or broadcast variable with this content key.
     async fn fetch_payload(&self, key: String, piece: Option<v1::Piece>) -> Result<v1::FetchDocumentResponse, Status> {
         let (reply, payload) = oneshot::channel();
         self.context.events.send(LoopInput::FetchPayload(key, reply));
@@ -73,13 +86,13 @@ impl WorkerServiceImpl {
     }
 }
 
-type Commands = Pin<Box<dyn Stream<Item = Result<v1::JoinClusterResponse, Status>> + Send>>;
+type CommandStream = Pin<Box<dyn Stream<Item = Result<v1::JoinClusterResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
 impl WorkerService for WorkerServiceImpl {
-    type JoinClusterStream = Commands;
+    type JoinClusterStream = CommandStream;
 
-    async fn join_cluster(&self, request: Request<Streaming<v1::JoinClusterRequest>>) -> Result<Response<Commands>, Status> {
+    async fn join_cluster(&self, request: Request<Streaming<v1::JoinClusterRequest>>) -> Result<Response<CommandStream>, Status> {
         self.context.check_accepting()?;
         let address = request.extensions().get::<ConnectionOrigin>().map_or_else(String::new, |origin| origin.address.clone());
         let mut reports = request.into_inner();
@@ -96,7 +109,7 @@ impl WorkerService for WorkerServiceImpl {
         let (commands, outgoing) = mpsc::unbounded_channel();
         let (reply, assigned_id) = oneshot::channel();
         let events = self.context.events.clone();
-        events.send(LoopInput::Joined { hello, address, commands, reply });
+        events.send(LoopInput::WorkerJoined { hello, address, commands, reply });
         let worker = assigned_id.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
         let assembler = self.assembler.clone();
         tokio::spawn(async move {
@@ -114,6 +127,7 @@ impl WorkerService for WorkerServiceImpl {
         request: Request<v1::FetchDocumentRequest>,
     ) -> Result<Response<v1::FetchDocumentResponse>, Status> {
         let v1::FetchDocumentRequest { hash, piece } = request.into_inner();
+        // A transient key refers to a payload in the event loop's memory, not to a stored document.
         if is_transient_key(&hash) {
             return self.fetch_payload(hash, piece).await.map(Response::new);
         }
@@ -134,15 +148,17 @@ impl WorkerService for WorkerServiceImpl {
     ) -> Result<Response<v1::FetchMessageResponse>, Status> {
         let request = request.into_inner();
         let DecodedStage(stage) = request.stage.try_into()?;
-        let (reply, message) = oneshot::channel();
+        let (reply, step_input) = oneshot::channel();
         self.context.events.send(LoopInput::FetchStepInput { stage, step: Step(request.step), reply });
-        let message = message.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
-        let message = message.ok_or_else(|| Status::not_found("the step is over"))?;
-        let (message, size) = match request.piece {
-            Some(v1::Piece { from, most }) => (slice_clamped(&message, from..from.saturating_add(most)), message.len() as u64),
-            None => (message, 0),
+        let step_input = step_input.await.map_err(|_| Status::unavailable("the coordinator is stopping"))?;
+        let step_input = step_input.ok_or_else(|| Status::not_found("the step is over"))?;
+        let (step_input, size) = match request.piece {
+            Some(v1::Piece { from, most }) => {
+                (slice_clamped(&step_input, from..from.saturating_add(most)), step_input.len() as u64)
+            }
+            None => (step_input, 0),
         };
-        Ok(Response::new(v1::FetchMessageResponse { message, size }))
+        Ok(Response::new(v1::FetchMessageResponse { message: step_input, size }))
     }
 
     async fn fetch_chapters(
@@ -177,7 +193,9 @@ impl WorkerService for WorkerServiceImpl {
             // The stream owns the membership, so the worker leaves the query engine when the stream is dropped.
             let _member = &membership;
             // A lagging worker gets a signal to poll for tasks in place of the signals that it missed.
-            Ok(v1::FollowQueriesResponse { signal: Some(signal.map_or(wire_signal(QuerySignal::TasksAvailable), wire_signal)) })
+            Ok(v1::FollowQueriesResponse {
+                signal: Some(signal.map_or(signal_to_proto(QuerySignal::TasksAvailable), signal_to_proto)),
+            })
         });
         let until_closing = futures::StreamExt::take_until(signals, self.context.closing.clone().cancelled_owned());
         Ok(Response::new(Box::pin(until_closing)))
@@ -216,7 +234,7 @@ impl WorkerService for WorkerServiceImpl {
         let (assembler, events) = (self.assembler.clone(), self.context.events.clone());
         let receive = move || {
             if let Some(request) = assembler.add_piece(request, ticket)? {
-                events.send(LoopInput::Blocks(decode_partials(request)?));
+                events.send(LoopInput::Partials(decode_partials(request)?));
             }
             Ok::<(), Status>(())
         };
@@ -243,20 +261,23 @@ impl Drop for QueryEngineMembership {
     }
 }
 
-fn wire_signal(signal: QuerySignal) -> v1::follow_queries_response::Signal {
-    use v1::follow_queries_response::Signal as Wire;
+fn signal_to_proto(signal: QuerySignal) -> v1::follow_queries_response::Signal {
+    use v1::follow_queries_response::Signal as WireSignal;
     match signal {
-        QuerySignal::TasksAvailable => Wire::Work(v1::QueryWork {}),
-        QuerySignal::Cancel(query) => Wire::Cancelled(query),
-        QuerySignal::Ended(query) => Wire::Ended(query),
+        QuerySignal::TasksAvailable => WireSignal::Work(v1::QueryWork {}),
+        QuerySignal::Cancel(query) => WireSignal::Cancelled(query),
+        QuerySignal::Ended(query) => WireSignal::Ended(query),
     }
 }
 
+/// Converts a complete push request to an event loop input, and hashes each value.
 fn decode_partials(request: v1::PushBlocksRequest) -> Result<PushedPartials, MissingFieldError> {
     let DecodedStage(stage) = request.stage.try_into()?;
     let DecodedToken(token) = request.token.try_into()?;
-    let mut blocks = Vec::with_capacity(request.blocks.len());
+    let mut values = Vec::with_capacity(request.blocks.len());
     for value in request.blocks {
+        // A value is the result of a reduce-scatter partition, a sum over a range of shards, or a block (a subtree of
+        // the fixed reduction tree over the shards).
         let label = match (value.partition, value.range) {
             (Some(partition), _) => ValueLabel::Partition(partition),
             (None, Some(range)) => ValueLabel::Sum(range.start..range.end),
@@ -264,17 +285,10 @@ fn decode_partials(request: v1::PushBlocksRequest) -> Result<PushedPartials, Mis
         };
         // Seed the hash with `present`, so that an empty leaf and a value of zero bytes have different digests.
         let digest = xxhash_rust::xxh3::xxh3_64_with_seed(&value.value, u64::from(value.present));
-        blocks.push(PushedValue { label, value: value.present.then_some(value.value), digest });
+        values.push(PushedValue { label, value: value.present.then_some(value.value), digest });
     }
-    let spent = request.spent.unwrap_or_default();
-    Ok(PushedPartials {
-        worker: WorkerId(request.worker),
-        stage,
-        step: Step(request.step),
-        token,
-        values: blocks,
-        worker_times: spent,
-    })
+    let worker_times = request.spent.unwrap_or_default();
+    Ok(PushedPartials { worker: WorkerId(request.worker), stage, step: Step(request.step), token, values, worker_times })
 }
 
 /// Forwards a worker's reports until its stream ends, and then reports the worker as lost.
@@ -284,15 +298,16 @@ async fn forward_reports(worker: WorkerId, mut reports: Streaming<v1::JoinCluste
             Some(Ok(report)) => match report.report.map(|r| decode_report(worker, r)) {
                 Some(Ok(input)) => events.send(input),
                 Some(Err(missing)) => break missing.to_string(),
-                None => break "it sent an empty report".to_owned(),
+                None => break "the worker sent an empty report".to_owned(),
             },
-            Some(Err(status)) => break format!("its control stream broke: {}", status.message()),
-            None => break "it closed its control stream".to_owned(),
+            Some(Err(status)) => break format!("the worker's control stream broke: {}", status.message()),
+            None => break "the worker closed its control stream".to_owned(),
         }
     };
     events.send(LoopInput::Event(SchedulerEvent::WorkerLost { worker, reason }));
 }
 
+/// Converts a worker's report to an event loop input.
 fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingFieldError> {
     Ok(match report {
         Report::Hello(_) => return Err(MissingFieldError("a valid report (the worker sent a second hello)")),
@@ -307,6 +322,7 @@ fn decode_report(worker: WorkerId, report: Report) -> Result<LoopInput, MissingF
             let kind = failure.kind();
             let DecodedStage(stage) = failure.stage.try_into()?;
             let DecodedToken(token) = failure.token.try_into()?;
+            // `own` means that the error may be specific to this worker, so that another one could succeed.
             let error = ExecutionError {
                 retry: failure.retry,
                 own: failure.own,

@@ -1,26 +1,29 @@
-//! Decides when a stage stops using reduce-scatter because it keeps failing.
+//! Decides when a stage stops using reduce-scatter, in which workers merge partial results among themselves, because it
+//! keeps failing.
 //!
-//! An aborted step is first repeated as it was, since a lost worker is the usual cause. After a second failure the coordinator
-//! merges the partials itself for some steps. That always makes progress, also when workers cannot reach each other.
+//! An aborted step is first retried unchanged, since a lost worker is the usual cause. After a second failure,
+//! reduce-scatter is paused, and the coordinator merges the partial results itself for some steps. That always makes
+//! progress, even when workers cannot reach each other.
 
-use sheaf_learn::program::reduce_scatter::{ExchangeOffer, ShuffleCapacity};
+use sheaf_learn::program::reduce_scatter::{ExchangeResources, ShuffleCapacity};
 
-/// The consecutive failures after which the coordinator takes over.
+/// The number of consecutive failures after which reduce-scatter is paused.
 const MAX_FAILURES: u32 = 2;
-/// The steps for which it takes over the first time. The number doubles each time.
+/// The length of the first pause, in steps. Each later pause is twice as long as the previous one.
 const FIRST_PAUSE_STEPS: u64 = 8;
 
+/// The exponential backoff state of reduce-scatter in one stage.
 #[derive(Debug, Default)]
 pub(super) struct ExchangeFallback {
     consecutive_failures: u32,
-    /// The number of times that the coordinator has taken over.
+    /// The number of pauses so far.
     pauses: u32,
-    /// The number of steps that the coordinator still merges itself.
+    /// The number of steps that remain in the current pause.
     paused_steps: u64,
 }
 
 impl ExchangeFallback {
-    /// Records an aborted step. Returns the number of steps for which the coordinator takes over, if it does.
+    /// Records an aborted step. Returns the length of the pause in steps, if this failure starts one.
     pub fn record_failure(&mut self) -> Option<u64> {
         self.consecutive_failures += 1;
         if self.consecutive_failures < MAX_FAILURES {
@@ -38,9 +41,10 @@ impl ExchangeFallback {
         self.paused_steps = self.paused_steps.saturating_sub(1);
     }
 
-    /// Adjusts what the cluster offers to what has happened in this stage.
-    pub fn restrict(&self, offer: ExchangeOffer) -> ExchangeOffer {
-        ExchangeOffer {
+    /// Adjusts the description of the workers that are available for reduce-scatter: none are available during a pause,
+    /// and their caches are treated as lost after a failure.
+    pub fn restrict(&self, offer: ExchangeResources) -> ExchangeResources {
+        ExchangeResources {
             workers: if self.paused_steps > 0 { 0 } else { offer.workers },
             are_caches_lost: self.consecutive_failures > 0,
             shuffle: if self.paused_steps > 0 { ShuffleCapacity::default() } else { offer.shuffle },
@@ -54,13 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_coordinator_takes_over_after_two_failures_for_ever_longer() {
+    fn pause_starts_after_two_failures_and_doubles() {
         let shuffle = ShuffleCapacity { workers: 5, bytes_per_worker: 1 << 20 };
-        let offer = ExchangeOffer { workers: 5, min_bytes: 0, are_caches_lost: false, shuffle };
+        let offer = ExchangeResources { workers: 5, min_bytes: 0, are_caches_lost: false, shuffle };
         let mut fallback = ExchangeFallback::default();
         for pause in [8, 16] {
             assert_eq!(fallback.record_failure(), None);
-            assert_eq!(fallback.restrict(offer), ExchangeOffer { are_caches_lost: true, ..offer });
+            assert_eq!(fallback.restrict(offer), ExchangeResources { are_caches_lost: true, ..offer });
             assert_eq!(fallback.record_failure(), Some(pause));
             for _ in 0..pause {
                 assert_eq!(fallback.restrict(offer).workers, 0);

@@ -1,4 +1,7 @@
-//! Merges the accepted partials of a step. Large ones are decoded and merged on the coordinator's thread pool.
+//! Merges the partial results (partials) that workers computed in one step of a distributed algorithm.
+//!
+//! The stage's aggregator thread merges small partials itself. Large ones are decoded and merged on the coordinator's
+//! thread pool.
 
 use std::ops::Range;
 use std::sync::{Arc, mpsc};
@@ -26,8 +29,9 @@ pub(super) struct StepMerger {
     pending_merges: Vec<mpsc::Receiver<Result<(), ExecutionError>>>,
 }
 
+/// The state that the aggregator thread shares with the merges on the pool.
 struct SharedState {
-    /// Absent in a stage of tasks.
+    /// The distributed algorithm. It is `None` in a stage of one-off tasks.
     program: Option<Arc<dyn DistributedProgram>>,
     merger: SharedMerger<MergedValue>,
 }
@@ -54,7 +58,10 @@ impl StepMerger {
         Ok(())
     }
 
-    /// Updates the state with the total. After large integer sums this runs on the pool, where trees search splits in parallel.
+    /// Updates the algorithm's state with the merged total.
+    ///
+    /// If the partials were large integer sums, such as histograms, the update runs on the pool so that tree learners
+    /// can search for splits in parallel.
     pub fn update(
         &mut self,
         program: &dyn DistributedProgram,

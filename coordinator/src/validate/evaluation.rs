@@ -1,10 +1,10 @@
 //! Validation of the `evaluate` section against the task, the prepared columns and the model registry.
 
 use sheaf_dataflow::custom_metrics::CustomMetricPlan;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FeatureType;
 use sheaf_dataflow::plan::DatasetPlan;
-use sheaf_dataflow::view::EncodingSpec;
-use sheaf_job::features::frame::suggest_name;
+use sheaf_job::features::schema::suggest_name;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::metrics::MetricDefinition;
 use sheaf_learn::model::PredictionTask;
@@ -48,12 +48,15 @@ pub async fn check(
         errors.push(unknown_metric("evaluate.explain.metric".to_owned(), name, task));
     }
     errors.extend(slicing_columns(job).filter_map(|(path, column)| check_slice_column(path, column, dataset_plan)));
+    // Each baseline must have the same task as the job, and must be able to read the prepared columns.
     for name in evaluate.baselines() {
-        let Some((model, artifact)) = baseline::find(sources.registry, sources.documents, job, name).await? else { continue };
+        let Some((model, artifact)) = baseline::load_baseline(sources.registry, sources.documents, job, name).await? else {
+            continue;
+        };
         let compiled = EncodingSpec::scoring(&artifact.pipeline)
             .compile(dataset_plan.schema.clone(), &create_session(sources.stores, dataset_plan.now_ns));
-        let other_task = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
-        if let Some(reason) = other_task.or_else(|| compiled.err().map(|error| ExecutionError::from(error).message)) {
+        let task_mismatch = (artifact.model.task() != task).then(|| format!("its task is {}", artifact.model.task().name()));
+        if let Some(reason) = task_mismatch.or_else(|| compiled.err().map(|error| ExecutionError::from(error).message)) {
             let (path, alternative) = match evaluate.promotion.as_ref().is_some_and(|rule| rule.alias == *name) {
                 true => ("publish.promote", "remove `promote` for this run"),
                 false => ("evaluate.limits", "use a numeric limit instead"),

@@ -1,5 +1,8 @@
-//! Validation of a job that uses an existing model. The model is resolved once, and the job is checked against it and
-//! the data.
+//! Validation of a job that evaluates, scores with or monitors an existing model (job-file key `model`) instead of
+//! training one.
+//!
+//! The model is resolved once, and the job inherits settings from the job that trained it. The merged job is then
+//! checked against the model and the data.
 
 use sheaf_dataflow::pipeline::ColumnUse;
 use sheaf_dataflow::plan::{DatasetPlan, plan};
@@ -10,15 +13,17 @@ use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 use sheaf_records::job_request::{ExistingModelJob, predict_request_for_section};
 use sheaf_records::registry::{ModelRecord, RegistryError};
-use sheaf_score::watcher::DriftMonitor;
+use sheaf_score::drift_monitor::DriftMonitor;
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
-use super::{ValidatedJobPlan, ValidationSources, check_errors, describe_plan, metric_errors, sections, threshold_path};
-use crate::evaluation_view::evaluation_view;
+use super::{
+    ValidatedJobPlan, ValidationSources, describe_plan, metric_errors, output_sections, threshold_path, validate_data_checks,
+};
+use crate::evaluation_view::evaluation_encoding;
 
 /// Plans a job with the model that `reference` names, or with `pinned` if the model was already resolved.
-pub async fn plan_with(
+pub async fn plan_with_existing_model(
     sources: &ValidationSources<'_>,
     job: &Job,
     reference: &str,
@@ -33,7 +38,7 @@ pub async fn plan_with(
     let merged_job = &existing.job;
     let mut errors = static_errors(job, &artifact);
     errors.extend(check_evaluable(&existing, &artifact));
-    errors.extend(sections::check_output_directories(sources.stores, merged_job).await);
+    errors.extend(output_sections::check_output_directories(sources.stores, merged_job).await);
     let dataset_plan = match plan(merged_job, sources.stores, now_ns).await {
         Ok(dataset_plan) => dataset_plan,
         Err(DataError::Job(error)) => {
@@ -42,19 +47,20 @@ pub async fn plan_with(
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(check_errors(sources.stores, merged_job, &dataset_plan, now_ns).await?);
+    errors.extend(validate_data_checks(sources.stores, merged_job, &dataset_plan, now_ns).await?);
     errors.extend(check_input_columns(sources, &existing, &artifact, &dataset_plan, now_ns).err());
     if !errors.is_empty() {
         return Err(ExecutionError::job(errors));
     }
-    match existing.monitors {
+    match existing.is_monitoring_job {
         true => super::monitor::check_monitoring_job(sources, &existing, &artifact, &dataset_plan).await?,
         false => super::evaluation::check(sources, merged_job, task_of(&artifact), &dataset_plan).await?,
     }
     let scoring_plan = plan_scoring(sources, &existing, artifact.clone(), now_ns).await?;
     let mut plan = describe_plan(merged_job, &dataset_plan, describe_column_use(&artifact, &dataset_plan), scoring_plan);
-    // `describe_plan` lists the `evaluate` phase only for training jobs, so insert it here.
-    if existing.evaluates() {
+    // `describe_plan` lists the `evaluate` phase only for training jobs, so insert it here, before the phases that
+    // follow it.
+    if existing.evaluates_model() {
         let index = plan
             .phases
             .iter()
@@ -62,10 +68,11 @@ pub async fn plan_with(
             .unwrap_or(plan.phases.len());
         plan.phases.insert(index, "evaluate".to_owned());
     }
-    plan.phases.extend(existing.monitors.then(|| "monitor".to_owned()));
+    plan.phases.extend(existing.is_monitoring_job.then(|| "monitor".to_owned()));
     Ok(ValidatedJobPlan { existing_model: Some(existing), dataset_plan: Some(dataset_plan), ..plan })
 }
 
+/// Looks up the model in the registry, and merges the job with the settings in the model's record.
 async fn resolve(sources: &ValidationSources<'_>, job: &Job, reference: &str) -> Result<ExistingModelJob, ExecutionError> {
     match sources.registry.resolve(reference).await {
         Ok(record) => match check_prediction_details(job, &record) {
@@ -104,7 +111,8 @@ fn attribute_to_model(job: &Job, reference: &str, error: JobError) -> JobError {
 /// Returns an error if the job evaluates a model that was trained without a target.
 fn check_evaluable(existing: &ExistingModelJob, artifact: &ModelArtifact) -> Option<JobError> {
     let error = || JobError::at("model", "the model was trained without a target, so it cannot be evaluated");
-    let lacks_target = existing.evaluates() && artifact.pipeline.target.is_none() && task_of(artifact) != PredictionTask::Cluster;
+    let lacks_target =
+        existing.evaluates_model() && artifact.pipeline.target.is_none() && task_of(artifact) != PredictionTask::Cluster;
     lacks_target.then(|| error().hint("to score rows, add `predict` and remove `evaluate`"))
 }
 
@@ -152,12 +160,12 @@ fn check_input_columns(
     dataset_plan: &DatasetPlan,
     now_ns: i64,
 ) -> Result<(), JobError> {
-    if !existing.evaluates() && existing.job.write.features.is_none() {
+    if !existing.evaluates_model() && existing.job.write.features.is_none() {
         return Ok(());
     }
     let session = create_session(sources.stores, now_ns);
-    let view = evaluation_view(&existing.job, artifact, existing.evaluates());
-    let compiled = view.compile(dataset_plan.schema.clone(), &session);
+    let encoding_spec = evaluation_encoding(&existing.job, artifact, existing.evaluates_model());
+    let compiled = encoding_spec.compile(dataset_plan.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at("model", ExecutionError::from(error).message))
 }
 
@@ -169,7 +177,7 @@ async fn plan_scoring(
     now_ns: i64,
 ) -> Result<Option<DatasetPlan>, ExecutionError> {
     let Some(section) = &existing.job.predict else { return Ok(None) };
-    let dataset_plan = sections::plan_rows(sources.stores, &existing.job, section, now_ns).await?;
+    let dataset_plan = output_sections::plan_rows_to_score(sources.stores, &existing.job, section, now_ns).await?;
     let request = predict_request_for_section(&existing.job, section, existing.model.clone())?;
     let session = create_session(sources.stores, now_ns);
     let drift_monitor = DriftMonitor::for_request(sources.registry, &request, &artifact).await?;
@@ -190,13 +198,13 @@ pub(super) fn describe_column_use(artifact: &ModelArtifact, dataset_plan: &Datas
         let name = &column.name;
         let is_input = artifact.pipeline.inputs.iter().any(|(input, _)| input == name);
         let is_target = target == Some(name.as_str());
-        let (role, why) = match (is_input, is_target) {
+        let (role, reason) = match (is_input, is_target) {
             (true, _) => ("feature", "the model reads it"),
             (_, true) => ("target", "the model is evaluated against it"),
             _ => ("", "the model does not read it"),
         };
         let data_type = column.kind.clone();
-        ColumnUse { name: name.clone(), data_type, role: role.into(), used: is_input || is_target, reason: why.into() }
+        ColumnUse { name: name.clone(), data_type, role: role.into(), used: is_input || is_target, reason: reason.into() }
     };
     dataset_plan.dataset.columns.iter().map(describe_column).collect()
 }

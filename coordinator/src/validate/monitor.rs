@@ -1,4 +1,5 @@
-//! Validation of the `monitor` section against the task and the prepared columns.
+//! Validation of a job's `monitor` section, which sets thresholds on data drift, predictions, fairness and quality,
+//! against the task and the prepared columns (the output of the `prepare` query).
 
 use sheaf_dataflow::output_rows::OutputRows;
 use sheaf_dataflow::pipeline::ColumnUse;
@@ -11,29 +12,31 @@ use sheaf_records::artifact::ModelArtifact;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_request::ExistingModelJob;
 use sheaf_records::registry::ModelRegistry;
-use sheaf_score::watcher::{DriftMonitor, is_monitored_type};
+use sheaf_score::drift_monitor::{DriftMonitor, is_monitored_type};
 use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
 use super::evaluation::{self, check_slice_column};
 use super::{ValidationSources, unknown_metric};
-use crate::evaluation_view::evaluation_view;
+use crate::evaluation_view::evaluation_encoding;
 
 /// Runs the checks that do not need a trained model.
 pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan) -> Result<(), ExecutionError> {
     let Some(monitor) = &job.monitor else { return Ok(()) };
-    let columns = |thresholds: &[MonitorThreshold]| {
+    let threshold_columns = |thresholds: &[MonitorThreshold]| {
         thresholds.iter().flat_map(|threshold| threshold.columns.iter().chain(&threshold.except)).cloned().collect::<Vec<_>>()
     };
     let columns_by_key = [
-        ("drift", columns(&monitor.drift)),
-        ("fairness", columns(&monitor.fairness)),
-        ("quality", columns(&monitor.quality)),
+        ("drift", threshold_columns(&monitor.drift)),
+        ("fairness", threshold_columns(&monitor.fairness)),
+        ("quality", threshold_columns(&monitor.quality)),
         ("slices", monitor.slices.clone()),
     ];
     let mut errors = Vec::new();
-    for (key, columns) in columns_by_key {
-        errors.extend(columns.iter().filter_map(|column| check_slice_column(format!("monitor.{key}"), column, dataset_plan)));
+    for (key, threshold_columns) in columns_by_key {
+        errors.extend(
+            threshold_columns.iter().filter_map(|column| check_slice_column(format!("monitor.{key}"), column, dataset_plan)),
+        );
     }
     let outputs: &[&str] = match task {
         PredictionTask::Binary => &["prediction", "probability"],
@@ -43,7 +46,7 @@ pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan)
     };
     let is_output =
         |name: &str| outputs.contains(&name) || (task == PredictionTask::Multiclass && name.starts_with("probability_"));
-    for name in columns(&monitor.prediction).iter().filter(|name| !is_output(name)) {
+    for name in threshold_columns(&monitor.prediction).iter().filter(|name| !is_output(name)) {
         errors.push(
             JobError::at("monitor.prediction", format!("the model has no output column `{name}`"))
                 .hint(format!("its outputs are {}", outputs.join(" and "))),
@@ -65,9 +68,12 @@ pub(super) fn check(job: &Job, task: PredictionTask, dataset_plan: &DatasetPlan)
 
 /// Checks that drift thresholds name only columns that the model reads as numeric or categorical features.
 pub(super) fn check_drift_columns(job: &Job, columns: &[ColumnUse]) -> Result<(), JobError> {
-    let is_read = |name: &String| {
+    let is_monitored_feature = |name: &String| {
         columns.iter().any(|column| {
-            column.name == *name && column.used && super::sections::is_feature(column) && is_monitored_type(&column.data_type)
+            column.name == *name
+                && column.used
+                && super::output_sections::is_feature(column)
+                && is_monitored_type(&column.data_type)
         })
     };
     let unused_column = job
@@ -75,7 +81,7 @@ pub(super) fn check_drift_columns(job: &Job, columns: &[ColumnUse]) -> Result<()
         .iter()
         .flat_map(|monitor| &monitor.drift)
         .flat_map(|threshold| &threshold.columns)
-        .find(|name| !is_read(name));
+        .find(|name| !is_monitored_feature(name));
     unused_column.map_or(Ok(()), |name| {
         Err(JobError::at("monitor.drift", format!("the model does not use `{name}` as a numeric or categorical feature"))
             .hint("use `slices` to track the value frequencies of any column"))
@@ -93,6 +99,7 @@ pub(super) async fn check_monitoring_job(
     check(&existing.job, task, dataset_plan)?;
     let (_, output_rows) = open_monitor(sources.registry, existing, artifact, dataset_plan).await?;
     output_rows.compile(dataset_plan.schema.clone(), &session)?;
+    // If labels are available, quality is evaluated on the labeled rows, so that evaluation must be valid too.
     let Some(job) = labeled_job(existing, artifact, dataset_plan)? else { return Ok(()) };
     let dataset_plan = plan(&job, sources.stores, dataset_plan.now_ns).await.map_err(|error| match error {
         DataError::Job(error) if !error.path.starts_with("tables.") => {
@@ -103,7 +110,7 @@ pub(super) async fn check_monitoring_job(
         }
         other => ExecutionError::from(other),
     })?;
-    evaluation_view(&job, artifact, true).compile(dataset_plan.schema.clone(), &session)?;
+    evaluation_encoding(&job, artifact, /* with_labels */ true).compile(dataset_plan.schema.clone(), &session)?;
     evaluation::check(sources, &job, task, &dataset_plan).await
 }
 

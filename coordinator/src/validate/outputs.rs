@@ -1,7 +1,7 @@
-//! Checks at planning that the Delta tables a job writes can take its columns.
+//! Checks at planning time that the Delta tables to which a job writes accept its output columns.
 //!
-//! Some columns are only known after fitting: the features, and the probabilities of a multiclass model. The driver checks those
-//! before it writes the first row.
+//! Some columns are known only after fitting: the features, and the probabilities of a multiclass model. The job driver
+//! checks those before it writes the first row.
 
 use std::sync::Arc;
 
@@ -24,6 +24,7 @@ pub async fn check(
     now_ns: i64,
 ) -> Result<(), ExecutionError> {
     let job = plan.existing_model.as_ref().map_or(job, |existing| &existing.job);
+    // Nothing is written here, so the token that identifies a write is left empty.
     let output_target = |to: &String, section: &str| OutputTarget {
         location: to.clone(),
         mode: job.write.mode,
@@ -31,14 +32,14 @@ pub async fn check(
         writer: output_owner(job, section),
         token: String::new(),
     };
-    // Each entry holds the job-file path, the target, and the known columns with whether they are all of the columns.
+    // Each entry is `(job-file path, target, (known columns, whether that list is complete))`.
     let mut outputs = Vec::new();
     if let Some(to) = &job.write.prepared {
         outputs.push(("write.prepared", output_target(to, "prepared"), (Arc::clone(&plan.prepared_schema), true)));
     }
     if let Some(to) = &job.write.features {
-        let roles = [&job.columns.target, &job.columns.weight, &job.columns.offset].into_iter().flatten();
-        let passthrough_fields = select_fields(&plan.prepared_schema, job.columns.key.iter().chain(roles));
+        let role_columns = [&job.columns.target, &job.columns.weight, &job.columns.offset].into_iter().flatten();
+        let passthrough_fields = select_fields(&plan.prepared_schema, job.columns.key.iter().chain(role_columns));
         outputs.push(("write.features", output_target(to, "features"), (Arc::new(Schema::new(passthrough_fields)), false)));
     }
     if let (Some(section), Some(input_schema)) = (&job.predict, &plan.scored_schema) {
@@ -62,6 +63,7 @@ pub async fn check(
     if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
 }
 
+/// Returns the schema of the predictions that an existing model will write.
 async fn columns_of_existing_model(
     sources: &ValidationSources<'_>,
     existing: &ExistingModelJob,
@@ -75,9 +77,10 @@ async fn columns_of_existing_model(
     Ok(sheaf_score::scored_output(artifact, &request, None, input_schema).compile(Arc::clone(input_schema), &session)?.schema())
 }
 
-/// Returns the columns that the job's model will write, as far as they are known before training, and whether these are all.
+/// Returns the columns that the job's model will write, as far as they are known before training, and whether that list
+/// is complete.
 fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &Schema) -> (SchemaRef, bool) {
-    // The type of a predicted class is decided when the target is fitted.
+    // The type of a predicted class is not known until the target is fitted, so `Null` stands in for it.
     let (outputs, is_complete) = match job.train.as_ref().map(task_of) {
         Some(PredictionTask::Regression | PredictionTask::Ranking) => (vec![("prediction", DataType::Float64)], true),
         Some(PredictionTask::Binary) => (vec![("prediction", DataType::Null), ("probability", DataType::Float64)], true),
@@ -91,7 +94,7 @@ fn columns_before_training(job: &Job, section: &PredictSection, input_schema: &S
     (Arc::new(Schema::new(fields)), is_complete && section.details == PredictionDetails::default())
 }
 
-/// Returns the named columns that the rows have, each once.
+/// Returns the fields of `schema` that are listed in `names`, in schema order and without duplicates.
 fn select_fields<'n>(schema: &Schema, names: impl Iterator<Item = &'n String>) -> Vec<Field> {
     let names: Vec<&String> = names.collect();
     schema.fields().iter().filter(|field| names.contains(&field.name())).map(|field| Field::clone(field)).collect()

@@ -1,6 +1,7 @@
-//! Validation of a hyperparameter search against the data.
+//! Validation of a hyperparameter search (the `tune` section) against the data.
 //!
-//! Every learner must be compatible with the columns, as must every listed value and range endpoint of a feature step.
+//! Every candidate learner must be compatible with the columns. So must every listed value and range endpoint of a
+//! feature preprocessing parameter that the search varies.
 
 use sheaf_dataflow::pipeline::PipelineFitter;
 use sheaf_dataflow::plan::DatasetPlan;
@@ -26,14 +27,17 @@ pub fn check(job: &Job, dataset_plan: &DatasetPlan) -> Result<(), ExecutionError
         let error = static_errors(&trial_job).into_iter().next().or_else(feature_error)?;
         Some(JobError { path, ..error })
     };
-    let with_defaults = |learner: usize| SearchCandidate { learner, ..SearchCandidate::default() };
-    let mut errors: Vec<JobError> =
-        (0..tune.learners.len()).filter_map(|index| check_candidate(&with_defaults(index), format!("train[{index}]"))).collect();
+    let default_candidate = |learner: usize| SearchCandidate { learner, ..SearchCandidate::default() };
+    let mut errors: Vec<JobError> = (0..tune.learners.len())
+        .filter_map(|index| check_candidate(&default_candidate(index), format!("train[{index}]")))
+        .collect();
+    // An axis is one searched parameter. Report at most one error for each axis that varies a feature step.
     for (index, axis) in tune.space.iter().enumerate().filter(|(_, axis)| axis.path.starts_with("features.")) {
         let mut values = axis.domain.boundary_values().into_iter();
-        errors.extend(
-            values.find_map(|value| check_candidate(&with_defaults(0).with_value(axis, value), format!("tune.space[{index}]"))),
-        );
+        errors
+            .extend(values.find_map(|value| {
+                check_candidate(&default_candidate(0).with_value(axis, value), format!("tune.space[{index}]"))
+            }));
     }
     if errors.is_empty() { Ok(()) } else { Err(ExecutionError::job(errors)) }
 }

@@ -3,9 +3,9 @@
 //! The model is resolved once. Its features, columns and classes are reused unchanged, and any setting that would
 //! change them is rejected before the job runs.
 
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::PipelineFitter;
 use sheaf_dataflow::plan::{DatasetPlan, plan};
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::{Job, JobError, TrainSpec};
 use sheaf_learn::algorithm::LearnError;
 use sheaf_learn::algorithms::warm_start;
@@ -18,13 +18,15 @@ use sheaf_sql::session::create_session;
 use sheaf_storage::error::DataError;
 
 use super::existing_model::describe_column_use;
-use super::{ValidatedJobPlan, ValidationSources, check_errors, check_features, describe_plan, sections, static_errors};
+use super::{
+    ValidatedJobPlan, ValidationSources, check_features, describe_plan, output_sections, static_errors, validate_data_checks,
+};
 
 /// The path of the warm-start model in the job file.
 const ERROR_PATH: &str = "train.warm_start";
 
 /// Plans a job that continues from the model that `reference` names, or from `pinned_model` if it was already resolved.
-pub async fn plan_with(
+pub async fn plan_with_warm_start(
     sources: &ValidationSources<'_>,
     job: &Job,
     reference: &str,
@@ -32,7 +34,7 @@ pub async fn plan_with(
     now_ns: i64,
 ) -> Result<ValidatedJobPlan, ExecutionError> {
     let mut errors = static_errors(job);
-    errors.extend(sections::check_output_directories(sources.stores, job).await);
+    errors.extend(output_sections::check_output_directories(sources.stores, job).await);
     let to_resolve = pinned_model.as_ref().map_or_else(|| reference.to_owned(), ModelId::pinned_reference);
     let record = match sources.registry.resolve(&to_resolve).await {
         Ok(record) => record,
@@ -53,7 +55,7 @@ pub async fn plan_with(
         }
         Err(other) => return Err(other.into()),
     };
-    errors.extend(check_errors(sources.stores, job, &dataset_plan, now_ns).await?);
+    errors.extend(validate_data_checks(sources.stores, job, &dataset_plan, now_ns).await?);
     match PipelineFitter::with_fitted_pipeline(job, &dataset_plan.schema, &artifact.pipeline) {
         Ok(fitter) => errors.extend(check_features(job, &fitter)),
         Err(feature_errors) => errors.extend(feature_errors),
@@ -67,7 +69,9 @@ pub async fn plan_with(
     super::evaluation::check(sources, job, artifact.model.task(), &dataset_plan).await?;
     let columns = describe_column_use(&artifact, &dataset_plan);
     let scoring_plan = match &job.predict {
-        Some(section) => Some(sections::plan_scored(sources.stores, job, section, &dataset_plan, &columns, now_ns).await?),
+        Some(section) => Some(
+            output_sections::plan_scoring_after_training(sources.stores, job, section, &dataset_plan, &columns, now_ns).await?,
+        ),
         None => None,
     };
     let plan = describe_plan(job, &dataset_plan, columns, scoring_plan);
@@ -107,14 +111,17 @@ fn check_columns(job: &Job, record: &ModelRecord, artifact: &ModelArtifact, refe
         );
     }
     if current.offset != artifact.pipeline.offset {
-        let name = |offset: &Option<String>| offset.as_ref().map_or_else(|| "none".to_owned(), |name| format!("`{name}`"));
-        let (current, offset) = (name(&current.offset), name(&artifact.pipeline.offset));
+        let describe_offset = |offset: &Option<String>| {
+            offset.as_ref().map_or_else(|| "none".to_owned(), |describe_offset| format!("`{describe_offset}`"))
+        };
+        let (current, offset) = (describe_offset(&current.offset), describe_offset(&artifact.pipeline.offset));
         reject("columns.offset", format!("the offset is {current}, but that of {reference} is {offset}; it must stay the same"));
     }
     if current.target_transform != artifact.model.target_transform() {
-        let [current, earlier] =
+        let [current, previous_transform] =
             [current.target_transform, artifact.model.target_transform()].map(|t| t.map_or("none", |t| t.name()));
-        let message = format!("the target transform is {current}, but that of {reference} is {earlier}; it must stay the same");
+        let message =
+            format!("the target transform is {current}, but that of {reference} is {previous_transform}; it must stay the same");
         reject("columns.target_transform", message);
     }
     // Unchanged settings may be repeated, so that the model's original job file can be rerun with `warm_start`.
@@ -140,10 +147,10 @@ fn check_input_columns(
     sources: &ValidationSources<'_>,
     job: &Job,
     artifact: &ModelArtifact,
-    planned: &DatasetPlan,
+    dataset_plan: &DatasetPlan,
     now_ns: i64,
 ) -> Result<(), JobError> {
     let session = create_session(sources.stores, now_ns);
-    let compiled = EncodingSpec::features(job, &artifact.pipeline).compile(planned.schema.clone(), &session);
+    let compiled = EncodingSpec::features(job, &artifact.pipeline).compile(dataset_plan.schema.clone(), &session);
     compiled.map(drop).map_err(|error| JobError::at(ERROR_PATH, ExecutionError::from(error).message))
 }

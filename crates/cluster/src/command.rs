@@ -1,14 +1,19 @@
 //! Scheduler commands: the output of the scheduler state machine.
 //!
-//! The leader executes commands in order. Every command is idempotent.
+//! The leading coordinator executes commands in order. Every command is idempotent.
+//!
+//! A job's *driver* is the coordinator task that runs its stages. In each step of a stage, workers compute *partials*
+//! (partial results) for their shards. Floating-point partials are sent as [`ShardBlock`]s, subtrees of the fixed tree
+//! along which they are merged. Integer partials can be added in any order, so they are sent as sums over any range of
+//! shards.
 
 use std::ops::Range;
 
 use crate::coverage::ShardBlock;
-use crate::durable::FailKind;
 use crate::exchange::{ExchangeCommand, ExchangeMessage};
 use crate::id::{FencingToken, JobId, StageId, Step, WorkerId};
-use crate::note::SchedulingNote;
+use crate::replicated_state::FailKind;
+use crate::scheduling_note::SchedulingNote;
 
 /// An action for the leader to execute.
 ///
@@ -51,7 +56,7 @@ pub enum SchedulerCommand {
         /// Fencing token.
         token: FencingToken,
         /// The shards to preload, as ascending disjoint ranges. Empty if the worker has nothing to preload.
-        prepare: Vec<Range<u32>>,
+        preload: Vec<Range<u32>>,
     },
     /// Assigns shards of a step to a worker, which returns their partials as complete blocks of the reduction tree, or
     /// as one integer sum per range.
@@ -131,7 +136,7 @@ pub enum SchedulerCommand {
         /// The step.
         step: Step,
     },
-    /// Records a scheduling note in the job's log.
+    /// Records a scheduling event, such as a worker loss or a retry, in the job's log.
     Note(SchedulingNote),
     /// Closes the streams of a worker that the scheduler considers lost.
     Disconnect {

@@ -1,7 +1,8 @@
-//! Shard coverage: tracks the shards of a step whose partials have been accepted.
+//! Shard coverage: tracks the shards of a step whose partial results (partials) have been accepted.
 //!
-//! Partials arrive as aligned power-of-two blocks of the fixed reduction tree. Each shard is covered at most once. A
-//! duplicate block is compared with the accepted one by digest, and then dropped.
+//! Floating-point addition is not associative, so partials are merged along a fixed binary tree over the shard numbers,
+//! the *reduction tree*. They arrive as *blocks*, aligned power-of-two subtrees of it. Each shard is covered at most
+//! once. A duplicate block is compared with the accepted one by digest, and then dropped.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,9 +14,9 @@ use serde::{Deserialize, Serialize};
 /// It covers shards `[index << level, (index + 1) << level)`, truncated to the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardBlock {
-    /// Height; 0 is a single shard.
+    /// The height of the subtree. A block of level 0 is a single shard.
     pub level: u32,
-    /// Position among the blocks of its level.
+    /// The position of the block among the blocks of its level.
     pub index: u32,
 }
 
@@ -24,12 +25,12 @@ impl ShardBlock {
     ///
     /// Any `level` is handled without overflow, because blocks are received over the network.
     pub fn range(self, shards: u32) -> Range<u32> {
-        let edge = |index: u64| {
-            let edge = u128::from(index) << self.level.min(64);
+        let first_shard_of = |index: u64| {
+            let first_shard_of = u128::from(index) << self.level.min(64);
             // At most `shards`, so it fits.
-            edge.min(u128::from(shards)) as u32
+            first_shard_of.min(u128::from(shards)) as u32
         };
-        edge(u64::from(self.index))..edge(u64::from(self.index) + 1)
+        first_shard_of(u64::from(self.index))..first_shard_of(u64::from(self.index) + 1)
     }
 
     /// Returns whether the block is a node of the tree over `shards` shards and covers at least one of them.
@@ -72,11 +73,11 @@ fn block_index(shard: u32, level: u32) -> u32 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CoverageResult {
     /// None of its shards were covered yet, so the block is accepted.
-    Fresh,
+    Accepted,
     /// The same block was already accepted with the same digest.
-    Repeated,
+    Duplicate,
     /// The same block was already accepted with a different digest, so the computation is nondeterministic.
-    Differs,
+    DigestMismatch,
     /// Other blocks already cover some or all of its shards.
     Overlaps,
 }
@@ -84,7 +85,9 @@ pub enum CoverageResult {
 /// The accepted shards of one step, as disjoint ranges with the digest of each partial.
 #[derive(Debug, Clone, Default)]
 pub struct ShardCoverage {
+    /// The total number of shards in the step.
     shards: u32,
+    /// The number of shards in the accepted ranges.
     covered: u32,
     /// The end and the digest of each accepted range, keyed by its first shard.
     accepted: BTreeMap<u32, (u32, u64)>,
@@ -120,20 +123,20 @@ impl ShardCoverage {
         match self.accepted.range(..range.end).next_back() {
             Some((start, (end, accepted_digest))) if *start == range.start && *end == range.end => {
                 if *accepted_digest == digest {
-                    CoverageResult::Repeated
+                    CoverageResult::Duplicate
                 } else {
-                    CoverageResult::Differs
+                    CoverageResult::DigestMismatch
                 }
             }
             Some((_, (end, _))) if *end > range.start => CoverageResult::Overlaps,
-            _ => CoverageResult::Fresh,
+            _ => CoverageResult::Accepted,
         }
     }
 
     /// Adds `range` if none of its shards are covered yet. `range` must be non-empty and within the dataset.
     pub fn insert(&mut self, range: Range<u32>, digest: u64) -> CoverageResult {
         let verdict = self.check(range.clone(), digest);
-        if verdict == CoverageResult::Fresh {
+        if verdict == CoverageResult::Accepted {
             self.covered += range.end - range.start;
             self.accepted.insert(range.start, (range.end, digest));
         }
@@ -204,16 +207,16 @@ mod tests {
     #[test]
     fn every_shard_counts_once() {
         let mut coverage = ShardCoverage::new(8);
-        assert_eq!(coverage.insert(4..8, 7), CoverageResult::Fresh);
-        assert_eq!(coverage.insert(4..8, 7), CoverageResult::Repeated);
-        assert_eq!(coverage.insert(4..8, 8), CoverageResult::Differs);
+        assert_eq!(coverage.insert(4..8, 7), CoverageResult::Accepted);
+        assert_eq!(coverage.insert(4..8, 7), CoverageResult::Duplicate);
+        assert_eq!(coverage.insert(4..8, 8), CoverageResult::DigestMismatch);
         assert_eq!(coverage.insert(4..6, 1), CoverageResult::Overlaps);
         assert_eq!(coverage.insert(0..8, 1), CoverageResult::Overlaps);
         assert_eq!(coverage.insert(6..7, 1), CoverageResult::Overlaps);
-        assert_eq!(coverage.insert(2..4, 1), CoverageResult::Fresh);
+        assert_eq!(coverage.insert(2..4, 1), CoverageResult::Accepted);
         assert_eq!(coverage.covered(), 6);
         assert!(!coverage.is_complete() && coverage.contains(3) && !coverage.contains(1));
-        assert_eq!(coverage.insert(0..2, 1), CoverageResult::Fresh);
+        assert_eq!(coverage.insert(0..2, 1), CoverageResult::Accepted);
         assert!(coverage.is_complete());
     }
 

@@ -1,5 +1,9 @@
 //! Scheduler events: the input of the scheduler state machine.
 //!
+//! Events come from workers, from clients and from each job's *driver*, the coordinator task that runs the job's
+//! stages. In each step of a stage, workers compute *partials* (partial results) for their shards and report them as
+//! [`ShardBlock`]s or as integer sums.
+//!
 //! Events may arrive late, twice, or after their job or stage has ended. The scheduler ignores such events.
 
 use std::ops::Range;
@@ -97,7 +101,7 @@ pub enum SchedulerEvent {
         token: FencingToken,
         /// The shards that the partial covers.
         block: ShardBlock,
-        /// Hash of its bytes.
+        /// The hash of the partial's bytes, with which duplicates are compared.
         digest: u64,
     },
     /// Like `BlockArrived`, for an integer sum over any range of shards. The response is `AcceptSum` or `RejectSum`.

@@ -1,4 +1,5 @@
-//! The events and commands of a reduce-scatter step, in which workers merge the partials among themselves.
+//! The events and commands of a reduce-scatter step (an *exchange*), in which workers merge their partial results
+//! (*partials*) among themselves instead of sending them to the coordinator.
 //!
 //! ```text
 //! StepReady ─▶ Compute ─▶ every shard reported ─▶ Reduce ─▶ every partition reduced ─▶ CompleteStep
@@ -6,14 +7,17 @@
 //!                              └─ a holder is lost ──┴─ or an owner fails ─▶ Abort ─▶ StepReady, with a higher number
 //! ```
 //!
-//! Shards are leased and counted as in any other step, but a worker reports only the digest of a partial and *holds* its bytes.
-//! When every shard is covered, each partition gets an *owner* among the holders, which fetches that partition of exactly the
-//! accepted partials. A lost holder takes its partials with it, so the step is aborted and computed again by the others.
+//! Shards are leased (assigned) to workers as in any other step, but a worker reports only the digest of a partial and
+//! *holds* its bytes. Each partial is divided into the same partitions. Once a partial has been accepted for every
+//! shard, each partition gets an *owner* among the holders, which fetches that partition of the accepted partials and
+//! merges them. If a holder is lost, so are its partials, so the step is aborted and computed again by the other
+//! workers.
 //!
-//! While the same workers complete step after step, `Reduce` is sent together with `Compute` and names the *leased* shards. Owners
-//! then fetch each partial as soon as it exists, which halves the round trips. Partials are pure functions of their shards, so
-//! these early results are valid whichever copy the coordinator accepts. If a leaseholder has not answered when every shard is
-//! covered, the remaining partitions are assigned again in the usual way.
+//! As long as the same workers complete step after step, `Reduce` is sent together with `Compute` and refers to the
+//! leased shards rather than the accepted ones. Owners then fetch each partial as soon as it exists, which halves the
+//! round trips. Partials are pure functions of their shards, so these early results are valid whichever copy the
+//! coordinator accepts. If a leaseholder has not reported by the time that all shards are accepted, the remaining
+//! partitions are assigned again in the usual way.
 
 use std::ops::Range;
 use std::sync::Arc;

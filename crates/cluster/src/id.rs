@@ -20,7 +20,7 @@ impl fmt::Display for JobId {
     }
 }
 
-/// Identifies a stage of a job. A stage runs one distributed algorithm over the shards of an encoded view, or a set of
+/// Identifies a stage of a job. A stage runs one distributed algorithm over the shards of a dataset, or a set of
 /// one-off tasks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StageId {

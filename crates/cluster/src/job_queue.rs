@@ -9,7 +9,8 @@
 //!   └─ FailJob | CancelJob ─▶ Ending
 //! ```
 //!
-//! A job occupies a slot from `StartJob` until `JobEnded`, including while it is being stopped.
+//! The cluster has one *slot* for each job that may run concurrently. A job occupies a slot from `StartJob` until
+//! `JobEnded`, including while it is being stopped.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +51,7 @@ pub enum WaitReason {
         /// Number of workers.
         workers: usize,
     },
-    /// Suspected poison shards are waiting for an idle worker on which to run in isolation.
+    /// Shards that are suspected of crashing workers are waiting for an idle worker on which to run in isolation.
     Isolation {
         /// The display name of the stage.
         stage: String,
@@ -280,22 +281,22 @@ impl JobQueue {
         if let Some(limit) = self.reached_limit(namespace).filter(|_| self.used_slots < max_slots) {
             return Some(WaitReason::NamespaceLimit { namespace: namespace.clone(), limit });
         }
-        let mut ahead = self.queue();
+        let mut ahead = self.queued_jobs();
         ahead.truncate(ahead.iter().position(|other| other == id)?);
         // A job whose namespace is at its limit cannot start first, even if it is earlier in the queue.
         ahead.retain(|other| self.jobs.get(other).is_some_and(|job| self.reached_limit(&job.info.namespace).is_none()));
-        Some(WaitReason::Queued { ahead, running: self.running() })
+        Some(WaitReason::Queued { ahead, running: self.running_jobs() })
     }
 
     /// Returns the queued jobs in the order in which they would start now.
-    pub fn queue(&self) -> Vec<JobId> {
+    pub fn queued_jobs(&self) -> Vec<JobId> {
         let mut queue: Vec<_> = self.queued.iter().collect();
         queue.sort_by_key(|id| self.sort_key(id));
         queue.into_iter().cloned().collect()
     }
 
     /// Returns the jobs that occupy a slot.
-    pub fn running(&self) -> Vec<JobId> {
+    pub fn running_jobs(&self) -> Vec<JobId> {
         self.jobs.iter().filter(|(_, job)| job.has_slot()).map(|(id, _)| id.clone()).collect()
     }
 }
@@ -304,43 +305,44 @@ impl JobQueue {
 mod tests {
     use super::*;
 
-    fn ticket(namespace: &str, priority: i32, submitted: u64) -> JobSchedulingInfo {
+    fn scheduling_info(namespace: &str, priority: i32, submitted: u64) -> JobSchedulingInfo {
         JobSchedulingInfo { namespace: namespace.to_owned(), priority, deadline: None, submitted: Millis(submitted) }
     }
 
-    fn jobs(list: &[(&str, &str, i32, u64)]) -> JobQueue {
+    /// Builds a queue from `(job ID, namespace, priority, submission time)` tuples.
+    fn queue_with(list: &[(&str, &str, i32, u64)]) -> JobQueue {
         let mut jobs = JobQueue::default();
         for (id, namespace, priority, submitted) in list {
-            jobs.enqueue((*id).into(), ticket(namespace, *priority, *submitted));
+            jobs.enqueue((*id).into(), scheduling_info(namespace, *priority, *submitted));
         }
         jobs
     }
 
-    fn starts(jobs: &mut JobQueue, limit: usize) -> Vec<String> {
+    fn start_jobs(jobs: &mut JobQueue, limit: usize) -> Vec<String> {
         std::iter::from_fn(|| jobs.start_next(limit)).map(|id| id.0).collect()
     }
 
     #[test]
     fn jobs_start_by_fair_share_then_priority_then_age() {
-        let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "y", 0, 3), ("d", "x", 5, 4)]);
+        let mut queue = queue_with(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "y", 0, 3), ("d", "x", 5, 4)]);
         // `d` has the highest priority. Then `c` starts because namespace `y` runs nothing, and `a` is older than `b`.
-        assert_eq!(starts(&mut queue, 9), ["d", "c", "a", "b"]);
+        assert_eq!(start_jobs(&mut queue, 9), ["d", "c", "a", "b"]);
         // A high priority jumps the queue of its own namespace only.
-        let mut queue = jobs(&[("a", "x", 9, 1), ("b", "x", 9, 2), ("c", "y", 0, 3)]);
-        assert_eq!(starts(&mut queue, 2), ["a", "c"]);
+        let mut queue = queue_with(&[("a", "x", 9, 1), ("b", "x", 9, 2), ("c", "y", 0, 3)]);
+        assert_eq!(start_jobs(&mut queue, 2), ["a", "c"]);
     }
 
     #[test]
     fn weights_share_the_slots_and_limits_cap_them() {
         let list: Vec<(String, &str)> = (0..12).map(|i| (format!("{}{i:02}", ["x", "y"][i % 2]), ["x", "y"][i % 2])).collect();
         let list: Vec<(&str, &str, i32, u64)> = list.iter().map(|(id, namespace)| (id.as_str(), *namespace, 0, 0)).collect();
-        let mut queue = jobs(&list);
+        let mut queue = queue_with(&list);
         queue.shares.weights.insert("y".to_owned(), 2);
-        let of_y = |ids: Vec<String>| ids.iter().filter(|id| id.starts_with('y')).count();
-        assert_eq!(of_y(starts(&mut queue, 6)), 4);
-        let mut queue = jobs(&list);
+        let count_in_namespace_y = |ids: Vec<String>| ids.iter().filter(|id| id.starts_with('y')).count();
+        assert_eq!(count_in_namespace_y(start_jobs(&mut queue, 6)), 4);
+        let mut queue = queue_with(&list);
         queue.shares.limits.insert("x".to_owned(), 1);
-        assert_eq!(starts(&mut queue, 3), ["x00", "y01", "y03"]);
+        assert_eq!(start_jobs(&mut queue, 3), ["x00", "y01", "y03"]);
         assert_eq!(queue.wait_reason(&"x02".into(), 4), Some(WaitReason::NamespaceLimit { namespace: "x".to_owned(), limit: 1 }));
         let text = queue.wait_reason(&"y05".into(), 3).map(|waiting| waiting.to_string());
         assert_eq!(text.as_deref(), Some("waits for its turn: all job slots are in use by x00, y01, y03"));
@@ -348,22 +350,22 @@ mod tests {
 
     #[test]
     fn a_slot_is_freed_only_when_its_job_is_removed() {
-        let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 0, 3)]);
-        assert_eq!(starts(&mut queue, 1), ["a"]);
+        let mut queue = queue_with(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 0, 3)]);
+        assert_eq!(start_jobs(&mut queue, 1), ["a"]);
         assert!(queue.stop(&"a".into()) && !queue.stop(&"a".into()));
         assert_eq!(queue.start_next(1), None);
         assert!(queue.stop(&"b".into()));
         queue.remove(&"b".into());
         assert_eq!(queue.start_next(1), None);
         queue.remove(&"a".into());
-        assert_eq!(starts(&mut queue, 1), ["c"]);
+        assert_eq!(start_jobs(&mut queue, 1), ["c"]);
     }
 
     #[test]
     fn an_expired_deadline_is_reported_once() {
         let mut queue = JobQueue::default();
         for (id, deadline) in [("a", 10), ("b", 20)] {
-            queue.enqueue(id.into(), JobSchedulingInfo { deadline: Some(Millis(deadline)), ..ticket("x", 0, 0) });
+            queue.enqueue(id.into(), JobSchedulingInfo { deadline: Some(Millis(deadline)), ..scheduling_info("x", 0, 0) });
         }
         assert_eq!(queue.expire(Millis(9)), vec![]);
         assert_eq!(queue.expire(Millis(10)), vec!["a".into()]);
@@ -373,11 +375,11 @@ mod tests {
 
     #[test]
     fn a_queued_job_reports_its_wait_reason() {
-        let mut queue = jobs(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 9, 3)]);
-        assert_eq!(starts(&mut queue, 1), ["c"]);
+        let mut queue = queue_with(&[("a", "x", 0, 1), ("b", "x", 0, 2), ("c", "x", 9, 3)]);
+        assert_eq!(start_jobs(&mut queue, 1), ["c"]);
         let (ahead, running) = (vec!["a".into()], vec!["c".into()]);
         assert_eq!(queue.wait_reason(&"b".into(), 1), Some(WaitReason::Queued { ahead, running }));
         assert_eq!(queue.wait_reason(&"c".into(), 1), None);
-        assert_eq!(queue.queue(), vec!["a".into(), "b".into()]);
+        assert_eq!(queue.queued_jobs(), vec!["a".into(), "b".into()]);
     }
 }

@@ -1,8 +1,12 @@
-//! Shard leases: tracks which worker has been assigned which shards of a step, and validates the returned partials.
+//! Shard leases: tracks which worker has been assigned which shards of a step, and validates the partial results
+//! (partials) that the workers return.
 //!
 //! A lease is a set of shards assigned to a worker under a fencing token. A shard is *outstanding* on that worker until
 //! its partial is accepted (the shard is then *covered*) or the lease is revoked. During speculative execution, a shard
 //! is outstanding on two workers.
+//!
+//! A partial covers either a [`ShardBlock`], a subtree of the fixed reduction tree, or any range of shards if it is an
+//! integer sum. The scheduler keeps one [`StepRun`] for the current step of each stage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -54,6 +58,7 @@ impl TokenIssuer {
 #[derive(Debug, Clone)]
 struct Lease {
     token: FencingToken,
+    /// Ascending, disjoint ranges of shards.
     ranges: Vec<Range<u32>>,
 }
 
@@ -92,6 +97,7 @@ struct WorkerLeases {
     delivered: u32,
     /// The time of the worker's first assignment.
     first_assigned: Millis,
+    /// The time of the worker's most recent assignment.
     last_assigned: Millis,
     /// The time at which the worker's last outstanding shard was resolved.
     finished_at: Option<Millis>,
@@ -110,6 +116,7 @@ impl WorkerLeases {
 /// A range of shards that is outstanding on two workers: the original one and the speculative one.
 #[derive(Debug, Clone, Copy)]
 struct SpeculativeRange {
+    /// The exclusive end of the range. Its start is the key under which it is stored.
     end: u32,
     original: WorkerId,
     speculative: WorkerId,
@@ -125,6 +132,7 @@ impl SpeculativeRange {
 #[derive(Debug, Clone, Default)]
 struct ShardAttempts {
     failures: u32,
+    /// The workers on which the shard has failed.
     workers: BTreeSet<WorkerId>,
     loss_history: ShardLossHistory,
 }
@@ -135,7 +143,7 @@ pub(crate) struct RevokedShards {
     /// All revoked shards, in ascending order.
     pub outstanding: Vec<Range<u32>>,
     /// The revoked shards that are not outstanding on another worker and must be reassigned, in ascending order.
-    pub missing: Vec<Range<u32>>,
+    pub to_reassign: Vec<Range<u32>>,
 }
 
 /// The state of a shard after a failed attempt.
@@ -157,9 +165,11 @@ pub(crate) struct WorkerStepStats {
     pub delivered: u32,
     /// The time of the worker's first assignment.
     pub first_assigned: Millis,
+    /// The time of the worker's most recent assignment.
     pub last_assigned: Millis,
     /// The time at which the worker finished, or `None` while it has outstanding shards.
     pub finished_at: Option<Millis>,
+    /// Number of shards that the worker has yet to deliver.
     pub outstanding: u32,
 }
 
@@ -191,7 +201,7 @@ pub enum RejectionReason {
         /// The term of this leader.
         current: Term,
     },
-    /// The block is not part of the stage's merge tree.
+    /// The block is not part of the stage's reduction tree.
     NoSuchBlock {
         /// The number of shards in the stage.
         shards: u32,
@@ -228,10 +238,12 @@ pub(crate) struct StepRun {
     worker_leases: BTreeMap<WorkerId, WorkerLeases>,
     /// The ranges that are outstanding on two workers, keyed by first shard. No shard is ever outstanding on three.
     speculative: BTreeMap<u32, SpeculativeRange>,
+    /// The attempt histories of uncovered shards, by shard number.
     attempts: BTreeMap<u32, ShardAttempts>,
     /// Uncovered shards that are not assigned to any worker.
     deferred: Vec<Range<u32>>,
-    /// Suspected poison shards that are waiting to run in isolation. They are not included in `deferred`.
+    /// Shards that are suspected of crashing workers and are waiting to run in isolation. They are not included in
+    /// `deferred`.
     pending_isolation: BTreeSet<u32>,
 }
 
@@ -300,7 +312,7 @@ impl StepRun {
         self.grant(worker, token, merged_ranges, now);
     }
 
-    /// Validates a block, and marks its shards as covered if it is accepted.
+    /// Validates a block, and marks its shards as covered if it is accepted. `term` is the leader's current term.
     pub fn submit_block(
         &mut self,
         sender: (WorkerId, FencingToken),
@@ -332,10 +344,10 @@ impl StepRun {
         }
         // Compare digests before checking the lease, because a late duplicate is a free determinism check.
         match self.coverage.check(range.clone(), digest) {
-            CoverageResult::Repeated => return PartialVerdict::Reject(RejectionReason::Repeated),
-            CoverageResult::Differs => return PartialVerdict::Nondeterministic(range),
+            CoverageResult::Duplicate => return PartialVerdict::Reject(RejectionReason::Repeated),
+            CoverageResult::DigestMismatch => return PartialVerdict::Nondeterministic(range),
             CoverageResult::Overlaps => return self.handle_overlap(worker, token, range, now),
-            CoverageResult::Fresh => {}
+            CoverageResult::Accepted => {}
         }
         if !self.lease_mut(worker, token).is_some_and(|lease| lease.includes(&range)) {
             return PartialVerdict::Reject(RejectionReason::NotLeased);
@@ -398,7 +410,7 @@ impl StepRun {
         revoked.iter().for_each(|part| lease.remove(part));
         self.reduce_outstanding(worker, count_shards(&revoked), now);
         let missing = revoked.iter().flat_map(|part| self.end_speculation(worker, part)).collect();
-        RevokedShards { outstanding: revoked, missing }
+        RevokedShards { outstanding: revoked, to_reassign: missing }
     }
 
     /// Ends speculation on `range` after it was revoked from the worker. Returns the parts that no other worker holds.
@@ -427,7 +439,7 @@ impl StepRun {
         if !is_leased || self.coverage.missing(range.clone()).is_empty() {
             return PartialVerdict::Reject(RejectionReason::Covered);
         }
-        PartialVerdict::PartlyCovered(self.revoke_range(worker, token, &range, now).missing)
+        PartialVerdict::PartlyCovered(self.revoke_range(worker, token, &range, now).to_reassign)
     }
 
     /// Revokes all leases of a worker that has left the stage.
@@ -437,7 +449,7 @@ impl StepRun {
         let mut uncovered: Vec<_> = ranges.flat_map(|range| self.coverage.missing(range)).collect();
         uncovered.sort_by_key(|range| range.start);
         let missing = uncovered.iter().flat_map(|range| self.end_speculation(worker, range)).collect();
-        RevokedShards { outstanding: uncovered, missing }
+        RevokedShards { outstanding: uncovered, to_reassign: missing }
     }
 
     /// Records a failed attempt and revokes the shard. Returns `None` if it is not outstanding on the worker under
@@ -453,7 +465,7 @@ impl StepRun {
         let history = self.attempts.entry(shard).or_default();
         history.failures += 1;
         history.workers.insert(worker);
-        Some(FailedAttempt { attempts: history.failures, needs_reassignment: !revoked.missing.is_empty() })
+        Some(FailedAttempt { attempts: history.failures, needs_reassignment: !revoked.to_reassign.is_empty() })
     }
 
     /// Revokes the shards in `ranges` that are outstanding on the worker under `token`. Returns those that must be
@@ -468,7 +480,7 @@ impl StepRun {
         let shards = self.shards;
         let valid_ranges = ranges.iter().filter(|range| range.start < range.end && range.end <= shards);
         let mut missing: Vec<Range<u32>> =
-            valid_ranges.flat_map(|range| self.revoke_range(worker, token, range, now).missing).collect();
+            valid_ranges.flat_map(|range| self.revoke_range(worker, token, range, now).to_reassign).collect();
         missing.sort_by_key(|range| range.start);
         missing
     }
@@ -479,23 +491,23 @@ impl StepRun {
     }
 
     /// Records the loss of a worker on which `shard` was outstanding, and returns the shard's loss history.
-    pub fn record_worker_loss(&mut self, shard: u32, cause: Arc<str>, loss: Option<u64>) -> &ShardLossHistory {
+    pub fn record_worker_loss(&mut self, shard: u32, cause: Arc<str>, loss_id: Option<u64>) -> &ShardLossHistory {
         let history = &mut self.attempts.entry(shard).or_default().loss_history;
-        history.add(cause, loss);
+        history.add(cause, loss_id);
         history
     }
 
-    /// Returns the shard's loss history, or `None` if it has lost no workers.
+    /// Returns the shard's loss history, or `None` if no worker was lost while the shard was outstanding on it.
     pub fn loss_history(&self, shard: u32) -> Option<&ShardLossHistory> {
-        self.attempts.get(&shard).map(|attempts| &attempts.loss_history).filter(|suspicion| suspicion.count() > 0)
+        self.attempts.get(&shard).map(|attempts| &attempts.loss_history).filter(|history| history.count() > 0)
     }
 
-    /// Returns the shards in `range` that have lost workers, in ascending order.
+    /// Returns the shards in `range` that were outstanding on a worker when it was lost, in ascending order.
     pub fn suspects(&self, range: Range<u32>) -> impl Iterator<Item = (u32, &ShardLossHistory)> {
         self.attempts
             .range(range)
             .map(|(shard, attempts)| (*shard, &attempts.loss_history))
-            .filter(|(_, suspicion)| suspicion.count() > 0)
+            .filter(|(_, history)| history.count() > 0)
     }
 
     /// Queues shards until a worker is available to compute them.
@@ -561,6 +573,7 @@ impl StepRun {
     fn exclude_speculative(&self, range: Range<u32>) -> Vec<Range<u32>> {
         let mut cursor = range.start;
         let mut parts = Vec::new();
+        // A speculative range that starts before `range` may extend into it.
         let preceding = self.speculative.range(..range.start).next_back();
         for (start, pair) in preceding.into_iter().chain(self.speculative.range(range.clone())) {
             if cursor < *start {

@@ -1,6 +1,9 @@
 //! Cluster scheduling as pure state machines: job queue, stages, shard leases, membership, placement, retries and
 //! draining.
 //!
+//! A job runs as a sequence of *stages*, and a stage as a sequence of *steps*. In each step, the scheduler *leases* the
+//! *shards* (fixed ranges of rows) to workers, which return *partials* (partial results) to be merged.
+//!
 //! This crate does not use tokio, files, clocks or entropy. It has two parts, which share no state:
 //!
 //! * [`ReplicatedState`] holds everything that was acknowledged to clients. It changes only when a Raft log entry is
@@ -15,18 +18,18 @@
 
 pub mod command;
 pub mod coverage;
-pub mod durable;
-pub mod engine;
 pub mod event;
 pub mod exchange;
 pub mod id;
 pub mod job_queue;
 pub mod lease;
 pub mod membership;
-pub mod note;
 mod options;
 pub mod placement;
 mod poison_shards;
+pub mod replicated_state;
+pub mod scheduler;
+pub mod scheduling_note;
 pub mod stage;
 mod stage_run;
 mod throughput;
@@ -34,14 +37,14 @@ mod throughput;
 pub use crate::options::SchedulingOptions;
 pub use command::SchedulerCommand;
 pub use coverage::{ShardBlock, ShardCoverage};
-pub use durable::{
-    CheckpointLocation, ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState, LogEntryReply, ReplicatedState,
-};
-pub use engine::SchedulerStateMachine;
 pub use event::SchedulerEvent;
 pub use id::{FencingToken, Generation, JobId, Millis, StageId, Step, Term, WorkerId};
 pub use job_queue::WaitReason;
 pub use lease::LeaseStatus;
 pub use membership::WorkerStatus;
-pub use note::{SchedulingNote, SchedulingNoteKind};
+pub use replicated_state::{
+    CheckpointLocation, ClusterLogEntry, FailKind, JobOutcome, JobRecord, JobState, LogEntryReply, ReplicatedState,
+};
+pub use scheduler::SchedulerStateMachine;
+pub use scheduling_note::{SchedulingNote, SchedulingNoteKind};
 pub use stage::{PlanError, StagePlan, StageProgress};

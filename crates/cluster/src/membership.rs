@@ -4,6 +4,9 @@
 //! (joined) ─▶ Active ─ DrainRequested ─▶ Draining ─ no outstanding shards ─▶ (removed: DrainDone)
 //!               └── lost, or heartbeat timeout ───────┴────────────────────▶ (removed)
 //! ```
+//!
+//! A worker can also be *reserved* to run a suspect shard in isolation. A suspect shard may be a poison shard, one that
+//! crashes every worker that computes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +35,7 @@ pub struct WorkerStatus {
     pub preloading: bool,
 }
 
+/// The scheduler's record of a connected worker.
 #[derive(Debug, Clone)]
 pub(crate) struct WorkerState {
     pub threads: u32,
@@ -56,6 +60,7 @@ pub(crate) struct WorkerMembership {
     workers: BTreeMap<WorkerId, WorkerState>,
     draining: BTreeSet<WorkerId>,
     reserved: BTreeMap<WorkerId, IsolationReservation>,
+    /// The time of the last timeout check, which reveals whether the leader itself was paused.
     last_tick: Option<Millis>,
 }
 
@@ -74,7 +79,7 @@ impl WorkerMembership {
     }
 
     /// Records that a message was received from a worker. Returns false if it is unknown.
-    pub fn touch(&mut self, id: WorkerId, now: Millis) -> bool {
+    pub fn record_activity(&mut self, id: WorkerId, now: Millis) -> bool {
         let Some(worker) = self.workers.get_mut(&id) else { return false };
         worker.last_seen = worker.last_seen.max(now);
         true
@@ -92,11 +97,11 @@ impl WorkerMembership {
         &self.draining
     }
 
-    /// Returns the worker's placement weight (threads times relative throughput), or `None` if it does not accept new
-    /// leases.
+    /// Returns the worker's weight in shard placement (threads times relative throughput), or `None` if it does not
+    /// accept new shards.
     pub fn weight(&self, id: WorkerId) -> Option<u64> {
         let worker = self.workers.get(&id).filter(|worker| !worker.draining && !worker.timed_out)?;
-        Some(u64::from(worker.threads) * u64::from(worker.throughput.share()))
+        Some(u64::from(worker.threads) * u64::from(worker.throughput.relative_throughput()))
     }
 
     /// Like [`Self::weight`], but also returns `None` for a reserved worker.
@@ -112,11 +117,12 @@ impl WorkerMembership {
     /// Returns the weight and the relative throughput of a worker, even if it is draining.
     pub fn weight_and_throughput(&self, id: WorkerId) -> Option<(u64, u32)> {
         let worker = self.workers.get(&id)?;
-        let relative_throughput = worker.throughput.share();
+        let relative_throughput = worker.throughput.relative_throughput();
         Some((u64::from(worker.threads) * u64::from(relative_throughput), relative_throughput))
     }
 
-    /// Applies a throughput verdict to a worker. Returns whether its weight changed.
+    /// Updates a worker's throughput estimate with the assessment of its speed in one step. Returns whether its weight
+    /// changed.
     pub fn apply_throughput_verdict(&mut self, id: WorkerId, verdict: ThroughputVerdict, now: Millis) -> bool {
         self.workers.get_mut(&id).is_some_and(|worker| worker.throughput.apply_verdict(verdict, now))
     }
@@ -181,10 +187,10 @@ mod tests {
     fn workers_time_out_without_heartbeats() {
         let mut workers = two_workers();
         assert_eq!(workers.mark_timed_out(Millis(5), TIMEOUT), vec![]);
-        assert!(workers.touch(WorkerId(1), Millis(9)));
+        assert!(workers.record_activity(WorkerId(1), Millis(9)));
         assert_eq!(workers.mark_timed_out(Millis(10), TIMEOUT), vec![]);
         assert_eq!(workers.mark_timed_out(Millis(11), TIMEOUT), vec![WorkerId(2)]);
-        assert!(workers.remove(WorkerId(2)) && !workers.touch(WorkerId(2), Millis(12)));
+        assert!(workers.remove(WorkerId(2)) && !workers.record_activity(WorkerId(2), Millis(12)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Configuration of the control engine: timeouts, retry limits and speculative execution.
+//! Configuration of the scheduler state machine: timeouts, retry limits, fair sharing and speculative execution.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,8 @@ pub struct SchedulingOptions {
     pub max_attempts: u32,
     /// Maximum number of concurrently running jobs.
     pub max_running_jobs: usize,
-    /// Number of encoded views whose shard placement is cached for later stages.
+    /// Maximum number of shard-to-worker placements that are cached, so that later stages over the same encoded data
+    /// can reuse them.
     #[serde(rename = "remembered_views")]
     pub placement_cache_size: usize,
     /// Fair-share weights by namespace. A namespace of weight 2 may run twice as many jobs as one of the default
@@ -30,9 +31,11 @@ pub struct SchedulingOptions {
     pub speculate: bool,
     /// A worker is a straggler once its shards have been outstanding for this percentage of the time that the other
     /// workers needed for the step.
-    pub speculate_percent: u32,
+    #[serde(rename = "speculate_percent")]
+    pub straggler_threshold_percent: u32,
     /// Minimum time before a worker can be considered a straggler.
-    pub speculate_floor: Millis,
+    #[serde(rename = "speculate_floor")]
+    pub min_straggler_time: Millis,
     /// Minimum total duration of the consecutive steps over which workers' throughput is compared.
     #[serde(rename = "pace_window")]
     pub throughput_window: Millis,
@@ -52,8 +55,8 @@ impl Default for SchedulingOptions {
             weights: BTreeMap::new(),
             namespace_limits: BTreeMap::new(),
             speculate: true,
-            speculate_percent: 200,
-            speculate_floor: Millis(250),
+            straggler_threshold_percent: 200,
+            min_straggler_time: Millis(250),
             throughput_window: Millis(500),
             max_probe_interval: Millis(10_000),
         }

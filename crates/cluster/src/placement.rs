@@ -1,10 +1,8 @@
-//! Shard placement: weighted load balancing with cache affinity.
+//! Shard placement: decides which worker computes which shards, by weighted load balancing with cache affinity.
 //!
-//! Placement works on load units, which are ranges of shards that are read together (a Parquet row group). `cuts` lists
-//! the boundaries between them. Workers get contiguous runs of units in proportion to their weights, and units move as
-//! little as possible, so that workers can reuse their cached shards.
-//!
-//! Cache affinity is Sheaf's form of data locality.
+//! Placement works on *load units* ("units"), which are ranges of shards that are read together (a Parquet row group).
+//! `cuts` lists the boundaries between them. Workers get contiguous runs of units in proportion to their weights, and
+//! units move as little as possible, so that workers can reuse their cached shards.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,12 +73,15 @@ pub(crate) fn layout_from_owners(cuts: &[u32], owners: impl IntoIterator<Item = 
     ranges
 }
 
+/// A worker's weight, and the units that have been assigned to it so far.
 struct WorkerLoad {
     weight: u64,
+    /// The total number of shards in `units`.
     shards: u64,
     units: Vec<usize>,
 }
 
+/// A placement under construction.
 struct PlacementBuilder<'a> {
     cuts: &'a [u32],
     loads: BTreeMap<WorkerId, WorkerLoad>,
@@ -110,12 +111,13 @@ impl<'a> PlacementBuilder<'a> {
         (builder, had_owners)
     }
 
-    fn size(&self, unit: usize) -> u32 {
+    /// Returns the number of shards in a unit.
+    fn unit_size(&self, unit: usize) -> u32 {
         self.cuts[unit + 1] - self.cuts[unit]
     }
 
     fn assign(&mut self, unit: usize, worker: WorkerId) {
-        let size = u64::from(self.size(unit));
+        let size = u64::from(self.unit_size(unit));
         if let Some(load) = self.loads.get_mut(&worker) {
             load.shards += size;
             load.units.push(unit);
@@ -136,14 +138,15 @@ impl<'a> PlacementBuilder<'a> {
             })
             .filter(|(_, deficit)| *deficit > 0)
             .collect();
-        let sizes: Vec<u32> = unowned.iter().map(|unit| self.size(*unit)).collect();
+        let sizes: Vec<u32> = unowned.iter().map(|unit| self.unit_size(*unit)).collect();
         let shares: Vec<u128> = deficits.iter().map(|(_, deficit)| *deficit).collect();
         for (unit, index) in unowned.iter().zip(split_proportionally(&sizes, &shares)) {
             self.assign(*unit, deficits[index].0);
         }
     }
 
-    /// Returns the worker's shards per weight in fixed point, for sorting. Moves are decided by an exact comparison.
+    /// Returns the sort key `(shards per weight in fixed point, worker)`. Moves are decided by an exact comparison
+    /// instead.
     fn relative_load(&self, worker: WorkerId) -> (u128, WorkerId) {
         let load = &self.loads[&worker];
         ((u128::from(load.shards) << 48) / u128::from(load.weight), worker)
@@ -164,7 +167,7 @@ impl<'a> PlacementBuilder<'a> {
                 donors.remove(&donor);
                 continue;
             };
-            let size = u64::from(self.size(unit));
+            let size = u64::from(self.unit_size(unit));
             if let Some(load) = self.loads.get_mut(&donor.1) {
                 load.units.pop();
                 load.shards -= size;
@@ -186,7 +189,7 @@ impl<'a> PlacementBuilder<'a> {
     fn movable_unit(&self, donor: WorkerId, receiver: WorkerId) -> Option<usize> {
         let (donor_load, receiver_load) = (&self.loads[&donor], &self.loads[&receiver]);
         let unit = *donor_load.units.last().filter(|_| donor != receiver)?;
-        let size = u64::from(self.size(unit));
+        let size = u64::from(self.unit_size(unit));
         // Compare shards per weight by cross-multiplying.
         let donor_before = u128::from(donor_load.shards) * u128::from(receiver_load.weight);
         let receiver_after = u128::from(receiver_load.shards + size) * u128::from(donor_load.weight);
@@ -216,54 +219,58 @@ fn sort_by_run_length(units: &mut [usize]) {
         }
     }
     runs.sort_by_key(|run| (Reverse(run.len()), run.start));
-    units.iter_mut().zip(runs.into_iter().flatten()).for_each(|(slot, unit)| *slot = unit);
+    units.iter_mut().zip(runs.into_iter().flatten()).for_each(|(entry, unit)| *entry = unit);
 }
 
-/// An LRU cache of shard placements by encoded view, so that the next stage over a view can reuse the workers' cached
+/// An LRU cache of shard placements, so that a later stage over the same encoded data can reuse the workers' cached
 /// shards.
+///
+/// The key is the stage's affinity key, which identifies the dataset and the way that its rows are encoded.
 #[derive(Debug, Clone)]
 pub(crate) struct PlacementCache {
     capacity: usize,
     /// A counter that increases with every use, and orders the entries for eviction.
     clock: u64,
-    views: BTreeMap<u64, CachedPlacement>,
+    entries: BTreeMap<u64, CachedPlacement>,
 }
 
 #[derive(Debug, Clone)]
 struct CachedPlacement {
     last_used: u64,
     shards: u32,
+    /// The shard ranges with their owners, in ascending order.
     runs: Vec<(Range<u32>, WorkerId)>,
 }
 
 impl PlacementCache {
-    /// Creates a cache that retains the `capacity` most recently used views.
+    /// Creates a cache that retains the `capacity` most recently used placements.
     pub fn new(capacity: usize) -> Self {
-        Self { capacity, clock: 0, views: BTreeMap::new() }
+        Self { capacity, clock: 0, entries: BTreeMap::new() }
     }
 
+    /// Caches the layout of a stage with `shards` shards, and evicts the least recently used entries.
     pub fn store(&mut self, key: u64, shards: u32, layout: &ShardLayout) {
         let owned_ranges = layout.iter().flat_map(|(worker, ranges)| ranges.iter().map(|range| (range.clone(), *worker)));
         let mut runs: Vec<_> = owned_ranges.collect();
         runs.sort_by_key(|(range, _)| range.start);
         self.clock += 1;
-        self.views.insert(key, CachedPlacement { last_used: self.clock, shards, runs });
-        while self.views.len() > self.capacity {
-            let oldest = self.views.iter().min_by_key(|(_, view)| view.last_used).map(|(key, _)| *key);
-            oldest.and_then(|key| self.views.remove(&key));
+        self.entries.insert(key, CachedPlacement { last_used: self.clock, shards, runs });
+        while self.entries.len() > self.capacity {
+            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.last_used).map(|(key, _)| *key);
+            oldest.and_then(|key| self.entries.remove(&key));
         }
     }
 
-    /// Returns the cached owner of each unit's first shard. All are `None` if the view is unknown or has a different
-    /// number of shards.
+    /// Returns the cached owner of each unit's first shard. All are `None` if the key is unknown or its placement has a
+    /// different number of shards.
     pub fn lookup(&mut self, key: Option<u64>, cuts: &[u32]) -> Vec<Option<WorkerId>> {
         let units = cuts.len() - 1;
         let shards = cuts[units];
-        let view = key.and_then(|key| self.views.get_mut(&key)).filter(|view| view.shards == shards);
-        let Some(view) = view else { return vec![None; units] };
+        let entry = key.and_then(|key| self.entries.get_mut(&key)).filter(|entry| entry.shards == shards);
+        let Some(entry) = entry else { return vec![None; units] };
         self.clock += 1;
-        view.last_used = self.clock;
-        let mut runs = view.runs.iter().peekable();
+        entry.last_used = self.clock;
+        let mut runs = entry.runs.iter().peekable();
         let owner = |start: &u32| {
             while runs.next_if(|(range, _)| range.end <= *start).is_some() {}
             runs.peek().filter(|(range, _)| range.contains(start)).map(|(_, worker)| *worker)
@@ -282,7 +289,7 @@ mod tests {
         weights.iter().enumerate().map(|(i, w)| (WorkerId(i as u64 + 1), u64::from(*w))).collect()
     }
 
-    fn uniform(units: u32, size: u32) -> Vec<u32> {
+    fn uniform_cuts(units: u32, size: u32) -> Vec<u32> {
         (0..=units).map(|unit| unit * size).collect()
     }
 
@@ -291,7 +298,7 @@ mod tests {
     }
 
     /// Formats the layout on one line as `worker: ranges; ...`.
-    fn show(cuts: &[u32], owners: &[WorkerId]) -> String {
+    fn format_layout(cuts: &[u32], owners: &[WorkerId]) -> String {
         let layout = layout_from_owners(cuts, current_owners(owners));
         let line = |(worker, ranges): (&WorkerId, &Vec<Range<u32>>)| format!("{worker}: {ranges:?}");
         layout.iter().map(line).collect::<Vec<_>>().join("; ")
@@ -301,12 +308,12 @@ mod tests {
     fn fresh_units_are_spread_in_contiguous_runs() {
         let check = |cuts: &[u32], threads: &[u32], expected: &str| {
             let owners = place_units(cuts, &vec![None; cuts.len() - 1], &worker_weights(threads));
-            assert_eq!(show(cuts, &owners), expected);
+            assert_eq!(format_layout(cuts, &owners), expected);
             assert_eq!(place_units(cuts, &current_owners(&owners), &worker_weights(threads)), owners);
         };
-        check(&uniform(12, 1), &[1, 1, 1], "1: [0..4]; 2: [4..8]; 3: [8..12]");
-        check(&uniform(12, 1), &[4, 1, 1], "1: [0..8]; 2: [8..10]; 3: [10..12]");
-        check(&uniform(10, 1), &[1, 1, 1, 1], "1: [0..2]; 2: [2..5]; 3: [5..7]; 4: [7..10]");
+        check(&uniform_cuts(12, 1), &[1, 1, 1], "1: [0..4]; 2: [4..8]; 3: [8..12]");
+        check(&uniform_cuts(12, 1), &[4, 1, 1], "1: [0..8]; 2: [8..10]; 3: [10..12]");
+        check(&uniform_cuts(10, 1), &[1, 1, 1, 1], "1: [0..2]; 2: [2..5]; 3: [5..7]; 4: [7..10]");
         check(&[0, 7, 9, 16], &[1, 1], "1: [0..7]; 2: [7..16]");
         check(&[0, 16], &[1, 1, 1], "2: [0..16]");
         check(&[0], &[1], "");
@@ -314,26 +321,26 @@ mod tests {
 
     #[test]
     fn worker_loss_moves_only_that_workers_units() {
-        let cuts = uniform(12, 1);
+        let cuts = uniform_cuts(12, 1);
         let before = place_units(&cuts, &[None; 12], &worker_weights(&[1, 1, 1]));
-        let mut left = worker_weights(&[1, 1, 1]);
-        left.remove(&WorkerId(2));
-        let after = place_units(&cuts, &current_owners(&before), &left);
-        assert_eq!(show(&cuts, &after), "1: [0..6]; 3: [6..12]");
+        let mut remaining_weights = worker_weights(&[1, 1, 1]);
+        remaining_weights.remove(&WorkerId(2));
+        let after = place_units(&cuts, &current_owners(&before), &remaining_weights);
+        assert_eq!(format_layout(&cuts, &after), "1: [0..6]; 3: [6..12]");
     }
 
     #[test]
     fn a_new_worker_gets_its_share_and_no_other_units_move() {
         let check = |units: u32, threads: &[u32]| {
-            let cuts = uniform(units, 1);
+            let cuts = uniform_cuts(units, 1);
             let before = place_units(&cuts, &vec![None; units as usize], &worker_weights(&threads[1..]));
             let after = place_units(&cuts, &current_owners(&before), &worker_weights(threads));
             let last = WorkerId(threads.len() as u64);
             let moved = before.iter().zip(&after).filter(|(a, b)| a != b).count();
-            let taken = after.iter().filter(|owner| **owner == last).count();
+            let received = after.iter().filter(|owner| **owner == last).count();
             let share = units as usize * threads[threads.len() - 1] as usize / threads.iter().sum::<u32>() as usize;
-            assert_eq!(moved, taken, "only the new worker receives units");
-            assert!(taken.abs_diff(share) <= 1, "{taken} of {share}");
+            assert_eq!(moved, received, "only the new worker receives units");
+            assert!(received.abs_diff(share) <= 1, "{received} of {share}");
         };
         check(100, &[1, 1]);
         check(100, &[1; 11]);
@@ -343,16 +350,16 @@ mod tests {
 
     #[test]
     fn a_slow_worker_keeps_what_its_weight_allows() {
-        let cuts = uniform(40, 1);
+        let cuts = uniform_cuts(40, 1);
         let before = place_units(&cuts, &[None; 40], &worker_weights(&[1024; 4]));
         let share = |owners: &[WorkerId]| owners.iter().filter(|owner| **owner == WorkerId(4)).count();
         assert_eq!(share(&before), 10);
         let after = place_units(&cuts, &current_owners(&before), &worker_weights(&[1024, 1024, 1024, 102]));
         assert_eq!(share(&after), 1);
-        let none = place_units(&cuts, &current_owners(&after), &worker_weights(&[1024, 1024, 1024, 16]));
-        assert_eq!(share(&none), 0);
-        let kept = before.iter().zip(&after).filter(|(a, b)| **a != WorkerId(4) && a != b).count();
-        assert_eq!(kept, 0, "nothing moves among the others");
+        let after_further_slowdown = place_units(&cuts, &current_owners(&after), &worker_weights(&[1024, 1024, 1024, 16]));
+        assert_eq!(share(&after_further_slowdown), 0);
+        let moved_among_others = before.iter().zip(&after).filter(|(a, b)| **a != WorkerId(4) && a != b).count();
+        assert_eq!(moved_among_others, 0, "nothing moves among the others");
         assert_eq!(share(&place_unowned_units(&cuts, &current_owners(&before), &worker_weights(&[1024, 1024, 1024, 16]))), 10);
     }
 
@@ -362,15 +369,15 @@ mod tests {
         sort_by_run_length(&mut units);
         assert_eq!(units, [0, 1, 2, 7, 8, 9, 5]);
         // Worker 2 is lost and worker 5 joins, taking over the same contiguous run.
-        let cuts = uniform(40, 1);
+        let cuts = uniform_cuts(40, 1);
         let before = place_units(&cuts, &[None; 40], &worker_weights(&[1, 1, 1, 1]));
-        let mut left = worker_weights(&[1, 1, 1, 1, 1]);
-        left.remove(&WorkerId(2));
-        let joiner = left.remove(&WorkerId(5)).unwrap_or(1);
-        let scattered = place_units(&cuts, &current_owners(&before), &left);
-        left.insert(WorkerId(5), joiner);
-        let after = place_units(&cuts, &current_owners(&scattered), &left);
-        assert_eq!(show(&cuts, &after), "1: [0..10]; 3: [20..30]; 4: [30..40]; 5: [10..20]");
+        let mut remaining_weights = worker_weights(&[1, 1, 1, 1, 1]);
+        remaining_weights.remove(&WorkerId(2));
+        let joiner_weight = remaining_weights.remove(&WorkerId(5)).unwrap_or(1);
+        let scattered = place_units(&cuts, &current_owners(&before), &remaining_weights);
+        remaining_weights.insert(WorkerId(5), joiner_weight);
+        let after = place_units(&cuts, &current_owners(&scattered), &remaining_weights);
+        assert_eq!(format_layout(&cuts, &after), "1: [0..10]; 3: [20..30]; 4: [30..40]; 5: [10..20]");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Poison shard detection: finds a shard that crashes every worker that computes it.
 //!
-//! When a worker is lost, each of its outstanding shards becomes a suspect. A shard is confirmed as poison, which fails
-//! its job, only when a worker is lost while running it in isolation.
+//! When a worker is lost, each of its outstanding (assigned but undelivered) shards becomes a suspect. A shard is
+//! confirmed as poison, which fails its job, only when a worker is lost while running it in isolation.
 //!
 //! ```text
 //! leased normally ─ worker lost ─▶ suspect (1) ─ lost again ─▶ suspect (2), runs in isolation
@@ -11,7 +11,7 @@
 //! ```
 //!
 //! In isolation, the shard is the worker's only outstanding shard in any stage of any job, and the worker gets no other
-//! leases. A shard is therefore never blamed for a crash that another shard caused.
+//! shards. A shard is therefore never blamed for a crash that another shard caused.
 //!
 //! Random worker losses must not confirm a shard either. To be hit three times within one step, a shard has to outlast
 //! the interval between two losses twice, which a short shard never does. For long shards, the evidence is that random
@@ -109,45 +109,45 @@ impl RecentLosses {
 mod tests {
     use super::*;
 
-    fn lose(losses: &mut RecentLosses, suspicion: &mut ShardLossHistory, at: u64) {
-        let number = losses.add(Millis(at));
-        suspicion.add("killed".into(), Some(number));
+    fn record_loss(losses: &mut RecentLosses, history: &mut ShardLossHistory, at: u64) {
+        let loss_id = losses.add(Millis(at));
+        history.add("killed".into(), Some(loss_id));
     }
 
     #[test]
     fn three_losses_confirm_a_shard_in_a_stable_cluster() {
-        let (mut losses, mut suspicion) = (RecentLosses::default(), ShardLossHistory::default());
-        lose(&mut losses, &mut suspicion, 0);
-        assert!(!RecentLosses::requires_isolation(&suspicion, 3));
-        lose(&mut losses, &mut suspicion, 1);
-        assert!(RecentLosses::requires_isolation(&suspicion, 3));
-        suspicion.add("killed".into(), None);
-        assert_eq!((suspicion.count(), losses.confirmation_threshold(&suspicion, 3)), (3, 3));
-        losses.remove_explained(&suspicion);
+        let (mut losses, mut history) = (RecentLosses::default(), ShardLossHistory::default());
+        record_loss(&mut losses, &mut history, 0);
+        assert!(!RecentLosses::requires_isolation(&history, 3));
+        record_loss(&mut losses, &mut history, 1);
+        assert!(RecentLosses::requires_isolation(&history, 3));
+        history.add("killed".into(), None);
+        assert_eq!((history.count(), losses.confirmation_threshold(&history, 3)), (3, 3));
+        losses.remove_explained(&history);
         assert_eq!(losses.confirmation_threshold(&ShardLossHistory::default(), 3), 3);
     }
 
     #[test]
     fn unrelated_losses_raise_the_threshold_for_ten_minutes() {
-        let (mut losses, mut suspicion) = (RecentLosses::default(), ShardLossHistory::default());
+        let (mut losses, mut history) = (RecentLosses::default(), ShardLossHistory::default());
         for at in 0..4 {
             losses.add(Millis(at));
         }
-        lose(&mut losses, &mut suspicion, 5);
-        assert_eq!(losses.confirmation_threshold(&suspicion, 3), 11);
+        record_loss(&mut losses, &mut history, 5);
+        assert_eq!(losses.confirmation_threshold(&history, 3), 11);
         losses.evict_expired(Millis(600_003));
-        assert_eq!(losses.confirmation_threshold(&suspicion, 3), 5);
+        assert_eq!(losses.confirmation_threshold(&history, 3), 5);
         for at in 0..1_000 {
             losses.add(Millis(600_004 + at));
         }
-        assert_eq!(losses.confirmation_threshold(&suspicion, 3), 30);
+        assert_eq!(losses.confirmation_threshold(&history, 3), 30);
     }
 
     #[test]
     fn isolation_starts_after_the_first_loss_with_one_attempt() {
-        let (mut losses, mut suspicion) = (RecentLosses::default(), ShardLossHistory::default());
-        assert!(!RecentLosses::requires_isolation(&suspicion, 1));
-        lose(&mut losses, &mut suspicion, 0);
-        assert!(RecentLosses::requires_isolation(&suspicion, 1) && RecentLosses::requires_isolation(&suspicion, 0));
+        let (mut losses, mut history) = (RecentLosses::default(), ShardLossHistory::default());
+        assert!(!RecentLosses::requires_isolation(&history, 1));
+        record_loss(&mut losses, &mut history, 0);
+        assert!(RecentLosses::requires_isolation(&history, 1) && RecentLosses::requires_isolation(&history, 0));
     }
 }

@@ -1,4 +1,8 @@
 //! Stage plans and stage progress, and helpers for lists of shard ranges.
+//!
+//! A stage is one part of a job, which runs over a set of shards (fixed ranges of rows). Its [`StagePlan`] tells the
+//! scheduler how the shards may be divided into *leases*, the assignments to workers. Leases are cut only between *load
+//! units*, the groups of shards that a worker reads together.
 
 use std::ops::Range;
 
@@ -14,8 +18,8 @@ pub struct StagePlan {
     /// 0 and `shards` are always boundaries, whether or not they are listed. An empty list makes the whole stage one
     /// lease.
     pub boundaries: Vec<u32>,
-    /// Cache affinity key of the encoded view. Workers get the shards that they held in an earlier stage with the same
-    /// key, so that they can reuse their caches.
+    /// The cache affinity key, which identifies the encoded data. Workers get the shards that they held in an earlier
+    /// stage with the same key, so that they can reuse their caches.
     pub affinity_key: Option<u64>,
     /// Maximum number of workers, or `None` to use all of them.
     pub max_workers: Option<u32>,
@@ -28,7 +32,7 @@ pub struct StagePlan {
 pub enum PlanError {
     /// The boundaries are not strictly increasing.
     #[error("lease boundaries must be strictly increasing, but {after} follows {before}")]
-    Descending {
+    NotIncreasing {
         /// A boundary.
         before: u32,
         /// The next boundary, which is not greater than `before`.
@@ -36,7 +40,7 @@ pub enum PlanError {
     },
     /// A boundary lies outside the dataset.
     #[error("lease boundary {boundary} lies beyond the {shards} shards of the stage")]
-    Beyond {
+    OutOfRange {
         /// The boundary.
         boundary: u32,
         /// Number of shards.
@@ -81,10 +85,10 @@ impl StagePlan {
             return Err(PlanError::NoWorkers);
         }
         if let Some(pair) = self.boundaries.windows(2).find(|pair| pair[0] >= pair[1]) {
-            return Err(PlanError::Descending { before: pair[0], after: pair[1] });
+            return Err(PlanError::NotIncreasing { before: pair[0], after: pair[1] });
         }
         if let Some(boundary) = self.boundaries.last().copied().filter(|last| *last > self.shards) {
-            return Err(PlanError::Beyond { boundary, shards: self.shards });
+            return Err(PlanError::OutOfRange { boundary, shards: self.shards });
         }
         let inner_cuts = self.boundaries.iter().copied().filter(|cut| *cut > 0 && *cut < self.shards);
         let mut cuts = vec![0];
@@ -105,7 +109,7 @@ pub struct StageProgress {
     pub step: Option<Step>,
     /// Total number of shards in the stage.
     pub shards: u32,
-    /// Number of shards whose partials have been accepted in this step.
+    /// Number of shards whose partial results have been accepted in this step.
     pub covered: u32,
     /// Number of shards in this step that are waiting for a worker.
     pub unassigned_shards: u32,
@@ -156,9 +160,9 @@ mod tests {
     #[test]
     fn invalid_plans_are_rejected() {
         let plan = StagePlan::shards(10, vec![0, 5, 5], None);
-        assert_eq!(plan.cuts(), Err(PlanError::Descending { before: 5, after: 5 }));
+        assert_eq!(plan.cuts(), Err(PlanError::NotIncreasing { before: 5, after: 5 }));
         let plan = StagePlan::shards(10, vec![0, 11], None);
-        assert_eq!(plan.cuts(), Err(PlanError::Beyond { boundary: 11, shards: 10 }));
+        assert_eq!(plan.cuts(), Err(PlanError::OutOfRange { boundary: 11, shards: 10 }));
         let plan = StagePlan { max_workers: Some(0), ..StagePlan::one_task() };
         assert_eq!(plan.cuts(), Err(PlanError::NoWorkers));
     }

@@ -1,5 +1,9 @@
 //! Scheduling state of a running stage: its workers, the owner of each load unit, and the current step.
 //!
+//! A *load unit* ("unit") is a range of shards that a worker reads together. The *layout* lists the shards of each
+//! worker, and every step leases (assigns) them accordingly. A shard is *covered* once its partial result has been
+//! accepted.
+//!
 //! ```text
 //! (opened) ─ StepReady ─▶ step k: shards leased ─ all covered ─▶ complete ─ StepReady ─▶ step k+1 …
 //!                           │ worker lost or shard failed: uncovered shards are reassigned at once
@@ -22,9 +26,9 @@ use crate::command::SchedulerCommand;
 use crate::id::{FencingToken, Millis, StageId, Step, WorkerId};
 use crate::lease::{RevokedShards, StepRun, TokenIssuer};
 use crate::membership::WorkerMembership;
-use crate::note::{DisplayShards, SchedulingNote, SchedulingNoteKind};
 use crate::options::SchedulingOptions;
 use crate::placement::{ShardLayout, WorkerWeights, layout_from_owners, place_units, place_unowned_units};
+use crate::scheduling_note::{DisplayShards, SchedulingNote, SchedulingNoteKind};
 use crate::stage::{StagePlan, StageProgress, single_range};
 use crate::throughput::ThroughputWindow;
 
@@ -36,6 +40,7 @@ pub(crate) struct SchedulingContext<'a> {
     /// Number of stages with a step in progress. A worker serves all of them, one after another.
     pub concurrent_stages: u32,
     pub now: Millis,
+    /// Receives the commands that the stage issues.
     pub out: &'a mut Vec<SchedulerCommand>,
 }
 
@@ -67,9 +72,9 @@ pub(crate) struct StageRun {
     unit_owners: Vec<Option<WorkerId>>,
     /// The units that joining workers preload and will take over, with the future owner of each.
     promised_units: BTreeMap<usize, WorkerId>,
-    /// The shard ranges of each worker as of the last placement. They are leased under `token`.
+    /// The shard ranges of each worker as of the last placement. They are leased under `layout_token`.
     layout: ShardLayout,
-    token: FencingToken,
+    layout_token: FencingToken,
     /// The most recent token issued for this stage. A stage's tokens increase across all of its workers.
     latest_token: FencingToken,
     /// Whether the layout is out of date.
@@ -81,16 +86,17 @@ pub(crate) struct StageRun {
     /// The worker that received the speculative lease for each unit in this step.
     speculative_owners: BTreeMap<usize, WorkerId>,
     /// Recent step timings, from which workers' throughput is estimated.
-    window: ThroughputWindow,
+    throughput_window: ThroughputWindow,
     /// The median time that workers needed for the last step.
     typical_step_time: Option<Millis>,
+    /// The current or most recent step.
     pub step: Option<StepRun>,
-    /// Present during a reduce-scatter step.
+    /// The state of the current step, if it is a reduce-scatter step (see [`crate::exchange`]).
     exchange: Option<ExchangeRun>,
-    /// The workers that held partials in the last such step.
+    /// The workers that held partial results in the last reduce-scatter step.
     last_holders: Vec<WorkerId>,
-    /// Whether that step was completed.
-    was_reduced: bool,
+    /// Whether the last reduce-scatter step completed rather than aborted.
+    last_exchange_completed: bool,
 }
 
 impl StageRun {
@@ -107,18 +113,18 @@ impl StageRun {
             unit_owners,
             promised_units: BTreeMap::new(),
             layout: BTreeMap::new(),
-            token: FencingToken::default(),
+            layout_token: FencingToken::default(),
             latest_token: FencingToken::default(),
             is_layout_stale: true,
             cold_workers: BTreeSet::new(),
             stragglers: BTreeSet::new(),
             speculative_owners: BTreeMap::new(),
-            window: ThroughputWindow::default(),
+            throughput_window: ThroughputWindow::default(),
             typical_step_time: None,
             step: None,
             exchange: None,
             last_holders: Vec::new(),
-            was_reduced: false,
+            last_exchange_completed: false,
         }
     }
 
@@ -145,7 +151,7 @@ impl StageRun {
         self.members.keys().copied()
     }
 
-    /// Returns the key of the encoded view and the current layout, if they are worth caching for later stages.
+    /// Returns the affinity key and the current layout, if they are worth caching for later stages.
     pub fn cacheable_placement(&self) -> Option<(u64, ShardLayout)> {
         // A stage with a worker limit would leave the next stage unbalanced, and one that ran no step has cached no
         // shards.
@@ -200,16 +206,16 @@ impl StageRun {
     }
 
     /// Removes a worker and revokes its leases. Returns `None` if it was not a member of the stage.
-    pub fn remove(&mut self, worker: WorkerId) -> Option<RevokedShards> {
+    pub fn remove_worker(&mut self, worker: WorkerId) -> Option<RevokedShards> {
         self.members.remove(&worker)?;
-        self.lose_holder(worker);
+        self.record_holder_loss(worker);
         self.is_layout_stale = true;
         self.promised_units.retain(|_, owner| *owner != worker);
         Some(self.step.as_mut().map(|step| step.revoke(worker)).unwrap_or_default())
     }
 
     /// Emits a note about the loss of a worker.
-    pub fn note_loss(&self, worker: WorkerId, outstanding: &[Range<u32>], reason: &str, cx: &mut SchedulingContext) {
+    pub fn log_worker_loss(&self, worker: WorkerId, outstanding: &[Range<u32>], reason: &str, cx: &mut SchedulingContext) {
         let position = self.describe_position();
         let text = match outstanding {
             [] => format!("worker {worker} lost {position} with no shards outstanding: {reason}"),
@@ -218,6 +224,7 @@ impl StageRun {
         self.emit_note(SchedulingNoteKind::Lost, Some(worker), outstanding.to_vec(), text, cx);
     }
 
+    /// Describes the point that the stage has reached, for use in a log line.
     fn describe_position(&self) -> String {
         match &self.step {
             Some(run) => format!("between steps {} and {}", run.step, run.step.next()),
@@ -225,6 +232,7 @@ impl StageRun {
         }
     }
 
+    /// Adds a scheduling event to the job's log.
     fn emit_note(
         &self,
         note_kind: SchedulingNoteKind,
@@ -245,7 +253,7 @@ impl StageRun {
     }
 
     /// Begins a step and leases its shards. Does nothing if a step is in progress or `step` is not after the last one.
-    pub fn begin(&mut self, step: Step, cx: &mut SchedulingContext) {
+    pub fn begin_step(&mut self, step: Step, cx: &mut SchedulingContext) {
         if self.has_step_in_progress() || self.step.as_ref().is_some_and(|last| last.step >= step) {
             return;
         }
@@ -257,14 +265,14 @@ impl StageRun {
         } else if self.refresh_layout(cx) {
             for (worker, ranges) in &self.layout {
                 if cx.workers.reserved().contains_key(worker) {
-                    // The worker is reserved for a suspect shard. Defer its share, so that a crash does not affect
-                    // those shards too.
+                    // The worker is reserved for a shard that is suspected of crashing workers. Defer its share, so
+                    // that a crash does not affect those shards too.
                     run.defer_shards(ranges.clone());
                     continue;
                 }
-                run.grant(*worker, self.token, ranges.clone(), cx.now);
+                run.grant(*worker, self.layout_token, ranges.clone(), cx.now);
                 let (stage, ranges) = (self.stage.clone(), ranges.clone());
-                cx.out.push(SchedulerCommand::Compute { worker: *worker, stage, step, token: self.token, ranges });
+                cx.out.push(SchedulerCommand::Compute { worker: *worker, stage, step, token: self.layout_token, ranges });
             }
         } else {
             run.defer_shards(single_range(0..self.shards()));
@@ -284,12 +292,16 @@ impl StageRun {
 
     /// Returns the weights of the ready members or, if none is ready, of all members.
     fn weights_by(&self, weight: impl Fn(WorkerId) -> Option<u64>) -> WorkerWeights {
-        let collect_weights = |ready: bool| -> WorkerWeights {
-            let members = self.members.iter().filter(|(_, member)| member.ready || !ready);
+        let collect_weights = |ready_only: bool| -> WorkerWeights {
+            let members = self.members.iter().filter(|(_, member)| member.ready || !ready_only);
             members.filter_map(|(id, _)| weight(*id).map(|weight| (*id, weight))).collect()
         };
-        let ready = collect_weights(true);
-        if ready.is_empty() { collect_weights(false) } else { ready }
+        let ready = collect_weights(/* ready_only */ true);
+        if ready.is_empty() {
+            collect_weights(/* ready_only */ false)
+        } else {
+            ready
+        }
     }
 
     /// Marks the layout as stale after a member's weight has changed, so that it is rebalanced before the next step.
@@ -308,12 +320,12 @@ impl StageRun {
             self.apply_placement(owners, cx);
             self.promised_units.retain(|_, worker| !weights.contains_key(worker));
             self.is_layout_stale = false;
-            self.token = self.issue_token(cx);
+            self.layout_token = self.issue_token(cx);
         }
         // A newer token may have been issued since the last placement, and the tokens that a worker sees must not
         // decrease.
-        if self.token < self.latest_token {
-            self.token = self.issue_token(cx);
+        if self.layout_token < self.latest_token {
+            self.layout_token = self.issue_token(cx);
         }
         true
     }
@@ -350,14 +362,18 @@ impl StageRun {
         self.unit_owners = owners.into_iter().map(Some).collect();
         self.layout = layout_from_owners(&self.cuts, self.unit_owners.iter().copied());
         // Timings under the old placement are not comparable with later ones.
-        self.window = ThroughputWindow::default();
+        self.throughput_window = ThroughputWindow::default();
         if !is_first_placement && !moved.is_empty() {
             // Name at most eight workers, to keep the log line short.
             let descriptions =
                 moved.iter().take(8).map(|(worker, shards)| format!("worker {worker} takes {}", DisplayShards(shards)));
-            let rest =
+            let overflow_suffix =
                 if moved.len() > 8 { format!("; and {} more workers take shards", moved.len() - 8) } else { String::new() };
-            let text = format!("shards move {}: {}{rest}", self.describe_position(), descriptions.collect::<Vec<_>>().join("; "));
+            let text = format!(
+                "shards move {}: {}{overflow_suffix}",
+                self.describe_position(),
+                descriptions.collect::<Vec<_>>().join("; ")
+            );
             let mut shards: Vec<_> = moved.into_values().flatten().collect();
             shards.sort_by_key(|range| range.start);
             self.emit_note(SchedulingNoteKind::Moved, None, shards, text, cx);

@@ -1,4 +1,4 @@
-//! Worker throughput estimation, used to give slow workers fewer shards.
+//! Worker throughput estimation, used by the scheduler to give slow workers fewer shards.
 //!
 //! A worker's *relative throughput* is its measured throughput as a fraction of the throughput expected from its thread
 //! count. Shard placement multiplies the thread count by it.
@@ -7,6 +7,9 @@
 //! only if the worker is clearly late twice in a row (or very late once), and rises only if it is clearly early.
 //! Increases are based on duration rather than shards per second, because a worker with few shards spends most of a
 //! step on fixed overhead.
+//!
+//! A worker without shards cannot be measured, so its estimate is also raised from time to time to test whether it has
+//! recovered. This is called a *probe*.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ use crate::id::{Millis, WorkerId};
 /// fractions of it.
 pub(crate) const FULL_THROUGHPUT: u32 = 1024;
 
-/// The minimum relative throughput. With most datasets, a worker at this level gets no load unit at all.
+/// The minimum relative throughput. With most datasets, a worker with this estimate gets no shards at all.
 const MIN_THROUGHPUT: u32 = FULL_THROUGHPUT / 64;
 
 /// A worker that takes more than 4/3 of the others' time is late.
@@ -44,7 +47,7 @@ const REQUIRED_STREAK: u8 = 2;
 #[derive(Debug, Clone)]
 pub(crate) struct ThroughputEstimate {
     /// The relative throughput, as a fraction of [`FULL_THROUGHPUT`].
-    share: u32,
+    relative_throughput: u32,
     late_streak: u8,
     early_streak: u8,
     /// The time at which the estimate was last measured or changed.
@@ -68,12 +71,12 @@ pub(crate) enum ThroughputVerdict {
 
 impl ThroughputEstimate {
     pub fn new(now: Millis) -> Self {
-        Self { share: FULL_THROUGHPUT, late_streak: 0, early_streak: 0, updated_at: now, probes: 0 }
+        Self { relative_throughput: FULL_THROUGHPUT, late_streak: 0, early_streak: 0, updated_at: now, probes: 0 }
     }
 
     /// Returns the relative throughput as a fraction of [`FULL_THROUGHPUT`].
-    pub fn share(&self) -> u32 {
-        self.share
+    pub fn relative_throughput(&self) -> u32 {
+        self.relative_throughput
     }
 
     /// Applies a verdict. Returns whether the estimate changed.
@@ -86,13 +89,13 @@ impl ThroughputEstimate {
         };
         (self.late_streak, self.early_streak) = (late_streak.min(REQUIRED_STREAK), early_streak.min(REQUIRED_STREAK));
         match verdict {
-            ThroughputVerdict::Overtaken(fraction) => self.set_share(self.scaled(fraction)),
+            ThroughputVerdict::Overtaken(fraction) => self.set_relative_throughput(self.scaled(fraction)),
             ThroughputVerdict::Late(fraction) if late_streak >= REQUIRED_STREAK || fraction < VERY_LATE_THRESHOLD => {
-                self.set_share(self.scaled(fraction))
+                self.set_relative_throughput(self.scaled(fraction))
             }
             // The estimate at most doubles at a time.
             ThroughputVerdict::Early(fraction) if early_streak >= REQUIRED_STREAK => {
-                self.set_share(self.scaled(fraction.min(2 * FULL_THROUGHPUT)))
+                self.set_relative_throughput(self.scaled(fraction.min(2 * FULL_THROUGHPUT)))
             }
             _ => false,
         }
@@ -106,26 +109,28 @@ impl ThroughputEstimate {
     /// per `max_delay`.
     pub fn probe_recovery(&mut self, initial_delay: Millis, max_delay: Millis, now: Millis) -> bool {
         let delay = (initial_delay.0 << self.probes.min(MAX_DOUBLINGS)).min(max_delay.0);
-        let is_due = self.share < FULL_THROUGHPUT && now.since(self.updated_at).0 >= delay;
+        let is_due = self.relative_throughput < FULL_THROUGHPUT && now.since(self.updated_at).0 >= delay;
         if is_due {
             self.updated_at = now;
             self.probes = self.probes.saturating_add(1);
         }
         // A probe doubles the estimate, and raises it to at least an eighth of full throughput.
-        is_due && self.set_share(self.share.saturating_mul(2).max(FULL_THROUGHPUT / 8))
+        is_due && self.set_relative_throughput(self.relative_throughput.saturating_mul(2).max(FULL_THROUGHPUT / 8))
     }
 
+    /// Returns the estimate multiplied by a fixed-point fraction.
     fn scaled(&self, fraction: u32) -> u32 {
-        (u64::from(self.share) * u64::from(fraction) / u64::from(FULL_THROUGHPUT)) as u32
+        (u64::from(self.relative_throughput) * u64::from(fraction) / u64::from(FULL_THROUGHPUT)) as u32
     }
 
-    fn set_share(&mut self, share: u32) -> bool {
+    /// Sets the estimate, clamped to its valid range, and resets the streaks. Returns whether the estimate changed.
+    fn set_relative_throughput(&mut self, share: u32) -> bool {
         let share = share.clamp(MIN_THROUGHPUT, FULL_THROUGHPUT);
         (self.late_streak, self.early_streak) = (0, 0);
         if share == FULL_THROUGHPUT {
             self.probes = 0;
         }
-        std::mem::replace(&mut self.share, share) != share
+        std::mem::replace(&mut self.relative_throughput, share) != share
     }
 }
 
@@ -185,19 +190,20 @@ impl ThroughputWindow {
             let speed = (u128::from(sample.shards) << 40) / (u128::from(millis) * u128::from(weight.max(1)));
             Some((worker, millis, speed.max(1), relative_throughput))
         };
-        let measurement: Vec<_> = complete_samples.filter_map(measurement).collect();
+        let measurements: Vec<_> = complete_samples.filter_map(measurement).collect();
         // A single worker has nothing to be compared with.
-        if measurement.len() < 2 {
+        if measurements.len() < 2 {
             return Vec::new();
         }
-        let (mut times, mut speeds): (Vec<_>, Vec<_>) = measurement.iter().map(|(_, millis, speed, _)| (*millis, *speed)).unzip();
+        let (mut times, mut speeds): (Vec<_>, Vec<_>) =
+            measurements.iter().map(|(_, millis, speed, _)| (*millis, *speed)).unzip();
         times.sort_unstable();
         speeds.sort_unstable();
         // Compare with the median. For an even count, use the faster of the two middle values.
-        let (median_time, speed) = (times[(times.len() - 1) / 2], speeds[speeds.len() / 2]);
-        let verdicts = measurement.into_iter().map(|(worker, worker_time, worker_speed, relative_throughput)| {
+        let (median_time, median_speed) = (times[(times.len() - 1) / 2], speeds[speeds.len() / 2]);
+        let verdicts = measurements.into_iter().map(|(worker, worker_time, worker_speed, relative_throughput)| {
             let time_ratio = fixed_point_ratio(u128::from(median_time), u128::from(worker_time));
-            let speed_ratio = fixed_point_ratio(worker_speed, speed);
+            let speed_ratio = fixed_point_ratio(worker_speed, median_speed);
             (worker, classify_worker(time_ratio, speed_ratio, relative_throughput, window.concurrent_stages.max(1)))
         });
         verdicts.collect()
@@ -232,15 +238,20 @@ mod tests {
 
     /// Returns the verdict for the last of four single-threaded workers. Each of the others computes 10 shards in one
     /// second.
-    fn verdict_for(pace: u32, shards: u32, millis: u64) -> ThroughputVerdict {
+    fn verdict_for(relative_throughput: u32, shards: u32, millis: u64) -> ThroughputVerdict {
         let mut window = ThroughputWindow::default();
         for worker in 1..=3 {
             window.add(WorkerId(worker), 10, Millis(1_000));
         }
         window.add(WorkerId(4), shards, Millis(millis));
         assert!(window.record_step(Millis(1_000), 1, Millis(500)));
-        let weight =
-            |worker| if worker == WorkerId(4) { (u64::from(pace), pace) } else { (u64::from(FULL_THROUGHPUT), FULL_THROUGHPUT) };
+        let weight = |worker| {
+            if worker == WorkerId(4) {
+                (u64::from(relative_throughput), relative_throughput)
+            } else {
+                (u64::from(FULL_THROUGHPUT), FULL_THROUGHPUT)
+            }
+        };
         window.evaluate(|worker| Some(weight(worker)))[3].1
     }
 
@@ -250,74 +261,78 @@ mod tests {
         assert_eq!(verdict_for(FULL_THROUGHPUT, 10, 1_300), ThroughputVerdict::Steady);
         assert_eq!(verdict_for(FULL_THROUGHPUT, 10, 2_000), ThroughputVerdict::Late(512));
         assert_eq!(verdict_for(FULL_THROUGHPUT, 20, 2_000), ThroughputVerdict::Steady, "a larger share takes longer");
-        assert_eq!(verdict_for(FULL_THROUGHPUT, 10, 100), ThroughputVerdict::Steady, "the pace never exceeds the full pace");
+        assert_eq!(
+            verdict_for(FULL_THROUGHPUT, 10, 100),
+            ThroughputVerdict::Steady,
+            "the estimate never exceeds full throughput"
+        );
         assert_eq!(verdict_for(102, 1, 1_000), ThroughputVerdict::Steady);
         assert_eq!(verdict_for(102, 1, 100), ThroughputVerdict::Early(10 * FULL_THROUGHPUT));
         assert_eq!(verdict_for(102, 1, 990), ThroughputVerdict::Steady, "fixed overhead per step does not make a worker late");
     }
 
     #[test]
-    fn noise_is_ignored_and_a_slow_worker_loses_pace() {
-        let mut pace = ThroughputEstimate::new(NOW);
-        for judgement in [
+    fn noise_is_ignored_and_a_slow_worker_gets_a_lower_estimate() {
+        let mut estimate = ThroughputEstimate::new(NOW);
+        for verdict in [
             ThroughputVerdict::Late(700),
             ThroughputVerdict::Steady,
             ThroughputVerdict::Late(700),
             ThroughputVerdict::Early(2_000),
         ] {
-            assert!(!pace.apply_verdict(judgement, NOW));
+            assert!(!estimate.apply_verdict(verdict, NOW));
         }
-        assert!(!pace.apply_verdict(ThroughputVerdict::Late(512), NOW));
-        assert!(pace.apply_verdict(ThroughputVerdict::Late(512), NOW));
-        assert_eq!(pace.share(), 512);
-        assert!(pace.apply_verdict(ThroughputVerdict::Late(103), NOW));
-        assert_eq!(pace.share(), 51);
+        assert!(!estimate.apply_verdict(ThroughputVerdict::Late(512), NOW));
+        assert!(estimate.apply_verdict(ThroughputVerdict::Late(512), NOW));
+        assert_eq!(estimate.relative_throughput(), 512);
+        assert!(estimate.apply_verdict(ThroughputVerdict::Late(103), NOW));
+        assert_eq!(estimate.relative_throughput(), 51);
         assert!(
-            pace.apply_verdict(ThroughputVerdict::Overtaken(100), NOW)
-                && !pace.apply_verdict(ThroughputVerdict::Overtaken(100), NOW)
+            estimate.apply_verdict(ThroughputVerdict::Overtaken(100), NOW)
+                && !estimate.apply_verdict(ThroughputVerdict::Overtaken(100), NOW)
         );
-        assert_eq!(pace.share(), MIN_THROUGHPUT);
+        assert_eq!(estimate.relative_throughput(), MIN_THROUGHPUT);
     }
 
     #[test]
-    fn a_recovered_worker_regains_its_pace() {
-        let mut pace = ThroughputEstimate::new(NOW);
-        pace.apply_verdict(ThroughputVerdict::Overtaken(100), NOW);
-        let after = Millis(10_000);
-        assert!(!pace.probe_recovery(after, after, Millis(14_999)));
-        assert!(pace.probe_recovery(after, after, Millis(15_000)));
-        assert_eq!(pace.share(), 200);
+    fn a_recovered_worker_regains_full_throughput() {
+        let mut estimate = ThroughputEstimate::new(NOW);
+        estimate.apply_verdict(ThroughputVerdict::Overtaken(100), NOW);
+        let probe_delay = Millis(10_000);
+        assert!(!estimate.probe_recovery(probe_delay, probe_delay, Millis(14_999)));
+        assert!(estimate.probe_recovery(probe_delay, probe_delay, Millis(15_000)));
+        assert_eq!(estimate.relative_throughput(), 200);
         for share in [400, 800, FULL_THROUGHPUT] {
-            assert!(!pace.apply_verdict(ThroughputVerdict::Early(5_000), NOW));
-            assert!(pace.apply_verdict(ThroughputVerdict::Early(5_000), NOW));
-            assert_eq!(pace.share(), share);
+            assert!(!estimate.apply_verdict(ThroughputVerdict::Early(5_000), NOW));
+            assert!(estimate.apply_verdict(ThroughputVerdict::Early(5_000), NOW));
+            assert_eq!(estimate.relative_throughput(), share);
         }
-        assert!(!pace.probe_recovery(after, after, Millis(99_000)));
+        assert!(!estimate.probe_recovery(probe_delay, probe_delay, Millis(99_000)));
     }
 
     #[test]
     fn recovery_probes_back_off_exponentially() {
-        let mut pace = ThroughputEstimate::new(NOW);
-        let (after, mut now, mut waits) = (Millis(10_000), NOW, Vec::new());
-        let first = first_probe_delay(Some(Millis(5)), after);
+        let mut estimate = ThroughputEstimate::new(NOW);
+        let (max_delay, mut now, mut waits) = (Millis(10_000), NOW, Vec::new());
+        let initial_delay = first_probe_delay(Some(Millis(5)), max_delay);
         for _ in 0..6 {
-            pace.apply_verdict(ThroughputVerdict::Overtaken(100), now);
-            let since = now;
-            while !pace.probe_recovery(first, after, now) {
+            estimate.apply_verdict(ThroughputVerdict::Overtaken(100), now);
+            let slowed_at = now;
+            while !estimate.probe_recovery(initial_delay, max_delay, now) {
                 now = now.plus(Millis(10));
             }
-            waits.push(now.since(since).0);
+            waits.push(now.since(slowed_at).0);
         }
         assert_eq!(waits, [1_250, 2_500, 5_000, 10_000, 10_000, 10_000]);
-        // Reaching the full pace resets the backoff.
-        while pace.share() < FULL_THROUGHPUT {
-            pace.apply_verdict(ThroughputVerdict::Early(5_000), now);
+        // Reaching full throughput resets the backoff.
+        while estimate.relative_throughput() < FULL_THROUGHPUT {
+            estimate.apply_verdict(ThroughputVerdict::Early(5_000), now);
         }
-        pace.apply_verdict(ThroughputVerdict::Overtaken(100), now);
-        assert!(!pace.probe_recovery(first, after, now.plus(Millis(1_249))));
-        assert!(pace.probe_recovery(first, after, now.plus(Millis(1_250))));
-        let long = [None, Some(Millis(157)), Some(Millis(100)), Some(Millis(0))];
-        assert_eq!(long.map(|step| first_probe_delay(step, after).0), [10_000, 10_000, 6_400, 1_250]);
+        estimate.apply_verdict(ThroughputVerdict::Overtaken(100), now);
+        assert!(!estimate.probe_recovery(initial_delay, max_delay, now.plus(Millis(1_249))));
+        assert!(estimate.probe_recovery(initial_delay, max_delay, now.plus(Millis(1_250))));
+        let step_times = [None, Some(Millis(157)), Some(Millis(100)), Some(Millis(0))];
+        assert_eq!(step_times.map(|step| first_probe_delay(step, max_delay).0), [10_000, 10_000, 6_400, 1_250]);
     }
 
     #[test]

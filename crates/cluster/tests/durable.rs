@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use sheaf_cluster::durable::{ENDED_JOB_RETENTION, JobRecord, MAX_ENDED_JOBS, MAX_INLINE_CHECKPOINT_BYTES};
+use sheaf_cluster::replicated_state::{ENDED_JOB_RETENTION, JobRecord, MAX_ENDED_JOBS, MAX_INLINE_CHECKPOINT_BYTES};
 use sheaf_cluster::{
     CheckpointLocation, ClusterLogEntry, FailKind, JobId, JobOutcome, JobState, LogEntryReply, Millis, ReplicatedState, Term,
 };
@@ -64,11 +64,11 @@ fn entry() -> impl Strategy<Value = ClusterLogEntry> {
 /// Asserts that nothing acknowledged is undone: submitted jobs and their keys, outcomes, the clock and the term.
 fn assert_acknowledged_state_is_preserved(before: &ReplicatedState, after: &ReplicatedState) {
     assert!(after.clock >= before.clock && after.term >= before.term);
-    for (key, job) in &before.keys {
-        assert_eq!(after.keys.get(key), Some(job));
+    for (key, job) in &before.jobs_by_key {
+        assert_eq!(after.jobs_by_key.get(key), Some(job));
     }
-    for (token, used) in before.tokens.iter().filter(|(_, used)| used.expires > after.clock) {
-        assert_eq!(after.tokens.get(token), Some(used), "token {token} may be used again");
+    for (token, used) in before.used_tokens.iter().filter(|(_, used)| used.expires > after.clock) {
+        assert_eq!(after.used_tokens.get(token), Some(used), "token {token} may be used again");
     }
     for (id, old) in &before.jobs {
         let new = &after.jobs[id];
@@ -242,7 +242,7 @@ fn ended_jobs_and_their_keys_are_evicted_after_30_days() {
     state.apply(submit("e", Some("k"), "s", 6 + ENDED_JOB_RETENTION.0));
     // The queued job `c` is retained, and the key of the evicted job `a` can be reused.
     assert_eq!(state.jobs.keys().map(|job| job.0.as_str()).collect::<Vec<_>>(), ["b", "c", "d", "e"]);
-    assert_eq!(state.keys.keys().collect::<Vec<_>>(), ["k", "l"]);
+    assert_eq!(state.jobs_by_key.keys().collect::<Vec<_>>(), ["k", "l"]);
 }
 
 #[test]
@@ -253,7 +253,10 @@ fn the_oldest_ended_jobs_are_evicted_beyond_the_limit() {
         state.apply(submit(&job, Some(&format!("key{number:06}")), "s", number));
         state.apply(end(&job, number));
     }
-    assert_eq!((state.jobs.len(), state.keys.len(), state.ended_jobs.len()), (MAX_ENDED_JOBS, MAX_ENDED_JOBS, MAX_ENDED_JOBS));
+    assert_eq!(
+        (state.jobs.len(), state.jobs_by_key.len(), state.ended_jobs.len()),
+        (MAX_ENDED_JOBS, MAX_ENDED_JOBS, MAX_ENDED_JOBS)
+    );
     assert_eq!(state.jobs.keys().next().map(|job| job.0.as_str()), Some("job000002"));
 }
 
@@ -278,5 +281,5 @@ fn a_join_token_is_valid_once() {
         (used("a", "l", 10, 5), late()),
         (used("b", "l", 20, 5), again()),
     ]);
-    assert_eq!(state.tokens.keys().collect::<Vec<_>>(), ["b", "c"]);
+    assert_eq!(state.used_tokens.keys().collect::<Vec<_>>(), ["b", "c"]);
 }

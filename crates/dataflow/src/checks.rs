@@ -1,14 +1,18 @@
 //! Data quality checks: planning and evaluation of a job's `checks` section.
 //!
-//! Checks are grouped by the rows that they validate. All row-level checks of a group are counted in one pass. Each
-//! uniqueness check needs its own pass, and so does collecting example rows for each failed check.
+//! By default, a check validates the *prepared rows*, the result of the job's `prepare` query. Checks are grouped by
+//! the rows that they validate. All row-level checks of a group are counted in one pass. Each uniqueness check needs
+//! its own pass, and so does collecting example rows for each failed check.
+//!
+//! This module does not read data. [`PlannedChecks`] describes each pass as a [`FitRequest`], which the caller runs,
+//! and then evaluates the results.
 
 use arrow::datatypes::Schema as ArrowSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sheaf_job::checks::no_look_ahead::LookAheadCheck;
 use sheaf_job::checks::{CheckCounts, CheckInput, CheckPlan, CheckPlanner, PREPARED, RowPredicate, ViolationCounts, find_check};
-use sheaf_job::features::frame::{FeatureSchema, suggest_name};
+use sheaf_job::features::schema::{FeatureSchema, suggest_name};
 use sheaf_job::features::statistics;
 use sheaf_job::{CheckSeverity, CheckSpec, ColumnRoles, Job, JobError, TableSpec};
 use sheaf_learn::program::ProgramSpec;
@@ -16,9 +20,9 @@ use sheaf_learn::statistics::counts::CountsOutput;
 use sheaf_learn::statistics::duplicates::DuplicatesOutput;
 use sheaf_learn::statistics::examples::ExamplesOutput;
 
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::{FeatureType, FitError, expression};
 use crate::pipeline::FitRequest;
-use crate::view::{EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::{roles, time_quantiles};
 
 /// Maximum number of example rows reported for a failed check.
@@ -53,7 +57,8 @@ pub enum CheckSource {
     Table(String),
     /// The result of an SQL query.
     Query(String),
-    /// The prepared rows, compared with their values as of earlier dates (a look-ahead check).
+    /// The prepared rows, compared with their values as of earlier dates. Such a look-ahead check detects features that
+    /// depend on data from the future.
     LookAhead(LookAheadCheck),
 }
 
@@ -73,7 +78,7 @@ pub struct CheckContext<'a> {
 /// Returns an error if the prepared rows have no time column.
 pub fn cutoff_dates_request(job: &Job, check: &LookAheadCheck, prepared_schema: &ArrowSchema) -> Result<FitRequest, JobError> {
     let inputs = roles::to_feature_schema(prepared_schema).inputs();
-    let quantiles: Vec<f64> = (1..=check.dates).map(|part| f64::from(part) / f64::from(check.dates)).collect();
+    let quantiles: Vec<f64> = (1..=check.dates).map(|index| f64::from(index) / f64::from(check.dates)).collect();
     Ok(time_quantiles::quantiles_request(check.time_column(job, &inputs)?, prepared_schema, &quantiles))
 }
 
@@ -90,7 +95,7 @@ impl CheckSource {
             CheckSource::Table(name) => {
                 let Some(index) = tables.iter().position(|table| table.name == *name) else {
                     let names = tables.iter().map(|table| table.name.as_str()).chain([PREPARED]);
-                    let hint = suggest_name(name, names.clone(), "there are:");
+                    let hint = suggest_name(name, names.clone(), "available tables:");
                     return Err(JobError::at(format!("{path}.table"), format!("unknown table `{name}`")).hint(hint));
                 };
                 // A job without `prepare` reads its last table.
@@ -244,7 +249,8 @@ impl<'a> PlannedChecks<'a> {
         if errors.is_empty() { Ok(Self { job, is_change_report, schema, checks }) } else { Err(errors) }
     }
 
-    fn view(&self) -> EncodingSpec {
+    /// Returns an encoding specification over the group's columns, without any outputs.
+    fn base_encoding(&self) -> EncodingSpec {
         EncodingSpec { params: self.job.params.clone(), ..EncodingSpec::new(self.schema.inputs()) }
     }
 
@@ -252,20 +258,20 @@ impl<'a> PlannedChecks<'a> {
     /// request per uniqueness check.
     pub fn requests(&self) -> Vec<FitRequest> {
         let mut requests = Vec::new();
-        let flags: Vec<EncodedOutput> =
-            self.checks.iter().flat_map(|(index, check, plan)| flag_outputs(*index, check, plan)).collect();
-        if !flags.is_empty() {
+        let indicators: Vec<EncodedOutput> =
+            self.checks.iter().flat_map(|(index, check, plan)| indicator_outputs(*index, check, plan)).collect();
+        if !indicators.is_empty() {
             requests.push(fit_request(
                 "check rows".into(),
                 ("counts", json!({})),
-                EncodingSpec { outputs: flags, ..self.view() },
+                EncodingSpec { outputs: indicators, ..self.base_encoding() },
             ));
         }
         for (_, check, plan) in &self.checks {
             if let CheckCounts::Duplicates(columns) = &plan.counts {
                 let row_ids = RowIds::OfColumns(columns.clone());
-                let view = EncodingSpec { row_ids, filter: check.filter.clone(), ..self.view() };
-                requests.push(fit_request(format!("check unique {}", columns.join(", ")), ("duplicates", json!({})), view));
+                let encoding = EncodingSpec { row_ids, filter: check.filter.clone(), ..self.base_encoding() };
+                requests.push(fit_request(format!("check unique {}", columns.join(", ")), ("duplicates", json!({})), encoding));
             }
         }
         requests
@@ -304,8 +310,8 @@ impl<'a> PlannedChecks<'a> {
             let mut duplicate_ids = Vec::new();
             let violation_counts = match &plan.counts {
                 CheckCounts::Rows(tests) => ViolationCounts {
-                    rows: count(flag_name(*index, None)),
-                    violations: (0..tests.len()).map(|test| count(flag_name(*index, Some(test)))).collect(),
+                    rows: count(indicator_name(*index, None)),
+                    violations: (0..tests.len()).map(|test| count(indicator_name(*index, Some(test)))).collect(),
                 },
                 CheckCounts::Duplicates(_) => {
                     let duplicates: DuplicatesOutput = statistics::decode_result("check unique", next_result("check unique")?)?;
@@ -348,11 +354,12 @@ impl<'a> PlannedChecks<'a> {
             }
             CheckCounts::Duplicates(columns) => (Vec::new(), columns.iter().collect()),
         };
-        let flags = tests.iter().enumerate().map(|(index, test)| EncodedOutput {
+        // The outputs are one indicator column per failed test, followed by the columns to display.
+        let indicators = tests.iter().enumerate().map(|(index, test)| EncodedOutput {
             name: index.to_string(),
             source: OutputSource::Flag { test: (*test).clone(), filter: evaluated.check.filter.clone() },
         });
-        let mut outputs: Vec<EncodedOutput> = flags.collect();
+        let mut outputs: Vec<EncodedOutput> = indicators.collect();
         let (inputs, key) = (self.schema.inputs(), &self.job.columns.key);
         let other_columns =
             inputs.iter().map(|(name, ty)| (name, *ty)).filter(|(_, ty)| !self.is_change_report || *ty != FeatureType::Text);
@@ -360,15 +367,17 @@ impl<'a> PlannedChecks<'a> {
         // Add each column once. The first `tests.len()` outputs are the indicator columns.
         for name in column_names.filter(|name| inputs.iter().any(|(input, _)| input == *name)) {
             if outputs[tests.len()..].iter().all(|output| output.name != *name) {
-                outputs.push(EncodedOutput { name: name.clone(), source: OutputSource::Glimpse(name.clone()) });
+                outputs.push(EncodedOutput { name: name.clone(), source: OutputSource::AbbreviatedText(name.clone()) });
             }
         }
-        let mut view = EncodingSpec { outputs, ..self.view() };
+        let mut encoding = EncodingSpec { outputs, ..self.base_encoding() };
         if let CheckCounts::Duplicates(columns) = &evaluated.plan.counts {
-            (view.row_ids, view.filter) = (RowIds::OfColumns(columns.clone()), evaluated.check.filter.clone());
+            (encoding.row_ids, encoding.filter) = (RowIds::OfColumns(columns.clone()), evaluated.check.filter.clone());
         }
+        // For the `examples` statistic, `most` is the maximum number of rows and `flags` the number of indicator
+        // columns.
         let params = json!({"most": MAX_EXAMPLE_ROWS, "flags": tests.len(), "ids": evaluated.duplicate_ids});
-        Some(fit_request(format!("collect example violations of {}", evaluated.check.name), ("examples", params), view))
+        Some(fit_request(format!("collect example violations of {}", evaluated.check.name), ("examples", params), encoding))
     }
 }
 
@@ -386,26 +395,27 @@ pub struct EvaluatedCheck<'a> {
     duplicate_ids: Vec<String>,
 }
 
+/// Builds a request to run the statistic `name` with `params` over the rows that `view` encodes.
 fn fit_request(label: String, (name, params): (&str, Value), view: EncodingSpec) -> FitRequest {
     let program = ProgramSpec { name: name.into(), params, schema: view.schema() };
-    FitRequest { label, view, program }
+    FitRequest { label, encoding: view, program }
 }
 
 /// Returns the name of the indicator column for one test of a check, or for all rows in the check's scope if `test` is
 /// `None`.
-fn flag_name(check: usize, test: Option<usize>) -> String {
+fn indicator_name(check: usize, test: Option<usize>) -> String {
     test.map_or_else(|| format!("{check}:"), |test| format!("{check}:{test}"))
 }
 
 /// Returns the indicator columns of a check: one for the rows in its scope, and one per test for the violations.
-fn flag_outputs(index: usize, check: &CheckSpec, plan: &CheckPlan) -> Vec<EncodedOutput> {
+fn indicator_outputs(index: usize, check: &CheckSpec, plan: &CheckPlan) -> Vec<EncodedOutput> {
     let source = |test: &RowPredicate| OutputSource::Flag { test: test.clone(), filter: check.filter.clone() };
     let CheckCounts::Rows(tests) = &plan.counts else { return Vec::new() };
     let violations = tests
         .iter()
         .enumerate()
-        .map(|(test, (_, predicate))| EncodedOutput { name: flag_name(index, Some(test)), source: source(predicate) });
-    std::iter::once(EncodedOutput { name: flag_name(index, None), source: source(&RowPredicate::Row) })
+        .map(|(test, (_, predicate))| EncodedOutput { name: indicator_name(index, Some(test)), source: source(predicate) });
+    std::iter::once(EncodedOutput { name: indicator_name(index, None), source: source(&RowPredicate::AllRows) })
         .chain(violations)
         .collect()
 }

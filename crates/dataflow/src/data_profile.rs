@@ -1,7 +1,8 @@
 //! Data profiling in a single process: per-column statistics, and each column's association with a target.
 //!
-//! Rows are streamed instead of held in memory, with one pass for every 64 columns. The same rows in the same order
-//! always give the same statistics.
+//! [`DataProfiler`] profiles the *prepared rows* of a job, the result of its `prepare` query, by running the cluster's
+//! distributed algorithms locally. Rows are streamed instead of held in memory, with one pass for every 64 columns. The
+//! same rows in the same order always give the same statistics.
 
 mod extra_pass;
 
@@ -24,15 +25,15 @@ use sheaf_learn::hash::ValueHasher;
 use sheaf_learn::program::{DistributedProgram, ErasedPartial, ProgramSpec};
 use sheaf_learn::reduction_tree::{ReductionBlock, ReductionTreeMerger, merge_optional};
 use sheaf_learn::statistics::profile::{ColumnProfile, ProfileOutput, ProfileSampler, ProfileValue};
-use sheaf_learn::statistics::relations::{RelationsOutput, TargetRelation};
+use sheaf_learn::statistics::target_association::{AssociationStatistics, TargetAssociationOutput};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
+use crate::encoding::{CompiledEncoding, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 use crate::features::FeatureType;
 use crate::prepared::PreparedShard;
 use crate::query::local::LocalQueryRunner;
 use crate::target::{TargetKind, TargetSpec};
-use crate::view::{CompiledView, EncodedOutput, EncodingSpec, OutputSource, RowIds};
 
 /// Number of rows processed as one shard.
 const SHARD_ROWS: usize = 65_536;
@@ -45,7 +46,7 @@ const LEAKAGE_THRESHOLD: f64 = 0.98;
 /// A class with less than this fraction of the rows is reported as rare.
 const RARE_CLASS_FRACTION: f64 = 0.01;
 /// Fraction of missing values from which a column gets a warning.
-const MOSTLY_MISSING: f64 = 0.95;
+const MOSTLY_MISSING_FRACTION: f64 = 0.95;
 /// Fraction of distinct values from which a column is reported as an identifier.
 const IDENTIFIER_DISTINCT_FRACTION: f64 = 0.97;
 
@@ -121,8 +122,8 @@ impl DataProfiler<'_> {
     ///
     /// # Errors
     /// Returns an error if the rows cannot be read or the target column does not exist.
-    pub async fn describe(&self, options: &DataProfileOptions) -> Result<DataProfileReport, DataError> {
-        let row_count_and_schema = self.count().await?;
+    pub async fn compute_profile(&self, options: &DataProfileOptions) -> Result<DataProfileReport, DataError> {
+        let row_count_and_schema = self.count_rows().await?;
         let (rows, schema) = row_count_and_schema;
         let typed_columns: Vec<(String, FeatureType)> = schema
             .fields()
@@ -131,15 +132,19 @@ impl DataProfiler<'_> {
             .collect();
         let (vectors, typed_columns): (Vec<_>, Vec<_>) =
             typed_columns.into_iter().partition(|(_, ty)| *ty == FeatureType::Vector);
-        let output = |(name, ty): &(String, FeatureType)| {
-            let source =
-                if *ty == FeatureType::Text { OutputSource::Glimpse(name.clone()) } else { OutputSource::Number(name.clone()) };
+        let to_output = |(name, ty): &(String, FeatureType)| {
+            let source = if *ty == FeatureType::Text {
+                OutputSource::AbbreviatedText(name.clone())
+            } else {
+                OutputSource::Number(name.clone())
+            };
             EncodedOutput { name: name.clone(), source }
         };
-        let view =
-            EncodingSpec { outputs: typed_columns.iter().map(output).collect(), ..EncodingSpec::new(typed_columns.clone()) };
+        let encoding =
+            EncodingSpec { outputs: typed_columns.iter().map(to_output).collect(), ..EncodingSpec::new(typed_columns.clone()) };
+        // The `draw` parameter configures the sampling of rows.
         let params = json!({"draw": ProfileSampler { seed: 0, rows, edges: 0 }});
-        let profile = self.run_program(&view, "profile", params).await?;
+        let profile = self.run_program(&encoding, "profile", params).await?;
         let profile: ProfileOutput = serde_json::from_value(profile).map_err(|e| DataError::internal("profile", e))?;
         let mut columns = profile.columns;
         let types: BTreeMap<&String, FeatureType> = typed_columns.iter().map(|(name, ty)| (name, *ty)).collect();
@@ -160,8 +165,8 @@ impl DataProfiler<'_> {
     }
 
     /// Returns the number of rows and their schema.
-    async fn count(&self) -> Result<(u64, SchemaRef), DataError> {
-        let mut reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+    async fn count_rows(&self) -> Result<(u64, SchemaRef), DataError> {
+        let mut reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
         let (schema, mut rows) = (Arc::clone(&reader.schema), 0);
         while let Some(batch) = reader.next().await? {
             rows += batch.num_rows() as u64;
@@ -172,29 +177,31 @@ impl DataProfiler<'_> {
     /// Runs the distributed algorithm named `program` over all rows in this process and returns its result.
     async fn run_program(
         &self,
-        view: &EncodingSpec,
+        encoding: &EncodingSpec,
         program: &str,
         params: serde_json::Value,
     ) -> Result<serde_json::Value, DataError> {
         let to_data_error = |e: sheaf_learn::algorithm::LearnError| DataError::input(program, e.to_string());
-        let spec = ProgramSpec { name: program.to_owned(), params, schema: view.schema() };
+        let spec = ProgramSpec { name: program.to_owned(), params, schema: encoding.schema() };
         let program: Arc<dyn DistributedProgram> = Arc::from(spec.build().map_err(to_data_error)?);
         let mut state = program.start().map_err(to_data_error)?;
+        // Each iteration runs one step of the algorithm, which is one pass over the rows.
         loop {
             let step_input = Arc::new(program.step_input(&state).map_err(to_data_error)?);
-            let reader = self.runner.prepared(self.job, self.now_ns, None).await?;
-            let compiled = Arc::new(view.compile(Arc::clone(&reader.schema), &create_session(self.stores, self.now_ns))?);
+            let reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
+            let compiled = Arc::new(encoding.compile(Arc::clone(&reader.schema), &create_session(self.stores, self.now_ns))?);
             let (schema, threads) = (Arc::clone(&reader.schema), std::thread::available_parallelism().map_or(1, usize::from));
             let partials = into_shards(reader.rows, schema).map(|shard| {
-                let (program, step_input, view) = (Arc::clone(&program), Arc::clone(&step_input), Arc::clone(&compiled));
+                let (program, step_input, encoding) = (Arc::clone(&program), Arc::clone(&step_input), Arc::clone(&compiled));
                 async move {
                     let partial =
-                        tokio::task::spawn_blocking(move || compute_partial(&*program, &step_input, &view, &shard?)).await;
+                        tokio::task::spawn_blocking(move || compute_partial(&*program, &step_input, &encoding, &shard?)).await;
                     partial.map_err(|e| DataError::internal("profile", e))?
                 }
             });
             let mut partials = Box::pin(partials.buffered(threads));
-            // Merge along the reduction tree, as a cluster does. The result does not depend on the tree's size.
+            // Merge the partial results along the same fixed binary tree as a cluster does, so that floating-point sums
+            // are identical. The result does not depend on the tree's size.
             let mut merger = ReductionTreeMerger::new(u32::MAX);
             let mut index = 0;
             while let Some(partial) = partials.next().await {
@@ -234,18 +241,18 @@ impl DataProfiler<'_> {
                 profile.missing, report.rows
             ));
         }
-        let names = report.rows - profile.missing;
-        if names == 0 {
+        let labeled_rows = report.rows - profile.missing;
+        if labeled_rows == 0 {
             return Ok(());
         }
         let classes = (profile.exact && profile.distinct <= MAX_CLASSES).then(|| class_labels(profile, *data_type)).flatten();
         // Warn about rare classes only if there are fewer than ten classes. With more, small classes are to be
         // expected.
         for frequent in profile.top.iter().filter(|_| classes.is_some() && profile.distinct < 10) {
-            let share = frequent.rows as f64 / names as f64;
+            let share = frequent.rows as f64 / labeled_rows as f64;
             if share < RARE_CLASS_FRACTION {
                 report.warnings.push(format!(
-                    "`{target}` has the rare class {}: {} of {names} rows",
+                    "`{target}` has the rare class {}: {} of {labeled_rows} rows",
                     format_value(&frequent.value),
                     frequent.rows
                 ));
@@ -263,21 +270,23 @@ impl DataProfiler<'_> {
         let is_low_cardinality = |name: &str| {
             report.columns.iter().any(|c| c.name == name && c.distinct <= MAX_CATEGORIES / 2 && c.distinct * 10 < c.rows)
         };
-        let output = |(name, ty): &(String, FeatureType)| match ty {
+        let to_output = |(name, ty): &(String, FeatureType)| match ty {
             _ if name == target => None,
             FeatureType::Text => {
                 is_low_cardinality(name).then(|| EncodedOutput { name: name.clone(), source: OutputSource::Text(name.clone()) })
             }
             _ => Some(EncodedOutput { name: name.clone(), source: OutputSource::Number(name.clone()) }),
         };
-        let outputs = typed_columns.iter().filter_map(output).collect();
+        let outputs = typed_columns.iter().filter_map(to_output).collect();
         let spec = TargetSpec { column: target.to_owned(), data_type: *data_type, kind };
         // Row IDs derived from the target exclude the rows where it is missing.
-        let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Without };
-        let view = EncodingSpec { outputs, target: Some(spec), row_ids, ..EncodingSpec::new(typed_columns.to_vec()) };
-        let relations = self.run_program(&view, "relations", json!({"limit": MAX_CATEGORIES})).await?;
-        let relations: RelationsOutput = serde_json::from_value(relations).map_err(|e| DataError::internal("relations", e))?;
-        let association = |(column, relation): (String, TargetRelation)| {
+        let row_ids = if profile.missing > 0 { RowIds::OfColumns(vec![target.to_owned()]) } else { RowIds::Omitted };
+        let encoding = EncodingSpec { outputs, target: Some(spec), row_ids, ..EncodingSpec::new(typed_columns.to_vec()) };
+        // `relations` is the registered name of the algorithm that measures associations with the target.
+        let associations = self.run_program(&encoding, "relations", json!({"limit": MAX_CATEGORIES})).await?;
+        let associations: TargetAssociationOutput =
+            serde_json::from_value(associations).map_err(|e| DataError::internal("relations", e))?;
+        let association = |(column, relation): (String, AssociationStatistics)| {
             let p = relation.test().p_value;
             TargetAssociation {
                 column,
@@ -285,7 +294,7 @@ impl DataProfiler<'_> {
                 p_value: if p.is_finite() { p } else { 1.0 },
             }
         };
-        report.target = relations.columns.into_iter().map(association).collect();
+        report.target = associations.columns.into_iter().map(association).collect();
         report.target.sort_by(|a, b| b.explained_fraction.total_cmp(&a.explained_fraction).then_with(|| a.column.cmp(&b.column)));
         for association in report.target.iter().filter(|association| association.explained_fraction >= LEAKAGE_THRESHOLD) {
             let share = format::percent(association.explained_fraction);
@@ -306,7 +315,7 @@ impl DataProfiler<'_> {
         let other_columns: Vec<usize> =
             (0..schema.fields().len()).filter(|index| Some(schema.field(*index).name().as_str()) != target).collect();
         let target_index = target.and_then(|target| schema.index_of(target).ok());
-        let mut reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+        let mut reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
         // For each row, the hash of its other columns and the hash of its target.
         let mut row_hashes: Vec<(u128, u64)> = Vec::new();
         while let Some(batch) = reader.next().await? {
@@ -345,17 +354,20 @@ fn hash_rows(batch: &RecordBatch, columns: &[usize]) -> Result<Vec<u128>, DataEr
 }
 
 /// Returns the target's values as class labels, with numbers in ascending order and strings in byte order.
+///
+/// Returns `None` if a value cannot be a label, or if the profile does not list all distinct values.
 fn class_labels(profile: &ColumnProfile, ty: FeatureType) -> Option<Vec<String>> {
     let is_integer = |x: f64| x.fract() == 0.0;
+    // Each label is paired with a numeric sort key, which is 0 for all strings.
     let to_label = |value: &ProfileValue| match value {
-        ProfileValue::Text(to_label) => Some((0.0, String::from_utf8(to_label.0.clone()).ok()?)),
+        ProfileValue::Text(text) => Some((0.0, String::from_utf8(text.0.clone()).ok()?)),
         ProfileValue::Number(x) if ty == FeatureType::Bool => Some((*x, (*x != 0.0).to_string())),
         ProfileValue::Number(x) if ty.is_integer() && is_integer(*x) => Some((*x, format!("{x}"))),
         ProfileValue::Number(_) => None,
     };
     let mut values: Vec<(f64, String)> = profile.top.iter().map(|frequent| to_label(&frequent.value)).collect::<Option<_>>()?;
     values.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
-    (values.len() as u64 == profile.distinct).then(|| values.into_iter().map(|(_, to_label)| to_label).collect())
+    (values.len() as u64 == profile.distinct).then(|| values.into_iter().map(|(_, label)| label).collect())
 }
 
 fn format_value(value: &ProfileValue) -> String {
@@ -374,7 +386,7 @@ fn column_warnings(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
         let could_be_id = matches!(column.data_type.as_str(), "utf8") || column.data_type.contains("int");
         if column.distinct <= 1 && column.missing == 0 {
             warnings.push(format!("`{name}` is constant"));
-        } else if missing_fraction >= MOSTLY_MISSING {
+        } else if missing_fraction >= MOSTLY_MISSING_FRACTION {
             warnings.push(format!("`{name}` is missing in {} of the rows", format::percent(missing_fraction)));
         } else if could_be_id && non_missing > 20 && column.distinct as f64 >= IDENTIFIER_DISTINCT_FRACTION * non_missing as f64 {
             warnings.push(format!("`{name}` is distinct in almost every row: it looks like an identifier, not a feature"));
@@ -388,8 +400,8 @@ fn column_warnings(rows: u64, columns: &[ColumnProfile]) -> Vec<String> {
 
 /// Number formatting for messages.
 mod format {
-    pub(super) fn percent(share: f64) -> String {
-        format!("{:.1} %", 100.0 * share)
+    pub(super) fn percent(fraction: f64) -> String {
+        format!("{:.1} %", 100.0 * fraction)
     }
 }
 
@@ -397,10 +409,10 @@ mod format {
 fn compute_partial(
     program: &dyn DistributedProgram,
     step_input: &[u8],
-    view: &CompiledView,
+    encoding: &CompiledEncoding,
     shard: &PreparedShard,
 ) -> Result<Option<ErasedPartial>, DataError> {
-    let encoded = view.encode(shard)?;
+    let encoded = encoding.encode(shard)?;
     let broadcast_variables = program.new_broadcast_variables();
     let step = program.open_step(&broadcast_variables, 0, step_input).map_err(|e| DataError::internal("profile", e))?;
     Ok(step.partial(&encoded, &mut program.new_shard_state()))

@@ -1,7 +1,12 @@
-//! The dataset descriptor: everything that a worker needs to read any canonical shard.
+//! The dataset descriptor: everything that a worker needs to read any shard of a job's prepared rows.
 //!
-//! Nothing in it depends on the cluster. Rows have one global order (by file, row group and row, after filtering), and
-//! shard `i` consists of rows `[i * R, (i + 1) * R)` in that order, where `R` is the shard size.
+//! The *prepared rows* are the result of the job's `prepare` query. They have one global order (by file, row group and
+//! row, after filtering), and shard `i` consists of rows `[i * R, (i + 1) * R)` in that order, where `R` is the shard
+//! size. Nothing in the descriptor depends on the cluster.
+//!
+//! Shards are read from [`LoadUnit`]s (Parquet row groups) of [`PinnedFile`]s (files fixed at the version that the job
+//! first saw). A *materialized* dataset ([`DatasetSource::Sink`]) points to files into which the prepared rows were
+//! written, instead of to the source files.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,18 +19,18 @@ use sheaf_job::{JobError, JobParam};
 use sheaf_storage::error::DataError;
 use sheaf_storage::pin::PinnedFile;
 
-pub use sheaf_formats::source::{DatasetSource, LoadUnit, MetadataColumns, QueryTable, StoredView, TableSurvey};
+pub use sheaf_formats::source::{DatasetSource, LoadUnit, MetadataColumns, QueryTable, StoredView, TableInferenceStats};
 
 /// Format version of the dataset descriptor.
 pub const FORMAT: u32 = 1;
 /// Default maximum number of rows per shard.
-pub const SHARD_ROWS: u32 = 65_536;
+pub const DEFAULT_SHARD_ROWS: u32 = 65_536;
 /// Lower bound of the automatically chosen shard size. A job may set a smaller one.
-pub const SHARD_ROWS_FLOOR: u32 = 1_024;
+pub const MIN_AUTO_SHARD_ROWS: u32 = 1_024;
 /// The message of the error for a dataset without rows.
 pub const NO_ROWS: &str = "`prepare` returns no rows";
 /// Size limit for the numeric values of one shard, in bytes.
-const SHARD_BYTES: u64 = 64 << 20;
+const MAX_SHARD_BYTES: u64 = 64 << 20;
 
 /// A prepared dataset over pinned files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,7 +38,7 @@ const SHARD_BYTES: u64 = 64 << 20;
 pub struct Dataset {
     /// Format version, [`FORMAT`].
     pub format: u32,
-    /// Name of the table in SQL; part of physical row ids.
+    /// Name of the table in SQL. It is hashed into the row IDs if the job has no key.
     pub table: String,
     /// The kind of files that back the dataset.
     pub source: DatasetSource,
@@ -44,7 +49,7 @@ pub struct Dataset {
     /// The `prepare` query, or `None` for all rows and columns of the table. It is row-wise unless the distributed
     /// query engine runs it.
     pub sql: Option<String>,
-    /// Views that the query may read, in order.
+    /// SQL views that the query may read, in order of definition.
     #[serde(default)]
     pub views: Vec<StoredView>,
     /// Parameters that the query takes.
@@ -87,13 +92,15 @@ impl Dataset {
         self.units.iter().fold(0, |rows, u| u64::saturating_add(rows, u.rows))
     }
 
+    /// Returns the number of rows before filtering.
     fn source_rows(&self) -> u64 {
         self.units.iter().fold(0, |rows, u| u64::saturating_add(rows, u.source_rows))
     }
 
-    /// Returns whether each load unit is one shard, in which case shard sizes vary.
+    /// Returns whether the rows were materialized by ranking query group. Each load unit is then one shard, so shard
+    /// sizes vary.
     fn is_grouped(&self) -> bool {
-        self.query_id_column.is_some() && self.source == DatasetSource::Sink
+        self.query_id_column.is_some() && self.source == DatasetSource::Materialized
     }
 
     /// Returns the global row range of `shards`, clamped to the end of the dataset.
@@ -121,25 +128,26 @@ impl Dataset {
     }
 
     /// Returns the number of shards.
-    pub fn shards(&self) -> u32 {
+    pub fn shard_count(&self) -> u32 {
         if self.is_grouped() {
-            return self.units();
+            return self.unit_count();
         }
         u32::try_from(self.rows().div_ceil(u64::from(self.shard_rows))).unwrap_or(u32::MAX)
     }
 
     /// Returns the number of load units.
-    pub fn units(&self) -> u32 {
+    pub fn unit_count(&self) -> u32 {
         self.units.len() as u32
     }
 
     /// Returns the first shard that starts in each load unit, in ascending order, skipping units in which no shard
     /// starts.
     ///
-    /// Leases are split at these boundaries so that each unit is read by one worker.
+    /// The scheduler cuts the shard ranges that it assigns at these boundaries, so that each unit is read by one
+    /// worker.
     pub fn boundaries(&self) -> Vec<u32> {
         if self.is_grouped() {
-            return (0..self.units()).collect();
+            return (0..self.unit_count()).collect();
         }
         let size = u64::from(self.shard_rows);
         let mut first_row = 0;
@@ -198,16 +206,16 @@ impl Dataset {
         if let Some(origin) = &self.origin {
             return origin.clone();
         }
-        let unfiltered: Vec<_> = self.units.iter().map(|u| (u.file, u.group, u.source_rows)).collect();
+        let unfiltered_units: Vec<_> = self.units.iter().map(|u| (u.file, u.group, u.source_rows)).collect();
         let query = (&self.sql, &self.views, &self.params, self.now_ns);
-        let shape = (&self.table_columns, &self.columns, &self.key, self.shard_rows);
-        // Exclude the survey results, which are derived from the files.
-        let without_survey = |table: &QueryTable| QueryTable { survey: None, ..table.clone() };
+        let layout = (&self.table_columns, &self.columns, &self.key, self.shard_rows);
+        // Exclude the statistics from scanning the tables, because they are derived from the files.
+        let without_scan_statistics = |table: &QueryTable| QueryTable { inference_stats: None, ..table.clone() };
         let source = match &self.source {
-            DatasetSource::Query(tables) => DatasetSource::Query(tables.iter().map(without_survey).collect()),
+            DatasetSource::Query(tables) => DatasetSource::Query(tables.iter().map(without_scan_statistics).collect()),
             other => other.clone(),
         };
-        let identity = (self.format, &self.table, source, &self.files, unfiltered, query, shape);
+        let identity = (self.format, &self.table, source, &self.files, unfiltered_units, query, layout);
         // The query ID column is hashed only if there is one.
         let bytes = match &self.query_id_column {
             None => serde_json::to_vec(&identity),
@@ -282,9 +290,9 @@ impl Dataset {
 /// least 1,024.
 pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
     let numeric_values = schema.fields().iter().map(|f| types::numeric_values_per_row(f.data_type())).sum::<u64>();
-    let mut rows = SHARD_ROWS;
+    let mut rows = DEFAULT_SHARD_ROWS;
     // Each numeric value takes 8 bytes.
-    while rows > SHARD_ROWS_FLOOR && u64::from(rows) * numeric_values * 8 > SHARD_BYTES {
+    while rows > MIN_AUTO_SHARD_ROWS && u64::from(rows) * numeric_values * 8 > MAX_SHARD_BYTES {
         rows /= 2;
     }
     rows
@@ -296,6 +304,7 @@ pub(crate) mod tests {
     use arrow::datatypes::{DataType, Field, Schema};
     use std::sync::Arc;
 
+    /// Returns a counted dataset whose load units have the given row counts.
     fn dataset(rows: &[u64], shard_rows: u32) -> Dataset {
         let unit =
             |(i, rows): (usize, &u64)| LoadUnit { file: 0, group: i as u32, first_row: 0, source_rows: *rows, rows: *rows };
@@ -323,7 +332,7 @@ pub(crate) mod tests {
     fn boundaries_are_the_first_shards_that_start_in_a_unit() {
         // Shards start at rows 0, 10, 20, 30: units are [0,15) [15,15) [15,18) [18,21) [21,40).
         assert_eq!(dataset(&[15, 0, 3, 3, 19], 10).boundaries(), [0, 2, 3]);
-        assert_eq!(dataset(&[15, 0, 3, 3, 19], 10).shards(), 4);
+        assert_eq!(dataset(&[15, 0, 3, 3, 19], 10).shard_count(), 4);
         assert_eq!(dataset(&[0, 5], 10).boundaries(), [0]);
         assert_eq!(dataset(&[10, 10], 10).boundaries(), [0, 1]);
         assert_eq!(dataset(&[], 10).boundaries(), [0u32; 0]);
@@ -354,8 +363,8 @@ pub(crate) mod tests {
     #[test]
     fn ranking_shards_are_load_units() {
         let mut data = dataset(&[15, 3, 9], 10);
-        (data.query_id_column, data.source) = (Some("q".into()), DatasetSource::Sink);
-        assert_eq!((data.shards(), data.boundaries()), (3, vec![0, 1, 2]));
+        (data.query_id_column, data.source) = (Some("q".into()), DatasetSource::Materialized);
+        assert_eq!((data.shard_count(), data.boundaries()), (3, vec![0, 1, 2]));
         assert_eq!((data.shard_row_range(1..3), data.shard_row_range(0..1), data.shard_row_range(2..9)), (15..27, 0..15, 18..27));
         assert_eq!((data.shard_row_count(1, 15), data.max_shard_rows()), (3, 15));
         let plain = dataset(&[15, 3, 9], 10);
@@ -373,20 +382,22 @@ pub(crate) mod tests {
     #[test]
     fn counts_do_not_change_the_fingerprint_and_shard_size_does() {
         let plain = dataset(&[80, 80], 10);
-        let CountOutcome::Ready(counted) = plain.clone().with_counts(vec![40, 0]) else { panic!("kept enough") };
+        let CountOutcome::Ready(counted) = plain.clone().with_counts(vec![40, 0]) else {
+            panic!("the filter retains enough rows to read the source files directly")
+        };
         assert_eq!(plain.fingerprint(), counted.fingerprint());
         assert_ne!(plain.fingerprint(), dataset(&[80, 80], 20).fingerprint());
     }
 
     #[test]
     fn wide_tables_have_smaller_shards() {
-        let wide = |n: usize| {
+        let schema_of_width = |n: usize| {
             let field = |i| Field::new(format!("c{i}"), DataType::Float64, true);
             Arc::new(Schema::new((0..n).map(field).collect::<Vec<_>>()))
         };
-        assert_eq!(default_shard_rows(&wide(30)), 65_536);
-        assert_eq!(default_shard_rows(&wide(128)), 65_536);
-        assert_eq!(default_shard_rows(&wide(129)), 32_768);
-        assert_eq!(default_shard_rows(&wide(100_000)), 1_024);
+        assert_eq!(default_shard_rows(&schema_of_width(30)), 65_536);
+        assert_eq!(default_shard_rows(&schema_of_width(128)), 65_536);
+        assert_eq!(default_shard_rows(&schema_of_width(129)), 32_768);
+        assert_eq!(default_shard_rows(&schema_of_width(100_000)), 1_024);
     }
 }

@@ -26,7 +26,7 @@ impl FeaturePipeline {
     #[must_use]
     pub fn for_scoring(mut self) -> Self {
         for op in self.steps.iter_mut().flat_map(|step| &mut step.ops) {
-            if let FeatureOp::Table(table) = op {
+            if let FeatureOp::CategoryLookup(table) = op {
                 table.cross_fitting = None;
             }
         }
@@ -34,7 +34,7 @@ impl FeaturePipeline {
     }
 
     /// Returns [`Self::inputs`] with parsed types. An input with an unknown type is omitted, which causes an error when
-    /// the view is compiled.
+    /// the encoding specification is compiled.
     pub(crate) fn typed_inputs(&self) -> Vec<(String, FeatureType)> {
         self.inputs.iter().filter_map(|(name, ty)| Some((name.clone(), FeatureType::parse(ty)?))).collect()
     }

@@ -12,34 +12,35 @@ use sheaf_job::{GroupFolds, Job};
 use sheaf_learn::hash::{ValueHasher, salted_bits};
 use sheaf_learn::program::ProgramSpec;
 
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
 use crate::features::FitError;
 use crate::pipeline::FitRequest;
 use crate::roles;
 use crate::split::SplitRule;
-use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
-/// More groups than this are hashed to their folds.
+/// The maximum number of groups that are assigned by size. Beyond it, groups are hashed to their folds.
 const MAX_ASSIGNED_GROUPS: u64 = 1_000;
 
 /// Returns the request that counts the training rows of each value of `column`.
 pub fn count_request(job: &Job, column: &str, prepared_schema: &Schema) -> FitRequest {
     let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Text(column.to_owned()) }];
-    let view = EncodingSpec {
+    let encoding = EncodingSpec {
         outputs,
         split: SplitRule::for_job(job),
         ..EncodingSpec::new(roles::to_feature_schema(prepared_schema).inputs())
     };
+    // `segment` selects the data split. With `only_few`, no values are returned if there are more than `limit`.
     let params = json!({"limit": MAX_ASSIGNED_GROUPS, "segment": "train", "only_few": true});
-    let program = ProgramSpec { name: "vocabulary".into(), params, schema: view.schema() };
-    FitRequest { label: format!("count the groups of {column}"), view, program }
+    let program = ProgramSpec { name: "vocabulary".into(), params, schema: encoding.schema() };
+    FitRequest { label: format!("count the groups of {column}"), encoding, program }
 }
 
 /// Assigns the counted groups to folds. The result is empty if there are enough groups to hash them.
 ///
 /// # Errors
-/// The training rows have fewer groups than there are folds.
+/// Returns an error if the training rows have fewer groups than there are folds.
 pub fn assign_groups(job: &Job, column: &str, counts: Value) -> Result<GroupFolds, FitError> {
-    let vocabularies = statistics::vocabulary("split", counts)?;
+    let vocabularies = statistics::decode_distinct_values("split", counts)?;
     let vocabulary = statistics::find_column("split", &vocabularies, column)?;
     // No values despite non-null rows means that there were more than `MAX_ASSIGNED_GROUPS` groups.
     if vocabulary.values.is_empty() && vocabulary.rows > vocabulary.nulls {
@@ -47,6 +48,7 @@ pub fn assign_groups(job: &Job, column: &str, counts: Value) -> Result<GroupFold
     }
     let mut groups: Vec<(Option<String>, u64)> =
         vocabulary.values.iter().map(|(value, rows)| (Some(value.clone()), *rows)).collect();
+    // Nulls form a group of their own.
     groups.extend((vocabulary.nulls > 0).then_some((None, vocabulary.nulls)));
     let folds = job.folds().unwrap_or(1);
     if groups.len() < folds as usize {

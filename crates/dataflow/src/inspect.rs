@@ -45,14 +45,14 @@ pub struct TableInfo {
 /// The name, type and null count of a column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ColumnInfo {
-    /// Its name.
+    /// The column name.
     pub name: String,
-    /// Name of its type.
+    /// The name of the column's type.
     #[serde(rename = "type")]
     pub data_type: String,
     /// The number of nulls, if it is known.
     pub nulls: Option<u64>,
-    /// False for types that no query can read.
+    /// Whether queries can read the column. It is false for unsupported types.
     pub readable: bool,
 }
 
@@ -88,12 +88,12 @@ pub async fn preview_table(stores: &StoreRegistry, table: &TableSpec, rows: usiz
         describe_columns(&opened_table).into_iter().partition(|column| column.readable);
     let names = readable.iter().map(|column| Expr::from(Column::from_name(&column.name)));
     // DataFusion plans a projection in time quadratic in its width, so one that would keep every column is left out.
-    let frame = preview_session(stores)
+    let dataframe = preview_session(stores)
         .read_table(provider)
-        .and_then(|frame| if unreadable.is_empty() { Ok(frame) } else { frame.select(names.collect::<Vec<_>>()) })
+        .and_then(|dataframe| if unreadable.is_empty() { Ok(dataframe) } else { dataframe.select(names.collect::<Vec<_>>()) })
         .and_then(|f| f.limit(0, Some(rows)));
-    let frame = frame.map_err(|e| to_data_error(&e))?;
-    let stream = frame.execute_stream().await.map_err(|e| to_data_error(&e))?;
+    let dataframe = dataframe.map_err(|e| to_data_error(&e))?;
+    let stream = dataframe.execute_stream().await.map_err(|e| to_data_error(&e))?;
     let schema = stream.schema();
     let rows: RowStream = Box::pin(stream.map_err(|e| to_data_error(&e)));
     Ok(TablePreview { rows: QueryRows { schema, rows, warnings: opened_table.warnings }, unreadable })

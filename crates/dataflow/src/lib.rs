@@ -1,4 +1,8 @@
-//! Datasets, features and scoring: turns the result of a job's SQL into canonical shards and encodes them for learners.
+//! Datasets, features and scoring: turns the result of a job's SQL into shards and encodes them for learners.
+//!
+//! The result of the job's `prepare` query is called the *prepared rows*. A shard is a fixed range of these rows, with
+//! the same boundaries on every cluster, and is the unit of work that is assigned to workers. An *encoding
+//! specification* describes how the rows are converted into the input columns of an algorithm.
 //!
 //! This crate does not train models or schedule work.
 
@@ -6,6 +10,7 @@ pub mod checks;
 pub mod custom_metrics;
 pub mod data_profile;
 pub mod dataset;
+pub mod encoding;
 pub mod features;
 mod fitted_pipeline;
 pub mod group_folds;
@@ -14,12 +19,11 @@ mod loader;
 pub mod matrix;
 pub mod microseconds;
 pub mod output_rows;
-pub mod pages;
+pub mod paged_file_list;
 pub mod pipeline;
 pub mod plan;
 pub mod prepared;
 pub mod preview;
-pub mod profile;
 pub mod query;
 pub mod ranking_groups;
 pub mod read_options;
@@ -29,7 +33,7 @@ mod roles;
 pub mod score;
 pub mod sink;
 pub mod split;
-pub mod strata;
+pub mod stratification;
 pub mod target;
 pub mod time_quantiles;
-pub mod view;
+pub mod training_profile;

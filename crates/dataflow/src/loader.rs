@@ -1,5 +1,5 @@
-//! Row group loading: fetches a load unit (one Parquet row group), decodes it, applies the row-wise `prepare` query and
-//! computes row ids.
+//! Row group loading: fetches a load unit (one Parquet row group), decodes it, applies the job's row-wise `prepare`
+//! query and computes row ids. The shard reader builds shards from the resulting batches.
 //!
 //! Decoding and evaluation run on a blocking thread, which sends batches to the reader through a bounded channel.
 
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use sheaf_formats::batches::BATCH_ROWS;
-use sheaf_formats::parquet_file::{ParquetFile, RowGroup};
+use sheaf_formats::parquet_file::{ParquetFile, RowGroupReader};
 use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_formats::{rowid, table, types};
-use sheaf_job::features::frame::suggest_name;
+use sheaf_job::features::schema::suggest_name;
 use sheaf_learn::hash::FileRowIds;
 use sheaf_sql::rowwise::RowwiseQuery;
 use sheaf_sql::session::create_session;
@@ -24,7 +24,7 @@ use sheaf_storage::stores::{StoreRegistry, is_remote};
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::dataset::Dataset;
-use crate::pages::StageDataset;
+use crate::paged_file_list::StageDataset;
 
 /// The number of batches that are buffered between the decoder and the reader.
 pub(crate) const BUFFERED_BATCHES: usize = 2;
@@ -69,10 +69,10 @@ enum RowIdSource {
 pub(crate) struct CompiledPrepare {
     query: RowwiseQuery,
     /// The types of the table columns that the query reads.
-    types: Vec<DataType>,
+    source_types: Vec<DataType>,
     ids: RowIdSource,
     /// The indexes of the output columns in the query's result.
-    output: Vec<usize>,
+    output_indices: Vec<usize>,
     /// The schema of the output.
     pub(crate) schema: SchemaRef,
 }
@@ -90,7 +90,7 @@ impl CompiledPrepare {
         let key: &[String] = if ids { &dataset.key } else { &[] };
         let mut names = output_columns.clone();
         names.extend(key.iter().filter(|k| !output_columns.contains(k)).cloned());
-        let is_materialized = dataset.source == DatasetSource::Sink;
+        let is_materialized = dataset.source == DatasetSource::Materialized;
         let query = match is_materialized {
             true => materialized_query(dataset, &names, ids)?,
             false => compile_query(dataset, stores, &names).await?,
@@ -103,11 +103,11 @@ impl CompiledPrepare {
             (true, false) if key.is_empty() => RowIdSource::Physical,
             (true, false) => RowIdSource::Keyed(key.iter().map(position).collect::<Result<_, _>>()?),
         };
-        let output = output_columns.iter().map(position).collect::<Result<Vec<_>, _>>()?;
-        let schema = Arc::new(query.schema.project(&output).map_err(|e| DataError::internal("prepared columns", e))?);
+        let output_indices = output_columns.iter().map(position).collect::<Result<Vec<_>, _>>()?;
+        let schema = Arc::new(query.schema.project(&output_indices).map_err(|e| DataError::internal("prepared columns", e))?);
         let table_types = source_types(dataset);
-        let types = query.source_columns.iter().map(|i| table_types[*i].clone()).collect();
-        Ok(Self { query, types, ids, output, schema })
+        let input_types = query.source_columns.iter().map(|i| table_types[*i].clone()).collect();
+        Ok(Self { query, source_types: input_types, ids, output_indices, schema })
     }
 
     /// Returns whether the query can drop rows.
@@ -128,7 +128,7 @@ impl CompiledPrepare {
             DataError::input(&file.location, format!("`prepare` failed in rows {first_row} to {end_row}: {}", sql::message(&e)))
         })?;
         let ids = self.row_ids(&evaluated.batch, &evaluated.source_rows, file, first_row)?;
-        let columns = self.output.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
+        let columns = self.output_indices.iter().map(|i| Arc::clone(evaluated.batch.column(*i))).collect();
         let rows = evaluated.batch.num_rows();
         let batch = sheaf_formats::batches::new_batch(&self.schema, columns, rows)
             .map_err(|e| DataError::internal("prepared rows", e))?;
@@ -140,6 +140,8 @@ impl CompiledPrepare {
         &self.query.source_columns
     }
 
+    /// Returns the row ids of an evaluated batch. `selected_rows` holds the input position of each row that passed the
+    /// filter.
     fn row_ids(
         &self,
         batch: &RecordBatch,
@@ -192,10 +194,11 @@ fn find_position(positions: &HashMap<&str, usize>, name: &str) -> Result<usize, 
     positions.get(name).copied().ok_or_else(|| DataError::internal("prepared columns", format!("column `{name}` not found")))
 }
 
+/// Returns the types of the columns in the dataset's files.
 fn source_types(dataset: &Dataset) -> Vec<DataType> {
     let schema = table::planning_schema(&dataset.table_columns);
     let mut types: Vec<_> = schema.fields().iter().map(|f| f.data_type().clone()).collect();
-    if dataset.source == DatasetSource::Sink {
+    if dataset.source == DatasetSource::Materialized {
         // A materialized file has the 128-bit row id as its last column.
         types.push(DataType::FixedSizeBinary(16));
     }
@@ -215,6 +218,7 @@ fn materialized_query(dataset: &Dataset, names: &[String], ids: bool) -> Result<
     Ok(RowwiseQuery::identity(source, Arc::new(Schema::new(fields))))
 }
 
+/// Plans the dataset's `prepare` query, or a `SELECT *` if it has none, and compiles it for the columns in `names`.
 async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[String]) -> Result<RowwiseQuery, DataError> {
     let now_ns = dataset.now_ns.unwrap_or_default();
     let session = create_session(stores, now_ns);
@@ -236,11 +240,11 @@ async fn compile_query(dataset: &Dataset, stores: &StoreRegistry, names: &[Strin
 /// Fetches the load units of a dataset. The footer of each file is read once.
 #[derive(Debug)]
 pub(crate) struct UnitLoader {
-    /// The dataset. Its file list may be paged, so files are looked up in `files` instead.
+    /// The dataset. Its file list is empty if it is loaded lazily in pages, so files are looked up in `files` instead.
     pub(crate) dataset: Arc<Dataset>,
     files: StageDataset,
     stores: StoreRegistry,
-    /// One cell per file, so that different files can be opened concurrently.
+    /// The opened files by index. Each has its own `OnceCell`, so that different files can be opened concurrently.
     open_files: Mutex<BTreeMap<u32, Arc<OnceCell<ParquetFile>>>>,
     /// The query without output columns, which reads only the inputs of the filter. It is compiled when rows are first
     /// counted.
@@ -277,7 +281,7 @@ impl UnitLoader {
             }
         };
         let skip = if query.has_filter() { requested_rows.start } else { requested_rows.start - rows.start };
-        let file = self.file(unit.file).await?;
+        let file = self.open_file(unit.file).await?;
         let group = file.fetch(unit.group as usize, rows.clone(), query.source_columns()).await?;
         Ok(DecodeJob {
             query: Arc::clone(query),
@@ -291,7 +295,7 @@ impl UnitLoader {
 
     /// Starts to read all rows of a unit that pass the filter.
     pub(crate) async fn load_all(&self, query: &Arc<CompiledPrepare>, unit: LoadUnit) -> Result<DecodedBatches, DataError> {
-        let file = self.file(unit.file).await?;
+        let file = self.open_file(unit.file).await?;
         let group = file.fetch(unit.group as usize, 0..unit.source_rows, query.source_columns()).await?;
         let origin = self.load_origin(unit.file).await?;
         Ok(DecodedBatches::spawn(DecodeJob {
@@ -307,7 +311,9 @@ impl UnitLoader {
     /// Counts the rows of a unit that pass the filter.
     pub(crate) async fn count(&self, unit: LoadUnit) -> Result<u64, DataError> {
         // Counting needs neither output columns nor row ids.
-        let compile = || async { CompiledPrepare::compile(&self.dataset, &self.stores, Some(&[]), false).await.map(Arc::new) };
+        let compile = || async {
+            CompiledPrepare::compile(&self.dataset, &self.stores, Some(&[]), /* ids */ false).await.map(Arc::new)
+        };
         let query = self.count_query.get_or_try_init(compile).await?;
         if !query.has_filter() {
             return Ok(unit.source_rows);
@@ -321,19 +327,20 @@ impl UnitLoader {
     }
 
     /// Returns the compressed and the uncompressed size of the columns that a query reads from a unit.
-    pub(crate) async fn sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
-        Ok(self.file(unit.file).await?.column_sizes(unit.group as usize, query.source_columns()))
+    pub(crate) async fn column_sizes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Result<(u64, u64), DataError> {
+        Ok(self.open_file(unit.file).await?.column_sizes(unit.group as usize, query.source_columns()))
     }
 
-    /// Returns an upper limit of the bytes that a fetch of a unit holds, without any I/O. Returns `None` for a local file,
-    /// and for a file whose page has not been fetched.
+    /// Returns an upper bound on the memory that fetching a unit takes, without any I/O. Returns `None` for a local
+    /// file, and for a file whose page of the file list has not been fetched.
     pub(crate) fn estimate_remote_bytes(&self, query: &CompiledPrepare, unit: &LoadUnit) -> Option<u64> {
         let pinned = self.files.find_loaded_file(unit.file).filter(|file| is_remote(&file.location))?;
         let cell = self.file_cell(unit.file);
         Some(cell.get().map_or(pinned.size, |file| file.estimate_fetch_bytes(unit.group as usize, query.source_columns())))
     }
 
-    async fn file(&self, index: u32) -> Result<ParquetFile, DataError> {
+    /// Returns the file at `index`, opening it on first use.
+    async fn open_file(&self, index: u32) -> Result<ParquetFile, DataError> {
         let (cell, pinned) = (self.file_cell(index), self.files.load_file(index).await?);
         let file = cell.get_or_try_init(|| ParquetFile::open(&self.stores, pinned)).await?;
         Ok(file.clone())
@@ -352,8 +359,9 @@ impl UnitLoader {
 /// A fetched row group and the rows that are wanted from it.
 pub(crate) struct DecodeJob {
     query: Arc<CompiledPrepare>,
-    group: RowGroup,
+    group: RowGroupReader,
     origin: FileOrigin,
+    /// The position in the file of the first fetched row.
     first_row: u64,
     /// The number of rows to skip after filtering.
     skip: u64,
@@ -389,18 +397,19 @@ impl DecodedBatches {
     }
 }
 
+/// Decodes a row group batch by batch and sends the requested rows. Stops early if the receiver is dropped.
 fn decode(mut job: DecodeJob, sender: &mpsc::Sender<Result<PreparedBatch, DataError>>) -> Result<(), DataError> {
     let mut row = job.first_row;
     while job.take != Some(0) {
-        let Some((rows, columns)) = job.group.next(&job.query.types)? else { break };
+        let Some((rows, columns)) = job.group.next(&job.query.source_types)? else { break };
         let batch = job.query.evaluate_batch(columns, rows, &job.origin, row)?;
         row += rows as u64;
         let skipped = job.skip.min(batch.rows() as u64);
         let available = batch.rows() as u64 - skipped;
-        let taken = job.take.map_or(available, |take| take.min(available));
+        let rows_to_send = job.take.map_or(available, |take| take.min(available));
         job.skip -= skipped;
-        job.take = job.take.map(|take| take - taken);
-        if taken > 0 && sender.blocking_send(Ok(batch.slice(skipped as usize, taken as usize))).is_err() {
+        job.take = job.take.map(|take| take - rows_to_send);
+        if rows_to_send > 0 && sender.blocking_send(Ok(batch.slice(skipped as usize, rows_to_send as usize))).is_err() {
             return Ok(());
         }
     }

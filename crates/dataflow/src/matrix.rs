@@ -15,15 +15,16 @@ use serde::{Deserialize, Serialize};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedFeature, EncodedShard, FeatureKind};
 use sheaf_learn::sparse_entry::SparseEntry;
 
+use crate::encoding::{CompiledEncoding, EncodingSpec};
 use crate::features::FitError;
 use crate::features::column_types::cast_to;
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::prepared::PreparedShard;
 use crate::score::{check_unique_names, output_column_index};
 use crate::split::SplitRule;
-use crate::view::{CompiledView, EncodingSpec};
 
-/// Name of the column that holds each row's data split.
+/// Name of the column that holds each row's data split (train, validation or test). `segment` is the name that users
+/// see for a data split, and is kept for compatibility.
 pub(crate) const SPLIT_COLUMN: &str = "segment";
 /// Split name of the rows that fall in the gap between two splits.
 const GAP: &str = "gap";
@@ -56,7 +57,7 @@ impl FeatureMatrixSpec {
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledMatrix, FitError> {
         // The split is needed because cross-fitted steps encode training rows differently.
         let split = self.split.clone().unwrap_or(SplitRule::None);
-        let view = EncodingSpec { split, ..EncodingSpec::scoring(&self.pipeline) }.compile(Arc::clone(&prepared), session)?;
+        let encoding = EncodingSpec { split, ..EncodingSpec::scoring(&self.pipeline) }.compile(Arc::clone(&prepared), session)?;
         let (mut fields, mut passthrough_indices) = (Vec::new(), Vec::new());
         for name in &self.passthrough_columns {
             let index = output_column_index(&prepared, name)?;
@@ -65,7 +66,7 @@ impl FeatureMatrixSpec {
                 fields.push(prepared.field(index).clone());
             }
         }
-        fields.extend(view.schema().features.iter().map(feature_field));
+        fields.extend(encoding.schema().features.iter().map(feature_field));
         fields.extend(self.split.as_ref().map(|_| Field::new(SPLIT_COLUMN, DataType::Utf8, false)));
         check_unique_names(&fields)?;
         let split_column = match self.split.as_ref().and_then(SplitRule::input_column) {
@@ -73,7 +74,7 @@ impl FeatureMatrixSpec {
             None => None,
         };
         Ok(CompiledMatrix {
-            view,
+            encoding,
             passthrough_indices,
             split: self.split.clone(),
             split_column,
@@ -84,35 +85,37 @@ impl FeatureMatrixSpec {
 
 /// A compiled [`FeatureMatrixSpec`], which can be shared between threads.
 pub struct CompiledMatrix {
-    view: CompiledView,
+    encoding: CompiledEncoding,
     passthrough_indices: Vec<usize>,
     split: Option<SplitRule>,
+    /// The index and name of the prepared column that the split rule reads, if any.
     split_column: Option<(usize, String)>,
     schema: SchemaRef,
 }
 
 impl CompiledMatrix {
-    /// Returns the output schema: the copied columns, the features, and `segment`.
+    /// Returns the output schema: the copied columns, the features, and the split column.
     pub fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
     }
 
     /// Computes the feature matrix of a shard, preserving its row order.
     pub fn transform(&self, shard: &PreparedShard) -> Result<RecordBatch, FitError> {
-        let encoded = self.view.encode_in_order(shard)?;
+        let encoded = self.encoding.encode_in_order(shard)?;
         let mut columns: Vec<ArrayRef> =
             self.passthrough_indices.iter().map(|index| Arc::clone(shard.batch.column(*index))).collect();
-        let features = &self.view.schema().features;
+        let features = &self.encoding.schema().features;
         for (feature, column) in features.iter().zip(&encoded.columns) {
             columns.push(feature_array(feature, column, &encoded)?);
         }
         if let Some(split) = &self.split {
             columns.push(self.split_names(split, shard)?);
         }
-        let arrow_error = |source| FitError::Arrow { what: format!("write features of shard {}", shard.index), source };
+        let arrow_error = |source| FitError::Arrow { operation: format!("write features of shard {}", shard.index), source };
         RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(arrow_error)
     }
 
+    /// Returns the name of each row's data split.
     fn split_names(&self, split: &SplitRule, shard: &PreparedShard) -> Result<ArrayRef, FitError> {
         let split_values = match &self.split_column {
             Some((index, name)) => {
@@ -131,16 +134,19 @@ impl CompiledMatrix {
 fn feature_field(feature: &EncodedFeature) -> Field {
     let data_type = match &feature.kind {
         FeatureKind::Numeric { .. } => DataType::Float64,
-        FeatureKind::Slots { .. } => DataType::Utf8,
+        FeatureKind::Categorical { .. } => DataType::Utf8,
         FeatureKind::Sparse { .. } => {
             DataType::List(Arc::new(Field::new("item", DataType::Struct(hashed_entry_fields()), false)))
         }
-        FeatureKind::Words { .. } => DataType::List(Arc::new(Field::new("item", DataType::Struct(word_entry_fields()), false))),
+        FeatureKind::BagOfWords { .. } => {
+            DataType::List(Arc::new(Field::new("item", DataType::Struct(word_entry_fields()), false)))
+        }
     };
     Field::new(&feature.name, data_type, !feature.kind.is_sparse())
 }
 
-/// Returns the fields of one entry of a hashed feature.
+/// Returns the fields of one entry of a hashed feature. `slot` is the feature index; the name is kept for
+/// compatibility.
 fn hashed_entry_fields() -> Fields {
     Fields::from(vec![Field::new("slot", DataType::UInt32, false), Field::new("value", DataType::Float32, false)])
 }
@@ -150,13 +156,14 @@ fn word_entry_fields() -> Fields {
     Fields::from(vec![Field::new("word", DataType::Utf8, false), Field::new("value", DataType::Float32, false)])
 }
 
+/// Converts an encoded feature column to its exported Arrow array.
 fn feature_array(feature: &EncodedFeature, column: &EncodedColumn, shard: &EncodedShard) -> Result<ArrayRef, FitError> {
     match (&feature.kind, column) {
         (FeatureKind::Numeric { shift, scale }, EncodedColumn::F32(_) | EncodedColumn::F64(_)) => {
             let number = |row| column.number(row).filter(|x| !x.is_nan()).map(|x| (x - shift) * scale);
             Ok(Arc::new((0..shard.rows).map(number).collect::<Float64Array>()))
         }
-        (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) => {
+        (FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) => {
             let mut builder = StringBuilder::new();
             codes.iter().for_each(|code| builder.append_option(names.get(*code as usize)));
             Ok(Arc::new(builder.finish()))
@@ -167,12 +174,13 @@ fn feature_array(feature: &EncodedFeature, column: &EncodedColumn, shard: &Encod
     }
 }
 
+/// Converts sparse rows in CSR form to a list array of entries.
 fn sparse_array(kind: &FeatureKind, offsets: &[u32], entries: &[impl SparseEntry]) -> Result<ArrayRef, FitError> {
-    let arrow_error = |source| FitError::Arrow { what: "write sparse features".into(), source };
+    let arrow_error = |source| FitError::Arrow { operation: "write sparse features".into(), source };
     // The rows may be a slice of a larger shared buffer.
     let row_entries = &entries[offsets.first().map_or(0, |start| *start as usize)..offsets.last().map_or(0, |end| *end as usize)];
     let (keys, fields): (ArrayRef, Fields) = match kind {
-        FeatureKind::Words { names } => {
+        FeatureKind::BagOfWords { names } => {
             let words = row_entries.iter().map(|entry| names.get(entry.feature_index()).map_or("", String::as_str));
             (Arc::new(StringArray::from_iter_values(words)), word_entry_fields())
         }
@@ -231,26 +239,27 @@ mod tests {
         let ids: ArrayRef = Arc::new((0..100).map(Some).collect::<arrow::array::Int64Array>());
         let numbers: ArrayRef = Arc::new((0..100).map(|i| (i % 10 != 0).then_some(f64::from(i))).collect::<Float64Array>());
         let batch = RecordBatch::try_new(Arc::clone(&schema), vec![ids, numbers]).unwrap();
+        // Spread the row IDs over the high bits, as a hash would.
         let row_ids = (0..100u128).map(|i| i << 120 | i << 60).collect();
         let session = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
         let compiled = matrix().compile(schema, &session).unwrap();
-        let made = compiled.transform(&PreparedShard { index: 0, batch, row_ids }).unwrap();
-        let names: Vec<_> = made.schema().fields().iter().map(|f| f.name().clone()).collect();
+        let output = compiled.transform(&PreparedShard { index: 0, batch, row_ids }).unwrap();
+        let names: Vec<_> = output.schema().fields().iter().map(|f| f.name().clone()).collect();
         assert_eq!(names, ["id", "x", "segment"]);
-        assert!(made.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..100));
-        let x = made.column(1).as_primitive::<Float64Type>();
+        assert!(output.column(0).as_primitive::<Int64Type>().values().iter().copied().eq(0..100));
+        let x = output.column(1).as_primitive::<Float64Type>();
         assert!((0..100).all(|i| x.is_null(i) == (i % 10 == 0) && (x.is_null(i) || x.value(i) == i as f64)));
-        let segments: Vec<_> = made.column(2).as_string::<i32>().iter().flatten().collect();
-        assert!(segments.contains(&"train") && segments.contains(&"test") && segments.len() == 100);
+        let split_names: Vec<_> = output.column(2).as_string::<i32>().iter().flatten().collect();
+        assert!(split_names.contains(&"train") && split_names.contains(&"test") && split_names.len() == 100);
         assert_eq!(matrix().inputs(), ["id", "x"]);
     }
 
     #[test]
     fn hashed_features_are_exported_as_entry_lists() {
         let feature = EncodedFeature { name: "h".into(), kind: FeatureKind::Sparse { width: 8 } };
-        let made = sparse_array(&feature.kind, &[0, 2, 2, 3], &[(1, 1.0), (7, -1.0), (3, 2.0)]).unwrap();
-        let lists = made.as_list::<i32>();
+        let array = sparse_array(&feature.kind, &[0, 2, 2, 3], &[(1, 1.0), (7, -1.0), (3, 2.0)]).unwrap();
+        let lists = array.as_list::<i32>();
         assert_eq!((lists.value_length(0), lists.value_length(1), lists.value_length(2)), (2, 0, 1));
-        assert_eq!(made.data_type(), feature_field(&feature).data_type());
+        assert_eq!(array.data_type(), feature_field(&feature).data_type());
     }
 }

@@ -33,6 +33,7 @@ pub async fn is_lossless(reader: &ShardReader, shards: Range<u32>) -> Result<boo
     let mut shards = reader.shards(shards);
     while let Some(shard) = shards.try_next().await? {
         let times = shard.batch.columns().iter().filter_map(|column| column.as_primitive_opt::<TimestampNanosecondType>());
+        // The first `flatten` iterates over each column's values, and the second skips nulls.
         if times.flatten().flatten().any(|time| time % NANOS_PER_MICRO != 0) {
             return Ok(false);
         }
@@ -55,8 +56,8 @@ pub fn convert_schema(schema: &Schema) -> SchemaRef {
 pub(crate) fn convert_batch(rows: &RecordBatch) -> RecordBatch {
     let to_micros = |column: &ArrayRef| match column.as_primitive_opt::<TimestampNanosecondType>() {
         Some(times) => {
-            let to_micros = times.unary::<_, TimestampMicrosecondType>(|time| time / NANOS_PER_MICRO);
-            Arc::new(to_micros.with_timezone_opt(times.timezone())) as ArrayRef
+            let micros = times.unary::<_, TimestampMicrosecondType>(|time| time / NANOS_PER_MICRO);
+            Arc::new(micros.with_timezone_opt(times.timezone())) as ArrayRef
         }
         None => Arc::clone(column),
     };

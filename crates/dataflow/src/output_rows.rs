@@ -79,7 +79,7 @@ pub enum CompiledRows {
     },
 }
 
-/// Reports a value that a Delta table cannot take as an error in the data.
+/// Reports a value that a Delta table cannot store as a data error.
 fn rejected_value(error: JobError) -> FitError {
     FitError::Data(error.to_string())
 }
@@ -119,7 +119,7 @@ impl CompiledRows {
         }
     }
 
-    /// Returns empty drift counts if the rows are monitored.
+    /// Returns empty histogram counts for drift monitoring, or `None` if the output is not monitored.
     pub fn empty_drift_counts(&self) -> Option<DriftCounts> {
         match self {
             CompiledRows::Prepared(_) | CompiledRows::Features(_) => None,

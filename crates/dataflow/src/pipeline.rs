@@ -1,7 +1,9 @@
-//! Feature pipelines and their fitting.
+//! Fitting of feature pipelines: the steps (imputation, scaling, encoding, ...) that turn a job's prepared rows into
+//! features.
 //!
-//! [`PipelineFitter`] is a state machine: it issues requests for statistics, and the driver supplies the results. The
-//! fitted [`FeaturePipeline`] is plain data and is stored in the model.
+//! [`PipelineFitter`] is a state machine that does no I/O. It issues a [`FitRequest`] for statistics, and its caller
+//! (the job driver in the coordinator, or a local preview) computes them and supplies the result. The fitted
+//! [`FeaturePipeline`] is plain data and is stored in the model.
 
 mod column_usage;
 pub(crate) mod fit_statistics;
@@ -11,19 +13,19 @@ use std::collections::{BTreeMap, VecDeque};
 use arrow::datatypes::Schema as ArrowSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
 use sheaf_job::features::{PlannedStep, StepAction, TargetType};
 use sheaf_job::{ColumnRoles, Job, JobError};
 use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 
-use self::fit_statistics::FitWave;
+use self::fit_statistics::FitBatch;
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
 use crate::features::{FeatureType, FitError, run};
 pub use crate::fitted_pipeline::FeaturePipeline;
 use crate::split::SplitRule;
 use crate::target::{self, TargetKind, TargetSpec};
-use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
 pub use crate::pipeline::column_usage::ColumnUse;
 
@@ -33,7 +35,8 @@ pub struct FitRequest {
     /// The label shown in progress output, such as `fit impute (median) amount`.
     pub label: String,
     /// The encoding of the rows.
-    pub view: EncodingSpec,
+    #[serde(rename = "view")]
+    pub encoding: EncodingSpec,
     /// The algorithm to run over the encoded rows.
     pub program: ProgramSpec,
 }
@@ -43,11 +46,11 @@ pub struct FitRequest {
 pub(crate) enum FitPrecondition {
     /// The key has no nulls, because rows are assigned to splits by its hash.
     Key,
-    /// The values of the split column.
+    /// The split column contains only known split names.
     Split,
-    /// The classes of the target.
+    /// The target has a valid set of classes.
     Classes,
-    /// Range and nulls of a numeric target, the weights and the offsets.
+    /// A numeric target, the weights and the offsets are present, finite and in range.
     Numbers,
 }
 
@@ -65,6 +68,7 @@ pub struct PipelineFitter {
     pub(crate) is_multiclass: bool,
     /// Whether the job has a learner, as opposed to feature steps only.
     pub(crate) has_learner: bool,
+    /// The preconditions that have not been verified yet, in order.
     pub(crate) preconditions: VecDeque<FitPrecondition>,
     steps: Vec<PlannedStep>,
     pub(crate) target: Option<TargetSpec>,
@@ -78,14 +82,15 @@ impl PipelineFitter {
     /// the job file.
     pub fn new(job: &Job, prepared_schema: &ArrowSchema) -> Result<PipelineFitter, Vec<JobError>> {
         let plan = crate::roles::plan(job, prepared_schema)?;
-        let uses = column_usage::column_uses(job, prepared_schema, &plan);
-        let classifier = target::has_class_labels(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Numbers));
+        let column_uses = column_usage::column_uses(job, prepared_schema, &plan);
+        let is_classification =
+            target::has_class_labels(job).or(plan.transform_target.map(|read_as| read_as != TargetType::Continuous));
         let mut fitter = PipelineFitter {
             inputs: plan.inputs,
             split: SplitRule::for_job(job),
             held_out_fold: None,
             roles: job.columns.clone(),
-            is_classification: classifier,
+            is_classification,
             is_multiclass: job.train.as_ref().is_some_and(target::is_multiclass)
                 || plan.transform_target == Some(TargetType::Multiclass),
             has_learner: job.train.is_some(),
@@ -94,7 +99,7 @@ impl PipelineFitter {
             target: None,
             feature_schema: plan.schema,
             warnings: plan.warnings,
-            column_uses: uses,
+            column_uses,
         };
         fitter.preconditions = fitter.required_preconditions();
         if fitter.is_classification == Some(false) {
@@ -140,21 +145,21 @@ impl PipelineFitter {
         if let Some(precondition) = self.preconditions.front() {
             return Ok(Some(fit_statistics::precondition_request(self, *precondition)));
         }
-        Ok(FitWave::next(&self.steps).map(|wave| wave.request(self)))
+        Ok(FitBatch::next(&self.steps).map(|fit_batch| fit_batch.request(self)))
     }
 
     /// Consumes the result of the last request, and verifies the precondition or fits the steps that it was for.
-    pub fn supply(&mut self, result: Value) -> Result<(), FitError> {
+    pub fn supply_result(&mut self, result: Value) -> Result<(), FitError> {
         if let Some(precondition) = self.preconditions.front().copied() {
             if let Some(kind) = fit_statistics::verify_precondition(self, precondition, result)? {
                 self.target = self.target_spec(kind);
             }
             self.preconditions.pop_front();
-        } else if let Some(wave) = FitWave::next(&self.steps) {
-            for (index, fitted) in wave.fit(&self.steps, result)? {
+        } else if let Some(fit_batch) = FitBatch::next(&self.steps) {
+            for (index, fitted) in fit_batch.fit(&self.steps, result)? {
                 self.steps[index].action = StepAction::Ready(fitted.ops);
                 self.warnings.extend(fitted.warnings);
-                fitted.added.into_iter().for_each(|column| self.feature_schema.put(column));
+                fitted.added.into_iter().for_each(|column| self.feature_schema.insert(column));
                 for name in fitted.excluded {
                     if let Some(column) = self.feature_schema.get_mut(&name) {
                         column.feature = false;
@@ -169,20 +174,20 @@ impl PipelineFitter {
 
     /// Returns the fitted pipeline. Call this only after [`Self::request`] returns `None`; otherwise the pipeline is
     /// incomplete.
-    pub fn pipeline(self) -> FeaturePipeline {
+    pub fn into_pipeline(self) -> FeaturePipeline {
         let names: Vec<String> =
             self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(|c| c.name.clone()).collect();
         let steps = run::prune_steps(&fit_statistics::to_fitted_steps(&self.steps), &self.inputs, names.iter().cloned());
         let outputs = names.into_iter().map(|name| EncodedOutput { name, source: OutputSource::Feature }).collect();
-        let view = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
-        let required_columns = view.required_ops().1;
-        let inputs = view.columns.iter().filter(|(name, _)| required_columns.contains(name));
+        let encoding = EncodingSpec { steps, outputs, target: self.target, ..EncodingSpec::new(self.inputs) };
+        let required_columns = encoding.required_ops().1;
+        let inputs = encoding.columns.iter().filter(|(name, _)| required_columns.contains(name));
         FeaturePipeline {
-            schema: view.schema(),
+            schema: encoding.schema(),
             inputs: inputs.map(|(name, ty)| (name.clone(), ty.name())).collect(),
             offset: self.roles.offset,
-            steps: view.steps,
-            target: view.target,
+            steps: encoding.steps,
+            target: encoding.target,
         }
     }
 
@@ -195,13 +200,13 @@ impl PipelineFitter {
     /// Returns the names and kinds of the output features, as far as they are known before fitting. Categories and
     /// scales are blank.
     pub fn unfitted_schema(&self) -> EncodedSchema {
-        let kind = |kind: &FeatureColumnKind| match kind {
-            FeatureColumnKind::Slots => FeatureKind::Slots { names: Vec::new() },
+        let to_feature_kind = |kind: &FeatureColumnKind| match kind {
+            FeatureColumnKind::OneHot => FeatureKind::Categorical { names: Vec::new() },
             FeatureColumnKind::Sparse(width) => FeatureKind::Sparse { width: *width },
-            FeatureColumnKind::Words => FeatureKind::Words { names: Vec::new() },
-            FeatureColumnKind::Plain(_) | FeatureColumnKind::Other(_) => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
+            FeatureColumnKind::BagOfWords => FeatureKind::BagOfWords { names: Vec::new() },
+            FeatureColumnKind::Plain(_) | FeatureColumnKind::Unsupported(_) => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
         };
-        let feature = |c: &FeatureColumn| EncodedFeature { name: c.name.clone(), kind: kind(&c.kind) };
+        let feature = |c: &FeatureColumn| EncodedFeature { name: c.name.clone(), kind: to_feature_kind(&c.kind) };
         let features = self.feature_schema.features().filter(|c| is_encodable(&c.kind)).map(feature).collect();
         EncodedSchema { features, classes: Vec::new() }
     }
@@ -223,7 +228,7 @@ impl PipelineFitter {
     }
 
     /// Returns every prepared column with its role, and whether and why it is used.
-    pub fn roles(&self) -> Vec<ColumnUse> {
+    pub fn column_uses(&self) -> Vec<ColumnUse> {
         self.column_uses.clone()
     }
 
@@ -231,6 +236,7 @@ impl PipelineFitter {
         self.warnings.push(warning);
     }
 
+    /// Returns the preconditions that apply to the job, in the order in which they are verified.
     fn required_preconditions(&self) -> VecDeque<FitPrecondition> {
         let numeric_target = self.is_classification == Some(false);
         let mut preconditions = VecDeque::new();
@@ -261,8 +267,8 @@ pub(crate) fn is_encodable(kind: &FeatureColumnKind) -> bool {
     match kind {
         // Vectors are expanded into numeric columns once their size is known.
         FeatureColumnKind::Plain(ty) => ty.is_numeric_feature() || *ty == FeatureType::Vector,
-        FeatureColumnKind::Slots | FeatureColumnKind::Sparse(_) | FeatureColumnKind::Words => true,
-        FeatureColumnKind::Other(_) => false,
+        FeatureColumnKind::OneHot | FeatureColumnKind::Sparse(_) | FeatureColumnKind::BagOfWords => true,
+        FeatureColumnKind::Unsupported(_) => false,
     }
 }
 

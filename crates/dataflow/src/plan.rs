@@ -1,7 +1,8 @@
-//! Dataset planning: turns a job into a pinned dataset.
+//! Dataset planning: turns a job into a [`Dataset`], the description from which any worker can read the result of the
+//! job's `prepare` query.
 //!
-//! All files are listed, pinned and opened, and the query is planned and validated, before any row is read. An invalid
-//! job therefore fails immediately instead of partway through a run.
+//! All files are listed, pinned (fixed at their current version) and opened, and the query is planned and validated,
+//! before any row is read. An invalid job therefore fails immediately instead of partway through a run.
 
 mod distributed_query;
 mod libsvm;
@@ -62,7 +63,7 @@ pub struct DatasetPlan {
 
 impl DatasetPlan {
     /// Returns the number of shards, assuming that no row is filtered out.
-    pub fn shards(&self) -> u32 {
+    pub fn shard_count(&self) -> u32 {
         u32::try_from(self.rows.div_ceil(u64::from(self.dataset.shard_rows))).unwrap_or(u32::MAX)
     }
 }
@@ -71,10 +72,10 @@ impl DatasetPlan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequiredPass {
     /// No pass is needed: shards are read directly from the files.
-    Nothing,
+    NotNeeded,
     /// The rows that pass the filter are counted per load unit (see [`Dataset::with_counts`]).
     Count,
-    /// The rows are materialized by the shard writer.
+    /// The rows are materialized: written once, in order, to files in the job's directory.
     Materialize,
     /// The distributed query engine computes and materializes the rows.
     Query,
@@ -84,10 +85,10 @@ pub enum RequiredPass {
 #[inline(never)]
 pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFuture<'a, Result<DatasetPlan, DataError>> {
     Box::pin(async move {
-        let mut result = plan_once(job, stores, now_ns, false).await;
+        let mut result = plan_once(job, stores, now_ns, /* shuffled */ false).await;
         if result.as_ref().is_ok_and(|result| needs_shuffle(job, result)) {
-            // Plan again with `shuffled` set.
-            result = plan_once(job, stores, now_ns, true).await;
+            // Plan again, this time with the rows shuffled.
+            result = plan_once(job, stores, now_ns, /* shuffled */ true).await;
         }
         let has_sql = job.prepare.is_some() || job.tables.iter().any(|table| table.sql.is_some());
         // If the job's SQL fails to plan, retry with the legacy rules for reading text tables, so that older queries
@@ -96,7 +97,7 @@ pub fn plan<'a>(job: &'a Job, stores: &'a StoreRegistry, now_ns: i64) -> BoxFutu
         else {
             return result.map_err(|error| add_missing_target_hint(error, job));
         };
-        match plan_once(&Job { tables, ..job.clone() }, stores, now_ns, false).await {
+        match plan_once(&Job { tables, ..job.clone() }, stores, now_ns, /* shuffled */ false).await {
             Ok(mut fallback) => {
                 fallback.warnings.push(LEGACY_CSV_RULES_WARNING.to_owned());
                 Ok(fallback)
@@ -130,7 +131,9 @@ pub fn replan<'a>(
 /// order. A batch would otherwise contain rows that were written together, such as one day or one class.
 fn needs_shuffle(job: &Job, dataset_plan: &DatasetPlan) -> bool {
     let mut learners = job.learners().iter().filter_map(|train| sheaf_learn::registry::learner(&train.algorithm).ok());
-    learners.any(|learner| learner.needs_shuffled_rows) && dataset_plan.distributed_query.is_none() && dataset_plan.shards() > 1
+    learners.any(|learner| learner.needs_shuffled_rows)
+        && dataset_plan.distributed_query.is_none()
+        && dataset_plan.shard_count() > 1
 }
 
 /// Adds a hint if the missing column is the target, since a query that selects the label cannot prepare unlabeled rows.
@@ -180,7 +183,12 @@ impl QueryInputs {
     }
 
     /// Resets the query to the job's own, and adapts it to the open tables if the job scores rows.
-    async fn adapt(&mut self, job: &Job, session: &SessionContext, now_ns: i64) -> Result<ScoringAdaptation, JobError> {
+    async fn adapt_for_scoring(
+        &mut self,
+        job: &Job,
+        session: &SessionContext,
+        now_ns: i64,
+    ) -> Result<ScoringAdaptation, JobError> {
         let sql_tables: Vec<_> = self.open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
         let formats: Vec<TableFormat> = self.open_tables.iter().map(|(_, table)| table.format).collect();
         self.query = JobQuery::new(job)?;
@@ -192,16 +200,16 @@ impl QueryInputs {
 async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: bool) -> Result<DatasetPlan, DataError> {
     let session = create_session(stores, now_ns);
     let mut input = QueryInputs::open(job, stores, now_ns).await?;
-    let mut adaptation = input.adapt(job, &session, now_ns).await?;
+    let mut adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
     // Filters that scoring drops may have pruned partitions or Delta files whose rows are wanted after all.
     let may_be_pruned =
         input.open_tables.iter().any(|(_, table)| table.format == TableFormat::Delta || !table.partitions.is_empty());
     if let Some(unfiltered) = adaptation.unfiltered_query.take().filter(|_| may_be_pruned) {
         input = QueryInputs::open_for(job, unfiltered, stores, now_ns).await?;
-        adaptation = input.adapt(job, &session, now_ns).await?;
+        adaptation = input.adapt_for_scoring(job, &session, now_ns).await?;
     }
-    let QueryInputs { query: JobQuery { path, text, views: view_definitions }, open_tables: mut open } = input;
-    let sql_tables: Vec<_> = open.iter().map(|(name, table)| to_sql_table(name, table)).collect();
+    let QueryInputs { query: JobQuery { path, text, views: view_definitions }, mut open_tables } = input;
+    let sql_tables: Vec<_> = open_tables.iter().map(|(name, table)| to_sql_table(name, table)).collect();
     let mut query =
         sql::plan(&session, &sql_tables, &view_definitions, &text, &job.params, now_ns, &path).await?.without_ordering(&path);
     query.warnings.extend(adaptation.warnings);
@@ -211,7 +219,7 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
     let to_view = |view: SqlView| StoredView { name: view.name, sql: view.sql, replaces_existing: view.replaces_existing };
     let views: Vec<StoredView> = sql::view_dependencies(&view_definitions, &text).into_iter().map(to_view).collect();
     let needs_engine =
-        |source_table: &String| open.iter().any(|(name, table)| name == source_table && table.needs_datafusion_scan());
+        |source_table: &String| open_tables.iter().any(|(name, table)| name == source_table && table.needs_datafusion_scan());
     // A row-wise query over one table reads its shards directly from the files. Any other query needs the distributed
     // query engine.
     let source_table = match &query.shape {
@@ -223,21 +231,21 @@ async fn plan_once(job: &Job, stores: &StoreRegistry, now_ns: i64, shuffled: boo
         return distributed_query::plan(
             job,
             stores,
-            open,
+            open_tables,
             views,
             DistributedQuery { text, path, params: job.params.clone(), now_ns, single_task: None },
             &query,
         )
         .await;
     };
-    let table_warnings = warnings_of_tables(&open, &query);
-    let table_index = open.iter().position(|(name, _)| name == source_table).expect("the query reads a table of the job");
-    let (_, table) = open.swap_remove(table_index);
+    let table_warnings = warnings_of_tables(&open_tables, &query);
+    let table_index = open_tables.iter().position(|(name, _)| name == source_table).expect("the query reads a table of the job");
+    let (_, table) = open_tables.swap_remove(table_index);
     let compiled = compile(&session, &query, &table, &path)?;
     check_key(job, &compiled.schema)?;
     let dataset = build_dataset(job, &query, &compiled, (source_table, table), (text, views), now_ns)?;
     // Only plain Parquet gets here. Other formats go through the distributed query engine.
-    let required_pass = if query.is_filtered() { RequiredPass::Count } else { RequiredPass::Nothing };
+    let required_pass = if query.is_filtered() { RequiredPass::Count } else { RequiredPass::NotNeeded };
     dataset.check_rows()?;
     let explain = explain(&dataset, &session, &query, &compiled, required_pass);
     let warnings =
@@ -270,6 +278,7 @@ fn to_sql_table(name: &str, table: &OpenTable) -> SqlTable {
     SqlTable { name: name.to_owned(), schema: table::planning_schema(&table.columns), provider: None }
 }
 
+/// Compiles a row-wise query, and rejects it if it reads a column of an unsupported type or returns no columns.
 fn compile(session: &SessionContext, query: &PlannedQuery, table: &OpenTable, path: &str) -> Result<RowwiseQuery, DataError> {
     // Columns of unsupported types are planned as null-typed. If the query selects one directly, report that first.
     let unsupported_index = |name: &str| table.columns.iter().position(|c| c.name == name && types::parse(&c.kind).is_none());
@@ -285,6 +294,7 @@ fn compile(session: &SessionContext, query: &PlannedQuery, table: &OpenTable, pa
     Ok(compiled)
 }
 
+/// Checks that the job's key columns exist in the prepared schema.
 fn check_key(job: &Job, schema: &SchemaRef) -> Result<(), JobError> {
     for key in &job.columns.key {
         if schema.index_of(key).is_err() {
@@ -296,6 +306,7 @@ fn check_key(job: &Job, schema: &SchemaRef) -> Result<(), JobError> {
     Ok(())
 }
 
+/// Builds the descriptor of a dataset whose shards are read directly from the files of one table.
 fn build_dataset(
     job: &Job,
     query: &PlannedQuery,
@@ -338,6 +349,7 @@ fn shard_rows(job: &Job, schema: &SchemaRef) -> Result<u32, JobError> {
     }
 }
 
+/// Returns a human-readable description of a row-wise plan.
 fn explain(
     dataset: &Dataset,
     session: &SessionContext,
@@ -348,7 +360,7 @@ fn explain(
     let bytes: u64 = dataset.files.iter().map(|f| f.size).sum();
     let (files, units) = (dataset.files.len(), dataset.units.len());
     let strategy = match required_pass {
-        RequiredPass::Nothing => "pass-through: shards are read directly from the files",
+        RequiredPass::NotNeeded => "pass-through: shards are read directly from the files",
         RequiredPass::Count => "pass-through with a filter: a counting pass comes first",
         RequiredPass::Materialize | RequiredPass::Query => "materialized: the rows are written once in canonical order",
     };
@@ -368,6 +380,7 @@ fn explain(
     )
 }
 
+/// Returns warnings about unused tables, and about splitting materialized rows without a key.
 fn warnings(job: &Job, query: &PlannedQuery, keyless: bool, required_pass: RequiredPass) -> Vec<String> {
     let mut warnings = Vec::new();
     let is_read = |name: &String| query.tables.contains(name) || job.checks.iter().any(|check| checks::may_read(check, name));

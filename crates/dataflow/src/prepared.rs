@@ -1,9 +1,10 @@
-//! A canonical shard of prepared rows, which is the output of the reader and the input of encoding.
+//! A shard of prepared rows (the result of the job's `prepare` query). It is the output of the shard reader and the
+//! input of feature encoding.
 
 use arrow::record_batch::RecordBatch;
 
-/// Rows `[index * R, (index + 1) * R)` of the prepared dataset in canonical order, where `R` is the shard size. With a
-/// query ID column, a shard holds as many complete ranking groups as fit in `R` rows.
+/// Rows `[index * R, (index + 1) * R)` of the prepared dataset in its global row order, where `R` is the shard size.
+/// With a query ID column, a shard holds as many complete ranking groups as fit in `R` rows.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PreparedShard {
     /// Index of the shard in the dataset.

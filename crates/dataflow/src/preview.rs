@@ -31,7 +31,7 @@ use crate::split::SplitRule;
 use crate::{plan, roles};
 
 /// Default number of rows per shard.
-const SHARD_ROWS: u32 = 65_536;
+const DEFAULT_SHARD_ROWS: u32 = 65_536;
 
 /// An error while previewing a job.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,8 @@ pub struct StageColumn {
     /// The name of the column's type.
     #[serde(rename = "type")]
     pub type_name: String,
-    /// `feature`, `target`, `key`, `segment`, …; several are separated by commas.
+    /// `feature`, `target`, `key`, …; several are separated by commas. The column that names each row's data split has
+    /// the role `segment`.
     pub role: String,
     /// The feature's encoding. Empty for prepared columns and for columns that are not features.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -128,7 +129,7 @@ impl FeaturePreview {
             ]));
         }
         // Read one extra row to find out whether the dataset has more than `limit` rows.
-        let query_rows = runner.prepared(job, now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
+        let query_rows = runner.prepared_rows(job, now_ns, limit.map(|limit| limit.saturating_add(1))).await?;
         let mut warnings = query_rows.warnings.clone();
         let (batch, has_more_rows) = collect_rows(query_rows, limit).await?;
         let shards = split_into_shards(job, &batch)?;
@@ -145,11 +146,11 @@ impl FeaturePreview {
         let mut training_rows = None;
         while let Some(request) = fitter.request()? {
             let (value, rows) = run_request(stores, now_ns, &request, &batch.schema(), &shards)?;
-            fitter.supply(value)?;
+            fitter.supply_result(value)?;
             training_rows = Some(rows);
         }
         warnings.extend(fitter.warnings().iter().cloned());
-        let matrix = matrix_spec(job, fitter.pipeline(), &batch.schema());
+        let matrix = matrix_spec(job, fitter.into_pipeline(), &batch.schema());
         let columns = matrix_columns(job, &matrix, &batch.schema())?;
         let matrix = matrix.compile(batch.schema(), &create_session(stores, now_ns))?;
         let sample = PreviewSample { rows: batch.num_rows() as u64, training_rows, has_more_rows };
@@ -198,7 +199,7 @@ fn split_into_shards(job: &Job, batch: &RecordBatch) -> Result<Vec<PreparedShard
             (0..batch.num_rows()).map(|row| values.hash(&mut hasher, row)).collect()
         }
     };
-    let shard_rows = job.shard_rows.unwrap_or(SHARD_ROWS).max(1) as usize;
+    let shard_rows = job.shard_rows.unwrap_or(DEFAULT_SHARD_ROWS).max(1) as usize;
     let starts = (0..batch.num_rows()).step_by(shard_rows);
     let shard = |(index, start): (usize, usize)| {
         let rows = shard_rows.min(batch.num_rows() - start);
@@ -215,8 +216,8 @@ fn run_request(
     schema: &SchemaRef,
     shards: &[PreparedShard],
 ) -> Result<(Value, u64), FitError> {
-    let view = request.view.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
-    let encoded = shards.iter().map(|shard| view.encode(shard)).collect::<Result<Vec<_>, _>>()?;
+    let encoding = request.encoding.compile(Arc::clone(schema), &create_session(stores, now_ns))?;
+    let encoded = shards.iter().map(|shard| encoding.encode(shard)).collect::<Result<Vec<_>, _>>()?;
     let to_fit_error = |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("{}: {e}", request.label));
     let value = program::run(request.program.build().map_err(to_fit_error)?.as_ref(), &encoded).map_err(to_fit_error)?;
     // The training rows are the first range of `bounds`.
@@ -234,14 +235,14 @@ fn matrix_spec(job: &Job, pipeline: FeaturePipeline, prepared: &Schema) -> Featu
     // The boundaries of time and stratified splits depend on all rows, so a preview omits them.
     let lacks_boundaries = |split: &&SplitSpec| match split {
         SplitSpec::Time(TimeSplit { bounds, .. }) => bounds.is_none(),
-        SplitSpec::Random { strata: Some(strata), .. } => strata.cuts.is_empty(),
+        SplitSpec::Random { strata: Some(strata), .. } => strata.bucket_boundaries.is_empty(),
         _ => false,
     };
     let split = job.split.as_ref().filter(|split| !lacks_boundaries(split)).map(|_| SplitRule::for_job(job));
     FeatureMatrixSpec { pipeline, passthrough_columns, split }
 }
 
-/// Describes the matrix columns in order: pass-through columns, features, and the split column.
+/// Describes the matrix columns in order: the copied input columns, the features, and the split column.
 fn matrix_columns(job: &Job, matrix: &FeatureMatrixSpec, prepared: &Schema) -> Result<Vec<StageColumn>, PreviewError> {
     let roles = columns_with_roles(job, prepared)?;
     let mut columns: Vec<StageColumn> = Vec::new();
@@ -263,9 +264,9 @@ fn feature_column(feature: &EncodedFeature) -> StageColumn {
     let (kind, encoding) = match &feature.kind {
         FeatureKind::Numeric { shift, scale } if (*shift, *scale) == (0.0, 1.0) => ("float64", "a number".to_owned()),
         FeatureKind::Numeric { shift, scale } => ("float64", format!("(x − {shift}) · {scale}")),
-        FeatureKind::Slots { names } => ("utf8", format!("one-hot, {} categories", names.len())),
+        FeatureKind::Categorical { names } => ("utf8", format!("one-hot, {} categories", names.len())),
         FeatureKind::Sparse { width } => ("list", format!("hashed into {width} buckets")),
-        FeatureKind::Words { names } => ("list", format!("{} words", names.len())),
+        FeatureKind::BagOfWords { names } => ("list", format!("{} words", names.len())),
     };
     StageColumn { name: feature.name.clone(), type_name: kind.to_owned(), role: "feature".to_owned(), encoding }
 }

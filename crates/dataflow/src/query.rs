@@ -1,8 +1,8 @@
 //! Ad-hoc SQL queries, as run by `sheaf sql`: requests, progress and result streams.
 //!
-//! [`RunQueries`] is implemented both for a single process ([`local`]) and for a cluster.
+//! [`QueryRunner`] is implemented both for a single process ([`local`]) and for a cluster.
 
-mod failure;
+mod errors;
 pub mod local;
 pub mod planned_query;
 pub mod wire;
@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use futures::{Stream, TryStreamExt};
 use tokio::sync::watch;
 
-pub use self::failure::{INPUT_CHANGED_PREFIX, to_data_error};
+pub use self::errors::{INPUT_CHANGED_PREFIX, to_data_error};
 use sheaf_job::{JobParam, TableSpec};
 pub use sheaf_sql::sql::JOB_PATH;
 use sheaf_storage::error::DataError;
@@ -29,7 +29,7 @@ pub struct QueryRequest {
     pub sql: String,
     /// The tables that the query can read.
     pub tables: Vec<TableSpec>,
-    /// Values of `$name`.
+    /// The values of the `$name` placeholders in the statement.
     pub params: BTreeMap<String, JobParam>,
     /// The value of `now()`, in nanoseconds since the Unix epoch.
     pub now_ns: i64,
@@ -80,7 +80,7 @@ impl fmt::Debug for QueryRows {
 
 /// Runs ad-hoc queries.
 #[async_trait]
-pub trait RunQueries: Send + Sync {
+pub trait QueryRunner: Send + Sync {
     /// Plans and starts a query. Planning errors are returned before any row. Progress is reported until the result
     /// ends.
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError>;

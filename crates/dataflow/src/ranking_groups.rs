@@ -52,10 +52,10 @@ pub(crate) fn batch_group_ids(batch: &RecordBatch, query: &str) -> Result<Vec<u1
     group_ids(column.ok_or_else(|| DataError::internal(QUERY_COLUMN_PATH, format!("prepared rows have no column `{query}`")))?)
 }
 
-/// Rejects rows without a query and queries with too many rows.
+/// Rejects rows with a null query ID, and groups with too many rows.
 ///
-/// The rows are sorted by `ids`, and rows without a query share one id. The first query has `earlier_rows` more rows than the
-/// batch holds.
+/// `query` is the name of the query ID column. The rows are sorted by their group `ids`, and all null query IDs share
+/// one group. The first group continues from earlier batches, which held `earlier_rows` of its rows.
 pub(crate) fn check_rows(batch: &RecordBatch, query: &str, ids: &[u128], earlier_rows: usize) -> Result<(), DataError> {
     let Some(column) = batch.column_by_name(query) else { return Ok(()) };
     let mut group_start = 0;
@@ -137,10 +137,10 @@ mod tests {
         assert_eq!(check(batch(vec![Some(1), Some(1), Some(2)])), Ok(()));
         let nulls = check(batch(vec![None, None, Some(2)])).unwrap_err();
         assert!(nulls.starts_with("columns.query: 2 rows have no query"), "{nulls}");
-        let mut long = vec![Some(1)];
-        long.extend(vec![Some(42); MAX_GROUP_ROWS + 1]);
-        let long = check(batch(long)).unwrap_err();
-        assert!(long.starts_with("columns.query: query `42` of `q` has 10001 rows, more than 10000"), "{long}");
+        let mut oversized = vec![Some(1)];
+        oversized.extend(vec![Some(42); MAX_GROUP_ROWS + 1]);
+        let oversized = check(batch(oversized)).unwrap_err();
+        assert!(oversized.starts_with("columns.query: query `42` of `q` has 10001 rows, more than 10000"), "{oversized}");
     }
 
     #[test]

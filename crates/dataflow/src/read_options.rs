@@ -186,17 +186,17 @@ mod tests {
     #[test]
     fn resolved_csv_options_round_trip() {
         let plain = CsvOptions { delimiter: Some(','), ..CsvOptions::default() };
-        let all = [
+        let cases = [
             plain.clone(),
             CsvOptions { delimiter: Some(';'), header: false, null: vec!["NA".into()], ..CsvOptions::default() },
             CsvOptions { delimiter: Some('\t'), ..CsvOptions::default() },
         ];
-        for options in all {
+        for options in cases {
             assert_eq!(ResolvedCsvOptions::resolve(&options).options_for_new_file(&plain, ReadRules::FIRST), options);
         }
-        let found = CsvOptions { delimiter: Some(';'), decimal: Some(','), lenient: true, ..CsvOptions::default() };
-        let given = CsvOptions { null: vec!["x".into()], ..CsvOptions::default() };
-        let again = ResolvedCsvOptions::resolve(&found).options_for_new_file(&given, ReadRules::NEWEST);
-        assert_eq!(again, CsvOptions { decimal: Some(','), ..given });
+        let detected = CsvOptions { delimiter: Some(';'), decimal: Some(','), lenient: true, ..CsvOptions::default() };
+        let job_options = CsvOptions { null: vec!["x".into()], ..CsvOptions::default() };
+        let new_file_options = ResolvedCsvOptions::resolve(&detected).options_for_new_file(&job_options, ReadRules::NEWEST);
+        assert_eq!(new_file_options, CsvOptions { decimal: Some(','), ..job_options });
     }
 }

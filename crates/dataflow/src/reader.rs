@@ -1,4 +1,5 @@
-//! Shard reader: reads a range of a dataset's canonical shards in order, on any worker.
+//! Shard reader: reads a range of a dataset's shards in order, on any worker. A shard is a fixed range of prepared rows
+//! (see [`Dataset`](crate::dataset::Dataset)).
 //!
 //! Each load unit (Parquet row group) is fetched and decoded once per call. Shard boundaries do not align with units,
 //! so the last shard of a range may also read the start of the following unit.
@@ -20,13 +21,13 @@ use sheaf_formats::source::{DatasetSource, LoadUnit};
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
+use crate::encoding::EncodingSpec;
 use crate::loader::{BUFFERED_BATCHES, CompiledPrepare, DecodedBatches, PreparedBatch, UnitLoader};
-use crate::pages::StageDataset;
+use crate::paged_file_list::StageDataset;
 use crate::prepared::PreparedShard;
-use crate::view::EncodingSpec;
 use prefetch::{PREFETCH_BYTES, PREFETCH_UNITS, UnitQueue};
 
-/// The assumed upper bound on the bytes of decompressed pages that a decoder holds at a time, over all columns.
+/// The assumed upper bound on the bytes of decompressed Parquet pages that a decoder holds at a time, over all columns.
 const MAX_OPEN_PAGE_BYTES: u64 = 64 << 20;
 
 /// Reads the shards of a dataset.
@@ -44,16 +45,17 @@ impl ShardReader {
         stores: StoreRegistry,
         columns: Option<Vec<String>>,
     ) -> Result<Self, DataError> {
-        Self::open_with(dataset.into(), stores, columns, true).await
+        Self::open_with(dataset.into(), stores, columns, /* with_row_ids */ true).await
     }
 
-    /// Opens a dataset to read the input columns of an encoded view. Row ids are computed only if the view needs them.
-    pub async fn open_view(
+    /// Opens a dataset to read the input columns of an encoding specification. Row ids are computed only if the
+    /// encoding needs them.
+    pub async fn open_for_encoding(
         dataset: impl Into<StageDataset>,
         stores: StoreRegistry,
-        view: &EncodingSpec,
+        encoding: &EncodingSpec,
     ) -> Result<Self, DataError> {
-        Self::open_with(dataset.into(), stores, Some(view.inputs()), view.reads_row_ids()).await
+        Self::open_with(dataset.into(), stores, Some(encoding.inputs()), encoding.reads_row_ids()).await
     }
 
     #[inline(never)]
@@ -111,7 +113,7 @@ impl ShardReader {
         }
         // The sizes are in the footers, which are read concurrently.
         let fetch_sizes =
-            |unit: LoadUnit| async move { self.loader.sizes(&self.prepare, &unit).await.map(|sizes| (unit, sizes)) };
+            |unit: LoadUnit| async move { self.loader.column_sizes(&self.prepare, &unit).await.map(|sizes| (unit, sizes)) };
         let sizes: Vec<_> = futures::stream::iter(units).map(fetch_sizes).buffered(PREFETCH_UNITS).try_collect().await?;
         let (mut peak_bytes, mut prefetched_bytes) = (0, 0);
         for (index, (unit, (compressed, uncompressed))) in sizes.into_iter().enumerate() {
@@ -141,10 +143,10 @@ struct ShardCursor {
     loader: Arc<UnitLoader>,
     prepare: Arc<CompiledPrepare>,
     /// The index of the next shard to return.
-    shard: u32,
+    next_shard: u32,
     /// The exclusive end of the shard range.
     end: u32,
-    /// The global row number at which `shard` starts.
+    /// The global row number at which `next_shard` starts.
     first_row: u64,
     units: UnitQueue,
     /// The remaining batches of the current load unit.
@@ -157,14 +159,14 @@ struct ShardCursor {
 impl ShardCursor {
     fn new(loader: Arc<UnitLoader>, query: Arc<CompiledPrepare>, range: Range<u32>) -> Self {
         let dataset = &loader.dataset;
-        let end = range.end.min(dataset.shards());
+        let end = range.end.min(dataset.shard_count());
         let rows = dataset.shard_row_range(range.start..end);
         let first_row = rows.start;
         let units = UnitQueue::new(Arc::clone(&loader), Arc::clone(&query), rows);
         Self {
             loader,
             prepare: query,
-            shard: range.start,
+            next_shard: range.start,
             end,
             first_row,
             units,
@@ -176,20 +178,20 @@ impl ShardCursor {
 
     async fn next(&mut self) -> Result<Option<PreparedShard>, DataError> {
         let dataset = Arc::clone(&self.loader.dataset);
-        if self.shard >= self.end {
+        if self.next_shard >= self.end {
             return Ok(None);
         }
         if !dataset.is_counted {
             return Err(DataError::internal("reader", "the rows that pass the filter have not been counted"));
         }
-        let rows = dataset.shard_row_count(self.shard, self.first_row) as usize;
+        let rows = dataset.shard_row_count(self.next_shard, self.first_row) as usize;
         while self.pending_rows < rows {
             let batch = self.next_batch().await?;
             self.pending_rows += batch.rows();
             self.pending.push_back(batch);
         }
         let shard = self.take_shard(rows)?;
-        self.shard += 1;
+        self.next_shard += 1;
         self.first_row += rows as u64;
         Ok(Some(shard))
     }
@@ -223,7 +225,7 @@ impl ShardCursor {
             batches.push(batch.batch);
         }
         self.pending_rows -= rows;
-        Ok(PreparedShard { index: self.shard, batch: concat_shard(&self.prepare.schema, &batches, rows)?, row_ids })
+        Ok(PreparedShard { index: self.next_shard, batch: concat_shard(&self.prepare.schema, &batches, rows)?, row_ids })
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use arrow::datatypes::{FieldRef, Schema};
 use sheaf_job::features::FeaturePlan;
-use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
 use sheaf_job::{Job, JobError, SplitSpec, Stratification, TimeSplit};
 
 use crate::features::column_types::type_name;
@@ -49,7 +49,7 @@ pub(crate) fn to_feature_schema(prepared: &Schema) -> FeatureSchema {
     let column = |field: &FieldRef| {
         let kind = match FeatureType::from_arrow(field.data_type()) {
             Some(ty) => FeatureColumnKind::Plain(ty),
-            None => FeatureColumnKind::Other(type_name(field.data_type())),
+            None => FeatureColumnKind::Unsupported(type_name(field.data_type())),
         };
         // `Bool` is a placeholder, because `kind` is overridden.
         FeatureColumn { kind, ..FeatureColumn::plain(field.name(), FeatureType::Bool) }
@@ -95,6 +95,7 @@ fn assign_role(feature_schema: &mut FeatureSchema, path: &str, role: &str, name:
         errors.push(feature_schema.unknown_column_error(path, name));
         return;
     };
+    // A column with several roles lists them separated by commas. `ignore` is not added to another role.
     match &mut col.role {
         None => col.role = Some(role.to_string()),
         Some(existing_role)

@@ -3,10 +3,10 @@
 //! Workers and local processes use the same code. A row's prediction is bit-for-bit identical regardless of the batch
 //! that it is in.
 
-mod column_names;
-mod details;
 mod drift_counts;
+mod imported_names;
 mod input;
+mod optional_outputs;
 mod streaming;
 
 use std::collections::HashMap;
@@ -16,23 +16,23 @@ use crate::fitted_pipeline::FeaturePipeline;
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
-pub use column_names::{IMPORT_STEP, match_imported_names};
 use datafusion::prelude::SessionContext;
-use details::DetailColumns;
-pub use input::{pipeline_features, set_input, training_parse_options};
+pub use imported_names::{IMPORT_STEP, match_imported_names};
+pub use input::{pipeline_features, set_scoring_input, training_parse_options};
+use optional_outputs::DetailColumns;
 use serde::{Deserialize, Serialize};
 use sheaf_job::PredictionDetails;
-use sheaf_job::features::frame::suggest_name;
+use sheaf_job::features::schema::suggest_name;
 use sheaf_learn::drift::DriftSpec;
 use sheaf_learn::model::{Model, ModelScorer, PredictionTask, most_probable_class};
 use sheaf_learn::shard::{EncodedSchema, EncodedShard};
 pub use streaming::{StreamingScorer, WholeTable, flatten_structs};
 
+use crate::encoding::{CompiledEncoding, EncodingSpec};
 use crate::features::canonical_string::parse_scalar;
 use crate::features::{FeatureType, FitError};
 use crate::prepared::PreparedShard;
 use crate::target::{TargetKind, TargetSpec};
-use crate::view::{CompiledView, EncodingSpec};
 
 /// Everything needed to score rows. It is serialized and sent to workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct ScorerSpec {
     pub model: Model,
     /// Key columns, which are written first.
     pub key: Vec<String>,
-    /// Additional input columns to copy to the output.
+    /// Additional input columns to copy to the output, from the job's `keep` list.
     pub keep: Vec<String>,
     /// Optional outputs, such as feature contributions.
     #[serde(default)]
@@ -72,7 +72,8 @@ impl ScorerSpec {
         }
     }
 
-    /// Enables drift monitoring for rows with the schema `prepared`. Slices by columns that are not in it are dropped.
+    /// Enables drift monitoring for rows with the schema `prepared`. Slice columns (by whose values drift is broken
+    /// down) that are not in the schema are dropped.
     ///
     /// The inputs of an imported model are also matched to the schema, with [`match_imported_names`].
     #[must_use]
@@ -96,11 +97,11 @@ impl ScorerSpec {
 
     /// Compiles the scorer for batches with the schema `prepared`. Target, weight and split columns are not required.
     pub fn compile(&self, prepared: SchemaRef, session: &SessionContext) -> Result<CompiledScorer, FitError> {
-        let view = EncodingSpec::scoring(&self.pipeline).compile(Arc::clone(&prepared), session)?;
+        let encoding = EncodingSpec::scoring(&self.pipeline).compile(Arc::clone(&prepared), session)?;
         let to_mismatch_error =
             |e: sheaf_learn::algorithm::LearnError| FitError::Data(format!("the model does not match its features: {e}"));
-        // The view has no target, and so no classes.
-        let features = EncodedSchema { classes: self.pipeline.schema.classes.clone(), ..view.schema().clone() };
+        // An encoding for scoring has no target, so take the classes from the pipeline.
+        let features = EncodedSchema { classes: self.pipeline.schema.classes.clone(), ..encoding.schema().clone() };
         self.model.check(&features).map_err(to_mismatch_error)?;
         // The output starts with the key and `keep` columns, each written once.
         let mut fields: Vec<Field> = Vec::new();
@@ -140,7 +141,7 @@ impl ScorerSpec {
             predictor: self.model.create_scorer(&features),
             model: self.model.clone(),
             features,
-            view,
+            encoding,
             passthrough_indices,
             classes,
             details,
@@ -158,7 +159,7 @@ pub struct CompiledScorer {
     model: Model,
     predictor: Box<dyn ModelScorer>,
     features: EncodedSchema,
-    view: CompiledView,
+    encoding: CompiledEncoding,
     /// The indices of the key and `keep` columns in the prepared schema.
     passthrough_indices: Vec<usize>,
     classes: Option<ClassLabels>,
@@ -192,7 +193,7 @@ impl CompiledScorer {
 
     /// Returns, for each column, the number of rows so far with a category that was not seen in training.
     pub fn unknown_categories(&self) -> std::collections::BTreeMap<String, u64> {
-        self.view.unknown_categories()
+        self.encoding.unknown_categories()
     }
 
     /// Returns the recommended number of rows per batch, which bounds the memory for optional outputs. Predictions do
@@ -203,7 +204,7 @@ impl CompiledScorer {
 
     /// Returns the working memory for the optional outputs of a batch of that size.
     pub fn batch_bytes(&self) -> usize {
-        self.details.as_ref().map_or(0, |details| details.bytes(details.batch_rows()))
+        self.details.as_ref().map_or(0, |details| details.working_bytes(details.batch_rows()))
     }
 
     /// Scores a batch, preserving its row order. A row with a missing feature that no step imputes gets null
@@ -212,7 +213,7 @@ impl CompiledScorer {
         let rows = batch.num_rows();
         // The shard index and row IDs are placeholders.
         let shard = PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; rows] };
-        let encoded: EncodedShard = self.view.encode(&shard)?;
+        let encoded: EncodedShard = self.encoding.encode(&shard)?;
         let scores = self.predictor.predict(&encoded, 0..rows);
         let output_count = self.model.output_count(&self.features);
         let mut columns: Vec<ArrayRef> = self.passthrough_indices.iter().map(|index| Arc::clone(batch.column(*index))).collect();
@@ -231,7 +232,7 @@ impl CompiledScorer {
         if let Some(details) = &self.details {
             columns.extend(details.compute(self.model.base_model(), &self.features, &encoded)?);
         }
-        let arrow_error = |source| FitError::Arrow { what: "write predictions".into(), source };
+        let arrow_error = |source| FitError::Arrow { operation: "write predictions".into(), source };
         RecordBatch::try_new(Arc::clone(&self.schema), columns).map_err(arrow_error)
     }
 }
@@ -279,9 +280,10 @@ impl ClassLabels {
 }
 
 fn class_output_error(source: arrow::error::ArrowError) -> FitError {
-    FitError::Arrow { what: "write classes".into(), source }
+    FitError::Arrow { operation: "write classes".into(), source }
 }
 
+/// Returns the index of a prepared column that is copied to the output, or an error that suggests similar names.
 pub(crate) fn output_column_index(prepared: &SchemaRef, name: &str) -> Result<usize, FitError> {
     prepared.column_with_name(name).map(|(index, _)| index).ok_or_else(|| {
         let names = prepared.fields().iter().map(|f| f.name().as_str());

@@ -1,11 +1,13 @@
-//! The shard writer (sink): materializes prepared rows as Parquet, in an order that depends only on their content.
+//! The shard writer (sink): materializes prepared rows as Parquet, in a *canonical order* that depends only on their
+//! content.
 //!
 //! Rows are hash-partitioned into buckets by the top bits of their hash. Each bucket is sorted by hash and then by
 //! content, and written as one Parquet file. The hash is that of the declared key, so that changing a row's values does
 //! not move it, or of the whole row if there is no key.
 //!
-//! With a query ID column, rows are ordered by its hash first. Each ranking group is then contiguous, and each row
-//! group is one shard. The order of the input's files, row groups and batches has no effect on the output.
+//! For ranking, rows are ordered by the hash of the query ID column first. Each ranking group is then contiguous, and
+//! each Parquet row group is one shard. The order of the input's files, row groups and batches has no effect on the
+//! output.
 
 mod encoder;
 mod sorted;
@@ -72,7 +74,7 @@ pub fn materialize_with_bucket_size<'a>(
         // The count is a power of two, because buckets are selected by the top bits of a hash.
         let bucket_count = estimate_bytes(dataset).div_ceil(bucket_bytes.max(1)).clamp(1, MAX_BUCKETS).next_power_of_two();
         // The sink assigns row IDs itself, so the query does not compute them.
-        let prepare = Arc::new(CompiledPrepare::compile(dataset, stores, None, false).await?);
+        let prepare = Arc::new(CompiledPrepare::compile(dataset, stores, None, /* ids */ false).await?);
         let mut partitioner =
             BucketPartitioner::new(dataset.schema(), RowOrdering::for_dataset(dataset), bucket_count as usize, bucket_bytes)?;
         let (sender, mut receiver) = mpsc::channel::<SinkInput>(CHANNEL_CAPACITY);
@@ -87,7 +89,7 @@ pub fn materialize_with_bucket_size<'a>(
         });
         let read_result = match &dataset.source {
             DatasetSource::Csv(options) => read_csv(dataset, options, stores, &prepare, &sender).await,
-            DatasetSource::Parquet | DatasetSource::Sink => read_units(dataset, stores, &prepare, &sender).await,
+            DatasetSource::Parquet | DatasetSource::Materialized => read_units(dataset, stores, &prepare, &sender).await,
             DatasetSource::Query(_) | DatasetSource::Rows(_) => {
                 Err(sink_error("rows of a query are written by the query engine"))
             }
@@ -168,8 +170,8 @@ impl SinkInput {
     }
 }
 
-/// Sends all load units to `sender`. Stops without an error if the receiver has failed, since its error is the one to
-/// report.
+/// Sends the rows of all load units (Parquet row groups) to `sender`. Stops without an error if the receiver has
+/// failed, since its error is the one to report.
 async fn read_units(
     dataset: &Dataset,
     stores: &StoreRegistry,
@@ -298,13 +300,13 @@ impl BucketPartitioner {
     fn spill(&mut self, batch: &RecordBatch) -> Result<(), DataError> {
         // The number of buckets is a power of two, so the top `bits` bits of a hash select one.
         let bits = self.spill_writers.len().trailing_zeros();
-        let mut rows = vec![Vec::new(); self.spill_writers.len()];
+        let mut rows_by_bucket = vec![Vec::new(); self.spill_writers.len()];
         for (row, hash) in self.ordering.bucket_hashes(batch)?.into_iter().enumerate() {
-            rows[(hash >> (128 - bits)) as usize].push(row as u32);
+            rows_by_bucket[(hash >> (128 - bits)) as usize].push(row as u32);
         }
-        for (writer, rows) in self.spill_writers.iter_mut().zip(rows) {
-            if !rows.is_empty() {
-                let part = take_record_batch(batch, &UInt32Array::from(rows)).map_err(sink_error)?;
+        for (writer, rows_by_bucket) in self.spill_writers.iter_mut().zip(rows_by_bucket) {
+            if !rows_by_bucket.is_empty() {
+                let part = take_record_batch(batch, &UInt32Array::from(rows_by_bucket)).map_err(sink_error)?;
                 writer.write(&part).map_err(arrow_spill_error)?;
             }
         }
@@ -351,6 +353,7 @@ pub fn canonicalize_batch(batch: &RecordBatch, schema: &SchemaRef) -> Result<Rec
     sheaf_formats::batches::new_batch(schema, columns, batch.num_rows()).map_err(sink_error)
 }
 
+/// Returns the hash of all values of each row.
 fn content_hashes(batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
     let values = RowValues::new(batch.columns())?;
     let mut hasher = ValueHasher::new();
@@ -377,7 +380,7 @@ impl MaterializedDatasetBuilder {
     /// Starts an empty materialization of `source_dataset` in `output_dir`.
     pub fn new(source_dataset: &Dataset, output_dir: &str) -> Self {
         let dataset = Dataset {
-            source: DatasetSource::Sink,
+            source: DatasetSource::Materialized,
             files: Vec::new(),
             table_columns: source_dataset.columns.clone(),
             sql: None,
@@ -407,11 +410,11 @@ impl MaterializedDatasetBuilder {
     }
 
     /// Appends a file that has already been written. `groups` holds the row count of each row group.
-    pub fn push_file(&mut self, pinned: PinnedFile, groups: &[u64]) {
+    pub fn push_file(&mut self, pinned: PinnedFile, row_group_sizes: &[u64]) {
         let file = self.dataset.files.len() as u32;
         self.dataset.files.push(pinned);
         let mut first_row = 0;
-        for (group, rows) in groups.iter().copied().enumerate() {
+        for (group, rows) in row_group_sizes.iter().copied().enumerate() {
             self.dataset.units.push(LoadUnit { file, group: group as u32, first_row, source_rows: rows, rows });
             first_row += rows;
         }
@@ -426,19 +429,20 @@ pub struct RowOrdering {
     pub key: Vec<String>,
     /// The query ID column. Rows with the same value are contiguous.
     #[serde(default)]
-    pub query: Option<String>,
+    #[serde(rename = "query")]
+    pub query_id_column: Option<String>,
 }
 
 impl RowOrdering {
     /// Returns the ordering of `dataset`.
     pub fn for_dataset(dataset: &Dataset) -> Self {
-        Self { key: dataset.key.clone(), query: dataset.query_id_column.clone() }
+        Self { key: dataset.key.clone(), query_id_column: dataset.query_id_column.clone() }
     }
 
     /// Returns the hash whose top bits select each row's bucket: the hash of its query ID if there is one, and
     /// otherwise of its key or content.
     pub fn bucket_hashes(&self, batch: &RecordBatch) -> Result<Vec<u128>, DataError> {
-        match &self.query {
+        match &self.query_id_column {
             Some(query) => batch_group_ids(batch, query),
             None => sort_hashes(batch, &self.key),
         }

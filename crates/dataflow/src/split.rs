@@ -1,7 +1,7 @@
 //! Train/validation/test splits and cross-validation folds.
 //!
 //! Rows are assigned before anything is fitted, either by a salted hash of the row ID (or of the row's query or group),
-//! or by the value of a column. Within a shard, rows are then grouped by split and fold, and retain their canonical
+//! or by the value of a column. Within a shard, rows are then grouped by split and fold, and retain their original
 //! order within each group.
 
 use arrow::array::{Array, ArrayRef, AsArray, TimestampNanosecondArray};
@@ -41,21 +41,22 @@ pub enum SplitRule {
         /// Number of cross-validation folds, or 0 for none.
         #[serde(default, skip_serializing_if = "is_zero")]
         folds: u32,
-        /// The folds of groups that are assigned instead of hashed.
+        /// Explicit group-to-fold assignments, which override the hash when there are few groups.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         groups: GroupFolds,
     },
     /// A stratified random split, which takes the same fraction of every class.
-    Strata {
+    #[serde(rename = "strata")]
+    Stratified {
         /// Salt of the hash.
         seed: u64,
         /// The prepared column with the classes.
         column: String,
         /// Number of cross-validation folds, or 0 for none.
         folds: u32,
-        /// The canonical string of each class, with the hash cells at which the test split, the validation split and
-        /// each fold but the last end. While this is empty (before the classes are counted), all rows are training
-        /// rows.
+        /// The canonical string of each class, with its cut points. Row IDs are hashed into buckets, and the cut points
+        /// are the buckets at which the test split, the validation split and each fold but the last end. While this is
+        /// empty (before the classes are counted), all rows are training rows.
         cuts: Vec<(String, Vec<u32>)>,
     },
     /// A split by the values of a string column.
@@ -88,7 +89,7 @@ pub struct RandomFoldSpec {
     count: u32,
     /// Rows with the same value in this column share a fold. If `None`, each row is assigned by its ID.
     group: Option<String>,
-    /// The folds of groups that are assigned instead of hashed.
+    /// Explicit group-to-fold assignments, which override the hash when there are few groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     groups: GroupFolds,
 }
@@ -115,24 +116,24 @@ impl SplitRule {
         match &job.split {
             None if job.model.is_some() => SplitRule::Test,
             None => SplitRule::None,
-            Some(SplitSpec::Random { seed, folds, strata: Some(strata), .. }) => SplitRule::Strata {
+            Some(SplitSpec::Random { seed, folds, strata: Some(strata), .. }) => SplitRule::Stratified {
                 seed: seed.unwrap_or(job.seed),
                 column: strata.column.as_ref().or(job.columns.target.as_ref()).cloned().unwrap_or_default(),
                 folds: folds.unwrap_or(0),
-                cuts: strata.cuts.clone(),
+                cuts: strata.bucket_boundaries.clone(),
             },
             Some(SplitSpec::Random { test, validation, seed, folds, groups, .. }) => {
-                let (seed, query) = (seed.unwrap_or(job.seed), job.fold_group().map(str::to_owned));
+                let (seed, group_column) = (seed.unwrap_or(job.seed), job.fold_group().map(str::to_owned));
                 SplitRule::Random {
                     seed,
                     test: *test,
                     validation: *validation,
-                    group_column: query,
+                    group_column,
                     folds: folds.unwrap_or(0),
                     groups: groups.clone(),
                 }
             }
-            Some(SplitSpec::Column { column, train, validation, test, folds, train_on_validation: joined, groups }) => {
+            Some(SplitSpec::Column { column, train, validation, test, folds, train_on_validation, groups }) => {
                 let value = |value_in_job: &Option<String>, data_split: DataSplit| {
                     value_in_job.clone().unwrap_or_else(|| data_split.name().into())
                 };
@@ -140,12 +141,12 @@ impl SplitRule {
                     [value(train, DataSplit::Train), value(validation, DataSplit::Validation), value(test, DataSplit::Test)];
                 let group = job.fold_group().map(str::to_owned);
                 let folds = folds.map(|count| RandomFoldSpec { seed: job.seed, count, group, groups: groups.clone() });
-                SplitRule::Column { column: column.clone(), values, train_on_validation: *joined, folds }
+                SplitRule::Column { column: column.clone(), values, train_on_validation: *train_on_validation, folds }
             }
             Some(SplitSpec::Time(split)) => {
                 let column = split.column.clone().or_else(|| job.columns.time.clone()).unwrap_or_default();
                 // Until the time boundaries are computed, all rows are training rows.
-                let all_training = TimeSplitBounds { train: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
+                let all_training = TimeSplitBounds { train_end: i64::MAX, validation: [i64::MAX; 2], test: [i64::MAX; 2] };
                 SplitRule::Time { column, bounds: split.bounds.unwrap_or(all_training) }
             }
         }
@@ -164,7 +165,7 @@ impl SplitRule {
     pub fn input_column(&self) -> Option<&str> {
         match self {
             SplitRule::Random { group_column: Some(column), .. }
-            | SplitRule::Strata { column, .. }
+            | SplitRule::Stratified { column, .. }
             | SplitRule::Column { column, .. }
             | SplitRule::Time { column, .. } => Some(column),
             _ => None,
@@ -178,7 +179,7 @@ impl SplitRule {
 
     /// Returns whether the rule reads row IDs.
     pub(crate) fn reads_row_ids(&self) -> bool {
-        matches!(self, SplitRule::Random { group_column: None, .. } | SplitRule::Strata { .. })
+        matches!(self, SplitRule::Random { group_column: None, .. } | SplitRule::Stratified { .. })
             || matches!(self, SplitRule::Column { folds: Some(RandomFoldSpec { group: None, .. }), .. })
     }
 
@@ -202,7 +203,7 @@ impl SplitRule {
         let random_folds = RandomFolds::new(spec.seed, "fold", spec.count);
         let mut folds: Vec<u32> = ids.as_deref().unwrap_or(row_ids).iter().map(|id| random_folds.fold_of(*id)).collect();
         if let Some(groups) = groups {
-            apply_assignment(&spec.groups, groups, &mut folds)?;
+            apply_group_folds(&spec.groups, groups, &mut folds)?;
         }
         Ok(SplitAssignment { folds, fold_count: spec.count, ..assignment })
     }
@@ -211,30 +212,33 @@ impl SplitRule {
     /// is one.
     pub(crate) fn assign(&self, rows: usize, row_ids: &[u128], column: Option<&ArrayRef>) -> Result<SplitAssignment, FitError> {
         let splits = match (self, column) {
-            (SplitRule::Random { seed, test, validation, group_column: query, folds, groups }, values) => {
+            (SplitRule::Random { seed, test, validation, group_column, folds, groups }, values) => {
                 let split = RandomSplit::new(*seed, *test, *validation);
-                let hashed_ids = match (query, values) {
+                let hashed_ids = match (group_column, values) {
                     (Some(_), Some(values)) => &ranking_groups::group_ids(values).map_err(|e| FitError::Data(e.to_string()))?,
-                    (Some(query), None) => return Err(FitError::Data(format!("split column `{query}` is missing"))),
+                    (Some(group_column), None) => {
+                        return Err(FitError::Data(format!("split column `{group_column}` is missing")));
+                    }
                     (None, _) => row_ids,
                 };
                 let (random_folds, fold_count) = (RandomFolds::new(*seed, "fold", *folds), *folds);
                 let mut folds =
                     if fold_count == 0 { Vec::new() } else { hashed_ids.iter().map(|id| random_folds.fold_of(*id)).collect() };
                 if let Some(values) = values {
-                    apply_assignment(groups, values, &mut folds)?;
+                    apply_group_folds(groups, values, &mut folds)?;
                 }
                 let splits = hashed_ids.iter().map(|id| split.split_of(*id)).collect();
                 return Ok(SplitAssignment { splits, excluded: Vec::new(), folds, fold_count });
             }
-            (SplitRule::Strata { cuts, .. }, _) if cuts.is_empty() => vec![DataSplit::Train; rows],
-            (SplitRule::Strata { seed, column, folds, cuts }, Some(classes)) => {
+            (SplitRule::Stratified { cuts, .. }, _) if cuts.is_empty() => vec![DataSplit::Train; rows],
+            (SplitRule::Stratified { seed, column, folds, cuts }, Some(classes)) => {
                 return assign_stratified(column, (StratificationBuckets::new(*seed), *folds, cuts), classes, row_ids);
             }
             (SplitRule::Time { column, bounds }, Some(times)) => return assign_by_time(column, *bounds, times),
-            (SplitRule::Column { column, values, train_on_validation: joined, .. }, Some(text)) => {
-                let merge_validation =
-                    |data_split| if *joined && data_split == DataSplit::Validation { DataSplit::Train } else { data_split };
+            (SplitRule::Column { column, values, train_on_validation, .. }, Some(text)) => {
+                let merge_validation = |data_split| {
+                    if *train_on_validation && data_split == DataSplit::Validation { DataSplit::Train } else { data_split }
+                };
                 assign_by_value(column, values, text)?.into_iter().map(merge_validation).collect()
             }
             (SplitRule::Test, _) => vec![DataSplit::Test; rows],
@@ -265,18 +269,19 @@ impl SplitRule {
 /// Converts a time column to nanoseconds since the Unix epoch, rejecting nulls.
 fn to_timestamps(column: &str, times: &ArrayRef) -> Result<TimestampNanosecondArray, FitError> {
     let cast = cast(times, &DataType::Timestamp(TimeUnit::Nanosecond, None));
-    let times = cast.map_err(|source| FitError::Arrow { what: format!("read times of `{column}`"), source })?;
+    let times = cast.map_err(|source| FitError::Arrow { operation: format!("read times of `{column}`"), source })?;
     if times.null_count() > 0 {
         return Err(FitError::Data(format!("split column `{column}` is null in {} of {} rows", times.null_count(), times.len())));
     }
     Ok(times.as_primitive().clone())
 }
 
+/// Assigns rows to splits by their time. Rows outside all ranges are marked as excluded.
 fn assign_by_time(column: &str, bounds: TimeSplitBounds, times: &ArrayRef) -> Result<SplitAssignment, FitError> {
     let times = to_timestamps(column, times)?;
     let within = |[from, to]: [i64; 2], time: i64| from <= time && time < to;
     let split_of = |time: &i64| match *time {
-        time if time < bounds.train => Some(DataSplit::Train),
+        time if time < bounds.train_end => Some(DataSplit::Train),
         time if within(bounds.validation, time) => Some(DataSplit::Validation),
         time if within(bounds.test, time) => Some(DataSplit::Test),
         _ => None,
@@ -288,6 +293,7 @@ fn assign_by_time(column: &str, bounds: TimeSplitBounds, times: &ArrayRef) -> Re
     Ok(SplitAssignment { splits, excluded, folds: Vec::new(), fold_count: 0 })
 }
 
+/// Assigns each row to a split and fold by comparing the hash bucket of its ID with the cut points of its class.
 fn assign_stratified(
     column: &str,
     (buckets, fold_count, cuts): (StratificationBuckets, u32, &[(String, Vec<u32>)]),
@@ -319,6 +325,7 @@ fn assign_stratified(
     Ok(SplitAssignment { splits, excluded: Vec::new(), folds: if fold_count == 0 { Vec::new() } else { folds }, fold_count })
 }
 
+/// Assigns rows to splits by name. `values` holds the names of the train, validation and test splits.
 fn assign_by_value(column: &str, values: &[String; 3], text: &ArrayRef) -> Result<Vec<DataSplit>, FitError> {
     let text = text.as_string::<i32>();
     let split_of = |v: &str| DataSplit::ALL.into_iter().zip(values).find(|(_, name)| *name == v).map(|(s, _)| s);
@@ -370,6 +377,7 @@ pub(crate) fn group_by_split(assignment: &SplitAssignment) -> SplitPermutation {
     SplitPermutation { order: Some(order), layout }
 }
 
+/// Groups rows by split, and the training rows by fold.
 fn group_by_fold(assignment: &SplitAssignment) -> SplitPermutation {
     let mut folds = vec![Vec::new(); assignment.fold_count as usize];
     let mut evaluation_rows = [Vec::new(), Vec::new()];
@@ -432,7 +440,7 @@ impl SplitPermutation {
 }
 
 /// Overwrites the hashed fold of each row whose group has been assigned to one.
-fn apply_assignment(group_folds: &GroupFolds, groups: &ArrayRef, folds: &mut [u32]) -> Result<(), FitError> {
+fn apply_group_folds(group_folds: &GroupFolds, groups: &ArrayRef, folds: &mut [u32]) -> Result<(), FitError> {
     if group_folds.is_empty() {
         return Ok(());
     }
@@ -456,19 +464,19 @@ mod tests {
     use arrow::array::StringArray;
     use std::sync::Arc;
 
-    fn places(segments: &[DataSplit]) -> SplitAssignment {
-        SplitAssignment { splits: segments.to_vec(), excluded: Vec::new(), folds: Vec::new(), fold_count: 0 }
+    fn assignment_without_folds(splits: &[DataSplit]) -> SplitAssignment {
+        SplitAssignment { splits: splits.to_vec(), excluded: Vec::new(), folds: Vec::new(), fold_count: 0 }
     }
 
     #[test]
     fn time_split_excludes_rows_in_gaps() {
         use DataSplit::{Test, Train, Validation};
-        let bounds = TimeSplitBounds { train: 10, validation: [12, 20], test: [21, 30] };
+        let bounds = TimeSplitBounds { train_end: 10, validation: [12, 20], test: [21, 30] };
         let rule = SplitRule::Time { column: "at".into(), bounds };
         let times: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![25, 9, 10, 12, 19, 20, 21, 3, 30]));
-        let places = rule.assign(9, &[], Some(&times)).unwrap();
-        assert_eq!([places.splits[0], places.splits[1], places.splits[3]], [Test, Train, Validation]);
-        let grouped = group_by_split(&places);
+        let assignment = rule.assign(9, &[], Some(&times)).unwrap();
+        assert_eq!([assignment.splits[0], assignment.splits[1], assignment.splits[3]], [Test, Train, Validation]);
+        let grouped = group_by_split(&assignment);
         assert_eq!(grouped.layout.split_rows, [2, 2, 2]);
         assert_eq!(grouped.apply((0..9).collect()), [1, 7, 3, 4, 0, 6]);
         let nulls: ArrayRef = Arc::new(TimestampNanosecondArray::from(vec![Some(1), None]));
@@ -478,25 +486,21 @@ mod tests {
     #[test]
     fn grouping_is_stable() {
         use DataSplit::{Test, Train, Validation};
-        let grouped = group_by_split(&places(&[Test, Train, Validation, Train, Test]));
+        let grouped = group_by_split(&assignment_without_folds(&[Test, Train, Validation, Train, Test]));
         assert_eq!(grouped.layout.split_rows, [2, 1, 2]);
         assert_eq!(grouped.apply(vec![0, 1, 2, 3, 4]), [1, 3, 2, 0, 4]);
         let (offsets, entries) = grouped.apply_sparse(&[0, 1, 1, 2, 4, 4], &[(7, 1.0), (8, 1.0), (1, 1.0), (2, 1.0)]);
         assert_eq!(offsets, [0, 0, 2, 3, 4, 4]);
         assert_eq!(entries, [(1, 1.0), (2, 1.0), (8, 1.0), (7, 1.0)]);
-        assert_eq!(group_by_split(&places(&[Train, Train])).order, None);
+        assert_eq!(group_by_split(&assignment_without_folds(&[Train, Train])).order, None);
     }
 
     #[test]
     fn folds_are_contiguous_and_all_but_the_last_repeat() {
         use DataSplit::{Test, Train, Validation};
-        let segments = vec![Train, Test, Train, Train, Validation, Train];
-        let grouped = group_by_split(&SplitAssignment {
-            splits: segments,
-            excluded: Vec::new(),
-            folds: vec![1, 0, 0, 2, 1, 0],
-            fold_count: 3,
-        });
+        let splits = vec![Train, Test, Train, Train, Validation, Train];
+        let grouped =
+            group_by_split(&SplitAssignment { splits, excluded: Vec::new(), folds: vec![1, 0, 0, 2, 1, 0], fold_count: 3 });
         assert_eq!(grouped.order, Some(vec![2, 5, 0, 3, 2, 5, 0, 4, 1]));
         assert_eq!(grouped.layout, ShardRowLayout { split_rows: [4, 1, 1], folds: vec![2, 1, 1] });
         assert_eq!(grouped.layout.stored_rows(), 9);
@@ -514,11 +518,11 @@ mod tests {
             groups: Vec::new(),
         };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..40_000).map(|i| i / 4)));
-        let places = rule.assign(40_000, &[], Some(&column)).unwrap();
-        assert!(places.folds.chunks(4).all(|group| group.iter().all(|fold| *fold == group[0])));
-        let frame = group_by_split(&places).layout;
+        let assignment = rule.assign(40_000, &[], Some(&column)).unwrap();
+        assert!(assignment.folds.chunks(4).all(|group| group.iter().all(|fold| *fold == group[0])));
+        let layout = group_by_split(&assignment).layout;
         // 8,000 training groups give 1,600 per fold, within five standard deviations.
-        assert!(frame.folds.iter().all(|rows| rows.abs_diff(6_400) < 4 * 180), "{frame:?}");
+        assert!(layout.folds.iter().all(|rows| rows.abs_diff(6_400) < 4 * 180), "{layout:?}");
     }
 
     #[test]
@@ -532,10 +536,10 @@ mod tests {
             groups: Vec::new(),
         };
         let column: ArrayRef = Arc::new(arrow::array::Int64Array::from_iter_values((0..4000).map(|i| i / 4)));
-        let segments = rule.assign(4000, &[], Some(&column)).unwrap().splits;
-        assert!(segments.chunks(4).all(|query| query.iter().all(|s| *s == query[0])));
-        let test = segments.iter().filter(|s| **s == DataSplit::Test).count();
-        assert!((1800..2200).contains(&test), "{test}");
+        let splits = rule.assign(4000, &[], Some(&column)).unwrap().splits;
+        assert!(splits.chunks(4).all(|query| query.iter().all(|s| *s == query[0])));
+        let test_rows = splits.iter().filter(|s| **s == DataSplit::Test).count();
+        assert!((1800..2200).contains(&test_rows), "{test_rows}");
         assert!(!rule.reads_row_ids() && rule.input_column() == Some("q") && rule.column().is_none());
     }
 

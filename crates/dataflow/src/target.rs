@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use arrow::array::ArrayRef;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_job::features::frame::FeatureSchema;
+use sheaf_job::features::schema::FeatureSchema;
 use sheaf_job::features::statistics::DistinctValueCounts;
 use sheaf_job::{Job, JobError, TrainSpec};
 use sheaf_learn::model::PredictionTask;
@@ -182,7 +182,7 @@ fn check_transform(job: &Job) -> Option<JobError> {
 /// Transforms one target value.
 ///
 /// # Errors
-/// The value is outside the domain of the transform.
+/// Returns an error if the value is outside the domain of the transform.
 pub(crate) fn transform_value(column: &str, transform: TargetTransform, value: f64) -> Result<f64, FitError> {
     let transformed = transform.apply(value);
     if transformed.is_finite() {
@@ -259,7 +259,7 @@ pub(crate) const TOO_MANY_CLASSES_HINT: &str = "that is the maximum number of cl
      or algorithm";
 
 /// Determines the target's classes from its value counts over all rows. There must be exactly two, or at least two if
-/// `multiclass` is set.
+/// `is_multiclass_task` is set. `positive` is the job's `columns.positive`.
 pub(crate) fn determine_classes(
     ty: FeatureType,
     counts: &DistinctValueCounts,
@@ -325,6 +325,7 @@ fn sort_classes(ty: FeatureType, name: &str, values: &[&str]) -> Result<Vec<Stri
     Ok(numbers.into_iter().map(|(_, value)| value).collect())
 }
 
+/// Returns the canonical string of a class label from the job file, so that `2.0` matches the class `2`.
 fn canonical_string(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -343,10 +344,11 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
+    /// Checks the `(negative, positive)` classes of a binary target, or a fragment of the error.
     fn check(ty: FeatureType, values: &[&str], positive: Option<Value>, expected: Result<(&str, &str), &str>) {
         let values = values.iter().map(|v| (v.to_string(), 5)).collect();
-        let seen = DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values };
-        let found = determine_classes(ty, &seen, positive.as_ref(), false);
+        let counts = DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values };
+        let found = determine_classes(ty, &counts, positive.as_ref(), /* is_multiclass_task */ false);
         match expected {
             Ok((negative, positive)) => {
                 let expected = TargetKind::Binary { negative: negative.into(), positive: positive.into() };
@@ -384,9 +386,14 @@ mod tests {
         check(FeatureType::Text, &["no", "yes"], Some("maybe".into()), Err("has no value `maybe`"));
     }
 
-    fn check_many(ty: FeatureType, values: &[&str], expected: Result<&[&str], &str>) {
+    fn check_multiclass(ty: FeatureType, values: &[&str], expected: Result<&[&str], &str>) {
         let values = values.iter().map(|v| (v.to_string(), 5)).collect();
-        let found = determine_classes(ty, &DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values }, None, true);
+        let found = determine_classes(
+            ty,
+            &DistinctValueCounts { name: "y".into(), rows: 10, nulls: 0, values },
+            None,
+            /* is_multiclass_task */ true,
+        );
         match expected {
             Ok(values) => {
                 let values = values.iter().map(|v| (*v).to_owned()).collect();
@@ -401,18 +408,18 @@ mod tests {
 
     #[test]
     fn multiclass_labels_have_a_canonical_order() {
-        check_many(FeatureType::Int(64), &["-1", "10", "2"], Ok(&["-1", "2", "10"]));
-        check_many(FeatureType::UInt(64), &["0", "18446744073709551615", "7"], Ok(&["0", "7", "18446744073709551615"]));
-        check_many(FeatureType::Float64, &["0", "10", "3"], Ok(&["0", "3", "10"]));
-        check_many(FeatureType::Text, &["10", "9", "Zürich", "a"], Ok(&["10", "9", "Zürich", "a"]));
-        check_many(FeatureType::Bool, &["false", "true"], Ok(&["false", "true"]));
-        check_many(FeatureType::Text, &["a"], Err("single class `a`"));
-        check_many(
+        check_multiclass(FeatureType::Int(64), &["-1", "10", "2"], Ok(&["-1", "2", "10"]));
+        check_multiclass(FeatureType::UInt(64), &["0", "18446744073709551615", "7"], Ok(&["0", "7", "18446744073709551615"]));
+        check_multiclass(FeatureType::Float64, &["0", "10", "3"], Ok(&["0", "3", "10"]));
+        check_multiclass(FeatureType::Text, &["10", "9", "Zürich", "a"], Ok(&["10", "9", "Zürich", "a"]));
+        check_multiclass(FeatureType::Bool, &["false", "true"], Ok(&["false", "true"]));
+        check_multiclass(FeatureType::Text, &["a"], Err("single class `a`"));
+        check_multiclass(
             FeatureType::Float64,
             &["0.5", "1"],
             Err("has the value `0.5`; class labels must be strings, booleans or integers"),
         );
-        check_many(FeatureType::Float64, &["0", "inf"], Err("has the value `inf`"));
+        check_multiclass(FeatureType::Float64, &["0", "inf"], Err("has the value `inf`"));
     }
 
     #[test]

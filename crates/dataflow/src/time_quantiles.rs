@@ -6,20 +6,20 @@ use sheaf_job::features::statistics;
 use sheaf_learn::program::ProgramSpec;
 use sheaf_learn::statistics::quantiles::QuantilesOutput;
 
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
 use crate::features::{FeatureType, FitError};
 use crate::pipeline::FitRequest;
 use crate::roles;
-use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
-const DAY_NS: i64 = 86_400_000_000_000;
+const NS_PER_DAY: i64 = 86_400_000_000_000;
 
 /// Returns the request that computes the given quantiles of a date or timestamp column.
 pub fn quantiles_request(column: &str, prepared: &Schema, probabilities: &[f64]) -> FitRequest {
     let outputs = vec![EncodedOutput { name: column.to_owned(), source: OutputSource::Number(column.to_owned()) }];
-    let view = EncodingSpec { outputs, ..EncodingSpec::new(roles::to_feature_schema(prepared).inputs()) };
+    let encoding = EncodingSpec { outputs, ..EncodingSpec::new(roles::to_feature_schema(prepared).inputs()) };
     let program =
-        ProgramSpec { name: "quantiles".into(), params: json!({"probabilities": probabilities}), schema: view.schema() };
-    FitRequest { label: format!("compute the time quantiles of {column}"), view, program }
+        ProgramSpec { name: "quantiles".into(), params: json!({"probabilities": probabilities}), schema: encoding.schema() };
+    FitRequest { label: format!("compute the time quantiles of {column}"), encoding, program }
 }
 
 /// Extracts the quantiles from the result of [`quantiles_request`], in nanoseconds since the Unix epoch.
@@ -37,8 +37,8 @@ pub fn read_quantiles(request: &FitRequest, result: Value) -> Result<Vec<i64>, F
                 column.name, column.missing
             )));
         }
-        let is_date = request.view.columns.iter().any(|(name, ty)| *name == column.name && *ty == FeatureType::Date);
-        let nanos_per_unit = if is_date { DAY_NS } else { 1 };
+        let is_date = request.encoding.columns.iter().any(|(name, ty)| *name == column.name && *ty == FeatureType::Date);
+        let nanos_per_unit = if is_date { NS_PER_DAY } else { 1 };
         times.extend(column.quantiles.iter().map(|quantile| (quantile.upper as i64).saturating_mul(nanos_per_unit)));
     }
     Ok(times)

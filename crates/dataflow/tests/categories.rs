@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::fitting::{encode, errors, fit, job, shards};
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, RecordBatch, StringArray};
 use serde_json::{Value, json};
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::PipelineFitter;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::shard::{EncodedColumn, FeatureKind};
 
@@ -43,7 +43,7 @@ fn boosted(train: Value, ignore: &[&str]) -> Job {
 fn categories_are_encoded_as_indices() {
     let job = boosted(json!({"objective": "binary"}), &["born"]);
     let (pipeline, _, _) = fit(&job, &batch(), 64).unwrap();
-    let slots = |names: &[&str]| FeatureKind::Slots { names: names.iter().map(|n| (*n).to_owned()).collect() };
+    let slots = |names: &[&str]| FeatureKind::Categorical { names: names.iter().map(|n| (*n).to_owned()).collect() };
     let kinds: Vec<(&str, &FeatureKind)> = pipeline.schema.features.iter().map(|f| (f.name.as_str(), &f.kind)).collect();
     let (city, zone) = (slots(&["Bern", "Oslo", "Zürich"]), slots(&["100", "40", "7"]));
     assert_eq!(kinds, [("amount", &FeatureKind::Numeric { shift: 0.0, scale: 1.0 }), ("city", &city), ("zone", &zone)]);
@@ -54,7 +54,7 @@ fn categories_are_encoded_as_indices() {
     assert!(amount[0].is_nan() && city[0] == 2 && city[3] == u32::MAX, "a null is missing");
     let test = encoded[0].bounds[2];
     assert!(city[test..].iter().all(|slot| *slot == u32::MAX), "a category unseen in training is missing too");
-    let uses = PipelineFitter::new(&job, &batch().schema()).unwrap().roles();
+    let uses = PipelineFitter::new(&job, &batch().schema()).unwrap().column_uses();
     let why = |name: &str| uses.iter().find(|u| u.name == name).unwrap().reason.clone();
     assert_eq!((why("city"), why("zone")), ("feature, treated as categorical".into(), "feature, treated as categorical".into()));
 }

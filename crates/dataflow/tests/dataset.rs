@@ -53,7 +53,7 @@ async fn shards_are_the_rows_of_a_plain_read() {
             let expected = reference_rows(&folder, &dataset, query.unwrap_or("SELECT * FROM t")).await;
             assert_eq!(concat(&shards), expected);
             assert_eq!(dataset.rows(), expected.num_rows() as u64);
-            assert_eq!(shards.len() as u32, dataset.shards());
+            assert_eq!(shards.len() as u32, dataset.shard_count());
             for (i, shard) in shards.iter().enumerate() {
                 assert_eq!(shard.index, i as u32);
                 let full = i + 1 < shards.len();
@@ -73,7 +73,7 @@ async fn every_partition_of_the_shards_gives_the_same_shards() {
         let dataset = prepare_dataset(&folder, &job).await;
         assert!(query.is_none() || dataset.units.iter().any(|u| u.rows == 0), "the filter empties a unit");
         let whole = read_all(&dataset, &folder.stores).await;
-        let shards = dataset.shards();
+        let shards = dataset.shard_count();
         let mut cuts = vec![dataset.boundaries(), (0..8).collect()];
         for step in [7, 50] {
             cuts.push((0..shards).step_by(step).collect());
@@ -100,7 +100,7 @@ async fn a_reader_gives_only_the_wanted_columns_in_prepared_order() {
     let reader = ShardReader::open(Arc::new(dataset.clone()), folder.stores.clone(), wanted).await.unwrap();
     let names: Vec<_> = reader.schema().fields().iter().map(|f| f.name().clone()).collect();
     assert_eq!(names, ["twice", "hour"]);
-    let narrow: Vec<_> = reader.shards(0..dataset.shards()).try_collect().await.unwrap();
+    let narrow: Vec<_> = reader.shards(0..dataset.shard_count()).try_collect().await.unwrap();
     for (narrow, wide) in narrow.iter().zip(&whole) {
         assert_eq!(narrow.row_ids, wide.row_ids);
         assert_eq!(narrow.batch.column(0), wide.batch.column_by_name("twice").unwrap());
@@ -154,7 +154,7 @@ async fn file_changed_during_a_read_is_an_error() {
     let dataset = prepare_dataset(&folder, &folder.job("data", json!({"shard_rows": 64}))).await;
     let size = std::fs::metadata(folder.path("data/b/part-6.parquet")).unwrap().len();
     let reader = ShardReader::open(Arc::new(dataset.clone()), folder.stores.clone(), None).await.unwrap();
-    let mut shards = Box::pin(reader.shards(0..dataset.shards()));
+    let mut shards = Box::pin(reader.shards(0..dataset.shard_count()));
     shards.next().await.unwrap().unwrap();
     rewrite(&folder.path("data/b/part-6.parquet"));
     assert_eq!(std::fs::metadata(folder.path("data/b/part-6.parquet")).unwrap().len(), size);
@@ -184,7 +184,7 @@ async fn replaced_or_removed_file_is_detected() {
         } else {
             std::fs::remove_file(&path).unwrap();
         }
-        let error = read(&dataset, &folder.stores, 0..dataset.shards()).await.unwrap_err();
+        let error = read(&dataset, &folder.stores, 0..dataset.shard_count()).await.unwrap_err();
         assert!(matches!(error, DataError::InputChanged { .. }), "{error}");
     }
 }

@@ -14,9 +14,9 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::record_batch::RecordBatch;
 use checks::check_errors;
 use serde_json::{Value, json};
+use sheaf_dataflow::encoding::{EncodingSpec, OutputSource};
 use sheaf_dataflow::features::{FeatureOp, FitError};
 use sheaf_dataflow::pipeline::{FeaturePipeline, PipelineFitter, profile_warnings};
-use sheaf_dataflow::view::{EncodingSpec, OutputSource};
 use sheaf_job::Job;
 use sheaf_learn::shard::{DataSplit, EncodedColumn, FeatureKind};
 
@@ -105,7 +105,7 @@ fn steps_read_the_output_of_earlier_steps() {
     let names: Vec<&str> = pipeline.schema.features.iter().map(|f| f.name.as_str()).collect();
     assert_eq!(names, ["city", "double", "log_age", "twice_missing"]);
     assert_eq!(pipeline.schema.classes, ["0", "1"]);
-    assert_eq!(pipeline.schema.features[0].kind, FeatureKind::Slots { names: vec!["Oslo".into(), "Zürich".into()] });
+    assert_eq!(pipeline.schema.features[0].kind, FeatureKind::Categorical { names: vec!["Oslo".into(), "Zürich".into()] });
     let FeatureKind::Numeric { shift, scale } = pipeline.schema.features[1].kind else { panic!() };
     assert!(shift > 0.0 && scale > 0.0);
 
@@ -459,7 +459,7 @@ fn weight_offset_and_ids_follow_the_rows() {
     let job = logistic(parts);
     let (pipeline, _, _) = fitted(&job);
     let mut view = EncodingSpec::features(&job, &pipeline);
-    view.row_ids = sheaf_dataflow::view::RowIds::OfRows;
+    view.row_ids = sheaf_dataflow::encoding::RowIds::OfRows;
     let prepared = shards(&batch(), 100);
     let encoded = encode(&view, &prepared).unwrap();
     let shard = &encoded[1];
@@ -485,7 +485,7 @@ fn column_uses_are_explained() {
     let mut fields = batch().schema().fields().to_vec();
     fields.push(Arc::new(Field::new("__index_level_0__", DataType::Int64, true)));
     let fitting = PipelineFitter::new(&logistic(parts), &Schema::new(fields)).unwrap();
-    let roles = fitting.roles();
+    let roles = fitting.column_uses();
     let of = |name: &str| roles.iter().find(|r| r.name == name).map(|r| (r.role.as_str(), r.used, r.reason.as_str())).unwrap();
     assert_eq!(of("y"), ("target", true, "target of logistic_regression"));
     assert_eq!(of("id"), ("key", true, "identifies the row"));
@@ -504,7 +504,7 @@ fn profile_detects_row_number_columns() {
     let (pipeline, warnings, _) = fitted(&job);
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(warnings[0].starts_with("feature `id` looks like an identifier"));
-    let request = sheaf_dataflow::profile::request(&job, &batch().schema(), ROWS as u64);
+    let request = sheaf_dataflow::training_profile::request(&job, &batch().schema(), ROWS as u64);
     let profile = run_request(&request, &shards(&batch(), 64)).unwrap();
     let found = profile_warnings(&pipeline, &profile).unwrap();
     assert_eq!(found.len(), 1, "{found:?}");

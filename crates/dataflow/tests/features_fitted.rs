@@ -9,9 +9,9 @@ use crate::fitting::{encode, fit, job, shards};
 use arrow::array::{ArrayRef, Float64Array, StringArray};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FeatureOp;
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_learn::philox::RandomStream;
 use sheaf_learn::shard::{EncodedShard, FeatureKind};
 use sheaf_learn::statistics::word_vectors::WordEmbeddings;
@@ -56,7 +56,7 @@ fn assert_sparse_close(found: &[Vec<(u32, f32)>], expected: &[Vec<(u32, f64)>]) 
 fn words_are_counted_and_weighted_as_by_scikit_learn() {
     // CountVectorizer(min_df=2)
     let (kind, rows) = vectorize_texts("count_words", json!({"min_texts": 2}));
-    assert_eq!(kind, FeatureKind::Words { names: ["cat", "mat", "the"].map(String::from).to_vec() });
+    assert_eq!(kind, FeatureKind::BagOfWords { names: ["cat", "mat", "the"].map(String::from).to_vec() });
     assert_sparse_close(
         &rows,
         &[vec![(0, 1.0), (1, 1.0), (2, 2.0)], vec![(0, 1.0)], vec![(0, 2.0), (2, 2.0)], vec![], vec![(1, 2.0)]],
@@ -89,7 +89,7 @@ fn words_are_counted_and_weighted_as_by_scikit_learn() {
         "the cat",
         "the mat",
     ];
-    assert_eq!(kind, FeatureKind::Words { names: names.map(String::from).to_vec() });
+    assert_eq!(kind, FeatureKind::BagOfWords { names: names.map(String::from).to_vec() });
     assert_sparse_close(
         &rows,
         &[

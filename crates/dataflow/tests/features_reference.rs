@@ -7,9 +7,9 @@ use crate::fitting::{encode, fit, job, shards};
 use arrow::array::{ArrayRef, BooleanArray, Date32Array, Float64Array, Int64Array, StringArray, TimestampNanosecondArray};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FeatureOp;
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::hash::{RandomFolds, physical_row_id};
 use sheaf_learn::shard::{EncodedColumn, FeatureKind};
@@ -157,7 +157,7 @@ fn categories_agree_with_scikit_learn() {
     let reference = reference();
     for name in ["city", "count", "flag"] {
         let (_, columns, kinds) = column(json!([{"one_hot": {"columns": [name]}}]), &[name], 64);
-        let FeatureKind::Slots { names } = &kinds[0] else { panic!() };
+        let FeatureKind::Categorical { names } = &kinds[0] else { panic!() };
         let expected: Vec<String> = list(&reference["one_hot"][name], |v| v.as_str().unwrap().to_string());
         assert_eq!(names, &expected);
         let EncodedColumn::Code(codes) = &columns[0] else { panic!() };

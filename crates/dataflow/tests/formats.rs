@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use sheaf_dataflow::inspect::inspect_table;
 use sheaf_dataflow::plan::plan;
 use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
+use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_dataflow::read_options;
 use sheaf_formats::delta::PartitionBuffer;
 use sheaf_formats::delta::write::{self, DeltaWriteOptions, NewDataFile};

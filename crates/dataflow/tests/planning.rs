@@ -240,13 +240,13 @@ async fn plans_report_their_required_pass() {
         async move { plan::plan(&job, &stores, NOW_NS).await.unwrap() }
     };
     let plain = needs(json!({})).await;
-    assert_eq!((plain.required_pass, plain.dataset.rows(), plain.dataset.units()), (RequiredPass::Nothing, 100, 4));
+    assert_eq!((plain.required_pass, plain.dataset.rows(), plain.dataset.unit_count()), (RequiredPass::NotNeeded, 100, 4));
     assert!(plain.explain.contains("100 rows") && plain.explain.contains("amount"), "{}", plain.explain);
     let filtered = needs(json!({"prepare": "SELECT id FROM (SELECT * FROM t) s WHERE amount > 3"})).await;
     assert_eq!(filtered.required_pass, RequiredPass::Count);
     assert!(filtered.explain.contains("reads 2 of 6 columns: id, amount"), "{}", filtered.explain);
     let with = needs(json!({"prepare": "WITH a AS (SELECT id + 1 AS b FROM t) SELECT b * 2 AS c FROM a"})).await;
-    assert_eq!((with.required_pass, with.schema.field(0).name().as_str()), (RequiredPass::Nothing, "c"));
+    assert_eq!((with.required_pass, with.schema.field(0).name().as_str()), (RequiredPass::NotNeeded, "c"));
     let text = serde_json::to_string(&with.dataset).unwrap();
     assert_eq!(serde_json::from_str::<sheaf_dataflow::dataset::Dataset>(&text).unwrap(), with.dataset);
 }
@@ -308,7 +308,7 @@ async fn corrupt_parquet_file_is_named_during_planning() {
         std::fs::copy(folder.path("t.parquet"), folder.path("d/a.parquet")).unwrap();
         std::fs::write(folder.path("d/b.parquet"), bytes).unwrap();
         let error = plan_error(&folder, &folder.job("d", json!({}))).await;
-        assert!(matches!(&error, DataError::Input { what, .. } if what.ends_with("d/b.parquet")), "{i}: {error:?}");
+        assert!(matches!(&error, DataError::Input { subject, .. } if subject.ends_with("d/b.parquet")), "{i}: {error:?}");
     }
 }
 
@@ -320,7 +320,7 @@ async fn corrupt_page_is_an_error_and_not_a_panic() {
     std::fs::write(folder.path("t.parquet"), bytes).unwrap();
     let planned = plan::plan(&folder.job("t.parquet", json!({})), &folder.stores, 0).await.unwrap();
     let error = read(&planned.dataset, &folder.stores, 0..1).await.unwrap_err();
-    assert!(matches!(&error, DataError::Input { what, .. } if what.ends_with("t.parquet")), "{error:?}");
+    assert!(matches!(&error, DataError::Input { subject, .. } if subject.ends_with("t.parquet")), "{error:?}");
 }
 
 fn write_columns(folder: &TestDirectory, name: &str, columns: Vec<(&str, ArrayRef)>) {
@@ -357,7 +357,7 @@ async fn compatible_file_schemas_are_merged() {
     }
     write_columns(&folder, "d/b.parquet", vec![("x", Arc::clone(&texts)), ("y", numbers)]);
     let error = plan_error(&folder, &folder.job("d", json!({}))).await;
-    assert!(matches!(&error, DataError::Input { what, .. } if what.ends_with("b.parquet")), "{error:?}");
+    assert!(matches!(&error, DataError::Input { subject, .. } if subject.ends_with("b.parquet")), "{error:?}");
     assert!(error.to_string().contains("column `x` has type utf8, but type int32 in"), "{error}");
 }
 
@@ -427,7 +427,7 @@ async fn csv_types_are_inferred_from_all_rows_and_errors_are_located() {
     ] {
         std::fs::write(folder.path("d/b.csv"), text).unwrap();
         let error = plan_error(&folder, &text_job(&folder, json!({}))).await;
-        assert!(matches!(&error, DataError::Input { what, .. } if what.ends_with("b.csv")), "{error:?}");
+        assert!(matches!(&error, DataError::Input { subject, .. } if subject.ends_with("b.csv")), "{error:?}");
         assert!(error.to_string().contains(expected), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 use arrow::util::pretty::pretty_format_batches;
 use futures::TryStreamExt;
 use sheaf_dataflow::query::local::{LocalOptions, LocalQueryRunner};
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, RunQueries};
+use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRunner};
 use sheaf_job::{JobParam, TableSpec};
 use sheaf_storage::error::DataError;
 use tokio::sync::watch;
@@ -119,7 +119,7 @@ async fn memory_is_bounded() {
     let world = Fixture::new();
     let sql = "SELECT a.id, count(*) AS n FROM t a JOIN t b ON a.flag = b.flag GROUP BY a.id ORDER BY n, a.id LIMIT 1";
     let error = run_query(&world.local(2, Some(100_000)), world.request(sql)).await.unwrap_err().to_string();
-    assert!(error.starts_with("query: it needs more memory than the limit allows: "), "{error}");
+    assert!(error.starts_with("query: execution needs more memory than the limit allows: "), "{error}");
 }
 
 #[tokio::test]

@@ -12,9 +12,9 @@ use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, Str
 use arrow::datatypes::Int64Type;
 use serde_json::{Value, json};
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::plan::{self, RequiredPass};
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_learn::shard::{DataSplit, EncodedShard};
 
 use crate::fitting;
@@ -76,8 +76,8 @@ async fn shards_hold_whole_queries_whatever_the_files_were() {
         let mut wanted = BTreeMap::new();
         (0..ROWS).for_each(|id| *wanted.entry(query(id)).or_default() += 1);
         assert_eq!(found, wanted);
-        let middle = dataset.shards() / 2;
-        let part = support::read(&dataset, &folder.stores, middle..dataset.shards()).await.unwrap();
+        let middle = dataset.shard_count() / 2;
+        let part = support::read(&dataset, &folder.stores, middle..dataset.shard_count()).await.unwrap();
         assert_eq!(part, shards[middle as usize..], "reading can start at any shard");
         all.push(shards);
     }

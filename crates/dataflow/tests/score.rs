@@ -12,8 +12,8 @@ use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array, Int64Arra
 use arrow::datatypes::{DataType, Float64Type};
 use arrow::record_batch::RecordBatch;
 use serde_json::{Value, json};
-use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_input};
-use sheaf_dataflow::view::EncodingSpec;
+use sheaf_dataflow::encoding::EncodingSpec;
+use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input};
 use sheaf_formats::convert::default_parse_options;
 use sheaf_job::{Job, LabelUse, PredictionDetails};
 use sheaf_learn::decision::{calibration::ProbabilityCalibration, with_calibration_and_threshold};
@@ -336,7 +336,7 @@ async fn streaming_scoring_applies_the_prepare_query() {
     let kinds = [("id", "int64"), ("amount", "float64"), ("years", "int64"), ("town", "utf8"), ("label", "utf8")];
     let columns = kinds.map(|(name, kind)| json!({"name": name, "type": kind}));
     let read = serde_json::from_value(json!({"name": "people", "reading": 2, "format": "parquet", "columns": columns})).unwrap();
-    set_input(&mut job, &[read], &pipeline_features(&scorer.pipeline), LabelUse::Optional);
+    set_scoring_input(&mut job, &[read], &pipeline_features(&scorer.pipeline), LabelUse::Optional);
     let column = |name: &str| Arc::clone(batch.column_by_name(name).unwrap());
     let years = arrow::compute::cast(&column("age"), &DataType::Float64).unwrap();
     let towns = column("city");

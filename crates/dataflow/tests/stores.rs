@@ -193,7 +193,7 @@ async fn s3_dataset_matches_the_local_one_and_is_pinned() {
     let mut bytes = stores.get(changed).await.unwrap().to_vec();
     bytes[1000] ^= 1;
     stores.put_atomic(changed, bytes.into()).await.unwrap();
-    let error = read(&remote, &stores, 0..remote.shards()).await.unwrap_err();
+    let error = read(&remote, &stores, 0..remote.shard_count()).await.unwrap_err();
     assert!(matches!(&error, DataError::InputChanged { file } if file == changed), "{error}");
 }
 

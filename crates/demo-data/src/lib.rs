@@ -1,7 +1,8 @@
 //! Synthetic data generators for demos, tests and benchmarks (`sheaf data generate`).
 //!
-//! A dataset has one or more related tables. Every value is a function of the seed, the dataset size and the unit (a
-//! row, a patient, a vehicle), so the data is identical for any number of threads and files.
+//! A dataset has one or more related tables. Each table is generated in independent *units*: a single row, or all rows
+//! of one entity such as a patient. Every value is a function of the seed, the dataset size and the unit, so the data
+//! is identical for any number of threads and files.
 
 mod arrays;
 mod card_fraud;
@@ -36,7 +37,7 @@ pub struct DemoDataset {
     /// Name on the command line.
     pub name: &'static str,
     /// One-line description for `--help`.
-    pub about: &'static str,
+    pub description: &'static str,
     /// Plural noun for what the size counts, such as "patients".
     pub size_noun: &'static str,
     /// Default size, at which the demo runs in seconds.
@@ -44,6 +45,7 @@ pub struct DemoDataset {
     /// Table names, starting with the main table. A single table is written to the output directory itself; several
     /// tables get one subdirectory each.
     pub tables: &'static [&'static str],
+    /// Creates the table generators for a dataset size and seed.
     build: fn(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>>,
 }
 
@@ -51,7 +53,7 @@ pub struct DemoDataset {
 pub const DATASETS: &[DemoDataset] = &[
     DemoDataset {
         name: "card-fraud",
-        about: "fraud detection: six months of card transactions with 0.2-0.5% fraud, skewed merchants, heavy tails and nulls",
+        description: "fraud detection: six months of card transactions with 0.2-0.5% fraud, skewed merchants, heavy tails and nulls",
         size_noun: "transactions",
         default_size: 1_000_000,
         tables: card_fraud::TABLES,
@@ -59,7 +61,7 @@ pub const DATASETS: &[DemoDataset] = &[
     },
     DemoDataset {
         name: "churn",
-        about: "churn prediction: meal kit subscribers with five event tables; predict who cancels within a month",
+        description: "churn prediction: meal kit subscribers with five event tables; predict who cancels within a month",
         size_noun: "customers",
         default_size: 4_000,
         tables: churn::TABLES,
@@ -67,7 +69,7 @@ pub const DATASETS: &[DemoDataset] = &[
     },
     DemoDataset {
         name: "click-logs",
-        about: "click-through prediction: ad impressions with 13 count and 26 categorical features of up to millions of values",
+        description: "click-through prediction: ad impressions with 13 count and 26 categorical features of up to millions of values",
         size_noun: "impressions",
         default_size: 500_000,
         tables: click_logs::TABLES,
@@ -75,7 +77,7 @@ pub const DATASETS: &[DemoDataset] = &[
     },
     DemoDataset {
         name: "demand",
-        about: "demand forecasting: two years of daily bakery sales per product, without rows for closed days",
+        description: "demand forecasting: two years of daily bakery sales per product, without rows for closed days",
         size_noun: "products",
         default_size: 300,
         tables: demand::TABLES,
@@ -83,7 +85,7 @@ pub const DATASETS: &[DemoDataset] = &[
     },
     DemoDataset {
         name: "diabetes-risk",
-        about: "risk prediction: patients with visits, lab results, medications and diagnoses; predict diabetes within five years",
+        description: "risk prediction: patients with visits, lab results, medications and diagnoses; predict diabetes within five years",
         size_noun: "patients",
         default_size: 50_000,
         tables: diabetes_risk::TABLES,
@@ -91,7 +93,7 @@ pub const DATASETS: &[DemoDataset] = &[
     },
     DemoDataset {
         name: "search-ranking",
-        about: "learning to rank: results of a shop's search queries, with relevance grades from 0 to 4",
+        description: "learning to rank: results of a shop's search queries, with relevance grades from 0 to 4",
         size_noun: "queries",
         default_size: 5_000,
         tables: search_ranking::TABLES,
@@ -99,7 +101,7 @@ pub const DATASETS: &[DemoDataset] = &[
     },
     DemoDataset {
         name: "vehicle-sensors",
-        about: "predictive maintenance: van sensor readings every 20 minutes; predict the distance until the drive belt is \
+        description: "predictive maintenance: van sensor readings every 20 minutes; predict the distance until the drive belt is \
              replaced",
         size_noun: "readings",
         default_size: 500_000,
@@ -136,7 +138,7 @@ pub struct GenerationSummary {
     /// Size of all files in bytes.
     pub bytes: u64,
     /// Statistics to display, in order, as (label, value) pairs.
-    pub facts: Vec<(String, String)>,
+    pub statistics: Vec<(String, String)>,
 }
 
 /// Receives progress updates during generation.
@@ -206,8 +208,8 @@ trait TableGenerator: Sync {
 /// Fails if there is no dataset with that name.
 pub fn find_dataset(name: &str) -> anyhow::Result<&'static DemoDataset> {
     let Some(found) = DATASETS.iter().find(|d| d.name == name) else {
-        let known: Vec<&str> = DATASETS.iter().map(|d| d.name).collect();
-        bail!("unknown dataset `{name}`; available datasets: {}", known.join(", "))
+        let names: Vec<&str> = DATASETS.iter().map(|d| d.name).collect();
+        bail!("unknown dataset `{name}`; available datasets: {}", names.join(", "))
     };
     Ok(found)
 }
@@ -229,24 +231,24 @@ pub fn generate(options: &GenerateOptions, progress: &dyn GenerationProgress) ->
     let plans: Vec<writer::TableWritePlan> =
         tables.iter().map(|t| write_plan(options, t.as_ref())).collect::<anyhow::Result<_>>()?;
     // Claim all directories first, so that a conflict is found before any data is written.
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     for (table, plan) in tables.iter().zip(&plans) {
         let path = table_directory(options, dataset, table.name());
-        folders.push(output_directory::OutputDirectory::claim(options, &path, plan.file_names(table.layout()))?);
+        directories.push(output_directory::OutputDirectory::claim(options, &path, plan.file_names(table.layout()))?);
     }
     let mut written = Vec::new();
-    for ((table, plan), folder) in tables.iter().zip(plans).zip(folders) {
+    for ((table, plan), directory) in tables.iter().zip(plans).zip(directories) {
         progress.start_table(table.name(), plan.units, table.noun());
-        let tally = writer::write(table.as_ref(), &plan, &folder, &|units| progress.advance(units))
+        let stats = writer::write(table.as_ref(), &plan, &directory, &|units| progress.advance(units))
             .with_context(|| format!("generate {} of {} in `{}`", table.name(), options.name, options.out.display()))?;
-        folder.finish()?;
-        written.push(WrittenTable { name: table.name(), schema: table.schema(), files: plan.files, tally });
+        directory.finish()?;
+        written.push(WrittenTable { name: table.name(), schema: table.schema(), files: plan.files, stats });
     }
     Ok(GenerationSummary {
-        rows: written.iter().map(|w| w.tally.rows).sum(),
+        rows: written.iter().map(|w| w.stats.rows).sum(),
         files: written.iter().map(|w| w.files).sum(),
-        bytes: written.iter().map(|w| w.tally.bytes).sum(),
-        facts: summary_statistics(options, &written),
+        bytes: written.iter().map(|w| w.stats.bytes).sum(),
+        statistics: summary_statistics(options, &written),
     })
 }
 
@@ -255,7 +257,7 @@ struct WrittenTable {
     name: &'static str,
     schema: SchemaRef,
     files: u32,
-    tally: writer::TableWriteStats,
+    stats: writer::TableWriteStats,
 }
 
 /// Returns the output directory of a table.
@@ -263,6 +265,7 @@ fn table_directory(options: &GenerateOptions, dataset: &DemoDataset, table: &str
     if dataset.tables.len() == 1 { options.out.clone() } else { options.out.join(table) }
 }
 
+/// Decides how many files and threads a table is written with.
 fn write_plan(options: &GenerateOptions, table: &dyn TableGenerator) -> anyhow::Result<writer::TableWritePlan> {
     let threads = match options.threads {
         0 => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
@@ -272,6 +275,7 @@ fn write_plan(options: &GenerateOptions, table: &dyn TableGenerator) -> anyhow::
     Ok(writer::TableWritePlan { units, rows_per_unit: table.rows_per_unit(), files: file_count(options, table)?, threads })
 }
 
+/// Returns the validated number of files for a table.
 fn file_count(options: &GenerateOptions, table: &dyn TableGenerator) -> anyhow::Result<u32> {
     let units = table.units();
     let rows = units.saturating_mul(table.rows_per_unit());
@@ -290,36 +294,39 @@ fn file_count(options: &GenerateOptions, table: &dyn TableGenerator) -> anyhow::
 /// Returns the statistics to display: rows, files, size and seed, the rate of true values in each Boolean column, and
 /// the null rate of each column that has nulls.
 fn summary_statistics(options: &GenerateOptions, written: &[WrittenTable]) -> Vec<(String, String)> {
-    let mut facts = match written {
+    let mut statistics = match written {
         [only] => {
             vec![
-                ("rows".to_owned(), number_format::count(only.tally.rows)),
+                ("rows".to_owned(), number_format::count(only.stats.rows)),
                 ("files".to_owned(), number_format::count(u64::from(only.files))),
             ]
         }
-        several => several.iter().map(WrittenTable::size).collect(),
+        several => several.iter().map(WrittenTable::size_summary).collect(),
     };
-    facts.push(("size".to_owned(), number_format::bytes(written.iter().map(|w| w.tally.bytes).sum())));
-    facts.push(("seed".to_owned(), options.seed.to_string()));
+    statistics.push(("size".to_owned(), number_format::bytes(written.iter().map(|w| w.stats.bytes).sum())));
+    statistics.push(("seed".to_owned(), options.seed.to_string()));
     for table in written {
         let prefix = if written.len() == 1 { String::new() } else { format!("{}.", table.name) };
-        facts.extend(table.shares(&table.tally.trues, &prefix, ""));
-        facts.extend(table.shares(&table.tally.nulls, &prefix, " null"));
+        statistics.extend(table.column_rates(&table.stats.true_counts, &prefix, ""));
+        statistics.extend(table.column_rates(&table.stats.null_counts, &prefix, " null"));
     }
-    facts
+    statistics
 }
 
 impl WrittenTable {
-    fn size(&self) -> (String, String) {
+    /// Returns the table's name and a description of its row and file counts.
+    fn size_summary(&self) -> (String, String) {
         let files = number_format::count(u64::from(self.files));
         let noun = if self.files == 1 { "file" } else { "files" };
-        (self.name.to_owned(), format!("{} rows in {files} {noun}", number_format::count(self.tally.rows)))
+        (self.name.to_owned(), format!("{} rows in {files} {noun}", number_format::count(self.stats.rows)))
     }
 
-    fn shares(&self, counts: &[Option<u64>], prefix: &str, label: &str) -> Vec<(String, String)> {
-        let share = |n: u64| number_format::percent(n as f64 / self.tally.rows.max(1) as f64);
+    /// Formats each column's count as a percentage of the rows, labeled `{prefix}{column}{label}`. Columns without a
+    /// count are skipped.
+    fn column_rates(&self, counts: &[Option<u64>], prefix: &str, label: &str) -> Vec<(String, String)> {
+        let percentage = |n: u64| number_format::percent(n as f64 / self.stats.rows.max(1) as f64);
         let named = self.schema.fields().iter().zip(counts);
-        named.filter_map(|(field, n)| Some((format!("{prefix}{}{label}", field.name()), share((*n)?)))).collect()
+        named.filter_map(|(field, n)| Some((format!("{prefix}{}{label}", field.name()), percentage((*n)?)))).collect()
     }
 }
 
@@ -339,9 +346,14 @@ mod tests {
     fn batches_do_not_depend_on_how_units_are_split() {
         for table in DATASETS.iter().flat_map(|d| (d.build)(3_000, 1)) {
             let units = table.units().min(40);
-            let whole = table.batch(0..units).expect("a batch");
+            let single_batch = table.batch(0..units).expect("a batch");
             let parts = [table.batch(0..units / 3).expect("a batch"), table.batch(units / 3..units).expect("a batch")];
-            assert_eq!(arrow::compute::concat_batches(&table.schema(), &parts).expect("one schema"), whole, "{}", table.name());
+            assert_eq!(
+                arrow::compute::concat_batches(&table.schema(), &parts).expect("one schema"),
+                single_batch,
+                "{}",
+                table.name()
+            );
         }
     }
 }

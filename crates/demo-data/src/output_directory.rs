@@ -1,4 +1,4 @@
-//! Output directory of a generated table.
+//! The output directory of a table that `sheaf data generate` writes.
 //!
 //! The marker file `_sheaf_generated.json` lists the generated files, and is written before them. This ensures that
 //! unrelated files are never modified, and that an interrupted run can be repeated.
@@ -42,9 +42,9 @@ impl OutputDirectory {
     pub fn claim(options: &GenerateOptions, path: &Path, names: Vec<String>) -> anyhow::Result<Self> {
         let path = path.to_owned();
         fs::create_dir_all(&path).with_context(|| format!("create directory `{}`", path.display()))?;
-        let earlier = read_marker(&path)?;
-        let existing = entries(&path)?;
-        reject_unrelated_files(&path, &existing, earlier.as_ref())?;
+        let previous_marker = read_marker(&path)?;
+        let existing = list_file_names(&path)?;
+        reject_unrelated_files(&path, &existing, previous_marker.as_ref())?;
         let mut marker = Marker {
             name: options.name.clone(),
             rows: options.rows,
@@ -55,14 +55,14 @@ impl OutputDirectory {
         let planned = marker.files.clone();
         // List the old files in the marker until they are deleted, so that an interruption leaves no unlisted files.
         marker.files.extend(existing.iter().filter_map(|name| Some(final_name(name)?.to_owned())));
-        let mut folder = Self { path, marker, names };
-        folder.write_marker()?;
+        let mut directory = Self { path, marker, names };
+        directory.write_marker()?;
         for name in existing.iter().filter(|name| *name != MARKER) {
-            let file = folder.path.join(name);
+            let file = directory.path.join(name);
             fs::remove_file(&file).with_context(|| format!("remove `{}` of an earlier run", file.display()))?;
         }
-        folder.marker.files = planned;
-        Ok(folder)
+        directory.marker.files = planned;
+        Ok(directory)
     }
 
     /// Returns the temporary path to which a file is written.
@@ -104,8 +104,9 @@ fn final_name(name: &str) -> Option<&str> {
     (name != MARKER).then_some(name)
 }
 
-fn read_marker(folder: &Path) -> anyhow::Result<Option<Marker>> {
-    let path = folder.join(MARKER);
+/// Reads the marker of an earlier run. Returns `None` if there is none.
+fn read_marker(directory: &Path) -> anyhow::Result<Option<Marker>> {
+    let path = directory.join(MARKER);
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         other => other.with_context(|| format!("read `{}`", path.display()))?,
@@ -116,22 +117,22 @@ fn read_marker(folder: &Path) -> anyhow::Result<Option<Marker>> {
     Ok(Some(marker))
 }
 
-fn entries(folder: &Path) -> anyhow::Result<BTreeSet<String>> {
-    let list = fs::read_dir(folder).with_context(|| format!("list directory `{}`", folder.display()))?;
+fn list_file_names(directory: &Path) -> anyhow::Result<BTreeSet<String>> {
+    let list = fs::read_dir(directory).with_context(|| format!("list directory `{}`", directory.display()))?;
     let names = list.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect::<std::io::Result<_>>().with_context(|| format!("list directory `{}`", folder.display()))
+    names.collect::<std::io::Result<_>>().with_context(|| format!("list directory `{}`", directory.display()))
 }
 
 /// Fails if the directory contains a file that the earlier marker does not list.
-fn reject_unrelated_files(folder: &Path, existing: &BTreeSet<String>, earlier: Option<&Marker>) -> anyhow::Result<()> {
+fn reject_unrelated_files(directory: &Path, existing: &BTreeSet<String>, previous_marker: Option<&Marker>) -> anyhow::Result<()> {
     let is_generated = |name: &String| match final_name(name) {
         None => true,
-        Some(known) => earlier.is_some_and(|marker| marker.files.contains(known)),
+        Some(file_name) => previous_marker.is_some_and(|marker| marker.files.contains(file_name)),
     };
     let Some(unrelated) = existing.iter().find(|name| !is_generated(name)) else { return Ok(()) };
     bail!(
         "directory `{}` contains `{unrelated}`, which was not written by `sheaf data generate`; choose an empty directory \
          with --out",
-        folder.display()
+        directory.display()
     )
 }

@@ -1,8 +1,9 @@
 //! Counter-based random sampling for generated data.
 //!
-//! Each sample is a pure function of (seed, purpose, counter, slot), so it does not depend on the thread or file that
-//! requests it. There is no mutable generator state. Distributions are sampled by inverse transform, without libm, so
-//! results are the same on every platform.
+//! Each sample is a pure function of (seed, purpose, counter, slot). The purpose is a label such as "churn events", the
+//! counter identifies an entity such as a row, and the slot is the index of one of the purpose's independent streams. A
+//! sample therefore does not depend on the thread or file that requests it, and there is no mutable generator state.
+//! Distributions are sampled by inverse transform, without libm, so results are the same on every platform.
 
 use sheaf_learn::math;
 use sheaf_learn::philox::RandomStream;
@@ -35,7 +36,7 @@ impl UniformDraws<'_> {
     /// Returns the two independent uniform samples of a slot, each in the open interval (0, 1).
     pub fn pair(&self, slot: usize) -> (f64, f64) {
         let [a, b, c, d] = self.streams[slot].block(self.counter);
-        (open_unit(a, b), open_unit(c, d))
+        (to_open_unit_interval(a, b), to_open_unit_interval(c, d))
     }
 
     /// Returns the first uniform sample of a slot, in (0, 1).
@@ -44,8 +45,9 @@ impl UniformDraws<'_> {
     }
 }
 
-/// Converts 52 bits of two words to a float in (0, 1). The offset of half a step excludes 0 and 1.
-fn open_unit(low: u32, high: u32) -> f64 {
+/// Converts the top 52 bits of two 32-bit words to a float in (0, 1), by dividing by 2^52. The offset of half a step
+/// excludes 0 and 1.
+fn to_open_unit_interval(low: u32, high: u32) -> f64 {
     let bits = (u64::from(high) << 32 | u64::from(low)) >> 12;
     (bits as f64 + 0.5) * (1.0 / 4_503_599_627_370_496.0)
 }
@@ -108,18 +110,19 @@ pub fn zipf(n: u64, p: f64) -> u64 {
 /// Maps a uniform sample `p` to an index, with probability proportional to `weights`. The weights are non-negative and
 /// sum to `total`.
 pub fn weighted_index(weights: impl IntoIterator<Item = f64>, total: f64, p: f64) -> usize {
-    let mut left = p * total;
-    let mut last = 0;
+    let mut remaining = p * total;
+    let mut last_positive = 0;
     for (index, weight) in weights.into_iter().enumerate() {
         if weight > 0.0 {
-            last = index;
-            if left < weight {
+            last_positive = index;
+            if remaining < weight {
                 return index;
             }
         }
-        left -= weight;
+        remaining -= weight;
     }
-    last
+    // Rounding can leave a remainder after all weights; fall back to the last index that can be chosen.
+    last_positive
 }
 
 /// Rounds half up to an integer.
@@ -141,7 +144,7 @@ pub fn hundredths(x: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn close(a: f64, b: f64, tolerance: f64) {
+    fn assert_close(a: f64, b: f64, tolerance: f64) {
         assert!((a - b).abs() <= tolerance, "{a} is not {b}");
     }
 
@@ -156,45 +159,45 @@ mod tests {
             (1e-5, -4.264890793922825),
             (1e-12, -7.034483825301131),
         ] {
-            close(normal(p), x, 2e-6);
+            assert_close(normal(p), x, 2e-6);
         }
     }
 
     #[test]
     fn draws_are_functions_of_seed_purpose_counter_and_slot() {
-        let keys = RandomStreams::<2>::new(7, "test");
-        assert_eq!(keys.at(5).pair(1), RandomStreams::<2>::new(7, "test").at(5).pair(1));
-        assert_ne!(keys.at(5).uniform(1), keys.at(6).uniform(1));
-        assert_ne!(keys.at(5).uniform(1), keys.at(5).uniform(0));
-        assert_ne!(keys.at(5).uniform(1), RandomStreams::<2>::new(8, "test").at(5).uniform(1));
-        assert_ne!(keys.at(5).uniform(1), RandomStreams::<2>::new(7, "other").at(5).uniform(1));
+        let streams = RandomStreams::<2>::new(7, "test");
+        assert_eq!(streams.at(5).pair(1), RandomStreams::<2>::new(7, "test").at(5).pair(1));
+        assert_ne!(streams.at(5).uniform(1), streams.at(6).uniform(1));
+        assert_ne!(streams.at(5).uniform(1), streams.at(5).uniform(0));
+        assert_ne!(streams.at(5).uniform(1), RandomStreams::<2>::new(8, "test").at(5).uniform(1));
+        assert_ne!(streams.at(5).uniform(1), RandomStreams::<2>::new(7, "other").at(5).uniform(1));
     }
 
     #[test]
     fn sample_moments_match_the_distributions() {
-        let keys = RandomStreams::<2>::new(1, "moments");
+        let streams = RandomStreams::<2>::new(1, "moments");
         let n = 40_000;
-        let (mut exp, mut count, mut first, mut square) = (0.0, 0.0, 0.0, 0.0);
+        let (mut exponential_sum, mut poisson_sum, mut rank_zero_count, mut normal_square_sum) = (0.0, 0.0, 0.0, 0.0);
         for i in 0..n {
-            let (a, b) = keys.at(i).pair(0);
+            let (a, b) = streams.at(i).pair(0);
             let z = normal(b);
-            exp += exponential(3.0, a);
-            count += f64::from(poisson(1.5, a));
-            first += if zipf(100, a) == 0 { 1.0 } else { 0.0 };
-            square += z * z;
+            exponential_sum += exponential(3.0, a);
+            poisson_sum += f64::from(poisson(1.5, a));
+            rank_zero_count += if zipf(100, a) == 0 { 1.0 } else { 0.0 };
+            normal_square_sum += z * z;
         }
         let n = n as f64;
-        close(exp / n, 3.0, 0.06);
-        close(count / n, 1.5, 0.03);
+        assert_close(exponential_sum / n, 3.0, 0.06);
+        assert_close(poisson_sum / n, 1.5, 0.03);
         // ln 2 / ln 101
-        close(first / n, 0.1502, 0.01);
-        close(square / n, 1.0, 0.03);
+        assert_close(rank_zero_count / n, 0.1502, 0.01);
+        assert_close(normal_square_sum / n, 1.0, 0.03);
     }
 
     #[test]
     fn extreme_samples_stay_in_range() {
-        assert_eq!(open_unit(0, 0), 0.5 / 4_503_599_627_370_496.0);
-        assert!(open_unit(u32::MAX, u32::MAX) < 1.0);
+        assert_eq!(to_open_unit_interval(0, 0), 0.5 / 4_503_599_627_370_496.0);
+        assert!(to_open_unit_interval(u32::MAX, u32::MAX) < 1.0);
         assert_eq!(uniform_index(3, 0.999_999_999_999), 2);
         assert_eq!(zipf(10, 1.0 - 1e-16), 9);
         assert_eq!(weighted_index([1.0, 0.0, 1.0], 2.0, 0.999_999), 2);

@@ -1,6 +1,8 @@
-//! Parallel Parquet and CSV writer for generated tables.
+//! Parallel Parquet and CSV writer for the tables of `sheaf data generate`.
 //!
-//! Each thread writes one file at a time. It holds at most one encoded row group and one batch in memory.
+//! A table is generated in *units*: entities, such as a customer or a vehicle, whose rows are produced together. Each
+//! file holds a contiguous range of units. Each thread writes one file at a time, and holds at most one encoded row
+//! group and one batch in memory.
 
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
@@ -59,30 +61,31 @@ pub struct TableWriteStats {
     /// Total size of the files in bytes.
     pub bytes: u64,
     /// Null count per column; `None` for non-nullable columns.
-    pub nulls: Vec<Option<u64>>,
+    pub null_counts: Vec<Option<u64>>,
     /// Count of true values per column; `None` for non-Boolean columns.
-    pub trues: Vec<Option<u64>>,
+    pub true_counts: Vec<Option<u64>>,
 }
 
 impl TableWriteStats {
-    fn count(&mut self, batch: &RecordBatch) {
+    fn add_batch(&mut self, batch: &RecordBatch) {
         let fields = batch.schema_ref().fields();
         let nulls = batch.columns().iter().zip(fields).map(|(c, f)| f.is_nullable().then(|| c.null_count() as u64));
         let trues = batch.columns().iter().map(|column| {
             let flags = column.as_any().downcast_ref::<arrow::array::BooleanArray>();
             flags.filter(|_| column.data_type() == &DataType::Boolean).map(|flags| flags.true_count() as u64)
         });
-        self.add(&Self { rows: batch.num_rows() as u64, bytes: 0, nulls: nulls.collect(), trues: trues.collect() });
+        self.add(&Self { rows: batch.num_rows() as u64, bytes: 0, null_counts: nulls.collect(), true_counts: trues.collect() });
     }
 
     fn add(&mut self, other: &Self) {
         self.rows += other.rows;
         self.bytes += other.bytes;
-        add_counts(&mut self.nulls, &other.nulls);
-        add_counts(&mut self.trues, &other.trues);
+        add_counts(&mut self.null_counts, &other.null_counts);
+        add_counts(&mut self.true_counts, &other.true_counts);
     }
 }
 
+/// Adds per-column counts elementwise. A column stays `None` only if both sides are `None`.
 fn add_counts(into: &mut Vec<Option<u64>>, from: &[Option<u64>]) {
     into.resize(into.len().max(from.len()), None);
     for (a, b) in into.iter_mut().zip(from) {
@@ -99,67 +102,69 @@ fn add_counts(into: &mut Vec<Option<u64>>, from: &[Option<u64>]) {
 pub fn write(
     table: &dyn TableGenerator,
     plan: &TableWritePlan,
-    folder: &OutputDirectory,
+    directory: &OutputDirectory,
     progress: &(dyn Fn(u64) + Sync),
 ) -> anyhow::Result<TableWriteStats> {
-    let next = AtomicU32::new(0);
+    let next_file = AtomicU32::new(0);
     let stop = AtomicBool::new(false);
     let threads = plan.threads.clamp(1, plan.files as usize);
-    let work = || {
-        let mut tally = TableWriteStats::default();
+    let write_files = || {
+        let mut stats = TableWriteStats::default();
         while !stop.load(Ordering::Relaxed) {
-            let file = next.fetch_add(1, Ordering::Relaxed);
+            let file = next_file.fetch_add(1, Ordering::Relaxed);
             if file >= plan.files {
                 break;
             }
-            let job = FileJob { table, plan, file, folder, stop: &stop, progress };
+            let job = FileWriteTask { table, plan, file, directory, stop: &stop, progress };
             let written = job.write().with_context(|| format!("write file {file} of {}", plan.files));
-            tally.add(&written.inspect_err(|_| stop.store(true, Ordering::Relaxed))?);
+            stats.add(&written.inspect_err(|_| stop.store(true, Ordering::Relaxed))?);
         }
-        anyhow::Ok(tally)
+        anyhow::Ok(stats)
     };
     let results: Vec<anyhow::Result<TableWriteStats>> = std::thread::scope(|scope| {
-        let handles: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        let handles: Vec<_> = (0..threads).map(|_| scope.spawn(write_files)).collect();
         handles.into_iter().map(|h| h.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
     });
     let mut total = TableWriteStats::default();
-    for tally in results {
-        total.add(&tally?);
+    for stats in results {
+        total.add(&stats?);
     }
     Ok(total)
 }
 
-struct FileJob<'a> {
+/// The task of writing one file of a table.
+struct FileWriteTask<'a> {
     table: &'a dyn TableGenerator,
     plan: &'a TableWritePlan,
     file: u32,
-    folder: &'a OutputDirectory,
+    directory: &'a OutputDirectory,
     stop: &'a AtomicBool,
     progress: &'a (dyn Fn(u64) + Sync),
 }
 
-impl FileJob<'_> {
+impl FileWriteTask<'_> {
     fn write(self) -> anyhow::Result<TableWriteStats> {
-        let path = self.folder.temporary_path(self.file);
+        let path = self.directory.temporary_path(self.file);
         let file = File::create(&path).with_context(|| format!("create `{}`", path.display()))?;
         let mut output = FileWriter::new(file, self.table)?;
-        let mut tally = TableWriteStats::default();
+        let mut stats = TableWriteStats::default();
         let units = self.plan.unit_range(self.file);
         let mut start = units.start;
         while start < units.end && !self.stop.load(Ordering::Relaxed) {
             let end = (start + self.plan.units_per_batch()).min(units.end);
             let batch = self.table.batch(start..end)?;
-            tally.count(&batch);
+            stats.add_batch(&batch);
             output.write(&batch).with_context(|| format!("write `{}`", path.display()))?;
             (self.progress)(end - start);
             start = end;
         }
         output.close().with_context(|| format!("close `{}`", path.display()))?;
-        tally.bytes = std::fs::metadata(&path).with_context(|| format!("read the metadata of `{}`", path.display()))?.len();
+        stats.bytes = std::fs::metadata(&path).with_context(|| format!("read the metadata of `{}`", path.display()))?.len();
+        // A file that was stopped early keeps its temporary name.
         if start == units.end {
-            self.folder.publish(self.file)?;
+            self.directory.publish(self.file)?;
         }
-        Ok(tally)
+        Ok(stats)
     }
 }
 
@@ -172,7 +177,9 @@ enum FileWriter {
 impl FileWriter {
     fn new(file: File, table: &dyn TableGenerator) -> anyhow::Result<Self> {
         Ok(match table.layout() {
-            TableLayout::Parquet => Self::Parquet(Box::new(ArrowWriter::try_new(file, table.schema(), Some(properties()?))?)),
+            TableLayout::Parquet => {
+                Self::Parquet(Box::new(ArrowWriter::try_new(file, table.schema(), Some(parquet_properties()?))?))
+            }
             TableLayout::Csv => {
                 Self::Csv(Box::new(arrow::csv::WriterBuilder::new().with_header(true).build(BufWriter::new(file))))
             }
@@ -194,7 +201,7 @@ impl FileWriter {
     }
 }
 
-fn properties() -> anyhow::Result<WriterProperties> {
+fn parquet_properties() -> anyhow::Result<WriterProperties> {
     let builder = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
         .set_max_row_group_row_count(Some(ROW_GROUP_ROWS));

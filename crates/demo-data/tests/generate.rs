@@ -90,7 +90,7 @@ fn summary_matches_the_written_files() {
     assert_eq!(seen.into_inner(), 20_011);
     let bytes: u64 = files(folder.path()).iter().map(|f| f.metadata().unwrap().len()).sum();
     assert_eq!(written.bytes, bytes);
-    let names: Vec<&str> = written.facts.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = written.statistics.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(
         names,
         [
@@ -110,7 +110,7 @@ fn summary_matches_the_written_files() {
     let frauds = rows.column_by_name("is_fraud").unwrap().as_boolean().true_count();
     let share = frauds as f64 / 20_011.0;
     assert!((0.002..0.005).contains(&share), "{share}");
-    assert_eq!(written.facts[5].1, format!("{:.2} %", share * 100.0));
+    assert_eq!(written.statistics[5].1, format!("{:.2} %", share * 100.0));
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn tables_do_not_depend_on_threads_or_files() {
 fn multi_table_summary_names_each_table() {
     let folder = tempfile::tempdir().unwrap();
     let written = generate_quietly(&dataset_options("diabetes-risk", 500, folder.path())).unwrap();
-    let names: Vec<&str> = written.facts.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = written.statistics.iter().map(|(name, _)| name.as_str()).collect();
     let tables = ["patients", "visits", "lab_results", "medications", "diagnoses"];
     assert_eq!(names[..5], tables);
     assert_eq!(
@@ -257,9 +257,9 @@ fn multi_table_summary_names_each_table() {
             "medications.stopped_on null",
         ]
     );
-    assert_eq!(written.facts[0].1, "500 rows in 1 file");
+    assert_eq!(written.statistics[0].1, "500 rows in 1 file");
     let rows = read(&folder.path().join("visits")).num_rows();
-    assert_eq!(written.facts[1].1.replace(',', ""), format!("{rows} rows in 4 files"));
+    assert_eq!(written.statistics[1].1.replace(',', ""), format!("{rows} rows in 4 files"));
 }
 
 /// A table directory with unrelated files is rejected before any table is written.

@@ -14,8 +14,9 @@ use sheaf_learn::hash;
 
 use crate::{rowid, types, vectors};
 
-/// Number of rows in a source batch. Batch boundaries are multiples of this from the start of the load unit, regardless
-/// of which part is read, so every worker evaluates identical batches.
+/// Number of rows in a source batch. Batch boundaries are multiples of this from the start of the load unit (the
+/// Parquet row group that a worker loads), regardless of which part is read, so every worker evaluates identical
+/// batches.
 pub const BATCH_ROWS: usize = 8192;
 
 /// Formats 16 bytes as a UUID in `8-4-4-4-12` form.
@@ -30,8 +31,8 @@ pub fn cast_strict(array: &ArrayRef, to: &DataType) -> Result<ArrayRef, DataFusi
         return Ok(Arc::clone(array));
     }
     // Binary values of 16 bytes are UUIDs.
-    if let (DataType::Utf8, Some(keys)) = (to, array.as_fixed_size_binary_opt().filter(|keys| keys.value_length() == 16)) {
-        return Ok(Arc::new(keys.iter().map(|key| key.map(format_uuid)).collect::<StringArray>()));
+    if let (DataType::Utf8, Some(uuids)) = (to, array.as_fixed_size_binary_opt().filter(|uuids| uuids.value_length() == 16)) {
+        return Ok(Arc::new(uuids.iter().map(|key| key.map(format_uuid)).collect::<StringArray>()));
     }
     // A struct that is cast to a list is a Spark ML vector.
     if let (DataType::List(_), Some(vectors)) = (to, array.as_struct_opt()) {
@@ -51,10 +52,10 @@ pub const DAY_NS: i64 = 86_400_000_000_000;
 
 /// Converts dates or timestamps to nanoseconds, saturating at the ends of the range. Returns `None` for other types.
 pub fn saturating_to_nanos(values: &ArrayRef) -> Option<ArrayRef> {
-    let (times, zone): (TimestampNanosecondArray, _) = match values.data_type() {
+    let (times, time_zone): (TimestampNanosecondArray, _) = match values.data_type() {
         DataType::Date32 => (values.as_primitive::<Date32Type>().unary(|days| i64::from(days).saturating_mul(DAY_NS)), None),
         DataType::Timestamp(TimeUnit::Nanosecond, _) => return Some(Arc::clone(values)),
-        DataType::Timestamp(unit, zone) => {
+        DataType::Timestamp(unit, time_zone) => {
             let factor = match unit {
                 TimeUnit::Second => 1_000_000_000,
                 TimeUnit::Millisecond => 1_000_000,
@@ -62,11 +63,11 @@ pub fn saturating_to_nanos(values: &ArrayRef) -> Option<ArrayRef> {
             };
             // Arrow stores timestamps as integers, so this cast changes only the type.
             let numbers: PrimitiveArray<Int64Type> = cast(values, &DataType::Int64).ok()?.as_primitive().clone();
-            (numbers.unary(|time| time.saturating_mul(factor)), zone.clone())
+            (numbers.unary(|time| time.saturating_mul(factor)), time_zone.clone())
         }
         _ => return None,
     };
-    Some(Arc::new(times.with_timezone_opt(zone)))
+    Some(Arc::new(times.with_timezone_opt(time_zone)))
 }
 
 /// Canonicalizes floats for storage: -0.0 becomes 0.0, and all NaNs get the same bit pattern.
@@ -86,7 +87,8 @@ pub fn canonical_values(array: &ArrayRef) -> ArrayRef {
     }
 }
 
-/// Returns the prepared schema for a query's output schema. Rejects unsupported types and reserved or duplicate names.
+/// Returns the schema of a job's prepared rows, given the output schema of its `prepare` query. Rejects unsupported
+/// types and reserved or duplicate names. `path` is the job-file key that errors point to.
 pub fn prepared_schema(output_schema: &Schema, path: &str) -> Result<SchemaRef, JobError> {
     let field = |field: &Arc<Field>| match types::prepared_type(field.data_type()) {
         Some(data_type) => Ok(Field::new(field.name(), data_type, true)),

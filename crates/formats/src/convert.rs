@@ -17,7 +17,8 @@ use sheaf_learn::suggest::closest_name;
 use crate::batches::{cast_strict, saturating_to_nanos};
 use crate::{text, types};
 
-/// Every integer up to this magnitude is an f64. A larger float may be a rounded identifier.
+/// 2^53. Every integer up to this magnitude is exactly representable as an f64. A larger float may be a rounded
+/// identifier.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
 /// A value that does not fit the type of its column.
@@ -34,6 +35,7 @@ pub struct ConversionError {
     pub expected: DataType,
 }
 
+/// Describes the values that a column of type `expected` accepts, for [`ConversionError`].
 fn describe_expected(expected: &DataType) -> String {
     let name = types::name(expected);
     match expected {
@@ -63,7 +65,7 @@ pub fn convert(column: &str, array: &ArrayRef, to: &DataType, options: &CsvOptio
     if array.data_type() == to {
         return Ok(Arc::clone(array));
     }
-    let array = &decode(array);
+    let array = &to_plain_array(array);
     let error =
         |row: usize| ConversionError { column: column.to_owned(), row, value: format_value(array, row), expected: to.clone() };
     if array.data_type() == &DataType::Utf8 && to != &DataType::Utf8 && !array.is_empty() {
@@ -116,7 +118,7 @@ fn normalize_integer_strings(strings: &StringArray, options: &CsvOptions) -> Arr
 }
 
 /// Replaces dictionaries, string views and half floats by the plain arrays that hold the same values.
-fn decode(array: &ArrayRef) -> ArrayRef {
+fn to_plain_array(array: &ArrayRef) -> ArrayRef {
     let plain_type = match array.data_type() {
         DataType::Dictionary(_, values) => values.as_ref().clone(),
         DataType::LargeUtf8 | DataType::Utf8View => DataType::Utf8,
@@ -124,7 +126,7 @@ fn decode(array: &ArrayRef) -> ArrayRef {
         _ => return Arc::clone(array),
     };
     // If the cast fails, the caller reports the first value as one that does not fit.
-    cast(array, &plain_type).map_or_else(|_| Arc::clone(array), |plain_type| decode(&plain_type))
+    cast(array, &plain_type).map_or_else(|_| Arc::clone(array), |plain_type| to_plain_array(&plain_type))
 }
 
 /// Casts an array, with nulls for the values that do not fit. Returns `None` if no value of its type can fit.
@@ -158,7 +160,7 @@ fn cast_or_null(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
         }
         (T::Timestamp(..) | T::Date32, T::Timestamp(TimeUnit::Nanosecond, _)) => cast(&saturating_to_nanos(array)?, to).ok(),
         (T::Timestamp(..) | T::Date32 | T::Date64, T::Timestamp(..) | T::Date32) => cast(array, to).ok(),
-        // Tables read times of day, UUIDs and unmarked strings as text.
+        // Table readers expose times of day, UUIDs and binary columns as strings, so the same conversion applies here.
         (T::Time32(_) | T::Time64(_) | T::FixedSizeBinary(16) | T::Binary | T::LargeBinary | T::BinaryView, T::Utf8) => {
             cast_strict(array, to).ok()
         }
@@ -183,19 +185,21 @@ fn is_nan(array: &ArrayRef, row: usize) -> bool {
 
 fn format_value(array: &ArrayRef, row: usize) -> String {
     match array.as_string_opt::<i32>() {
-        Some(texts) => format!("{:?}", texts.value(row)),
+        Some(strings) => format!("{:?}", strings.value(row)),
         None => array_value_to_string(array, row).unwrap_or_else(|_| format!("a value of the type {}", array.data_type())),
     }
 }
 
-/// Returns whether JSON records that never mention the field `name` mean that it is null, as writers such as Spark
-/// leave out null fields. They do not if one of `record_fields` looks like a misspelling of it, or if none of them is
-/// among `training_columns`.
+/// Returns whether the field `name`, which no JSON record contains, should be treated as null. Writers such as Spark
+/// omit null fields.
+///
+/// Returns false if one of `record_fields` looks like a misspelling of `name`, or if none of them is among
+/// `training_columns`.
 pub fn is_omitted_field(name: &str, record_fields: &[&str], training_columns: &[&str]) -> bool {
     // A nested field `a` is flattened to columns such as `a_b`.
-    let holds =
+    let produces_column =
         |field: &str, column: &str| column.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
     let (known_fields, unknown_fields): (Vec<&str>, Vec<&str>) =
-        record_fields.iter().partition(|field| training_columns.iter().any(|column| holds(field, column)));
+        record_fields.iter().partition(|field| training_columns.iter().any(|column| produces_column(field, column)));
     !known_fields.is_empty() && closest_name(name, unknown_fields).is_none()
 }

@@ -62,11 +62,12 @@ mod tests {
 
     #[test]
     fn dictionaries_are_for_values_that_repeat_within_a_row_group() {
-        let of =
-            |different: u32| Arc::new(Float64Array::from_iter_values((0..1000).map(|n| f64::from(n % different)))) as ArrayRef;
-        assert!(is_high_cardinality(&of(1000), 1 << 20));
-        assert!(is_high_cardinality(&of(250), 8_000) && !is_high_cardinality(&of(250), 65_536));
-        assert!(!is_high_cardinality(&of(10), 300));
-        assert!(!is_high_cardinality(&of(1000).slice(0, 100), 100));
+        let cycling = |distinct_count: u32| {
+            Arc::new(Float64Array::from_iter_values((0..1000).map(|n| f64::from(n % distinct_count)))) as ArrayRef
+        };
+        assert!(is_high_cardinality(&cycling(1000), 1 << 20));
+        assert!(is_high_cardinality(&cycling(250), 8_000) && !is_high_cardinality(&cycling(250), 65_536));
+        assert!(!is_high_cardinality(&cycling(10), 300));
+        assert!(!is_high_cardinality(&cycling(1000).slice(0, 100), 100));
     }
 }

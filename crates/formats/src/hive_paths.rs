@@ -1,4 +1,4 @@
-//! Hive-style partition paths: parses folder names such as `year=2026` into column names and values.
+//! Hive-style partition paths: parses directory names such as `year=2026` into column names and values.
 
 use percent_encoding::percent_decode_str;
 

@@ -13,8 +13,8 @@ use sheaf_storage::pin::PinnedFile;
 /// The maximum number of entries in each cache.
 const MAX_ENTRIES: usize = 64;
 
-/// A first-in, first-out cache of the results of one kind of pass over files. A result depends only on the pinned files
-/// and the options, so [`cache_key`] identifies it.
+/// A first-in, first-out cache of the results of one kind of pass over files. A result depends only on the versions of
+/// the files and on the options, so [`cache_key`] identifies it.
 pub(crate) struct InferenceCache<T>(Mutex<VecDeque<(String, Arc<T>)>>);
 
 impl<T> InferenceCache<T> {
@@ -22,7 +22,7 @@ impl<T> InferenceCache<T> {
         Self(Mutex::new(VecDeque::new()))
     }
 
-    /// Returns the cached result. Without a key, that is for files without an ETag, there is none.
+    /// Returns the cached result. `key` is `None` for files without an ETag, which are never cached.
     pub(crate) fn get(&self, key: Option<&str>) -> Option<Arc<T>> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.iter().find(|(entry_key, _)| Some(entry_key.as_str()) == key).map(|(_, value)| Arc::clone(value))
@@ -52,11 +52,11 @@ mod tests {
 
     #[test]
     fn oldest_entries_are_evicted() {
-        static KEPT: InferenceCache<usize> = InferenceCache::new();
+        static CACHE: InferenceCache<usize> = InferenceCache::new();
         for i in 0..100 {
-            KEPT.put(Some(i.to_string()), i);
+            CACHE.put(Some(i.to_string()), i);
         }
-        let get = |key: &str| KEPT.get(Some(key)).as_deref().copied();
-        assert_eq!((get("99"), get("36"), get("35"), KEPT.get(None)), (Some(99), Some(36), None, None));
+        let get = |key: &str| CACHE.get(Some(key)).as_deref().copied();
+        assert_eq!((get("99"), get("36"), get("35"), CACHE.get(None)), (Some(99), Some(36), None, None));
     }
 }

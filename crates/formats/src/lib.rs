@@ -1,6 +1,7 @@
 //! File formats: readers and schema inference for Parquet, CSV, JSON, Avro, Arrow IPC, LIBSVM and Delta Lake tables.
 //!
-//! The readers turn the pinned files of `sheaf-storage` into Arrow batches. This crate does not plan SQL.
+//! The readers turn input files into Arrow batches. `sheaf-storage` *pins* each file to the version that the job first
+//! saw, so a file that changes during a job causes an error. This crate does not plan SQL.
 
 pub mod batches;
 pub mod convert;

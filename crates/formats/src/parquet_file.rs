@@ -1,5 +1,7 @@
-//! Parquet file reader: reads the footer of a pinned file, and decodes row groups to Arrow batches with the column
-//! types that SQL sees.
+//! Parquet file reader: reads a file's footer, and decodes row groups to Arrow batches with the column types that SQL
+//! sees.
+//!
+//! Files are *pinned*: every read checks that the file still has the version that the job first saw.
 
 mod footer;
 mod footer_task;
@@ -39,6 +41,8 @@ const MAX_FILE_ROWS: u64 = 1 << 48;
 pub struct ParquetFile {
     object: PinnedObject,
     footer: ArrowReaderMetadata,
+    /// Whether any column is read under a different name or type than the file declares, because its name is a
+    /// duplicate or it is a dictionary of booleans.
     is_retyped: bool,
 }
 
@@ -86,8 +90,9 @@ impl ParquetFile {
 
     /// Returns the name of the type that a column has in SQL.
     pub fn column_type_name(&self, column: usize) -> String {
-        let (field, stored) = (self.schema().field(column), self.footer.parquet_schema().root_schema().get_fields().get(column));
-        let logical_type = stored.and_then(|stored| stored.get_basic_info().logical_type_ref());
+        let (field, parquet_field) =
+            (self.schema().field(column), self.footer.parquet_schema().root_schema().get_fields().get(column));
+        let logical_type = parquet_field.and_then(|parquet_field| parquet_field.get_basic_info().logical_type_ref());
         match field.data_type() {
             DataType::Binary if self.may_be_utf8(column) => types::UNMARKED_UTF8.to_owned(),
             DataType::FixedSizeBinary(16) if logical_type == Some(&LogicalType::Uuid) => types::UUID.to_owned(),
@@ -145,15 +150,16 @@ impl ParquetFile {
     /// Returns the compressed and the uncompressed size of some columns of a row group.
     pub fn column_sizes(&self, group: usize, columns: &[usize]) -> (u64, u64) {
         let Some(group) = self.footer.metadata().row_groups().get(group) else { return (0, 0) };
-        let (roots, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
-        let leaves = group.columns().iter().enumerate().filter(|(leaf, _)| columns.contains(&roots.get_column_root_idx(*leaf)));
+        let (parquet_schema, columns): (_, HashSet<&usize>) = (self.footer.parquet_schema(), columns.iter().collect());
+        let leaves =
+            group.columns().iter().enumerate().filter(|(leaf, _)| columns.contains(&parquet_schema.get_column_root_idx(*leaf)));
         let size = |bytes: i64| u64::try_from(bytes).unwrap_or_default();
         leaves.fold((0, 0), |(compressed, uncompressed), (_, leaf)| {
             (compressed + size(leaf.compressed_size()), uncompressed + size(leaf.uncompressed_size()))
         })
     }
 
-    /// Returns an upper limit of the bytes that [`ParquetFile::fetch`] holds for a remote file, which include the gaps
+    /// Returns an upper bound on the bytes that [`ParquetFile::fetch`] holds for a remote file. It includes the gaps
     /// between columns that are fetched in one request.
     pub fn estimate_fetch_bytes(&self, group: usize, columns: &[usize]) -> u64 {
         let Some(chunks) = self.metadata().row_groups().get(group).map(|group| group.columns()) else { return 0 };
@@ -181,7 +187,7 @@ impl ParquetFile {
 
     /// Fetches some columns of a row group, and returns a reader that decodes them in batches of [`BATCH_ROWS`].
     /// `rows.start` must be a multiple of the batch size. Column indexes refer to the file's schema.
-    pub async fn fetch(&self, group: usize, rows: Range<u64>, columns: &[usize]) -> Result<RowGroup, DataError> {
+    pub async fn fetch(&self, group: usize, rows: Range<u64>, columns: &[usize]) -> Result<RowGroupReader, DataError> {
         let file = self.object.file();
         let mask = ProjectionMask::roots(self.footer.parquet_schema(), columns.iter().copied());
         let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(ObjectReader(self.object.clone()), self.footer.clone())
@@ -195,7 +201,7 @@ impl ParquetFile {
         let mut sorted = columns.to_vec();
         sorted.sort_unstable();
         let positions = columns.iter().map(|c| sorted.binary_search(c).expect("`sorted` contains every requested column"));
-        Ok(RowGroup { reader, file: file.clone(), positions: positions.collect() })
+        Ok(RowGroupReader { reader, file: file.clone(), positions: positions.collect() })
     }
 }
 
@@ -218,14 +224,14 @@ pub(crate) fn find_leaves(footer: &ParquetMetaData, column: usize) -> Range<usiz
 }
 
 /// The fetched bytes of a row group. Iterating decodes them, so it should run on a blocking thread.
-pub struct RowGroup {
+pub struct RowGroupReader {
     reader: Option<ParquetRecordBatchReader>,
     file: PinnedFile,
     /// For each requested column, its index in the decoded batches, which are in file order.
     positions: Vec<usize>,
 }
 
-impl RowGroup {
+impl RowGroupReader {
     /// Decodes the next batch. Returns its number of rows and its columns, in the requested order and cast to the
     /// table's types.
     pub fn next(&mut self, types: &[DataType]) -> Result<Option<(usize, Vec<ArrayRef>)>, DataError> {
@@ -255,10 +261,10 @@ fn override_decoded_types(footer: ArrowReaderMetadata) -> Result<ArrowReaderMeta
         root.is_some_and(|t| t.is_primitive() && t.get_physical_type() == PhysicalType::INT96)
     };
     let field = |(i, field): (usize, &Arc<Field>)| match field.data_type() {
-        DataType::Timestamp(TimeUnit::Nanosecond, zone) if is_int96(i) => {
-            Arc::new(field.as_ref().clone().with_data_type(DataType::Timestamp(TimeUnit::Microsecond, zone.clone())))
+        DataType::Timestamp(TimeUnit::Nanosecond, time_zone) if is_int96(i) => {
+            Arc::new(field.as_ref().clone().with_data_type(DataType::Timestamp(TimeUnit::Microsecond, time_zone.clone())))
         }
-        kind if is_boolean_dictionary(kind) => Arc::new(field.as_ref().clone().with_data_type(DataType::Boolean)),
+        data_type if is_boolean_dictionary(data_type) => Arc::new(field.as_ref().clone().with_data_type(DataType::Boolean)),
         _ => Arc::clone(field),
     };
     let schema = footer.schema();

@@ -1,8 +1,8 @@
 //! Pinned file paths: encodes the version of each file in the path that a DataFusion plan refers to.
 //!
-//! The path starts with the size, modification time and ETag that the file had when it was pinned. A read-only
-//! `ObjectStore` resolves such paths, and either reads that version or fails. A serialized plan therefore reads the
-//! same bytes in every process.
+//! A file is *pinned* when a job first sees it, by recording its size, modification time and ETag. These values, the
+//! *pin*, form the first segment of the path. A read-only `ObjectStore` resolves such paths, and either reads that
+//! version or fails. A serialized plan therefore reads the same bytes in every process.
 
 use std::fmt;
 use std::ops::Range;
@@ -41,7 +41,7 @@ pub fn is_pinned_scheme(scheme: &str) -> bool {
 pub fn pinned_store(stores: &StoreRegistry, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
     let root = format!("{}/", url[..Position::BeforePath].strip_prefix(PINNED_SCHEME_PREFIX)?);
     let inner = stores.store_for_url(&url::Url::parse(&root).ok()?)?;
-    Some(Arc::new(PinnedStore { inner, root, meter: stores.byte_counter() }))
+    Some(Arc::new(PinnedStore { inner, root, bytes_read: stores.byte_counter() }))
 }
 
 /// Returns the URL of the store that serves a pinned file.
@@ -105,7 +105,8 @@ struct PinnedStore {
     inner: Arc<dyn ObjectStore>,
     /// The root URL of the underlying store, such as `file:///` or `s3://BUCKET/`.
     root: String,
-    meter: Arc<AtomicU64>,
+    /// Counter of the bytes that are read through the store.
+    bytes_read: Arc<AtomicU64>,
 }
 
 impl fmt::Display for PinnedStore {
@@ -124,7 +125,7 @@ impl PinnedStore {
         let file = parse_pin(pin).ok_or_else(not_pinned_error)?;
         let path = Path::parse(path).map_err(|source| Error::InvalidPath { source })?;
         let file = PinnedFile { location: canonical_location(&self.root, &path), ..file };
-        Ok(file.open_in(Arc::clone(&self.inner), path, Arc::clone(&self.meter)))
+        Ok(file.open_in(Arc::clone(&self.inner), path, Arc::clone(&self.bytes_read)))
     }
 }
 
@@ -226,10 +227,10 @@ mod tests {
             assert!(Path::parse(&text).is_ok() && !text.contains('/'), "{text}");
             assert_eq!(parse_pin(&text).unwrap(), file);
         }
-        let packed = PinnedFile { decoding: Some("gzip+windows-1252+2".parse().unwrap()), ..file(None, 3) };
-        assert_eq!(parse_pin(&format_pin(&packed)).unwrap(), packed);
-        for bad in ["1.2.n.tar", "", "1", "1.2", "1.2.x", "1.2.t0", "1.2.tzz", "x.2.n", "1.2.3.n"] {
-            assert_eq!(parse_pin(bad), None, "{bad}");
+        let compressed = PinnedFile { decoding: Some("gzip+windows-1252+2".parse().unwrap()), ..file(None, 3) };
+        assert_eq!(parse_pin(&format_pin(&compressed)).unwrap(), compressed);
+        for invalid_pin in ["1.2.n.tar", "", "1", "1.2", "1.2.x", "1.2.t0", "1.2.tzz", "x.2.n", "1.2.3.n"] {
+            assert_eq!(parse_pin(invalid_pin), None, "{invalid_pin}");
         }
     }
 

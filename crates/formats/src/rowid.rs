@@ -1,4 +1,8 @@
 //! Row IDs and content hashes of Arrow rows, computed with Sheaf's stable hash of typed values.
+//!
+//! A row ID is the hash of a row's key columns, or of the whole row if the job has no key. It determines the row's data
+//! split and its random samples. It is stored in *materialized files*, the Parquet files to which a job writes the
+//! result of its `prepare` query.
 
 use arrow::array::{Array, ArrayRef, AsArray, FixedSizeBinaryArray, RecordBatch};
 use arrow::datatypes::{
@@ -19,7 +23,8 @@ pub struct RowValues<'a> {
 type ColumnAppender<'a> = Box<dyn Fn(&mut ValueHasher, usize) + Send + 'a>;
 
 impl<'a> RowValues<'a> {
-    /// Creates a hasher input over `columns`, in order. They must have prepared column types.
+    /// Creates a hasher input over `columns`, in order. They must have types that the result of a `prepare` query can
+    /// have.
     pub fn new(columns: impl IntoIterator<Item = &'a ArrayRef>) -> Result<Self, DataError> {
         Ok(Self { columns: columns.into_iter().map(column_appender).collect::<Result<_, _>>()? })
     }
@@ -39,6 +44,7 @@ impl<'a> RowValues<'a> {
     }
 }
 
+// Builds the appender of a primitive array, which widens each value to `$wide` and passes it to the hasher's `$method`.
 macro_rules! primitive {
     ($array:expr, $arrow:ty, $method:ident, $wide:ty) => {{
         let array = $array.as_primitive::<$arrow>();
@@ -83,13 +89,13 @@ fn column_appender(array: &ArrayRef) -> Result<ColumnAppender<'_>, DataError> {
         }
         T::List(_) => {
             let list = array.as_list::<i32>();
-            let number = column_appender(list.values())?;
+            let append_element = column_appender(list.values())?;
             Box::new(move |hasher, row| match list.is_null(row) {
                 true => hasher.null(),
                 false => {
                     let rows = list.value_offsets()[row]..list.value_offsets()[row + 1];
                     hasher.i64(i64::from(rows.end - rows.start));
-                    rows.for_each(|row| number(hasher, row as usize));
+                    rows.for_each(|row| append_element(hasher, row as usize));
                 }
             })
         }

@@ -21,19 +21,20 @@ use sheaf_storage::stores::schema_workers::SchemaWorkers;
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_tail};
+pub(crate) use ranges::{FilePass, FileTask, RangeSummary, RangeTask, read_partial_record};
 
-/// Identifies the encoding of tasks and summaries. A worker with another value gets no tasks. Raise the number after the
-/// slash when a task, a summary or a rule of inference changes.
+/// Identifies the encoding of tasks and summaries. A worker with a different value gets no tasks. Increase the number
+/// after the slash when a task, a summary or a rule of inference changes.
 pub const TASK_PROTOCOL: &str = concat!(env!("CARGO_PKG_VERSION"), "/1");
 
 /// Tables up to this size are read by the planning process, which is faster than a round trip to a worker.
 const MAX_LOCAL_BYTES: u64 = 2 << 20;
 /// The maximum number of files that the planning process opens itself.
 const MAX_LOCAL_FILES: usize = 64;
-/// The tasks in flight for each task slot of the workers. Results are consumed in order, so a slow task must not idle the rest.
+/// The number of tasks in flight for each task slot of the workers. Results are consumed in order, so extra tasks keep
+/// the workers busy while one task is slow.
 const TASKS_PER_SLOT: usize = 4;
-/// The tasks of one table that the planning process runs at the same time when no worker can.
+/// The maximum number of tasks of one table that the planning process runs concurrently when no worker is available.
 const FALLBACK_TASKS: usize = 2;
 
 /// A unit of schema inference. Tasks are sent as JSON, and outputs with postcard, which does not support skipped fields.
@@ -54,7 +55,8 @@ pub(crate) trait SchemaTask: Serialize + DeserializeOwned + Send + Sync + 'stati
 /// A serializable [`DataError::Input`]. Every process would find the same error, so it counts as a task's result.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct InputError {
-    what: String,
+    /// The location of the input, as in [`DataError::Input`].
+    subject: String,
     message: String,
 }
 
@@ -62,15 +64,15 @@ impl InputError {
     /// Moves an error in the data to the inner result, and leaves other errors in the outer one.
     pub(crate) fn capture<T>(result: Result<T, DataError>) -> Result<Result<T, Self>, DataError> {
         match result {
-            Err(DataError::Input { what, message }) => Ok(Err(Self { what, message })),
+            Err(DataError::Input { subject, message }) => Ok(Err(Self { subject, message })),
             other => other.map(Ok),
         }
     }
 }
 
 impl From<InputError> for DataError {
-    fn from(InputError { what, message }: InputError) -> Self {
-        Self::Input { what, message }
+    fn from(InputError { subject, message }: InputError) -> Self {
+        Self::Input { subject, message }
     }
 }
 
@@ -97,6 +99,7 @@ impl TaskRunner {
         Self::new(stores, files.len() > MAX_LOCAL_FILES).await
     }
 
+    /// Creates a runner. Only the tasks of a large table go to workers, and only if they have task slots.
     async fn new(stores: &StoreRegistry, is_large: bool) -> Self {
         let workers = stores.schema_workers().filter(|_| is_large);
         let slots = match &workers {
@@ -126,7 +129,7 @@ impl TaskRunner {
                 workers.run(T::KIND, encoded.into()).await.map_err(|reason| DataError::internal(task.location(), reason))?;
             // No worker could take the task, so run it in this process.
             let Some(reply) = reply else {
-                let _slot = fallback.acquire().await;
+                let _permit = fallback.acquire().await;
                 return task.run(&stores).await;
             };
             let result: Result<T::Output, InputError> =

@@ -1,4 +1,8 @@
-//! Serializable descriptions of pinned tables and views. They are the parts of a dataset document that readers need.
+//! Serializable descriptions of a job's input tables and SQL views.
+//!
+//! They are part of a *dataset*, the JSON description from which any worker can read any shard (a fixed range of the
+//! job's rows). Files are *pinned* to the version that the job first saw. Rows are *materialized* if they are first
+//! written to Parquet files of the job. The `serde(rename)` keys are kept for compatibility with stored datasets.
 
 use serde::{Deserialize, Serialize};
 use sheaf_job::{CsvOptions, TableFormat};
@@ -17,7 +21,8 @@ pub enum DatasetSource {
     /// The user's files in a row-oriented format, which the distributed query engine reads.
     Rows(TableFormat),
     /// Parquet files from the shard writer, containing the prepared columns and row IDs.
-    Sink,
+    #[serde(rename = "sink")]
+    Materialized,
     /// Pinned input tables of a distributed query. Its result is materialized before shards are read.
     Query(Vec<QueryTable>),
 }
@@ -29,7 +34,7 @@ impl DatasetSource {
             Self::Parquet => Some(TableFormat::Parquet),
             Self::Csv(_) => Some(TableFormat::Csv),
             Self::Rows(format) => Some(*format),
-            Self::Sink | Self::Query(_) => None,
+            Self::Materialized | Self::Query(_) => None,
         }
     }
 
@@ -53,7 +58,7 @@ pub struct QueryTable {
     /// Results of the schema inference pass over all files, if one was needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "surveyed")]
-    pub survey: Option<TableSurvey>,
+    pub inference_stats: Option<TableInferenceStats>,
     /// Columns whose values come from table metadata instead of the files or their paths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "stated")]
@@ -77,10 +82,10 @@ impl QueryTable {
     }
 }
 
-/// Results of a pass over all files of a table, other than the inferred schema.
+/// Results of the schema inference pass over all files of a table, other than the schema itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TableSurvey {
+pub struct TableInferenceStats {
     /// Total number of rows in all files.
     pub rows: u64,
     /// Number of trailing columns that are partition columns taken from file paths.
@@ -114,7 +119,8 @@ pub struct StoredView {
     pub replaces_existing: bool,
 }
 
-/// A load unit: one Parquet row group, which is read and decoded as a whole.
+/// The part of a table that a worker reads and decodes at once: one Parquet row group, or a whole file of another
+/// format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoadUnit {
@@ -124,8 +130,8 @@ pub struct LoadUnit {
     pub group: u32,
     /// Index of the unit's first row within its file.
     pub first_row: u64,
-    /// Rows before the filter.
+    /// The number of rows before the query's filter.
     pub source_rows: u64,
-    /// Rows after the filter. Equal to `source_rows` until they have been counted.
+    /// The number of rows after the query's filter. Equal to `source_rows` until they have been counted.
     pub rows: u64,
 }

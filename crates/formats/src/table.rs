@@ -3,7 +3,7 @@
 //! Every file that a query may need is pinned, which records its version, and is then opened by its file format.
 
 pub mod delta_table;
-mod files;
+mod discovery;
 pub mod listing;
 pub mod partitions;
 mod schema_merge;
@@ -13,10 +13,10 @@ use arrow::datatypes::{DataType, SchemaRef};
 use sheaf_job::{JobError, TableFormat};
 use sheaf_storage::pin::PinnedFile;
 
-use crate::source::{DatasetSource, LoadUnit, MetadataColumns, TableSurvey};
+use crate::source::{DatasetSource, LoadUnit, MetadataColumns, TableInferenceStats};
 use crate::types::{self, ColumnSpec};
 
-pub use files::{check_path_allowed, find_table_files};
+pub use discovery::{check_path_allowed, find_table_files};
 pub use partitions::TablePartitions;
 pub(crate) use schema_merge::{MergedSchema, common_type, merge_schemas};
 pub use statistics::TableFileStats;
@@ -76,17 +76,17 @@ impl OpenTable {
 
     /// Returns the results of the pass over all files, if there was one. They are stored so that the pass need not be
     /// repeated.
-    pub fn survey_result(&self) -> Option<TableSurvey> {
+    pub fn inference_stats(&self) -> Option<TableInferenceStats> {
         let (rows, splittable) = match (&self.source, &self.stats) {
             (DatasetSource::Rows(_), TableFileStats::Rows { rows }) => (*rows, false),
             (DatasetSource::Parquet, TableFileStats::Rows { rows }) if self.has_log_metadata => (*rows, true),
             (_, TableFileStats::Text { rows, splittable, .. }) => (*rows, *splittable),
             _ => return None,
         };
-        Some(TableSurvey { rows, partition_column_count: self.partitions.columns.len() as u32, splittable })
+        Some(TableInferenceStats { rows, partition_column_count: self.partitions.columns.len() as u32, splittable })
     }
 
-    /// Returns the partition columns and values from the Delta log, if the table is read by that metadata.
+    /// Returns the partition columns and values from the Delta log, if `has_log_metadata` is set.
     pub fn log_partitions(&self) -> Option<MetadataColumns> {
         self.has_log_metadata
             .then(|| MetadataColumns { columns: self.partitions.columns.clone(), values: self.partitions.to_strings() })

@@ -1,13 +1,15 @@
 //! Dispatch of schema inference tasks on a worker: decodes a task by its kind and runs it.
+//!
+//! The coordinator sends these tasks while it plans a query; see [`crate::schema_tasks`].
 
 use bytes::Bytes;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
-use crate::formats::RowPass;
+use crate::formats::RowSchemaPass;
 use crate::parquet_file::FooterTask;
 use crate::schema_tasks::{FilePass, FileTask, InputError, RangeTask, SchemaTask};
-use crate::text::{CsvPass, SniffTask, TypeCheckTask, WidthTask};
+use crate::text::{ColumnCountTask, CsvSchemaPass, SniffTask, TypeCheckTask};
 
 /// Runs a task from the coordinator and returns the encoded result. Files are read through `stores`, so the worker's own
 /// allow list applies.
@@ -17,17 +19,18 @@ use crate::text::{CsvPass, SniffTask, TypeCheckTask, WidthTask};
 pub async fn execute(stores: &StoreRegistry, kind: &str, task: &[u8]) -> Result<Bytes, DataError> {
     match kind {
         SniffTask::KIND => execute_as::<SniffTask>(stores, task).await,
-        WidthTask::KIND => execute_as::<WidthTask>(stores, task).await,
-        CsvPass::FILE_KIND => execute_as::<FileTask<CsvPass>>(stores, task).await,
-        CsvPass::RANGE_KIND => execute_as::<RangeTask<CsvPass>>(stores, task).await,
+        ColumnCountTask::KIND => execute_as::<ColumnCountTask>(stores, task).await,
+        CsvSchemaPass::FILE_KIND => execute_as::<FileTask<CsvSchemaPass>>(stores, task).await,
+        CsvSchemaPass::RANGE_KIND => execute_as::<RangeTask<CsvSchemaPass>>(stores, task).await,
         TypeCheckTask::KIND => execute_as::<TypeCheckTask>(stores, task).await,
-        RowPass::FILE_KIND => execute_as::<FileTask<RowPass>>(stores, task).await,
-        RowPass::RANGE_KIND => execute_as::<RangeTask<RowPass>>(stores, task).await,
+        RowSchemaPass::FILE_KIND => execute_as::<FileTask<RowSchemaPass>>(stores, task).await,
+        RowSchemaPass::RANGE_KIND => execute_as::<RangeTask<RowSchemaPass>>(stores, task).await,
         FooterTask::KIND => execute_as::<FooterTask>(stores, task).await,
         _ => Err(DataError::internal("schema inference", format!("unknown task `{kind}`"))),
     }
 }
 
+/// Decodes a JSON task of type `T`, runs it, and encodes its result with postcard.
 async fn execute_as<T: SchemaTask>(stores: &StoreRegistry, task: &[u8]) -> Result<Bytes, DataError> {
     let task: T = serde_json::from_slice(task).map_err(|error| DataError::internal("schema inference", error))?;
     let result = InputError::capture(task.run(stores).await)?;

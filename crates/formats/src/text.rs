@@ -8,11 +8,11 @@
 mod blocks;
 mod column_alignment;
 mod decode;
-mod decoder;
 mod dialect;
+mod field_decoder;
 mod header;
+mod inference_tasks;
 mod magic_bytes;
-mod pass;
 mod sniff;
 mod type_inference;
 pub(crate) mod value;
@@ -37,10 +37,10 @@ use crate::schema_tasks::TaskRunner;
 use crate::types::{self, ColumnSpec};
 use blocks::CsvRecordSummary;
 pub(crate) use decode::decoded_text;
-use decoder::{FieldDecoder, field_decoder};
+use field_decoder::{FieldDecoder, field_decoder};
 use header::{ParsedHeader, read_header};
-use pass::CsvSummary;
-pub(crate) use pass::{CsvPass, TypeCheckTask, WidthTask};
+use inference_tasks::CsvSummary;
+pub(crate) use inference_tasks::{ColumnCountTask, CsvSchemaPass, TypeCheckTask};
 pub(crate) use sniff::{DetectedDecoding, SniffTask, detect_csv_options};
 pub(crate) use type_inference::TypeInference;
 
@@ -202,7 +202,7 @@ struct CsvTableSummary {
     /// The first warning about a column whose value differs from that of its partition directory.
     partition_warning: Option<String>,
     warnings: Vec<String>,
-    /// Whether the pass stopped at a quote that is escaped with a backslash, which the options do not provide for.
+    /// Whether the pass stopped at a backslash-escaped quote, although the options set no escape character.
     needs_escape: bool,
 }
 
@@ -220,7 +220,7 @@ impl CsvTableSummary {
             return Ok(summary);
         }
         let runner = TaskRunner::for_contents(stores, files).await;
-        let mut summaries = runner.read_files(CsvPass::new(&runner, files, options).await?, files);
+        let mut summaries = runner.read_files(CsvSchemaPass::new(&runner, files, options).await?, files);
         let mut summary = Self::default();
         while let Some(CsvSummary { header, records }) = summaries.try_next().await? {
             // The first file defines the columns.
@@ -393,12 +393,12 @@ pub(crate) async fn add_error_hint(
     options: &CsvOptions,
     error: DataError,
 ) -> DataError {
-    let DataError::Input { what, message } = error else { return error };
-    let is_failed_file = |file: &&PinnedFile| file.location == what;
+    let DataError::Input { subject, message } = error else { return error };
+    let is_failed_file = |file: &&PinnedFile| file.location == subject;
     let hint = async {
         let file = files.iter().find(is_failed_file)?;
         let (_, head) = decode::detect_decoding(&file.open(stores).ok()?, options, "").await.ok()?;
-        let skip = file.decoding.as_ref().map_or(0, |packing| packing.skip_lines);
+        let skip = file.decoding.as_ref().map_or(0, |decoding| decoding.skip_lines);
         let (line, is_blank) = dialect::first_ragged_line(&head.text, skip, options)?;
         if is_blank {
             return Some(format!("line {line} contains only whitespace; remove it"));
@@ -406,8 +406,8 @@ pub(crate) async fn add_error_hint(
         dialect::ragged_rows_hint(&head, options, options.delimiter.map_or(b',', |delimiter| delimiter as u8))
     };
     match hint.await {
-        Some(advice) => DataError::Input { what, message: format!("{message}; {advice}") },
-        None => DataError::Input { what, message },
+        Some(hint_text) => DataError::Input { subject, message: format!("{message}; {hint_text}") },
+        None => DataError::Input { subject, message },
     }
 }
 

@@ -1,4 +1,5 @@
-//! Column types: the Arrow types supported in tables and in prepared rows, and their serialized names.
+//! Column types: the Arrow types supported in tables and in prepared rows (the output of a job's `prepare` query), and
+//! their serialized names.
 //!
 //! An unsupported source type is *opaque*: a file may contain such a column as long as no query reads it.
 
@@ -74,14 +75,14 @@ fn list(item: DataType) -> DataType {
 
 /// Returns the storage type of Spark ML vectors. Type 0 is sparse, with positions in `indices`. Other types are dense.
 pub fn spark_vector() -> DataType {
-    let field = |name: &str, kind: DataType| Field::new(name, kind, true);
+    let field = |name: &str, data_type: DataType| Field::new(name, data_type, true);
     let (indices, values) = (list(DataType::Int32), list(DataType::Float64));
     let fields = [("type", DataType::Int8), ("size", DataType::Int32), ("indices", indices), ("values", values)];
-    DataType::Struct(fields.into_iter().map(|(name, kind)| field(name, kind)).collect())
+    DataType::Struct(fields.into_iter().map(|(name, data_type)| field(name, data_type)).collect())
 }
 
-fn is_spark_vector(kind: &DataType) -> bool {
-    let (DataType::Struct(fields), DataType::Struct(expected)) = (kind, spark_vector()) else { return false };
+fn is_spark_vector(data_type: &DataType) -> bool {
+    let (DataType::Struct(fields), DataType::Struct(expected)) = (data_type, spark_vector()) else { return false };
     let same_type = |(a, b): (&Arc<Field>, &Arc<Field>)| match (a.data_type(), b.data_type()) {
         (DataType::List(a), DataType::List(b)) => a.data_type() == b.data_type(),
         (a, b) => a == b,
@@ -99,26 +100,26 @@ pub fn field_type_name(field: &Field) -> String {
         {
             UUID.to_owned()
         }
-        stored if is_spark_vector(stored) => VECTOR.to_owned(),
-        stored => name(&source_type(stored).unwrap_or_else(|| stored.clone())),
+        file_type if is_spark_vector(file_type) => VECTOR.to_owned(),
+        file_type => name(&source_type(file_type).unwrap_or_else(|| file_type.clone())),
     }
 }
 
 /// Makes names unique by appending the next free number to duplicates: `a`, `a_2`.
 pub(crate) fn deduplicate_names(raw_names: &[String]) -> Vec<String> {
-    let mut used_names: HashSet<String> = raw_names.iter().cloned().collect();
-    // The last number that was tried for each name. No number is tried twice, which keeps the time linear.
-    let mut numbers: HashMap<&str, usize> = HashMap::new();
+    let mut taken_names: HashSet<String> = raw_names.iter().cloned().collect();
+    // The last suffix that was tried for each name. No suffix is tried twice, which keeps the time linear.
+    let mut last_suffixes: HashMap<&str, usize> = HashMap::new();
     let mut names = Vec::with_capacity(raw_names.len());
     for name in raw_names {
-        let number = numbers.entry(name).or_default();
+        let suffix = last_suffixes.entry(name).or_default();
         names.push(loop {
-            *number += 1;
-            if *number == 1 {
+            *suffix += 1;
+            if *suffix == 1 {
                 break name.clone();
             }
-            let candidate = format!("{name}_{number}");
-            if used_names.insert(candidate.clone()) {
+            let candidate = format!("{name}_{suffix}");
+            if taken_names.insert(candidate.clone()) {
                 break candidate;
             }
         });
@@ -126,8 +127,8 @@ pub(crate) fn deduplicate_names(raw_names: &[String]) -> Vec<String> {
     names
 }
 
-/// The number of columns from which on a table counts as wide. DataFusion plans a projection in time quadratic in its width, so
-/// the columns of such a table are planned in `sheaf_sql::sql::bundles`.
+/// The minimum number of columns of a wide table. DataFusion plans a projection in time quadratic in its width, so
+/// `sheaf_sql` plans the columns of such a table in groups.
 pub const WIDE_COLUMNS: usize = 256;
 
 /// Returns the position of each column by its name, for callers that look up many. `Schema::index_of` searches linearly.
@@ -237,9 +238,11 @@ fn unit_name(unit: TimeUnit) -> &'static str {
 
 /// Returns the Arrow schema of `columns`. All fields are nullable, and opaque ones have the null type.
 pub fn schema(columns: &[ColumnSpec]) -> SchemaRef {
-    let field = |c: &ColumnSpec| match parse(&c.kind) {
-        Some(kind) => Field::new(&c.name, kind, true),
-        None => Field::new(&c.name, DataType::Null, true).with_metadata([(OPAQUE_KEY.to_owned(), c.kind.clone())].into()),
+    let field = |column: &ColumnSpec| match parse(&column.kind) {
+        Some(data_type) => Field::new(&column.name, data_type, true),
+        None => {
+            Field::new(&column.name, DataType::Null, true).with_metadata([(OPAQUE_KEY.to_owned(), column.kind.clone())].into())
+        }
     };
     Arc::new(Schema::new(columns.iter().map(field).collect::<Vec<_>>()))
 }
@@ -254,8 +257,8 @@ mod tests {
         let zones = [None, Some(UTC.into())];
         let units = [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond];
         let timestamps = units.into_iter().flat_map(|u| zones.clone().map(|z| DataType::Timestamp(u, z)));
-        let others = [DataType::Boolean, DataType::Int8, DataType::UInt64, DataType::Float32, DataType::Float64];
-        let more = [
+        let scalars = [DataType::Boolean, DataType::Int8, DataType::UInt64, DataType::Float32, DataType::Float64];
+        let remaining_types = [
             list(DataType::Int64),
             list(DataType::Float32),
             list(DataType::Float64),
@@ -263,7 +266,7 @@ mod tests {
             DataType::Date32,
             DataType::Decimal128(20, 4),
         ];
-        for data_type in timestamps.chain(others).chain(more) {
+        for data_type in timestamps.chain(scalars).chain(remaining_types) {
             assert_eq!(parse(&name(&data_type)).unwrap(), data_type);
         }
     }

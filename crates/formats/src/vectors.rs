@@ -15,12 +15,12 @@ const SPARSE: i8 = 0;
 
 /// Converts Spark ML vectors to dense lists.
 pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
-    let part = |name: &str| vectors.column_by_name(name).ok_or_else(|| format!("a vector has no `{name}`"));
-    let (kinds, sizes) = (part("type")?.as_primitive::<Int8Type>(), part("size")?.as_primitive::<Int32Type>());
-    let (indices, values) = (part("indices")?.as_list::<i32>(), part("values")?.as_list::<i32>());
-    let (mut lengths, mut numbers) = (Vec::with_capacity(vectors.len()), Vec::<f64>::new());
+    let child_array = |name: &str| vectors.column_by_name(name).ok_or_else(|| format!("a vector has no `{name}`"));
+    let (kinds, sizes) = (child_array("type")?.as_primitive::<Int8Type>(), child_array("size")?.as_primitive::<Int32Type>());
+    let (indices, values) = (child_array("indices")?.as_list::<i32>(), child_array("values")?.as_list::<i32>());
+    let (mut lengths, mut dense_values) = (Vec::with_capacity(vectors.len()), Vec::<f64>::new());
     for row in 0..vectors.len() {
-        let row_start = numbers.len();
+        let row_start = dense_values.len();
         if vectors.is_valid(row) {
             let row_values = values.value(row);
             let row_values = row_values.as_primitive::<Float64Type>().values();
@@ -32,21 +32,21 @@ pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
                          the original text and use the `hash_words` step instead"
                     ));
                 }
-                numbers.resize(row_start + size, 0.0);
+                dense_values.resize(row_start + size, 0.0);
                 for (index, value) in positions.as_primitive::<Int32Type>().values().iter().zip(row_values) {
-                    let slot = usize::try_from(*index).ok().and_then(|index| numbers[row_start..].get_mut(index));
-                    *slot.ok_or_else(|| format!("index {index} is out of range for a vector of size {size}"))? = *value;
+                    let element = usize::try_from(*index).ok().and_then(|index| dense_values[row_start..].get_mut(index));
+                    *element.ok_or_else(|| format!("index {index} is out of range for a vector of size {size}"))? = *value;
                 }
             } else {
-                numbers.extend(row_values);
+                dense_values.extend(row_values);
             }
         }
-        lengths.push(numbers.len() - row_start);
+        lengths.push(dense_values.len() - row_start);
     }
     let item = Arc::new(Field::new_list_field(arrow::datatypes::DataType::Float64, true));
     let nulls: Option<NullBuffer> = vectors.nulls().cloned();
-    let numbers = Arc::new(arrow::array::Float64Array::from(numbers));
-    let list = ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), numbers, nulls);
+    let dense_values = Arc::new(arrow::array::Float64Array::from(dense_values));
+    let list = ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), dense_values, nulls);
     list.map(|list| Arc::new(list) as ArrayRef).map_err(|e: ArrowError| e.to_string())
 }
 
@@ -55,17 +55,17 @@ pub fn to_dense(vectors: &StructArray) -> Result<ArrayRef, String> {
 fn parse_vector(text: &str) -> Option<Vec<Option<f64>>> {
     let text = text.trim();
     let inner = text.strip_prefix('[').map_or(Some(text), |text| text.strip_suffix(']'))?.trim();
-    let number = |word: &str| match word {
+    let parse_element = |token: &str| match token {
         "null" | "None" | "nan" | "NaN" => Some(None),
-        word => word.parse::<f64>().ok().map(Some),
+        token => token.parse::<f64>().ok().map(Some),
     };
     if inner.is_empty() {
         return Some(Vec::new());
     }
     match inner.contains([',', ';']) {
-        true => inner.split([',', ';']).map(|word| number(word.trim())).collect(),
+        true => inner.split([',', ';']).map(|token| parse_element(token.trim())).collect(),
         // NumPy separates the values with whitespace.
-        false => inner.split_whitespace().map(number).collect(),
+        false => inner.split_whitespace().map(parse_element).collect(),
     }
 }
 
@@ -75,9 +75,9 @@ pub(crate) fn is_vector_literal(text: &str) -> bool {
 }
 
 /// Parses strings as vectors. Invalid strings become null.
-pub(crate) fn parse_vectors(texts: &StringArray) -> ArrayRef {
+pub(crate) fn parse_vectors(strings: &StringArray) -> ArrayRef {
     let mut builder = ListBuilder::new(Float64Builder::new());
-    for text in texts {
+    for text in strings {
         match text.and_then(parse_vector) {
             Some(numbers) => builder.append_value(numbers),
             None => builder.append_null(),
@@ -92,12 +92,12 @@ mod tests {
 
     #[test]
     fn common_vector_formats_are_parsed() {
-        let some = |numbers: &[f64]| Some(numbers.iter().copied().map(Some).collect::<Vec<_>>());
+        let non_null = |numbers: &[f64]| Some(numbers.iter().copied().map(Some).collect::<Vec<_>>());
         for (text, expected) in [
-            ("[1, -2.5e3]", some(&[1.0, -2500.0])),
-            ("[ 0.1  0.25\n 3. ]", some(&[0.1, 0.25, 3.0])),
-            ("1;2", some(&[1.0, 2.0])),
-            ("[]", some(&[])),
+            ("[1, -2.5e3]", non_null(&[1.0, -2500.0])),
+            ("[ 0.1  0.25\n 3. ]", non_null(&[0.1, 0.25, 3.0])),
+            ("1;2", non_null(&[1.0, 2.0])),
+            ("[]", non_null(&[])),
             ("[1, null]", Some(vec![Some(1.0), None])),
             ("[1, 2", None),
             ("[\"a\"]", None),

@@ -112,10 +112,10 @@ mod one_or_many {
         Many(Vec<String>),
     }
 
-    pub fn serialize<S: Serializer>(texts: &[String], serializer: S) -> Result<S::Ok, S::Error> {
-        match texts {
+    pub fn serialize<S: Serializer>(strings: &[String], serializer: S) -> Result<S::Ok, S::Error> {
+        match strings {
             [] => serializer.serialize_none(),
-            [one] => serializer.serialize_some(one),
+            [only_string] => serializer.serialize_some(only_string),
             many => serializer.collect_seq(many),
         }
     }
@@ -123,8 +123,8 @@ mod one_or_many {
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
         Ok(match Option::<OneOrMany>::deserialize(deserializer)? {
             None => Vec::new(),
-            Some(OneOrMany::One(text)) => vec![text],
-            Some(OneOrMany::Many(texts)) => texts,
+            Some(OneOrMany::One(string)) => vec![string],
+            Some(OneOrMany::Many(strings)) => strings,
         })
     }
 }
@@ -140,9 +140,9 @@ mod tests {
         let options: CsvOptions = serde_json::from_str(old).unwrap();
         let expected = CsvOptions { delimiter: Some(';'), header: false, null: vec!["NA".into()], ..CsvOptions::default() };
         assert_eq!(options, expected);
-        let none: CsvOptions = serde_json::from_str(r#"{"delimiter": ",", "header": true, "null": null}"#).unwrap();
-        assert_eq!(none, CsvOptions { delimiter: Some(','), ..CsvOptions::default() });
-        assert_eq!(serde_json::to_string(&none).unwrap(), r#"{"delimiter":",","header":true,"null":null}"#);
+        let no_null_markers: CsvOptions = serde_json::from_str(r#"{"delimiter": ",", "header": true, "null": null}"#).unwrap();
+        assert_eq!(no_null_markers, CsvOptions { delimiter: Some(','), ..CsvOptions::default() });
+        assert_eq!(serde_json::to_string(&no_null_markers).unwrap(), r#"{"delimiter":",","header":true,"null":null}"#);
     }
 
     #[test]

@@ -54,13 +54,17 @@ impl JobDuration {
         if unit.is_empty() || seconds == 0 || (exact_seconds - exact_seconds.round()).abs() > 1e-6 {
             return None;
         }
-        let (size, name) = match unit {
+        let (sql_unit_seconds, sql_unit) = match unit {
             "m" | "min" => (60, "minutes"),
             "h" => (3_600, "hours"),
             "d" | "w" => (DAY_SECONDS, "days"),
             _ => (1, "seconds"),
         };
-        let sql = if seconds.is_multiple_of(size) { format!("{} {name}", seconds / size) } else { format!("{seconds} seconds") };
+        let sql = if seconds.is_multiple_of(sql_unit_seconds) {
+            format!("{} {sql_unit}", seconds / sql_unit_seconds)
+        } else {
+            format!("{seconds} seconds")
+        };
         Some(Self { seconds, sql })
     }
 

@@ -1,5 +1,8 @@
 //! Model evaluation settings: metrics, calibration, the decision threshold, and the metric thresholds that a model must
 //! meet.
+//!
+//! Some fields are serialized under other names, which stored jobs depend on. In those names, a `segment` is a data
+//! split (train, validation or test) and a `limit` is a metric threshold.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +21,7 @@ pub const FOLDS: &str = "folds";
 pub struct EvaluateSpec {
     /// Metric names. If empty, the task's default metrics are used.
     pub metrics: Vec<String>,
-    /// Custom metrics by name, defined as SQL over the predictions.
+    /// Custom metrics by name, defined as SQL over the predictions. The serialized key `own` is kept for compatibility.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "own")]
     pub custom_metrics: BTreeMap<String, String>,
@@ -46,7 +49,8 @@ pub struct EvaluateSpec {
     /// Permutation importance and partial dependence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub explain: Option<ExplanationSpec>,
-    /// Champion/challenger comparison, written as `publish.promote` in a job file.
+    /// Champion/challenger comparison, written as `publish.promote` in a job file. The serialized key `contest` is kept
+    /// for compatibility.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "contest")]
     pub promotion: Option<PromotionRule>,
@@ -100,7 +104,7 @@ impl EvaluateSpec {
     /// Returns all column combinations to slice by: the requested ones, plus those needed by fairness metrics and
     /// metric thresholds.
     pub fn slice_columns(&self) -> Vec<Vec<String>> {
-        let threshold_slices = self.metric_thresholds.iter().map(|limit| &limit.slice).filter(|slice| !slice.is_empty());
+        let threshold_slices = self.metric_thresholds.iter().map(|threshold| &threshold.slice).filter(|slice| !slice.is_empty());
         unique_in_order(
             self.slices
                 .iter()
@@ -112,7 +116,7 @@ impl EvaluateSpec {
 
     /// Returns whether the calibration or the decision threshold must be fitted on held-out rows.
     pub fn needs_holdout(&self) -> bool {
-        self.calibrate.is_some() || !matches!(self.threshold, None | Some(ThresholdCriterion::At(_)))
+        self.calibrate.is_some() || !matches!(self.threshold, None | Some(ThresholdCriterion::Fixed(_)))
     }
 
     /// Returns whether the job needs more than the built-in metrics of entire splits.
@@ -184,7 +188,7 @@ pub struct ExplanationSpec {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MetricThreshold {
-    /// train, validation, test or [`FOLDS`].
+    /// The data split: `train`, `validation`, `test` or [`FOLDS`].
     #[serde(rename = "segment")]
     pub split: String,
     /// Name of a built-in, custom or fairness metric.

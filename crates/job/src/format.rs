@@ -123,11 +123,11 @@ mod tests {
         for format in TableFormat::all() {
             assert_eq!(TableFormat::from_name(format.name()), Some(format));
             assert_eq!(serde_json::to_value(format).ok(), Some(format.name().into()));
-            for ending in format.info().extensions {
+            for extension in format.info().extensions {
                 assert_eq!(
-                    (TableFormat::from_name(ending), TableFormat::from_file_name(&format!("a.{ending}"))),
+                    (TableFormat::from_name(extension), TableFormat::from_file_name(&format!("a.{extension}"))),
                     (Some(format), Some(format)),
-                    "{ending}"
+                    "{extension}"
                 );
             }
         }
@@ -135,9 +135,9 @@ mod tests {
 
     #[test]
     fn format_is_inferred_through_compression_extension() {
-        let of = TableFormat::from_file_name;
+        let infer = TableFormat::from_file_name;
         assert_eq!(
-            [of("a/b.JSON.gz"), of("x.csv.zst"), of("x.parquet.gz"), of("x.gz"), of("x")],
+            [infer("a/b.JSON.gz"), infer("x.csv.zst"), infer("x.parquet.gz"), infer("x.gz"), infer("x")],
             [Some(TableFormat::Json), Some(TableFormat::Csv), None, None, None]
         );
     }

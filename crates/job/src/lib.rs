@@ -5,7 +5,6 @@
 
 pub mod checks;
 pub mod csv;
-mod details;
 mod duration;
 mod evaluate;
 pub mod features;
@@ -13,6 +12,7 @@ pub mod file;
 mod format;
 pub mod history;
 mod monitor;
+mod prediction_details;
 pub mod read_rules;
 pub mod reference;
 mod scoring;
@@ -28,14 +28,14 @@ use sheaf_learn::algorithms::warm_start;
 use sheaf_learn::target_transform::TargetTransform;
 
 pub use csv::{CsvOptions, DateOrder};
-pub use details::{
-    ContributionOutput, MAX_CONTRIBUTIONS, MAX_LIST_ENTRIES, PredictionDetailError, PredictionDetails, requires_tree_model,
-};
 pub use evaluate::{
     BaselineModel, ConfidenceSpec, EvaluateSpec, ExplanationSpec, FOLDS, FairnessSpec, MetricThreshold, PromotionRule,
 };
 pub use format::TableFormat;
 pub use monitor::{LABEL_FREE_FAIRNESS_METRICS, MonitorSpec, MonitorThreshold};
+pub use prediction_details::{
+    ContributionOutput, MAX_CONTRIBUTIONS, MAX_LIST_ENTRIES, PredictionDetailError, PredictionDetails, requires_tree_model,
+};
 pub use scoring::{LabelUse, ScoringInput, TrainingTable};
 pub use split::{GroupFolds, SplitSpec, Stratification};
 pub use time_split::{PeriodStart, TimeSplit, TimeSplitBounds, format_time};
@@ -66,7 +66,8 @@ pub struct Job {
     /// Tables available to SQL, in the order of the job file.
     #[serde(default)]
     pub tables: Vec<TableSpec>,
-    /// SQL query that produces the prepared rows. Defaults to all rows of the last table.
+    /// SQL query that produces the *prepared rows*, which all later phases read. Defaults to all rows of the last
+    /// table.
     #[serde(default)]
     pub prepare: Option<String>,
     /// Roles of prepared columns.
@@ -104,7 +105,8 @@ pub struct Job {
     /// Output directories for intermediate results.
     #[serde(default)]
     pub write: WriteSpec,
-    /// Rows per canonical shard. This undocumented setting is part of the data fingerprint.
+    /// Rows per shard, the fixed range of prepared rows that is scheduled as a unit. This undocumented setting is part
+    /// of the data fingerprint.
     #[serde(default)]
     pub shard_rows: Option<u32>,
     /// Set if the rows are prepared for a trained model. A job file cannot set it.
@@ -124,6 +126,7 @@ pub struct FeatureStep {
     pub args: Value,
 }
 
+/// The serialized form of a [`FeatureStep`]. `kind` has one entry, from the step name to its arguments.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SerializedStep {
@@ -177,8 +180,8 @@ pub struct TableSpec {
     /// job file. Empty for a view.
     #[serde(default)]
     pub path: String,
-    /// SQL definition of a view, which excludes the file options. It may contain `$name` placeholders, which are bound
-    /// during planning.
+    /// SQL definition of a view. It cannot be combined with the file options. It may contain `$name` placeholders,
+    /// which are bound during planning.
     #[serde(default)]
     pub sql: Option<String>,
     /// File format. Inferred from the file extension if `None`.
@@ -193,7 +196,8 @@ pub struct TableSpec {
     /// Declared column types (Arrow-like lower-case names: int64, float64, utf8, bool, date, timestamp) by column.
     #[serde(default)]
     pub schema: BTreeMap<String, String>,
-    /// Columns that the `history` section generates. Set only on that section's view.
+    /// Columns that the `history` section (point-in-time features) generates. Set only on that section's view. The
+    /// serialized key `made` is kept for compatibility.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "made")]
     pub generated_columns: Vec<String>,
@@ -417,14 +421,14 @@ impl WriteMode {
     /// The modes that a job file can name.
     pub const ALL: [(&'static str, WriteMode); 2] = [("overwrite", WriteMode::Overwrite), ("append", WriteMode::Append)];
 
-    /// Returns whether this is the default, which documents omit.
+    /// Returns whether this is the default, which is omitted from the serialized job.
     pub fn is_default(&self) -> bool {
         *self == Self::ReplaceOwn
     }
 }
 
-/// The `write` section: output directories for intermediate results, which are written as Parquet files in canonical
-/// order.
+/// The `write` section: output directories for intermediate results. Rows are written in their global order, which does
+/// not depend on the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WriteSpec {

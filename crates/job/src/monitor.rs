@@ -109,15 +109,16 @@ impl MonitorSpec {
     }
 
     /// Returns the distinct slice and fairness columns.
-    pub fn groups(&self) -> Vec<String> {
+    pub fn group_columns(&self) -> Vec<String> {
         crate::evaluate::unique_in_order(
             self.slices.iter().chain(self.fairness.iter().flat_map(|threshold| &threshold.columns)).cloned(),
         )
     }
 
     /// Extends evaluation settings with the slices and thresholds that require labels.
-    pub fn with_labels(&self, mut evaluate: EvaluateSpec) -> EvaluateSpec {
+    pub fn extend_evaluation(&self, mut evaluate: EvaluateSpec) -> EvaluateSpec {
         evaluate.slices.extend(self.slices.iter().map(|column| vec![column.clone()]));
+        // Convert each threshold that needs labels to evaluation thresholds on the test split.
         for threshold in self
             .quality
             .iter()

@@ -16,8 +16,8 @@ pub use crate::file::find_step;
 
 /// Returns a parameter's name, valid values, default, description and aliases as display strings.
 pub fn describe_param(param: &ParameterSpec) -> [String; 5] {
-    let name = |name: &&str| (*name).to_owned();
-    let aliases: Vec<String> = param.aliases.iter().map(name).collect();
+    let to_owned_name = |to_owned_name: &&str| (*to_owned_name).to_owned();
+    let aliases: Vec<String> = param.aliases.iter().map(to_owned_name).collect();
     [param.name.into(), param.range.describe(), param.default.describe().into(), param.doc.into(), aliases.join(", ")]
 }
 
@@ -38,8 +38,9 @@ pub fn metrics_of(task: PredictionTask) -> Vec<(Vec<&'static str>, &'static str,
     groups
 }
 
-/// Returns a one-line description of the features that a learner supports.
-pub fn describe_supported_features(entry: &RegistryEntry) -> String {
+/// Returns a one-line description of the input column types that a learner supports, and whether it accepts missing
+/// values.
+pub fn describe_supported_inputs(entry: &RegistryEntry) -> String {
     let column_support = if entry.accepts_categories {
         "numeric, string and categorical columns are supported natively"
     } else {
@@ -82,7 +83,7 @@ If another tool's parameter has no exact equivalent, the error message explains 
         let _ = writeln!(page, "| [`{0}`](#{0}) | {1} | {2} |", entry.name, format_task_names(entry), entry.summary);
     }
     for entry in registry::learners() {
-        let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, describe_supported_features(entry));
+        let _ = writeln!(page, "\n### `{}`\n\nFeatures: {}.", entry.name, describe_supported_inputs(entry));
         let _ = writeln!(page, "Aliases: {}.", code_list(entry.aliases));
         write_parameter_table(&mut page, entry.params);
     }
@@ -93,7 +94,7 @@ If another tool's parameter has no exact equivalent, the error message explains 
         match step.syntax {
             StepSyntax::Expressions => page.push_str("\n`sql: {new: expression}`\n"),
             StepSyntax::Renames => page.push_str("\n`rename: {old: new}`\n"),
-            StepSyntax::Keys(parameters, _) => write_parameter_table(&mut page, parameters),
+            StepSyntax::Parameters(parameters, _) => write_parameter_table(&mut page, parameters),
         }
     }
     page.push_str("\n## Checks\n");

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::CsvOptions;
 
-/// Tells the planner that a job prepares rows for a trained model.
+/// The inputs that a trained model needs. Its presence tells the planner that a job prepares rows for scoring.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScoringInput {
@@ -14,10 +14,11 @@ pub struct ScoringInput {
     /// The prepared columns that predictions depend on.
     pub features: Vec<String>,
     /// The prepared columns that are written with the predictions.
-    pub keep: Vec<String>,
+    #[serde(rename = "keep")]
+    pub passthrough_columns: Vec<String>,
     /// The schemas of the tables at training time.
     pub tables: Vec<TrainingTable>,
-    /// The extent to which the rows need a label.
+    /// Specifies whether the rows need a label.
     pub labels: LabelUse,
 }
 
@@ -30,7 +31,8 @@ pub struct TrainingTable {
     /// The name and type name of each column, in order.
     pub columns: Vec<(String, String)>,
     /// The format of numbers, dates and missing values in delimited text.
-    pub text: CsvOptions,
+    #[serde(rename = "text")]
+    pub csv_options: CsvOptions,
 }
 
 /// The handling, during scoring, of filters and expressions that are needed only for the label.

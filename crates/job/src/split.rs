@@ -1,4 +1,6 @@
-//! Train/validation/test split settings: random, stratified, by column or by time.
+//! Settings of a job's train/validation/test split: random, stratified, by column or by time.
+//!
+//! The *prepared* rows and columns are the result of the job's `prepare` query.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +36,7 @@ pub enum SplitSpec {
     },
     /// Assigns rows by a string column whose values are `train`, `validation` and `test`, or configured equivalents.
     Column {
-        /// The prepared column; it becomes a role, never a feature.
+        /// The prepared column that names each row's split. It is never used as a feature.
         column: String,
         /// Value that means train; default "train".
         #[serde(default)]
@@ -94,14 +96,15 @@ impl SplitSpec {
                 // Make the validation range empty by ending it where the test range ends.
                 strata
                     .iter_mut()
-                    .flat_map(|strata| &mut strata.cuts)
+                    .flat_map(|strata| &mut strata.bucket_boundaries)
                     .for_each(|(_, bucket_ends)| bucket_ends[1] = bucket_ends[0]);
             }
-            SplitSpec::Column { train_on_validation: joined, .. } => *joined = true,
+            SplitSpec::Column { train_on_validation: is_merged, .. } => *is_merged = true,
             SplitSpec::Time(split) => {
                 split.validation = None;
+                // Extend the training period to the end of the validation period, which becomes empty.
                 split.bounds = split.bounds.map(|old| TimeSplitBounds {
-                    train: old.validation[1],
+                    train_end: old.validation[1],
                     validation: [old.validation[1]; 2],
                     ..old
                 });
@@ -117,8 +120,10 @@ impl SplitSpec {
 pub struct Stratification {
     /// The prepared column to stratify by. Defaults to the target.
     pub column: Option<String>,
-    /// For each value of the column, the hash buckets at which the test split, the validation split and every fold but
-    /// the last end. Filled in after the rows have been counted.
+    /// For each value of the column, the boundaries of its splits. Rows are hashed into buckets, and the boundaries are
+    /// the bucket numbers at which the test split, the validation split and every fold but the last end. Filled in
+    /// after the rows have been counted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cuts: Vec<(String, Vec<u32>)>,
+    #[serde(rename = "cuts")]
+    pub bucket_boundaries: Vec<(String, Vec<u32>)>,
 }

@@ -36,19 +36,22 @@ pub struct TimeSplit {
     pub is_date_column: bool,
 }
 
-/// Number of equal-sized parts that the quantiles divide the rows into.
-const PARTS: u32 = 40;
+/// Number of equal-sized intervals that the quantiles divide the rows into.
+const QUANTILE_INTERVALS: u32 = 40;
 
 /// The start of a test or validation period.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeriodStart {
     /// This many seconds before the end of the period.
-    Ago(u64),
+    #[serde(rename = "ago")]
+    SecondsBeforeEnd(u64),
     /// The time at which the period contains this fraction of all rows.
-    Share(f64),
+    #[serde(rename = "share")]
+    Fraction(f64),
     /// An absolute time, in nanoseconds since the Unix epoch.
-    From(i64),
+    #[serde(rename = "from")]
+    Timestamp(i64),
 }
 
 /// The boundaries of a time-based split, in nanoseconds since the Unix epoch. Ends are exclusive. Rows outside all
@@ -56,7 +59,8 @@ pub enum PeriodStart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeSplitBounds {
     /// End of the training period.
-    pub train: i64,
+    #[serde(rename = "train")]
+    pub train_end: i64,
     /// Start and end of the validation period.
     pub validation: [i64; 2],
     /// Start and end of the test period.
@@ -68,22 +72,26 @@ impl TimeSplit {
     /// starts of the test and validation periods, and then evenly spaced quantiles.
     pub fn quantile_probabilities(&self) -> Vec<f64> {
         let fraction = |period_start: &Option<PeriodStart>| match period_start {
-            Some(PeriodStart::Share(fraction)) => *fraction,
+            Some(PeriodStart::Fraction(fraction)) => *fraction,
             _ => 0.0,
         };
         let test_start = 1.0 - fraction(&self.test);
         let boundary_probabilities = [0.0, 1.0, test_start, (test_start - fraction(&self.validation)).max(0.0)];
-        boundary_probabilities.into_iter().chain((1..PARTS).map(|part| f64::from(part) / f64::from(PARTS))).collect()
+        boundary_probabilities
+            .into_iter()
+            .chain((1..QUANTILE_INTERVALS).map(|part| f64::from(part) / f64::from(QUANTILE_INTERVALS)))
+            .collect()
     }
 
-    /// Returns the times that divide the training rows into about `parts` equal parts. Tied timestamps can result in
-    /// fewer. A row belongs to the part that starts at the last cut at or before its time.
-    pub fn cuts(&self, parts: u32) -> Vec<i64> {
-        let train_end = self.bounds.map_or(i64::MIN, |bounds| bounds.train);
+    /// Returns the timestamps that divide the training rows into about `period_count` periods of equal size. Tied
+    /// timestamps can result in fewer. A row belongs to the period that starts at the last of these timestamps at or
+    /// before its time.
+    pub fn training_period_boundaries(&self, period_count: u32) -> Vec<i64> {
+        let train_end = self.bounds.map_or(i64::MIN, |bounds| bounds.train_end);
         let mut train_quantiles: Vec<i64> = self.quantiles.iter().copied().filter(|time| *time < train_end).collect();
         train_quantiles.dedup();
-        let mut cuts: Vec<i64> = (1..parts as usize)
-            .filter_map(|part| train_quantiles.get(train_quantiles.len() * part / parts as usize).copied())
+        let mut cuts: Vec<i64> = (1..period_count as usize)
+            .filter_map(|part| train_quantiles.get(train_quantiles.len() * part / period_count as usize).copied())
             .collect();
         cuts.dedup();
         cuts
@@ -94,16 +102,19 @@ impl TimeSplit {
     /// # Errors
     /// Fails if a split would have no rows.
     pub fn resolve(&self, times: &[i64]) -> Result<Self, JobError> {
-        let (&[oldest, newest, test_start, validation_start, ref parts @ ..], gap) = (times, seconds_to_ns(self.gap)) else {
+        let (&[oldest, newest, test_start, validation_start, ref even_quantiles @ ..], gap) = (times, seconds_to_ns(self.gap))
+        else {
             return Err(JobError::at("split", "the rows have no timestamps"));
         };
+        // Ends are exclusive, so the last period ends just after the newest row.
         let end = newest.saturating_add(RESOLUTION_NS);
         let period_start = |start: &Option<PeriodStart>, end: i64, quantile_time: i64| match start {
             None => end,
-            Some(PeriodStart::Ago(seconds)) => end.saturating_sub(seconds_to_ns(*seconds)),
-            Some(PeriodStart::Share(_)) => quantile_time.min(end),
-            Some(PeriodStart::From(time)) => (*time).min(end),
+            Some(PeriodStart::SecondsBeforeEnd(seconds)) => end.saturating_sub(seconds_to_ns(*seconds)),
+            Some(PeriodStart::Fraction(_)) => quantile_time.min(end),
+            Some(PeriodStart::Timestamp(time)) => (*time).min(end),
         };
+        // Lay out the periods from the newest to the oldest, with a gap between them.
         let test = [period_start(&self.test, end, test_start), end];
         let before_test = if self.test.is_some() { test[0].saturating_sub(gap) } else { end };
         let validation = [period_start(&self.validation, before_test, validation_start), before_test];
@@ -123,14 +134,19 @@ impl TimeSplit {
             return Err(self.empty_split_error("split", "no rows are left for training", [oldest, newest]));
         }
         let resolved = Self {
-            bounds: Some(TimeSplitBounds { train: train_end, validation, test }),
-            quantiles: parts.to_vec(),
+            bounds: Some(TimeSplitBounds { train_end, validation, test }),
+            quantiles: even_quantiles.to_vec(),
             ..self.clone()
         };
+        // The oldest backtesting fold also needs training rows.
         match resolved.folds {
-            Some(_) if resolved.backtest_fold(0).and_then(|fold| fold.bounds).is_none_or(|bounds| bounds.train <= oldest) => Err(
-                self.empty_split_error("split.folds", "no rows are left for training before the first fold", [oldest, newest]),
-            ),
+            Some(_) if resolved.backtest_fold(0).and_then(|fold| fold.bounds).is_none_or(|bounds| bounds.train_end <= oldest) => {
+                Err(self.empty_split_error(
+                    "split.folds",
+                    "no rows are left for training before the first fold",
+                    [oldest, newest],
+                ))
+            }
             _ => Ok(resolved),
         }
     }
@@ -153,12 +169,15 @@ impl TimeSplit {
     /// Returns the split for a backtesting fold, where fold 0 is the oldest. It validates on a past period and trains
     /// on the rows before it. Returns `None` until the split is resolved.
     pub fn backtest_fold(&self, fold: u32) -> Option<Self> {
-        let TimeSplitBounds { train, test, .. } = self.bounds?;
+        let TimeSplitBounds { train_end: train, test, .. } = self.bounds?;
         let (folds, length) = (i64::from(self.folds?), test[1] - test[0]);
         let validation_start = train.saturating_sub(length.saturating_mul(folds - i64::from(fold)));
         let validation = [validation_start, validation_start.saturating_add(length)];
-        let bounds =
-            TimeSplitBounds { train: validation_start.saturating_sub(seconds_to_ns(self.gap)), validation, test: [i64::MAX; 2] };
+        let bounds = TimeSplitBounds {
+            train_end: validation_start.saturating_sub(seconds_to_ns(self.gap)),
+            validation,
+            test: [i64::MAX; 2],
+        };
         Some(Self { folds: None, bounds: Some(bounds), ..self.clone() })
     }
 }
@@ -182,23 +201,25 @@ mod tests {
 
     const DAY: i64 = 86_400 * SECOND_NS;
 
-    fn days(split: &TimeSplit, newest: i64) -> TimeSplitBounds {
-        split.resolve(&[0, newest * DAY, newest * DAY / 2, newest * DAY / 4]).unwrap().bounds.unwrap()
+    /// Resolves a split over rows from day 0 to `newest_day`. A fractional test or validation period starts at half or
+    /// a quarter of that range.
+    fn resolve_bounds(split: &TimeSplit, newest_day: i64) -> TimeSplitBounds {
+        split.resolve(&[0, newest_day * DAY, newest_day * DAY / 2, newest_day * DAY / 4]).unwrap().bounds.unwrap()
     }
 
     #[test]
     fn durations_count_back_from_the_most_recent_row() {
         let split = TimeSplit {
-            test: Some(PeriodStart::Ago(10 * 86_400)),
-            validation: Some(PeriodStart::Ago(5 * 86_400)),
+            test: Some(PeriodStart::SecondsBeforeEnd(10 * 86_400)),
+            validation: Some(PeriodStart::SecondsBeforeEnd(5 * 86_400)),
             gap: 86_400,
             ..Default::default()
         };
-        let found = days(&split, 100);
+        let bounds = resolve_bounds(&split, 100);
         // The most recent row is at the very end of the ten-day test period.
-        assert_eq!(found.test, [90 * DAY + RESOLUTION_NS, 100 * DAY + RESOLUTION_NS]);
-        assert_eq!(found.validation, [84 * DAY + RESOLUTION_NS, 89 * DAY + RESOLUTION_NS]);
-        assert_eq!(found.train, 83 * DAY + RESOLUTION_NS);
+        assert_eq!(bounds.test, [90 * DAY + RESOLUTION_NS, 100 * DAY + RESOLUTION_NS]);
+        assert_eq!(bounds.validation, [84 * DAY + RESOLUTION_NS, 89 * DAY + RESOLUTION_NS]);
+        assert_eq!(bounds.train_end, 83 * DAY + RESOLUTION_NS);
     }
 
     #[test]
@@ -211,20 +232,27 @@ mod tests {
 
     #[test]
     fn dates_and_fractions_set_period_starts() {
-        let split = TimeSplit { test: Some(PeriodStart::From(60 * DAY)), ..Default::default() };
-        let found = days(&split, 100);
-        assert_eq!((found.train, found.test[0], found.validation), (60 * DAY, 60 * DAY, [60 * DAY; 2]));
-        let split =
-            TimeSplit { test: Some(PeriodStart::Share(0.5)), validation: Some(PeriodStart::Share(0.25)), ..Default::default() };
+        let split = TimeSplit { test: Some(PeriodStart::Timestamp(60 * DAY)), ..Default::default() };
+        let bounds = resolve_bounds(&split, 100);
+        assert_eq!((bounds.train_end, bounds.test[0], bounds.validation), (60 * DAY, 60 * DAY, [60 * DAY; 2]));
+        let split = TimeSplit {
+            test: Some(PeriodStart::Fraction(0.5)),
+            validation: Some(PeriodStart::Fraction(0.25)),
+            ..Default::default()
+        };
         assert_eq!(split.quantile_probabilities()[..4], [0.0, 1.0, 0.5, 0.25]);
-        let found = days(&split, 100);
-        assert_eq!((found.train, found.validation, found.test[0]), (25 * DAY, [25 * DAY, 50 * DAY], 50 * DAY));
+        let bounds = resolve_bounds(&split, 100);
+        assert_eq!((bounds.train_end, bounds.validation, bounds.test[0]), (25 * DAY, [25 * DAY, 50 * DAY], 50 * DAY));
     }
 
     #[test]
     fn folds_are_consecutive_periods_before_the_test_period() {
-        let split =
-            TimeSplit { test: Some(PeriodStart::Ago(10 * 86_400)), folds: Some(3), gap: 2 * 86_400, ..Default::default() };
+        let split = TimeSplit {
+            test: Some(PeriodStart::SecondsBeforeEnd(10 * 86_400)),
+            folds: Some(3),
+            gap: 2 * 86_400,
+            ..Default::default()
+        };
         let split = split.resolve(&[0, 100 * DAY, 0, 0]).unwrap();
         let folds: Vec<TimeSplitBounds> = (0..3).map(|fold| split.backtest_fold(fold).unwrap().bounds.unwrap()).collect();
         assert_eq!(
@@ -233,7 +261,7 @@ mod tests {
             "the last fold ends with the training period"
         );
         assert_eq!(
-            (folds[0].train, folds[0].validation),
+            (folds[0].train_end, folds[0].validation),
             (56 * DAY + RESOLUTION_NS, [58 * DAY + RESOLUTION_NS, 68 * DAY + RESOLUTION_NS])
         );
     }
@@ -241,19 +269,19 @@ mod tests {
     #[test]
     fn cuts_fall_on_distinct_training_timestamps() {
         let times: Vec<i64> = [0, 100, 0, 0].into_iter().chain([10, 10, 20, 30, 40, 50, 60, 95]).collect();
-        let split = TimeSplit { test: Some(PeriodStart::From(55)), ..Default::default() }.resolve(&times).unwrap();
-        assert_eq!((split.cuts(2), split.cuts(5)), (vec![30], vec![20, 30, 40, 50]));
-        assert_eq!(TimeSplit::default().cuts(5), [0; 0]);
+        let split = TimeSplit { test: Some(PeriodStart::Timestamp(55)), ..Default::default() }.resolve(&times).unwrap();
+        assert_eq!((split.training_period_boundaries(2), split.training_period_boundaries(5)), (vec![30], vec![20, 30, 40, 50]));
+        assert_eq!(TimeSplit::default().training_period_boundaries(5), [0; 0]);
     }
 
     #[test]
     fn empty_split_error_reports_the_time_range() {
         let error_message = |split: TimeSplit| split.resolve(&[0, 100 * DAY, 0, 0]).unwrap_err().message;
-        let split = TimeSplit { test: Some(PeriodStart::Ago(200 * 86_400)), ..Default::default() };
+        let split = TimeSplit { test: Some(PeriodStart::SecondsBeforeEnd(200 * 86_400)), ..Default::default() };
         assert_eq!(error_message(split), "no rows are left for training: the data ranges from 1970-01-01 to 1970-04-11");
-        let split = TimeSplit { test: Some(PeriodStart::From(500 * DAY)), ..Default::default() };
+        let split = TimeSplit { test: Some(PeriodStart::Timestamp(500 * DAY)), ..Default::default() };
         assert!(error_message(split).starts_with("no rows are left for test"));
-        let split = TimeSplit { test: Some(PeriodStart::Ago(30 * 86_400)), folds: Some(4), ..Default::default() };
+        let split = TimeSplit { test: Some(PeriodStart::SecondsBeforeEnd(30 * 86_400)), folds: Some(4), ..Default::default() };
         assert!(error_message(split).starts_with("no rows are left for training before the first fold"));
     }
 }

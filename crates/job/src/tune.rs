@@ -1,4 +1,5 @@
-//! Hyperparameter search settings, and the conversion of a candidate into a concrete job.
+//! Hyperparameter search settings, and the conversion of a candidate (one learner with one value for each searched
+//! setting) into a concrete job.
 
 use std::collections::BTreeMap;
 
@@ -85,11 +86,12 @@ impl Job {
         }
         registry::check_params(&train.algorithm, &train.params).map_err(JobError::from_learn_error)?;
         let mut job = Job { train: Some(train), ..self.clone() };
+        // Normalize the arguments of the searched steps again, now that they contain the candidate's values.
         for step in &mut job.features {
             let step_syntax = STEPS.iter().find(|definition| definition.name == step.name).map(|definition| &definition.syntax);
-            if let (Some(arguments), Some(StepSyntax::Keys(_, keep))) = (steps.remove(&step.id), step_syntax) {
+            if let (Some(arguments), Some(StepSyntax::Parameters(_, normalize))) = (steps.remove(&step.id), step_syntax) {
                 let to_error = |(key, message, hint)| JobError::at(format!("features.{}.{key}", step.id), message).hint(hint);
-                step.args = keep(arguments).map_err(to_error)?;
+                step.args = normalize(arguments).map_err(to_error)?;
             }
         }
         Ok(job)

@@ -19,7 +19,7 @@ use sheaf_learn::kernels::SimdLevel;
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{ErasedPartial, ErasedShardState, ProgramSpec, sync_broadcast_variables};
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
-use sheaf_learn::trees::CELLS;
+use sheaf_learn::trees::CELLS_PER_FEATURE;
 use sheaf_learn::trees::binned_tree::SplitRule;
 use sheaf_learn::trees::bins::{BinMappers, FeatureBins};
 use sheaf_learn::trees::gradients::{GradientInputs, compute_gradients, quantize_gradients};
@@ -27,7 +27,7 @@ use sheaf_learn::trees::histogram::{Histogram, HistogramFeatures, pack};
 use sheaf_learn::trees::layout::BinnedShard;
 use sheaf_learn::trees::objective::{BinaryObjective, TreeObjective};
 use sheaf_learn::trees::partition::{PartitionSplit, RowPartition};
-use sheaf_learn::trees::shap::contributions_at;
+use sheaf_learn::trees::shap::contributions_with_simd_level;
 use sheaf_learn::trees::split::{self, GradientScale, NodeHistogram, NodeTotals};
 
 const SHARD_ROWS: usize = 65_536;
@@ -187,7 +187,7 @@ fn time_kernels(shard: &EncodedShard, columns: usize) -> Result<(), LearnError> 
     let at = |node, j| PartitionSplit {
         node,
         column: binned.column(j),
-        rule: SplitRule::Below { bin: 119, missing_left: false },
+        rule: SplitRule::Threshold { bin: 119, missing_left: false },
         missing_bin: 255,
     };
     let mut cut = f64::INFINITY;
@@ -248,7 +248,7 @@ fn time_split_search(level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, 
         let time = fastest_ns(|| {
             black_box(split::find_best_split(level, rules, bins, node, &features, |_| None, |_| 0));
         });
-        time / (columns * CELLS) as f64
+        time / (columns * CELLS_PER_FEATURE) as f64
     })
 }
 
@@ -259,7 +259,7 @@ fn numeric_schema(columns: usize) -> EncodedSchema {
 fn schema(shape: BenchmarkConfig) -> EncodedSchema {
     let Some(count) = shape.categories else { return numeric_schema(shape.columns) };
     let names = (0..count).map(|c| format!("c{c}")).collect();
-    schema_of(shape.columns, &FeatureKind::Slots { names })
+    schema_of(shape.columns, &FeatureKind::Categorical { names })
 }
 
 fn schema_of(columns: usize, kind: &FeatureKind) -> EncodedSchema {
@@ -332,7 +332,7 @@ fn time_contributions(model: &Model, schema: &EncodedSchema, shard: &EncodedShar
         let mut fastest = f64::INFINITY;
         for _ in 0..3 {
             let before = now(start);
-            black_box(contributions_at(level, model, schema, shard, 0..rows));
+            black_box(contributions_with_simd_level(level, model, schema, shard, 0..rows));
             fastest = fastest.min(now(start) - before);
         }
         println!("contributions {:.1} thousand rows per second, {}", rows as f64 / fastest * 1e6, level.name());

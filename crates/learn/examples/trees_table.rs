@@ -49,7 +49,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let target = values.pop().unwrap_or_default();
     let rows = target.len();
     let kind = |names: &Option<Vec<String>>| match names {
-        Some(names) => FeatureKind::Slots { names: names.clone() },
+        Some(names) => FeatureKind::Categorical { names: names.clone() },
         None => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
     };
     let features = head.columns.iter().enumerate().map(|(j, names)| EncodedFeature { name: format!("x{j}"), kind: kind(names) });

@@ -1,7 +1,8 @@
 //! The distributed algorithm abstraction (iterative map-reduce), shared by learners, statistics and metrics.
 //!
 //! In each step, the coordinator sends a step input to the workers, and they compute one partial (partial result) per
-//! shard. The partials are merged along the fixed reduction tree, and the coordinator updates its state from the total.
+//! shard (a fixed range of rows). The partials are merged into a *total* along the reduction tree, a fixed binary tree
+//! over the shard indices. The coordinator then updates its state from the total.
 
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::distributions::{chi_squared_survival, kolmogorov_survival, normal_cdf, t_two_sided_p_value};
 use crate::statistics::category_targets::WeightedMoments;
-use crate::statistics::relations::{HypothesisTestResult, JointMoments, TargetRelation};
+use crate::statistics::target_association::{AssociationStatistics, HypothesisTestResult, JointMoments};
 
 /// The result of a test that is not defined for its input.
 const UNDEFINED: HypothesisTestResult = HypothesisTestResult { statistic: f64::NAN, p_value: f64::NAN };
@@ -32,10 +32,10 @@ pub fn spearman(pairs: &[(f64, f64)]) -> HypothesisTestResult {
 
 /// Returns the 1-based rank of each value. Ties get their average rank.
 fn average_ranks(values: &[f64]) -> Vec<f64> {
-    let mut order: Vec<usize> = (0..values.len()).collect();
-    order.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
+    let mut sorted_rows: Vec<usize> = (0..values.len()).collect();
+    sorted_rows.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
     let (mut ranks, mut ranked_count) = (vec![0.0; values.len()], 0);
-    for group in order.chunk_by(|a, b| values[*a] == values[*b]) {
+    for group in sorted_rows.chunk_by(|a, b| values[*a] == values[*b]) {
         let rank = ranked_count as f64 + (group.len() as f64 + 1.0) / 2.0;
         group.iter().for_each(|row| ranks[*row] = rank);
         ranked_count += group.len();
@@ -69,13 +69,13 @@ pub fn kendall(pairs: &[(f64, f64)]) -> HypothesisTestResult {
         return UNDEFINED;
     }
     // The variance of `excess` under independence, corrected for ties.
-    let cubes = |t: f64| t * (t - 1.0) * (2.0 * t + 5.0);
-    let triples = |t: f64| t * (t - 1.0) * (t - 2.0);
+    let variance_term = |t: f64| t * (t - 1.0) * (2.0 * t + 5.0);
+    let ordered_triples = |t: f64| t * (t - 1.0) * (t - 2.0);
     let m = n * (n - 1.0);
-    let mut variance =
-        (m * (2.0 * n + 5.0) - sum(&tied_x, cubes) - sum(&tied_y, cubes)) / 18.0 + 2.0 * x_tied_pairs * y_tied_pairs / m;
+    let mut variance = (m * (2.0 * n + 5.0) - sum(&tied_x, variance_term) - sum(&tied_y, variance_term)) / 18.0
+        + 2.0 * x_tied_pairs * y_tied_pairs / m;
     if n > 2.0 {
-        variance += sum(&tied_x, triples) * sum(&tied_y, triples) / (9.0 * m * (n - 2.0));
+        variance += sum(&tied_x, ordered_triples) * sum(&tied_y, ordered_triples) / (9.0 * m * (n - 2.0));
     }
     HypothesisTestResult { statistic: tau.clamp(-1.0, 1.0), p_value: 2.0 * normal_cdf(-excess.abs() / variance.sqrt()) }
 }
@@ -86,11 +86,11 @@ fn sort_counting_inversions(values: &mut [f64]) -> u64 {
         return 0;
     }
     let half = values.len() / 2;
-    let mut swaps = { sort_counting_inversions(&mut values[..half]) + sort_counting_inversions(&mut values[half..]) };
+    let mut inversions = { sort_counting_inversions(&mut values[..half]) + sort_counting_inversions(&mut values[half..]) };
     let (mut merged, mut l, mut r) = (Vec::with_capacity(values.len()), 0, half);
     while l < half && r < values.len() {
         if values[r] < values[l] {
-            swaps += (half - l) as u64;
+            inversions += (half - l) as u64;
             merged.push(values[r]);
             r += 1;
         } else {
@@ -101,7 +101,7 @@ fn sort_counting_inversions(values: &mut [f64]) -> u64 {
     merged.extend_from_slice(&values[l..half]);
     merged.extend_from_slice(&values[r..]);
     values.copy_from_slice(&merged);
-    swaps
+    inversions
 }
 
 /// Runs the two-sample Kolmogorov-Smirnov test. The statistic is the largest distance between the two empirical
@@ -139,29 +139,32 @@ pub fn kolmogorov_smirnov_fit(mut cdf_values: Vec<f64>) -> HypothesisTestResult 
 /// Runs Pearson's chi-squared goodness-of-fit test on the (observed, expected) counts of each category. The expected
 /// counts are scaled to the observed total.
 pub fn chi_squared_fit(counts: &[(f64, f64)]) -> HypothesisTestResult {
-    let (observed_total, expected_total) = counts
-        .iter()
-        .fold((0.0_f64, 0.0_f64), |(observed_total, expected_total), cell| (observed_total + cell.0, expected_total + cell.1));
+    let (observed_total, expected_total) =
+        counts.iter().fold((0.0_f64, 0.0_f64), |(observed_total, expected_total), count_pair| {
+            (observed_total + count_pair.0, expected_total + count_pair.1)
+        });
     let term = |&(observed, unscaled_expected): &(f64, f64)| {
         let expected: f64 = unscaled_expected / expected_total * observed_total;
         (observed - expected) * (observed - expected) / expected
     };
-    let score: f64 = counts.iter().map(term).sum();
-    if counts.len() < 2 || !score.is_finite() || counts.iter().any(|cell| cell.0 < 0.0 || cell.1 <= 0.0) {
+    let statistic: f64 = counts.iter().map(term).sum();
+    if counts.len() < 2 || !statistic.is_finite() || counts.iter().any(|count_pair| count_pair.0 < 0.0 || count_pair.1 <= 0.0) {
         return UNDEFINED;
     }
-    HypothesisTestResult { statistic: score, p_value: chi_squared_survival(score, (counts.len() - 1) as f64) }
+    HypothesisTestResult { statistic, p_value: chi_squared_survival(statistic, (counts.len() - 1) as f64) }
 }
 
 /// Returns the mutual information of two categorical columns in nats. The p-value comes from the G-test, whose
 /// statistic is `2 * rows * information`.
 pub fn mutual_information(pairs: &[(String, String)]) -> HypothesisTestResult {
     let relation = contingency_table(pairs);
-    let (TargetRelation::Table(rows), Some(score)) = (&relation, relation.mutual_information()) else { return UNDEFINED };
+    let (AssociationStatistics::Table(rows), Some(information)) = (&relation, relation.mutual_information()) else {
+        return UNDEFINED;
+    };
     let df = rows.len().saturating_sub(1) * rows.first().map_or(0, Vec::len).saturating_sub(1);
     HypothesisTestResult {
-        statistic: score,
-        p_value: if df == 0 { 1.0 } else { chi_squared_survival(2.0 * pairs.len() as f64 * score, df as f64) },
+        statistic: information,
+        p_value: if df == 0 { 1.0 } else { chi_squared_survival(2.0 * pairs.len() as f64 * information, df as f64) },
     }
 }
 
@@ -169,11 +172,11 @@ pub fn mutual_information(pairs: &[(String, String)]) -> HypothesisTestResult {
 pub fn anova(groups: &BTreeMap<String, Vec<f64>>) -> HypothesisTestResult {
     let moments =
         |values: &Vec<f64>| values.iter().map(|x| WeightedMoments { weight: 1.0, mean: *x, squared_deviations: 0.0 }).sum();
-    TargetRelation::ByClass(groups.values().map(moments).collect()).test()
+    AssociationStatistics::ByClass(groups.values().map(moments).collect()).test()
 }
 
 /// Builds the contingency table of two categorical columns.
-pub fn contingency_table(pairs: &[(String, String)]) -> TargetRelation {
+pub fn contingency_table(pairs: &[(String, String)]) -> AssociationStatistics {
     let index_categories = |select_column: fn(&(String, String)) -> &String| -> BTreeMap<&String, usize> {
         let mut categories: Vec<&String> = pairs.iter().map(select_column).collect();
         categories.sort_unstable();
@@ -183,15 +186,18 @@ pub fn contingency_table(pairs: &[(String, String)]) -> TargetRelation {
     let (rows, columns) = (index_categories(|pair| &pair.0), index_categories(|pair| &pair.1));
     let mut counts = vec![vec![0; columns.len()]; rows.len()];
     pairs.iter().for_each(|(a, b)| counts[rows[a]][columns[b]] += 1);
-    TargetRelation::Table(counts)
+    AssociationStatistics::Table(counts)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn assert_close(found: HypothesisTestResult, score: f64, p: f64) {
-        assert!((found.statistic - score).abs() < 1e-12 && (found.p_value - p).abs() < 1e-9, "{found:?} is not {score} {p}");
+    fn assert_close(actual: HypothesisTestResult, expected_statistic: f64, expected_p_value: f64) {
+        assert!(
+            (actual.statistic - expected_statistic).abs() < 1e-12 && (actual.p_value - expected_p_value).abs() < 1e-9,
+            "{actual:?} is not {expected_statistic} {expected_p_value}"
+        );
     }
 
     #[test]

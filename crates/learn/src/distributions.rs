@@ -12,8 +12,9 @@ const TINY: f64 = 1e-300;
 
 /// Returns ln Γ(x) for x > 0.
 pub fn ln_gamma(x: f64) -> f64 {
+    // The Lanczos approximation, with g = 7 and nine coefficients.
     const G: f64 = 7.0;
-    const FIRST: f64 = 0.999_999_999_999_809_9;
+    const CONSTANT_COEFFICIENT: f64 = 0.999_999_999_999_809_9;
     const COEFFICIENTS: [f64; 8] = [
         676.520_368_121_885_1,
         -1_259.139_216_722_402_8,
@@ -30,7 +31,7 @@ pub fn ln_gamma(x: f64) -> f64 {
         return ln_gamma(x + 1.0) - ln(x);
     }
     let x = x - 1.0;
-    let mut sum = FIRST;
+    let mut sum = CONSTANT_COEFFICIENT;
     for (i, c) in COEFFICIENTS.iter().enumerate() {
         sum += c / (x + (i + 1) as f64);
     }
@@ -157,6 +158,8 @@ pub fn normal_cdf(z: f64) -> f64 {
 /// Returns the `p` quantile of the standard normal distribution. Uses Wichura's algorithm AS 241 (PPND16), which is
 /// accurate to about 16 digits.
 pub fn normal_quantile(p: f64) -> f64 {
+    // The coefficients of three rational approximations, named as in AS 241: A / B for the center, C / D for the tails,
+    // and E / F for the far tails.
     const A: [f64; 8] = [
         3.387_132_872_796_366_6,
         133.141_667_891_784_38,
@@ -264,10 +267,10 @@ pub fn kolmogorov_survival(x: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn assert_close(found: f64, expected: f64) {
+    fn assert_close(actual: f64, expected: f64) {
         let scale = expected.abs().max(1e-300);
         // ln Γ(10⁶) is only accurate to eight decimal places.
-        assert!((found - expected).abs() <= 2e-8 * scale, "{found:e} is not {expected:e}");
+        assert!((actual - expected).abs() <= 2e-8 * scale, "{actual:e} is not {expected:e}");
     }
 
     #[test]

@@ -65,6 +65,7 @@ fn rotate_rows(p: &mut [f64], q: &mut [f64]) -> bool {
     true
 }
 
+/// Returns the dot product, summed in a fixed order with `LANES` independent accumulators.
 fn dot(a: &[f64], b: &[f64]) -> f64 {
     let mut lanes = [0.0; LANES];
     let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<LANES>(), b.as_chunks::<LANES>());
@@ -99,29 +100,29 @@ mod tests {
         let product = |a: usize, b: usize| (0..40).map(|i| column(i, a) * column(i, b)).sum::<f64>();
         let packed = (0..12).flat_map(|a| (a..12).map(move |b| (a, b))).map(|(a, b)| product(a, b)).collect();
         let matrix = SymmetricMatrix::new(12, packed);
-        let found = eigendecompose(&matrix);
-        assert!(found.windows(2).all(|pair| pair[0].0 >= pair[1].0));
-        for (value, vector) in &found[..11] {
+        let eigenpairs = eigendecompose(&matrix);
+        assert!(eigenpairs.windows(2).all(|pair| pair[0].0 >= pair[1].0));
+        for (value, vector) in &eigenpairs[..11] {
             assert_close(dot(vector, vector), 1.0);
             for (transformed, x) in matrix.multiply_vector(vector).iter().zip(vector) {
-                assert!((transformed - value * x).abs() < 1e-11 * found[0].0, "{transformed} is not {value} · {x}");
+                assert!((transformed - value * x).abs() < 1e-11 * eigenpairs[0].0, "{transformed} is not {value} · {x}");
             }
         }
         let trace: f64 = (0..12).map(|i| matrix.get(i, i)).sum();
-        assert!((found.iter().map(|(value, _)| value).sum::<f64>() - trace).abs() < 1e-10 * trace);
-        assert!(found[11].0 < 1e-10 * found[0].0, "{}", found[11].0);
+        assert!((eigenpairs.iter().map(|(value, _)| value).sum::<f64>() - trace).abs() < 1e-10 * trace);
+        assert!(eigenpairs[11].0 < 1e-10 * eigenpairs[0].0, "{}", eigenpairs[11].0);
     }
 
     #[test]
     fn two_by_two_matrix_has_the_known_eigenpairs() {
         // Eigenvalues 3 and 1 with (1, 1) and (1, −1).
-        let found = eigendecompose(&SymmetricMatrix::new(2, vec![2.0, 1.0, 2.0]));
-        let root = 0.5_f64.sqrt();
-        assert_close(found[0].0, 3.0);
-        assert_close(found[1].0, 1.0);
-        assert_close(found[0].1[0], root);
-        assert_close(found[0].1[1], root);
-        assert_close(found[1].1[0] * found[1].1[1], -0.5);
+        let eigenpairs = eigendecompose(&SymmetricMatrix::new(2, vec![2.0, 1.0, 2.0]));
+        let inverse_sqrt_2 = 0.5_f64.sqrt();
+        assert_close(eigenpairs[0].0, 3.0);
+        assert_close(eigenpairs[1].0, 1.0);
+        assert_close(eigenpairs[0].1[0], inverse_sqrt_2);
+        assert_close(eigenpairs[0].1[1], inverse_sqrt_2);
+        assert_close(eigenpairs[1].1[0] * eigenpairs[1].1[1], -0.5);
         assert_eq!(eigendecompose(&SymmetricMatrix::new(1, vec![0.0])), [(0.0, vec![0.0])]);
     }
 }

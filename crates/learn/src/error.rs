@@ -17,10 +17,10 @@ pub enum LearnError {
     #[error("{0}")]
     Data(String),
     /// An encoded value could not be decoded.
-    #[error("malformed {what}: {source}")]
+    #[error("malformed {subject}: {source}")]
     Malformed {
-        /// The kind of value, such as `state`, `message` or `partial`.
-        what: &'static str,
+        /// The kind of value, such as `state`, `partial` or `message` (a step input).
+        subject: &'static str,
         /// The decoder's error.
         source: postcard::Error,
     },

@@ -1,6 +1,10 @@
 //! Stable hashing of typed values: row ids, content hashes, salted random bits and random splits.
 //!
-//! The hashed bytes are part of the numeric version, because any change to them changes every split.
+//! A *row id* is a 128-bit hash that identifies a row on any cluster. Splits and samples are functions of it, *salted*
+//! with a seed and a purpose string so that different uses are independent.
+//!
+//! Any change to the hashed bytes changes every split, so it requires a new numeric version (the number that marks
+//! changes after which the same job may give a different model).
 //!
 //! A value is encoded as a one-byte logical type tag followed by little-endian bytes. The physical type does not
 //! matter: all integer types are one logical type, all string and binary types are another, and all floats are hashed
@@ -23,7 +27,9 @@ mod tag {
     pub const TIMESTAMP: u8 = 6;
     pub const DATE: u8 = 7;
     pub const DECIMAL: u8 = 8;
+    /// Starts the bytes of a row id that is derived from the row's position in a file.
     pub const PHYSICAL_ROW: u8 = 0x80;
+    /// Starts the bytes of a row id that is derived from the row's content.
     pub const CONTENT_ROW: u8 = 0x81;
 }
 
@@ -68,39 +74,39 @@ impl ValueHasher {
     /// Appends a signed integer of any width.
     #[inline]
     pub fn i64(&mut self, value: i64) {
-        self.append_word(tag::INTEGER, value.to_le_bytes());
+        self.append_tagged(tag::INTEGER, value.to_le_bytes());
     }
 
     /// Appends an unsigned integer of any width. Values that fit in an `i64` hash like the signed integer.
     pub fn u64(&mut self, value: u64) {
         match i64::try_from(value) {
             Ok(signed) => self.i64(signed),
-            Err(_) => self.append_word(tag::UNSIGNED, value.to_le_bytes()),
+            Err(_) => self.append_tagged(tag::UNSIGNED, value.to_le_bytes()),
         }
     }
 
     /// Appends the bits of a float of any width, after applying [`canonical_f64`].
     #[inline]
     pub fn f64(&mut self, value: f64) {
-        self.append_word(tag::FLOAT, canonical_f64(value).to_bits().to_le_bytes());
+        self.append_tagged(tag::FLOAT, canonical_f64(value).to_bits().to_le_bytes());
     }
 
     /// Appends a string or binary value of any type: its length as a `u64`, then its bytes.
     pub fn bytes(&mut self, value: &[u8]) {
-        self.append_word(tag::BYTES, (value.len() as u64).to_le_bytes());
+        self.append_tagged(tag::BYTES, (value.len() as u64).to_le_bytes());
         self.buffer.extend_from_slice(value);
     }
 
     /// Appends a timestamp of any unit and time zone, given as nanoseconds since the Unix epoch.
     #[inline]
     pub fn timestamp_ns(&mut self, value: i64) {
-        self.append_word(tag::TIMESTAMP, value.to_le_bytes());
+        self.append_tagged(tag::TIMESTAMP, value.to_le_bytes());
     }
 
     /// Appends a date, given as days since the Unix epoch.
     #[inline]
     pub fn date(&mut self, days: i64) {
-        self.append_word(tag::DATE, days.to_le_bytes());
+        self.append_tagged(tag::DATE, days.to_le_bytes());
     }
 
     /// Appends the decimal `unscaled * 10^-scale`. The scale is part of the type, so 1.5 and 1.50 hash differently.
@@ -130,14 +136,14 @@ impl ValueHasher {
     }
 
     #[inline]
-    fn append_word(&mut self, tag: u8, bytes: [u8; 8]) {
+    fn append_tagged(&mut self, tag: u8, bytes: [u8; 8]) {
         let mut tagged_bytes = [tag; 9];
         tagged_bytes[1..].copy_from_slice(&bytes);
         self.buffer.extend_from_slice(&tagged_bytes);
     }
 }
 
-/// Computes the physical row ids of one file without allocating per row.
+/// Computes the ids of one file's rows from their positions (see [`physical_row_id`]), without allocating per row.
 #[derive(Debug, Clone)]
 pub struct FileRowIds {
     hasher: ValueHasher,
@@ -151,8 +157,8 @@ impl FileRowIds {
         let mut hasher = ValueHasher { buffer: vec![tag::PHYSICAL_ROW] };
         hasher.bytes(table.as_bytes());
         hasher.bytes(relative_path.as_bytes());
-        let prefix = hasher.buffer.len();
-        Self { hasher, prefix_len: prefix }
+        let prefix_len = hasher.buffer.len();
+        Self { hasher, prefix_len }
     }
 
     /// Returns the id of the row with the given 0-based position in the file.
@@ -169,8 +175,8 @@ pub fn physical_row_id(table: &str, relative_path: &str, row_number: u64) -> u12
     FileRowIds::new(table, relative_path).row_id(row_number)
 }
 
-/// Returns the id of a materialized row when no key is declared. It hashes the content hash and `occurrence`, the
-/// number of identical rows that precede this one.
+/// Returns the id of a materialized row (one that a query wrote to the store) when no key is declared. It hashes the
+/// content hash and `occurrence`, the number of identical rows that precede this one.
 pub fn content_row_id(content_hash: u128, occurrence: u64) -> u128 {
     // The layout is one tag byte, the 16-byte hash and the 8-byte occurrence.
     let mut bytes = [tag::CONTENT_ROW; 25];

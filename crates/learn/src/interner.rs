@@ -50,14 +50,14 @@ impl Bucket {
 pub struct StringInterner {
     /// An open-addressing hash table. Its size is a power of two, and at least half of it is empty.
     buckets: Vec<Bucket>,
-    /// String `i` is `bytes[ends[i]..ends[i + 1]]`.
+    /// The concatenated strings. String `i` is `bytes[offsets[i]..offsets[i + 1]]`.
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    offsets: Vec<usize>,
 }
 
 impl Default for StringInterner {
     fn default() -> Self {
-        Self { buckets: vec![Bucket::EMPTY; 32], bytes: Vec::new(), ends: vec![0] }
+        Self { buckets: vec![Bucket::EMPTY; 32], bytes: Vec::new(), offsets: vec![0] }
     }
 }
 
@@ -78,13 +78,13 @@ impl StringInterner {
     /// Assigns the next code to a string, even if it already has one.
     pub fn push(&mut self, text: &[u8]) -> u32 {
         // Keep the load factor at or below one half.
-        if self.ends.len() * 2 > self.buckets.len() {
+        if self.offsets.len() * 2 > self.buckets.len() {
             self.grow();
         }
-        let (bucket_index, code) = (self.find_bucket(text), (self.ends.len() - 1) as u32);
+        let (bucket_index, code) = (self.find_bucket(text), (self.offsets.len() - 1) as u32);
         self.buckets[bucket_index] = Bucket::new(text, code);
         self.bytes.extend_from_slice(text);
-        self.ends.push(self.bytes.len());
+        self.offsets.push(self.bytes.len());
         code
     }
 
@@ -94,14 +94,14 @@ impl StringInterner {
     /// Panics if the code has not been assigned.
     #[inline]
     pub fn text(&self, code: u32) -> &[u8] {
-        &self.bytes[self.ends[code as usize]..self.ends[code as usize + 1]]
+        &self.bytes[self.offsets[code as usize]..self.offsets[code as usize + 1]]
     }
 
     /// Returns all codes, sorted by the bytes of their strings.
     pub fn sorted_codes(&self) -> Vec<u32> {
         // Sort by the first eight bytes, and compare full strings only to break ties.
         let prefix = |text: &[u8]| u64::from_be_bytes(std::array::from_fn(|i| text.get(i).copied().unwrap_or(0)));
-        let codes = 0..(self.ends.len() - 1) as u32;
+        let codes = 0..(self.offsets.len() - 1) as u32;
         let mut keyed_codes: Vec<(u64, u32)> = codes.map(|code| (prefix(self.text(code)), code)).collect();
         keyed_codes.sort_unstable_by_key(|(prefix, _)| *prefix);
         for ties in keyed_codes.chunk_by_mut(|a, b| a.0 == b.0) {
@@ -146,18 +146,19 @@ mod tests {
     #[test]
     fn strings_of_every_length_get_distinct_codes_and_sort_bytewise() {
         // All strings of up to eleven bytes, in which each byte is 0 or 1.
-        let of_length = |n: u32| (0..1_u32 << n).map(move |bits| (0..n).map(|at| ((bits >> at) & 1) as u8).collect::<Vec<u8>>());
-        let mut texts: Vec<Vec<u8>> = (0..12).flat_map(of_length).collect();
+        let strings_of_length =
+            |n: u32| (0..1_u32 << n).map(move |bits| (0..n).map(|position| ((bits >> position) & 1) as u8).collect::<Vec<u8>>());
+        let mut strings: Vec<Vec<u8>> = (0..12).flat_map(strings_of_length).collect();
         let mut interner = StringInterner::default();
-        for known in [false, true] {
-            for (text, code) in texts.iter().zip(0_u32..) {
-                assert_eq!(interner.find(text), known.then_some(code));
+        for is_interned in [false, true] {
+            for (text, code) in strings.iter().zip(0_u32..) {
+                assert_eq!(interner.find(text), is_interned.then_some(code));
                 assert_eq!(interner.intern(text), code);
             }
         }
-        texts.sort_unstable();
+        strings.sort_unstable();
         let sorted: Vec<Vec<u8>> = interner.sorted_codes().into_iter().map(|code| interner.text(code).to_vec()).collect();
-        assert_eq!(sorted, texts);
+        assert_eq!(sorted, strings);
         assert_eq!(interner.push(&[1]), 4095);
         assert_eq!(interner.find(&[1]), Some(4095));
     }

@@ -1,5 +1,8 @@
-//! Machine learning algorithms, statistics and metrics: they read encoded shards and produce partial results and
-//! models.
+//! Machine learning algorithms, statistics and metrics.
+//!
+//! Each of them is an [`algorithm::DistributedAlgorithm`]: workers compute partial results from encoded shards (fixed
+//! ranges of rows, converted to the algorithm's input columns), and the coordinator merges them into a model or another
+//! result. [`registry`] looks them up by name.
 //!
 //! The crate is pure. It uses no tokio, files, clocks or sources of entropy.
 

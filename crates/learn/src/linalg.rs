@@ -186,9 +186,9 @@ mod tests {
         let n = 7;
         let packed = (0..n).flat_map(|i| (i..n).map(move |j| 360_360.0 / (i + j + 1) as f64)).collect();
         let a = SymmetricMatrix::new(n, packed);
-        let want: Vec<f64> = (0..n).map(|i| i as f64 - 2.5).collect();
-        let x = CholeskyFactorization::new(a.clone(), |_| 1e-15).solve(&a.multiply_vector(&want));
-        assert!(x.iter().zip(&want).all(|(a, b)| (a - b).abs() < 1e-6), "{x:?}");
+        let expected: Vec<f64> = (0..n).map(|i| i as f64 - 2.5).collect();
+        let x = CholeskyFactorization::new(a.clone(), |_| 1e-15).solve(&a.multiply_vector(&expected));
+        assert!(x.iter().zip(&expected).all(|(a, b)| (a - b).abs() < 1e-6), "{x:?}");
     }
 
     #[test]
@@ -198,10 +198,10 @@ mod tests {
         let sum = a.iter().zip(&b).map(|(a, b)| 2.0 * a - b / 3.0).collect();
         let zero = vec![0.0; 20];
         let matrix = gram(&[a, b, sum, zero]);
-        let right = matrix.multiply_vector(&[1.5, -2.0, 0.0, 0.0]);
+        let right_hand_side = matrix.multiply_vector(&[1.5, -2.0, 0.0, 0.0]);
         let factor = CholeskyFactorization::new(matrix, |_| 1e-11);
         assert_eq!(factor.dependent, [false, false, true, true]);
-        let x = factor.solve(&right);
+        let x = factor.solve(&right_hand_side);
         assert!((x[0] - 1.5).abs() < 1e-12 && (x[1] + 2.0).abs() < 1e-12 && x[2..] == [0.0, 0.0], "{x:?}");
     }
 

@@ -44,6 +44,7 @@ const ONE_BITS: u64 = 0x3ff0_0000_0000_0000;
 const MANTISSA: u64 = 0x000f_ffff_ffff_ffff;
 /// The bits of 2^52. Combining them with a small integer `n` by bitwise OR gives 2^52 + n.
 const TWO52_BITS: u64 = 0x4330_0000_0000_0000;
+/// 2^52.
 const TWO52: f64 = 4_503_599_627_370_496.0;
 /// 2^54 lifts subnormals into the normal range.
 const TWO54: f64 = 18_014_398_509_481_984.0;
@@ -104,7 +105,7 @@ fn exp_sum(x: f64, low: f64) -> f64 {
     y * exp2_int(half) * exp2_int(n - half)
 }
 
-/// e^x − 1, accurate near 0.
+/// Returns e^x − 1, accurately near 0.
 #[inline(always)]
 pub fn expm1(x: f64) -> f64 {
     // Below −60 the result rounds to −1, and above 50 subtracting 1 has no effect.
@@ -128,7 +129,7 @@ fn split_exponent(x: f64) -> (f64, f64) {
     (k, f64::from_bits((shifted & MANTISSA) + SQRT_HALF_BITS))
 }
 
-/// fdlibm's R(s²): ln(1+f) = f − f²/2 + s (f²/2 + R), s = f / (2 + f).
+/// Returns fdlibm's polynomial R(s²), where ln(1 + f) = f − f²/2 + s (f²/2 + R) and s = f / (2 + f).
 #[inline(always)]
 #[expect(clippy::excessive_precision, reason = "the constants are copied from fdlibm")]
 fn log_tail(s: f64) -> f64 {
@@ -177,21 +178,21 @@ pub fn log1p(x: f64) -> f64 {
     select(x >= -1.0, y, f64::NAN)
 }
 
-/// 1 / (1 + e^−x), without overflow on either side.
+/// Returns 1 / (1 + e^−x), without overflow for large arguments of either sign.
 #[inline(always)]
 pub fn sigmoid(x: f64) -> f64 {
     let e = exp(-x.abs());
     select(x >= 0.0, 1.0, e) / (1.0 + e)
 }
 
-/// ln(1 + e^x) (softplus), without overflow.
+/// Returns the softplus ln(1 + e^x), without overflow.
 #[inline(always)]
 pub fn log1pexp(x: f64) -> f64 {
     select(x < 0.0, 0.0, x) + log1p(exp(-x.abs()))
 }
 
 /// The sign bit.
-pub(crate) const SIGN: u64 = 1 << 63;
+pub(crate) const SIGN_BIT: u64 = 1 << 63;
 
 /// The functions of a margin `s` that the logistic loss needs.
 #[derive(Debug, Clone, Copy)]
@@ -247,7 +248,7 @@ fn polynomial(c: &[f64; 10], x: f64) -> f64 {
 #[inline(always)]
 pub(crate) fn logistic(s: f64) -> LogisticTerms {
     // Compute e = e^−|s| as in `exp`. The result is normal and at most 1, so one scale factor and one clamp suffice.
-    let x = f64::from_bits(s.to_bits() | SIGN);
+    let x = f64::from_bits(s.to_bits() | SIGN_BIT);
     let x = select(x < -708.0, -708.0, x);
     let biased = x * LOG2_E + (ROUND + 1023.0);
     let n = biased - (ROUND + 1023.0);
@@ -319,7 +320,8 @@ fn ln_parts(x: f64) -> (f64, f64, f64) {
     (k, y, y_low + (2.0 * t + c_low))
 }
 
-/// Natural logarithm of a positive finite number in double-double, to about 2^-68 relative.
+/// Returns the natural logarithm of a positive finite number as a double-double (high, low), with a relative error of
+/// about 2^-68.
 fn ln_double(x: f64) -> (f64, f64) {
     let (k, y, y_low) = ln_parts(x);
     let (h, h_low) = two_sum(k * LN2_HI, y);
@@ -383,6 +385,7 @@ pub fn pow(x: f64, y: f64) -> f64 {
 mod tests {
     use super::*;
 
+    /// Returns the distance from `a` to `b` in units in the last place of `b`.
     fn ulps(a: f64, b: f64) -> f64 {
         if a == b || (a.is_nan() && b.is_nan()) {
             return 0.0;
@@ -481,7 +484,8 @@ mod tests {
 
     #[test]
     fn known_answers() {
-        // Compare exact bits, so that a change that needs a new numeric version is noticed.
+        // Compare exact bits, so that any change to the results is noticed. Such a change requires a new numeric
+        // version (the version number of Sheaf's numerical results).
         assert_eq!(exp(1.0).to_bits(), 0x4005_bf0a_8b14_5769);
         assert_eq!(ln(10.0).to_bits(), 0x4002_6bb1_bbb5_5516);
         assert_eq!(sigmoid(0.0), 0.5);

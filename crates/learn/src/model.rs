@@ -1,4 +1,6 @@
-//! Fitted models, which score encoded shards.
+//! Fitted models: the [`Model`] enum, the [`ModelKind`] trait that each of its variants implements, and the
+//! [`ModelScorer`] trait for computing predictions. Models score encoded shards, which are blocks of rows that have
+//! been converted to feature columns.
 //!
 //! A prediction depends only on the row and the model. It is bit-for-bit identical for any batch size, SIMD instruction
 //! set and machine.
@@ -289,7 +291,7 @@ mod tests {
         let schema = EncodedSchema {
             features: vec![
                 EncodedFeature { name: "x".into(), kind: FeatureKind::Numeric { shift: 1.5, scale: 0.25 } },
-                EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } },
+                EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } },
                 EncodedFeature { name: "y".into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } },
                 EncodedFeature { name: "h".into(), kind: FeatureKind::Sparse { width: 3 } },
             ],
@@ -318,18 +320,18 @@ mod tests {
     #[test]
     fn predictions_do_not_depend_on_batch_size_or_instruction_set() {
         let (schema, shard, model) = mixed_fixture(1300);
-        let whole = model.predict(&schema, &shard, 0..1300);
+        let expected = model.predict(&schema, &shard, 0..1300);
         for level in SimdLevel::available() {
-            let opened = model.kind().create_scorer(level, &schema);
+            let scorer = model.kind().create_scorer(level, &schema);
             for batch in [1, 7, 512, 1111] {
-                let mut parts = Vec::new();
-                let mut at = 0;
-                while at < 1300 {
-                    let end = 1300.min(at + batch);
-                    parts.extend(opened.predict(&shard, at..end));
-                    at = end;
+                let mut batched = Vec::new();
+                let mut start = 0;
+                while start < 1300 {
+                    let end = 1300.min(start + batch);
+                    batched.extend(scorer.predict(&shard, start..end));
+                    start = end;
                 }
-                assert!(parts.iter().zip(&whole).all(|(a, b)| a.to_bits() == b.to_bits()), "{} {batch}", level.name());
+                assert!(batched.iter().zip(&expected).all(|(a, b)| a.to_bits() == b.to_bits()), "{} {batch}", level.name());
             }
         }
     }
@@ -341,12 +343,12 @@ mod tests {
         let x = |i: usize| f64::from((i * 7 % 13) as f32 * 0.37);
         let y = |i: usize| (i * 11 % 17) as f64 * 0.1 - 0.8;
         for (i, margin) in margins.into_iter().enumerate() {
-            let slot = [-1.1, 0.3, 0.0][i % 3];
+            let categorical = [-1.1, 0.3, 0.0][i % 3];
             let sparse = [0.01, 0.02, -0.03][i % 3] * (1.0 + i as f64);
-            let want = 0.1 + i as f64 * 1e-3 + 0.7 * (x(i) - 1.5) * 0.25 + slot + 2.5 * y(i) + sparse;
-            assert!((margin - want).abs() < 1e-13, "row {i}: {margin} {want}");
+            let expected = 0.1 + i as f64 * 1e-3 + 0.7 * (x(i) - 1.5) * 0.25 + categorical + 2.5 * y(i) + sparse;
+            assert!((margin - expected).abs() < 1e-13, "row {i}: {margin} {expected}");
         }
-        let (intercept, raw) = model.kind().raw_coefficients(&schema).expect("it is linear");
+        let (intercept, raw) = model.kind().raw_coefficients(&schema).expect("a linear model has coefficients");
         assert_eq!(raw["x"], 0.7 * 0.25);
         assert_eq!(raw["c=b"], 0.3);
         assert!(intercept.is_some_and(|x| (x - (0.1 - 0.7 * 0.25 * 1.5)).abs() < 1e-15));

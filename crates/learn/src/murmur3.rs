@@ -91,8 +91,8 @@ mod tests {
     fn hash_is_independent_of_the_prefix_length() {
         let longest = "größe=very large".as_bytes();
         for name in (0..=longest.len()).map(|length| &longest[..length]) {
-            for (beginning, end) in (0..=name.len()).map(|cut| name.split_at(cut)) {
-                assert_eq!(Murmur3Prefix::new(beginning).bucket(end, u32::MAX), feature_bucket(name, u32::MAX));
+            for (prefix, suffix) in (0..=name.len()).map(|prefix_length| name.split_at(prefix_length)) {
+                assert_eq!(Murmur3Prefix::new(prefix).bucket(suffix, u32::MAX), feature_bucket(name, u32::MAX));
             }
         }
     }

@@ -34,9 +34,9 @@ pub fn percent(fraction: f64) -> String {
     let percentage = fraction * 100.0;
     // The thresholds are the points at which rounding would add a digit.
     match percentage.abs() {
-        a if a == 0.0 || a >= 9.95 => format!("{percentage:.0} %"),
-        a if a >= 0.995 => format!("{percentage:.1} %"),
-        a if a >= 0.01 => format!("{percentage:.2} %"),
+        magnitude if magnitude == 0.0 || magnitude >= 9.95 => format!("{percentage:.0} %"),
+        magnitude if magnitude >= 0.995 => format!("{percentage:.1} %"),
+        magnitude if magnitude >= 0.01 => format!("{percentage:.2} %"),
         _ => format!("{percentage:.4} %"),
     }
 }

@@ -20,7 +20,9 @@ mod tests {
 
     #[test]
     fn only_the_callers_pool_is_used_and_the_order_is_kept() {
-        let run = || map_in_pool((0..100).collect(), true, |item: u32| (item, rayon::current_thread_index().is_some()));
+        let run = || {
+            map_in_pool((0..100).collect(), /* is_large */ true, |item: u32| (item, rayon::current_thread_index().is_some()))
+        };
         let expected = |is_in_pool: bool| (0..100).map(|item| (item, is_in_pool)).collect::<Vec<_>>();
         assert_eq!(run(), expected(false));
         assert_eq!(rayon::ThreadPoolBuilder::new().num_threads(3).build().unwrap().install(run), expected(true));

@@ -1,4 +1,5 @@
-//! Parameter descriptions. One row of a table describes each parameter.
+//! Specifications of the parameters of learners and feature steps. Each of them declares a parameter table, which is a
+//! slice with one [`ParameterSpec`] per parameter.
 //!
 //! Parsing, the JSON Schema of job files, the output of `sheaf algorithms` and `sheaf steps`, and the reference page in
 //! docs/ are all derived from these tables.
@@ -66,7 +67,7 @@ impl ParameterRange {
             ParameterRange::Boolean => "true or false".into(),
             ParameterRange::OneOf(keywords) => format!("one of {}", keywords.join(", ")),
             ParameterRange::AnyOf(keywords) => format!("any of {}", keywords.join(", ")),
-            ParameterRange::Text(what) => (*what).into(),
+            ParameterRange::Text(text_description) => (*text_description).into(),
             ParameterRange::Sql => "SQL".into(),
             ParameterRange::Scalar => "a string, a number, true or false".into(),
             ParameterRange::Columns => "columns".into(),
@@ -124,7 +125,7 @@ impl ParameterRange {
             ParameterRange::Text(_) | ParameterRange::Sql => json!({"type": "string", "minLength": 1}),
             ParameterRange::Scalar => json!({"type": ["string", "number", "boolean"]}),
             ParameterRange::Columns => one_or_many(json!({"type": "string", "minLength": 1})),
-            ParameterRange::Other(_, schema) => serde_json::from_str(schema).expect("a row's schema is JSON"),
+            ParameterRange::Other(_, schema) => serde_json::from_str(schema).expect("a parameter's schema is valid JSON"),
         }
     }
 }
@@ -173,8 +174,8 @@ pub struct ParameterSpec {
     pub aliases: &'static [&'static str],
 }
 
-/// Creates a row of a parameter table.
-pub const fn parameter_row(
+/// Creates the specification of a parameter without aliases.
+pub const fn define_parameter(
     name: &'static str,
     range: ParameterRange,
     default: ParameterDefault,
@@ -209,15 +210,15 @@ impl ParameterSpec {
 }
 
 /// Returns the JSON Schema `properties` of a parameter table. Aliases are included and marked as deprecated.
-pub fn schema_properties(rows: &[ParameterSpec]) -> serde_json::Map<String, Value> {
+pub fn schema_properties(specs: &[ParameterSpec]) -> serde_json::Map<String, Value> {
     let mut properties = serde_json::Map::new();
-    for row in rows {
-        properties.extend(row.aliases.iter().map(|name| {
-            let schema = json!({"deprecated": true, "description": format!("use `{}` instead", row.name)});
+    for spec in specs {
+        properties.extend(spec.aliases.iter().map(|name| {
+            let schema = json!({"deprecated": true, "description": format!("use `{}` instead", spec.name)});
             ((*name).to_owned(), schema)
         }));
     }
-    properties.extend(rows.iter().map(|row| (row.name.to_owned(), row.schema())));
+    properties.extend(specs.iter().map(|spec| (spec.name.to_owned(), spec.schema())));
     properties
 }
 
@@ -227,10 +228,10 @@ mod tests {
 
     #[test]
     fn ranges_accept_the_values_they_describe() {
-        let check = |range: ParameterRange, inside: &[Value], outside: &[Value], words: &str| {
-            assert_eq!(range.describe(), words);
-            inside.iter().for_each(|value| assert!(range.accepts(value), "{value} is {words}"));
-            outside.iter().for_each(|value| assert!(!range.accepts(value), "{value} is not {words}"));
+        let check = |range: ParameterRange, accepted: &[Value], rejected: &[Value], description: &str| {
+            assert_eq!(range.describe(), description);
+            accepted.iter().for_each(|value| assert!(range.accepts(value), "{value} is {description}"));
+            rejected.iter().for_each(|value| assert!(!range.accepts(value), "{value} is not {description}"));
         };
         check(NON_NEGATIVE, &[json!(0), json!(1.5)], &[json!(-1), json!("1"), json!(null)], "a number at or above 0");
         check(POSITIVE_FRACTION, &[json!(1), json!(0.1)], &[json!(0), json!(1.1)], "a number above 0 and at most 1");
@@ -244,13 +245,17 @@ mod tests {
 
     #[test]
     fn json_schema_includes_range_default_and_aliases() {
-        let share = parameter_row("subsample", POSITIVE_FRACTION, ParameterDefault::Fixed("1"), "share of rows")
+        let subsample = define_parameter("subsample", POSITIVE_FRACTION, ParameterDefault::Fixed("1"), "share of rows")
             .with_aliases(&["bagging_fraction"]);
-        let all = Value::Object(schema_properties(&[share]));
+        let properties = Value::Object(schema_properties(&[subsample]));
         let expected =
             json!({"type": "number", "exclusiveMinimum": 0.0, "maximum": 1.0, "description": "share of rows", "default": 1});
-        assert_eq!(all["subsample"], expected);
-        assert_eq!(all["bagging_fraction"]["deprecated"], true);
-        assert!(share.matches_name("baggingFraction") && share.matches_name("sub_sample") && !share.matches_name("sample"));
+        assert_eq!(properties["subsample"], expected);
+        assert_eq!(properties["bagging_fraction"]["deprecated"], true);
+        assert!(
+            subsample.matches_name("baggingFraction")
+                && subsample.matches_name("sub_sample")
+                && !subsample.matches_name("sample")
+        );
     }
 }

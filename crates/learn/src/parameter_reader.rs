@@ -1,5 +1,5 @@
-//! Typed access to a learner's parameters. Values are validated against the parameter table, which also provides the
-//! defaults.
+//! Typed access to a learner's parameters. Values are validated against the learner's parameter table (a slice of
+//! [`ParameterSpec`]), which also provides the defaults.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +13,24 @@ use crate::suggest::closest_name;
 #[derive(Debug, Clone, Copy)]
 pub struct ParameterReader<'a> {
     values: &'a BTreeMap<String, Value>,
-    rows: &'static [ParameterSpec],
+    specs: &'static [ParameterSpec],
     /// A second table, which provides defaults for parameters that shared code reads but this learner does not accept.
-    fallback_rows: &'static [ParameterSpec],
+    fallback_specs: &'static [ParameterSpec],
 }
 
 impl<'a> ParameterReader<'a> {
     /// Creates a reader, after checking that every name is in the table.
-    pub fn new(values: &'a BTreeMap<String, Value>, rows: &'static [ParameterSpec]) -> Result<Self, LearnError> {
-        match values.keys().find(|name| rows.iter().all(|row| row.name != name.as_str())) {
-            Some(name) => Err(unknown_parameter_error(name, rows)),
-            None => Ok(Self { values, rows, fallback_rows: &[] }),
+    pub fn new(values: &'a BTreeMap<String, Value>, specs: &'static [ParameterSpec]) -> Result<Self, LearnError> {
+        match values.keys().find(|name| specs.iter().all(|spec| spec.name != name.as_str())) {
+            Some(name) => Err(unknown_parameter_error(name, specs)),
+            None => Ok(Self { values, specs, fallback_specs: &[] }),
         }
     }
 
     /// Adds a fallback table. Reading a parameter that is only in that table returns its default.
     #[must_use]
-    pub fn with_fallback_defaults(self, fallback_rows: &'static [ParameterSpec]) -> Self {
-        Self { fallback_rows, ..self }
+    pub fn with_fallback_defaults(self, fallback_specs: &'static [ParameterSpec]) -> Self {
+        Self { fallback_specs, ..self }
     }
 
     /// Returns the raw value, if the parameter is set.
@@ -38,22 +38,23 @@ impl<'a> ParameterReader<'a> {
         self.values.get(name)
     }
 
-    fn row(&self, name: &str) -> &'static ParameterSpec {
-        let spec = self.rows.iter().chain(self.fallback_rows).find(|row| row.name == name);
+    /// Returns the specification of a parameter. Panics if neither table has it.
+    fn spec(&self, name: &str) -> &'static ParameterSpec {
+        let spec = self.specs.iter().chain(self.fallback_specs).find(|candidate| candidate.name == name);
         spec.unwrap_or_else(|| unreachable!("`{name}` is not in any parameter table"))
     }
 
     /// Returns the value if the parameter is set, or an error if it is out of range.
     fn explicit_value<T>(&self, name: &str, read: impl Fn(&Value) -> Option<T>) -> Result<Option<T>, LearnError> {
         let Some(value) = self.get(name) else { return Ok(None) };
-        let range = self.row(name).range;
+        let range = self.spec(name).range;
         let read = read(value).filter(|_| range.accepts(value));
         read.map(Some).ok_or_else(|| invalid_value_error(name, value, &range.describe()))
     }
 
     /// Returns the value if the parameter is set, and its default otherwise.
     fn value_or_default<T>(&self, name: &str, read: impl Fn(&Value) -> Option<T>) -> Result<T, LearnError> {
-        let default = || self.row(name).default.value().as_ref().and_then(&read);
+        let default = || self.spec(name).default.value().as_ref().and_then(&read);
         let value = self.explicit_value(name, &read)?.or_else(default);
         Ok(value.unwrap_or_else(|| unreachable!("`{name}` has no fixed default")))
     }
@@ -95,10 +96,10 @@ impl<'a> ParameterReader<'a> {
 
     /// Reads one of a list of keywords. `choices` may include other libraries' spellings that the table does not list.
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<T, LearnError> {
-        let row = self.row(name);
-        let value = self.get(name).cloned().or_else(|| row.default.value()).unwrap_or_default();
+        let spec = self.spec(name);
+        let value = self.get(name).cloned().or_else(|| spec.default.value()).unwrap_or_default();
         let matched_choice = value.as_str().and_then(|text| choices.iter().find(|(keyword, _)| *keyword == text));
-        matched_choice.map(|(_, choice)| *choice).ok_or_else(|| invalid_value_error(name, &value, &row.range.describe()))
+        matched_choice.map(|(_, choice)| *choice).ok_or_else(|| invalid_value_error(name, &value, &spec.range.describe()))
     }
 }
 
@@ -106,7 +107,7 @@ fn as_u32(value: &Value) -> Option<u32> {
     value.as_u64().and_then(|x| u32::try_from(x).ok())
 }
 
-/// Converts a program's parameters to a map. Null gives an empty map.
+/// Converts the JSON parameters of an algorithm to a map. Null gives an empty map.
 pub fn to_parameter_map(params: &Value) -> Result<BTreeMap<String, Value>, LearnError> {
     match params {
         Value::Null => Ok(BTreeMap::new()),
@@ -121,10 +122,10 @@ pub fn invalid_value_error(name: &str, value: &Value, expected: &str) -> LearnEr
 }
 
 /// Returns the error for an unknown parameter name, with a suggestion.
-fn unknown_parameter_error(name: &str, rows: &[ParameterSpec]) -> LearnError {
-    let names = rows.iter().map(|row| row.name);
-    let hint = match rows.iter().find(|row| row.matches_name(name)) {
-        Some(row) => format!("use `{}` instead", row.name),
+fn unknown_parameter_error(name: &str, specs: &[ParameterSpec]) -> LearnError {
+    let names = specs.iter().map(|spec| spec.name);
+    let hint = match specs.iter().find(|spec| spec.matches_name(name)) {
+        Some(spec) => format!("use `{}` instead", spec.name),
         None => match closest_name(name, names.clone()) {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None => format!("valid parameters are {}", names.collect::<Vec<_>>().join(", ")),
@@ -137,13 +138,13 @@ fn unknown_parameter_error(name: &str, rows: &[ParameterSpec]) -> LearnError {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault::Fixed, ParameterRange, parameter_row};
+    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault::Fixed, ParameterRange, define_parameter};
     use serde_json::json;
 
-    const ROWS: &[ParameterSpec] = &[
-        parameter_row("l2", NON_NEGATIVE, Fixed("0.5"), "penalty"),
-        parameter_row("max_iterations", COUNT, Fixed("10"), "steps").with_aliases(&["max_iter"]),
-        parameter_row("solver", ParameterRange::OneOf(&["auto", "fast"]), Fixed("auto"), "how"),
+    const SPECS: &[ParameterSpec] = &[
+        define_parameter("l2", NON_NEGATIVE, Fixed("0.5"), "penalty"),
+        define_parameter("max_iterations", COUNT, Fixed("10"), "steps").with_aliases(&["max_iter"]),
+        define_parameter("solver", ParameterRange::OneOf(&["auto", "fast"]), Fixed("auto"), "how"),
     ];
 
     fn check(params: Value, expected: &str) {
@@ -152,7 +153,7 @@ mod tests {
             let solver = p.choice("solver", &[("auto", 0), ("fast", 1), ("quick", 1)])?;
             Ok::<_, LearnError>(format!("{} {} {solver}", p.number("l2")?, p.integer("max_iterations")?))
         };
-        let text = ParameterReader::new(&map, ROWS).and_then(read).unwrap_or_else(|e| e.to_string());
+        let text = ParameterReader::new(&map, SPECS).and_then(read).unwrap_or_else(|e| e.to_string());
         assert!(text.contains(expected), "{params}: {text}");
     }
 

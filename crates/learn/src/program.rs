@@ -3,6 +3,10 @@
 //!
 //! A [`ProgramSpec`] is plain data that is sent to workers and written to the journal. [`ProgramSpec::build`] turns it
 //! into a [`DistributedProgram`].
+//!
+//! A program runs in steps. The coordinator sends a step input, the workers compute a partial result (a "partial") for
+//! each shard of rows, and the coordinator updates its state from their merged result (the "total"). Data that never
+//! changes is sent to each worker only once, as a broadcast variable.
 
 pub mod elementwise;
 pub mod reduce_scatter;
@@ -46,7 +50,7 @@ impl ProgramState {
 
 impl std::fmt::Debug for ProgramState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("State").finish_non_exhaustive()
+        f.debug_struct("ProgramState").finish_non_exhaustive()
     }
 }
 
@@ -79,12 +83,12 @@ impl BroadcastVariables {
 
 impl std::fmt::Debug for BroadcastVariables {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Chapters").field("len", &self.len).finish_non_exhaustive()
+        f.debug_struct("BroadcastVariables").field("len", &self.len).finish_non_exhaustive()
     }
 }
 
-pub(crate) fn program_mismatch_error(what: &str) -> LearnError {
-    LearnError::Data(format!("the {what} belongs to a different program than the step"))
+pub(crate) fn program_mismatch_error(value_name: &str) -> LearnError {
+    LearnError::Data(format!("the {value_name} belongs to a different program than the step"))
 }
 
 /// A type-erased partial result. It is merged in the algorithm's own type, and encoded only when it leaves the process.
@@ -96,7 +100,7 @@ pub struct ErasedPartial {
 
 impl ErasedPartial {
     fn new<P: WireValue + MergeablePartial>(value: P) -> Self {
-        const TYPE_INVARIANT: &str = "made with this type";
+        const TYPE_INVARIANT: &str = "the value was created with this type";
         let encode = |value: &dyn Any| encode(value.downcast_ref::<P>().expect(TYPE_INVARIANT));
         let prepare_to_send = |value: &mut dyn Any| value.downcast_mut::<P>().expect(TYPE_INVARIANT).prepare_to_send();
         Self { value: Box::new(value), encode, prepare_to_send }
@@ -209,6 +213,7 @@ pub trait ProgramStep: Send + Sync {
 /// Adapts a [`DistributedAlgorithm`] to the [`DistributedProgram`] interface.
 pub struct ErasedAlgorithm<A>(pub A);
 
+/// Adapts one step of a [`DistributedAlgorithm`] to the [`ProgramStep`] interface.
 struct ErasedStep<'a, A: DistributedAlgorithm> {
     algorithm: &'a A,
     broadcast_variables: &'a [A::BroadcastVariable],
@@ -323,7 +328,7 @@ impl<A: DistributedAlgorithm> DistributedProgram for ErasedAlgorithm<A> {
         count: usize,
         input: &[u8],
     ) -> Result<Box<dyn ProgramStep + 'a>, LearnError> {
-        let (variables, input) = (variables.typed_prefix(count)?, decode("message", input)?);
+        let (variables, input) = (variables.typed_prefix(count)?, decode("step input", input)?);
         Ok(Box::new(ErasedStep { algorithm: &self.0, broadcast_variables: variables, input }))
     }
 
@@ -403,18 +408,20 @@ fn compute_total(
     shards: &[EncodedShard],
     shard_states: &mut [ErasedShardState],
 ) -> Result<Option<ErasedPartial>, LearnError> {
-    let pairs = shards.iter().zip(shard_states);
+    let shards_with_states = shards.iter().zip(shard_states);
     match program.merge_strategy() {
         MergeStrategy::Tree => {
-            let leaves = pairs
-                .map(|(shard, shard_state)| with_required_columns(step, shard, shard_state, |s, l| step.partial(s, l)))
+            let leaves = shards_with_states
+                .map(|(shard, shard_state)| {
+                    with_required_columns(step, shard, shard_state, |shard, state| step.partial(shard, state))
+                })
                 .collect();
             crate::reduction_tree::reduce(leaves, |a, b| program.merge(a, b))
         }
         MergeStrategy::Sum => {
             let mut total = None;
-            for (shard, shard_state) in pairs {
-                with_required_columns(step, shard, shard_state, |s, l| step.accumulate(s, l, &mut total))?;
+            for (shard, shard_state) in shards_with_states {
+                with_required_columns(step, shard, shard_state, |shard, state| step.accumulate(shard, state, &mut total))?;
             }
             Ok(total)
         }

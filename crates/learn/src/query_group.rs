@@ -39,9 +39,9 @@ pub fn is_relevance_label(target: f64, max_label: u32) -> bool {
 ///
 /// # Panics
 /// Panics if `rows` is out of bounds.
-pub fn query_ranges(query: &[u32], rows: Range<usize>) -> impl Iterator<Item = Range<usize>> + '_ {
+pub fn query_ranges(query_ids: &[u32], rows: Range<usize>) -> impl Iterator<Item = Range<usize>> + '_ {
     let mut start = rows.start;
-    query[rows].chunk_by(|a, b| a == b).map(move |query_rows| {
+    query_ids[rows].chunk_by(|a, b| a == b).map(move |query_rows| {
         let range = start..start + query_rows.len();
         start = range.end;
         range
@@ -53,14 +53,14 @@ pub fn query_weight(row_weights: Option<&[f64]>) -> f64 {
     row_weights.map_or(1.0, |w| w.iter().sum::<f64>() / w.len() as f64)
 }
 
-/// Fills `order` with the row indices in descending order of score. Ties keep their canonical order, which comes from a
-/// hash and is therefore unbiased.
-pub fn argsort_descending(scores: &[f64], order: &mut Vec<u32>) {
-    order.clear();
-    order.extend(0..scores.len() as u32);
+/// Fills `indices` with the row indices in descending order of score. Ties keep the order of the rows in the dataset,
+/// which comes from a hash and is therefore unbiased.
+pub fn argsort_descending(scores: &[f64], indices: &mut Vec<u32>) {
+    indices.clear();
+    indices.extend(0..scores.len() as u32);
     // Adding 0.0 turns −0.0 into 0.0, so that the two tie.
     let score = |row: &u32| scores[*row as usize] + 0.0;
-    order.sort_by(|a, b| score(b).total_cmp(&score(a)));
+    indices.sort_by(|a, b| score(b).total_cmp(&score(a)));
 }
 
 /// The relevance labels of one query in ranked order. It can be reused across queries to avoid allocations.
@@ -71,7 +71,8 @@ pub struct RankedQuery {
     /// The labels in descending order, which is the ideal ranking.
     ideal: Vec<f64>,
     relevant_count: usize,
-    order: Vec<u32>,
+    /// A reusable buffer for the row indices in descending order of score.
+    ranked_rows: Vec<u32>,
 }
 
 impl RankedQuery {
@@ -81,9 +82,9 @@ impl RankedQuery {
     /// Panics if `scores` and `labels` have different lengths.
     pub fn rank(&mut self, scores: &[f64], labels: &[f64]) {
         assert_eq!(scores.len(), labels.len(), "expected one label per score");
-        argsort_descending(scores, &mut self.order);
+        argsort_descending(scores, &mut self.ranked_rows);
         self.labels.clear();
-        self.labels.extend(self.order.iter().map(|&row| labels[row as usize]));
+        self.labels.extend(self.ranked_rows.iter().map(|&row| labels[row as usize]));
         self.ideal.clear();
         self.ideal.extend_from_slice(labels);
         self.ideal.sort_by(|a, b| b.total_cmp(a));
@@ -139,9 +140,9 @@ mod tests {
         let mut ranked = RankedQuery::default();
         // The labels in descending order of score are 0, 2, 1, 0, 1.
         ranked.rank(&[0.5, 0.9, -1.0, 0.2, 0.7], &[1.0, 0.0, 1.0, 0.0, 2.0]);
-        let best = 3.0 + 1.0 / math::log2(3.0) + 0.5;
-        let found = 3.0 / math::log2(3.0) + 0.5 + 1.0 / math::log2(6.0);
-        assert!((ranked.ndcg(usize::MAX) - found / best).abs() < 1e-15);
+        let ideal_dcg = 3.0 + 1.0 / math::log2(3.0) + 0.5;
+        let actual_dcg = 3.0 / math::log2(3.0) + 0.5 + 1.0 / math::log2(6.0);
+        assert!((ranked.ndcg(usize::MAX) - actual_dcg / ideal_dcg).abs() < 1e-15);
         assert_eq!(ranked.ndcg(1), 0.0);
         assert_eq!(ranked.average_precision(3), (1.0 / 2.0 + 2.0 / 3.0) / 3.0);
         assert_eq!(ranked.average_precision(2), (1.0 / 2.0) / 2.0);
@@ -170,8 +171,8 @@ mod tests {
                 && !is_relevance_label(-1.0, MAX_RELEVANCE_LABEL)
                 && !is_relevance_label(f64::NAN, MAX_RELEVANCE_LABEL)
         );
-        let found: Vec<_> = query_ranges(&[4, 4, 7, 1, 1, 1, 4], 1..6).collect();
-        assert_eq!(found, [1..2, 2..3, 3..6]);
+        let ranges: Vec<_> = query_ranges(&[4, 4, 7, 1, 1, 1, 4], 1..6).collect();
+        assert_eq!(ranges, [1..2, 2..3, 3..6]);
         assert_eq!((query_weight(None), query_weight(Some(&[1.0, 2.0]))), (1.0, 1.5));
     }
 }

@@ -1,8 +1,8 @@
 //! The fixed binary reduction tree over shard indices, which makes floating-point totals independent of the order in
-//! which partials arrive.
+//! which the shards' partial results arrive.
 //!
-//! This module has the tree's nodes (dyadic blocks), a merger that accepts them in any order, and a plain reduction for
-//! use in one process. The leaf of an empty shard is `None`.
+//! This module has the tree's nodes ([`ReductionBlock`]), a merger that accepts them in any order, and a plain
+//! reduction for use in one process. The leaf of an empty shard is `None`.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// A complete, aligned subtree: the shards `[index << level, (index + 1) << level)`, truncated to the number of shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReductionBlock {
-    /// Height; 0 is a single shard.
+    /// The height of the subtree; 0 is a single shard.
     pub level: u32,
     /// Position among the blocks of its level.
     pub index: u32,
@@ -80,6 +80,7 @@ pub fn merge_optional<T, E>(left: Option<T>, right: Option<T>, merge: impl FnOnc
 #[derive(Debug)]
 pub struct ReductionTreeMerger<T> {
     shards: u32,
+    /// The blocks whose sibling has not arrived yet and, at the end, the root.
     pending: BTreeMap<ReductionBlock, Option<T>>,
 }
 
@@ -118,6 +119,7 @@ impl<T> ReductionTreeMerger<T> {
             // A sibling that lies beyond the last shard never arrives, and counts as empty.
             true if sibling.range(self.shards).is_empty() => Some(None),
             true => self.pending.remove(&sibling),
+            // The root has no sibling.
             false => None,
         };
         let Some(sibling_value) = sibling_value else {

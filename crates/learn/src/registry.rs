@@ -1,5 +1,5 @@
-//! The registry of all programs (learners, statistics and metrics), with one line each. Help, documentation and the
-//! conformance tests iterate over it.
+//! The registry of all programs, the distributed algorithms that a cluster can run by name: learners, statistics and
+//! metrics. Help, documentation and the conformance tests iterate over it.
 
 pub mod shared_scan;
 
@@ -16,17 +16,18 @@ use crate::algorithms::{
 use crate::decision::scores;
 use crate::explain::sample;
 use crate::kernels::SimdLevel;
-use crate::metrics::assess;
+use crate::metrics::model_assessment;
 use crate::model::PredictionTask;
 use crate::parameter::ParameterSpec;
 use crate::program::{DistributedProgram, ProgramSpec};
 use crate::statistics::{
-    category_targets, counts, covariance, duplicates, examples, moments, power, predictions, profile, quantiles, relations,
-    strata, target_summary, vocabulary, word_vectors, words,
+    category_targets, counts, covariance, duplicates, examples, moments, power_transform, predictions, profile, quantiles,
+    strata, target_association, target_summary, term_vocabulary, vocabulary, word_vectors,
 };
 use crate::suggest::{closest_name, normalize_name};
 
-/// All programs.
+/// All programs. Their names appear in serialized program specifications, so some differ from the names of their
+/// modules.
 #[rustfmt::skip]
 pub const ALGORITHMS: &[RegistryEntry] = &[
     decision_tree::ENTRY,
@@ -45,11 +46,11 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry("examples", "the first rows that meet a condition", |spec, _| examples::build(spec)),
     statistic_entry("moments", "count, missing, mean, variance, min and max of each column", moments::build),
     statistic_entry(regularization_path::NAME, "regularization path: linear models that differ only in their penalties, trained in shared passes", regularization_path::build),
-    statistic_entry("power", "the power transform exponent that makes each column closest to normal", |spec, _| power::build(spec)),
+    statistic_entry("power", "the power transform exponent that makes each column closest to normal", |spec, _| power_transform::build(spec)),
     statistic_entry("predictions", "a model's predictions on the training rows", |spec, _| predictions::build(spec)),
     statistic_entry("profile", "per-column profile of the training rows", profile::build),
     statistic_entry("quantiles", "exact quantiles of each column", |spec, _| quantiles::build(spec)),
-    statistic_entry("relations", "association of each column with the target", |spec, _| relations::build(spec)),
+    statistic_entry("relations", "association of each column with the target", |spec, _| target_association::build(spec)),
     statistic_entry(sample::NAME, "a deterministic random sample of the rows", |spec, _| sample::build(spec)),
     statistic_entry(scores::NAME, "distribution of a binary classifier's scores per class", |spec, _| scores::build(spec)),
     statistic_entry("strata", "split boundaries for each stratum of a column", |spec, _| strata::build(spec)),
@@ -57,8 +58,8 @@ pub const ALGORITHMS: &[RegistryEntry] = &[
     statistic_entry(shared_scan::NAME, "shared scan: several statistics in one pass, each over its own columns", shared_scan::build),
     statistic_entry("vocabulary", "distinct values of each column with their counts", |spec, _| vocabulary::build(spec)),
     statistic_entry(word_vectors::NAME, "word embeddings (word2vec) of a text column", |spec, _| word_vectors::build(spec)),
-    statistic_entry("words", "term vocabulary of each text column", |spec, _| words::build(spec)),
-    RegistryEntry { kind: ProgramKind::Metric, ..statistic_entry(assess::NAME, "metrics of several models, slices and bootstrap samples", assess::build) },
+    statistic_entry("words", "term vocabulary of each text column", |spec, _| term_vocabulary::build(spec)),
+    RegistryEntry { kind: ProgramKind::Metric, ..statistic_entry(model_assessment::NAME, "metrics of several models, slices and bootstrap samples", model_assessment::build) },
     RegistryEntry { kind: ProgramKind::Metric, ..statistic_entry("metrics", "exact metrics of a model per data split", crate::metrics::build) },
 ];
 
@@ -77,7 +78,7 @@ const fn statistic_entry(name: &'static str, summary: &'static str, build: Build
         accepts_categories: false,
         accepts_missing: false,
         needs_shuffled_rows: false,
-        details: &[],
+        extra_outputs: &[],
         build,
         check: |_| Ok(()),
     }
@@ -106,7 +107,7 @@ pub struct RegistryEntry {
     pub summary: &'static str,
     /// The program's purpose.
     pub kind: ProgramKind,
-    /// Other libraries' names for the same learner. Job files accept them, with a note.
+    /// Other libraries' names for the same learner. Job files accept them, and the user is told the canonical name.
     pub aliases: &'static [&'static str],
     /// Other libraries' estimator names that also imply parameters, each with a hint that names those parameters.
     pub external_estimators: &'static [(&'static str, &'static str)],
@@ -125,7 +126,7 @@ pub struct RegistryEntry {
     /// Whether it trains on mini-batches, so that tables with several shards should be written in shuffled order.
     pub needs_shuffled_rows: bool,
     /// The additional outputs that `predict` can request from its models: `explain`, `leaves`, `staged`.
-    pub details: &'static [&'static str],
+    pub extra_outputs: &'static [&'static str],
     /// Builds the program.
     pub build: BuildFn,
     /// Checks parameters without data.
@@ -335,16 +336,16 @@ mod tests {
 
     fn check(name: &str, params: Value, expected: &str) {
         let map = crate::parameter_reader::to_parameter_map(&params).unwrap();
-        let text = check_params(name, &map).map_or_else(|e| e.to_string(), |()| "fine".into());
+        let text = check_params(name, &map).map_or_else(|e| e.to_string(), |()| "ok".into());
         assert!(text.contains(expected), "{name} {params}: {text}");
     }
 
     #[test]
     fn parameters_are_checked_without_data() {
-        check("linear_regression", json!({"l1": 0.1, "solver": "gram"}), "fine");
+        check("linear_regression", json!({"l1": 0.1, "solver": "gram"}), "ok");
         check("linear_regression", json!({"solver": "newton"}), "one of auto, gram, lbfgs");
         check("linear_regression", json!({"class_weight": "balanced"}), "unknown parameter");
-        check("logistic_regression", json!({"class_weight": {"0": 1, "1": 5.5}}), "fine");
+        check("logistic_regression", json!({"class_weight": {"0": 1, "1": 5.5}}), "ok");
         check("logistic_regression", json!({"class_weight": {"1": 0}}), "a number above 0");
         check("logistic_regression", json!({"class_weight": "even"}), "none, balanced or a map");
         check("logistic_regression", json!({"tolerance": "x"}), "tolerance: \"x\" is not a number");
@@ -363,16 +364,16 @@ mod tests {
     fn parameter_tables_are_consistent() {
         for entry in learners() {
             for param in entry.params {
-                let at = format!("{}.{}", entry.name, param.name);
-                assert!(param.schema().is_object(), "{at}");
-                assert!(param.default.value().is_none_or(|value| param.range.accepts(&value)), "{at}: {:?}", param.default);
-                assert_eq!(entry.lookup_parameter(param.name), ParameterLookup::Param(param), "{at}");
+                let context = format!("{}.{}", entry.name, param.name);
+                assert!(param.schema().is_object(), "{context}");
+                assert!(param.default.value().is_none_or(|value| param.range.accepts(&value)), "{context}: {:?}", param.default);
+                assert_eq!(entry.lookup_parameter(param.name), ParameterLookup::Param(param), "{context}");
                 for name in param.aliases {
-                    assert_eq!(entry.lookup_parameter(name), ParameterLookup::Alias(param), "{at} as {name}");
+                    assert_eq!(entry.lookup_parameter(name), ParameterLookup::Alias(param), "{context} as {name}");
                 }
             }
-            for (name, answer) in entry.external_param_hints {
-                assert_eq!(entry.lookup_parameter(name), ParameterLookup::External(answer), "{} {name}", entry.name);
+            for (name, hint) in entry.external_param_hints {
+                assert_eq!(entry.lookup_parameter(name), ParameterLookup::External(hint), "{} {name}", entry.name);
             }
             // Setting every parameter explicitly to its default must be accepted.
             let defaults = entry.params.iter().filter_map(|param| Some((param.name.to_owned(), param.default.value()?)));
@@ -387,29 +388,35 @@ mod tests {
 
     #[test]
     fn names_from_other_libraries_resolve() {
-        let name = |called| match called {
+        let describe_lookup = |lookup| match lookup {
             LearnerLookup::Learner(entry) => entry.name.to_owned(),
             LearnerLookup::Alias(entry) => format!("= {}", entry.name),
-            LearnerLookup::WithHint(entry, more) => format!("{} {more}", entry.name),
-            LearnerLookup::Reserved => "later".to_owned(),
+            LearnerLookup::WithHint(entry, hint) => format!("{} {hint}", entry.name),
+            LearnerLookup::Reserved => "reserved".to_owned(),
             LearnerLookup::Unknown => "unknown".to_owned(),
         };
-        let check = |theirs: &str, expected: &str| assert_eq!(name(lookup_learner(theirs)), expected, "{theirs}");
+        let check = |external_name: &str, expected: &str| {
+            assert_eq!(describe_lookup(lookup_learner(external_name)), expected, "{external_name}")
+        };
         check("random_forest", "random_forest");
         check("RandomForest", "= random_forest");
         check("lightgbm", "= gradient_boosting");
         check("RandomForestRegressor", "random_forest with `task: regression`");
         check("KMeans", "= kmeans");
-        check("bisecting_kmeans", "later");
+        check("bisecting_kmeans", "reserved");
         check("banana", "unknown");
         for (i, learner) in learners().enumerate() {
             let names = |entry: &RegistryEntry| -> Vec<String> {
-                let answers = entry.external_estimators.iter().map(|(name, _)| name);
-                std::iter::once(&entry.name).chain(entry.aliases).chain(answers).map(|name| normalize_name(name)).collect()
+                let estimator_names = entry.external_estimators.iter().map(|(describe_lookup, _)| describe_lookup);
+                std::iter::once(&entry.name)
+                    .chain(entry.aliases)
+                    .chain(estimator_names)
+                    .map(|describe_lookup| normalize_name(describe_lookup))
+                    .collect()
             };
-            let others: Vec<String> = learners().take(i).flat_map(names).collect();
+            let earlier_names: Vec<String> = learners().take(i).flat_map(names).collect();
             assert!(
-                names(learner).iter().all(|name| !others.contains(name)),
+                names(learner).iter().all(|describe_lookup| !earlier_names.contains(describe_lookup)),
                 "{} shares a name with another learner",
                 learner.name
             );

@@ -2,6 +2,10 @@
 //!
 //! The dataset statistics determine the space in which a model is fitted: every feature is scaled, and centered if
 //! there is an intercept. This module also converts the penalties into that space, and the coefficients back out of it.
+//!
+//! A feature has three scales: the *stored* value x in a shard, the *schema* scale `(x - shift) * scale` on which the
+//! model's coefficients are expressed, and the optimizer's standardized value t. A *feature index* is the position of a
+//! coefficient; a categorical or sparse column has several.
 
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +48,7 @@ pub enum ClassWeight {
     /// All classes get the same total weight: the multiplier is total / (number of classes · total of the class).
     Balanced,
     /// Explicit multipliers, in class order.
-    Given(Vec<f64>),
+    Explicit(Vec<f64>),
 }
 
 /// The options of a linear model that affect the scaling.
@@ -151,6 +155,7 @@ pub fn check_training_data(schema: &EncodedSchema, statistics: &DesignStatistics
     }
 }
 
+/// Fails if one of the two classes of a binary target has no weight.
 fn check_both_classes_present(schema: &EncodedSchema, statistics: &DesignStatistics) -> Result<(), LearnError> {
     let Some(empty_class) = statistics.classes.iter().position(|c| c.weight == 0.0) else { return Ok(()) };
     let only_class = schema.classes.get(1 - empty_class).map_or_else(|| (1 - empty_class).to_string(), Clone::clone);
@@ -174,9 +179,9 @@ impl FeatureScaling {
         let sums = weighted_sums(statistics, class_weight);
         let (shift, scale) = feature_shifts_and_scales(schema);
         let width = shift.len();
-        // For two classes, this is p(1 − p), the curvature of the logistic loss at the intercept-only model. For
-        // regression it is 1.
-        let curvature = class_moments.iter().map(|m| m.weight / overall.weight).product::<f64>();
+        // For two classes, this is p(1 − p), the second derivative of the logistic loss at the intercept-only model.
+        // For regression it is 1.
+        let base_second_derivative = class_moments.iter().map(|m| m.weight / overall.weight).product::<f64>();
         let summaries = summarize_features(schema, statistics, &overall, &sums);
         if summaries.len() != width {
             return Err(LearnError::Data("the dataset statistics do not match the training schema".into()));
@@ -199,15 +204,16 @@ impl FeatureScaling {
             let center = if options.fit_intercept { summary.mean } else { shift[j] };
             // Without an intercept and without standardization, a constant column is an ordinary feature.
             let is_raw = !options.fit_intercept && !is_standardized;
-            let distance = summary.mean - shift[j];
-            let second_moment = if is_raw { summary.variance + distance * distance } else { summary.variance };
+            let mean_offset = summary.mean - shift[j];
+            let second_moment = if is_raw { summary.variance + mean_offset * mean_offset } else { summary.variance };
             let is_informative = scale[j] != 0.0 && (is_raw || !scaling.constant[j]);
             if is_informative && !second_moment.is_finite() {
                 return Err(variance_overflow_error(schema, j));
             }
             // Without standardization, the effective penalty differs between features. Scale t_j so that the loss plus
             // the penalty has similar curvature in every feature; otherwise first-order methods converge slowly.
-            let penalty_curvature = if is_standardized { 0.0 } else { scaling.l2 / (curvature * scale[j] * scale[j]) };
+            let penalty_curvature =
+                if is_standardized { 0.0 } else { scaling.l2 / (base_second_derivative * scale[j] * scale[j]) };
             let second_moment = second_moment + penalty_curvature;
             let factor = if is_informative { inverse_or_zero(second_moment.sqrt()) } else { 0.0 };
             scaling.center.push(center);
@@ -246,9 +252,9 @@ fn inverse_or_zero(x: f64) -> f64 {
 }
 
 /// Returns the weight multipliers of the two classes, or `None` if no class weights apply.
-fn class_factors(statistics: &DesignStatistics, choice: &ClassWeight) -> Option<[f64; 2]> {
-    match (choice, statistics.classes.as_slice()) {
-        (ClassWeight::Given(factors), [_, _]) => Some([factors[0], factors[1]]),
+fn class_factors(statistics: &DesignStatistics, class_weight: &ClassWeight) -> Option<[f64; 2]> {
+    match (class_weight, statistics.classes.as_slice()) {
+        (ClassWeight::Explicit(factors), [_, _]) => Some([factors[0], factors[1]]),
         (ClassWeight::Balanced, [negative, positive]) => {
             let total = negative.weight + positive.weight;
             Some([total / (2.0 * negative.weight), total / (2.0 * positive.weight)])
@@ -259,6 +265,7 @@ fn class_factors(statistics: &DesignStatistics, choice: &ClassWeight) -> Option<
 
 /// Returns the sums of the sparse features over all classes, with class weights applied.
 fn weighted_sums(statistics: &DesignStatistics, factors: Option<[f64; 2]>) -> SparseSums {
+    // The class weights apply only if the sums were computed per class.
     let factors = factors.filter(|_| statistics.sparse.len() > 1).unwrap_or([1.0, 1.0]);
     let scale_values = |values: &[f64], factor: f64| values.iter().map(|x| x * factor).collect();
     let classes = statistics.sparse.iter().zip(factors);
@@ -310,7 +317,7 @@ pub(crate) fn class_weight_factors(
     schema: &EncodedSchema,
     rows: u64,
     (weights, invalid_targets): (&[f64], u64),
-    choice: &ClassWeight,
+    class_weight: &ClassWeight,
 ) -> Result<Vec<f64>, LearnError> {
     let data_error = |message: String| Err(LearnError::Data(message));
     if invalid_targets > 0 {
@@ -326,9 +333,9 @@ pub(crate) fn class_weight_factors(
         ));
     }
     let (total_weight, present_count): (f64, f64) = (weights.iter().sum(), present_classes.len() as f64);
-    Ok(match choice {
+    Ok(match class_weight {
         ClassWeight::None => vec![1.0; weights.len()],
-        ClassWeight::Given(factors) => factors.clone(),
+        ClassWeight::Explicit(factors) => factors.clone(),
         ClassWeight::Balanced => {
             weights.iter().map(|w| if *w > 0.0 { total_weight / (present_count * w) } else { 1.0 }).collect()
         }

@@ -1,9 +1,10 @@
 //! Encoded shards: the in-memory columnar format that algorithms and kernels read.
 //!
-//! Each column is a plain vector, and the rows are stably grouped by data split. This module has no knowledge of files
-//! or Arrow; `sheaf-dataflow` encodes the shards.
+//! A shard is a fixed range of a dataset's rows, and the unit of work of a worker. Each column is a plain vector, and
+//! the rows are stably grouped by data split. This module has no knowledge of files or Arrow; `sheaf-dataflow` encodes
+//! the shards.
 
-mod take;
+mod row_selection;
 
 use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
@@ -128,7 +129,7 @@ pub enum EncodedColumn {
         /// The packed entries, in ascending order of feature index within a row.
         entries: SharedSlice<u32>,
     },
-    /// Values of any type as bytes, for vocabularies.
+    /// Dictionary-encoded values of any type, as bytes. Vocabularies and other statistics are computed from them.
     Bytes {
         /// Index of the row's value; [`NULL`] is null.
         codes: SharedSlice<u32>,
@@ -237,11 +238,12 @@ impl ShardRowLayout {
         self.repeated_rows() + self.split_rows.iter().sum::<usize>()
     }
 
+    /// Returns the number of rows in all folds but the last, which are stored twice.
     fn repeated_rows(&self) -> usize {
         self.folds.split_last().map_or(0, |(_, others)| others.iter().sum())
     }
 
-    /// Returns the window of stored rows that a program reads, and the split boundaries within it.
+    /// Returns the window of stored rows that an algorithm reads, and the split boundaries within it.
     ///
     /// If a fold is held out, it becomes the validation split, the other folds become the training split, and all other
     /// rows are excluded. Returns `None` if the fold does not exist.
@@ -258,7 +260,7 @@ impl ShardRowLayout {
     }
 }
 
-/// The encoded rows of one canonical shard. They are grouped by data split (train, validation, test), and in canonical
+/// The encoded rows of one shard. They are grouped by data split (train, validation, test), and keep the dataset's row
 /// order within each.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct EncodedShard {
@@ -270,7 +272,7 @@ pub struct EncodedShard {
     pub bounds: [usize; 4],
     /// Feature columns in schema order.
     pub columns: Vec<EncodedColumn>,
-    /// The target, if the encoding specification has one.
+    /// The target, if one was requested when the shard was encoded.
     pub target: Option<SharedSlice<f64>>,
     /// The row weights; `None` means all 1.
     pub weight: Option<SharedSlice<f64>>,
@@ -278,12 +280,13 @@ pub struct EncodedShard {
     pub offset: Option<SharedSlice<f64>>,
     /// The query group of each row, for ranking. The rows of a group are contiguous and in one data split.
     pub query: Option<SharedSlice<u32>>,
-    /// The 128-bit row ids, if the encoding specification requests them.
+    /// The 128-bit row ids (hashes of the rows' keys), if they were requested when the shard was encoded.
     pub row_ids: Option<SharedSlice<u128>>,
 }
 
 impl EncodedShard {
-    /// Restricts a shard with the given layout to the rows that a program reads; see [`ShardRowLayout::fold_window`].
+    /// Restricts a shard with the given layout to the rows that an algorithm reads; see
+    /// [`ShardRowLayout::fold_window`].
     #[must_use]
     pub fn into_fold_window(mut self, layout: &ShardRowLayout, held_out: Option<u32>) -> Option<Self> {
         let (rows, bounds) = layout.fold_window(held_out)?;
@@ -307,10 +310,10 @@ impl EncodedShard {
 
     /// Returns the shard's size in memory.
     pub fn bytes(&self) -> usize {
-        let role_bytes = [&self.target, &self.weight, &self.offset].into_iter().flatten().map(|v| v.len() * 8);
+        let auxiliary_bytes = [&self.target, &self.weight, &self.offset].into_iter().flatten().map(|v| v.len() * 8);
         let columns = self.columns.iter().map(EncodedColumn::bytes);
         let query_bytes = self.query.as_ref().map_or(0, |v| v.len() * 4);
-        columns.chain(role_bytes).sum::<usize>() + query_bytes + self.row_ids.as_ref().map_or(0, |v| v.len() * 16)
+        columns.chain(auxiliary_bytes).sum::<usize>() + query_bytes + self.row_ids.as_ref().map_or(0, |v| v.len() * 16)
     }
 }
 
@@ -338,7 +341,8 @@ pub enum FeatureKind {
         scale: f64,
     },
     /// A categorical feature with one index per category, stored as `EncodedColumn::Code`.
-    Slots {
+    #[serde(rename = "slots")]
+    Categorical {
         /// The category names. Category `grocery` of column `category` is displayed as `category=grocery`.
         names: Vec<String>,
     },
@@ -349,7 +353,8 @@ pub enum FeatureKind {
         width: u32,
     },
     /// A bag of words with one index per term, stored like `Sparse`.
-    Words {
+    #[serde(rename = "words")]
+    BagOfWords {
         /// The words.
         names: Vec<String>,
     },
@@ -360,14 +365,14 @@ impl FeatureKind {
     pub fn width(&self) -> usize {
         match self {
             FeatureKind::Numeric { .. } => 1,
-            FeatureKind::Slots { names } | FeatureKind::Words { names } => names.len(),
+            FeatureKind::Categorical { names } | FeatureKind::BagOfWords { names } => names.len(),
             FeatureKind::Sparse { width } => *width as usize,
         }
     }
 
     /// Returns whether the feature is stored as sparse rows.
     pub fn is_sparse(&self) -> bool {
-        matches!(self, FeatureKind::Sparse { .. } | FeatureKind::Words { .. })
+        matches!(self, FeatureKind::Sparse { .. } | FeatureKind::BagOfWords { .. })
     }
 }
 
@@ -376,7 +381,7 @@ impl EncodedFeature {
     pub fn expanded_name(&self, index: usize) -> String {
         match &self.kind {
             FeatureKind::Numeric { .. } => self.name.clone(),
-            FeatureKind::Slots { names } | FeatureKind::Words { names } => {
+            FeatureKind::Categorical { names } | FeatureKind::BagOfWords { names } => {
                 format!("{}={}", self.name, names.get(index).map_or("", String::as_str))
             }
             FeatureKind::Sparse { .. } => format!("{}[{index}]", self.name),
@@ -454,10 +459,10 @@ mod tests {
 
     /// Builds a shard of row numbers in the encoder's layout: fold by fold, then all but the last fold again, then the
     /// other rows.
-    fn shard_with_folds(folds: &[&[u32]], rest: &[u32]) -> (ShardRowLayout, EncodedShard) {
+    fn shard_with_folds(folds: &[&[u32]], test_rows: &[u32]) -> (ShardRowLayout, EncodedShard) {
         let training_rows = folds.concat();
         let repeated_rows = folds[..folds.len() - 1].concat();
-        let codes: Vec<u32> = [training_rows.as_slice(), &repeated_rows, rest].concat();
+        let codes: Vec<u32> = [training_rows.as_slice(), &repeated_rows, test_rows].concat();
         let offsets: Vec<u32> = (0..=codes.len() as u32).collect();
         let entries: Vec<(u32, f32)> = codes.iter().map(|code| (*code, 1.0)).collect();
         let columns = vec![
@@ -465,7 +470,7 @@ mod tests {
             EncodedColumn::Sparse { offsets: offsets.into(), entries: entries.into() },
         ];
         let layout = ShardRowLayout {
-            split_rows: [training_rows.len(), 0, rest.len()],
+            split_rows: [training_rows.len(), 0, test_rows.len()],
             folds: folds.iter().map(|fold| fold.len()).collect(),
         };
         let shard = EncodedShard {
@@ -489,14 +494,14 @@ mod tests {
 
     #[test]
     fn held_out_fold_follows_the_training_folds() {
-        let shard = shard_with_folds(&[&[1, 2], &[3], &[], &[4, 5, 6]], &[7, 8]);
-        assert_eq!(shard.0.stored_rows(), 11);
-        assert_eq!(window_rows(&shard, None), (vec![4, 5, 6, 1, 2, 3, 7, 8], [0, 6, 6, 8]));
-        assert_eq!(window_rows(&shard, Some(0)), (vec![3, 4, 5, 6, 1, 2], [0, 4, 6, 6]));
-        assert_eq!(window_rows(&shard, Some(1)), (vec![4, 5, 6, 1, 2, 3], [0, 5, 6, 6]));
-        assert_eq!(window_rows(&shard, Some(2)), (vec![4, 5, 6, 1, 2, 3], [0, 6, 6, 6]));
-        assert_eq!(window_rows(&shard, Some(3)), (vec![1, 2, 3, 4, 5, 6], [0, 3, 6, 6]));
-        assert!(shard.1.clone().into_fold_window(&shard.0, Some(4)).is_none());
+        let fixture = shard_with_folds(&[&[1, 2], &[3], &[], &[4, 5, 6]], &[7, 8]);
+        assert_eq!(fixture.0.stored_rows(), 11);
+        assert_eq!(window_rows(&fixture, None), (vec![4, 5, 6, 1, 2, 3, 7, 8], [0, 6, 6, 8]));
+        assert_eq!(window_rows(&fixture, Some(0)), (vec![3, 4, 5, 6, 1, 2], [0, 4, 6, 6]));
+        assert_eq!(window_rows(&fixture, Some(1)), (vec![4, 5, 6, 1, 2, 3], [0, 5, 6, 6]));
+        assert_eq!(window_rows(&fixture, Some(2)), (vec![4, 5, 6, 1, 2, 3], [0, 6, 6, 6]));
+        assert_eq!(window_rows(&fixture, Some(3)), (vec![1, 2, 3, 4, 5, 6], [0, 3, 6, 6]));
+        assert!(fixture.1.clone().into_fold_window(&fixture.0, Some(4)).is_none());
         let layout = ShardRowLayout { split_rows: [1, 2, 3], folds: Vec::new() };
         assert_eq!(
             (layout.stored_rows(), layout.fold_window(None), layout.fold_window(Some(0))),
@@ -507,10 +512,10 @@ mod tests {
     #[test]
     fn shared_slice_is_copy_on_write() {
         let original: SharedSlice<u32> = (0..5).collect();
-        let mut part = original.slice(1..4);
-        assert_eq!((&part[..], &part.slice(1..2)[..]), (&[1, 2, 3][..], &[2][..]));
-        part[0] = 9;
-        assert_eq!((&part[..], &original[..]), (&[9, 2, 3][..], &[0, 1, 2, 3, 4][..]));
-        assert_eq!(part, SharedSlice::from(vec![9, 2, 3]));
+        let mut subslice = original.slice(1..4);
+        assert_eq!((&subslice[..], &subslice.slice(1..2)[..]), (&[1, 2, 3][..], &[2][..]));
+        subslice[0] = 9;
+        assert_eq!((&subslice[..], &original[..]), (&[9, 2, 3][..], &[0, 1, 2, 3, 4][..]));
+        assert_eq!(subslice, SharedSlice::from(vec![9, 2, 3]));
     }
 }

@@ -1,4 +1,5 @@
-//! Merges the partials of one step from several threads, with the same result as one thread would get.
+//! Merges the partial results (partials) of one step of a distributed algorithm from several threads, with the same
+//! result as one thread would get.
 
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,9 @@ pub struct SharedMerger<T> {
 
 #[derive(Debug)]
 struct MergeState<T> {
+    /// The pending blocks, with [`MergeStrategy::Tree`].
     tree: ReductionTreeMerger<T>,
+    /// The running sum, with [`MergeStrategy::Sum`].
     sum: Option<T>,
     /// The number of shards whose partials are merged completely.
     merged_shards: u32,

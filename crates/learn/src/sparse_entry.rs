@@ -60,15 +60,15 @@ mod tests {
 
     #[test]
     fn packed_entries_round_trip() {
-        for slot in [0, 1, 77, PACKED_INDEX_LIMIT - 1] {
+        for feature_index in [0, 1, 77, PACKED_INDEX_LIMIT - 1] {
             for value in [-128.0_f32, -1.0, 0.0, 1.0, 2.0, 127.0] {
-                assert_eq!(pack_entry(slot, value).map(unpack_entry), Some((slot, value)));
+                assert_eq!(pack_entry(feature_index, value).map(unpack_entry), Some((feature_index, value)));
             }
         }
-        for (slot, value) in
+        for (feature_index, value) in
             [(PACKED_INDEX_LIMIT, 1.0), (0, 0.5), (0, 128.0), (0, -129.0), (0, -0.0), (0, f32::NAN), (0, f32::INFINITY)]
         {
-            assert_eq!(pack_entry(slot, value), None, "{slot} {value}");
+            assert_eq!(pack_entry(feature_index, value), None, "{feature_index} {value}");
         }
     }
 }

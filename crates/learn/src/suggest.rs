@@ -7,10 +7,10 @@ pub fn closest_name<'k>(name: &str, candidates: impl IntoIterator<Item = &'k str
     let limit = (name_chars.len() / 3).max(1);
     let similar_length = candidates
         .into_iter()
-        .map(|k| (k, lowercase_chars(k)))
+        .map(|candidate| (candidate, lowercase_chars(candidate)))
         .filter(|(_, other)| other.len().abs_diff(name_chars.len()) <= limit);
-    let scored = similar_length.map(|(k, other)| (edit_distance(&name_chars, &other), k));
-    scored.filter(|(edits, _)| *edits <= limit).min_by_key(|(edits, _)| *edits).map(|(_, k)| k)
+    let scored = similar_length.map(|(candidate, other)| (edit_distance(&name_chars, &other), candidate));
+    scored.filter(|(edits, _)| *edits <= limit).min_by_key(|(edits, _)| *edits).map(|(_, candidate)| candidate)
 }
 
 /// Returns the ASCII letters and digits of a name in lower case, so that `maxIter`, `max_iter` and `max-iter` compare
@@ -27,21 +27,22 @@ fn lowercase_chars(name: &str) -> Vec<char> {
 /// Returns the optimal string alignment distance: the number of insertions, deletions, substitutions and adjacent
 /// transpositions between two names.
 fn edit_distance(a: &[char], b: &[char]) -> usize {
-    let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
+    // `distances[i][j]` is the distance between the first `i` characters of `a` and the first `j` characters of `b`.
+    let mut distances: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
     for i in 1..=a.len() {
         let mut row = vec![i];
         for j in 1..=b.len() {
-            let substitution_cost = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut best = substitution_cost.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
+            let substitution_cost = distances[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
+            let mut best = substitution_cost.min(distances[i - 1][j] + 1).min(row[j - 1] + 1);
             // The last two characters are transposed.
             if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                best = best.min(rows[i - 2][j - 2] + 1);
+                best = best.min(distances[i - 2][j - 2] + 1);
             }
             row.push(best);
         }
-        rows.push(row);
+        distances.push(row);
     }
-    rows[a.len()][b.len()]
+    distances[a.len()][b.len()]
 }
 
 #[cfg(test)]
@@ -54,8 +55,8 @@ mod tests {
         assert_ne!(normalize_name("maxIter"), normalize_name("max_iters"));
     }
 
-    fn check(name: &str, known: &[&str], expected: Option<&str>) {
-        assert_eq!(closest_name(name, known.iter().copied()), expected, "{name}");
+    fn check(name: &str, candidates: &[&str], expected: Option<&str>) {
+        assert_eq!(closest_name(name, candidates.iter().copied()), expected, "{name}");
     }
 
     #[test]

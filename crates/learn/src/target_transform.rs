@@ -98,9 +98,9 @@ impl Model {
 }
 
 /// Wraps a scorer, and applies the inverse transform after its link function.
-struct InvertedScore(Box<dyn ModelScorer>, TargetTransform);
+struct InverseTransformScorer(Box<dyn ModelScorer>, TargetTransform);
 
-impl ModelScorer for InvertedScore {
+impl ModelScorer for InverseTransformScorer {
     fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
         self.0.margins(shard, rows)
     }
@@ -124,7 +124,7 @@ impl ModelKind for TransformedModel {
     }
 
     fn create_scorer(&self, simd_level: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer> {
-        Box::new(InvertedScore(self.model.kind().create_scorer(simd_level, schema), self.transform))
+        Box::new(InverseTransformScorer(self.model.kind().create_scorer(simd_level, schema), self.transform))
     }
 
     fn raw_coefficients(&self, schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {

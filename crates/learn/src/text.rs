@@ -64,20 +64,20 @@ impl TextAnalyzer {
     ///
     /// # Errors
     /// Returns an error if the pattern is not a valid regular expression or the n-gram range is invalid.
-    pub fn new(analysis: &AnalyzerConfig) -> Result<Self, String> {
-        let pattern = analysis.pattern.as_deref().map(Regex::new).transpose();
-        let (min_words, max_words) = analysis.ngrams;
+    pub fn new(config: &AnalyzerConfig) -> Result<Self, String> {
+        let pattern = config.pattern.as_deref().map(Regex::new).transpose();
+        let (min_words, max_words) = config.ngrams;
         if min_words == 0 || min_words > max_words || max_words > MAX_NGRAM_WORDS {
             return Err(format!(
                 "invalid n-gram range {min_words} to {max_words}: expected an ascending range within 1 to {MAX_NGRAM_WORDS}"
             ));
         }
-        let stop_word = |word: &String| if analysis.normalize { to_nfc(word).into_owned() } else { word.clone() };
+        let stop_word = |word: &String| if config.normalize { to_nfc(word).into_owned() } else { word.clone() };
         Ok(Self {
-            lowercase: analysis.lowercase,
-            normalize: analysis.normalize,
+            lowercase: config.lowercase,
+            normalize: config.normalize,
             pattern: pattern.map_err(|e| e.to_string())?,
-            stop_words: analysis.stop_words.iter().map(stop_word).collect(),
+            stop_words: config.stop_words.iter().map(stop_word).collect(),
             ngrams: (min_words as usize, max_words as usize),
         })
     }
@@ -157,16 +157,16 @@ mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn terms(analysis: &AnalyzerConfig, text: &str) -> Vec<String> {
+    fn terms(config: &AnalyzerConfig, text: &str) -> Vec<String> {
         let mut out = Vec::new();
-        TextAnalyzer::new(analysis).unwrap().for_each_term(text, |term| out.push(term.to_owned()));
+        TextAnalyzer::new(config).unwrap().for_each_term(text, |term| out.push(term.to_owned()));
         out
     }
 
     #[test]
     fn default_tokenizer_uses_unicode_word_boundaries() {
-        let found = terms(&AnalyzerConfig::default(), "Don't panic: Größe 3,14 — naïve café, 東京 e-mail!");
-        assert_eq!(found, ["don't", "panic", "größe", "3,14", "naïve", "café", "東", "京", "e", "mail"]);
+        let actual_terms = terms(&AnalyzerConfig::default(), "Don't panic: Größe 3,14 — naïve café, 東京 e-mail!");
+        assert_eq!(actual_terms, ["don't", "panic", "größe", "3,14", "naïve", "café", "東", "京", "e", "mail"]);
         assert!(terms(&AnalyzerConfig::default(), " … !").is_empty());
     }
 
@@ -175,19 +175,19 @@ mod tests {
         let text = "CAFE\u{301} caf\u{e9}";
         assert_eq!(terms(&AnalyzerConfig::default(), text), ["caf\u{e9}", "caf\u{e9}"]);
         let document = r#"{"lowercase":true,"ngrams":[1,1]}"#;
-        let stored: AnalyzerConfig = serde_json::from_str(document).unwrap();
-        assert_eq!(terms(&stored, text), ["cafe\u{301}", "caf\u{e9}"]);
-        assert_eq!(serde_json::to_string(&stored).unwrap(), document);
+        let old_config: AnalyzerConfig = serde_json::from_str(document).unwrap();
+        assert_eq!(terms(&old_config, text), ["cafe\u{301}", "caf\u{e9}"]);
+        assert_eq!(serde_json::to_string(&old_config).unwrap(), document);
     }
 
     #[test]
     fn patterns_stop_words_and_ngrams() {
-        let analysis = AnalyzerConfig { pattern: Some(r"(?u)\b\w\w+\b".into()), ..AnalyzerConfig::default() };
+        let config = AnalyzerConfig { pattern: Some(r"(?u)\b\w\w+\b".into()), ..AnalyzerConfig::default() };
         // Python: sklearn CountVectorizer().build_analyzer()("A man's best friend is a DOG")
-        assert_eq!(terms(&analysis, "A man's best friend is a DOG"), ["man", "best", "friend", "is", "dog"]);
-        let analysis = AnalyzerConfig { stop_words: vec!["is".into()], ngrams: (1, 2), ..analysis };
+        assert_eq!(terms(&config, "A man's best friend is a DOG"), ["man", "best", "friend", "is", "dog"]);
+        let config = AnalyzerConfig { stop_words: vec!["is".into()], ngrams: (1, 2), ..config };
         let expected = ["man", "best", "friend", "dog", "man best", "best friend", "friend dog"];
-        assert_eq!(terms(&analysis, "A man's best friend is a DOG"), expected);
+        assert_eq!(terms(&config, "A man's best friend is a DOG"), expected);
         let group = AnalyzerConfig { pattern: Some(r"#(\w+)".into()), lowercase: false, ..AnalyzerConfig::default() };
         assert_eq!(terms(&group, "so #Good and #cheap"), ["Good", "cheap"]);
         assert!(TextAnalyzer::new(&AnalyzerConfig { pattern: Some("(".into()), ..AnalyzerConfig::default() }).is_err());
@@ -198,8 +198,11 @@ mod tests {
     fn ascii_fast_path_matches_unicode_word_boundaries() {
         let check = |text: String| assert_eq!(ascii_words(&text), text.unicode_words().collect::<Vec<_>>(), "{text:?}");
         let alphabet = ['a', '7', '_', '.', '\'', ':', ',', ';', ' ', '\n'];
+        // Test every string of five characters: each decimal digit of `number` selects one character.
         for number in 0..100_000_usize {
-            check([1_usize, 10, 100, 1_000, 10_000].into_iter().map(|place| alphabet[number / place % 10]).collect());
+            check(
+                [1_usize, 10, 100, 1_000, 10_000].into_iter().map(|power_of_ten| alphabet[number / power_of_ten % 10]).collect(),
+            );
         }
         for character in (0..128_u8).map(char::from) {
             check(format!("{character}a{character}B{character}1{character}2{character}c {character}"));

@@ -10,7 +10,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("wire types have known lengths")
 }
 
-/// Decodes a value with postcard. `what` names it in the error.
-pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, LearnError> {
-    postcard::from_bytes(bytes).map_err(|source| LearnError::Malformed { what, source })
+/// Decodes a value with postcard. `subject` names the kind of value, such as "partial", in the error.
+pub fn decode<T: DeserializeOwned>(subject: &'static str, bytes: &[u8]) -> Result<T, LearnError> {
+    postcard::from_bytes(bytes).map_err(|source| LearnError::Malformed { subject, source })
 }

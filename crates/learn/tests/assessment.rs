@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use sheaf_learn::decision::scores::ScoreDistribution;
 use sheaf_learn::decision::threshold::ThresholdCriterion;
 use sheaf_learn::math::sigmoid;
-use sheaf_learn::metrics::assess::{AssessmentResult, AssessmentSpec};
 use sheaf_learn::metrics::intervals::MetricDifference;
+use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec};
 use sheaf_learn::model::{LinearModel, Model, PredictionTask};
 use sheaf_learn::shard::{DataSplit, EncodedColumn, EncodedShard};
 

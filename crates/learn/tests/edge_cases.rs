@@ -7,7 +7,7 @@
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics;
-use sheaf_learn::metrics::assess::{AssessmentResult, AssessmentSpec, CaseMetrics};
+use sheaf_learn::metrics::model_assessment::{AssessmentResult, AssessmentSpec, CaseMetrics};
 use sheaf_learn::model::Model;
 use sheaf_learn::program::{DistributedProgram, ProgramSpec, ProgramState, run};
 use sheaf_learn::registry::{ALGORITHMS, ProgramKind};

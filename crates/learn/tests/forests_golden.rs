@@ -98,7 +98,7 @@ fn multiclass_trees_are_independent_of_the_number_of_workers() {
     };
     let names = (0..9).map(|code| format!("c{code}")).collect();
     let mut schema = common::schema(&["x", "c"]);
-    schema.features[1].kind = sheaf_learn::shard::FeatureKind::Slots { names };
+    schema.features[1].kind = sheaf_learn::shard::FeatureKind::Categorical { names };
     schema.classes = (0..4).map(|class| class.to_string()).collect();
     for (name, params) in [
         ("random_forest", json!({"task": "multiclass", "trees": 3})),

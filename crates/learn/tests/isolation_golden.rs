@@ -41,7 +41,8 @@ fn schema(categories: &[&str]) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
     let numeric = (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: kind.clone() });
     let names = categories.iter().map(|&c| c.to_owned()).collect();
-    let category = (!categories.is_empty()).then_some(EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } });
+    let category =
+        (!categories.is_empty()).then_some(EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } });
     EncodedSchema { features: numeric.chain(category).collect(), classes: Vec::new() }
 }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use sheaf_learn::algorithm::{AlgorithmProgress, LearnError, MergeStrategy};
 use sheaf_learn::algorithms::gradient_boosting::from_params;
 use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::program::reduce_scatter::{ErasedOwnerCache, ExchangeOffer, ExchangePlan, ShuffleCapacity};
+use sheaf_learn::program::reduce_scatter::{ErasedOwnerCache, ExchangePlan, ExchangeResources, ShuffleCapacity};
 use sheaf_learn::program::{
     BroadcastVariables, DistributedProgram, ErasedAlgorithm, ErasedPartial, ErasedShardState, ProgramSpec, ProgramStep, run,
     sync_broadcast_variables,
@@ -50,7 +50,7 @@ pub fn run_exchanged(
     let (mut caches, mut outcome, mut are_caches_lost) = (BTreeMap::new(), ExchangeOutcome::default(), false);
     for attempt in 0.. {
         let shuffle = ShuffleCapacity { workers: workers(attempt), bytes_per_worker: 32 << 10 };
-        let offer = ExchangeOffer { workers: shuffle.workers, min_bytes: 0, are_caches_lost, shuffle };
+        let offer = ExchangeResources { workers: shuffle.workers, min_bytes: 0, are_caches_lost, shuffle };
         let plan = exchanger.plan_step(&mut state, offer).unwrap();
         let count = sync_broadcast_variables(program, &state, &mut chapters).unwrap();
         let step = program.open_step(&chapters, count, &program.step_input(&state).unwrap()).unwrap();
@@ -145,7 +145,7 @@ fn create_schema(classes: usize) -> EncodedSchema {
     let numeric = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
     let mut features: Vec<EncodedFeature> =
         (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: numeric.clone() }).collect();
-    features[9].kind = FeatureKind::Slots { names: (0..300).map(|level| format!("level {level}")).collect() };
+    features[9].kind = FeatureKind::Categorical { names: (0..300).map(|level| format!("level {level}")).collect() };
     EncodedSchema { features, classes: (0..classes).map(|class| format!("class {class}")).collect() }
 }
 
@@ -223,7 +223,7 @@ fn owners_handle_wide_sums_several_ranges_and_small_limits() {
     assert_same_trees(&ErasedAlgorithm(boosting.clone()), &generate_shards(150_000, 2), "many rows");
     for limits in [
         TreeBatchLimits { features_per_range: 8, ..TreeBatchLimits::default() },
-        TreeBatchLimits { cells: 9_000, cached_cells: 5_000, ..TreeBatchLimits::default() },
+        TreeBatchLimits { max_cells: 9_000, max_cached_cells: 5_000, ..TreeBatchLimits::default() },
     ] {
         boosting.settings.limits = limits;
         assert_same_trees(&ErasedAlgorithm(boosting.clone()), &generate_shards(9_000, 2), &format!("{limits:?}"));

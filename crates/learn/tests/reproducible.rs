@@ -162,7 +162,7 @@ let others = [sum.next_up(), sum.next_down()].into_iter().filter(|x| *x != sum);
         };
         prop_assert!(check(sums.variance(false), n * n), "population {:?} of {column:?}", sums.variance(false));
         prop_assert!(check(sums.variance(true), n * n.saturating_sub(1)), "sample {:?} of {column:?}", sums.variance(true));
-        prop_assert!(check(sums.squares(), n), "squares {:?} of {column:?}", sums.squares());
+        prop_assert!(check(sums.sum_of_squared_deviations(), n), "squares {:?} of {column:?}", sums.sum_of_squared_deviations());
         if let Some(variance) = sums.variance(true).filter(|v| *v > 1e-290 && v.is_finite()) {
             prop_assert_eq!(sums.std_dev(true).unwrap().to_bits(), variance.sqrt().to_bits());
         }
@@ -176,7 +176,7 @@ let others = [sum.next_up(), sum.next_down()].into_iter().filter(|x| *x != sum);
         if let Some(covariance) = pair.covariance(true) {
             let divisor = n.times(&n.minus(&BigInteger::from_u64(1)));
             prop_assert!(is_nearest(covariance, &xy, &divisor, 2 * SCALE), "covariance {covariance:e}");
-            prop_assert!(is_nearest(pair.products().unwrap(), &xy, &n, 2 * SCALE));
+            prop_assert!(is_nearest(pair.sum_of_cross_deviations().unwrap(), &xy, &n, 2 * SCALE));
         }
         let line = rows.len() > 1 && !xx.is_zero();
         prop_assert_eq!((fit.slope().is_some(), fit.intercept().is_some()), (line, line));

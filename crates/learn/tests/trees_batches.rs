@@ -26,7 +26,7 @@ fn schema() -> EncodedSchema {
     let numeric = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
     let mut features: Vec<EncodedFeature> =
         (0..FEATURES).map(|j| EncodedFeature { name: format!("x{j}"), kind: numeric.clone() }).collect();
-    features[20].kind = FeatureKind::Slots { names: (0..6).map(|c| format!("level {c}")).collect() };
+    features[20].kind = FeatureKind::Categorical { names: (0..6).map(|c| format!("level {c}")).collect() };
     EncodedSchema { features, classes: (0..CLASSES).map(|c| format!("class {c}")).collect() }
 }
 
@@ -73,7 +73,7 @@ fn boosting(params: Value) -> TreeBoosting {
 /// Like `boosting`, but configured as a forest.
 fn forest(params: Value, random_thresholds: bool) -> TreeBoosting {
     let mut out = boosting(params);
-    out.objective = TreeObjective::Shares(MulticlassBrierObjective { classes: CLASSES as u32 });
+    out.objective = TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes: CLASSES as u32 });
     out.settings.forest = true;
     out.settings.bootstrap = !random_thresholds;
     out.settings.random_thresholds = random_thresholds;
@@ -143,18 +143,28 @@ fn limits_change_no_tree() {
             assert!(more >= steps, "{name}: {what} takes {more} steps where {steps} were enough");
             more
         };
-        let single = check("a tree at a time", TreeBatchLimits { trees: 1, ..defaults }, false);
+        let single = check("a tree at a time", TreeBatchLimits { max_trees: 1, ..defaults }, false);
         assert!(single > steps + steps / 2, "{name}: {single} steps where a batch takes {steps}");
-        check("two trees at a time", TreeBatchLimits { trees: 2, ..defaults }, true);
-        check("a histogram at a time", TreeBatchLimits { cells: 1, ..defaults }, false);
-        check("some histograms at a time, none cached", TreeBatchLimits { cells: 400_000, cached_cells: 0, ..defaults }, false);
-        check("few histograms cached", TreeBatchLimits { cached_cells: 60_000, ..defaults }, true);
+        check("two trees at a time", TreeBatchLimits { max_trees: 2, ..defaults }, true);
+        check("a histogram at a time", TreeBatchLimits { max_cells: 1, ..defaults }, false);
+        check(
+            "some histograms at a time, none cached",
+            TreeBatchLimits { max_cells: 400_000, max_cached_cells: 0, ..defaults },
+            false,
+        );
+        check("few histograms cached", TreeBatchLimits { max_cached_cells: 60_000, ..defaults }, true);
         for (range, count) in [(8, 7), (24, 3), (32, 2)] {
             assert_eq!(sheaf_learn::trees::feature_partitions::feature_ranges(FEATURES, range).len(), count);
             check("ranges", TreeBatchLimits { features_per_range: range, ..defaults }, false);
             check(
                 "ranges, restarts and few histograms",
-                TreeBatchLimits { features_per_range: range, cells: 30_000, cached_cells: 100_000, trees: 2, ..defaults },
+                TreeBatchLimits {
+                    features_per_range: range,
+                    max_cells: 30_000,
+                    max_cached_cells: 100_000,
+                    max_trees: 2,
+                    ..defaults
+                },
                 true,
             );
         }

@@ -17,7 +17,7 @@ const FORESTS: [&str; 3] = ["random_forest", "extra_trees", "decision_tree"];
 fn schema(columns: &[EncodedColumn]) -> EncodedSchema {
     let kind = |column: &EncodedColumn| match column {
         EncodedColumn::Code(codes) => {
-            FeatureKind::Slots { names: (0..=*codes.iter().max().unwrap()).map(|c| format!("c{c}")).collect() }
+            FeatureKind::Categorical { names: (0..=*codes.iter().max().unwrap()).map(|c| format!("c{c}")).collect() }
         }
         _ => FeatureKind::Numeric { shift: 0.0, scale: 1.0 },
     };

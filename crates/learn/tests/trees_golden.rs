@@ -70,7 +70,7 @@ fn schema(categories: bool) -> EncodedSchema {
     let kind = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
     let numeric = (0..NUMERIC).map(|j| EncodedFeature { name: format!("x{j}"), kind: kind.clone() });
     let names = (0..CATEGORIES).map(|c| format!("level {c}")).collect();
-    let category = categories.then_some(EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } });
+    let category = categories.then_some(EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } });
     EncodedSchema { features: numeric.chain(category).collect(), classes: Vec::new() }
 }
 

@@ -11,7 +11,7 @@ use sheaf_learn::program::{ProgramSpec, run};
 use sheaf_learn::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 use sheaf_learn::trees::importance::importance;
 use sheaf_learn::trees::model::TreeModel;
-use sheaf_learn::trees::shap::{contributions, contributions_at};
+use sheaf_learn::trees::shap::{contributions, contributions_with_simd_level};
 use sheaf_learn::trees::tree::DecisionTree;
 
 const ROWS: usize = 4_000;
@@ -20,7 +20,7 @@ const CATEGORIES: usize = 6;
 fn schema() -> EncodedSchema {
     let numeric = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let names = (0..CATEGORIES).map(|c| format!("level {c}")).collect();
-    let category = EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } };
+    let category = EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } };
     EncodedSchema { features: vec![numeric("a"), numeric("b"), numeric("d"), category], classes: Vec::new() }
 }
 
@@ -122,7 +122,7 @@ fn contributions_depend_on_their_row_alone() {
     let full_batch = bits(full_batch);
     for level in SimdLevel::available() {
         for rows in [0..shard.rows, 0..1, 17..18, 30..333, 499..500, 7..7] {
-            let found = bits(contributions_at(level, &model, &schema, shard, rows.clone()));
+            let found = bits(contributions_with_simd_level(level, &model, &schema, shard, rows.clone()));
             assert!(found == full_batch[rows.start * width..rows.end * width], "{} {rows:?}", level.name());
         }
     }
@@ -332,7 +332,7 @@ fn rare_categories_share_a_bin_and_unknown_ones_go_with_missing() {
         shard.columns[3] = EncodedColumn::Code(codes.into());
     }
     let mut schema = schema();
-    schema.features[3].kind = FeatureKind::Slots { names };
+    schema.features[3].kind = FeatureKind::Categorical { names };
     let params = json!({"objective": "squared_error", "trees": 60, "max_bins": 30});
     let (model, _) = common::fit("gradient_boosting", params, &schema, &wide);
     let score = |code: u32| {
@@ -359,7 +359,7 @@ fn more_categories_than_bins_are_distinguished() {
         shard.columns[3] = EncodedColumn::Code(codes.into());
     }
     let mut schema = schema();
-    schema.features[3].kind = FeatureKind::Slots { names: (0..COUNT).map(|c| format!("level {c}")).collect() };
+    schema.features[3].kind = FeatureKind::Categorical { names: (0..COUNT).map(|c| format!("level {c}")).collect() };
     let fitted = |more: Value| {
         let mut params = json!({"objective": "squared_error", "trees": 80, "max_bins": 60, "cat_smooth": 2, "cat_l2": 0});
         params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());

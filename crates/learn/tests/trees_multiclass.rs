@@ -25,7 +25,7 @@ const CLASSES: usize = 4;
 fn schema() -> EncodedSchema {
     let numeric = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let names = (0..3).map(|c| format!("kind {c}")).collect();
-    let kind = EncodedFeature { name: "kind".into(), kind: FeatureKind::Slots { names } };
+    let kind = EncodedFeature { name: "kind".into(), kind: FeatureKind::Categorical { names } };
     let classes = ["red", "green", "blue", "violet"].map(str::to_owned).to_vec();
     EncodedSchema { features: vec![numeric("a"), numeric("b"), kind, numeric("noise")], classes }
 }

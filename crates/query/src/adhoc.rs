@@ -25,7 +25,7 @@ use crate::shuffle::partition_count;
 use crate::tuning::QueryTuning;
 use sheaf_dataflow::query::JOB_PATH;
 use sheaf_dataflow::query::planned_query::AdhocQueryPlan;
-use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, RowStream, RunQueries};
+use sheaf_dataflow::query::{QueryProgress, QueryRequest, QueryRows, QueryRunner, RowStream};
 use sheaf_storage::error::DataError;
 
 /// Maximum number of attempts for one query.
@@ -34,17 +34,18 @@ const MAX_ATTEMPTS: usize = 10;
 const SMALL_RESULT_BYTES: u64 = 4 << 20;
 /// Number of partitions of a small result that are fetched concurrently.
 ///
-/// For a large result, only one more partition is open behind the one being read, because each takes half of the
+/// For a large result, at most one partition is open besides the one being read, because each takes half of the
 /// connection's flow-control window.
 const CONCURRENT_FETCHES: usize = 4;
 
 #[async_trait]
-impl RunQueries for DistributedQueryRunner {
+impl QueryRunner for DistributedQueryRunner {
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError> {
         let mut mode = MemoryMode::HashJoins;
         for _ in 0..MAX_ATTEMPTS {
             match self.run_attempt(&request, mode, &progress).await {
                 Ok(Some(rows)) => return Ok(rows),
+                // Shuffle data was lost with a worker, so run the query again.
                 Ok(None) => {}
                 Err(error) => mode = self.retry_mode(mode, error).await?,
             }
@@ -72,7 +73,7 @@ impl DistributedQueryRunner {
             let state = config::session_state(&self.stores, config::query_config(&tuning), request.now_ns);
             let context = SessionContext::new_with_state(state);
             let query_plan = AdhocQueryPlan::plan(&context, &self.stores, request, JOB_PATH).await?;
-            let physical = query_plan.physical(&context.state()).await?;
+            let physical = query_plan.create_physical_plan(&context.state()).await?;
             let required_partitions = partition_count::partitions(&physical, &tuning, &workers)
                 .map_err(|e| sheaf_dataflow::query::to_data_error(&e))?;
             if request.partitions.is_some() || required_partitions <= tuning.partitions {
@@ -99,7 +100,7 @@ impl DistributedQueryRunner {
         let result_schema = Arc::clone(&schema);
         let rows: RowStream = Box::pin(batches.map(move |batch| {
             // Keep the query, and thus its data on the workers, alive while the result is being read.
-            let _held = &query;
+            let _query_guard = &query;
             RecordBatch::try_new(Arc::clone(&result_schema), batch?.columns().to_vec())
                 .map_err(|e| DataError::internal("query result", e))
         }));
@@ -153,6 +154,7 @@ fn sort_locations(mut locations: Vec<PartitionLocation>) -> Vec<PartitionLocatio
     locations
 }
 
+/// Fetches one partition of a query's result from the worker that holds it.
 async fn fetch_result_partition(proxies: FetchProxyPool, location: PartitionLocation) -> Result<RowStream, DataError> {
     let lost_error = |e: String| {
         DataError::input("query", format!("part of the query result was lost with its worker; run the query again ({e})"))
@@ -166,7 +168,7 @@ async fn fetch_result_partition(proxies: FetchProxyPool, location: PartitionLoca
         client.fetch_partition(&executor.id, &location.partition_id, location.file_id, layout, false).await;
     Ok(Box::pin(rows.map_err(|e| lost_error(e.to_string()))?.map(move |batch| {
         // Keep the connection open until all rows have been read.
-        let _held = &proxies;
+        let _connection_guard = &proxies;
         batch.map_err(|e| parse_task_error(&e.to_string()))
     })))
 }

@@ -1,6 +1,7 @@
-//! Hash bucketing for the shard writer.
+//! Hash bucketing for the shard writer, which writes and commits a query's result one bucket at a time.
 //!
-//! A row's bucket is the top bits of the canonical hash that orders materialized rows. Ballista shuffles on the bucket
+//! Materialized rows are stored in *canonical order*: sorted by a hash of the row (see [`RowOrdering`]), so that the
+//! order does not depend on the cluster. A row's bucket is the top bits of that hash. Ballista shuffles on the bucket
 //! number alone, so the written data depends on neither its hash function nor its number of partitions. Rows of buckets
 //! that an earlier attempt has committed are filtered out.
 
@@ -43,7 +44,7 @@ pub(super) struct BucketSpec {
 
 impl BucketSpec {
     /// Converts a batch to canonical form, appends the bucket column, and drops the rows of committed buckets.
-    fn assign(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
+    fn assign_buckets(&self, batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let rows = sink::canonicalize_batch(batch, &Arc::new(schema.project(&(0..batch.num_columns()).collect::<Vec<_>>())?));
         let rows = rows.map_err(external_error)?;
         let hashes =
@@ -116,6 +117,7 @@ impl DisplayAs for BucketExec {
 }
 
 impl ExecutionPlan for BucketExec {
+    // Implements the methods that are common to all operators with one input.
     unary!();
 
     fn properties(&self) -> &Arc<PlanProperties> {
@@ -132,6 +134,7 @@ impl ExecutionPlan for BucketExec {
     }
 }
 
+/// The output stream of [`BucketExec`].
 struct BucketStream {
     input: SendableRecordBatchStream,
     buckets: BucketSpec,
@@ -144,7 +147,7 @@ impl Stream for BucketStream {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         let batch = ready!(this.input.poll_next_unpin(context));
-        Poll::Ready(batch.map(|batch| this.buckets.assign(&batch?, &this.schema)))
+        Poll::Ready(batch.map(|batch| this.buckets.assign_buckets(&batch?, &this.schema)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Groups the rows of a task by bucket, within the task's memory.
+//! Groups the rows of a shard writer task by hash bucket, within the task's memory.
 //!
 //! Whenever the rows no longer fit, they are appended to a spill file, as one segment per bucket.
 
@@ -43,7 +43,9 @@ pub(super) struct BucketBuffer {
     rows: usize,
     /// The rows in memory by bucket. It is filled when all rows have arrived.
     positions: BTreeMap<u32, Vec<RowPosition>>,
+    /// The spill file, which is created on first use.
     file: Option<Arc<dyn SpillFile>>,
+    /// The spilled segments of each bucket.
     spilled: BTreeMap<u32, Vec<SpillSegment>>,
 }
 
@@ -82,7 +84,8 @@ impl BucketBuffer {
     }
 
     /// Returns the rows of a bucket. The memory for sorting them stays reserved until the next call.
-    pub(super) fn take(&mut self, bucket: u32) -> Result<BucketRows> {
+    pub(super) fn take_bucket(&mut self, bucket: u32) -> Result<BucketRows> {
+        // If the sort does not fit, free memory by spilling the buffered rows, and try once more.
         if !self.reserve_sort(bucket) {
             self.spill()?;
             if !self.reserve_sort(bucket) {
@@ -121,6 +124,7 @@ impl BucketBuffer {
         required_bytes <= MAX_SORT_BYTES && self.memory.try_resize(self.buffered_bytes() + required_bytes).is_ok()
     }
 
+    /// Returns the memory that the buffered rows and their positions need, in bytes.
     fn buffered_bytes(&self) -> usize {
         self.bytes + self.rows * size_of::<RowPosition>()
     }
@@ -131,7 +135,7 @@ impl BucketBuffer {
         for (batch_index, batch) in self.batches.iter().enumerate() {
             let buckets = batch.column(batch.num_columns() - 1).as_primitive::<UInt32Type>();
             let mut first_row = 0;
-            for same_bucket in buckets.values().chunk_by(|a, batch_index| a == batch_index) {
+            for same_bucket in buckets.values().chunk_by(|a, b| a == b) {
                 positions
                     .entry(same_bucket[0])
                     .or_default()
@@ -193,7 +197,7 @@ mod tests {
         let mut buffer = BucketBuffer::new(&rows.schema(), MemoryConsumer::new("rows").register(&pool), 5 * bytes.len(), disk);
         buffer.add(decoded).unwrap();
         assert_eq!(buffer.buckets(), BTreeSet::from([99]));
-        let BucketRows::InMemory(bucket_rows) = buffer.take(99).unwrap() else { panic!("the rows were spilled") };
+        let BucketRows::InMemory(bucket_rows) = buffer.take_bucket(99).unwrap() else { panic!("the rows were spilled") };
         assert_eq!(bucket_rows.columns(), &rows.columns()[..99]);
     }
 }

@@ -32,22 +32,29 @@ use crate::workarounds::plan_roundtrip_check;
 /// The magic prefix of Sheaf's payloads. No protobuf message starts with these bytes.
 const MAGIC_PREFIX: &[u8] = b"\xff\xffsheaf:";
 
-/// The serialized form of a custom operator, without its inputs.
+/// The serialized form of a custom operator, without its inputs. The variant names are the JSON tags on the wire.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum EncodedOperator {
+    /// Appends each row's hash bucket ([`BucketExec`]).
     Bucket(BucketSpec),
+    /// A [`ShardsExec`], which writes the buckets as Parquet files.
     Shards(ShardWriterOptions),
-    /// A single-partition requirement that matters only for planning. It is decoded as just its input.
-    Whole,
-    /// A wrapper that hides the incorrect ordering or constant-column properties that its input reports.
-    Beyond,
-    /// A union that reads its inputs sequentially into one partition.
-    InTurn,
+    /// A [`RequireSinglePartitionExec`], which matters only for planning. It is decoded as just its input.
+    #[serde(rename = "whole")]
+    RequireSinglePartition,
+    /// A [`ResetEquivalencesExec`], which hides the incorrect ordering or constant-column properties that its input
+    /// reports.
+    #[serde(rename = "beyond")]
+    ResetEquivalences,
+    /// A [`SequentialUnionExec`], which reads its inputs one after another into one partition.
+    #[serde(rename = "in_turn")]
+    SequentialUnion,
     /// A scan of a row-oriented file format. The JSON is followed by an equivalent Arrow file scan, which DataFusion
     /// can serialize.
-    Rows(TableFormat),
-    /// Bundles the columns of a wide table, or expands them.
+    #[serde(rename = "rows")]
+    RowFormatScan(TableFormat),
+    /// Combines the columns of a wide table into fewer columns, or expands them again ([`BundleExec`]).
     Bundle(BatchLayout),
 }
 
@@ -77,6 +84,7 @@ impl SheafPhysicalCodec {
         converter: &dyn PhysicalProtoConverterExtension,
         context: &TaskContext,
     ) -> Result<()> {
+        // The converter serializes a deep plan in pieces, to stay within protobuf's nesting limit.
         let piece_converter = PieceConverter::default();
         let mut inputs = Vec::new();
         for input in root.children() {
@@ -105,12 +113,13 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         let Some(node) = buf.strip_prefix(MAGIC_PREFIX) else { return self.inner.try_decode(buf, inputs, ctx, converter) };
         let (line, payload) = node.split_at(node.iter().position(|byte| *byte == PAYLOAD_SEPARATOR).unwrap_or(node.len()));
         let node: EncodedOperator = serde_json::from_slice(line).map_err(|e| DataFusionError::External(Box::new(e)))?;
-        if let EncodedOperator::Rows(format) = node {
+        if let EncodedOperator::RowFormatScan(format) = node {
+            // Skip the separator.
             let scan_node = PhysicalPlanNode::try_decode(&payload[1.min(payload.len())..])?;
             let scan = converter.proto_to_execution_plan(&scan_node, &PhysicalPlanDecodeContext::new(ctx, self))?;
             return from_serializable_scan(scan.as_ref(), format);
         }
-        if let EncodedOperator::InTurn = node {
+        if let EncodedOperator::SequentialUnion = node {
             return Ok(Arc::new(SequentialUnionExec::try_new(inputs.to_vec())?));
         }
         let [input] = inputs else {
@@ -124,9 +133,9 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
             EncodedOperator::Bucket(buckets) => Arc::new(BucketExec::try_new(input, buckets)?),
             EncodedOperator::Shards(options) => Arc::new(ShardsExec::new(input, options)),
             EncodedOperator::Bundle(layout) => Arc::new(BundleExec::try_new(input, layout)?),
-            EncodedOperator::Whole => input,
-            EncodedOperator::Beyond => Arc::new(ResetEquivalencesExec::new(input)?),
-            EncodedOperator::Rows(_) | EncodedOperator::InTurn => {
+            EncodedOperator::RequireSinglePartition => input,
+            EncodedOperator::ResetEquivalences => Arc::new(ResetEquivalencesExec::new(input)?),
+            EncodedOperator::RowFormatScan(_) | EncodedOperator::SequentialUnion => {
                 return Err(DataFusionError::Internal("a scan or union was decoded as a unary operator".to_owned()));
             }
         })
@@ -145,14 +154,14 @@ impl PhysicalExtensionCodec for SheafPhysicalCodec {
         } else if let Some(bundle) = node.downcast_ref::<BundleExec>() {
             EncodedOperator::Bundle(bundle.layout().clone())
         } else if node.is::<RequireSinglePartitionExec>() {
-            EncodedOperator::Whole
+            EncodedOperator::RequireSinglePartition
         } else if node.is::<ResetEquivalencesExec>() {
-            EncodedOperator::Beyond
+            EncodedOperator::ResetEquivalences
         } else if node.is::<SequentialUnionExec>() {
-            EncodedOperator::InTurn
+            EncodedOperator::SequentialUnion
         } else if let Some((format, scan)) = to_serializable_scan(node.as_ref()) {
             buf.extend_from_slice(MAGIC_PREFIX);
-            serde_json::to_writer(&mut *buf, &EncodedOperator::Rows(format))
+            serde_json::to_writer(&mut *buf, &EncodedOperator::RowFormatScan(format))
                 .map_err(|e| DataFusionError::External(Box::new(e)))?;
             buf.push(PAYLOAD_SEPARATOR);
             return converter.execution_plan_to_proto(&scan, self)?.try_encode(buf);

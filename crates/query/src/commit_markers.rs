@@ -1,6 +1,7 @@
 //! Commit markers for the shard writer: one small JSON object per written bucket, stored next to the data files.
 //!
-//! The markers are the source of truth for what is committed. A data file that no marker references is garbage.
+//! A bucket is the set of result rows whose hashes share their top bits. The markers are the source of truth for which
+//! buckets are committed. A data file that no marker references is garbage.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,11 @@ const CONCURRENT_READS: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CommitMarker {
-    /// Number of the bucket.
+    /// The bucket number.
     pub(super) bucket: u32,
-    /// A hash of its rows, in hexadecimal.
+    /// A hash of the bucket's rows, in hexadecimal.
     pub(super) digest: String,
-    /// Its files in the order of their rows.
+    /// The bucket's files, in row order.
     pub(super) files: Vec<BucketFile>,
 }
 
@@ -44,6 +45,7 @@ impl CommitMarker {
         self.row_groups().sum()
     }
 
+    /// Returns the number of rows in each row group, across all files.
     fn row_groups(&self) -> impl Iterator<Item = u64> {
         self.files.iter().flat_map(|file| file.row_groups.iter().copied())
     }
@@ -85,8 +87,8 @@ impl CommitMarkerStore {
 
     /// Returns the numbers of the committed buckets.
     pub(super) async fn committed_buckets(&self) -> Result<BTreeSet<u32>, DataError> {
-        let number = |location: &String| location.rsplit('/').next()?.strip_suffix(".json")?.parse().ok();
-        Ok(self.stores.list(&self.directory).await?.iter().filter_map(number).collect())
+        let parse_bucket = |location: &String| location.rsplit('/').next()?.strip_suffix(".json")?.parse().ok();
+        Ok(self.stores.list(&self.directory).await?.iter().filter_map(parse_bucket).collect())
     }
 
     /// Returns all markers, sorted by bucket.

@@ -38,7 +38,7 @@ const SHUFFLE_CODEC_KEY: &str = "ballista.shuffle.compression.codec";
 const MIN_COMPRESSED_INPUT_BYTES: u64 = 16 << 20;
 
 impl QueryTuning {
-    /// Returns the settings with which a query is planned first. `partitions` overrides the automatic number.
+    /// Returns the initial settings for planning a query. `partitions` overrides the automatic partition count.
     pub(super) fn new(workers: &[QueryWorker], mode: MemoryMode, partitions: Option<usize>, replica_dir: Option<String>) -> Self {
         let partitions = partitions.unwrap_or_else(|| partition_count::initial_partitions(workers, mode));
         Self { partitions, task_bytes: task_bytes(workers), mode, replica_dir }
@@ -73,12 +73,12 @@ pub(super) fn base_config() -> SessionConfig {
 pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
     let use_hash_joins = tuning.mode == MemoryMode::HashJoins && tuning.task_bytes >= LARGE_TASK_BYTES;
     let broadcast_bytes = BROADCAST_BYTES.min(tuning.task_bytes / 16);
-    let run_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
+    let shuffle_buffer_bytes = MAX_SHUFFLE_BUFFER_BYTES.min(tuning.partitions.saturating_mul(2 << 20));
     let mut config = base_config()
         .with_target_partitions(tuning.partitions)
-        // The shuffle buffer is not counted in the task's memory pool. Runs of this size can be sorted within a core's
-        // cache, and the operating system concatenates them.
-        .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", run_bytes.min(tuning.task_bytes / 4))
+        // The shuffle buffer is not counted in the task's memory pool. Its contents are written as sorted runs. Runs of
+        // this size can be sorted within a core's cache, and the operating system concatenates them.
+        .set_usize("ballista.shuffle.sort_based.memory_limit_per_task_bytes", shuffle_buffer_bytes.min(tuning.task_bytes / 4))
         .set_usize("ballista.shuffle.sort_based.batch_size", shuffle_batch_rows(tuning.task_bytes))
         .ballista_restricted_configuration()
         .with_batch_size(batch_rows(tuning.task_bytes))
@@ -97,17 +97,17 @@ pub(super) fn query_config(tuning: &QueryTuning) -> SessionConfig {
         settings.replica_dir = tuning.replica_dir.clone().unwrap_or_default();
         // The build side of a hash join may take a quarter of the task's memory.
         settings.build_bytes = if use_hash_joins { tuning.task_bytes / 4 } else { 0 };
-        // Blocks vary around their planned size.
+        // A shuffle block (one task's output for one partition) varies around its planned size, so allow twice that.
         settings.block_bytes = 2 * partition_count::block_bytes(tuning.task_bytes);
         settings.exclusive = tuning.mode == MemoryMode::Exclusive;
     }
     config
 }
 
-/// Like [`query_config`], for a query whose shuffle data is replicated: enables LZ4 compression unless the input of
-/// `bytes` bytes is small.
-pub(super) fn replicated_query_config(tuning: &QueryTuning, bytes: u64) -> SessionConfig {
-    query_config(tuning).set_str(SHUFFLE_CODEC_KEY, if bytes >= MIN_COMPRESSED_INPUT_BYTES { "lz4" } else { "none" })
+/// Like [`query_config`], for a query whose shuffle data is replicated: enables LZ4 compression unless `input_bytes` is
+/// small.
+pub(super) fn replicated_query_config(tuning: &QueryTuning, input_bytes: u64) -> SessionConfig {
+    query_config(tuning).set_str(SHUFFLE_CODEC_KEY, if input_bytes >= MIN_COMPRESSED_INPUT_BYTES { "lz4" } else { "none" })
 }
 
 /// Returns the number of rows per shuffle batch. Larger batches have less overhead.

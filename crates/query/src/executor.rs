@@ -70,14 +70,16 @@ pub struct QueryExecutor {
 
 struct ExecutorState {
     options: ExecutorOptions,
+    /// The directory for the shuffle data that this worker writes.
     work_dir: String,
-    registry: Arc<BallistaFunctionRegistry>,
+    function_registry: Arc<BallistaFunctionRegistry>,
     base_runtime: Arc<RuntimeEnv>,
     memory: Arc<TaskMemory>,
     fetch_proxies: FetchProxyPool,
     replicas: ShuffleReplicas,
     local_shuffle: LocalShuffleLinker,
     cancellation_tokens: QueryCancellationTokens,
+    /// Wakes the poll loop when tasks may be available.
     wake_signal: Arc<Notify>,
     readers: ShuffleReaderCounter,
 }
@@ -116,7 +118,7 @@ impl QueryExecutor {
         let inner = ExecutorState {
             options,
             work_dir,
-            registry,
+            function_registry: registry,
             base_runtime,
             memory,
             fetch_proxies,
@@ -163,7 +165,8 @@ impl QueryExecutor {
             BallistaCodec::new(Arc::new(BallistaLogicalExtensionCodec::default()), Arc::new(SheafPhysicalCodec::default()));
         let wake = Some(Arc::clone(&self.inner.wake_signal));
         let result =
-            execution_loop::poll_loop(scheduler, Arc::new(self.executor(id)), codec, wake, None, ExecutorHealth::new()).await;
+            execution_loop::poll_loop(scheduler, Arc::new(self.build_executor(id)), codec, wake, None, ExecutorHealth::new())
+                .await;
         result.err().map_or_else(|| "the poll loop ended".to_owned(), |error| error.to_string())
     }
 
@@ -189,12 +192,13 @@ impl QueryExecutor {
         self.inner.replicas.remove_query(query).await;
         let directory = PathBuf::from(&self.inner.work_dir).join(query);
         if let Err(error) = cleanup::remove_directory(&directory).await {
-            tracing::warn!(%error, folder = %directory.display(), "failed to remove the shuffle data of a finished query");
+            tracing::warn!(%error, directory = %directory.display(), "failed to remove the shuffle data of a finished query");
         }
         self.inner.cancellation_tokens.remove(query);
     }
 
-    fn executor(&self, id: &str) -> Executor {
+    /// Builds the Ballista executor for the session with the executor ID `id`.
+    fn build_executor(&self, id: &str) -> Executor {
         let inner = &self.inner;
         let metadata = ExecutorRegistration {
             id: id.to_owned(),
@@ -227,7 +231,7 @@ impl QueryExecutor {
             &inner.work_dir,
             Arc::new(runtime),
             Arc::new(config),
-            Arc::clone(&inner.registry),
+            Arc::clone(&inner.function_registry),
             Arc::new(LoggingMetricsCollector::default()),
             inner.options.task_slots,
             Arc::new(engine),
@@ -249,6 +253,6 @@ async fn clear_directory(directory: &Path) {
         Ok::<_, std::io::Error>(())
     };
     if let Err(error) = removal.await {
-        tracing::warn!(%error, folder = %directory.display(), "failed to remove the shuffle data of earlier queries");
+        tracing::warn!(%error, directory = %directory.display(), "failed to remove the shuffle data of earlier queries");
     }
 }

@@ -1,6 +1,7 @@
-//! External merge sort into the canonical order, for a bucket that does not fit the memory of its task.
+//! External merge sort for a hash bucket of the shard writer that does not fit in the memory of its task.
 //!
-//! Splitting the bucket by more hash bits would not be enough: any number of rows can share a key, and therefore a hash.
+//! Rows are sorted into *canonical order*: by a hash of the row, as [`RowOrdering`] defines it. Splitting the bucket by
+//! more hash bits would not be enough: any number of rows can share a key, and therefore a hash.
 
 use std::sync::Arc;
 
@@ -20,7 +21,8 @@ use super::spill_file::{SegmentReader, SegmentWriter, SpillSegment};
 const FAN_IN: usize = 32;
 /// The bytes per row that sorting and encoding need for hashes, row numbers and row ids.
 const ROW_OVERHEAD: usize = 64;
-/// The most memory that one sort may need. Its rows take at most half, which keeps them within Arrow's 32-bit offsets.
+/// The maximum memory for one in-memory sort, in bytes. The rows take at most half, which keeps them within Arrow's
+/// 32-bit offsets.
 pub(super) const MAX_SORT_BYTES: usize = 2 << 30;
 /// The largest batch in a spill file, in bytes.
 const MAX_BATCH_BYTES: usize = 4 << 20;
@@ -30,7 +32,7 @@ pub(super) fn sort_bytes(bytes: usize, rows: usize) -> usize {
     2 * bytes + ROW_OVERHEAD * rows
 }
 
-/// Returns the number of rows for a batch in a spill file, given the average of `rows` rows that take `bytes`.
+/// Returns the number of rows per batch in a spill file. The average row size is taken to be `bytes / rows`.
 ///
 /// A merge holds one batch of each run, which together take an eighth of `budget`.
 pub(super) fn spill_batch_rows(budget: usize, bytes: usize, rows: usize) -> usize {
@@ -51,9 +53,9 @@ pub(super) struct ExternalSort {
 }
 
 impl ExternalSort {
-    /// Sorts the rows of the segments, and returns the last merge pass.
+    /// Sorts the rows of the spilled segments, and returns the merger for the final pass.
     ///
-    /// It yields after each bounded piece of work, so that the task can be cancelled.
+    /// It yields after each bounded piece of work, so that the task can be canceled.
     pub(super) async fn sort(&self, segments: &[SpillSegment]) -> Result<RunMerger> {
         let (bytes, rows) = segments.iter().fold((0, 0), |(bytes, rows), segment| (bytes + segment.bytes, rows + segment.rows));
         let batch_rows = spill_batch_rows(self.budget, bytes, rows);
@@ -94,6 +96,7 @@ impl ExternalSort {
         Ok(runs)
     }
 
+    /// Sorts `batches` in memory and appends them to `file` as one run.
     fn write_run(&self, file: &Arc<dyn SpillFile>, batches: Vec<RecordBatch>, batch_rows: usize) -> Result<SpillSegment> {
         let rows = concat_batches(&self.schema, &batches)?;
         drop(batches);
@@ -147,6 +150,7 @@ impl RunMerger {
     }
 }
 
+/// Reads the next batch of a sorted run, or returns `None` at its end.
 fn read_head(reader: &mut SegmentReader, ordering: &RowOrdering) -> Result<Option<SortedRows>> {
     reader.next().map(|batch| SortedRows::from_sorted(batch?, ordering).map_err(external_error)).transpose()
 }
@@ -162,9 +166,9 @@ mod tests {
     async fn several_merge_passes_give_the_order_of_a_sort_in_memory() {
         // Half of the rows share one key, and many rows are identical.
         let ids = Int64Array::from_iter_values((0..6000).map(|n| if n % 2 == 0 { 0 } else { n % 1001 }));
-        let texts: StringArray = (0..6000).map(|n| (n % 11 > 0).then(|| "x".repeat(n % 37))).collect();
-        let queries = Int64Array::from_iter_values((0..6000).map(|n| n % 5));
-        let columns = [("id", Arc::new(ids) as ArrayRef), ("text", Arc::new(texts)), ("q", Arc::new(queries))];
+        let strings: StringArray = (0..6000).map(|n| (n % 11 > 0).then(|| "x".repeat(n % 37))).collect();
+        let query_groups = Int64Array::from_iter_values((0..6000).map(|n| n % 5));
+        let columns = [("id", Arc::new(ids) as ArrayRef), ("text", Arc::new(strings)), ("q", Arc::new(query_groups))];
         let table = RecordBatch::try_from_iter(columns).unwrap();
         let disk = Arc::new(DiskManager::builder().build().unwrap());
         let file = disk.create_tmp_file("test").unwrap();
@@ -174,7 +178,8 @@ mod tests {
             writer.finish().unwrap()
         });
         for (key, query) in [(None, None), (Some("id"), None), (Some("id"), Some("q"))] {
-            let ordering = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+            let ordering =
+                RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query_id_column: query.map(str::to_owned) };
             let expected = SortedRows::sort(table.clone(), &ordering).unwrap().batch;
             for (budget, has_several_passes) in [(16 << 10, true), (300 << 10, false)] {
                 let sort = ExternalSort { schema: table.schema(), ordering: ordering.clone(), budget, disk: Arc::clone(&disk) };

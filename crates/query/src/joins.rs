@@ -37,6 +37,7 @@ pub(super) fn distributed_rules() -> PhysicalRules {
         };
     let mut rules: PhysicalRules = physical::rules().into_iter().map(wrap_distribution_rule).collect();
     rules.insert(position_after_join_selection(&rules), Arc::new(ChooseJoins));
+    // Semi-join reduction runs just before join selection.
     rules.insert(position_after_join_selection(&rules).saturating_sub(1), Arc::new(SemiJoinReduction));
     rules
 }
@@ -48,7 +49,7 @@ struct ChooseJoins;
 
 impl PhysicalOptimizerRule for ChooseJoins {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        let limit = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
+        let max_build_bytes = config.extensions.get::<QuerySettings>().map_or(0, |settings| settings.build_bytes);
         let partitions = config.execution.target_partitions.max(1);
         let broadcast_threshold = config.optimizer.hash_join_single_partition_threshold;
         let transformed = plan.transform_up(|node| {
@@ -57,13 +58,15 @@ impl PhysicalOptimizerRule for ChooseJoins {
             if join.null_aware || join.contains_projection() {
                 return Ok(Transformed::no(node));
             }
+            // Switch from a broadcast (`CollectLeft`) to a partitioned join if the build side cannot be broadcast.
             let partitioned_join = (partitions > 1
                 && *join.partition_mode() == PartitionMode::CollectLeft
                 && !can_broadcast(join, broadcast_threshold)?)
             .then(|| join.builder().with_partition_mode(PartitionMode::Partitioned).build())
             .transpose()?;
             let join = partitioned_join.as_ref().unwrap_or(join);
-            Ok(match (build_side_fits(join, partitions, limit)?, partitioned_join.is_some()) {
+            // Match on whether the build side fits in memory, and whether the partition mode was changed above.
+            Ok(match (build_side_fits(join, partitions, max_build_bytes)?, partitioned_join.is_some()) {
                 (false, _) => Transformed::yes(Arc::new(to_sort_merge_join(join)?)),
                 (true, true) => Transformed::yes(Arc::new(join.builder().build()?)),
                 (true, false) => Transformed::no(node),
@@ -108,11 +111,11 @@ fn broadcast_bytes(side: &dyn ExecutionPlan) -> Result<usize> {
 
 /// Returns whether one task's share of the build side is estimated to fit in `limit` bytes.
 fn build_side_fits(join: &HashJoinExec, partitions: usize, limit: usize) -> Result<bool> {
-    let parts = match join.partition_mode() {
+    let task_count = match join.partition_mode() {
         PartitionMode::CollectLeft => 1,
         PartitionMode::Partitioned | PartitionMode::Auto => partitions,
     };
-    Ok(limit > 0 && estimate_output_bytes(join.left().as_ref())? / parts <= limit)
+    Ok(limit > 0 && estimate_output_bytes(join.left().as_ref())? / task_count <= limit)
 }
 
 fn to_sort_merge_join(join: &HashJoinExec) -> Result<SortMergeJoinExec> {
@@ -157,9 +160,9 @@ fn fix_sort_merge_join_filter(node: Arc<dyn ExecutionPlan>) -> Result<Transforme
 /// were swapped has the right side's columns first.
 fn reorder_filter_columns(filter: &JoinFilter) -> Result<JoinFilter> {
     let indices = filter.column_indices();
-    let mut order: Vec<usize> = (0..indices.len()).collect();
-    order.sort_by_key(|&index| indices[index].side != JoinSide::Left);
-    let new_index = |old_index: usize| order.iter().position(|&index| index == old_index);
+    let mut permutation: Vec<usize> = (0..indices.len()).collect();
+    permutation.sort_by_key(|&index| indices[index].side != JoinSide::Left);
+    let new_index = |old_index: usize| permutation.iter().position(|&index| index == old_index);
     let expression = Arc::clone(filter.expression()).transform_up(|expr| {
         let Some(column) = expr.downcast_ref::<Column>() else { return Ok(Transformed::no(expr)) };
         let index = new_index(column.index());
@@ -167,8 +170,8 @@ fn reorder_filter_columns(filter: &JoinFilter) -> Result<JoinFilter> {
             index.ok_or_else(|| DataFusionError::Internal(format!("the join filter has no column {}", column.index())))?;
         Ok(Transformed::yes(Arc::new(Column::new(column.name(), index)) as Arc<dyn PhysicalExpr>))
     })?;
-    let fields: Vec<Field> = order.iter().map(|&index| filter.schema().field(index).clone()).collect();
-    let indices = order.iter().map(|&index| indices[index].clone()).collect();
+    let fields: Vec<Field> = permutation.iter().map(|&index| filter.schema().field(index).clone()).collect();
+    let indices = permutation.iter().map(|&index| indices[index].clone()).collect();
     Ok(JoinFilter::new(expression.data, indices, Arc::new(Schema::new(fields))))
 }
 
@@ -197,12 +200,12 @@ mod tests {
 
     #[test]
     fn filter_columns_of_a_swapped_join_are_reordered() {
-        let column = |name: &str, at| Arc::new(Column::new(name, at)) as Arc<dyn PhysicalExpr>;
-        let condition = Arc::new(BinaryExpr::new(column("size", 0), Operator::Lt, column("brand", 1)));
+        let column = |name: &str, column_index| Arc::new(Column::new(name, column_index)) as Arc<dyn PhysicalExpr>;
+        let predicate = Arc::new(BinaryExpr::new(column("size", 0), Operator::Lt, column("brand", 1)));
         let index = |index, side| ColumnIndex { index, side };
         let fields = vec![Field::new("size", DataType::Int32, true), Field::new("brand", DataType::Utf8, true)];
         let swapped = vec![index(7, JoinSide::Right), index(3, JoinSide::Left)];
-        let filter = reorder_filter_columns(&JoinFilter::new(condition, swapped, Arc::new(Schema::new(fields)))).unwrap();
+        let filter = reorder_filter_columns(&JoinFilter::new(predicate, swapped, Arc::new(Schema::new(fields)))).unwrap();
         assert_eq!(filter.expression().to_string(), "size@1 < brand@0");
         assert_eq!(filter.column_indices(), [index(3, JoinSide::Left), index(7, JoinSide::Right)]);
         assert_eq!(filter.schema().field(0).data_type(), &DataType::Utf8);

@@ -3,23 +3,24 @@
 //! The coordinator runs Ballista's scheduler, and each worker runs an executor. Their calls use Sheaf's own channels,
 //! so Ballista's protocol is not exposed. No other crate depends on Ballista directly.
 //!
-//! | Module | Purpose |
-//! |---|---|
-//! | `prepare`, `single_task` | run a job's query and write the result as canonical shards |
-//! | `adhoc` | runs an ad-hoc query and streams its result |
-//! | `config` | session settings shared by planners, the scheduler and executors |
-//! | `partition_count`, `estimate` | choose the number of shuffle partitions from the data size |
-//! | `joins`, `semi_join_reduction` | join strategy selection and semi-join reduction |
-//! | `reset_properties_after_shuffle`, `broadcast_join_fallback` | workarounds for unsafe plan rewrites |
-//! | `codec`, `deep_plans`, `plan_roundtrip_check` | plan serialization and its verification |
-//! | `scheduler`, `scheduler_auth` | the coordinator's side: membership, query submission and worker loss |
-//! | `executor`, `task_runner`, `cancellable_exec` | a worker's side: polling, retries and cancellation |
-//! | `task_memory`, `large_blocks` | task memory, and streaming of large shuffle blocks |
-//! | `server`, `fetch_proxy`, `local_read` | serve and fetch shuffle data |
-//! | `replication`, `cleanup` | replicate shuffle data to the object store, and remove it |
-//! | `bucket`, `shard_writer`, `commit_markers` | the shard writer |
-//! | `bucket_spill`, `external_sort`, `spill_file` | buckets that do not fit in memory |
-//! | `progress` | progress and statistics of a query's stages |
+//! A *job's query* produces the rows that the job works on. They are grouped into *buckets* by a hash of each row, and
+//! written as *shards*: fixed ranges of rows that are the same on every cluster. An *ad-hoc query* streams its result
+//! to the client instead.
+//!
+//! * `prepare` and `single_task` run a job's query and write the result as shards.
+//! * `adhoc` runs an ad-hoc query and streams its result.
+//! * `config` and `tuning` hold the session settings shared by planners, the scheduler and executors.
+//! * `size_estimate` estimates how much data a plan processes.
+//! * `joins` and `semi_join_reduction` select join strategies and filter join inputs early.
+//! * `codec` serializes plans.
+//! * `scheduler` and `scheduler_auth` are the coordinator's side: membership, query submission and worker loss.
+//! * `executor`, `task_runner` and `task_memory` are a worker's side: polling, retries, cancellation and memory.
+//! * `shuffle` partitions, serves, fetches, replicates and removes shuffle data.
+//! * `bucket`, `shard_writer` and `commit_markers` write and commit buckets.
+//! * `bucket_spill`, `external_sort` and `spill_file` handle buckets that do not fit in memory.
+//! * `progress` reports the progress and statistics of a query's stages.
+//! * `workarounds` guards against limitations of Ballista and DataFusion.
+//!
 //!
 //! # Fault tolerance
 //!
@@ -36,7 +37,6 @@ mod bucket_spill;
 mod codec;
 mod commit_markers;
 mod config;
-mod estimate;
 mod executor;
 mod external_sort;
 mod joins;
@@ -49,6 +49,7 @@ mod semi_join_reduction;
 mod shard_writer;
 mod shuffle;
 mod single_task;
+mod size_estimate;
 mod spill_file;
 mod task_memory;
 mod task_runner;
@@ -83,6 +84,7 @@ pub struct DistributedQueryRunner {
     stores: StoreRegistry,
     fetch_proxies: FetchProxyPool,
     tracker: QueryProgressTracker,
+    /// The local directory for downloaded replicas of shuffle data. It is removed when the last clone is dropped.
     _replica_dir: Arc<ScratchDir>,
 }
 
@@ -127,6 +129,7 @@ fn parse_task_error(text: &str) -> DataError {
     const EXHAUSTED: [&str; 2] = ["Resources exhausted", "ResourcesExhausted("];
     let text = text.trim();
     if let Some((_, file)) = text.split_once(INPUT_CHANGED_PREFIX) {
+        // The file name may be followed by the closing delimiters of a `Debug`-formatted error.
         let file = file.lines().next().unwrap_or(file).trim_end_matches(['"', ')', '}']);
         return DataError::InputChanged { file: file.to_owned() };
     }
@@ -135,7 +138,7 @@ fn parse_task_error(text: &str) -> DataError {
         return JobError::at(JOB_PATH, sql::normalize_error_message(feature)).into();
     }
     match EXHAUSTED.iter().any(|exhausted| text.contains(exhausted)) {
-        true => DataError::Memory { what: "query".to_owned(), message: extract_debug_message(&text) },
+        true => DataError::Memory { subject: "query".to_owned(), message: extract_debug_message(&text) },
         false => DataError::input("query", extract_debug_message(&text)),
     }
 }
@@ -179,6 +182,7 @@ fn strip_error_prefixes(text: &str) -> String {
     loop {
         let stripped = prefixes.iter().find_map(|prefix| rest.strip_prefix(prefix).map(|rest| (*prefix, rest)));
         rest = match stripped {
+            // This prefix continues with the stage number and "failed: ".
             Some(("Job failed due to stage ", suffix)) => suffix.split_once("failed: ").map_or(suffix, |(_, reason)| reason),
             Some((_, suffix)) => suffix,
             None => return rest.trim().trim_end_matches('.').to_owned(),
@@ -204,13 +208,13 @@ mod tests {
         let nested = "Task failed due to runtime execution error: DataFusionError(Shared(External(DataFusionError(Execution(\"cast \
              \\\"a\\\"\")))))";
         assert_eq!(parse_task_error(nested).to_string(), "query: cast \"a\"");
-        let unplanned =
+        let unsupported =
             "This feature is not implemented: Physical plan does not support logical expression ScalarSubquery(<subquery>)";
-        let unsent =
+        let unserializable =
             "Internal error: Unsupported plan and extension codec failed with [Execution error: no]. Plan: X { a: [1] }.";
-        assert_eq!(parse_task_error(unsent).to_string(), "query: no");
-        let unplanned = parse_task_error(unplanned);
+        assert_eq!(parse_task_error(unserializable).to_string(), "query: no");
+        let unsupported = parse_task_error(unsupported);
         let expected = "sql: a subquery that refers to the outer query in this way is not supported yet";
-        assert!(unplanned.is_job_error() && unplanned.to_string().starts_with(expected), "{unplanned}");
+        assert!(unsupported.is_job_error() && unsupported.to_string().starts_with(expected), "{unsupported}");
     }
 }

@@ -1,6 +1,8 @@
-//! Materializes a job's query as canonical shards.
+//! Materializes the result of a job's query as shards: fixed ranges of rows, in an order that does not depend on the
+//! cluster.
 //!
-//! The query is planned over the pinned tables, shuffled by bucket, and written by the shard writer. A committed bucket
+//! The query is planned over the *pinned* input files, which are fixed to the version that the job first saw. Its rows
+//! are shuffled into *buckets* by their hash, and the shard writer commits each bucket separately. A committed bucket
 //! is never written again, even if the query restarts. A small query is first tried as a single task (see the
 //! `single_task` module).
 
@@ -67,7 +69,8 @@ impl DistributedQueryRunner {
         self.prepare_boxed(dataset_plan, options, &mut report).await
     }
 
-    /// Runs [`Self::prepare`]. It is not generic and its future is boxed, so that callers do not compile it again.
+    /// Implements [`Self::prepare`]. It is not generic and its future is boxed, so that it is compiled once instead of
+    /// in every caller.
     #[inline(never)]
     fn prepare_boxed<'a>(
         &'a self,
@@ -79,6 +82,7 @@ impl DistributedQueryRunner {
         Box::pin(async move {
             let query =
                 dataset_plan.distributed_query.as_ref().ok_or_else(|| DataError::internal("prepare", "no query was planned"))?;
+            // Try a single task first, unless the caller has set the number of partitions.
             if let (Some(single_task), None) = (query.single_task(), options.partitions)
                 && let Some(dataset) = self.run_single_task((dataset_plan, single_task), &options.output_dir, &mut report).await?
             {
@@ -115,14 +119,15 @@ impl DistributedQueryRunner {
                 if !std::mem::take(&mut may_restart) {
                     return Err(DataError::internal("prepared rows", message));
                 }
-                tracing::warn!(why = message, "the prepared rows are incomplete; recomputing them from the start");
+                tracing::warn!(reason = message, "the prepared rows are incomplete; recomputing them from the start");
                 markers.clear().await?;
             }
         })
     }
 
+    /// Creates the session in which a job's query is planned.
     pub(super) fn session(&self, dataset_plan: &DatasetPlan, tuning: &QueryTuning) -> SessionContext {
-        let config = config::replicated_query_config(tuning, snapshot_bytes(&dataset_plan.dataset));
+        let config = config::replicated_query_config(tuning, input_file_bytes(&dataset_plan.dataset));
         SessionContext::new_with_state(config::session_state(&self.stores, config, dataset_plan.now_ns))
     }
 
@@ -182,7 +187,7 @@ impl DistributedQueryRunner {
         let mut builder = MaterializedDatasetBuilder::new(source, output_dir);
         let mut pins = Vec::new();
         for file in markers.iter().flat_map(|marker| &marker.files) {
-            pins.push(self.pin(builder.location(&self.stores, &file.name)?, file));
+            pins.push(self.pin_file(builder.location(&self.stores, &file.name)?, file));
         }
         let pinned: Vec<PinnedFile> = futures::stream::iter(pins).buffered(CONCURRENT_PINS).try_collect().await?;
         for (pinned, file) in pinned.into_iter().zip(markers.iter().flat_map(|marker| &marker.files)) {
@@ -192,7 +197,8 @@ impl DistributedQueryRunner {
         Ok(builder.dataset)
     }
 
-    async fn pin(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
+    /// Pins a written file to its current version, and checks its size against the commit marker.
+    async fn pin_file(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
         let pinned = PinnedFile::pin(&self.stores, &location, file.name.clone()).await?;
         if pinned.size != file.bytes {
             let message = format!("the file has {} bytes, but its commit marker records {}", pinned.size, file.bytes);
@@ -209,17 +215,19 @@ impl DistributedQueryRunner {
     }
 }
 
-fn snapshot_bytes(dataset: &Dataset) -> u64 {
+/// Returns the total size of the query's input files, or 0 if the dataset does not come from a query.
+fn input_file_bytes(dataset: &Dataset) -> u64 {
     let DatasetSource::Query(tables) = &dataset.source else { return 0 };
     tables.iter().flat_map(|table| &table.files).fold(0, |bytes, file| u64::saturating_add(bytes, file.size))
 }
 
-/// Returns the number of hash bits that form the bucket number. It depends only on the snapshot.
+/// Returns the number of hash bits that form the bucket number. It depends only on the size of the input files.
 pub(super) fn dataset_bucket_bits(dataset: &Dataset) -> u32 {
     let DatasetSource::Query(_) = &dataset.source else { return 0 };
-    bucket_bits(snapshot_bytes(dataset), MIN_BUCKETS)
+    bucket_bits(input_file_bytes(dataset), MIN_BUCKETS)
 }
 
+/// Returns the base-2 logarithm of the number of buckets for `bytes` of data, rounding up.
 fn bucket_bits(bytes: u64, min_buckets: u64) -> u32 {
     bytes.div_ceil(BUCKET_BYTES).clamp(min_buckets, MAX_BUCKETS).next_power_of_two().trailing_zeros()
 }

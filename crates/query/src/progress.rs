@@ -86,7 +86,7 @@ impl QueryProgressTracker {
 
 impl QueryProgressSnapshot {
     /// Returns the number of unfinished tasks in running stages.
-    pub fn open_tasks(&self) -> u64 {
+    pub fn unfinished_tasks(&self) -> u64 {
         let running = self.stages.iter().filter(|stage| stage.state == StageState::Running);
         running.map(|stage| u64::from(stage.tasks.saturating_sub(stage.tasks_done))).sum()
     }
@@ -120,6 +120,7 @@ impl StageState {
 }
 
 impl TaskMetricSummary {
+    /// Summarizes the values, or returns `None` if there are none.
     fn from_values(mut values: Vec<u64>) -> Option<Self> {
         values.sort_unstable();
         Some(Self { min: *values.first()?, median: values[(values.len() - 1) / 2], max: *values.last()? })
@@ -150,20 +151,20 @@ mod tests {
 
     #[test]
     fn the_summary_shows_one_skewed_task() {
-        let of = |values: &[u64]| TaskMetricSummary::from_values(values.to_vec()).map(|spread| spread.to_string());
-        assert_eq!(of(&[]), None);
-        assert_eq!(of(&[900, 1]).as_deref(), Some("1/1/900"));
-        assert_eq!(of(&[5, 900, 1]).as_deref(), Some("1/5/900"));
+        let summarize = |values: &[u64]| TaskMetricSummary::from_values(values.to_vec()).map(|summary| summary.to_string());
+        assert_eq!(summarize(&[]), None);
+        assert_eq!(summarize(&[900, 1]).as_deref(), Some("1/1/900"));
+        assert_eq!(summarize(&[5, 900, 1]).as_deref(), Some("1/5/900"));
     }
 
     #[test]
-    fn a_stopped_query_has_no_open_tasks() {
+    fn a_stopped_query_has_no_unfinished_tasks() {
         let stage = |state, tasks_done| QueryStageProgress { state, tasks: 6, tasks_done, ..QueryStageProgress::default() };
         let stages = vec![stage(StageState::Done, 6), stage(StageState::Running, 2), stage(StageState::Waiting, 0)];
         let mut snapshot = QueryProgressSnapshot { stages, ..QueryProgressSnapshot::default() };
-        assert_eq!(snapshot.open_tasks(), 4);
+        assert_eq!(snapshot.unfinished_tasks(), 4);
         snapshot.stop();
-        assert_eq!(snapshot.open_tasks(), 0);
+        assert_eq!(snapshot.unfinished_tasks(), 0);
         assert_eq!(snapshot.stages.iter().map(|stage| stage.state.name()).collect::<Vec<_>>(), ["done", "stopped", "stopped"]);
     }
 }

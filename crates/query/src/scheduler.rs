@@ -69,6 +69,7 @@ pub enum QuerySignal {
 pub struct QueryScheduler {
     pub(super) server: BallistaSchedulerServer,
     workers: QueryWorkerRegistry,
+    /// The workers that get no tasks for a while after a worker-local failure.
     excluded: Arc<ExcludedExecutors>,
     signals: broadcast::Sender<QuerySignal>,
     /// A counter that is incremented on every membership change.
@@ -203,7 +204,7 @@ impl QueryScheduler {
         self.requeue_running_tasks(executor_id).await;
         drop(workers);
         let result =
-            self.server.state.executor_manager.remove_executor(executor_id, Some("it left the cluster".to_owned())).await;
+            self.server.state.executor_manager.remove_executor(executor_id, Some("the worker left the cluster".to_owned())).await;
         if let Err(error) = result {
             tracing::debug!(%error, worker = executor_id, "a worker left before it had polled for query tasks");
         }
@@ -256,6 +257,7 @@ impl QueryScheduler {
         plan: &SubmitPlan,
         tracker: &QueryProgressTracker,
     ) -> Result<RunningQuery, DataError> {
+        // The job name "question" identifies an ad-hoc query inside Ballista.
         let query = self.submit("question", context, plan, tracker).await?;
         if let Some(graph) = &query.graph {
             self.lock_adhoc_queries().insert(query.id.to_string(), Arc::clone(graph));
@@ -314,10 +316,10 @@ impl JobIdGenerator for QueryIdGenerator {
 
 /// Returns whether the worker has completed a task in any stage of the query, and thus holds shuffle data for it.
 fn holds_shuffle_data(graph: &ExecutionGraphBox, executor_id: &str) -> bool {
-    let wrote = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(success) if success.executor_id == executor_id);
+    let ran_on_worker = |task: &TaskInfo| matches!(&task.task_status, task_status::Status::Successful(success) if success.executor_id == executor_id);
     graph.stages().values().any(|stage| match stage {
-        ExecutionStage::Running(stage) => stage.task_infos.iter().any(wrote),
-        ExecutionStage::Successful(stage) => stage.task_infos.iter().any(wrote),
+        ExecutionStage::Running(stage) => stage.task_infos.iter().any(ran_on_worker),
+        ExecutionStage::Successful(stage) => stage.task_infos.iter().any(ran_on_worker),
         ExecutionStage::UnResolved(_) | ExecutionStage::Resolved(_) | ExecutionStage::Failed(_) => false,
     })
 }
@@ -355,6 +357,7 @@ fn lost_task_status(
     }
 }
 
+/// Returns executor metadata with only the ID set, for reporting the failed tasks of a lost worker.
 fn placeholder_metadata(executor_id: &str) -> ExecutorMetadata {
     ExecutorMetadata {
         id: executor_id.to_owned(),
@@ -376,6 +379,7 @@ pub(super) struct RunningQuery {
     tracker: QueryProgressTracker,
     /// The locations of the final stage's output, or the error, once the query has ended.
     outcome: Option<Result<Vec<PartitionLocation>, DataError>>,
+    /// Whether the query has succeeded or failed, so that it need not be canceled on drop.
     has_ended: bool,
 }
 

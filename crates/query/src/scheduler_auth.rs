@@ -1,7 +1,8 @@
 //! Access control for Ballista's scheduler gRPC service.
 //!
 //! Only current cluster members may poll for tasks, and all other methods of Ballista's protocol are disabled. Workers
-//! that are draining, or excluded after a worker-local failure, can report task results but get no new tasks.
+//! that are draining, or excluded after a worker-local failure (one that other workers may not have, such as an
+//! unreadable file), can report task results but get no new tasks.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -35,7 +36,7 @@ const EXCLUSION_PERIOD: Duration = Duration::from_secs(60);
 /// The resources of a worker, as used for planning queries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueryWorker {
-    /// The number of its threads.
+    /// The worker's number of threads.
     pub threads: u32,
     /// The worker's total memory budget in bytes.
     pub memory: u64,
@@ -117,6 +118,7 @@ impl ExcludedExecutors {
                 failure.failed_reason = Some(FailedReason::ExecutionError(ExecutionError {}));
             }
         }
+        // An excluded worker still gets tasks if no other worker is available.
         !(has_other_worker && excluded.contains_key(executor_id))
     }
 }
@@ -192,13 +194,13 @@ mod tests {
     use super::*;
     use ballista_core::serde::protobuf::FailedTask;
 
-    fn failed(error: &str) -> Vec<TaskStatus> {
+    fn failed_statuses(error: &str) -> Vec<TaskStatus> {
         let failed = FailedTask { error: error.to_owned(), retryable: true, count_to_failures: true, failed_reason: None };
         vec![TaskStatus { status: Some(Status::Failed(failed)), ..TaskStatus::default() }]
     }
 
-    fn retryable(ended: &[TaskStatus]) -> bool {
-        let Some(Status::Failed(failed)) = &ended[0].status else { panic!("{ended:?}") };
+    fn is_retryable(statuses: &[TaskStatus]) -> bool {
+        let Some(Status::Failed(failed)) = &statuses[0].status else { panic!("{statuses:?}") };
         failed.retryable
     }
 
@@ -207,16 +209,16 @@ mod tests {
         let registered = RegisteredWorker { worker: QueryWorker { threads: 1, memory: 0 }, draining: false };
         let members = BTreeMap::from(["a", "b"].map(|name| (name.to_owned(), registered)));
         let excluded = ExcludedExecutors::default();
-        let mut statuses = failed("disk full");
-        assert!(excluded.process_task_statuses("a", &members, &mut statuses) && retryable(&statuses));
-        let mut statuses = failed(&format!("IO error: {WORKER_LOCAL_ERROR_PREFIX}outside the allowed folders"));
-        assert!(!excluded.process_task_statuses("a", &members, &mut statuses) && retryable(&statuses));
+        let mut statuses = failed_statuses("disk full");
+        assert!(excluded.process_task_statuses("a", &members, &mut statuses) && is_retryable(&statuses));
+        let mut statuses = failed_statuses(&format!("IO error: {WORKER_LOCAL_ERROR_PREFIX}outside the allowed folders"));
+        assert!(!excluded.process_task_statuses("a", &members, &mut statuses) && is_retryable(&statuses));
         assert!(
             !excluded.process_task_statuses("a", &members, &mut []) && excluded.process_task_statuses("b", &members, &mut [])
         );
         // No other worker is available, so the failure is not retried and the query fails.
-        assert!(excluded.process_task_statuses("b", &members, &mut statuses) && !retryable(&statuses));
-        let alone = members.into_iter().filter(|(name, _)| name == "a").collect();
-        assert!(excluded.process_task_statuses("a", &alone, &mut []));
+        assert!(excluded.process_task_statuses("b", &members, &mut statuses) && !is_retryable(&statuses));
+        let single_member = members.into_iter().filter(|(name, _)| name == "a").collect();
+        assert!(excluded.process_task_statuses("a", &single_member, &mut []));
     }
 }

@@ -50,6 +50,7 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
             for keys in join.on().iter().filter_map(|(left, right)| Some([column_index(left)?, column_index(right)?])) {
                 let original_sides = sides.clone();
                 for &side in reducible_sides(join).iter().filter(|side| scanned_rows(&original_sides[**side]) >= MIN_ROWS) {
+                    // `1 - side` is the other side of the join.
                     let Some(key_plan) = small_key_source(&original_sides[1 - side], keys[1 - side], broadcast_threshold)? else {
                         continue;
                     };
@@ -58,7 +59,7 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
                         keys[side],
                         &key_plan,
                         scanned_rows(&key_plan).saturating_mul(MIN_SIZE_RATIO)..=usize::MAX,
-                        false,
+                        /* saves_work */ false,
                     )? {
                         (sides[side], changed) = (reduced_side, true);
                     }
@@ -81,12 +82,13 @@ impl PhysicalOptimizerRule for SemiJoinReduction {
 /// Pushes the semi-join of `key IN (SELECT …)` below other joins to the key's table, if that table is a small part of
 /// their input.
 fn push_down_semi_join(join: &HashJoinExec) -> Result<Option<PlanRef>> {
+    // Only a semi-join on one key, without a filter, limit or projection, can be moved.
     let is_plain =
         join.filter().is_none() && join.fetch().is_none() && !join.contains_projection() && !reducible_sides(join).is_empty();
     let (JoinType::LeftSemi, [(left, right)], true) = (join.join_type(), join.on(), is_plain) else { return Ok(None) };
     match (column_index(left), column_index(right), scanned_rows(join.left())) {
         (Some(column), Some(0), rows @ MIN_ROWS..) => {
-            insert_semi_join(join.left(), column, join.right(), 0..=rows / MIN_SIZE_RATIO, false)
+            insert_semi_join(join.left(), column, join.right(), 0..=rows / MIN_SIZE_RATIO, /* saves_work */ false)
         }
         _ => Ok(None),
     }
@@ -104,11 +106,12 @@ fn reducible_sides(join: &HashJoinExec) -> &'static [usize] {
     }
 }
 
+/// Returns the column index if the expression is a plain column reference.
 fn column_index(expression: &Arc<dyn PhysicalExpr>) -> Option<usize> {
     expression.downcast_ref::<Column>().map(Column::index)
 }
 
-/// Traces an output column to the input and input column that it is copied from.
+/// Traces an output column to its origin, and returns the index of the input and the index of the column in that input.
 ///
 /// Returns `None` unless a filter on that column can be pushed through `node` without changing the result.
 fn trace_column(node: &PlanRef, column: usize) -> Option<(usize, usize)> {
@@ -172,6 +175,7 @@ fn small_key_source(node: &PlanRef, column: usize, broadcast_threshold: usize) -
             let keys = ProjectionExec::try_new([(column_expr(node, column), field.name().clone())], Arc::clone(node))?;
             Ok((estimate_output_bytes(node.as_ref())? < broadcast_threshold).then(|| Arc::new(keys) as PlanRef))
         }
+        // The node is not a simple scan, so follow the column into the input that it comes from.
         (None, Some((input, column))) => small_key_source(node.children()[input], column, broadcast_threshold),
         _ => Ok(None),
     }
@@ -179,18 +183,19 @@ fn small_key_source(node: &PlanRef, column: usize, broadcast_threshold: usize) -
 
 /// Returns `node` with a semi-join against `keys` inserted above the scan that `column` comes from.
 ///
-/// Returns `None` unless the scan's row count is within `rows` and the reduction saves work for a join or aggregate.
-/// `saves_work` is true if the recursion has already passed one.
+/// Returns `None` unless the scan's row count is within `row_count_range` and the reduction saves work for a join or
+/// aggregate. `saves_work` is true if the recursion has already passed one.
 fn insert_semi_join(
     node: &PlanRef,
     column: usize,
     keys: &PlanRef,
-    rows: RangeInclusive<usize>,
+    row_count_range: RangeInclusive<usize>,
     saves_work: bool,
 ) -> Result<Option<PlanRef>> {
     if is_filtered_scan(node).is_some() {
         // Skip floats, because values that fall into one group may still be different join keys.
-        if !saves_work || !rows.contains(&scanned_rows(node)) || node.schema().field(column).data_type().is_floating() {
+        if !saves_work || !row_count_range.contains(&scanned_rows(node)) || node.schema().field(column).data_type().is_floating()
+        {
             return Ok(None);
         }
         let (on, nulls) = (vec![(column_expr(keys, 0), column_expr(node, column))], NullEquality::NullEqualsNothing);
@@ -200,14 +205,25 @@ fn insert_semi_join(
         } else {
             PartitionMode::Auto
         };
-        let join =
-            HashJoinExec::try_new(Arc::clone(keys), Arc::clone(node), on, None, &JoinType::RightSemi, None, mode, nulls, false)?;
+        let join = HashJoinExec::try_new(
+            Arc::clone(keys),
+            Arc::clone(node),
+            on,
+            None,
+            &JoinType::RightSemi,
+            None,
+            mode,
+            nulls,
+            /* null_aware */ false,
+        )?;
         return Ok(Some(Arc::new(join)));
     }
     let Some((input, column)) = trace_column(node, column) else { return Ok(None) };
     let mut inputs: Vec<PlanRef> = node.children().into_iter().cloned().collect();
     let saves_work = saves_work || node.is::<HashJoinExec>() || node.is::<AggregateExec>();
-    let Some(reduced_input) = insert_semi_join(&inputs[input], column, keys, rows, saves_work)? else { return Ok(None) };
+    let Some(reduced_input) = insert_semi_join(&inputs[input], column, keys, row_count_range, saves_work)? else {
+        return Ok(None);
+    };
     inputs[input] = reduced_input;
     with_children(Arc::clone(node), inputs).map(Some)
 }

@@ -1,5 +1,7 @@
-//! The shard writer: an operator that takes rows with their buckets, and writes each bucket as Parquet files in
-//! canonical order.
+//! The shard writer: the final operator of a job's query, which stores the result as Parquet files.
+//!
+//! Each input row carries its *bucket*, the top bits of its hash. The writer sorts each bucket into *canonical order*
+//! (by that hash, so that the order does not depend on the cluster) and writes it as one or more files.
 //!
 //! A bucket is committed by its commit marker, which is written after its files. File names contain a hash of the
 //! content, so a repeated or abandoned attempt cannot change a committed bucket.
@@ -61,7 +63,7 @@ pub(super) struct ShardsExec {
 impl ShardsExec {
     pub(super) fn new(input: Arc<dyn ExecutionPlan>, options: ShardWriterOptions) -> Self {
         let properties = Arc::new(PlanProperties::new(
-            EquivalenceProperties::new(written_schema()),
+            EquivalenceProperties::new(output_schema()),
             unknown_partitioning(&input),
             EmissionType::Final,
             input.properties().boundedness,
@@ -79,7 +81,7 @@ impl ShardsExec {
 }
 
 /// Returns the output schema: the bucket number and its row count.
-fn written_schema() -> SchemaRef {
+fn output_schema() -> SchemaRef {
     Arc::new(Schema::new(vec![Field::new("bucket", DataType::UInt32, false), Field::new("rows", DataType::UInt64, false)]))
 }
 
@@ -90,6 +92,7 @@ impl DisplayAs for ShardsExec {
 }
 
 impl ExecutionPlan for ShardsExec {
+    // Implements the methods that are common to all operators with one input.
     unary!();
 
     fn properties(&self) -> &Arc<PlanProperties> {
@@ -105,7 +108,7 @@ impl ExecutionPlan for ShardsExec {
         let memory = MemoryConsumer::new(format!("shards[{partition}]")).with_can_spill(true).register(context.memory_pool());
         let writer = PartitionWriter { stores: StoreRegistry::clone(&stores), options: self.options.clone(), memory, context };
         let output = futures::stream::once(writer.write(input));
-        Ok(Box::pin(RecordBatchStreamAdapter::new(written_schema(), output)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(output_schema(), output)))
     }
 }
 
@@ -118,6 +121,7 @@ struct PartitionWriter {
 }
 
 impl PartitionWriter {
+    /// Buffers all input rows, and then writes and commits each bucket that is not committed yet.
     async fn write(self, mut input: SendableRecordBatchStream) -> Result<RecordBatch> {
         let Self { stores, options, memory, context } = self;
         let markers = CommitMarkerStore::new(&stores, &options.output_dir);
@@ -139,12 +143,12 @@ impl PartitionWriter {
             if committed.contains(&bucket) {
                 continue;
             }
-            let marker = write_bucket(&stores, &options, &sort, bucket, buffer.take(bucket)?).await?;
+            let marker = write_bucket(&stores, &options, &sort, bucket, buffer.take_bucket(bucket)?).await?;
             markers.commit(&marker).await.map_err(external_error)?;
             buckets.push(bucket);
             rows.push(marker.rows());
         }
-        Ok(RecordBatch::try_new(written_schema(), vec![Arc::new(UInt32Array::from(buckets)), Arc::new(UInt64Array::from(rows))])?)
+        Ok(RecordBatch::try_new(output_schema(), vec![Arc::new(UInt32Array::from(buckets)), Arc::new(UInt64Array::from(rows))])?)
     }
 }
 
@@ -156,6 +160,7 @@ async fn write_bucket(
     bucket: u32,
     rows: BucketRows,
 ) -> Result<CommitMarker> {
+    // A bucket in memory is sorted at once. A spilled one arrives in pieces from the merger of an external sort.
     let (row_count, mut next_rows, mut merger) = match rows {
         BucketRows::InMemory(batch) => {
             (batch.num_rows(), Some(SortedRows::sort(batch, &options.ordering).map_err(external_error)?), None)

@@ -1,6 +1,7 @@
 //! Single-task execution of a job's small query.
 //!
-//! One task computes all rows and writes them as a single bucket, so there is no shuffle and nothing to replicate.
+//! One task computes all rows and writes them as a single bucket (the unit that the shard writer commits), so there is
+//! no shuffle and nothing to replicate.
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ impl DistributedQueryRunner {
         if single_task.bytes > task_bytes / MIN_MEMORY_RATIO {
             return Ok(None);
         }
+        // The subdirectory is named `whole` because its one bucket holds the whole result.
         let (output_dir, ordering) = (format!("{}/whole", output_dir.trim_end_matches('/')), RowOrdering::for_dataset(input));
         let bucketed = BucketExec::try_new(
             Arc::clone(&single_task.plan),
@@ -60,7 +62,7 @@ impl DistributedQueryRunner {
         match self.scheduler.submit("prepare", session, &plan, &self.tracker).await?.wait(report_unfinished).await {
             Err(DataError::Memory { message, .. }) => {
                 tracing::info!(
-                    why = message,
+                    reason = message,
                     "the query needs more memory than one task has; running the distributed plan instead"
                 );
                 return Ok(None);

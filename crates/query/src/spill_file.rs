@@ -1,5 +1,7 @@
-//! Segments of spill files. A segment is an Arrow IPC stream, and many segments share one file, so that the number of open files
-//! does not grow with the data.
+//! Segments of spill files, which the shard writer uses for rows that do not fit in memory.
+//!
+//! A segment is an Arrow IPC stream, and many segments share one file, so that the number of open files does not grow
+//! with the data.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, IntoInnerError, Read, Seek, SeekFrom, Take};
@@ -16,7 +18,7 @@ use datafusion::execution::spill_file::SpillFile;
 /// An iterator over the batches of a segment.
 pub(super) type SegmentReader = StreamReader<BufReader<Take<File>>>;
 
-/// Rows in a part of a spill file. The file is removed with its last segment.
+/// A byte range of a spill file that holds one Arrow IPC stream. The file is removed when its last segment is dropped.
 pub(super) struct SpillSegment {
     file: Arc<dyn SpillFile>,
     offset: u64,

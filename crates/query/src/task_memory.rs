@@ -1,4 +1,7 @@
 //! Divides a worker's query memory among its tasks, and runs fewer tasks at once when memory is short.
+//!
+//! A *slot* is the capacity to run one task: each slot gets an equal part of the query memory. The module also defines
+//! the [`MemoryMode`]s in which a query is retried after it runs out of memory.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
@@ -21,14 +24,16 @@ pub trait QueryMemory: Send + Sync {
 }
 
 /// Queries may use a worker's memory budget divided by this number.
-const QUERY_SHARE: u64 = 2;
+const QUERY_MEMORY_DIVISOR: u64 = 2;
 /// The minimum memory of a task that runs concurrently with others. Each task also holds decoded row groups and shuffle
 /// blocks that its memory pool does not count.
 const MIN_TASK_BYTES: u64 = 48 << 20;
-/// A sort merges one spill file at a time for each this many bytes of its task's memory. Without a limit DataFusion's merge takes
-/// all free memory, and the other sort of a sort-merge join fails (unreported upstream).
+/// The task memory, in bytes, per spill file that a sort may merge at once.
+///
+/// Without a limit on the number of files, DataFusion's merge takes all free memory, and the other sort of a sort-merge
+/// join fails (unreported upstream).
 const BYTES_PER_MERGED_FILE: usize = 8 << 20;
-/// The smallest such limit.
+/// The number of spill files that a sort may merge at once, however little memory its task has.
 const MIN_MERGED_FILES: usize = 4;
 
 /// Returns how many tasks can run at once in `bytes` of query memory.
@@ -39,14 +44,14 @@ fn slots_within(bytes: u64, threads: usize) -> usize {
 impl QueryWorker {
     /// Returns the number of query tasks that the worker runs at once: one per thread, or fewer if its memory is small.
     pub fn task_slots(&self) -> usize {
-        slots_within(self.memory / QUERY_SHARE, self.threads as usize)
+        slots_within(self.memory / QUERY_MEMORY_DIVISOR, self.threads as usize)
     }
 }
 
 /// Returns the memory of one task on the smallest worker, in bytes.
 pub(super) fn task_bytes(workers: &[QueryWorker]) -> usize {
-    let share = |worker: &QueryWorker| worker.memory / QUERY_SHARE / worker.task_slots() as u64;
-    workers.iter().map(share).min().unwrap_or_default().max(1 << 20) as usize
+    let bytes_per_task = |worker: &QueryWorker| worker.memory / QUERY_MEMORY_DIVISOR / worker.task_slots() as u64;
+    workers.iter().map(bytes_per_task).min().unwrap_or_default().max(1 << 20) as usize
 }
 
 /// The ways to run a query, from the fastest to the one that needs the least memory.
@@ -62,7 +67,7 @@ pub(super) enum MemoryMode {
 
 impl MemoryMode {
     /// Returns the mode to try after a query ran out of memory in this one, and logs it. Returns `None` if no mode is left.
-    pub(super) fn fall_back(self, workers: &[QueryWorker], why: &str) -> Option<Self> {
+    pub(super) fn fall_back(self, workers: &[QueryWorker], reason: &str) -> Option<Self> {
         let (next_mode, change) = match self {
             Self::HashJoins => (Self::SortMergeJoins, "sort-merge joins"),
             Self::SortMergeJoins if workers.iter().any(|worker| worker.task_slots() > 1) => {
@@ -70,7 +75,7 @@ impl MemoryMode {
             }
             Self::SortMergeJoins | Self::Exclusive => return None,
         };
-        tracing::info!(why, "a query needs more memory than was estimated; it is run again with {change}");
+        tracing::info!(reason, "a query needs more memory than was estimated; it is run again with {change}");
         Some(next_mode)
     }
 }
@@ -78,7 +83,9 @@ impl MemoryMode {
 /// The query memory of one worker. It is taken from the worker's budget for as long as any task runs.
 pub(super) struct TaskMemory {
     source: Arc<dyn QueryMemory>,
+    /// The maximum number of tasks that run at once.
     slots: usize,
+    /// The current reservation, which is released when the last task that uses it ends.
     lease: Mutex<Weak<MemoryLease>>,
 }
 
@@ -87,7 +94,9 @@ struct MemoryLease {
     bytes: usize,
     /// The number of tasks that fit. It is below the worker's slots if cached shards are in use and leave less memory.
     slots: usize,
+    /// One permit per slot. A running task holds one permit, or all of them in exclusive mode.
     permits: Arc<Semaphore>,
+    /// Returns the memory to the worker's budget when it is dropped.
     _grant: Box<dyn Send + Sync>,
 }
 
@@ -110,13 +119,16 @@ impl TaskMemory {
         })
     }
 
-    /// Waits until the memory of a task's pool is not used by other tasks. The pool must exist, and keeps the lease alive.
+    /// Waits until enough slots are free for a task, and returns the permit that holds them.
+    ///
+    /// The task's memory pool must already exist, because the pool keeps the lease alive.
     pub(super) async fn admit(&self, config: &SessionConfig) -> Result<OwnedSemaphorePermit> {
         let lease = self.lease();
         let slots = if is_exclusive(config) { lease.slots } else { 1 };
         Arc::clone(&lease.permits).acquire_many_owned(slots as u32).await.map_err(external_error)
     }
 
+    /// Returns the current lease, or reserves the query memory if no task holds one.
     fn lease(&self) -> Arc<MemoryLease> {
         let mut current = self.lease.lock().unwrap_or_else(PoisonError::into_inner);
         current.upgrade().unwrap_or_else(|| {
@@ -130,6 +142,7 @@ impl TaskMemory {
     }
 }
 
+/// Returns whether the query runs in [`MemoryMode::Exclusive`].
 fn is_exclusive(config: &SessionConfig) -> bool {
     config.options().extensions.get::<QuerySettings>().is_some_and(|settings| settings.exclusive)
 }

@@ -43,14 +43,15 @@ pub(super) struct QueryCancellationTokens {
 }
 
 impl QueryCancellationTokens {
-    fn token(&self, job: &str) -> CancellationToken {
+    /// Returns the token of a query, creating it if necessary.
+    fn token(&self, query_id: &str) -> CancellationToken {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
-        tokens.entry(job.to_owned()).or_default().clone()
+        tokens.entry(query_id.to_owned()).or_default().clone()
     }
 
     /// Cancels all tasks of a query, including those that start later.
-    pub(super) fn cancel(&self, job: &str) {
-        self.token(job).cancel();
+    pub(super) fn cancel(&self, query_id: &str) {
+        self.token(query_id).cancel();
     }
 
     /// Cancels all queries and drops their tokens.
@@ -60,8 +61,8 @@ impl QueryCancellationTokens {
     }
 
     /// Drops the token of a query that has ended.
-    pub(super) fn remove(&self, job: &str) {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(job);
+    pub(super) fn remove(&self, query_id: &str) {
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).remove(query_id);
     }
 }
 
@@ -103,12 +104,14 @@ impl ExecutionEngine for SheafExecutionEngine {
         config: &SessionConfig,
     ) -> Result<Arc<dyn QueryStageExecutor>> {
         let settings = config.options().extensions.get::<QuerySettings>();
-        let replica_dir = settings.map(|s| s.replica_dir.clone()).filter(|c| !c.is_empty());
+        let replica_dir = settings.map(|s| s.replica_dir.clone()).filter(|directory| !directory.is_empty());
         if let Some(replica_dir) = &replica_dir {
             self.replicas.register_query(job_id.as_str(), replica_dir);
         }
         let (token, job) = (self.cancellation_tokens.token(job_id.as_str()), job_id.as_str().to_owned());
         self.local_shuffle.link_plan_inputs(&plan)?;
+        // Prepare the plan for this worker: substitute faster operators, stream oversized shuffle blocks, and add
+        // cancellation checks.
         let block_bytes = settings.map(|s| s.block_bytes).filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
         let plan = make_cancellable(
             stream_large_blocks(substitute_operators(plan)?, block_bytes, work_dir, &self.fetch_proxies)?,
@@ -130,6 +133,7 @@ struct TaskRunner {
     wake_signal: Arc<Notify>,
     memory: Arc<TaskMemory>,
     replicas: Option<ShuffleReplicas>,
+    /// The query ID, which Ballista calls the job ID.
     job: String,
     stage_id: usize,
     /// The local directory to which the task's stage writes.

@@ -13,7 +13,8 @@ const MAX_LISTED_VIOLATIONS: usize = 20;
 pub struct WebhookAlert {
     /// An idempotency key, which stays the same when the alert is sent again.
     pub id: String,
-    /// `limit_broken`, `limits_kept`, `promoted`, `not_promoted`, `job_failed` or `trigger_failed`.
+    /// The kind of event: `limit_broken` (a monitoring threshold is violated), `limits_kept` (all thresholds are met
+    /// again), `promoted`, `not_promoted`, `job_failed` or `trigger_failed`. Receivers depend on these names.
     pub event: String,
     /// The model or trigger that the alert is about.
     pub subject: String,
@@ -38,6 +39,8 @@ impl WebhookAlert {
     /// Returns an alert if the observation violates a new threshold or resolves the last active violation.
     pub fn from_observation(observation: &MonitoringObservation) -> Option<Self> {
         let (id, model, name) = (observation.id.clone(), &observation.model, model_name(&observation.model));
+        // `standing` holds the active violations, `cleared` those that this observation resolved, and `raised` the new
+        // ones.
         if observation.standing.is_empty() && !observation.cleared.is_empty() {
             return Some(Self::new(
                 id,
@@ -54,6 +57,7 @@ impl WebhookAlert {
              it. If the data has really changed, retrain on newer rows. If the problem began with this version, run `sheaf \
              models rollback {name}`"
         );
+        // The condition began with the earliest active violation.
         let alert = Self::new(id, "limit_broken", model, observation.standing.values().min()?.clone(), &summary, advice);
         Some(Self { violations: observation.violations().take(MAX_LISTED_VIOLATIONS).cloned().collect(), ..alert })
     }

@@ -10,7 +10,7 @@ use sheaf_learn::model::Model;
 
 use crate::documents::DocumentStore;
 use crate::error::ExecutionError;
-use crate::{FORMAT_VERSION, NUMERIC_VERSION, canonical};
+use crate::{FORMAT_VERSION, NUMERIC_VERSION, canonical_json};
 
 /// Everything that is needed to score prepared rows.
 ///
@@ -21,7 +21,7 @@ use crate::{FORMAT_VERSION, NUMERIC_VERSION, canonical};
 pub struct ModelArtifact {
     /// The version of this document format.
     pub format_version: u32,
-    /// The numeric version that produced the model.
+    /// The [`NUMERIC_VERSION`] of the release that produced the model.
     pub numeric_version: u32,
     /// The fitted feature steps, the feature schema and the target.
     pub pipeline: FeaturePipeline,
@@ -41,11 +41,14 @@ pub struct ModelArtifact {
 /// The parts of an artifact that affect predictions. Format versions and the names and positions of steps are excluded.
 #[derive(Serialize)]
 struct HashedContent<'a> {
+    /// The operations of all feature steps, in order.
     ops: Vec<&'a FeatureOp>,
+    /// The pipeline without its steps.
     features: &'a FeaturePipeline,
     model: &'a Model,
 }
 
+/// The format version of an artifact, which is read before the rest of the document.
 #[derive(Deserialize)]
 struct FormatHeader {
     format_version: u32,
@@ -72,7 +75,7 @@ impl ModelArtifact {
         let ops = self.pipeline.steps.iter().flat_map(|step| &step.ops).collect();
         let features = FeaturePipeline { steps: Vec::new(), ..self.pipeline.clone() };
         let content = HashedContent { ops, features: &features, model: &self.model };
-        canonical::hash(&content).map_err(|e| ExecutionError::internal(format!("failed to hash the model: {e}")))
+        canonical_json::hash(&content).map_err(|e| ExecutionError::internal(format!("failed to hash the model: {e}")))
     }
 
     /// Loads the artifact stored as `document` and verifies that its model hash is `sha256`.
@@ -84,7 +87,7 @@ impl ModelArtifact {
         let mut legacy_hash = None;
         if format_version == 1 {
             let json: serde_json::Value = serde_json::from_slice(&bytes).map_err(parse_error)?;
-            legacy_hash = Some(canonical::hash(&json).map_err(parse_error)?);
+            legacy_hash = Some(canonical_json::hash(&json).map_err(parse_error)?);
         } else if format_version != FORMAT_VERSION {
             return Err(ExecutionError::internal(format!(
                 "the model has format version {format_version}, but this release supports only versions up to \

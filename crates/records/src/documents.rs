@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use sheaf_storage::stores::StoreRegistry;
 
-use crate::canonical::hash_bytes;
+use crate::canonical_json::hash_bytes;
 use crate::error::ExecutionError;
 use crate::json_store::JsonStore;
 pub use crate::json_store::join;
@@ -100,6 +100,7 @@ impl DocumentStore {
         serde_json::from_slice(&bytes).map_err(|e| ExecutionError::internal(format!("read document {hash}: {e}")))
     }
 
+    /// Returns the store location of a document. Fails unless `hash` is a hex-encoded SHA-256.
     fn location(&self, hash: &str) -> Result<String, ExecutionError> {
         match hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()) {
             true => Ok(join(&self.base, &format!("objects/{hash}.json"))),
@@ -107,6 +108,7 @@ impl DocumentStore {
         }
     }
 
+    /// Caches a small document. A full cache is simply emptied.
     fn insert_into_cache(&self, hash: &str, bytes: Bytes) {
         if bytes.len() > MAX_CACHED_DOCUMENT_BYTES {
             return;

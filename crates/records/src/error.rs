@@ -36,7 +36,8 @@ pub struct ExecutionError {
     pub errors: Vec<JobError>,
     /// Whether a retry may succeed.
     pub retry: bool,
-    /// Whether the error may be specific to this machine, so that another worker could succeed.
+    /// Whether the error may be specific to this worker's own machine, so that another worker could succeed. The name
+    /// is a serialized key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own: bool,
 }
@@ -107,7 +108,7 @@ impl From<FitError> for ExecutionError {
             expression @ FitError::Expression { .. } => {
                 ExecutionError::new(ExecutionErrorKind::Data, format_error_chain(&expression))
             }
-            internal @ (FitError::Result { .. } | FitError::Arrow { .. }) => {
+            internal @ (FitError::MalformedResult { .. } | FitError::Arrow { .. }) => {
                 ExecutionError::internal(format_error_chain(&internal))
             }
         }
@@ -151,9 +152,9 @@ mod tests {
     #[test]
     fn long_messages_are_truncated_in_the_middle() {
         let text = format!("cast: {}: not a number", "ж".repeat(100_000));
-        let fault = ExecutionError::new(ExecutionErrorKind::Data, text).context("read rows");
-        assert!(fault.message.len() <= MAX_MESSAGE_BYTES, "{}", fault.message.len());
-        assert!(fault.message.starts_with("read rows: cast: жж") && fault.message.ends_with("жж: not a number"));
+        let error = ExecutionError::new(ExecutionErrorKind::Data, text).context("read rows");
+        assert!(error.message.len() <= MAX_MESSAGE_BYTES, "{}", error.message.len());
+        assert!(error.message.starts_with("read rows: cast: жж") && error.message.ends_with("жж: not a number"));
         assert_eq!(ExecutionError::new(ExecutionErrorKind::Data, "short").message, "short");
     }
 }

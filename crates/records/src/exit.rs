@@ -5,7 +5,7 @@
 #[repr(u8)]
 pub enum ExitReason {
     /// The command succeeded.
-    Done = 0,
+    Success = 0,
     /// The job failed because of its data, its deadline or an internal error.
     Failed = 1,
     /// The command line or the job is invalid.
@@ -16,13 +16,13 @@ pub enum ExitReason {
     Denied = 4,
     /// The cluster cannot be reached.
     Unreachable = 5,
-    /// The job was cancelled.
+    /// The job was canceled.
     Cancelled = 6,
     /// The `--wait` timeout expired.
     Timeout = 7,
     /// A metric threshold was violated, or a data check failed.
     Limit = 8,
-    /// The coordinator's durable log failed, for example on a full disk. Its supervisor should restart it.
+    /// The coordinator's Raft log failed, for example on a full disk. Its supervisor should restart it.
     LogStopped = 70,
     /// Interrupted by Ctrl-C.
     Interrupted = 130,

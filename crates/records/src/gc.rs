@@ -1,8 +1,9 @@
-//! Garbage collection of the store.
+//! Mark-and-sweep garbage collection of the store.
 //!
-//! Removes the documents that no job or model references and, on request, old jobs, model versions and observations. It
-//! can run concurrently with any other operation; the GC roots module describes the protocol. If a root cannot be read,
-//! collection stops before any document is removed.
+//! Removes the documents (content-addressed files in `objects/`) that no job or model references and, on request, old
+//! jobs, model versions and monitoring observations. It can run concurrently with any other operation;
+//! [`crate::gc_roots`] describes the protocol. If a root cannot be read, collection stops before any document is
+//! removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -111,16 +112,19 @@ struct GarbageCollector<'a> {
 }
 
 impl GarbageCollector<'_> {
+    /// Returns whether all files were last modified more than `age` ago.
     fn all_older_than(&self, files: &[ObjectEntry], age: Duration) -> bool {
         files.iter().all(|file| self.now_ms - file.modified_ms > age.as_millis() as i64)
     }
 
+    /// Counts a file in the summary and, unless this is a dry run, removes it.
     async fn remove(&mut self, directory: &str, file: &ObjectEntry) -> Result<(), ExecutionError> {
         self.summary.files += 1;
         self.summary.bytes += file.bytes;
         if self.policy.dry_run { Ok(()) } else { self.store.remove(&format!("{directory}/{}", file.name)).await }
     }
 
+    /// Marks the models that the job templates of triggers refer to as in use.
     async fn mark_trigger_references(&mut self) -> Result<(), ExecutionError> {
         for file in self.store.list("triggers").await?.iter().filter(|file| file.name.contains("/job-")) {
             let Some(template) = self.store.read::<JobTemplate>(&format!("triggers/{}", file.name)).await? else { continue };
@@ -259,6 +263,7 @@ impl GarbageCollector<'_> {
     /// Removes the unreachable documents that are older than the horizon.
     async fn sweep_documents(&mut self) -> Result<(), ExecutionError> {
         let mut garbage = self.store.list("objects").await?;
+        // Only a file whose name is a hash is a document.
         let is_unreachable = |hash: &str| extract_hashes(hash.as_bytes()) == [hash] && !self.reachable.contains(hash);
         garbage.retain(|file| file.modified_ms < self.horizon_ms && file.name.strip_suffix(".json").is_some_and(is_unreachable));
         let mut garbage = self.exclude_legacy_requests(garbage).await?;

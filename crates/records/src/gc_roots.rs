@@ -1,12 +1,14 @@
 //! Garbage collection roots, and the protocol that lets collection run concurrently with jobs without a coordinator.
 //!
-//! Each job lists the documents that are needed to display it. A running job also needs every document that it writes,
-//! and it rewrites those that already exist. The collector therefore removes nothing that is newer than the oldest
-//! running job.
+//! A *document* is a content-addressed file in the store's `objects/` directory. Each job lists the documents that are
+//! needed to display it. A running job also needs every document that it writes, and it rewrites those that already
+//! exist. The collector therefore removes nothing that is newer than the oldest running job.
 //!
 //! Before it checks a document's modification time for the last time, the collector creates a marker file. A writer
 //! that has rewritten a document waits until the current markers are gone, and then verifies that the document still
 //! exists.
+//!
+//! The file and directory names below are part of the store's format.
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +27,7 @@ pub(crate) const GC_MARKER_DIR: &str = "cleaning";
 pub(crate) const GC_MARKER_VALIDITY: Duration = Duration::from_secs(1);
 /// A marker that remains for this long is assumed to belong to a dead collector.
 const GC_MARKER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which a writer checks whether a marker is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The documents that a coordinator needs in order to display a job.

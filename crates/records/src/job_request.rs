@@ -1,11 +1,12 @@
 //! Job requests, which a client submits as JSON: a job to run, or a batch prediction with an existing model.
 //!
 //! This module also derives the jobs that a `predict` section or an existing model implies, so that planning and
-//! execution agree on them.
+//! execution agree on them. Names such as `prepare` (the SQL query that produces a job's rows), `predict` and `monitor`
+//! are sections of the job file.
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::pipeline::FeaturePipeline;
-use sheaf_dataflow::score::{pipeline_features, set_input};
+use sheaf_dataflow::score::{pipeline_features, set_scoring_input};
 use sheaf_job::{ColumnRoles, EvaluateSpec, Job, JobError, JobParam, LabelUse, PredictSection, TableSpec, WriteMode, WriteSpec};
 
 pub use crate::predict_request::PredictRequest;
@@ -35,7 +36,8 @@ pub struct ExistingModelJob {
     pub model: ModelId,
     /// Whether the job only monitors its rows, as its `monitor` section specifies.
     #[serde(default)]
-    pub monitors: bool,
+    #[serde(rename = "monitors")]
+    pub is_monitoring_job: bool,
 }
 
 impl ExistingModelJob {
@@ -47,43 +49,45 @@ impl ExistingModelJob {
             (job.monitor.is_some() && job.predict.is_none(), merge_with_model(job, &record.job_with_inferred_tables()));
         // A monitoring job without an `evaluate` section reports the metrics that the training job requested.
         if monitors && job.evaluate == EvaluateSpec::default() {
-            let EvaluateSpec { metrics, custom_metrics: own, .. } = record.job.evaluate.clone();
-            job.evaluate = EvaluateSpec { metrics, custom_metrics: own, ..EvaluateSpec::default() };
+            let EvaluateSpec { metrics, custom_metrics, .. } = record.job.evaluate.clone();
+            job.evaluate = EvaluateSpec { metrics, custom_metrics, ..EvaluateSpec::default() };
         }
-        let mut existing = Self { job, model, monitors };
-        let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates());
+        let mut existing = Self { job, model, is_monitoring_job: monitors };
+        // Labels are optional if the job only scores its rows, without evaluating the model.
+        let scores_only = monitors || (existing.job.predict.is_some() && !existing.evaluates_model());
         let labels = if scores_only { LabelUse::Optional } else { LabelUse::Required };
         // A job with its own SQL determines how its tables are read and which rows it scores.
-        let has_own_sql = !same_sql(&existing.job, &record.job);
+        let has_own_sql = !has_same_sql(&existing.job, &record.job);
         if monitors || !has_own_sql {
             let recorded_tables = if has_own_sql { &[][..] } else { &record.tables[..] };
-            set_input(&mut existing.job, recorded_tables, &pipeline_features(pipeline), labels);
+            set_scoring_input(&mut existing.job, recorded_tables, &pipeline_features(pipeline), labels);
         }
         // Written rows and checks may refer to the target, so it is passed through with the model's inputs.
         let needs_target_column = existing.job.write != WriteSpec::default() || !existing.job.checks.is_empty();
         if let Some(input) = existing.job.scoring.as_mut().filter(|_| needs_target_column) {
-            input.keep.extend(existing.job.columns.target.clone());
+            input.passthrough_columns.extend(existing.job.columns.target.clone());
         }
         existing
     }
 
     /// Returns whether the model is evaluated: the job requests evaluation, or requests nothing else.
-    pub fn evaluates(&self) -> bool {
+    pub fn evaluates_model(&self) -> bool {
         let (requests_evaluation, writes) =
             (self.job.evaluate != EvaluateSpec::default(), self.job.write != WriteSpec::default());
-        !self.monitors && (requests_evaluation || (self.job.predict.is_none() && !writes))
+        !self.is_monitoring_job && (requests_evaluation || (self.job.predict.is_none() && !writes))
     }
 
     /// Returns a job over the monitored rows that have a label, or `None` if no row can have one.
     ///
     /// A label comes from the row itself, or from a table of delayed labels that is joined by key. Keys with
-    /// conflicting labels are dropped. `prepared` lists the columns of the monitored rows.
+    /// conflicting labels are dropped. `prepared_columns` lists the columns of the monitored rows.
     pub fn labeled_rows_job(&self, prepared_columns: &[&str]) -> Result<Option<Job>, JobError> {
         let (Some(monitor), Some(target)) = (&self.job.monitor, &self.job.columns.target) else { return Ok(None) };
         let quote_identifier = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
-        let mut job = Job { checks: Vec::new(), evaluate: monitor.with_labels(self.job.evaluate.clone()), ..self.job.clone() };
+        let mut job =
+            Job { checks: Vec::new(), evaluate: monitor.extend_evaluation(self.job.evaluate.clone()), ..self.job.clone() };
         if let (Some(input), None) = (&mut job.scoring, &monitor.labels) {
-            // The rows' own labels count only where they would have counted in training.
+            // Use a row's own label only if training would have used that row's label too.
             input.labels = LabelUse::Required;
         }
         // Move the job's query into a view, so that the new `prepare` query can select the labeled rows from it.
@@ -138,19 +142,19 @@ impl JobRequest {
     /// Differences that are due only to a newer release, such as newer rules for reading tables, are ignored.
     pub fn is_resubmission_of(&self, earlier: &JobRequest) -> bool {
         let mut normalized = self.clone();
-        for (table, previous) in normalized.tables().zip(earlier.clone().tables()) {
+        for (table, previous) in normalized.tables_mut().zip(earlier.clone().tables_mut()) {
             // Requests that use the first version of the reading rules have an explicit delimiter, a comma by default.
             if previous.rules.is_first() && !table.rules.is_first() {
                 table.rules = previous.rules;
                 table.csv.delimiter.get_or_insert(',');
             }
-            // Older versions stored the view of a history without its specification.
+            // Older releases stored the view for point-in-time features (`history`) without its specification.
             if table.sql.as_deref().map(sheaf_job::history::without_spec) == previous.sql.as_deref() {
                 table.sql.clone_from(&previous.sql);
             }
         }
         // Earlier releases stored an explicit `overwrite` as the default mode.
-        for (mode, previous) in normalized.modes().into_iter().zip(earlier.clone().modes()) {
+        for (mode, previous) in normalized.write_modes_mut().into_iter().zip(earlier.clone().write_modes_mut()) {
             if previous.is_default() && *mode == WriteMode::Overwrite {
                 *mode = *previous;
             }
@@ -158,8 +162,8 @@ impl JobRequest {
         normalized == *earlier
     }
 
-    /// Returns the modes of all outputs.
-    fn modes(&mut self) -> Vec<&mut WriteMode> {
+    /// Returns the write modes of all outputs.
+    fn write_modes_mut(&mut self) -> Vec<&mut WriteMode> {
         match self {
             JobRequest::Run { job } => {
                 job.predict.iter_mut().map(|section| &mut section.mode).chain([&mut job.write.mode]).collect()
@@ -169,7 +173,7 @@ impl JobRequest {
     }
 
     /// Returns every table in the request.
-    fn tables(&mut self) -> impl Iterator<Item = &mut TableSpec> {
+    fn tables_mut(&mut self) -> impl Iterator<Item = &mut TableSpec> {
         let job = match self {
             JobRequest::Run { job } => job,
             JobRequest::Predict(predict) => &mut predict.job,
@@ -217,8 +221,8 @@ fn merge_with_model(job: &Job, training_job: &Job) -> Job {
         prepare: job.prepare.clone().or_else(|| training_job.prepare.clone()),
         columns: merge_roles(&job.columns, &training_job.columns),
         monitor: match (job.monitor.clone(), training_job.monitor.clone()) {
-            (Some(job_monitor), Some(training_job)) => Some(Box::new(job_monitor.with_fallback(*training_job))),
-            (job_monitor, training_job) => job_monitor.or(training_job),
+            (Some(job_monitor), Some(training_monitor)) => Some(Box::new(job_monitor.with_fallback(*training_monitor))),
+            (job_monitor, training_monitor) => job_monitor.or(training_monitor),
         },
         shard_rows: job.shard_rows.or(training_job.shard_rows),
         split: None,
@@ -230,10 +234,11 @@ fn merge_with_model(job: &Job, training_job: &Job) -> Job {
 }
 
 /// Returns whether a job has the model's `prepare` and no views other than the model's.
-fn same_sql(job: &Job, model: &Job) -> bool {
-    let is_model_view =
-        |view: &TableSpec| model.tables.iter().any(|model_table| model_table.name == view.name && model_table.sql == view.sql);
-    job.prepare == model.prepare && job.tables.iter().filter(|table| table.sql.is_some()).all(is_model_view)
+fn has_same_sql(job: &Job, training_job: &Job) -> bool {
+    let is_model_view = |view: &TableSpec| {
+        training_job.tables.iter().any(|model_table| model_table.name == view.name && model_table.sql == view.sql)
+    };
+    job.prepare == training_job.prepare && job.tables.iter().filter(|table| table.sql.is_some()).all(is_model_view)
 }
 
 /// Returns the job's column roles, with the model's as a fallback. The target transform is always the model's.
@@ -269,10 +274,10 @@ pub fn predict_request_for_section(job: &Job, section: &PredictSection, model: M
         model: model.sha256,
         artifact: model.artifact,
         reference: model.reference,
-        to: section.to.clone(),
+        destination: section.to.clone(),
         mode: section.mode,
         format: section.format,
-        keep: section.keep.clone(),
+        passthrough_columns: section.keep.clone(),
         writer: Some(output_owner(job, "predict")),
         details: section.details.clone(),
     })
@@ -305,11 +310,11 @@ fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobE
         // A training job that names no other tables scores the rows that it has prepared.
         let has_new_rows = job.model.is_some() || !section.tables.is_empty();
         input.labels = if has_new_rows { LabelUse::Optional } else { LabelUse::Required };
-        input.keep.clone_from(&section.keep);
+        input.passthrough_columns.clone_from(&section.keep);
         if section.filter.is_some() && has_new_rows {
             // The predicate is applied on top of the model's query, so it is never mistaken for a filter on the label.
             input_job.prepare = Some(input.query.clone());
-            input.keep.extend(job.columns.target.clone());
+            input.passthrough_columns.extend(job.columns.target.clone());
         }
     }
     // Select from `predict.from` if it is given, otherwise from the job's query, otherwise from its last table.
@@ -328,11 +333,11 @@ fn prediction_input_job(job: &Job, section: &PredictSection) -> Result<Job, JobE
     let select_all = format!("SELECT * FROM \"{source_table}\"");
     // The predicate gets its own lines, so that a trailing SQL comment cannot hide the closing parenthesis.
     input_job.prepare = Some(match &section.filter {
-        Some(condition) => format!("{select_all} WHERE (\n{condition}\n)"),
+        Some(predicate) => format!("{select_all} WHERE (\n{predicate}\n)"),
         None => select_all,
     });
     if let (Some(input), Some(_), Some(query)) = (&mut input_job.scoring, &section.from, &input_job.prepare) {
-        // The job chose these rows for scoring, so all of their filters stay.
+        // The job chose these rows explicitly with `predict.from`, so none of the query's filters may be dropped.
         (input.query, input.labels) = (query.clone(), LabelUse::Required);
     }
     Ok(input_job)
@@ -367,7 +372,7 @@ pub fn locate_predict_error(section: &PredictSection, error: JobError) -> JobErr
     // A path such as `prepare[3:14]` includes a line and column within the value at that path.
     let (base_path, position) = match error.path.rsplit_once('[') {
         Some((base_path, position)) if position.contains(':') => {
-            (base_path, position.strip_suffix(']').and_then(|path_with_position| path_with_position.split_once(':')))
+            (base_path, position.strip_suffix(']').and_then(|line_and_column| line_and_column.split_once(':')))
         }
         _ => (error.path.as_str(), None),
     };
@@ -401,22 +406,23 @@ mod tests {
 
     #[test]
     fn resubmission_is_recognized_across_releases() {
-        let order = |text: &str| serde_json::from_str::<JobRequest>(text).unwrap();
-        let old = order(
+        let parse_request = |text: &str| serde_json::from_str::<JobRequest>(text).unwrap();
+        let old = parse_request(
             r#"{"run": {"job": {"version": 1, "name": "j", "tables": [{"name": "rows", "path": "/t.csv",
             "csv": {"delimiter": ",", "header": true, "null": null}}]}}}"#,
         );
         let mut new = old.clone();
-        new.tables().for_each(|table| *table = TableSpec::from_path("rows", "/t.csv"));
+        new.tables_mut().for_each(|table| *table = TableSpec::from_path("rows", "/t.csv"));
         assert!(new != old && new.is_resubmission_of(&old) && old.is_resubmission_of(&old));
-        new.tables().for_each(|table| table.csv.delimiter = Some(';'));
+        new.tables_mut().for_each(|table| table.csv.delimiter = Some(';'));
         assert!(!new.is_resubmission_of(&old));
     }
 
-    fn job(more: serde_json::Value) -> Job {
+    /// Returns a job with one table and one view, whose top-level keys are replaced by `overrides`.
+    fn job(overrides: serde_json::Value) -> Job {
         let mut text = json!({"version": 1, "name": "j", "tables": [{"name": "rows", "path": "/old", "csv": {"delimiter": ";",
             "header": true, "null": null}}, {"name": "both", "sql": "SELECT * FROM rows"}], "prepare": "SELECT * FROM both;"});
-        text.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        text.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
         serde_json::from_value(text).unwrap()
     }
 
@@ -431,38 +437,44 @@ mod tests {
                 .unwrap();
         assert_eq!((plain.tables[0].path.as_str(), plain.tables[0].csv.delimiter), ("/new", Some(';')));
         assert_eq!(plain.prepare.as_deref(), Some("SELECT * FROM both;"));
-        let narrowed = prediction_input_job(&job(json!({})), &section(json!({"to": "/out", "where": "a > 1 -- why"}))).unwrap();
-        assert_eq!(narrowed.tables[2], TableSpec::view("prepared", "SELECT * FROM both;"));
-        assert_eq!(narrowed.prepare.as_deref(), Some("SELECT * FROM \"prepared\" WHERE (\na > 1 -- why\n)"));
+        let filtered = prediction_input_job(&job(json!({})), &section(json!({"to": "/out", "where": "a > 1 -- why"}))).unwrap();
+        assert_eq!(filtered.tables[2], TableSpec::view("prepared", "SELECT * FROM both;"));
+        assert_eq!(filtered.prepare.as_deref(), Some("SELECT * FROM \"prepared\" WHERE (\na > 1 -- why\n)"));
         let from =
             prediction_input_job(&job(json!({})), &section(json!({"to": "/out", "from": "both", "where": "a > 1"}))).unwrap();
         assert_eq!(from.prepare.as_deref(), Some("SELECT * FROM \"both\" WHERE (\na > 1\n)"));
         let last =
             prediction_input_job(&job(json!({"prepare": null})), &section(json!({"to": "/out", "where": "a > 1"}))).unwrap();
         assert_eq!(last.prepare, from.prepare);
-        for wrong in [json!({"to": "/out", "from": "nothing"}), json!({"to": "/out", "tables": [{"name": "row", "path": "/x"}]})]
+        for invalid_section in
+            [json!({"to": "/out", "from": "nothing"}), json!({"to": "/out", "tables": [{"name": "row", "path": "/x"}]})]
         {
-            assert!(prediction_input_job(&job(json!({})), &section(wrong)).unwrap_err().message.starts_with("unknown table"));
+            assert!(
+                prediction_input_job(&job(json!({})), &section(invalid_section))
+                    .unwrap_err()
+                    .message
+                    .starts_with("unknown table")
+            );
         }
     }
 
     #[test]
     fn errors_point_into_the_section() {
-        let narrowed = section(json!({"to": "/out", "where": "a", "tables": [{"name": "rows", "path": "/new"}]}));
-        let error = |path: &str| locate_predict_error(&narrowed, JobError::at(path, "wrong"));
-        let at = |path: &str| error(path).path;
+        let filtered = section(json!({"to": "/out", "where": "a", "tables": [{"name": "rows", "path": "/new"}]}));
+        let error = |path: &str| locate_predict_error(&filtered, JobError::at(path, "wrong"));
+        let error_path = |path: &str| error(path).path;
         assert_eq!(error("tables.both.sql").message, "with the tables of `predict`: wrong");
-        assert_eq!(at("tables.rows"), "predict.tables.rows");
-        assert_eq!(at("tables.rows.csv"), "predict.tables.rows.csv");
-        assert_eq!(at("tables.both.sql"), "tables.both.sql");
-        assert_eq!((at("tables.prepared.sql").as_str(), at("prepare").as_str()), ("prepare", "predict.where"));
+        assert_eq!(error_path("tables.rows"), "predict.tables.rows");
+        assert_eq!(error_path("tables.rows.csv"), "predict.tables.rows.csv");
+        assert_eq!(error_path("tables.both.sql"), "tables.both.sql");
+        assert_eq!((error_path("tables.prepared.sql").as_str(), error_path("prepare").as_str()), ("prepare", "predict.where"));
         // Positions in the generated query are one line later than in the predicate.
         assert_eq!(
-            (at("tables.prepared.sql[2:5]").as_str(), at("prepare[3:14]").as_str()),
+            (error_path("tables.prepared.sql[2:5]").as_str(), error_path("prepare[3:14]").as_str()),
             ("prepare[2:5]", "predict.where[2:14]")
         );
         assert_eq!(
-            (at("prepare[1:15]").as_str(), at("tables.both.sql[1:2]").as_str()),
+            (error_path("prepare[1:15]").as_str(), error_path("tables.both.sql[1:2]").as_str()),
             ("predict.where", "tables.both.sql[1:2]")
         );
     }
@@ -471,15 +483,15 @@ mod tests {
     fn a_job_overrides_its_model_by_name() {
         let model = job(json!({"params": {"now": {"text": "then"}, "a": {"int": 1}}, "columns": {"target": "y", "key": ["id"]},
             "train": {"algorithm": "linear_regression"}}));
-        let own = job(json!({"model": "m@1", "name": "own", "prepare": null, "params": {"a": {"int": 2}},
+        let overriding_job = job(json!({"model": "m@1", "name": "own", "prepare": null, "params": {"a": {"int": 2}},
             "columns": {"key": ["k"]}, "tables": [{"name": "rows", "path": "/new"}, {"name": "more", "path": "/more"},
             {"name": "last", "sql": "SELECT 1"}]}));
-        let both = merge_with_model(&own, &model);
-        let names: Vec<_> = both.tables.iter().map(|t| (t.name.as_str(), t.path.as_str())).collect();
+        let merged = merge_with_model(&overriding_job, &model);
+        let names: Vec<_> = merged.tables.iter().map(|t| (t.name.as_str(), t.path.as_str())).collect();
         assert_eq!(names, [("more", "/more"), ("rows", "/new"), ("both", ""), ("last", "")]);
-        assert_eq!((both.name.as_str(), both.prepare.as_deref()), ("own", Some("SELECT * FROM both;")));
-        assert_eq!(both.params, [("a".to_owned(), JobParam::Int(2))].into());
-        assert_eq!((both.columns.target.as_deref(), both.columns.key), (Some("y"), vec!["k".to_owned()]));
-        assert_eq!(both.train, None);
+        assert_eq!((merged.name.as_str(), merged.prepare.as_deref()), ("own", Some("SELECT * FROM both;")));
+        assert_eq!(merged.params, [("a".to_owned(), JobParam::Int(2))].into());
+        assert_eq!((merged.columns.target.as_deref(), merged.columns.key), (Some("y"), vec!["k".to_owned()]));
+        assert_eq!(merged.train, None);
     }
 }

@@ -7,8 +7,8 @@
 //! JSON has no NaN or infinity, so they are written as null. A number that may not be finite is therefore an
 //! `Option<f64>`.
 
-mod declare;
 mod evaluation;
+mod macros;
 mod model;
 mod nullable;
 #[cfg(test)]
@@ -26,11 +26,11 @@ use sheaf_job::JobParam;
 use sheaf_learn::metrics::{ClassMetrics, ConfusionMatrix, EvaluationCurve};
 use sheaf_learn::model::PredictionTask;
 
-use self::declare::result_structs;
 pub use self::evaluation::{
     BaselineComparison, ConfidenceIntervals, DecisionRule, LimitResult, MetricDifference, MetricValues, ModelExplanation,
     PermutationImportance, SliceMetrics,
 };
+use self::macros::result_structs;
 pub use self::model::{
     FeatureRanking, ModelIdentity, PromotionResult, RankingCriterion, RecipeStep, TrainingRecipe, TrainingSummary,
 };

@@ -1,4 +1,5 @@
-//! Named JSON files in a store, with retries for transient errors.
+//! Reads and writes named JSON files in the store (a local directory or an object store prefix), with retries for
+//! transient errors.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -79,6 +80,7 @@ impl JsonStore {
     }
 }
 
+/// Serializes a value as indented JSON.
 fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, ExecutionError> {
     serde_json::to_vec_pretty(value)
         .map(Bytes::from)

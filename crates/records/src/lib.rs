@@ -6,7 +6,7 @@
 
 pub mod alert;
 pub mod artifact;
-pub mod canonical;
+pub mod canonical_json;
 pub mod documents;
 pub mod error;
 pub mod exit;

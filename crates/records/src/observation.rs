@@ -2,6 +2,9 @@
 //!
 //! Observations are stored as `monitor/NAME/000000001.json`. The processes that score rows number them without gaps, so
 //! that triggers and alerts can track how far they have read.
+//!
+//! The field names are stored JSON keys and are kept for compatibility: `figures` holds the metrics, `limits` the
+//! threshold checks, and `standing` the active violations.
 
 use std::collections::BTreeMap;
 
@@ -127,11 +130,12 @@ impl<'a> ObservationLog<'a> {
     pub async fn add(&self, mut observation: MonitoringObservation) -> Result<MonitoringObservation, ExecutionError> {
         // Retry if a concurrent writer takes the next number first.
         loop {
-            let last = self.last().await?;
+            let last = self.latest_number().await?;
             let recent = self.read_up_to(last, LOOKBACK).await?;
             if let Some(existing) = recent.iter().find(|existing| existing.id == observation.id) {
                 return Ok(existing.clone());
             }
+            // Continue from the violations that were active after the previous observation of this model version.
             observation.update_violations(
                 recent
                     .into_iter()
@@ -139,7 +143,7 @@ impl<'a> ObservationLog<'a> {
                     .map(|existing| existing.standing)
                     .unwrap_or_default(),
             );
-            if self.store.create(&self.file(last + 1), &VersionedRecord::new(&observation)).await? {
+            if self.store.create(&self.observation_file(last + 1), &VersionedRecord::new(&observation)).await? {
                 self.store.write(&self.hint_file(), &(last + 1)).await?;
                 return Ok(observation);
             }
@@ -147,9 +151,9 @@ impl<'a> ObservationLog<'a> {
     }
 
     /// Returns the number of the latest observation, or 0 if there is none.
-    pub async fn last(&self) -> Result<u64, ExecutionError> {
+    pub async fn latest_number(&self) -> Result<u64, ExecutionError> {
         let mut last = self.read_hint().await?;
-        while self.store.read_bytes(&self.file(last + 1)).await?.is_some() {
+        while self.store.read_bytes(&self.observation_file(last + 1)).await?.is_some() {
             last += 1;
         }
         Ok(last)
@@ -157,12 +161,12 @@ impl<'a> ObservationLog<'a> {
 
     /// Returns the observation with this number, or `None` if it does not exist or was garbage collected.
     pub async fn get(&self, number: u64) -> Result<Option<MonitoringObservation>, ExecutionError> {
-        self.store.read_versioned(&self.file(number)).await
+        self.store.read_versioned(&self.observation_file(number)).await
     }
 
     /// Returns the latest `limit` observations, oldest first.
-    pub async fn newest(&self, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
-        self.read_up_to(self.last().await?, limit).await
+    pub async fn read_latest(&self, limit: u64) -> Result<Vec<MonitoringObservation>, ExecutionError> {
+        self.read_up_to(self.latest_number().await?, limit).await
     }
 
     /// Returns at most `limit` observations that end with number `last`, oldest first.
@@ -184,7 +188,7 @@ impl<'a> ObservationLog<'a> {
         format!("{}/last.json", self.directory)
     }
 
-    fn file(&self, number: u64) -> String {
+    fn observation_file(&self, number: u64) -> String {
         format!("{}/{number:09}.json", self.directory)
     }
 }
@@ -195,7 +199,7 @@ mod tests {
 
     #[test]
     fn violation_stays_active_until_its_check_passes() {
-        let mut standing = BTreeMap::new();
+        let mut active_violations = BTreeMap::new();
         let mut observe = |at: &str, limits: &[(&str, bool)]| {
             let limits = limits.iter().map(|(name, passed)| ThresholdCheck {
                 name: (*name).into(),
@@ -204,9 +208,9 @@ mod tests {
             });
             let mut observation =
                 MonitoringObservation { at: at.into(), limits: limits.collect(), ..MonitoringObservation::default() };
-            observation.update_violations(standing.clone());
-            standing = observation.standing;
-            format!("+{} -{} {standing:?}", observation.raised.concat(), observation.cleared.concat())
+            observation.update_violations(active_violations.clone());
+            active_violations = observation.standing;
+            format!("+{} -{} {active_violations:?}", observation.raised.concat(), observation.cleared.concat())
         };
         assert_eq!(observe("1", &[("a", false), ("b", true)]), r#"+a - {"a": "1"}"#);
         assert_eq!(observe("2", &[("b", false)]), r#"+b - {"a": "1", "b": "2"}"#);

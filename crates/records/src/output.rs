@@ -1,7 +1,10 @@
-//! Output commit protocols.
+//! Output commit protocols, which make the files that a job writes visible to readers.
 //!
-//! Workers write result files to a staging directory, and the driver then commits them together. Existing output is
-//! replaced only if the same job wrote it. In append mode it is retained.
+//! Workers write result files to a staging directory, and the driver then commits them together. A *commit marker*
+//! ([`OutputMarker`]) records the files and their owner. Existing output is replaced only if the same job wrote it. In
+//! append mode it is retained.
+//!
+//! A *run* is one execution of a job, and is identified by its `token`.
 
 mod delta;
 mod directory;
@@ -158,11 +161,11 @@ impl OutputCommitter {
     }
 
     /// Returns the staging directory, to which workers write the files.
-    pub fn staging(&self) -> String {
+    pub fn staging_directory(&self) -> String {
         match self {
-            Self::Directory(directory) => directory.staging().to_string_lossy().into_owned(),
-            Self::Objects(objects) => objects.staging(),
-            Self::Delta(committer) => committer.staging(),
+            Self::Directory(directory) => directory.staging_directory().to_string_lossy().into_owned(),
+            Self::Objects(objects) => objects.staging_directory(),
+            Self::Delta(committer) => committer.staging_directory(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Portable model files, for copying a model between registries.
 //!
-//! A file holds the model's record and the documents that it references. The documents are copied verbatim, so that
-//! their hashes do not change.
+//! A file holds the model's record and the documents that it references, which are the model artifact and the training
+//! profile. The documents are content-addressed, so they are copied verbatim to preserve their hashes.
 
 use std::collections::BTreeMap;
 
@@ -62,7 +62,7 @@ pub async fn unpack(bytes: &[u8], documents: &DocumentStore) -> Result<ModelReco
     for hash in std::iter::once(&packed.record.artifact).chain(&packed.record.training_profile) {
         let text = packed.documents.get(hash).ok_or_else(|| corrupt(format!("document {hash} is missing")))?;
         let bytes = Bytes::from(text.clone().into_bytes());
-        let actual_hash = crate::canonical::hash_bytes(&bytes);
+        let actual_hash = crate::canonical_json::hash_bytes(&bytes);
         if actual_hash != *hash {
             return Err(corrupt(format!("document {hash} does not match its hash")));
         }

@@ -12,12 +12,13 @@ pub struct PredictRequest {
     pub job: Job,
     /// The model hash.
     pub model: String,
-    /// Hash of its artifact document.
+    /// The hash of the model's artifact in the document store.
     pub artifact: String,
     /// The model reference as the user wrote it.
     pub reference: String,
     /// The output directory, which is local or in an object store.
-    pub to: String,
+    #[serde(rename = "to")]
+    pub destination: String,
     /// The write mode, which determines what happens to existing rows.
     #[serde(default, skip_serializing_if = "WriteMode::is_default")]
     pub mode: WriteMode,
@@ -25,7 +26,8 @@ pub struct PredictRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<TableFormat>,
     /// The prepared columns that are copied to the output in addition to the key.
-    pub keep: Vec<String>,
+    #[serde(rename = "keep")]
+    pub passthrough_columns: Vec<String>,
     /// The owner that may later replace the output. The default is any prediction with a model of the same name.
     #[serde(default)]
     pub writer: Option<String>,
@@ -41,12 +43,13 @@ pub struct PredictRequest {
 impl PredictRequest {
     /// Returns the owner that may later replace the output.
     pub fn writer(&self) -> String {
+        // Strip the version or alias from `NAME@...`.
         let default_writer = || format!("predict {}", self.reference.split('@').next().unwrap_or(&self.reference));
         self.writer.clone().unwrap_or_else(default_writer)
     }
 
     /// Returns the output target of the run that `token` identifies.
-    pub fn target(&self, token: String) -> OutputTarget {
-        OutputTarget { location: self.to.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
+    pub fn output_target(&self, token: String) -> OutputTarget {
+        OutputTarget { location: self.destination.clone(), mode: self.mode, format: self.format, writer: self.writer(), token }
     }
 }

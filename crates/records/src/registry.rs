@@ -1,8 +1,8 @@
-//! The model registry.
+//! The model registry, which stores the metadata of published models by name and version.
 //!
 //! Each version is a JSON file such as `models/NAME/000003.json`, written with put-if-absent. These files are the
 //! source of truth, so models can be listed and used without a coordinator. An unpublished model is stored in its job's
-//! directory.
+//! directory. The model artifact itself is a content-addressed document, which the record refers to by hash.
 //!
 //! A job publishes exactly once, even across crashes. Before it writes a version, it records that version number under
 //! its own ID, and a resumed job checks this claim first.
@@ -20,7 +20,7 @@ use sheaf_learn::trees::importance::FeatureImportance;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
-use crate::canonical::hash_bytes;
+use crate::canonical_json::hash_bytes;
 use crate::documents::DocumentStore;
 use crate::error::ExecutionError;
 use crate::exit::ExitReason;
@@ -37,7 +37,7 @@ pub struct ModelRecord {
     pub name: Option<String>,
     /// The version, starting at 1, or `None` if the model is not published.
     pub version: Option<u32>,
-    /// The model hash.
+    /// The model hash: the SHA-256 of the parts of the artifact that affect predictions.
     pub sha256: String,
     /// Hash of the artifact document.
     pub artifact: String,
@@ -47,9 +47,9 @@ pub struct ModelRecord {
     pub created: String,
     /// The job's definition.
     pub job: Job,
-    /// Fingerprint of the pinned data and its layout.
+    /// A hash of everything that the training rows depend on, such as the versions of the input files and the query.
     pub data_fingerprint: String,
-    /// The numeric version that produced the model.
+    /// The version of Sheaf's numerical behavior. It increases whenever the same job may produce a different model.
     pub numeric_version: u32,
     /// The Sheaf release that produced the model.
     pub code_version: String,
@@ -64,7 +64,8 @@ pub struct ModelRecord {
     pub importances: Option<BTreeMap<String, FeatureImportance>>,
     /// Cluster centers on the raw scale of the features, largest cluster first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub centres: Option<Vec<BTreeMap<String, f64>>>,
+    #[serde(rename = "centres")]
+    pub centers: Option<Vec<BTreeMap<String, f64>>>,
     /// The model that training was warm-started from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm_start: Option<ModelId>,
@@ -105,8 +106,8 @@ impl ModelRecord {
             let queries: Vec<&String> = prepare.iter().chain(tables.iter().flat_map(|table| &table.sql)).collect();
             // Only parameters that the SQL refers to matter. `$now` differs in every run.
             params.retain(|name, _| name != "now" && queries.iter().any(|sql| sql.contains(&format!("${name}"))));
-            let matrix_columns = record.imported.as_ref().map(|origin| origin.columns.clone()).unwrap_or_default();
-            (params, tables, prepare, columns, monitor, matrix_columns)
+            let imported_column_order = record.imported.as_ref().map(|origin| origin.columns.clone()).unwrap_or_default();
+            (params, tables, prepare, columns, monitor, imported_column_order)
         };
         self.sha256 == other.sha256
             && other.exports.keys().all(|format| self.exports.contains_key(format))
@@ -120,7 +121,7 @@ impl ModelRecord {
     }
 
     /// Returns the version of the rules for reading the model's input files.
-    pub fn reading_rules(&self) -> ReadRules {
+    pub fn read_rules(&self) -> ReadRules {
         self.tables.first().map_or(ReadRules::FIRST, |table| table.rules)
     }
 }
@@ -152,7 +153,7 @@ pub enum RegistryError {
 
 impl RegistryError {
     /// Returns the exit code for this error.
-    pub fn exit(&self) -> ExitReason {
+    pub fn exit_reason(&self) -> ExitReason {
         match self {
             RegistryError::NotFound(_) => ExitReason::NotFound,
             RegistryError::Usage(_) => ExitReason::Usage,
@@ -217,12 +218,12 @@ impl ModelRegistry {
             Some(claim) => claim.version,
             None => {
                 let versions = self.versions(name).await?;
-                let last = versions.last().copied().unwrap_or(0);
+                let highest_version = versions.last().copied().unwrap_or(0);
                 if let Some(equivalent) = self.find_equivalent(name, &versions, &record).await {
-                    self.store.write(&latest_file(name, last), &equivalent.version).await?;
+                    self.store.write(&latest_file(name, highest_version), &equivalent.version).await?;
                     return Ok(equivalent);
                 }
-                last + 1
+                highest_version + 1
             }
         };
         loop {
@@ -260,7 +261,7 @@ impl ModelRegistry {
     /// Stores an exported model in the directory of `name`, before any record refers to it.
     ///
     /// The file is named after its content hash, so writing it again after a crash is harmless.
-    pub async fn export(&self, name: &str, format: &str, bytes: Bytes) -> Result<ExportedFile, RegistryError> {
+    pub async fn store_export(&self, name: &str, format: &str, bytes: Bytes) -> Result<ExportedFile, RegistryError> {
         let sha256 = hash_bytes(&bytes);
         let file = format!("models/{name}/{}.{format}", &sha256[..16]);
         let export = ExportedFile { file, bytes: bytes.len() as u64, sha256 };
@@ -318,10 +319,12 @@ impl ModelRegistry {
             )));
         }
         let versions = self.versions(name).await?;
-        let Some(last) = versions.last().copied() else { return Ok(None) };
+        let Some(highest_version) = versions.last().copied() else { return Ok(None) };
         let version = match selector.parse::<u32>() {
             Ok(version) => version,
-            Err(_) if selector == "latest" => self.store.read(&latest_file(name, last)).await?.unwrap_or(last),
+            Err(_) if selector == "latest" => {
+                self.store.read(&latest_file(name, highest_version)).await?.unwrap_or(highest_version)
+            }
             Err(_) => *self.aliases(name).await?.get(selector).ok_or_else(|| {
                 RegistryError::NotFound(format!(
                     "model `{name}` has no alias `{selector}`; it has {}",
@@ -352,10 +355,10 @@ pub(crate) fn version_file(name: &str, version: u32) -> String {
     format!("models/{name}/{version:06}.json")
 }
 
-/// Returns the path of the file that overrides `latest` when an existing version is published again while `last` is the
-/// highest.
-fn latest_file(name: &str, last: u32) -> String {
-    format!("models/{name}/latest-{last:06}.json")
+/// Returns the path of the file that overrides `latest`. It is written when an existing version is published again, and
+/// applies only while `highest_version` is the highest version.
+fn latest_file(name: &str, highest_version: u32) -> String {
+    format!("models/{name}/latest-{highest_version:06}.json")
 }
 
 fn describe_versions(versions: &[u32]) -> String {
@@ -454,18 +457,18 @@ mod tests {
     async fn alias_update_is_idempotent_and_checks_the_expected_version() {
         let directory = tempfile::tempdir().unwrap();
         let registry = registry(directory.path());
-        let job = |id: &str, instead_of| AliasChangeReason {
+        let reason_for_job = |id: &str, expected_version| AliasChangeReason {
             job: Some(id.into()),
-            expected_version: Some(instead_of),
+            expected_version: Some(expected_version),
             ..AliasChangeReason::default()
         };
-        assert!(registry.set_alias("m", "p", 1, &job("a", None)).await.unwrap());
-        assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
-        assert!(!registry.set_alias("m", "p", 3, &job("c", Some(1))).await.unwrap());
+        assert!(registry.set_alias("m", "p", 1, &reason_for_job("a", None)).await.unwrap());
+        assert!(registry.set_alias("m", "p", 2, &reason_for_job("b", Some(1))).await.unwrap());
+        assert!(!registry.set_alias("m", "p", 3, &reason_for_job("c", Some(1))).await.unwrap());
         assert_eq!(rollback_stack(&registry.history("m").await.unwrap(), "p"), [1]);
         registry.set_alias("m", "p", 1, &AliasChangeReason { rollback: true, ..AliasChangeReason::default() }).await.unwrap();
         // Repeat the update, as a job does after a crash.
-        assert!(registry.set_alias("m", "p", 2, &job("b", Some(1))).await.unwrap());
+        assert!(registry.set_alias("m", "p", 2, &reason_for_job("b", Some(1))).await.unwrap());
         assert_eq!(registry.aliases("m").await.unwrap()["p"], 1);
         assert!(rollback_stack(&registry.history("m").await.unwrap(), "p").is_empty());
     }
@@ -474,8 +477,8 @@ mod tests {
     async fn exported_file_is_not_listed_as_a_version() {
         let directory = tempfile::tempdir().unwrap();
         let registry = registry(directory.path());
-        let export = registry.export("m", "onnx", Bytes::from_static(b"model")).await.unwrap();
-        assert_eq!(registry.export("m", "onnx", Bytes::from_static(b"model")).await.unwrap(), export);
+        let export = registry.store_export("m", "onnx", Bytes::from_static(b"model")).await.unwrap();
+        assert_eq!(registry.store_export("m", "onnx", Bytes::from_static(b"model")).await.unwrap(), export);
         assert_eq!(std::fs::read(directory.path().join(&export.file)).unwrap(), b"model");
         let exports = BTreeMap::from([("onnx".to_owned(), export)]);
         let published = registry.publish("m", ModelRecord { exports, ..record("a") }).await.unwrap();

@@ -40,7 +40,7 @@ impl ExponentialBackoff {
     }
 
     /// Returns the number of delays since the last reset.
-    pub fn tries(&self) -> u32 {
+    pub fn attempts(&self) -> u32 {
         self.attempts
     }
 
@@ -64,14 +64,14 @@ where
 {
     loop {
         match call().await {
-            Err(error) if error.is_retryable() && backoff.tries() + 1 < MAX_STORE_ATTEMPTS => {
+            Err(error) if error.is_retryable() && backoff.attempts() + 1 < MAX_STORE_ATTEMPTS => {
                 let delay = backoff.next_delay();
                 let is_shutdown = is_cancelled(&error);
                 let error = crate::error::format_error_chain(&error);
                 if is_shutdown {
                     debug!(%error, "store request cancelled by shutdown");
                 } else {
-                    warn!(%error, tries = backoff.tries(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
+                    warn!(%error, tries = backoff.attempts(), pause_ms = delay.as_millis() as u64, "store request failed; retrying");
                 }
                 tokio::time::sleep(delay).await;
             }
@@ -98,9 +98,9 @@ mod tests {
         let (initial_delay, max_delay) = (Duration::from_millis(100), Duration::from_secs(2));
         let mut backoff = ExponentialBackoff::new(initial_delay, max_delay);
         let delays: Vec<Duration> = (0..40).map(|_| backoff.next_delay()).collect();
-        for (i, pause) in delays.iter().enumerate() {
+        for (i, delay) in delays.iter().enumerate() {
             let nominal = initial_delay.saturating_mul(1 << i.min(20)).min(max_delay);
-            assert!(*pause >= nominal / 2 && *pause <= nominal, "pause {i} is {pause:?}");
+            assert!(*delay >= nominal / 2 && *delay <= nominal, "delay {i} is {delay:?}");
         }
         backoff.reset();
         assert!(backoff.next_delay() <= initial_delay);

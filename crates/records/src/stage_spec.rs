@@ -1,11 +1,18 @@
-//! Stage specifications, which workers fetch by content hash, and the encoding and merging of task outputs.
+//! Stage specifications, and the encoding and merging of task outputs.
+//!
+//! A job runs as a sequence of stages. For each stage, the coordinator stores a [`StageSpecification`] that tells the
+//! workers what to compute, and the workers fetch it by content hash. Their results are merged along the stage's
+//! *reduction tree*, a fixed binary tree whose leaves are the shards or tasks of the stage.
+//!
+//! A *shard* is a fixed range of the job's prepared rows, and a *chunk* is a range of consecutive shards. The names in
+//! `#[serde(rename)]` attributes are part of the stored format.
 
 mod paging;
 
 use serde::{Deserialize, Serialize};
 use sheaf_dataflow::dataset::Dataset;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::output_rows::OutputRows;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_learn::algorithm::MergeablePartial as _;
 use sheaf_learn::drift::DriftCounts;
 use sheaf_learn::program::{ProgramSpec, decode, encode};
@@ -15,17 +22,19 @@ use crate::error::ExecutionError;
 
 /// The computation that a stage performs.
 ///
-/// A leaf of the stage's reduction tree is a shard for `Steps`, and a task for the other variants.
+/// A leaf of the stage's reduction tree is a shard for [`Self::Algorithm`], and a task for the other variants.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StageSpecification {
-    /// Counts the rows that pass the filters. There is one task per load unit, and its output is the count.
+    /// Counts the rows that pass the filters. There is one task per load unit (Parquet row group), and its output is
+    /// the count.
     Count {
         /// The input rows.
         dataset: Dataset,
     },
-    /// Writes the prepared rows as canonical shards. There is one task, and its output is the new dataset.
-    Materialise {
+    /// Writes the prepared rows to files, in shard order. There is one task, and its output is the new dataset.
+    #[serde(rename = "materialise")]
+    Materialize {
         /// The input rows.
         dataset: Dataset,
         /// The output directory.
@@ -33,24 +42,29 @@ pub enum StageSpecification {
         output_dir: String,
     },
     /// Runs the steps of a distributed algorithm over encoded shards.
-    Steps {
+    #[serde(rename = "steps")]
+    Algorithm {
         /// The input rows.
         dataset: Dataset,
         /// The encoding of the rows.
-        view: Box<EncodingSpec>,
+        #[serde(rename = "view")]
+        encoding: Box<EncodingSpec>,
         /// The algorithm.
-        program: ProgramSpec,
+        #[serde(rename = "program")]
+        algorithm: ProgramSpec,
     },
     /// Checks timestamp columns before they are written.
     ///
     /// There is one task per chunk of shards, and its output is whether the values can be represented in microseconds.
-    Times {
+    #[serde(rename = "times")]
+    CheckTimestamps {
         /// The input rows.
         dataset: Dataset,
         /// The timestamp columns.
         columns: Vec<String>,
         /// The first shard of each chunk, followed by the total number of shards.
-        chunks: Vec<u32>,
+        #[serde(rename = "chunks")]
+        chunk_bounds: Vec<u32>,
     },
     /// Transforms shards and writes them as Parquet. There is one task per chunk of shards, and its output lists the
     /// written files.
@@ -60,18 +74,19 @@ pub enum StageSpecification {
         /// The transformation that produces the output rows.
         rows: OutputRows,
         /// The first shard of each chunk, followed by the total number of shards.
-        chunks: Vec<u32>,
+        #[serde(rename = "chunks")]
+        chunk_bounds: Vec<u32>,
         /// The output directory, which gets one file per chunk. If `None`, the rows are only monitored.
         #[serde(rename = "to")]
         output_dir: Option<String>,
     },
     /// Wraps another variant whose table has so many files that the file list is stored in separate pages.
     Paged {
-        /// The wrapped specification. Its dataset has neither files nor units, and its `origin` is the fingerprint of
-        /// the complete dataset.
+        /// The wrapped specification. Its dataset lists neither files nor load units, and its `origin` is the
+        /// fingerprint of the complete dataset.
         #[serde(rename = "work")]
         spec: Box<StageSpecification>,
-        /// The hash of the [`sheaf_dataflow::pages::PageIndex`].
+        /// The hash of the [`sheaf_dataflow::paged_file_list::PageIndex`].
         index: String,
     },
 }
@@ -82,10 +97,11 @@ impl StageSpecification {
     pub fn describe_source(&self, leaf: u32) -> String {
         match self {
             StageSpecification::Count { dataset } => dataset.describe_unit(leaf).unwrap_or_default(),
-            StageSpecification::Materialise { dataset, .. } => format!("all rows of table {}", dataset.table),
-            StageSpecification::Steps { dataset, .. } => dataset.describe_shard(leaf),
+            StageSpecification::Materialize { dataset, .. } => format!("all rows of table {}", dataset.table),
+            StageSpecification::Algorithm { dataset, .. } => dataset.describe_shard(leaf),
             StageSpecification::Paged { .. } => String::new(),
-            StageSpecification::Write { dataset, chunks, .. } | StageSpecification::Times { dataset, chunks, .. } => {
+            StageSpecification::Write { dataset, chunk_bounds: chunks, .. }
+            | StageSpecification::CheckTimestamps { dataset, chunk_bounds: chunks, .. } => {
                 let chunk = chunks.get(leaf as usize).zip(chunks.get(leaf as usize + 1));
                 chunk.map_or_else(String::new, |(first, end)| {
                     format!("shards {first}..{end}, from {}", dataset.describe_shard(*first))

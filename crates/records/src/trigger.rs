@@ -28,19 +28,23 @@ pub struct JobTrigger {
 #[serde(rename_all = "snake_case")]
 pub enum TriggerCondition {
     /// A cron schedule.
-    Time {
+    #[serde(rename = "time")]
+    Schedule {
         /// The cron expression.
         cron: String,
         /// The IANA time zone of the schedule.
-        zone: String,
+        #[serde(rename = "zone")]
+        time_zone: String,
         /// The start of the schedule in milliseconds since the Unix epoch. It defaults to the time at which the trigger
         /// is added.
-        from_ms: Option<i64>,
+        #[serde(rename = "from_ms")]
+        start_ms: Option<i64>,
         /// Whether to run only the latest of several overdue times.
         only_latest: bool,
     },
     /// A file was created or modified.
-    Files {
+    #[serde(rename = "files")]
+    FilesChanged {
         /// The directory to watch.
         #[serde(rename = "folder")]
         directory: String,
@@ -48,12 +52,14 @@ pub enum TriggerCondition {
         settle_ms: i64,
     },
     /// A job in the same namespace has succeeded.
-    Job {
+    #[serde(rename = "job")]
+    JobSucceeded {
         /// The name of that job.
         name: String,
     },
     /// A model has violated a monitoring threshold.
-    Limit {
+    #[serde(rename = "limit")]
+    ThresholdViolated {
         /// A reference to the model.
         model: String,
         /// The interval at which an ongoing violation fires the trigger again.
@@ -65,10 +71,10 @@ pub enum TriggerCondition {
 impl std::fmt::Display for TriggerCondition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            TriggerCondition::Time { cron, zone, .. } => write!(f, "{cron} ({zone})"),
-            TriggerCondition::Files { directory: folder, .. } => write!(f, "new files in {folder}"),
-            TriggerCondition::Job { name } => write!(f, "after {name}"),
-            TriggerCondition::Limit { model, .. } => write!(f, "threshold violation of {model}"),
+            TriggerCondition::Schedule { cron, time_zone: zone, .. } => write!(f, "{cron} ({zone})"),
+            TriggerCondition::FilesChanged { directory, .. } => write!(f, "new files in {directory}"),
+            TriggerCondition::JobSucceeded { name } => write!(f, "after {name}"),
+            TriggerCondition::ThresholdViolated { model, .. } => write!(f, "threshold violation of {model}"),
         }
     }
 }
@@ -97,7 +103,7 @@ impl JobTemplate {
         let JobTemplate { file: name, text, base, set, tables, env } = self.clone();
         let (source, env) = (JobSource { name, text }, Box::new(move |name: &str| env.get(name).cloned()));
         let parsed = file::read(&source, &JobOverrides { set, tables, now_ns, env, base_dir: base });
-        parsed.map(|file| file.job).map_err(|errors| file::render(&source, &errors, false))
+        parsed.map(|file| file.job).map_err(|errors| file::render(&source, &errors, /* color */ false))
     }
 }
 
@@ -133,9 +139,25 @@ pub enum FiringState {
     /// The job was cancelled.
     Cancelled,
     /// The job was rejected on submission.
-    Refused,
+    #[serde(rename = "refused")]
+    Rejected,
     /// Overdue times were skipped in favor of a later one.
     Skipped,
+}
+
+impl FiringState {
+    /// Returns the name of the state in JSON, tables and metric labels.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Due => "due",
+            Self::Started => "started",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+            Self::Rejected => "refused",
+            Self::Skipped => "skipped",
+        }
+    }
 }
 
 /// A trigger with its current status and recent firings.

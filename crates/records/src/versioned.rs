@@ -29,7 +29,8 @@ impl<T> VersionedRecord<T> {
     }
 }
 
-/// The part of a file that is read first. It must parse whatever else a newer format changes.
+/// The part of a file that is read first. It holds only the version, so that it parses even if the rest of a newer
+/// format does not.
 #[derive(Deserialize)]
 struct VersionHeader {
     format_version: Option<u32>,
@@ -42,7 +43,7 @@ impl JsonStore {
     /// Reads a versioned file. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// The store fails, the file is malformed, or it has a newer format than this release reads.
+    /// Returns an error if the store fails, the file is malformed, or it has a newer format than this release reads.
     pub(crate) async fn read_versioned<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ExecutionError> {
         let Some(bytes) = self.read_bytes(name).await? else { return Ok(None) };
         parse_versioned(&bytes)
@@ -76,9 +77,13 @@ mod tests {
     async fn read_all(registry: &ModelRegistry) -> Result<(), String> {
         let record = registry.resolve("m@production").await.map_err(|error| error.to_string())?;
         let observations =
-            ObservationLog::for_model(registry.json_store(), "m").newest(1).await.map_err(|error| error.to_string())?;
+            ObservationLog::for_model(registry.json_store(), "m").read_latest(1).await.map_err(|error| error.to_string())?;
         assert_eq!((record.version, observations.len()), (Some(1), 1));
-        assert_eq!(registry.aliases("m").await.unwrap().len(), 1, "the format version is not an alias");
+        assert_eq!(
+            registry.aliases("m").await.unwrap().len(),
+            1,
+            "the version key of the file must not be read as a model alias"
+        );
         Ok(())
     }
 

@@ -32,13 +32,13 @@ const MAX_REQUESTS: usize = 16;
 
 /// The content of the admin endpoints. An `Err` holds a human-readable reason and is sent with status 503.
 #[tonic::async_trait]
-pub trait AdminPages: Send + Sync + 'static {
+pub trait AdminEndpoints: Send + Sync + 'static {
     /// Returns all metrics in the OpenMetrics text format.
     async fn metrics(&self) -> Result<String, String>;
     /// Checks liveness. A process that fails this check should be restarted.
-    async fn live(&self) -> Result<(), String>;
+    async fn check_liveness(&self) -> Result<(), String>;
     /// Checks readiness, that is, whether the process can accept work.
-    async fn ready(&self) -> Result<(), String>;
+    async fn check_readiness(&self) -> Result<(), String>;
 }
 
 /// A running admin server. It stops when dropped.
@@ -64,7 +64,7 @@ pub fn check_address(listen: SocketAddr) -> Result<(), AdminAddressError> {
 
 impl AdminServer {
     /// Starts the server on a loopback address. Port 0 selects a free port.
-    pub async fn start(listen: SocketAddr, pages: Arc<dyn AdminPages>) -> anyhow::Result<Self> {
+    pub async fn start(listen: SocketAddr, pages: Arc<dyn AdminEndpoints>) -> anyhow::Result<Self> {
         check_address(listen)?;
         let listener = TcpListener::bind(listen).await.with_context(|| format!("open the admin port on {listen}"))?;
         let address = listener.local_addr().context("open the admin port")?;
@@ -88,7 +88,7 @@ impl AdminServer {
 
 #[derive(Clone)]
 struct AdminState {
-    pages: Arc<dyn AdminPages>,
+    pages: Arc<dyn AdminEndpoints>,
     permits: Arc<tokio::sync::Semaphore>,
 }
 
@@ -105,11 +105,11 @@ impl AdminState {
 }
 
 async fn metrics(State(state): State<AdminState>, headers: HeaderMap) -> Response {
-    metrics_page(state.run_with_limits(state.pages.metrics()).await, &headers)
+    metrics_response(state.run_with_limits(state.pages.metrics()).await, &headers)
 }
 
 /// Builds the `/metrics` response in the format that the request's `Accept` header asks for.
-pub fn metrics_page(text: Result<String, String>, headers: &HeaderMap) -> Response {
+pub fn metrics_response(text: Result<String, String>, headers: &HeaderMap) -> Response {
     match text {
         Ok(text) if wants_prometheus_text(headers) => {
             ([(header::CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], to_prometheus_text(&text)).into_response()
@@ -151,11 +151,11 @@ fn to_prometheus_text(text: &str) -> String {
 }
 
 async fn live(State(state): State<AdminState>) -> Response {
-    probe_response(state.run_with_limits(state.pages.live()).await)
+    probe_response(state.run_with_limits(state.pages.check_liveness()).await)
 }
 
 async fn ready(State(state): State<AdminState>) -> Response {
-    probe_response(state.run_with_limits(state.pages.ready()).await)
+    probe_response(state.run_with_limits(state.pages.check_readiness()).await)
 }
 
 fn probe_response(result: Result<(), String>) -> Response {
@@ -212,7 +212,7 @@ impl ReadinessState {
     }
 
     /// Returns `Ok` if the process is ready, or the reason why it is not.
-    pub fn state(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         self.lock().clone().map_or(Ok(()), Err)
     }
 
@@ -229,20 +229,20 @@ mod tests {
 
     use super::*;
 
-    struct StubPages(ReadinessState);
+    struct StubEndpoints(ReadinessState);
 
     #[tonic::async_trait]
-    impl AdminPages for StubPages {
+    impl AdminEndpoints for StubEndpoints {
         async fn metrics(&self) -> Result<String, String> {
             Ok("# EOF\n".into())
         }
 
-        async fn live(&self) -> Result<(), String> {
+        async fn check_liveness(&self) -> Result<(), String> {
             Ok(())
         }
 
-        async fn ready(&self) -> Result<(), String> {
-            self.0.state()
+        async fn check_readiness(&self) -> Result<(), String> {
+            self.0.check()
         }
     }
 
@@ -260,8 +260,8 @@ mod tests {
         for address in ["0.0.0.0:0", "[::]:0", "192.0.2.1:9"] {
             assert!(check_address(address.parse().unwrap()).unwrap_err().to_string().contains("loopback only"));
         }
-        let readiness = ReadinessState::new_not_ready("it has not joined a cluster yet");
-        let admin = AdminServer::start(([127, 0, 0, 1], 0).into(), Arc::new(StubPages(readiness.clone()))).await.unwrap();
+        let readiness = ReadinessState::new_not_ready("the process has not joined a cluster yet");
+        let admin = AdminServer::start(([127, 0, 0, 1], 0).into(), Arc::new(StubEndpoints(readiness.clone()))).await.unwrap();
         let host = admin.address.to_string();
         let response = get(admin.address, "/readyz", &host).await;
         assert!(response.starts_with("HTTP/1.1 503") && response.contains("not joined"), "{response}");

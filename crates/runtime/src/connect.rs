@@ -3,20 +3,18 @@
 //! A [`ConnectionTarget`] holds an address and credentials. Connecting to it returns a channel that authenticates every
 //! call.
 //!
-//! | file | content |
-//! |---|---|
-//! | `connect/dial.rs` | opens one connection: DNS, TCP, TLS, and the server's first bytes |
-//! | `connect/node.rs` | the node's side: enrolls with a token, stores the certificate and renews it |
-//! | `connect/peers.rs` | connections to workers, for shuffle data and partials |
-//! | `connect/transport.rs` | the plain or TLS stream under a connection |
+//! * `dial` opens one connection: DNS, TCP, TLS, and the server's first bytes.
+//! * `enrollment` exchanges a join token for a certificate, stores the certificate and renews it.
+//! * `peers` connects to workers, for shuffle data and partial results.
+//! * `transport` provides the plain or TLS stream under a connection.
 
 mod dial;
-mod node;
+mod enrollment;
 mod peers;
 mod transport;
 
-use node::spawn_renewal;
-pub use node::{JoinError, join, join_with_retry};
+use enrollment::spawn_renewal;
+pub use enrollment::{JoinError, join, join_with_retry};
 pub use peers::ClusterPeers;
 pub use transport::TransportStream;
 
@@ -39,13 +37,13 @@ use crate::tls::{TlsError, TlsFiles};
 /// An authenticated channel for any generated gRPC client. It is cheap to clone and reconnects automatically.
 pub type ClusterChannel = InterceptedService<tonic::transport::Channel, AuthInterceptor>;
 
-/// The HTTP/2 flow-control window of one stream, in bytes. It is large so that the partials of a step do not wait for
-/// acknowledgments.
+/// The HTTP/2 flow-control window of one stream, in bytes. It is large so that the partial results of a training step
+/// do not wait for acknowledgments.
 const STREAM_WINDOW: u32 = 8 << 20;
 /// The HTTP/2 flow-control window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 16 << 20;
-/// The maximum HTTP/2 frame size. The default of 16 KiB would split a partial of a few megabytes into hundreds of
-/// frames.
+/// The maximum HTTP/2 frame size. The default of 16 KiB would split a partial result of a few megabytes into hundreds
+/// of frames.
 const MAX_FRAME_BYTES: u32 = 256 << 10;
 /// The interval between HTTP/2 keep-alive pings.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -53,7 +51,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The keep-alive timeout of connections to workers and of a worker's control connection. It is short, to detect a
 /// network partition quickly.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(4);
+const WORKER_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum size of a response's headers, which include gRPC error messages.
 const MAX_HEADER_BYTES: u32 = 64 << 10;
 
@@ -131,7 +129,7 @@ impl ConnectError {
     }
 
     /// Returns the process exit code for this error.
-    pub fn exit(&self) -> ExitReason {
+    pub fn exit_reason(&self) -> ExitReason {
         match self {
             Self::Address(_) | Self::Secret(_) | Self::NotLoopback { .. } | Self::Tls(_) => ExitReason::Usage,
             Self::Unreachable { .. } => ExitReason::Unreachable,
@@ -147,9 +145,10 @@ pub async fn connect(target: &ConnectionTarget) -> Result<ClusterChannel, Connec
     connect_with_keep_alive(target, KEEP_ALIVE_TIMEOUT).await
 }
 
-/// Connects like [`connect`], with the shorter keep-alive timeout of a worker.
-pub async fn connect_worker(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
-    connect_with_keep_alive(target, WORKER_TIMEOUT).await
+/// Opens a worker's control connection to its coordinator. It works like [`connect`], but has a shorter keep-alive
+/// timeout.
+pub async fn connect_worker_control(target: &ConnectionTarget) -> Result<ClusterChannel, ConnectError> {
+    connect_with_keep_alive(target, WORKER_KEEP_ALIVE_TIMEOUT).await
 }
 
 /// Opens a worker's second connection to its coordinator, which carries all large data, so that heartbeats never wait behind it.
@@ -158,7 +157,7 @@ pub async fn connect_worker_data(target: &ConnectionTarget) -> Result<ClusterCha
     match &target.credentials {
         ClusterCredentials::Secret(_) => connect(target).await,
         ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
-            open(dial::TransportDialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
+            open_channel(dial::TransportDialer::tls(&target.address, files)?, KEEP_ALIVE_TIMEOUT).await?,
             AuthInterceptor::default(),
         )),
     }
@@ -172,12 +171,12 @@ async fn connect_with_keep_alive(
         ClusterCredentials::Secret(secret) => {
             let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
             Ok(InterceptedService::new(
-                open(dial::TransportDialer::plain(&target.address)?, keep_alive_timeout).await?,
+                open_channel(dial::TransportDialer::plain(&target.address)?, keep_alive_timeout).await?,
                 interceptor,
             ))
         }
         ClusterCredentials::Tls(files) => {
-            let channel = open(dial::TransportDialer::tls(&target.address, files)?, keep_alive_timeout).await?;
+            let channel = open_channel(dial::TransportDialer::tls(&target.address, files)?, keep_alive_timeout).await?;
             let renewal = spawn_renewal(files, InterceptedService::new(channel.clone(), AuthInterceptor::default()));
             Ok(InterceptedService::new(channel, AuthInterceptor { header: None, _renewal: renewal.map(Arc::new) }))
         }
@@ -189,10 +188,13 @@ async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, Conne
     match &target.credentials {
         ClusterCredentials::Secret(secret) => {
             let interceptor = AuthInterceptor { header: Some(secret.header()?), _renewal: None };
-            Ok(InterceptedService::new(open(dial::TransportDialer::plain(&target.address)?, WORKER_TIMEOUT).await?, interceptor))
+            Ok(InterceptedService::new(
+                open_channel(dial::TransportDialer::plain(&target.address)?, WORKER_KEEP_ALIVE_TIMEOUT).await?,
+                interceptor,
+            ))
         }
         ClusterCredentials::Tls(files) => Ok(InterceptedService::new(
-            open(dial::TransportDialer::peer(&target.address, files)?, WORKER_TIMEOUT).await?,
+            open_channel(dial::TransportDialer::peer(&target.address, files)?, WORKER_KEEP_ALIVE_TIMEOUT).await?,
             AuthInterceptor::default(),
         )),
     }
@@ -200,14 +202,17 @@ async fn connect_peer(target: &ConnectionTarget) -> Result<ClusterChannel, Conne
 
 /// Connects without a client certificate to a coordinator whose certificate authority has this fingerprint. The channel
 /// can only be used to enroll.
-pub async fn connect_to_join(address: &str, fingerprint: &str) -> Result<ClusterChannel, ConnectError> {
+pub async fn connect_for_enrollment(address: &str, fingerprint: &str) -> Result<ClusterChannel, ConnectError> {
     Ok(InterceptedService::new(
-        open(dial::TransportDialer::for_enrollment(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?,
+        open_channel(dial::TransportDialer::for_enrollment(address, fingerprint)?, KEEP_ALIVE_TIMEOUT).await?,
         AuthInterceptor::default(),
     ))
 }
 
-async fn open(dialer: dial::TransportDialer, timeout: Duration) -> Result<tonic::transport::Channel, ConnectError> {
+async fn open_channel(
+    dialer: dial::TransportDialer,
+    keep_alive_timeout: Duration,
+) -> Result<tonic::transport::Channel, ConnectError> {
     let address = dialer.address().to_owned();
     let unreachable = |reason: String| ConnectError::Unreachable { address: address.clone(), reason };
     // The connector handles TLS itself, so tonic sees a plain `http` endpoint.
@@ -217,7 +222,7 @@ async fn open(dialer: dial::TransportDialer, timeout: Duration) -> Result<tonic:
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME_BYTES)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(timeout)
+        .keep_alive_timeout(keep_alive_timeout)
         .http2_max_header_list_size(MAX_HEADER_BYTES)
         .keep_alive_while_idle(true);
     let dialer = Arc::new(dialer);
@@ -237,7 +242,7 @@ fn find_connect_error(error: &(dyn std::error::Error + 'static)) -> Option<Conne
 }
 
 /// Returns a tonic server builder with the same HTTP/2 settings as the clients.
-pub fn server() -> Server {
+pub fn server_builder() -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -247,7 +252,7 @@ pub fn server() -> Server {
 }
 
 /// Returns an error for a non-loopback listen address without TLS. No option overrides this check.
-pub fn check_listen(listen: SocketAddr, credentials: &ClusterCredentials) -> Result<(), ListenError> {
+pub fn check_listen_address(listen: SocketAddr, credentials: &ClusterCredentials) -> Result<(), ListenError> {
     match credentials {
         ClusterCredentials::Secret(_) if !listen.ip().is_loopback() => Err(ListenError(listen)),
         ClusterCredentials::Secret(_) | ClusterCredentials::Tls(_) => Ok(()),

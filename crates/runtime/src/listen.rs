@@ -42,7 +42,7 @@ pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<R
     tokio::spawn(async move {
         tokio::select! {
             () = sender.closed() => {}
-            never = accept_all(&listener, tls.map(Arc::new), &sender) => match never {},
+            never = run_accept_loop(&listener, tls.map(Arc::new), &sender) => match never {},
         }
     });
     ReceiverStream::new(receiver)
@@ -50,7 +50,8 @@ pub fn accept(listener: TcpListener, tls: Option<ServerTls>) -> ReceiverStream<R
 
 type ConnectionSender = mpsc::Sender<Result<AcceptedConnection, Infallible>>;
 
-async fn accept_all(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connections: &ConnectionSender) -> Infallible {
+/// Accepts connections forever. Each handshake runs in a task of its own, which sends the connection to `connections`.
+async fn run_accept_loop(listener: &TcpListener, tls: Option<Arc<ServerTls>>, connections: &ConnectionSender) -> Infallible {
     let (connection_permits, handshake_permits) =
         (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Arc::new(Semaphore::new(MAX_HANDSHAKES)));
     let (anonymous_permits, log_limiter) =
@@ -115,9 +116,9 @@ async fn perform_handshake(
     };
     let stream = TlsAcceptor::from(tls.config()).accept(stream).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let leaf = certificate.map(CertificateInfo::read).transpose().map_err(io::Error::other)?;
+    let leaf = certificate.map(CertificateInfo::parse).transpose().map_err(io::Error::other)?;
     let (peer, expires_at, anonymous_permit) = match leaf {
-        Some(leaf) => (Some(leaf.peer()), leaf.not_after, None),
+        Some(leaf) => (Some(leaf.to_authenticated_peer()), leaf.not_after, None),
         None => {
             let permit = Arc::clone(anonymous_permits).try_acquire_owned();
             let permit = permit.map_err(|_| {
@@ -183,9 +184,9 @@ impl AsyncWrite for AcceptedConnection {
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
+        buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().stream).poll_write_vectored(context, parts)
+        Pin::new(&mut self.get_mut().stream).poll_write_vectored(context, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -2,22 +2,23 @@
 //!
 //! There are three kinds of memory:
 //!
-//! * *Cached* memory, such as encoded shards. If a reservation is denied, the caller spills to disk.
-//! * *Working* memory, such as row groups being read and partials being sent. Part of the budget is set aside for it
-//!   and cannot be used for caching. A reservation waits for memory to be freed, but always succeeds if no other
-//!   working memory is in use, which prevents deadlock.
+//! * *Cached* memory, such as training rows that are reused in every step. If a reservation is denied, the caller
+//!   spills to disk.
+//! * *Working* memory, such as row groups being read and partial results being sent. Part of the budget, the *working
+//!   share*, is set aside for it and cannot be used for caching. A reservation waits for memory to be freed, but always
+//!   succeeds if no other working memory is in use, which prevents deadlock.
 //! * *Spare* memory, for data that can be recomputed. It borrows from the working share.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-/// The divisor of the limit that gives the working share: a quarter.
+/// The working share is the limit divided by this number.
 const WORKING_SHARE_DIVISOR: u64 = 4;
 /// The upper limit of the working share. Reading does not need more.
 const MAX_WORKING_SHARE_BYTES: u64 = 256 << 20;
 
-/// The divisor of a process's memory that gives its untracked overhead: a fifth.
+/// The untracked overhead of a process is estimated as its memory divided by this number.
 const OVERHEAD_DIVISOR: u64 = 5;
 /// The upper limit of the overhead. Code, threads and buffers take about 90 MiB. The rest covers free memory that the
 /// allocator retains, which grows with the heap.
@@ -92,7 +93,7 @@ impl MemoryBudget {
     /// Reserves cached memory. Returns `None` if it would not leave room for the working share, or for the working and
     /// spare memory in use if that is larger.
     pub fn try_reserve_cached(&self, bytes: u64) -> Option<MemoryGrant> {
-        let mut used = self.inner.used();
+        let mut used = self.inner.lock_used();
         let working_bytes = used.working.saturating_add(used.spare).max(self.working_share());
         let total = used.cached.checked_add(bytes)?.checked_add(working_bytes)?;
         (total <= self.inner.limit).then(|| self.inner.grant(&mut used, bytes, GrantKind::Cached))
@@ -101,7 +102,7 @@ impl MemoryBudget {
     /// Reserves spare memory. Returns `None` if it exceeds the limit, or if spare memory would take more than three
     /// quarters of the working share.
     pub fn try_reserve_spare(&self, bytes: u64) -> Option<MemoryGrant> {
-        let mut used = self.inner.used();
+        let mut used = self.inner.lock_used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
         let within_share = used.spare.saturating_add(bytes) <= self.working_share() / 4 * 3;
         (bytes == 0 || fits && within_share).then(|| self.inner.grant(&mut used, bytes, GrantKind::Spare))
@@ -124,7 +125,7 @@ impl MemoryBudget {
 
     /// Reserves like [`MemoryBudget::reserve_working`], but returns `None` instead of waiting.
     pub fn try_reserve_working(&self, bytes: u64) -> Option<MemoryGrant> {
-        let mut used = self.inner.used();
+        let mut used = self.inner.lock_used();
         let fits = used.total().saturating_add(bytes) <= self.inner.limit;
         (fits || used.working == 0).then(|| self.inner.grant(&mut used, bytes, GrantKind::Working))
     }
@@ -132,12 +133,12 @@ impl MemoryBudget {
     /// Reserves working memory even if it exceeds the limit. Use this for short-lived data that is already allocated,
     /// so that other reservations wait for it.
     pub fn force_reserve(&self, bytes: u64) -> MemoryGrant {
-        self.inner.grant(&mut self.inner.used(), bytes, GrantKind::Working)
+        self.inner.grant(&mut self.inner.lock_used(), bytes, GrantKind::Working)
     }
 
     /// Returns the total number of reserved bytes.
     pub fn used(&self) -> u64 {
-        self.inner.used().total()
+        self.inner.lock_used().total()
     }
 
     /// Returns the number of bytes that cached data may not use.
@@ -147,7 +148,7 @@ impl MemoryBudget {
 
     /// Returns the number of bytes reserved for cached data.
     pub fn cached_bytes(&self) -> u64 {
-        self.inner.used().cached
+        self.inner.lock_used().cached
     }
 
     /// Returns the limit in bytes.
@@ -157,11 +158,12 @@ impl MemoryBudget {
 }
 
 impl Inner {
-    fn used(&self) -> MutexGuard<'_, ReservedBytes> {
+    fn lock_used(&self) -> MutexGuard<'_, ReservedBytes> {
         // Each counter is updated in a single statement, so a poisoned lock is safe to use.
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Adds `bytes` to the counter of `kind` without checking the limit.
     fn grant(self: &Arc<Self>, used: &mut ReservedBytes, bytes: u64, kind: GrantKind) -> MemoryGrant {
         let counter = used.counter_mut(kind);
         *counter = counter.saturating_add(bytes);
@@ -179,7 +181,7 @@ impl MemoryGrant {
 impl Drop for MemoryGrant {
     fn drop(&mut self) {
         {
-            let mut used = self.inner.used();
+            let mut used = self.inner.lock_used();
             let counter = used.counter_mut(self.kind);
             *counter = counter.saturating_sub(self.bytes);
         }

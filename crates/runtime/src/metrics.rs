@@ -67,12 +67,12 @@ impl DurationHistogram {
 }
 
 /// A label's name and its value.
-type Label = [(&'static str, &'static str); 1];
+type LabelPair = [(&'static str, &'static str); 1];
 
 /// A metric family with one label whose values come from a fixed list. All of its series are exported from the start.
 #[derive(Debug)]
 pub struct FixedLabelFamily<M> {
-    family: Family<Label, M>,
+    family: Family<LabelPair, M>,
     label: &'static str,
     values: &'static [&'static str],
 }
@@ -114,12 +114,12 @@ impl MetricsRegistry {
 
     /// Registers a counter. Its name is exported with the suffix `_total`.
     pub fn counter(&mut self, name: &str, help: &str) -> CounterMetric {
-        self.add(name, help, CounterMetric::default())
+        self.register(name, help, CounterMetric::default())
     }
 
     /// Registers a gauge.
     pub fn gauge(&mut self, name: &str, help: &str) -> GaugeMetric {
-        self.add(name, help, GaugeMetric::default())
+        self.register(name, help, GaugeMetric::default())
     }
 
     /// Registers a counter of seconds. Its name is exported with the suffix `_total`.
@@ -138,7 +138,7 @@ impl MetricsRegistry {
 
     /// Registers a histogram of ratios, with buckets from 1.5 to 100.
     pub fn ratio_histogram(&mut self, name: &str, help: &str) -> RatioHistogram {
-        self.add(name, help, Histogram::new([1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 100.0]))
+        self.register(name, help, Histogram::new([1.5, 2.0, 3.0, 5.0, 10.0, 30.0, 100.0]))
     }
 
     /// Registers a counter for each value of a label.
@@ -173,20 +173,20 @@ impl MetricsRegistry {
     where
         M: Default + Clone + Metric + prometheus_client::metrics::TypedMetric,
     {
-        let family = self.add(name, help, Family::<Label, M>::default());
+        let family = self.register(name, help, Family::<LabelPair, M>::default());
         for value in values {
             drop(family.get_or_create(&[(label, *value)]));
         }
         FixedLabelFamily { family, label, values }
     }
 
-    fn add<M: Clone + Metric>(&mut self, name: &str, help: &str, metric: M) -> M {
+    fn register<M: Clone + Metric>(&mut self, name: &str, help: &str, metric: M) -> M {
         self.registry.register(name, help, metric.clone());
         metric
     }
 
     /// Returns all metrics in the OpenMetrics text format.
-    pub fn text(&self) -> Result<String, String> {
+    pub fn encode_text(&self) -> Result<String, String> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry).map_err(|e| format!("write metrics: {e}"))?;
         Ok(aliases::add_standard_names(&text))
@@ -204,7 +204,7 @@ impl Collector for ProcessCollector {
         let uptime = ConstGauge::new(self.started_at.elapsed().as_secs_f64());
         let help = "Time since the process initialized its metrics.";
         uptime.encode(encoder.encode_descriptor("uptime_seconds", help, None, uptime.metric_type())?)?;
-        let Some(usage) = ProcessUsage::of_this_process() else { return Ok(()) };
+        let Some(usage) = ProcessUsage::for_current_process() else { return Ok(()) };
         let cpu = ConstCounter::new(usage.cpu_seconds);
         let help = "User and system time of all threads.";
         cpu.encode(encoder.encode_descriptor("process_cpu_seconds", help, None, cpu.metric_type())?)?;
@@ -236,30 +236,31 @@ pub struct ProcessUsage {
 
 impl ProcessUsage {
     /// Reads the usage of this process. Returns `None` if there is no `/proc`.
-    pub fn of_this_process() -> Option<Self> {
+    pub fn for_current_process() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         let status = std::fs::read_to_string("/proc/self/status").ok()?;
         let open_files = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-        let (cpu_seconds, threads) = read_stat(&stat)?;
-        Some(Self { cpu_seconds, resident_bytes: read_resident(&status)?, threads, open_files })
+        let (cpu_seconds, threads) = parse_stat(&stat)?;
+        Some(Self { cpu_seconds, resident_bytes: parse_resident_bytes(&status)?, threads, open_files })
     }
 }
 
 /// Returns the resident memory size of this process in bytes, or `None` if there is no `/proc`.
 pub fn current_resident_bytes() -> Option<u64> {
-    read_resident(&std::fs::read_to_string("/proc/self/status").ok()?)
+    parse_resident_bytes(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
 /// Parses the CPU seconds and the thread count from `/proc/self/stat`. The command name may contain any character, so
 /// fields are counted from its closing parenthesis.
-fn read_stat(stat: &str) -> Option<(f64, u64)> {
+fn parse_stat(stat: &str) -> Option<(f64, u64)> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let field = |index: usize| fields.get(index)?.parse::<u64>().ok();
     // After the command name, fields 11 and 12 are `utime` and `stime`, and field 17 is `num_threads`.
     Some(((field(11)? + field(12)?) as f64 / TICKS_PER_SECOND, field(17)?))
 }
 
-fn read_resident(status: &str) -> Option<u64> {
+/// Parses the resident set size from `/proc/self/status`.
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
@@ -279,7 +280,7 @@ mod tests {
         blocks.with_label("never heard of").inc_by(2);
         steps.observe(Duration::from_millis(3));
         read.add_ns(1_500_000_000);
-        let text = registry.text().unwrap();
+        let text = registry.encode_text().unwrap();
         for line in [
             "sheaf_blocks_refused_total{reason=\"stale\"} 1",
             "sheaf_blocks_refused_total{reason=\"other\"} 2",
@@ -296,10 +297,10 @@ mod tests {
     #[test]
     fn process_usage_is_parsed_from_proc() {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 9 0 100 1 2 3";
-        assert_eq!(read_stat(stat), Some((3.0, 9)));
-        assert_eq!(read_resident("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2 << 20));
-        assert_eq!(read_stat("nonsense"), None);
-        let usage = ProcessUsage::of_this_process().unwrap();
+        assert_eq!(parse_stat(stat), Some((3.0, 9)));
+        assert_eq!(parse_resident_bytes("Name:\tx\nVmRSS:\t    2048 kB\n"), Some(2 << 20));
+        assert_eq!(parse_stat("nonsense"), None);
+        let usage = ProcessUsage::for_current_process().unwrap();
         assert!(usage.resident_bytes > 1 << 20 && usage.threads >= 1 && usage.open_files >= 3);
     }
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::tls::TlsError;
 
-pub use authority::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, IssuedCertificate, NodeRequest};
+pub use authority::{CA_CERTIFICATE, CA_KEY, CertificateAuthority, CertificateSpec, IssuedCertificate, NodeSigningRequest};
 pub use store::{write_atomically, write_new};
 pub use token::{JoinToken, MAX_TTL, TokenError};
 

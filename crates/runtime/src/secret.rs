@@ -30,7 +30,7 @@ pub struct MalformedSecretError;
 impl ClusterSecret {
     /// Generates a secret from the operating system's random number source.
     pub fn generate() -> std::io::Result<Self> {
-        Ok(Self(hex(&random::<32>()?)))
+        Ok(Self(hex(&random_bytes::<32>()?)))
     }
 
     /// Wraps an existing secret.
@@ -41,6 +41,8 @@ impl ClusterSecret {
     /// Derives the secret of one role.
     #[must_use]
     pub fn for_role(&self, role: PeerRole) -> Self {
+        // The prefix and the zero byte separate this hash from other uses of the secret. Changing them changes every
+        // derived secret.
         let digest = Sha256::new().chain_update("sheaf secret of a ").chain_update(role.name()).chain_update([0]);
         Self(hex(&digest.chain_update(&self.0).finalize()))
     }
@@ -67,7 +69,7 @@ impl ClusterSecret {
 }
 
 /// Returns random bytes from the operating system.
-pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
+pub(crate) fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     use std::io::Read as _;
     let mut bytes = [0u8; N];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut bytes)?;

@@ -33,7 +33,7 @@ impl ShutdownSignal {
                 }
                 sender.send_replace(urgency);
             }
-            // There is no higher level. Keep the sender alive until all receivers are gone.
+            // No request is more urgent than `Immediate`. Keep the sender alive until all receivers are gone.
             sender.closed().await;
         });
         Ok(Self { receiver })

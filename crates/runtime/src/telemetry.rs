@@ -1,6 +1,6 @@
 //! Logging setup, based on `tracing`. Logs go to standard error as text or JSON, and are filtered by `SHEAF_LOG`.
 
-mod lines;
+mod line_layer;
 
 use std::str::FromStr;
 use std::sync::OnceLock;
@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use self::lines::LogLineLayer;
+use self::line_layer::LogLineLayer;
 
 /// The environment variable that selects the log format. Child processes inherit it.
 pub const FORMAT_VARIABLE: &str = "SHEAF_LOG_FORMAT";
@@ -50,14 +50,14 @@ impl FromStr for LogFormat {
 /// The log format of this process, once logging is initialized.
 static ACTIVE_FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
-/// Initializes logging. Only the first call has an effect. The filter `default` applies if `SHEAF_LOG` is not set.
-pub fn init(default: &str, format: LogFormat) {
+/// Initializes logging. Only the first call has an effect. `default_filter` applies if `SHEAF_LOG` is not set.
+pub fn init(default_filter: &str, format: LogFormat) {
     let (filter, filter_error) = match std::env::var("SHEAF_LOG") {
         Ok(text) => match EnvFilter::try_new(silence_ballista(&text)) {
             Ok(filter) => (filter, None),
             Err(error) => (EnvFilter::new(silence_ballista("warn")), Some(error)),
         },
-        Err(_) => (EnvFilter::new(silence_ballista(default)), None),
+        Err(_) => (EnvFilter::new(silence_ballista(default_filter)), None),
     };
     let format = *ACTIVE_FORMAT.get_or_init(|| format);
     // This fails if a subscriber is already installed, as in tests that share a process. The first one stays.
@@ -76,6 +76,6 @@ fn silence_ballista(filter: &str) -> String {
 }
 
 /// Returns the log format of this process, to pass on to child processes.
-pub fn format() -> LogFormat {
+pub fn active_format() -> LogFormat {
     ACTIVE_FORMAT.get().copied().unwrap_or_default()
 }

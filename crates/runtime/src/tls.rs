@@ -1,18 +1,18 @@
 //! Mutual TLS 1.3 between nodes, using rustls and certificates from the cluster's certificate authority (CA).
 //!
-//! | file | content |
-//! |---|---|
-//! | `tls/files.rs` | loads and validates certificates and keys, so that errors are reported at startup |
-//! | `tls/leaf.rs` | parses the name, role and validity period from a certificate |
-//! | `tls/peer.rs` | verifies workers, without a host name check |
-//! | `tls/pinned.rs` | verifies a coordinator against a pinned CA fingerprint, for enrollment |
-//! | `tls/reload.rs` | reloads the server certificate when its files change |
-//! | `tls/verifier.rs` | the rustls adapter shared by both custom verifiers |
+//! * `files` loads and validates certificates and keys, so that errors are reported at startup.
+//! * `certificate_info` parses the name, role and validity period from a certificate.
+//! * `peer` verifies workers, without a host name check.
+//! * `pinned` verifies a coordinator against a pinned CA fingerprint, for enrollment (a new node's request for its
+//!   first certificate).
+//! * `reload` reloads the server certificate when its files change.
+//! * `verifier` is the rustls adapter shared by both custom verifiers.
+//!
 //!
 //! Session resumption is disabled, because a resumed session would not verify the peer's certificate again.
 
+mod certificate_info;
 mod files;
-mod leaf;
 mod peer;
 mod pinned;
 mod reload;
@@ -27,10 +27,10 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::role::PeerRole;
+pub(crate) use certificate_info::ROLE_URI_PREFIX;
+pub use certificate_info::{CertificateInfo, fingerprint};
 pub use files::{TlsFiles, TlsMaterial, read_certificates};
 pub(crate) use files::{format_duration, read_pem_certificates, read_private_key};
-pub(crate) use leaf::ROLE_URI;
-pub use leaf::{CertificateInfo, fingerprint};
 pub use reload::ServerTls;
 use verifier::PolicyVerifier;
 
@@ -41,20 +41,20 @@ const ALPN: &[u8] = b"h2";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("read the {what} {}: {reason}", path.display())]
+    #[error("read the {subject} {}: {reason}", path.display())]
     Read {
         /// The kind of file: certificate, private key or CA certificate.
-        what: &'static str,
+        subject: &'static str,
         /// The file.
         path: PathBuf,
         /// The cause.
         reason: String,
     },
     /// A file does not have the expected content.
-    #[error("{} does not contain a valid {what} in PEM format: {reason}", path.display())]
+    #[error("{} does not contain a valid {subject} in PEM format: {reason}", path.display())]
     Content {
         /// The kind of file: certificate, private key or CA certificate.
-        what: &'static str,
+        subject: &'static str,
         /// The file.
         path: PathBuf,
         /// The cause.
@@ -133,14 +133,14 @@ impl From<rustls::Error> for TlsError {
 }
 
 /// Returns the `ring` crypto provider. It is passed to every configuration, so no process-wide default is needed.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Returns the client configuration for connecting to a coordinator.
 pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> {
     let material = files.load()?;
-    let config = ClientConfig::builder_with_provider(provider())
+    let config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(material.roots)
         .with_client_auth_cert(material.chain, material.key)?;
@@ -150,7 +150,7 @@ pub(crate) fn client_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> 
 /// Returns the client configuration for enrollment, which pins the CA by its fingerprint and presents no client
 /// certificate.
 pub(crate) fn enrollment_config(fingerprint: &str) -> Result<ClientConfig, TlsError> {
-    let config = ClientConfig::builder_with_provider(provider())
+    let config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PolicyVerifier::new(pinned::PinnedAuthority::new(fingerprint))))
@@ -162,7 +162,7 @@ pub(crate) fn enrollment_config(fingerprint: &str) -> Result<ClientConfig, TlsEr
 /// instead.
 pub(crate) fn peer_config(files: &TlsFiles) -> Result<ClientConfig, TlsError> {
     let material = files.load()?;
-    let config = ClientConfig::builder_with_provider(provider())
+    let config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PolicyVerifier::new(peer::SignedByAuthority(material.roots))))
@@ -181,8 +181,8 @@ fn with_client_defaults(mut config: ClientConfig) -> ClientConfig {
 /// A client may connect without a certificate, in which case it can only enroll. A certificate that it does present
 /// must be valid and issued by the cluster's CA, or the handshake fails.
 fn server_config(files: &TlsFiles, role: PeerRole) -> Result<ServerConfig, TlsError> {
-    let material = files.check(role)?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(material.roots, provider())
+    let material = files.load_for_role(role)?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(material.roots, crypto_provider())
         .allow_unauthenticated()
         .build()
         .map_err(|e| TlsError::Library(e.to_string()))?;
@@ -193,7 +193,7 @@ fn server_config(files: &TlsFiles, role: PeerRole) -> Result<ServerConfig, TlsEr
             chain.push(authority);
         }
     }
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, material.key)?;
@@ -203,8 +203,9 @@ fn server_config(files: &TlsFiles, role: PeerRole) -> Result<ServerConfig, TlsEr
     Ok(config)
 }
 
+/// Returns the configuration of an HTTPS server that does not authenticate its clients.
 fn https_config(certificate: &Path, key_file: &Path) -> Result<ServerConfig, TlsError> {
-    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13])?;
+    let builder = ServerConfig::builder_with_provider(crypto_provider()).with_protocol_versions(&[&rustls::version::TLS13])?;
     builder.with_no_client_auth().with_single_cert(read_certificates(certificate)?, read_private_key(key_file)?).map_err(
         |error| match error {
             rustls::Error::InconsistentKeys(_) => {

@@ -9,6 +9,7 @@ use serde_json::json;
 use sheaf_records::alert::WebhookAlert;
 use sheaf_records::error::format_error_chain;
 
+/// The timeout of one delivery attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The delays between retries, for callers that cannot persist an alert and retry later.
 const RETRY_DELAYS_MS: [u64; 3] = [200, 1000, 5000];
@@ -107,7 +108,7 @@ impl AlertWebhook {
     pub async fn send_with_retries(&self, alert: &WebhookAlert) -> Result<(), String> {
         for delay_ms in RETRY_DELAYS_MS {
             match self.send(alert).await {
-                Err(DeliveryError::Transient(reason)) => tracing::debug!(why = reason, "retrying alert delivery"),
+                Err(DeliveryError::Transient(reason)) => tracing::debug!(reason, "retrying alert delivery"),
                 outcome => return outcome.map_err(|error| error.to_string()),
             }
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;

@@ -1,7 +1,12 @@
-//! Writes a chunk (a range of shards) as Parquet files.
+//! Writes a *chunk* of a job's output as Parquet files.
 //!
-//! Predictions, prepared rows and feature matrices are all written this way, on workers and in a single process. The
-//! bytes depend only on the rows.
+//! A job's input rows are divided into *shards* of fixed size, and a chunk is the range of consecutive shards that one
+//! task writes. Predictions, prepared rows and feature matrices are all written this way, on workers and in a single
+//! process. The bytes depend only on the rows.
+//!
+//! The `transform` argument of the functions below converts the rows of a shard to output rows, for example by scoring
+//! them. If the model is monitored, it also collects *drift counts*, which are histograms that are compared with the
+//! training data.
 
 mod partitioned;
 
@@ -72,31 +77,31 @@ pub type ChunkSummary = (u64, Option<DriftCounts>);
 /// Scores `shards` only to compute their drift counts, without writing anything.
 pub async fn monitor_chunk(
     reader: &ShardReader,
-    rows: &CompiledRows,
+    transform: &CompiledRows,
     shards: Range<u32>,
 ) -> Result<ChunkSummary, ExecutionError> {
-    for_each_output_batch(reader, rows, shards, |_| Ok(())).await
+    for_each_output_batch(reader, transform, shards, |_| Ok(())).await
 }
 
-/// Writes `shards` to `destination` as the files of `chunk`, each of which is committed atomically.
+/// Writes `shards` to `destination` as the files of the chunk `chunk_index`, each of which is committed atomically.
 ///
 /// A chunk is one file, except in a Delta table, which gets separate files for its partitions and no empty ones.
 pub async fn write_chunk(
     reader: &ShardReader,
-    rows: &CompiledRows,
+    transform: &CompiledRows,
     shards: Range<u32>,
     destination: &ChunkDestination,
-    chunk: u32,
+    chunk_index: u32,
 ) -> Result<(Vec<StagedFile>, ChunkSummary), ExecutionError> {
-    let layout = if let CompiledRows::Delta { layout, .. } = rows { Some(layout.as_ref()) } else { None };
+    let layout = if let CompiledRows::Delta { layout, .. } = transform { Some(layout.as_ref()) } else { None };
     if let Some(buffer) = layout.and_then(PartitionBuffer::new) {
-        return partitioned::write(reader, rows, shards, destination, chunk, buffer).await;
+        return partitioned::write(reader, transform, shards, destination, chunk_index, buffer).await;
     }
-    let name = format!("part-{chunk:05}.parquet");
+    let name = format!("part-{chunk_index:05}.parquet");
     let temporary = TemporaryFile::new(destination, &name);
-    let (delta, summary) = write(reader, rows, shards, &temporary.0, layout).await?;
+    let (delta_entry, summary) = write_file(reader, transform, shards, &temporary.0, layout).await?;
     // A Delta table gets no empty files.
-    if delta.is_some() && summary.0 == 0 {
+    if delta_entry.is_some() && summary.0 == 0 {
         return Ok((Vec::new(), summary));
     }
     match destination {
@@ -106,7 +111,7 @@ pub async fn write_chunk(
             retry::with_store_retries(|| stores.put_file(&object, &temporary.0)).await?;
         }
     }
-    Ok((vec![StagedFile { name, rows: summary.0, delta }], summary))
+    Ok((vec![StagedFile { name, rows: summary.0, delta: delta_entry }], summary))
 }
 
 /// A local file that is being written. It is removed when dropped, unless it was renamed.
@@ -136,9 +141,9 @@ impl Drop for TemporaryFile {
 }
 
 /// Writes one file. With a `layout`, it also returns the file's entry for the Delta log.
-async fn write(
+async fn write_file(
     reader: &ShardReader,
-    rows: &CompiledRows,
+    transform: &CompiledRows,
     shards: Range<u32>,
     path: &Path,
     layout: Option<&DeltaLayout>,
@@ -148,13 +153,13 @@ async fn write(
         let properties =
             encoding::writer_properties(first_batch, first_batch.num_rows()).set_max_row_group_row_count(Some(ROW_GROUP_ROWS));
         let file = File::create(path).map_err(|e| disk_error(path, e))?;
-        ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).map_err(|e| disk_error(path, e))
+        ArrowWriter::try_new(file, transform.schema(), Some(properties.build())).map_err(|e| disk_error(path, e))
     };
     let (mut writer, mut nan_columns) = (None, NanColumns::default());
-    let summary = for_each_output_batch(reader, rows, shards, |batch| {
+    let summary = for_each_output_batch(reader, transform, shards, |batch| {
         let writer = match &mut writer {
             Some(writer) => writer,
-            none => none.insert(open(batch)?),
+            empty_slot => empty_slot.insert(open(batch)?),
         };
         writer.write(batch).map_err(|e| disk_error(path, e))?;
         if layout.is_some() {
@@ -167,10 +172,10 @@ async fn write(
     });
     let summary = summary.await?;
     // A chunk without rows still produces a valid, empty file.
-    let mut writer = writer.map_or_else(|| open(&RecordBatch::new_empty(rows.schema())), Ok)?;
+    let mut writer = writer.map_or_else(|| open(&RecordBatch::new_empty(transform.schema())), Ok)?;
     let footer = writer.finish().map_err(|e| disk_error(path, e))?;
     let description =
-        layout.map(|layout| layout.describe_file(&rows.schema(), &footer, &nan_columns, writer.bytes_written() as u64));
+        layout.map(|layout| layout.describe_file(&transform.schema(), &footer, &nan_columns, writer.bytes_written() as u64));
     Ok((
         description.transpose().map_err(|e| ExecutionError::internal(format!("compute the statistics of a file: {e}")))?,
         summary,
@@ -180,15 +185,15 @@ async fn write(
 /// Transforms `shards` and passes each output batch to `consume`.
 async fn for_each_output_batch(
     reader: &ShardReader,
-    rows: &CompiledRows,
+    transform: &CompiledRows,
     shards: Range<u32>,
     mut consume: impl FnMut(&RecordBatch) -> Result<(), ExecutionError>,
 ) -> Result<ChunkSummary, ExecutionError> {
-    let (mut row_count, mut drift_counts) = (0, rows.empty_drift_counts());
+    let (mut row_count, mut drift_counts) = (0, transform.empty_drift_counts());
     let mut stream = std::pin::pin!(reader.shards(shards));
     while let Some(shard) = stream.next().await {
-        for slice in split_shard(&shard?, rows.batch_rows()) {
-            let batch = rows.transform_and_count(&slice, &mut drift_counts)?;
+        for slice in split_shard(&shard?, transform.batch_rows()) {
+            let batch = transform.transform_and_count(&slice, &mut drift_counts)?;
             row_count += batch.num_rows() as u64;
             consume(&batch)?;
         }
@@ -206,7 +211,7 @@ fn split_shard(shard: &PreparedShard, max_rows: usize) -> impl Iterator<Item = P
     })
 }
 
-/// Returns a retryable error that is attributed to this worker rather than to the data.
+/// Returns an error for a local I/O failure. It is retryable, and is attributed to this worker rather than to the data.
 fn disk_error(path: &Path, error: impl std::fmt::Display) -> ExecutionError {
     ExecutionError { retry: true, own: true, ..ExecutionError::internal(format!("write {}: {error}", path.display())) }
 }
@@ -225,12 +230,12 @@ mod tests {
     fn split_shard_preserves_rows_and_order() {
         let batch = RecordBatch::try_from_iter([("a", Arc::new(Int64Array::from_iter_values(0..10)) as _)]).unwrap();
         let shard = PreparedShard { index: 3, batch, row_ids: (100..110).collect() };
-        for (most, count) in [(1, 10), (4, 3), (10, 1), (usize::MAX, 1)] {
-            let found: Vec<PreparedShard> = split_shard(&shard, most).collect();
-            assert_eq!(found.len(), count);
-            let whole = concat_batches(&shard.batch.schema(), found.iter().map(|piece| &piece.batch)).unwrap();
+        for (max_rows, expected_slices) in [(1, 10), (4, 3), (10, 1), (usize::MAX, 1)] {
+            let slices: Vec<PreparedShard> = split_shard(&shard, max_rows).collect();
+            assert_eq!(slices.len(), expected_slices);
+            let concatenated = concat_batches(&shard.batch.schema(), slices.iter().map(|slice| &slice.batch)).unwrap();
             assert_eq!(
-                (whole, found.iter().flat_map(|p| p.row_ids.clone()).collect()),
+                (concatenated, slices.iter().flat_map(|p| p.row_ids.clone()).collect()),
                 (shard.batch.clone(), shard.row_ids.clone())
             );
         }

@@ -1,5 +1,6 @@
-//! Conversion of a request's JSON, CSV or Arrow columns to Arrow arrays. [`sheaf_formats::convert`] converts them to
-//! their training types.
+//! Conversion of the JSON, CSV or Arrow columns of a scoring request to Arrow arrays.
+//!
+//! Each column is converted by [`sheaf_formats::convert`] to the type that it had when the model was trained.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,44 +19,45 @@ use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
 pub enum RequestRows {
     /// JSON values by column, with the same number in each. The fields of objects are columns too: `user.age` is
     /// `user_age`.
-    Values(BTreeMap<String, Vec<Value>>),
+    Json(BTreeMap<String, Vec<Value>>),
     /// The fields of a CSV body by column, as strings.
-    Fields(BTreeMap<String, Vec<Value>>),
+    Csv(BTreeMap<String, Vec<Value>>),
     /// An Arrow batch without struct columns.
-    Batch(RecordBatch),
+    Arrow(RecordBatch),
 }
 
 /// The format of the table that a model was trained on.
 pub(crate) struct TrainingFormat {
     /// The options for parsing values from strings.
     pub parse_options: CsvOptions,
-    /// Whether it was JSON. There, a null field may be left out, and a text column may hold numbers and booleans.
+    /// Whether the table was JSON. In JSON, a null field may be left out, and a string column may hold numbers and
+    /// booleans.
     pub is_json: bool,
 }
 
 impl RequestRows {
     /// Returns the number of rows.
-    pub fn rows(&self) -> usize {
+    pub fn num_rows(&self) -> usize {
         match self {
-            RequestRows::Values(columns) | RequestRows::Fields(columns) => columns.values().next().map_or(0, Vec::len),
-            RequestRows::Batch(batch) => batch.num_rows(),
+            RequestRows::Json(columns) | RequestRows::Csv(columns) => columns.values().next().map_or(0, Vec::len),
+            RequestRows::Arrow(batch) => batch.num_rows(),
         }
     }
 
     pub(crate) fn has_column(&self, name: &str) -> bool {
         match self {
-            RequestRows::Values(columns) | RequestRows::Fields(columns) => {
+            RequestRows::Json(columns) | RequestRows::Csv(columns) => {
                 columns.contains_key(name) || !column_sources(columns, name).is_empty()
             }
-            RequestRows::Batch(batch) => batch.column_by_name(name).is_some(),
+            RequestRows::Arrow(batch) => batch.column_by_name(name).is_some(),
         }
     }
 
     /// Returns the names of the top-level columns.
-    pub(crate) fn names(&self) -> Vec<&str> {
+    pub(crate) fn column_names(&self) -> Vec<&str> {
         match self {
-            RequestRows::Values(columns) | RequestRows::Fields(columns) => columns.keys().map(String::as_str).collect(),
-            RequestRows::Batch(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
+            RequestRows::Json(columns) | RequestRows::Csv(columns) => columns.keys().map(String::as_str).collect(),
+            RequestRows::Arrow(batch) => batch.schema_ref().fields().iter().map(|field| field.name().as_str()).collect(),
         }
     }
 
@@ -63,17 +65,17 @@ impl RequestRows {
     pub(crate) fn column(&self, field: &Field, format: &TrainingFormat) -> Result<Option<ArrayRef>, ExecutionError> {
         let (name, target_type) = (field.name(), field.data_type());
         let converted = match self {
-            RequestRows::Values(columns) => {
+            RequestRows::Json(columns) => {
                 let Some(values) = merge_sources(name, column_sources(columns, name))? else { return Ok(None) };
                 return convert_json(field, &values, format).map(Some);
             }
-            RequestRows::Fields(columns) => {
+            RequestRows::Csv(columns) => {
                 let Some(fields) = columns.get(name) else { return Ok(None) };
                 let is_value = |text: &&str| !format.parse_options.null.iter().any(|null| null == text);
                 let strings: StringArray = fields.iter().map(|field| field.as_str().filter(is_value)).collect();
                 convert(name, &(Arc::new(strings) as ArrayRef), target_type, &format.parse_options)
             }
-            RequestRows::Batch(batch) => {
+            RequestRows::Arrow(batch) => {
                 let Some(array) = batch.column_by_name(name) else { return Ok(None) };
                 convert(name, array, target_type, &format.parse_options)
             }
@@ -126,50 +128,54 @@ fn merge_sources<'a>(name: &str, mut sources: Vec<Vec<&'a Value>>) -> Result<Opt
 enum JsonType {
     Boolean,
     Integer,
-    LargeInteger,
+    /// An integer above `i64::MAX`.
+    UnsignedInteger,
     Float,
     Text,
     /// A string with a number in JSON's own notation, for a numeric or boolean column.
     QuotedNumber,
-    Numbers,
+    NumberList,
 }
 
 impl JsonType {
-    /// Returns `None` for objects and for lists that hold anything but numbers.
-    fn of(value: &Value, target_type: &DataType) -> Option<Self> {
+    /// Returns the type of `value`, or `None` for objects and for lists that hold anything but numbers.
+    fn classify(value: &Value, target_type: &DataType) -> Option<Self> {
         Some(match value {
             Value::Bool(_) => Self::Boolean,
             Value::Number(number) if number.is_i64() => Self::Integer,
-            Value::Number(number) if number.is_u64() => Self::LargeInteger,
+            Value::Number(number) if number.is_u64() => Self::UnsignedInteger,
             Value::Number(_) | Value::Null => Self::Float,
-            Value::String(_) if (target_type.is_numeric() || *target_type == DataType::Boolean) && list_item(value).is_some() => {
+            Value::String(_)
+                if (target_type.is_numeric() || *target_type == DataType::Boolean) && parse_number(value).is_some() =>
+            {
                 Self::QuotedNumber
             }
             Value::String(_) => Self::Text,
-            Value::Array(items) if items.iter().all(|item| item.is_null() || list_item(item).is_some()) => Self::Numbers,
+            Value::Array(items) if items.iter().all(|item| item.is_null() || parse_number(item).is_some()) => Self::NumberList,
             Value::Array(_) | Value::Object(_) => return None,
         })
     }
 
     /// Returns the values of this type as an array, with nulls in the other rows.
-    fn collect(self, values: &[&Value], types: &[Self]) -> ArrayRef {
+    fn select_values(self, values: &[&Value], types: &[Self]) -> ArrayRef {
         let selected = values.iter().zip(types).map(|(value, selected)| if *selected == self { *value } else { &Value::Null });
         match self {
             Self::Boolean => Arc::new(selected.map(Value::as_bool).collect::<BooleanArray>()),
             Self::Integer => Arc::new(selected.map(Value::as_i64).collect::<Int64Array>()),
-            Self::LargeInteger => Arc::new(selected.map(Value::as_u64).collect::<UInt64Array>()),
+            Self::UnsignedInteger => Arc::new(selected.map(Value::as_u64).collect::<UInt64Array>()),
             Self::Float => Arc::new(selected.map(Value::as_f64).collect::<Float64Array>()),
             Self::Text | Self::QuotedNumber => Arc::new(selected.map(Value::as_str).collect::<StringArray>()),
-            Self::Numbers => {
-                let lists = selected.map(|value| value.as_array().map(|items| items.iter().map(list_item)));
+            Self::NumberList => {
+                let lists = selected.map(|value| value.as_array().map(|items| items.iter().map(parse_number)));
                 Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(lists))
             }
         }
     }
 }
 
-/// Infinite values arrive as strings, because JSON has no such numbers.
-fn list_item(item: &Value) -> Option<f64> {
+/// Returns the value of a JSON number, or of a string that holds one. Infinite values arrive as strings, because JSON
+/// has no such numbers.
+fn parse_number(item: &Value) -> Option<f64> {
     item.as_f64().or_else(|| item.as_str()?.trim().parse().ok())
 }
 
@@ -183,14 +189,14 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
     }
     let type_of = |(row, value): (usize, &&Value)| {
         let error = || ConversionError { column: name.clone(), row, value: value.to_string(), expected: target_type.clone() };
-        JsonType::of(value, target_type).ok_or_else(|| conversion_error(&error()))
+        JsonType::classify(value, target_type).ok_or_else(|| conversion_error(&error()))
     };
     let types = values.iter().enumerate().map(type_of).collect::<Result<Vec<_>, _>>()?;
 
     // Convert the values of each type separately, and then pick each row from the array of its type.
     let (mut distinct_types, mut indices): (Vec<JsonType>, _) = (Vec::new(), Vec::with_capacity(types.len()));
     for (row, json_type) in types.iter().enumerate() {
-        let type_index = distinct_types.iter().position(|known| known == json_type).unwrap_or_else(|| {
+        let type_index = distinct_types.iter().position(|distinct_type| distinct_type == json_type).unwrap_or_else(|| {
             distinct_types.push(*json_type);
             distinct_types.len() - 1
         });
@@ -198,16 +204,15 @@ fn convert_json(field: &Field, values: &[&Value], format: &TrainingFormat) -> Re
     }
     // Clients send decimals as strings. "1.500" must not become 1500 because the training file had decimal commas.
     let json_number_options = CsvOptions { decimal: None, thousands: None, ..format.parse_options.clone() };
-    let parts = distinct_types.iter().map(|json_type| {
+    let arrays_by_type = distinct_types.iter().map(|json_type| {
         let parse_options = if *json_type == JsonType::QuotedNumber { &json_number_options } else { &format.parse_options };
-        convert(name, &json_type.collect(values, &types), target_type, parse_options)
+        convert(name, &json_type.select_values(values, &types), target_type, parse_options)
     });
-    let parts = parts.collect::<Result<Vec<_>, _>>().map_err(|error| conversion_error(&error))?;
-    match &parts[..] {
+    let arrays_by_type = arrays_by_type.collect::<Result<Vec<_>, _>>().map_err(|error| conversion_error(&error))?;
+    match &arrays_by_type[..] {
         [only] => Ok(Arc::clone(only)),
-        _ => {
-            interleave(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &indices).map_err(ExecutionError::internal)
-        }
+        _ => interleave(&arrays_by_type.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>(), &indices)
+            .map_err(ExecutionError::internal),
     }
 }
 

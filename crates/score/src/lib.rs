@@ -1,12 +1,17 @@
 //! Scoring with stored models, shared by workers, `sheaf predict` and `sheaf serve`.
 //!
-//! [`chunk`] scores shards into Parquet files, [`model`] scores the rows of a request, and [`watcher`] monitors drift.
+//! * [`chunk`] scores a range of shards (fixed ranges of a job's input rows) and writes the result as Parquet.
+//! * [`columns`] converts the columns of a scoring request to Arrow arrays.
+//! * [`model`] scores the rows of a request.
+//! * [`drift_monitor`] compares the scored rows with the training data.
+//!
+//!
 //! This crate has no cluster or network server code.
 
 pub mod chunk;
 pub mod columns;
+pub mod drift_monitor;
 pub mod model;
-pub mod watcher;
 
 use arrow::datatypes::Schema;
 use sheaf_dataflow::output_rows::OutputRows;
@@ -16,7 +21,7 @@ use sheaf_records::job_request::PredictRequest;
 
 /// Returns the scorer for a prediction request: the artifact's pipeline and model, with the requested output columns.
 pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> ScorerSpec {
-    let (key, keep, details) = (request.job.columns.key.clone(), request.keep.clone(), request.details.clone());
+    let (key, keep, details) = (request.job.columns.key.clone(), request.passthrough_columns.clone(), request.details.clone());
     ScorerSpec {
         key,
         keep,
@@ -30,7 +35,7 @@ pub fn build_scorer(artifact: ModelArtifact, request: &PredictRequest) -> Scorer
 pub fn scored_output(
     artifact: ModelArtifact,
     request: &PredictRequest,
-    monitor: Option<&watcher::DriftMonitor>,
+    monitor: Option<&drift_monitor::DriftMonitor>,
     prepared_schema: &Schema,
 ) -> OutputRows {
     OutputRows::Scores(Box::new(

@@ -1,11 +1,15 @@
 //! Online scoring: a model version that is loaded and planned once, and then scores the rows of many requests.
+//!
+//! A request holds one of two kinds of rows. *Table rows* have the columns of the training table, and the model's SQL
+//! (the job's `prepare` query) is applied to them first. *Prepared rows* have the columns that this SQL produces, and
+//! are scored directly. `sheaf serve` is the main user of this module.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{RecordBatch, RecordBatchOptions, new_null_array};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_input, training_parse_options};
+use sheaf_dataflow::score::{ScorerSpec, StreamingScorer, pipeline_features, set_scoring_input, training_parse_options};
 use sheaf_formats::convert::is_omitted_field;
 use sheaf_formats::types;
 use sheaf_job::{Job, LabelUse, TableFormat};
@@ -19,9 +23,9 @@ use sheaf_sql::session::create_session;
 use sheaf_storage::stores::StoreRegistry;
 
 use crate::columns::{RequestRows, TrainingFormat};
-use crate::watcher::DriftMonitor;
+use crate::drift_monitor::DriftMonitor;
 
-/// How long the plan of a query that uses the current time is reused before it is replanned.
+/// The time for which the plan of a query that uses the current time is reused before it is replanned.
 const REPLAN_INTERVAL_NS: i64 = 1_000_000_000;
 
 /// A model that is loaded and ready to score.
@@ -31,9 +35,10 @@ pub struct LoadedModel {
     /// The drift monitor and the counts since the last observation, if the model is monitored.
     pub monitoring: Option<(DriftMonitor, Arc<Mutex<DriftCounts>>)>,
     /// The scoring plan for prepared rows.
-    pub prepared: Arc<ScoringPlan>,
+    pub prepared_plan: Arc<ScoringPlan>,
     /// The scoring plan for raw table rows and the time at which it was made, or the reason why there is none.
     table_plan: Result<Mutex<(i64, Arc<ScoringPlan>)>, String>,
+    /// Whether the model's SQL may depend on the current time, in which case `table_plan` is refreshed periodically.
     uses_current_time: bool,
     scorer: ScorerSpec,
     stores: StoreRegistry,
@@ -74,14 +79,23 @@ impl LoadedModel {
         let streaming_scorer =
             StreamingScorer::for_prepared_rows(&scorer, &columns, &format.parse_options, &create_session(&stores, now_ns))?
                 .with_drift_counts(drift_counts);
-        let prepared = ScoringPlan::new(columns, format, streaming_scorer, original_columns(&record));
+        let prepared = ScoringPlan::new(columns, format, streaming_scorer, imported_columns(&record));
         // This keyword search may give false positives, which only cause needless replanning.
         let uses_current_time =
             record.job.prepare.iter().chain(record.job.tables.iter().flat_map(|table| &table.sql)).any(|sql| {
                 let sql = sql.to_lowercase();
                 sql.split(|c: char| !c.is_alphanumeric()).any(|word| matches!(word, "now" | "current" | "today"))
             });
-        let mut model = Self { record, monitoring, prepared, table_plan: Err(String::new()), uses_current_time, scorer, stores };
+        // `plan_table_rows` needs `self`, so `table_plan` starts with a placeholder.
+        let mut model = Self {
+            record,
+            monitoring,
+            prepared_plan: prepared,
+            table_plan: Err(String::new()),
+            uses_current_time,
+            scorer,
+            stores,
+        };
         model.table_plan = model.plan_table_rows(now_ns).await.map(|scoring_plan| Mutex::new((now_ns, scoring_plan)));
         Ok(model)
     }
@@ -105,7 +119,7 @@ impl LoadedModel {
     /// Returns the plan for raw table rows, which applies the model's SQL. Falls back to the plan for prepared rows if
     /// there is none.
     pub async fn default_plan(&self) -> Result<Arc<ScoringPlan>, ExecutionError> {
-        let Ok(table) = &self.table_plan else { return Ok(Arc::clone(&self.prepared)) };
+        let Ok(table) = &self.table_plan else { return Ok(Arc::clone(&self.prepared_plan)) };
         let (now_ns, (planned_ns, scoring_plan)) =
             (sheaf_records::now_ns(), table.lock().unwrap_or_else(PoisonError::into_inner).clone());
         if !self.uses_current_time || (now_ns - planned_ns).abs() < REPLAN_INTERVAL_NS {
@@ -125,7 +139,7 @@ impl LoadedModel {
         };
         let mut job: Job = prepare_only(&self.record.job_with_inferred_tables());
         job.tables.retain(|table| table.sql.is_some() || table.name == table_options.name);
-        set_input(&mut job, &self.record.tables, &pipeline_features(&self.scorer.pipeline), LabelUse::Ignored);
+        set_scoring_input(&mut job, &self.record.tables, &pipeline_features(&self.scorer.pipeline), LabelUse::Ignored);
         // Replace the training run's `$now` with the current time.
         job.params.remove("now");
         pin_now(&mut job, now_ns);
@@ -144,7 +158,7 @@ impl LoadedModel {
 }
 
 /// Returns the input columns of an imported model in the order of its library, or none if the record does not list them.
-fn original_columns(record: &ModelRecord) -> &[String] {
+fn imported_columns(record: &ModelRecord) -> &[String] {
     record.imported.as_ref().map_or(&[], |origin| origin.columns.as_slice())
 }
 
@@ -156,7 +170,7 @@ fn training_format(record: &ModelRecord) -> TrainingFormat {
 /// Returns the schema of prepared input rows: the feature inputs, the offset, and the monitoring slice columns.
 fn prepared_columns(record: &ModelRecord, scorer: &ScorerSpec) -> SchemaRef {
     let mut inputs = scorer.pipeline.inputs.clone();
-    let library_columns = original_columns(record);
+    let library_columns = imported_columns(record);
     if !library_columns.is_empty() {
         let positions: HashMap<&String, usize> = library_columns.iter().zip(0..).collect();
         inputs.sort_by_key(|(input, _)| positions.get(input).copied());
@@ -179,11 +193,11 @@ fn prepared_columns(record: &ModelRecord, scorer: &ScorerSpec) -> SchemaRef {
     let table_columns = || record.tables.iter().flat_map(|table| &table.columns).map(|column| (&column.name, &column.kind));
     // Reversed, so that the first entry for a name wins.
     let type_names: HashMap<&String, &String> =
-        inputs.iter().map(|(name, kind)| (name, kind)).chain(table_columns()).rev().collect();
+        inputs.iter().map(|(name, data_type)| (name, data_type)).chain(table_columns()).rev().collect();
     let field = |name: String| {
         let default_type = if scorer.pipeline.offset.as_ref() == Some(&name) { DataType::Float64 } else { DataType::Utf8 };
-        let kind = type_names.get(&name).and_then(|kind| types::parse(kind)).unwrap_or(default_type);
-        Field::new(name, kind, true)
+        let data_type = type_names.get(&name).and_then(|data_type| types::parse(data_type)).unwrap_or(default_type);
+        Field::new(name, data_type, true)
     };
     let features: HashSet<&String> = inputs.iter().map(|(name, _)| name).collect();
     let other_inputs = scorer.inputs().into_iter().filter(|name| !features.contains(name));
@@ -221,21 +235,21 @@ impl ScoringPlan {
     /// # Errors
     /// Returns a `Data` error if a column is missing or a value cannot be converted to its column's type.
     pub fn score(&self, input: &RequestRows) -> Result<RecordBatch, ExecutionError> {
-        let (refused, rows) = (|message: String| ExecutionError::new(ExecutionErrorKind::Data, message), input.rows());
-        if rows == 0 {
+        let (refused, row_count) = (|message: String| ExecutionError::new(ExecutionErrorKind::Data, message), input.num_rows());
+        if row_count == 0 {
             return Ok(RecordBatch::new_empty(self.output_schema()));
         }
         let (schema, read_mask) = &self.columns;
         let mut missing: Vec<&str> =
             self.required_columns.iter().map(|field| field.name().as_str()).filter(|name| !input.has_column(name)).collect();
         // A JSON request may omit null fields if the model was trained on JSON.
-        if !missing.is_empty() && self.format.is_json && matches!(input, RequestRows::Values(_)) {
+        if !missing.is_empty() && self.format.is_json && matches!(input, RequestRows::Json(_)) {
             let (names, training_columns) =
-                (input.names(), schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>());
+                (input.column_names(), schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>());
             missing.retain(|name| !is_omitted_field(name, &names, &training_columns));
         }
         if !missing.is_empty() {
-            let mut unused = input.names();
+            let mut unused = input.column_names();
             unused.retain(|name| self.required_columns.iter().all(|field| field.name().as_str() != *name));
             let suggestion = missing.iter().find_map(|name| Some((name, closest_name(name, unused.iter().copied())?)));
             let suggestion = suggestion
@@ -247,11 +261,14 @@ impl ScoringPlan {
         }
         let column = |(field, is_read): (&FieldRef, &bool)| {
             let values = if *is_read { input.column(field, &self.format)? } else { None };
-            Ok(values.unwrap_or_else(|| new_null_array(field.data_type(), rows)))
+            Ok(values.unwrap_or_else(|| new_null_array(field.data_type(), row_count)))
         };
         let columns = schema.fields().iter().zip(read_mask).map(column).collect::<Result<_, ExecutionError>>()?;
-        let batch =
-            RecordBatch::try_new_with_options(Arc::clone(schema), columns, &RecordBatchOptions::new().with_row_count(Some(rows)));
+        let batch = RecordBatch::try_new_with_options(
+            Arc::clone(schema),
+            columns,
+            &RecordBatchOptions::new().with_row_count(Some(row_count)),
+        );
         Ok(self.scorer.score(&batch.map_err(ExecutionError::internal)?)?)
     }
 }

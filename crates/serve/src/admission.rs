@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::ServeOptions;
 use crate::http_error::{HttpError, bad_request};
 
+/// The minimum length of a bearer token.
 const MIN_TOKEN_LENGTH: usize = 16;
 /// Timeout for receiving a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,20 +28,23 @@ const BUFFERED_BODIES_PER_THREAD: usize = 4;
 
 /// Decides whether and when requests are accepted.
 pub struct AdmissionControl {
+    /// The accepted bearer tokens, or `None` if there is no token file.
     tokens: Option<RwLock<Vec<ClusterSecret>>>,
     /// The rate limit in requests per second, and its token bucket: the tokens left and the time of the last update.
-    rate: Option<(f64, Mutex<(f64, Instant)>)>,
+    rate_limit: Option<(f64, Mutex<(f64, Instant)>)>,
     max_body_bytes: usize,
+    /// Permits to buffer a large request body.
     body_permits: Arc<Semaphore>,
     /// Permits to score a large request.
     pub scoring_permits: Arc<Semaphore>,
 }
 
 impl AdmissionControl {
+    /// Creates the admission control of a server, and reads its token file.
     pub fn new(options: &ServeOptions) -> Result<Self, ExecutionError> {
         Ok(Self {
             tokens: options.token_file.as_deref().map(read_token_file).transpose()?.map(RwLock::new),
-            rate: options.max_rate.map(f64::from).map(|rate| (rate, Mutex::new((rate, Instant::now())))),
+            rate_limit: options.max_rate.map(f64::from).map(|rate| (rate, Mutex::new((rate, Instant::now())))),
             max_body_bytes: options.max_body_bytes,
             body_permits: Arc::new(Semaphore::new(options.threads * BUFFERED_BODIES_PER_THREAD)),
             scoring_permits: Arc::new(Semaphore::new(options.threads)),
@@ -82,7 +86,7 @@ impl AdmissionControl {
 
     /// Applies the rate limit, using a token bucket that holds one second of requests.
     pub fn check_rate_limit(&self) -> Result<(), HttpError> {
-        let Some((rate, bucket)) = &self.rate else { return Ok(()) };
+        let Some((rate, bucket)) = &self.rate_limit else { return Ok(()) };
         let (mut bucket, now) = (bucket.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
         // Refill the bucket for the elapsed time, and take one token for this request.
         let remaining_tokens = (bucket.0 + (now - bucket.1).as_secs_f64() * rate).min(*rate) - 1.0;

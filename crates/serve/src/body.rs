@@ -13,11 +13,12 @@ use crate::json_response::JSON;
 pub use arrow_ipc::{arrow_response, from_arrow};
 
 /// The HTTP header that gives the length of the JSON part of a body.
-pub const HEADER_LENGTH: &str = "inference-header-content-length";
+pub const JSON_LENGTH_HEADER: &str = "inference-header-content-length";
 
 const ARROW: &str = "application/vnd.apache.arrow.stream";
-/// Maximum number of rows, and of values (rows times columns), in one request.
+/// Maximum number of rows in one request.
 const MAX_ROWS: usize = 1 << 20;
+/// Maximum number of values (rows times columns) in one request.
 const MAX_VALUES: usize = 1 << 25;
 
 /// The format of a body.
@@ -41,7 +42,7 @@ impl BodyFormat {
         }
         let request_format = match header_value(header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
             // The body of a request with binary tensors begins with JSON, whatever its content type.
-            _ if headers.contains_key(HEADER_LENGTH) => BodyFormat::Json,
+            _ if headers.contains_key(JSON_LENGTH_HEADER) => BodyFormat::Json,
             // The last type is the default of `curl -d`, whatever the content.
             "" | JSON | "application/x-www-form-urlencoded" => BodyFormat::Json,
             "text/csv" => BodyFormat::Csv,
@@ -71,7 +72,7 @@ pub fn check_request_size(rows: usize, columns: usize) -> Result<(), HttpError> 
 }
 
 /// Parses JSON, also accepting Python's extensions: `NaN` is a missing value, and `Infinity` is a number.
-pub fn parse(bytes: &[u8]) -> Result<Value, HttpError> {
+pub fn parse_json(bytes: &[u8]) -> Result<Value, HttpError> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     serde_json::from_slice(bytes)
         .or_else(|_| serde_json::from_slice(&to_strict_json(bytes)))
@@ -111,11 +112,7 @@ pub fn from_columns(columns: impl IntoIterator<Item = (String, Vec<Value>)>) -> 
             return Err(bad_request(format!("duplicate column `{name}`")));
         }
     }
-    if columns_by_name.is_empty() {
-        Err(bad_request("the rows have no columns"))
-    } else {
-        Ok(RequestRows::Values(columns_by_name))
-    }
+    if columns_by_name.is_empty() { Err(bad_request("the rows have no columns")) } else { Ok(RequestRows::Json(columns_by_name)) }
 }
 
 /// Builds request rows from lists that each have one value per name.
@@ -153,7 +150,7 @@ pub fn from_csv(bytes: &[u8]) -> Result<RequestRows, HttpError> {
     let names = reader.headers().map_err(invalid)?.iter().map(|name| name.trim().to_owned()).collect();
     let value = |field: &str| Value::from((!field.is_empty()).then_some(field));
     Ok(match from_rows(names, reader.records().map(|row| Ok(row.map_err(invalid)?.iter().map(value).collect())))? {
-        RequestRows::Values(columns) => RequestRows::Fields(columns),
+        RequestRows::Json(columns) => RequestRows::Csv(columns),
         other => other,
     })
 }
@@ -164,7 +161,7 @@ mod tests {
 
     #[test]
     fn python_nan_and_infinity_are_parsed_outside_strings() {
-        let read = parse(br#"[NaN, "NaN", "a\"NaN\\", -Infinity, -1]"#).ok();
-        assert_eq!(read, Some(serde_json::json!([null, "NaN", "a\"NaN\\", "-inf", -1])));
+        let parsed = parse_json(br#"[NaN, "NaN", "a\"NaN\\", -Infinity, -1]"#).ok();
+        assert_eq!(parsed, Some(serde_json::json!([null, "NaN", "a\"NaN\\", "-inf", -1])));
     }
 }

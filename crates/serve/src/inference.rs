@@ -17,7 +17,7 @@ use sheaf_score::columns::{RequestRows, to_json_values};
 use sheaf_score::model::{LoadedModel, ScoringPlan};
 
 pub use self::binary::split_body;
-use crate::body::{HEADER_LENGTH, from_columns, from_rows};
+use crate::body::{JSON_LENGTH_HEADER, from_columns, from_rows};
 use crate::http_error::{HttpError, bad_request};
 use crate::json_response;
 
@@ -26,9 +26,10 @@ pub fn metadata(model: &LoadedModel, plan: &Arc<ScoringPlan>) -> Value {
     let describe = |field: &FieldRef| {
         // Every dimension is dynamic. A list column has a second one.
         let shape = vec![-1; 1 + usize::from(field.data_type().is_nested())];
-        json!({"name": field.name(), "datatype": datatype(field.data_type()), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
+        json!({"name": field.name(), "datatype": tensor_datatype(field.data_type()), "shape": shape, "parameters": {"type": types::name(field.data_type())}})
     };
-    let (record, row_kind) = (&model.record, if Arc::ptr_eq(plan, &model.prepared) { "prepared" } else { "table" });
+    // Report whether the model takes raw table rows, or rows to which its SQL has already been applied.
+    let (record, row_kind) = (&model.record, if Arc::ptr_eq(plan, &model.prepared_plan) { "prepared" } else { "table" });
     json!({
         "name": record.name.as_ref().unwrap_or(&record.job_id),
         "versions": Vec::from_iter(record.version.map(|version| version.to_string())),
@@ -39,17 +40,19 @@ pub fn metadata(model: &LoadedModel, plan: &Arc<ScoringPlan>) -> Value {
     })
 }
 
-fn datatype(data_type: &DataType) -> String {
+/// Returns the protocol's name for the element type of a column.
+fn tensor_datatype(data_type: &DataType) -> String {
     match data_type {
         DataType::Boolean => "BOOL".into(),
         DataType::Float32 => "FP32".into(),
         DataType::Float64 => "FP64".into(),
-        DataType::List(item) => datatype(item.data_type()),
+        DataType::List(item) => tensor_datatype(item.data_type()),
         integer if integer.is_integer() => types::name(integer).to_uppercase(),
         _ => "BYTES".into(),
     }
 }
 
+/// One input tensor of a request.
 struct Tensor {
     name: String,
     /// Number of values per row.
@@ -59,8 +62,8 @@ struct Tensor {
 }
 
 impl Tensor {
-    /// Reads an input. If it is binary, its data is taken from the front of `raw`.
-    fn read(input: &mut Value, raw: &mut &[u8]) -> Result<Self, HttpError> {
+    /// Reads one entry of the request's `inputs`. If it is binary, its data is taken from the front of `binary_data`.
+    fn read(input: &mut Value, binary_data: &mut &[u8]) -> Result<Self, HttpError> {
         fn flatten(value: Value, into: &mut Vec<Value>) {
             match value {
                 Value::Array(values) => values.into_iter().for_each(|value| flatten(value, into)),
@@ -70,7 +73,7 @@ impl Tensor {
         let name = input["name"].as_str().ok_or_else(|| bad_request("an input has no `name`"))?.to_owned();
         let mut data = Vec::new();
         if let Some(size) = input["parameters"]["binary_data_size"].as_u64() {
-            let tensor_bytes = usize::try_from(size).ok().and_then(|size| raw.split_off(..size));
+            let tensor_bytes = usize::try_from(size).ok().and_then(|size| binary_data.split_off(..size));
             let tensor_bytes = tensor_bytes.ok_or_else(|| {
                 bad_request(format!("input `{name}` has the `binary_data_size` {size}, but the body ends before that"))
             })?;
@@ -91,14 +94,18 @@ impl Tensor {
     }
 }
 
-/// Extracts the rows from a request. The columns of a single matrix are `columns`, in order.
-pub fn parse_rows(request: &mut Value, mut raw: &[u8], columns: &[FieldRef]) -> Result<RequestRows, HttpError> {
+/// Extracts the rows from a request. `binary_data` is the part of the body that follows the JSON. The columns of a
+/// single matrix are `columns`, in order.
+pub fn parse_rows(request: &mut Value, mut binary_data: &[u8], columns: &[FieldRef]) -> Result<RequestRows, HttpError> {
     let inputs = request.get_mut("inputs").and_then(Value::as_array_mut);
     let inputs =
         inputs.ok_or_else(|| bad_request("send `inputs`: a list of tensors with `name`, `shape`, `datatype` and `data`"))?;
-    let tensors = inputs.iter_mut().map(|input| Tensor::read(input, &mut raw)).collect::<Result<Vec<_>, _>>()?;
-    if !raw.is_empty() {
-        return Err(bad_request(format!("{} bytes of the body belong to no input; check each `binary_data_size`", raw.len())));
+    let tensors = inputs.iter_mut().map(|input| Tensor::read(input, &mut binary_data)).collect::<Result<Vec<_>, _>>()?;
+    if !binary_data.is_empty() {
+        return Err(bad_request(format!(
+            "{} bytes of the body belong to no input; check each `binary_data_size`",
+            binary_data.len()
+        )));
     }
     let field = |name: &String| columns.iter().find(|field| field.name() == name);
     // A single tensor that is not named after a column is the feature matrix.
@@ -127,20 +134,20 @@ pub fn build_response(record: &ModelRecord, request: &Value, scored: &RecordBatc
     let mut selected_columns: Vec<(&str, &ArrayRef)> = output_names.iter().copied().zip(scored.columns()).collect();
     selected_columns.retain(|(name, _)| requested_names.is_empty() || requested_names.contains(name));
     selected_columns.sort_by_key(|(name, _)| requested_names.iter().position(|other| other == name));
-    let (mut outputs, mut raw) = (Vec::new(), None::<Vec<u8>>);
+    let (mut outputs, mut binary_data) = (Vec::new(), None::<Vec<u8>>);
     for (name, column) in selected_columns {
-        let column = as_tensor(column)?;
-        let mut output = json!({"name": name, "datatype": datatype(column.data_type()), "shape": [scored.num_rows()]});
+        let column = cast_if_has_nulls(column)?;
+        let mut output = json!({"name": name, "datatype": tensor_datatype(column.data_type()), "shape": [scored.num_rows()]});
         // An output's `binary_data` parameter overrides the request's `binary_data_output`.
         let binary_override = requested_names
             .iter()
             .position(|other| *other == name)
             .and_then(|index| request["outputs"][index]["parameters"]["binary_data"].as_bool());
         if binary_override.unwrap_or(request["parameters"]["binary_data_output"] == true) {
-            let raw = raw.get_or_insert_default();
-            let start = raw.len();
-            binary::encode(&column, raw)?;
-            output["parameters"] = json!({"binary_data_size": raw.len() - start});
+            let binary_data = binary_data.get_or_insert_default();
+            let start = binary_data.len();
+            binary::encode(&column, binary_data)?;
+            output["parameters"] = json!({"binary_data_size": binary_data.len() - start});
         } else {
             output["data"] = to_json_values(&column)?.into();
         }
@@ -152,15 +159,17 @@ pub fn build_response(record: &ModelRecord, request: &Value, scored: &RecordBatc
         "id": request["id"].as_str().unwrap_or_default(),
     });
     response["outputs"] = outputs.into();
-    let Some(raw) = raw else { return Ok(json_response::json(&response)) };
+    // With binary outputs, the body is the JSON followed by their data, and a header gives the length of the JSON.
+    let Some(binary_data) = binary_data else { return Ok(json_response::json(&response)) };
     let mut bytes = response.to_string().into_bytes();
-    let length = [(HEADER_LENGTH, bytes.len().to_string())];
-    bytes.extend(raw);
+    let length = [(JSON_LENGTH_HEADER, bytes.len().to_string())];
+    bytes.extend(binary_data);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], length, bytes).into_response())
 }
 
-/// Integer and boolean tensors cannot hold nulls, so an output that has some is sent as FP64. Clients read them as NaN.
-fn as_tensor(column: &ArrayRef) -> Result<ArrayRef, ExecutionError> {
+/// Casts an integer or boolean output that has nulls to FP64, because such tensors cannot hold nulls. Clients read them
+/// as NaN.
+fn cast_if_has_nulls(column: &ArrayRef) -> Result<ArrayRef, ExecutionError> {
     let is_discrete = column.data_type().is_integer() || *column.data_type() == DataType::Boolean;
     if is_discrete && column.null_count() > 0 {
         return cast(column, &DataType::Float64).map_err(ExecutionError::internal);

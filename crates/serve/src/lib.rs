@@ -36,7 +36,7 @@ use crate::served_model::ServedModel;
 pub struct ServeOptions {
     /// References of the models to serve.
     pub models: Vec<String>,
-    /// The address to listen on. Addresses other than loopback require `tls` and `tokens`.
+    /// The address to listen on. Addresses other than loopback require `tls` and `token_file`.
     pub listen: SocketAddr,
     /// Paths of the TLS certificate and private key.
     pub tls: Option<(PathBuf, PathBuf)>,
@@ -52,8 +52,8 @@ pub struct ServeOptions {
     pub reload_interval: Duration,
     /// Whether to monitor drift. If `None`, only models with a `monitor` section are monitored.
     pub monitor: Option<bool>,
-    /// Interval whose rows are combined into one drift observation.
-    pub monitor_every: Duration,
+    /// The interval at which the rows scored since the last drift observation are combined into a new one.
+    pub monitor_interval: Duration,
     /// The webhook that receives alerts.
     pub alerts: Option<AlertWebhook>,
 }

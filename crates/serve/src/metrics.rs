@@ -4,11 +4,12 @@ use sheaf_runtime::metrics::{
     CounterMetric, DurationHistogram, DynamicLabelFamily, GaugeMetric, MetricsRegistry, ModelMonitorGauges,
 };
 
+/// The metrics of one server process. [`ServeMetrics::new`] gives the name, description and labels of each.
 pub struct ServeMetrics {
     pub requests: DynamicLabelFamily<CounterMetric, 2>,
     pub rows: DynamicLabelFamily<CounterMetric, 1>,
-    pub seconds: DynamicLabelFamily<DurationHistogram, 1>,
-    pub version: DynamicLabelFamily<GaugeMetric, 1>,
+    pub request_duration: DynamicLabelFamily<DurationHistogram, 1>,
+    pub model_version: DynamicLabelFamily<GaugeMetric, 1>,
     pub monitoring: ModelMonitorGauges,
     pub registry: MetricsRegistry,
 }
@@ -19,12 +20,12 @@ impl ServeMetrics {
         Self {
             requests: registry.dynamic_family("serve_requests", "Scoring requests, by response status code", ["model", "code"]),
             rows: registry.dynamic_family("serve_rows", "Rows scored", ["model"]),
-            seconds: registry.dynamic_family(
+            request_duration: registry.dynamic_family(
                 "serve_request_seconds",
                 "Time from receiving a request's headers to its response",
                 ["model"],
             ),
-            version: registry.dynamic_family("serve_model_version", "The model version currently served", ["model"]),
+            model_version: registry.dynamic_family("serve_model_version", "The model version currently served", ["model"]),
             monitoring: ModelMonitorGauges::new(&mut registry),
             registry,
         }

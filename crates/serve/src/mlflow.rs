@@ -11,19 +11,25 @@ use sheaf_score::columns::{RequestRows, to_json_values};
 use crate::body::{check_request_size, from_columns, from_rows};
 use crate::http_error::{HttpError, bad_request};
 
-const KEYS: [&str; 4] = ["dataframe_split", "dataframe_records", "instances", "inputs"];
+/// The keys under which an MLflow request may hold its rows. A request must use exactly one.
+const INPUT_KEYS: [&str; 4] = ["dataframe_split", "dataframe_records", "instances", "inputs"];
 
-/// Extracts the rows from a request. Unnamed values are matched to `expected`, in order.
-pub fn parse_rows(mut request: Value, expected: &[FieldRef]) -> Result<RequestRows, HttpError> {
-    let default_names = || expected.iter().map(|field| field.name().clone()).collect();
+/// Extracts the rows from a request. Unnamed values are matched to `expected_columns`, in order.
+pub fn parse_rows(mut request: Value, expected_columns: &[FieldRef]) -> Result<RequestRows, HttpError> {
+    let default_names = || expected_columns.iter().map(|field| field.name().clone()).collect();
     if request["params"].as_object().is_some_and(|params| !params.is_empty()) {
         return Err(bad_request("`params` is not supported"));
     }
-    let keys: Vec<&str> = KEYS.into_iter().filter(|key| request.get(key).is_some()).collect();
+    let keys: Vec<&str> = INPUT_KEYS.into_iter().filter(|key| request.get(key).is_some()).collect();
     let rows = match keys[..] {
         [] if request.is_array() => request,
         [key] => request[key].take(),
-        _ => return Err(bad_request(format!("send a list of rows, or an object with exactly one of `{}`", KEYS.join("`, `")))),
+        _ => {
+            return Err(bad_request(format!(
+                "send a list of rows, or an object with exactly one of `{}`",
+                INPUT_KEYS.join("`, `")
+            )));
+        }
     };
     match rows {
         Value::Object(mut split) if keys == ["dataframe_split"] => {

@@ -1,4 +1,8 @@
 //! HTTP routes (axum), and the handler shared by all scoring requests.
+//!
+//! `/invocations` speaks MLflow's protocol, and the paths under `/v2` speak the Open Inference Protocol. A request
+//! holds either raw *table rows*, to which the server first applies the model's SQL, or *prepared rows*, to which the
+//! caller has already applied it. The `?rows=` parameter selects between them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use serde_json::{Value, json};
 use sheaf_records::error::ExecutionError;
-use sheaf_runtime::admin::metrics_page;
+use sheaf_runtime::admin::metrics_response;
 use sheaf_score::model::{LoadedModel, ScoringPlan};
 
 use crate::admission::SMALL_BODY_BYTES;
@@ -26,6 +30,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 type SharedState = State<Arc<ServerState>>;
 type UrlParams = BTreeMap<String, String>;
 
+/// Builds the router with all endpoints of the model server.
 pub fn router(state: Arc<ServerState>) -> Router {
     let mut router = Router::new()
         .route("/invocations", post(score))
@@ -39,11 +44,11 @@ pub fn router(state: Arc<ServerState>) -> Router {
         )
         .route("/v2/models", get(async |State(state): SharedState| json_response::json(&json!({"models": state.options.models}))))
         .route("/metrics", get(metrics));
-    for model in ["/v2/models/{name}", "/v2/models/{name}/versions/{version}"] {
+    for model_path in ["/v2/models/{name}", "/v2/models/{name}/versions/{version}"] {
         router = router
-            .route(model, get(metadata))
-            .route(&format!("{model}/ready"), get(ready))
-            .route(&format!("{model}/infer"), post(score));
+            .route(model_path, get(metadata))
+            .route(&format!("{model_path}/ready"), get(ready))
+            .route(&format!("{model_path}/infer"), post(score));
     }
     router = router
         .fallback(async || {
@@ -55,8 +60,8 @@ pub fn router(state: Arc<ServerState>) -> Router {
         .layer(from_fn_with_state(Arc::clone(&state), authenticate_request));
     // Health checks need no token, since load balancers have none. They always succeed, because the port opens only
     // once all models are loaded.
-    for health in ["/ping", "/health", "/livez", "/readyz", "/v2/health/live", "/v2/health/ready"] {
-        router = router.route(health, get(async || json_response::json(&json!({"live": true, "ready": true}))));
+    for health_path in ["/ping", "/health", "/livez", "/readyz", "/v2/health/live", "/v2/health/ready"] {
+        router = router.route(health_path, get(async || json_response::json(&json!({"live": true, "ready": true}))));
     }
     router.with_state(state)
 }
@@ -68,9 +73,9 @@ async fn authenticate_request(State(state): SharedState, request: Request, next:
 
 async fn metrics(State(state): SharedState, headers: HeaderMap) -> Response {
     for served in &state.models {
-        state.metrics.version.with_labels([&served.reference]).set(served.current().record.version.unwrap_or(0).into());
+        state.metrics.model_version.with_labels([&served.reference]).set(served.current().record.version.unwrap_or(0).into());
     }
-    metrics_page(state.metrics.registry.text(), &headers)
+    metrics_response(state.metrics.registry.encode_text(), &headers)
 }
 
 /// Returns the reference and current version of the model that a path names. A path without a name selects the first
@@ -78,8 +83,9 @@ async fn metrics(State(state): SharedState, headers: HeaderMap) -> Response {
 fn find_model<'a>(state: &'a ServerState, path: &UrlParams) -> Result<(&'a str, Arc<LoadedModel>), HttpError> {
     let name = path.get("name").or(state.options.models.first()).cloned().unwrap_or_default();
     let reference = path.get("version").map_or(name.clone(), |version| format!("{name}@{version}"));
-    let found = state.models.iter().find_map(|served| Some((served.reference.as_str(), served.current_if_named(&reference)?)));
-    found.ok_or_else(|| {
+    let served_model =
+        state.models.iter().find_map(|served| Some((served.reference.as_str(), served.current_if_named(&reference)?)));
+    served_model.ok_or_else(|| {
         HttpError(
             StatusCode::NOT_FOUND,
             format!("model `{reference}` is not served here; available models: {}", state.options.models.join(", ")),
@@ -93,7 +99,7 @@ async fn select_plan(model: &LoadedModel, query: &UrlParams) -> Result<Arc<Scori
         _ if query.keys().any(|key| key != "rows") => {
             Err(bad_request("the only supported query parameter is `rows`; name the model in the path: /models/NAME/invocations"))
         }
-        (Some("prepared"), _) => Ok(Arc::clone(&model.prepared)),
+        (Some("prepared"), _) => Ok(Arc::clone(&model.prepared_plan)),
         (Some("table"), Some(reason)) => Err(bad_request(format!("the model takes prepared rows: {reason}"))),
         (None | Some("table"), _) => Ok(model.default_plan().await?),
         (Some(other), _) => Err(bad_request(format!("invalid `rows={other}`; use `table` or `prepared`"))),
@@ -114,19 +120,21 @@ async fn metadata(
     Ok(json_response::json(&inference::metadata(&model, &plan)))
 }
 
+/// Handles a scoring request in either protocol, and records its metrics.
 async fn score(
     State(state): SharedState,
     Path(path): Path<UrlParams>,
     Query(query): Query<UrlParams>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (start, (model, loaded)) = (Instant::now(), find_model(&state, &path)?);
-    let model_headers = [("sheaf-model", loaded.record.pinned_reference()), ("sheaf-model-sha256", loaded.record.sha256.clone())];
+    let (start, (reference, loaded_model)) = (Instant::now(), find_model(&state, &path)?);
+    let model_headers =
+        [("sheaf-model", loaded_model.record.pinned_reference()), ("sheaf-model-sha256", loaded_model.record.sha256.clone())];
     let (rows, response) =
-        score_request(&state, loaded, &query, request).await.unwrap_or_else(|error| (0, error.into_response()));
-    state.metrics.requests.with_labels([model, response.status().as_str()]).inc();
-    state.metrics.rows.with_labels([model]).inc_by(rows as u64);
-    state.metrics.seconds.with_labels([model]).observe(start.elapsed());
+        score_request(&state, loaded_model, &query, request).await.unwrap_or_else(|error| (0, error.into_response()));
+    state.metrics.requests.with_labels([reference, response.status().as_str()]).inc();
+    state.metrics.rows.with_labels([reference]).inc_by(rows as u64);
+    state.metrics.request_duration.with_labels([reference]).observe(start.elapsed());
     Ok((model_headers, response).into_response())
 }
 
@@ -146,23 +154,24 @@ async fn score_request(
     let (formats, plan) = (BodyFormat::negotiate(&head.headers)?, select_plan(&model, query).await?);
     let (is_small, max_bytes) = (bytes.len() <= SMALL_BODY_BYTES, state.options.max_body_bytes);
     let score_body = move || {
-        let is_inference = head.uri.path().starts_with("/v2/");
-        let (json, tensors) = if is_inference { inference::split_body(&head.headers, &bytes)? } else { (&bytes[..], &[][..]) };
-        let mut payload = if formats.0 == BodyFormat::Json { body::parse(json)? } else { Value::Null };
+        let is_open_inference = head.uri.path().starts_with("/v2/");
+        let (json, tensors) =
+            if is_open_inference { inference::split_body(&head.headers, &bytes)? } else { (&bytes[..], &[][..]) };
+        let mut payload = if formats.0 == BodyFormat::Json { body::parse_json(json)? } else { Value::Null };
         let input = match formats.0 {
             BodyFormat::Arrow => body::from_arrow(&bytes, max_bytes)?,
             BodyFormat::Csv => body::from_csv(&bytes)?,
-            BodyFormat::Json if is_inference => inference::parse_rows(&mut payload, tensors, &plan.matrix_columns)?,
+            BodyFormat::Json if is_open_inference => inference::parse_rows(&mut payload, tensors, &plan.matrix_columns)?,
             BodyFormat::Json => mlflow::parse_rows(payload.take(), &plan.matrix_columns)?,
         };
-        body::check_request_size(input.rows(), plan.required_columns.len())?;
+        body::check_request_size(input.num_rows(), plan.required_columns.len())?;
         let scored = plan.score(&input).map_err(|error| match model.prepared_only_reason() {
             Some(reason) => error.context(format!("the model takes prepared rows ({reason})")),
             None => error,
         })?;
         let response = match formats.1 {
             BodyFormat::Arrow => body::arrow_response(&scored)?,
-            _ if is_inference => inference::build_response(&model.record, &payload, &scored)?,
+            _ if is_open_inference => inference::build_response(&model.record, &payload, &scored)?,
             _ => json_response::json(&mlflow::build_response(&scored)?),
         };
         drop(body_permit);

@@ -1,7 +1,8 @@
 //! Hot reloading of a served model when its reference, such as an alias, moves to another version.
 //!
 //! Each request uses the version that was current when it started. A new version is swapped in only after it has been
-//! loaded.
+//! loaded. If the model is monitored, a background task also stores *observations*, which compare the recently scored
+//! rows with the training data to detect drift.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -10,8 +11,8 @@ use sheaf_learn::algorithm::MergeablePartial as _;
 use sheaf_records::alert::WebhookAlert;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::registry::{ModelRegistry, model_name};
+use sheaf_score::drift_monitor;
 use sheaf_score::model::LoadedModel;
-use sheaf_score::watcher;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -24,16 +25,19 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A model reference and the version that it currently resolves to.
 pub struct ServedModel {
+    /// The reference that the server was started with, such as `NAME@ALIAS`.
     pub reference: String,
     current: RwLock<Arc<LoadedModel>>,
 }
 
 impl ServedModel {
+    /// Resolves `reference` and loads the model. `monitored` overrides whether the model's job asks for monitoring.
     pub async fn open(registry: &ModelRegistry, reference: &str, monitored: Option<bool>) -> Result<Self, ExecutionError> {
         let model = LoadedModel::open(registry, registry.resolve(reference).await?, monitored).await?;
         Ok(Self { reference: reference.to_owned(), current: RwLock::new(Arc::new(model)) })
     }
 
+    /// Returns the version that new requests use.
     pub fn current(&self) -> Arc<LoadedModel> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -45,6 +49,7 @@ impl ServedModel {
         })
     }
 
+    /// Returns a one-line description of the current version and the kind of rows that it takes.
     pub fn describe(&self) -> String {
         let model = self.current();
         let input_kind =
@@ -61,7 +66,8 @@ impl ServedModel {
             let mut last_error = None;
             loop {
                 sleep(state.options.reload_interval).await;
-                // The receiver outlives this loop.
+                // Pass a replaced version to the observation loop. The send cannot fail, because the receiver outlives
+                // this loop.
                 let failure = self.reload(state).await.map(|old| old.map(|old| replaced_sender.send(old))).err();
                 // Log each distinct error once, not at every interval.
                 if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
@@ -73,15 +79,15 @@ impl ServedModel {
         // Observe at every interval, when a version is replaced, and once more at shutdown, when the channel closes.
         let observation_loop = async {
             loop {
-                match tokio::time::timeout(state.options.monitor_every, replaced_receiver.recv()).await {
-                    Err(_) => self.observe(state, &self.current(), false).await,
-                    Ok(None) => return self.observe(state, &self.current(), true).await,
+                match tokio::time::timeout(state.options.monitor_interval, replaced_receiver.recv()).await {
+                    Err(_) => self.observe(state, &self.current(), /* is_last */ false).await,
+                    Ok(None) => return self.observe(state, &self.current(), /* is_last */ true).await,
                     Ok(Some(old)) => {
                         // Wait for the requests that still use the replaced version, so that their rows are counted.
                         while Arc::strong_count(&old) > 1 && !drained.is_cancelled() {
                             sleep(DRAIN_POLL_INTERVAL).await;
                         }
-                        self.observe(state, &old, true).await;
+                        self.observe(state, &old, /* is_last */ true).await;
                     }
                 }
             }
@@ -118,7 +124,7 @@ impl ServedModel {
         let interval_counts = std::mem::replace(&mut *counts(), drift_monitor.drift_spec.empty_counts());
         let observation =
             drift_monitor.observe(&interval_counts, &ulid::Ulid::new().to_string(), "serve", sheaf_records::now_ns());
-        let observation = match watcher::store_observation(&state.registry, observation).await {
+        let observation = match drift_monitor::store_observation(&state.registry, observation).await {
             Ok(observation) => observation,
             Err(error) => {
                 // Return the counts, so that the next observation includes them.
@@ -132,7 +138,7 @@ impl ServedModel {
         if let Some(webhook) = &state.options.alerts
             && let Err(reason) = webhook.send_with_retries(&alert).await
         {
-            error!(why = reason, "failed to deliver an alert");
+            error!(reason, "failed to deliver an alert");
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Runs long computations, such as planning a query or decoding its plan, without stalling the async runtime.
 //!
-//! A Tokio thread that computes may hold the I/O driver and the timers of its whole runtime. Heartbeats then stop, the worker
-//! counts as lost, and its task goes to a worker that stalls in the same way.
+//! A long computation on a Tokio worker thread can block the I/O driver and the timers of the whole runtime. On a Sheaf
+//! worker, heartbeats would then stop. The coordinator would consider the worker lost and reassign its task to another
+//! worker, which would stall in the same way.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Calls `work` on this thread, after handing the thread's other tasks to another one if the runtime can do that.
-pub fn run_blocking<T>(work: impl FnOnce() -> T) -> T {
+/// Calls `computation` on this thread. On a multi-threaded runtime, the thread's other tasks are first moved to another
+/// thread.
+pub fn run_blocking<T>(computation: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(),
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(computation),
+        _ => computation(),
     }
 }
 
@@ -21,7 +23,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_run_during_the_work() {
+    async fn other_tasks_run_during_a_blocking_call() {
         let task = tokio::spawn(async {
             let (sender, receiver) = std::sync::mpsc::channel();
             tokio::spawn(async move { sender.send(7) });

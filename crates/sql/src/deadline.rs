@@ -1,7 +1,8 @@
 //! The planning deadline, which bounds the time that one query can keep a thread of the coordinator busy.
 //!
-//! Planning never awaits anything, so a timer cannot interrupt it. Instead, the deadline is checked at each table in a FROM
-//! clause, and before each application of an optimizer rule. Each phase (SQL, logical optimizer, physical planner) has its own.
+//! Planning never awaits anything, so a timer cannot interrupt it. Instead, the deadline is checked at each table in a
+//! FROM clause, and before each application of an optimizer rule. Each phase (SQL planning, logical optimization and
+//! physical planning) has its own deadline.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -50,7 +51,8 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// An optimizer rule that checks the deadline first. It has the name and the debug output of the rule.
+/// Wraps an optimizer rule so that it checks the deadline first. The wrapper has the name and the `Debug` output of the
+/// wrapped rule.
 pub(crate) struct DeadlineRule<R: ?Sized>(pub(crate) Arc<R>);
 
 impl<R: fmt::Debug + ?Sized> fmt::Debug for DeadlineRule<R> {

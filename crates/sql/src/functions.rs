@@ -60,12 +60,13 @@ pub(crate) fn scalar_functions(now_ns: i64) -> Vec<ScalarUDF> {
         ScalarUDF::from(crate::workarounds::null_fields::NullFields),
         ScalarUDF::from(scalar_subquery::OnlyValue),
     ];
-    let timestamps = crate::workarounds::to_timestamp::all().map(ScalarUDF::from);
+    let timestamps = crate::workarounds::to_timestamp::wrappers().map(ScalarUDF::from);
     let (dates, tokens) = (dates::DATE_FUNCTIONS.map(ScalarUDF::from), tokens::TOKEN_FUNCTIONS.map(ScalarUDF::from));
     let functions = math.into_iter().chain(clock.map(ScalarUDF::from)).chain(random).chain(sheaf_functions);
     functions.chain(timestamps).chain(dates).chain(tokens).chain(history::HISTORY_FUNCTIONS.map(ScalarUDF::from)).collect()
 }
 
+/// The part of the fixed timestamp that a clock function returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum ClockKind {
     Now,
@@ -80,14 +81,14 @@ struct FixedClockFunc {
     now_ns: i64,
 }
 
-const DAY_NS: i64 = 86_400_000_000_000;
+const NANOSECONDS_PER_DAY: i64 = 86_400_000_000_000;
 
 impl FixedClockFunc {
     fn value(&self) -> Result<ScalarValue> {
         Ok(match self.kind {
             ClockKind::Now => ScalarValue::TimestampNanosecond(Some(self.now_ns), Some(types::UTC.into())),
-            ClockKind::Date => ScalarValue::Date32(i32::try_from(self.now_ns.div_euclid(DAY_NS)).ok()),
-            ClockKind::Time => ScalarValue::Time64Nanosecond(Some(self.now_ns.rem_euclid(DAY_NS))),
+            ClockKind::Date => ScalarValue::Date32(i32::try_from(self.now_ns.div_euclid(NANOSECONDS_PER_DAY)).ok()),
+            ClockKind::Time => ScalarValue::Time64Nanosecond(Some(self.now_ns.rem_euclid(NANOSECONDS_PER_DAY))),
         })
     }
 }
@@ -114,8 +115,8 @@ impl ScalarUDFImpl for FixedClockFunc {
     }
 
     fn signature(&self) -> &Signature {
-        static NONE: std::sync::LazyLock<Signature> = std::sync::LazyLock::new(|| Signature::nullary(Volatility::Immutable));
-        &NONE
+        static NULLARY: std::sync::LazyLock<Signature> = std::sync::LazyLock::new(|| Signature::nullary(Volatility::Immutable));
+        &NULLARY
     }
 
     fn return_type(&self, _args: &[DataType]) -> Result<DataType> {
@@ -189,36 +190,38 @@ mod tests {
         "trunc",
     ];
 
-    fn registered() -> HashMap<String, Arc<ScalarUDF>> {
+    fn registered_functions() -> HashMap<String, Arc<ScalarUDF>> {
         create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0).state().scalar_functions().clone()
     }
 
-    fn is<T: Any>(function: &ScalarUDF) -> bool {
+    fn is_implemented_by<T: Any>(function: &ScalarUDF) -> bool {
         (function.inner().as_ref() as &dyn Any).is::<T>()
     }
 
     #[test]
     fn no_math_function_calls_the_platform_libm() {
-        let (builtins, session) = (datafusion::functions::math::functions(), registered());
+        let (builtins, session_functions) = (datafusion::functions::math::functions(), registered_functions());
         assert!(builtins.len() > 30, "expected DataFusion's built-in math functions to be available");
         for function in builtins {
             for name in std::iter::once(function.name()).chain(function.aliases().iter().map(String::as_str)) {
-                let used = &session[name];
-                let covered = is::<MathFunc>(used) || is::<RejectedFunc>(used) || EXACT.contains(&name);
-                assert!(covered, "{name} is a DataFusion built-in: override it, reject it, or add it to EXACT");
+                let implementation = &session_functions[name];
+                let is_reproducible = is_implemented_by::<MathFunc>(implementation)
+                    || is_implemented_by::<RejectedFunc>(implementation)
+                    || EXACT.contains(&name);
+                assert!(is_reproducible, "{name} is a DataFusion built-in: override it, reject it, or add it to EXACT");
             }
         }
     }
 
     #[test]
     fn every_function_is_registered_under_all_its_aliases() {
-        let session = registered();
+        let session_functions = registered_functions();
         for function in scalar_functions(0) {
             for name in std::iter::once(function.name()).chain(function.aliases().iter().map(String::as_str)) {
-                assert_eq!(session[name].inner().as_ref().type_id(), function.inner().as_ref().type_id(), "{name}");
-                assert_eq!(session[name].name(), function.name(), "{name}");
+                assert_eq!(session_functions[name].inner().as_ref().type_id(), function.inner().as_ref().type_id(), "{name}");
+                assert_eq!(session_functions[name].name(), function.name(), "{name}");
             }
         }
-        assert_eq!(session["pow"].name(), "power");
+        assert_eq!(session_functions["pow"].name(), "power");
     }
 }

@@ -1,4 +1,5 @@
-//! A single-process SQL runner over Parquet files, with the same planning as for jobs.
+//! A single-process SQL runner over Parquet files. It uses the planner of jobs, except that it does not bundle
+//! the columns of wide tables.
 //!
 //! It is the reference that tests compare distributed execution with. It does not distribute work or spill.
 
@@ -57,7 +58,7 @@ impl LocalSqlSession {
     }
 
     /// Adds a table from the locations of its Parquet files. Rows are read in file order.
-    pub async fn table(&mut self, name: &str, files: &[String]) -> Result<(), DataError> {
+    pub async fn add_table(&mut self, name: &str, files: &[String]) -> Result<(), DataError> {
         let to_table_error = |e: DataFusionError| DataError::from(JobError::at(format!("tables.{name}"), message(&e)));
         let provider = self.scan(files).await.map_err(to_table_error)?;
         self.tables.push(SqlTable { name: name.to_owned(), schema: provider.schema(), provider: Some(provider) });
@@ -65,7 +66,7 @@ impl LocalSqlSession {
     }
 
     /// Adds a view over the tables and views before it.
-    pub fn view(&mut self, name: &str, sql: &str) {
+    pub fn add_view(&mut self, name: &str, sql: &str) {
         self.views.push(SqlView {
             name: name.to_owned(),
             sql: sql.to_owned(),
@@ -75,7 +76,7 @@ impl LocalSqlSession {
     }
 
     /// Sets a parameter.
-    pub fn param(&mut self, name: &str, value: JobParam) {
+    pub fn set_param(&mut self, name: &str, value: JobParam) {
         self.params.insert(name.to_owned(), value);
     }
 
@@ -91,6 +92,7 @@ impl LocalSqlSession {
         Ok(LocalQueryResult { schema, batches, warnings: query.warnings, tables: query.tables })
     }
 
+    /// Returns a table provider that scans the Parquet files.
     async fn scan(&self, files: &[String]) -> QueryResult<Arc<dyn TableProvider>> {
         let urls = files.iter().map(ListingTableUrl::parse).collect::<QueryResult<Vec<_>>>()?;
         let options = ListingOptions::new(Arc::new(ParquetFormat::default().with_force_view_types(false)));

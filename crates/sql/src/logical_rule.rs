@@ -4,4 +4,5 @@ use std::sync::Arc;
 
 use datafusion::optimizer::OptimizerRule;
 
+/// A shared logical optimizer rule.
 pub(crate) type Rule = Arc<dyn OptimizerRule + Send + Sync>;

@@ -32,8 +32,8 @@ const MAX_QUERIES: usize = 2_000;
 /// `schema.table.column[1]`.
 const FREE_ACCESSORS: usize = 3;
 
-/// Returns an error if `sql` is nested too deeply. SQL that cannot be tokenized passes, because the parser reports a
-/// better error for it.
+/// Returns an error if `sql` is nested too deeply. `path` is the job file key that the error points to. SQL that cannot
+/// be tokenized passes, because the parser reports a better error for it.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     let Ok(all_tokens) = Tokenizer::new(&GenericDialect {}, sql).tokenize() else { return Ok(()) };
     let tokens: Vec<Token> = all_tokens.iter().filter(|token| !matches!(token, Token::Whitespace(_))).cloned().collect();
@@ -54,6 +54,7 @@ pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     Err(error.hint("write long chains as a list (x IN (…), coalesce(…)), or split the expression into several columns"))
 }
 
+/// Returns an error if the parser would backtrack excessively on the tokens.
 fn check_parsing_time(tokens: &[Token], path: &str) -> Result<(), JobError> {
     if backtracking::is_excessive(tokens) {
         let error = JobError::at(path, "the SQL cannot be parsed: it has a syntax error inside deeply nested expressions");
@@ -62,6 +63,7 @@ fn check_parsing_time(tokens: &[Token], path: &str) -> Result<(), JobError> {
     Ok(())
 }
 
+/// Returns an error if the estimated number of queries in the statement exceeds [`MAX_QUERIES`].
 fn check_query_count(tokens: &[Token], path: &str) -> Result<(), JobError> {
     use Keyword as K;
     let count = |keywords: &[K]| tokens.iter().filter(|token| keywords.contains(&keyword_of(token))).count();
@@ -110,6 +112,7 @@ fn measure_bracket_depth(tokens: &[Token]) -> usize {
     max_depth
 }
 
+/// Returns the keyword of a token, or `NoKeyword` if it is not a word.
 fn keyword_of(token: &Token) -> Keyword {
     match token {
         Token::Word(word) => word.keyword,
@@ -203,6 +206,7 @@ fn may_be_operator(keyword: Keyword) -> bool {
     )
 }
 
+/// Returns whether a token adds a level to the syntax tree. Unlisted punctuation is assumed to be an operator.
 fn is_operator(token: &Token) -> bool {
     use Keyword as K;
     match token {

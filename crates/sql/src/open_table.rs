@@ -1,9 +1,11 @@
 //! Opens tables for a query: lists and pins their files, applies partition pruning, and reads their schemas.
+//!
+//! Pinning records the current version of a file, so that a later read fails if the file has changed.
 
 mod pruning;
 
 use sheaf_formats::delta::LogStatistics;
-use sheaf_formats::source::{QueryTable, TableSurvey};
+use sheaf_formats::source::{QueryTable, TableInferenceStats};
 use sheaf_formats::table::listing::pin_files;
 use sheaf_formats::table::partitions::TablePartitions;
 use sheaf_formats::table::{OpenTable, delta_table, find_table_files, partitions};
@@ -28,6 +30,7 @@ async fn open_pruned(
     table: &TableSpec,
     pruner: Option<&FilePruner<'_>>,
 ) -> Result<(OpenTable, usize), DataError> {
+    // The job file key that errors and warnings about this table point to.
     let job_path = format!("tables.{}", table.name);
     table.rules.ensure_supported(&job_path)?;
     let listing = find_table_files(stores, table, &job_path).await?;
@@ -70,9 +73,9 @@ async fn open_pruned(
         }
     };
     // A column that is both in the files and in the paths is read from the files.
-    for ColumnSpec { name, kind } in &partition_columns {
+    for ColumnSpec { name, kind: partition_type } in &partition_columns {
         let Some(file_column) = opened_table.column(name) else { continue };
-        if table.schema.contains_key(name) && types::parse(&file_column.kind) != types::parse(kind) {
+        if table.schema.contains_key(name) && types::parse(&file_column.kind) != types::parse(partition_type) {
             let error = JobError::at(
                 format!("{job_path}.schema.{name}"),
                 format!("column `{name}` has type {} in the files, which differs from the declared type", file_column.kind),
@@ -92,18 +95,18 @@ async fn open_pruned(
 
 /// Opens a table whose files were pinned earlier.
 pub async fn open_pinned(stores: &StoreRegistry, table: &QueryTable) -> Result<OpenTable, DataError> {
-    if let Some(survey) = table.survey {
-        return Ok(restore_table(table, survey));
+    if let Some(scan_summary) = table.inference_stats {
+        return Ok(restore_table(table, scan_summary));
     }
     let job_path = format!("tables.{}", table.name);
     Ok(formats::file_format(table.format()).reopen(stores, table, &job_path).await?.with_partitions(&table.columns))
 }
 
-/// Restores a table from the stored results of an earlier pass over its files, without any I/O.
-fn restore_table(table: &QueryTable, survey: TableSurvey) -> OpenTable {
-    let file_columns = table.columns.len().saturating_sub(survey.partition_column_count as usize);
-    let (source, stats) = formats::file_format(table.format()).restore_metadata(table, survey);
-    let mut open = OpenTable {
+/// Restores a table without any I/O. `scan_summary` holds the stored results of an earlier pass over its files.
+fn restore_table(table: &QueryTable, scan_summary: TableInferenceStats) -> OpenTable {
+    let file_columns = table.columns.len().saturating_sub(scan_summary.partition_column_count as usize);
+    let (source, stats) = formats::file_format(table.format()).restore_metadata(table, scan_summary);
+    let mut restored = OpenTable {
         format: table.format(),
         source,
         files: table.files.clone(),
@@ -116,12 +119,13 @@ fn restore_table(table: &QueryTable, survey: TableSurvey) -> OpenTable {
         warnings: Vec::new(),
     };
     // Partition values come from the paths, unless a Delta log supplied them.
-    let Some(log_partitions) = &table.metadata_columns else { return open.with_partitions(&table.columns) };
-    let column = |(index, column): (usize, &ColumnSpec)| {
-        (column.clone(), log_partitions.values.iter().map(|values| values.get(index).cloned().flatten()).collect())
+    let Some(log_partitions) = &table.metadata_columns else { return restored.with_partitions(&table.columns) };
+    let column_with_values = |(index, column_with_values): (usize, &ColumnSpec)| {
+        (column_with_values.clone(), log_partitions.values.iter().map(|values| values.get(index).cloned().flatten()).collect())
     };
-    (open.has_log_metadata, open.has_mixed_schemas) = (true, true);
-    open.partitions = TablePartitions::from_strings(log_partitions.columns.iter().enumerate().map(column).collect());
-    open.columns.extend(log_partitions.columns.iter().cloned());
-    open
+    (restored.has_log_metadata, restored.has_mixed_schemas) = (true, true);
+    restored.partitions =
+        TablePartitions::from_strings(log_partitions.columns.iter().enumerate().map(column_with_values).collect());
+    restored.columns.extend(log_partitions.columns.iter().cloned());
+    restored
 }

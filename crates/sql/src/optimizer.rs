@@ -3,7 +3,7 @@
 //! * `SingleDistinctToGroupBy` must not split a float sum into a sum of sums, because each would be rounded.
 //! * Filter pushdown must not move a constant filter below a global aggregate.
 //! * Predicates are rewritten where DataFusion would infer wrong column bounds from them.
-//! * Casts and functional dependencies are handled by the submodules.
+//! * Casts and functional dependencies are handled by wrappers from `crate::workarounds`.
 
 pub(crate) mod restore_schema;
 
@@ -131,8 +131,11 @@ fn block_bound_inference(condition: Expr, schema: &DFSchema) -> Result<Transform
 /// Returns whether `expr` is a truncating division or cast, which maps a range of inputs to the same value.
 fn is_truncating(expr: &Expr, schema: &DFSchema) -> bool {
     match expr {
-        Expr::BinaryExpr(binary) => binary.op == Operator::Divide && expr.get_type(schema).is_ok_and(|kind| kind.is_integer()),
+        Expr::BinaryExpr(binary) => {
+            binary.op == Operator::Divide && expr.get_type(schema).is_ok_and(|data_type| data_type.is_integer())
+        }
         Expr::Cast(cast) => match (cast.expr.get_type(schema), cast.field.data_type()) {
+            // Time units are ordered from seconds to nanoseconds, so a smaller unit is coarser.
             (Ok(DataType::Timestamp(from, _)), DataType::Timestamp(to, _)) => *to < from,
             (Ok(DataType::Timestamp(..)), _) => true,
             (Ok(from), to) => from.is_floating() && *to != DataType::Float64,
@@ -178,8 +181,8 @@ mod tests {
 
     async fn plan(sql: &str) -> String {
         let session: SessionContext = create_session(&StoreRegistry::new(StoreOptions::default()).unwrap(), 0);
-        let frame = session.sql(&format!("{sql} FROM (VALUES (1, 2, 0.5), (1, 3, 1.5)) AS v (g, x, y) GROUP BY g")).await;
-        frame.unwrap().into_optimized_plan().unwrap().display_indent().to_string()
+        let dataframe = session.sql(&format!("{sql} FROM (VALUES (1, 2, 0.5), (1, 3, 1.5)) AS v (g, x, y) GROUP BY g")).await;
+        dataframe.unwrap().into_optimized_plan().unwrap().display_indent().to_string()
     }
 
     #[tokio::test]

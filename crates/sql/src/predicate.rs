@@ -10,8 +10,8 @@ use crate::nesting_limit;
 use crate::nesting_limit::{MAX_SQL_BYTES, MAX_SQL_DEPTH};
 use crate::sql::message;
 
-/// Checks that `sql` is a single SQL expression. Column and function names are resolved later, when the query is
-/// planned.
+/// Checks that `sql` is a single SQL expression. `path` is the job file key that errors point to. Column and function
+/// names are resolved later, when the query is planned.
 pub fn check(sql: &str, path: &str) -> Result<(), JobError> {
     if sql.len() > MAX_SQL_BYTES {
         return Err(JobError::at(

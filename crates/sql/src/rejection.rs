@@ -4,15 +4,15 @@ use datafusion::common::{DataFusionError, Result};
 
 /// The error for SQL that these rules reject: the problem and a suggested fix.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}; {remedy}")]
+#[error("{problem}; {remedy}")]
 pub(crate) struct RejectedSqlError {
     /// A description of the problem.
-    pub(crate) what: String,
+    pub(crate) problem: String,
     /// The suggested fix.
     pub(crate) remedy: String,
 }
 
 /// Returns a [`RejectedSqlError`] wrapped in a DataFusion error.
 pub(crate) fn reject<T>(problem: impl Into<String>, hint: impl Into<String>) -> Result<T> {
-    Err(DataFusionError::External(Box::new(RejectedSqlError { what: problem.into(), remedy: hint.into() })))
+    Err(DataFusionError::External(Box::new(RejectedSqlError { problem: problem.into(), remedy: hint.into() })))
 }

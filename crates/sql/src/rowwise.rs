@@ -1,7 +1,8 @@
 //! Row-wise queries (filters and projections), compiled to DataFusion physical expressions.
 //!
-//! A compiled query lists the table columns that it reads, and turns a batch of them into prepared columns. Every
-//! worker compiles the same query to the same steps.
+//! A compiled query lists the table columns that it reads, and turns a batch of them into *prepared columns*: the
+//! result of the job's `prepare` query, in the types that training uses. Every worker compiles the same query to the
+//! same steps.
 
 mod bundled;
 
@@ -33,6 +34,7 @@ pub struct RowwiseQuery {
     pub schema: SchemaRef,
 }
 
+/// One operation of a compiled query. A projection holds its expressions and its output schema.
 #[derive(Debug)]
 enum RowwiseStep {
     Filter(Arc<dyn PhysicalExpr>),
@@ -63,7 +65,8 @@ impl RowwiseQuery {
         }
     }
 
-    /// Compiles the columns of a plan as they are. A bundle counts as one column.
+    /// Compiles the columns of a plan as they are. A bundle (a struct that stands for many columns of a wide table)
+    /// counts as one column.
     fn compile_columns(
         session: &SessionContext,
         plan: &LogicalPlan,
@@ -177,6 +180,7 @@ impl RowwiseQuery {
     }
 }
 
+/// An error from DataFusion, or an error that already points to a key of the job file.
 enum CompileError {
     Query(DataFusionError),
     Job(JobError),
@@ -195,6 +199,7 @@ pub fn cast_to_prepared(rows: &RecordBatch, schema: &SchemaRef) -> Result<Record
     new_batch(schema, columns, rows.num_rows())
 }
 
+/// Evaluates a filter predicate, treating null as false.
 fn evaluate_predicate(predicate: &dyn PhysicalExpr, batch: &RecordBatch) -> Result<BooleanArray, DataFusionError> {
     let value = predicate.evaluate(batch)?.into_array(batch.num_rows())?;
     let mask = value.as_any().downcast_ref::<BooleanArray>();

@@ -1,4 +1,5 @@
-//! Table scans: a DataFusion `TableProvider` over the pinned files of a table.
+//! Table scans: a DataFusion `TableProvider` over the files of a table, each *pinned* to the version that the job first
+//! saw.
 //!
 //! The scans are ordinary DataFusion file scans, so a plan can be serialized and run by any process with the same
 //! object stores. They give the same types, nulls and errors as Sheaf's own readers.
@@ -9,6 +10,7 @@
 //! * CSV columns are scanned as strings and parsed by `from_text` above the scan. DataFusion's typed CSV scan parses
 //!   numbers and timestamps differently, and loses the null marker when a plan is serialized. Unlike in Sheaf's own
 //!   reader, a parse error names the column and the value but not the file and the record.
+//!
 //!
 //! The scan supports projection and predicate pushdown.
 
@@ -79,6 +81,7 @@ pub fn table_provider(stores: &StoreRegistry, name: &str, table: &OpenTable) -> 
     }))
 }
 
+/// Returns the object metadata of a pinned file. Fails unless the file is in the store at `url`.
 fn pinned_meta_in_store(stores: &StoreRegistry, file: &PinnedFile, url: &ObjectStoreUrl) -> Result<ObjectMeta, DataError> {
     match pinned::store_url(file)? == *url {
         true => pinned::pinned_object_meta(stores, file),
@@ -207,10 +210,10 @@ impl PinnedTableProvider {
                 (types::UUID, DataType::FixedSizeBinary(16)),
                 (types::VECTOR, types::spark_vector()),
             ];
-            stored_types.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, to_stored_field)| to_stored_field)
+            stored_types.into_iter().find(|(kind, _)| *kind == column.kind).map(|(_, data_type)| data_type)
         };
         let to_stored_field = |field: &Arc<Field>| match stored_type(field.name()) {
-            Some(to_stored_field) => Arc::new(Field::new(field.name(), to_stored_field, true)),
+            Some(data_type) => Arc::new(Field::new(field.name(), data_type, true)),
             None => Arc::clone(field),
         };
         let mut source = ParquetSource::new(self.scan_schema(to_stored_field))
@@ -288,6 +291,7 @@ impl PinnedTableProvider {
         TableSchema::builder(Arc::new(Schema::new(fields))).with_table_partition_cols(self.partitions.fields()).build()
     }
 
+    /// Returns the plan node that scans the table's files with `source`.
     fn data_source(
         &self,
         state: &dyn Session,

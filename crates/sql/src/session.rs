@@ -59,6 +59,7 @@ pub fn create_session(stores: &StoreRegistry, now_ns: i64) -> SessionContext {
     context
 }
 
+/// Returns the session configuration: one partition, UTC, and no timing-dependent optimizations.
 fn config() -> SessionConfig {
     let mut config =
         SessionConfig::new().with_target_partitions(1).with_repartition_file_scans(false).with_information_schema(false);

@@ -5,13 +5,13 @@ use std::any::Any;
 use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 use datafusion::common::{DataFusionError, Result};
 
-/// The name of the setting for shuffle replication.
-const COPIES: &str = "copies";
-/// The name of the setting for the build side of hash joins.
+/// The key of [`QuerySettings::replica_dir`].
+const REPLICA_DIR: &str = "copies";
+/// The key of [`QuerySettings::build_bytes`].
 const BUILD_BYTES: &str = "build_bytes";
-/// The name of the setting for shuffle blocks.
+/// The key of [`QuerySettings::block_bytes`].
 const BLOCK_BYTES: &str = "block_bytes";
-/// The name of the setting for exclusive tasks.
+/// The key of [`QuerySettings::exclusive`].
 const EXCLUSIVE: &str = "exclusive";
 
 /// Settings that are sent with every task of a query.
@@ -46,7 +46,7 @@ impl ExtensionOptions for QuerySettings {
     fn set(&mut self, key: &str, value: &str) -> Result<()> {
         let invalid = || DataFusionError::Configuration(format!("invalid value `{value}` for the query setting `{key}`"));
         match key {
-            COPIES => value.clone_into(&mut self.replica_dir),
+            REPLICA_DIR => value.clone_into(&mut self.replica_dir),
             BUILD_BYTES => self.build_bytes = value.parse().map_err(|_| invalid())?,
             BLOCK_BYTES => self.block_bytes = value.parse().map_err(|_| invalid())?,
             EXCLUSIVE => self.exclusive = value.parse().map_err(|_| invalid())?,
@@ -61,7 +61,7 @@ impl ExtensionOptions for QuerySettings {
             ConfigEntry { key, value: Some(value), description }
         };
         vec![
-            entry(COPIES, self.replica_dir.clone(), "directory for replicas of shuffle data"),
+            entry(REPLICA_DIR, self.replica_dir.clone(), "directory for replicas of shuffle data"),
             entry(BUILD_BYTES, self.build_bytes.to_string(), "largest build side partition of a join that is held in memory"),
             entry(BLOCK_BYTES, self.block_bytes.to_string(), "largest remote shuffle block that is buffered"),
             entry(EXCLUSIVE, self.exclusive.to_string(), "whether a task takes all query memory of its worker"),

@@ -43,6 +43,7 @@ struct BreakRecorder<'a, V: VisitorMut> {
 /// A type-erased visitor. It is the only type for which sqlparser's traversal is instantiated.
 struct DynVisitor<'a>(&'a mut dyn VisitorMut<Break = ()>);
 
+// Implements the listed `VisitorMut` methods for both adapters by forwarding them to the wrapped visitor.
 macro_rules! hooks {
     ($($hook:ident: $node:ty,)*) => {
         impl<V: VisitorMut> VisitorMut for BreakRecorder<'_, V> {
@@ -51,8 +52,8 @@ macro_rules! hooks {
             $(fn $hook(&mut self, node: &mut $node) -> ControlFlow<()> {
                 match self.visitor.$hook(node) {
                     ControlFlow::Continue(()) => ControlFlow::Continue(()),
-                    ControlFlow::Break(broken) => {
-                        self.break_value = Some(broken);
+                    ControlFlow::Break(break_value) => {
+                        self.break_value = Some(break_value);
                         ControlFlow::Break(())
                     }
                 }

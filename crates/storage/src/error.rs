@@ -9,18 +9,18 @@ pub enum DataError {
     #[error(transparent)]
     Job(#[from] JobError),
     /// The input data is invalid. The user must fix the data.
-    #[error("{what}: {message}")]
+    #[error("{subject}: {message}")]
     Input {
         /// The file, table or column.
-        what: String,
+        subject: String,
         /// A description of the problem.
         message: String,
     },
     /// A query ran out of memory. The user must give the workers more memory or process less data at a time.
-    #[error("{what}: out of memory (the workers' memory limit was exceeded): {message}")]
+    #[error("{subject}: out of memory (the workers' memory limit was exceeded): {message}")]
     Memory {
         /// The query.
-        what: String,
+        subject: String,
         /// The operator that requested memory, and the amount that was available.
         message: String,
     },
@@ -65,10 +65,10 @@ pub enum DataError {
         message: String,
     },
     /// An internal error, or a document or file that Sheaf wrote cannot be used.
-    #[error("{what}: {message}")]
+    #[error("{subject}: {message}")]
     Internal {
         /// The object or component that was being processed.
-        what: String,
+        subject: String,
         /// A description of the problem.
         message: String,
     },
@@ -85,7 +85,7 @@ pub enum DataError {
 impl DataError {
     /// Returns an error for invalid data in a file, table or column.
     pub fn input(subject: impl Into<String>, message: impl Into<String>) -> Self {
-        Self::Input { what: subject.into(), message: message.into() }
+        Self::Input { subject: subject.into(), message: message.into() }
     }
 
     /// Returns an error for a location that cannot be accessed.
@@ -102,7 +102,7 @@ impl DataError {
 
     /// Returns an internal error.
     pub fn internal(subject: impl Into<String>, message: impl ToString) -> Self {
-        Self::Internal { what: subject.into(), message: message.to_string() }
+        Self::Internal { subject: subject.into(), message: message.to_string() }
     }
 
     /// Returns a retryable error for an object that the coordinator did not deliver.

@@ -95,8 +95,10 @@ fn read_range(mut file: &File, range: &Range<u64>) -> io::Result<Bytes> {
 pub struct PinnedObject {
     store: Arc<dyn ObjectStore>,
     path: Path,
+    /// Whether the file is on the local file system, where its version is checked again after each read.
     is_local: bool,
     file: Arc<PinnedFile>,
+    /// A shared counter of the bytes that have been read.
     bytes_read: Arc<AtomicU64>,
     footer_cache: Option<Arc<MetadataCache<EncodedFooter>>>,
 }
@@ -107,7 +109,7 @@ impl PinnedObject {
         &self.file
     }
 
-    /// Returns the cache for its Parquet footer, if it was opened with one.
+    /// Returns the cache for the file's Parquet footer, if the file was opened with one.
     pub fn footer_cache(&self) -> Option<&MetadataCache<EncodedFooter>> {
         self.footer_cache.as_deref()
     }
@@ -178,6 +180,7 @@ impl PinnedObject {
         Ok(buffers)
     }
 
+    /// Reads a byte range with one conditional request.
     async fn fetch(&self, range: Range<u64>) -> Result<Bytes, DataError> {
         if range.is_empty() {
             return Ok(Bytes::new());
@@ -204,6 +207,7 @@ impl PinnedObject {
         self.check_version(result.meta.size, result.meta.e_tag.as_deref())
     }
 
+    /// Returns request options that make the request fail if the file has changed.
     fn preconditions(&self) -> GetOptions {
         // A weak ETag never satisfies `If-Match` (RFC 9110, 13.1.1), so it is only compared with the ETag of the
         // response.
@@ -237,7 +241,8 @@ impl PinnedObject {
 }
 
 impl ContentKey {
-    /// Returns the key, or `None` if a file is local or has no ETag. The metadata of such files is not cached.
+    /// Returns a metadata cache key that identifies these versions of the files. Returns `None` if a file is local or
+    /// has no ETag, because the metadata of such files is not cached.
     pub fn from_files(files: &[PinnedFile]) -> Option<Self> {
         let mut digest = Sha256::new();
         for file in files {
@@ -263,11 +268,12 @@ mod tests {
 
     #[tokio::test]
     async fn local_range_reads_are_exact_and_fail_after_a_change() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().canonicalize().unwrap().join("file");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().canonicalize().unwrap().join("file");
         std::fs::write(&path, b"0123456789").unwrap();
         let stores =
-            StoreRegistry::new(StoreOptions { local_roots: vec![folder.path().to_owned()], ..StoreOptions::default() }).unwrap();
+            StoreRegistry::new(StoreOptions { local_roots: vec![directory.path().to_owned()], ..StoreOptions::default() })
+                .unwrap();
         let pinned = PinnedFile::pin(&stores, path.to_str().unwrap(), String::new()).await.unwrap().open(&stores).unwrap();
         assert_eq!(pinned.read_ranges(&[7..10, 1..3, 2..4, 5..5]).await.unwrap(), ["789", "12", "23", ""]);
         assert_eq!(stores.take_bytes_read(), 7);

@@ -1,6 +1,8 @@
 //! Read transforms: the decompression, character decoding and column mapping that a file needs before it is parsed.
 //!
-//! A transform is part of a pinned file, so it is serialized with it. `sheaf-formats` applies the transforms.
+//! A transform is described by a [`FileDecoding`]. It is part of a pinned file (an input file fixed to the version that
+//! the job first saw), and is serialized with it. The `serde(rename)` attributes keep the stored keys compatible.
+//! `sheaf-formats` applies the transforms.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
@@ -88,9 +90,10 @@ impl FromStr for FileDecoding {
         let (compression, rest) = text.split_once('+').ok_or(())?;
         let (encoding, rest) = rest.split_once('+').ok_or(())?;
         let (skip_lines, suffix) = rest.split_once('+').map_or((rest, None), |(skip_lines, suffix)| (skip_lines, Some(suffix)));
+        // A suffix that starts with `o` is a column alignment. Any other suffix is a Parquet rewrite.
         let (column_alignment, parquet_rewrite) = match suffix.map(|suffix| suffix.strip_prefix('o').ok_or(suffix)) {
-            Some(Ok(column_alignment)) => (Some(from_json(column_alignment)?), None),
-            Some(Err(parquet_rewrite)) => (None, Some(from_json(parquet_rewrite)?)),
+            Some(Ok(column_alignment)) => (Some(from_hex_json(column_alignment)?), None),
+            Some(Err(parquet_rewrite)) => (None, Some(from_hex_json(parquet_rewrite)?)),
             None => (None, None),
         };
         let compression = match compression {
@@ -102,11 +105,11 @@ impl FromStr for FileDecoding {
     }
 }
 
-fn from_json<T: DeserializeOwned>(hex: &str) -> Result<T, ()> {
+fn from_hex_json<T: DeserializeOwned>(hex: &str) -> Result<T, ()> {
     serde_json::from_str(&from_hex(hex).ok_or(())?).map_err(|_| ())
 }
 
-/// The position of each of the table's columns in one file, and the dialect of that file.
+/// The position of each of the table's columns in one CSV file, and the CSV dialect of that file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ColumnAlignment {
@@ -158,7 +161,7 @@ pub struct ParquetRewrite {
     /// Maps column names in the file to logical names, where they differ.
     #[serde(rename = "names")]
     pub column_mapping: BTreeMap<String, String>,
-    /// The deletion vector descriptor from the log, as JSON.
+    /// The deletion vector descriptor from the Delta Lake transaction log, as JSON.
     #[serde(rename = "deleted")]
     pub deletion_vector: Option<String>,
     /// Columns of the file that are left out, because the table has another column of the same name.
@@ -184,7 +187,7 @@ mod tests {
 
     #[test]
     fn decodings_round_trip() {
-        let all = [
+        let decodings = [
             FileDecoding::default(),
             FileDecoding {
                 compression: Some(TextCompression::Gzip),
@@ -206,13 +209,13 @@ mod tests {
                 ..FileDecoding::default()
             },
         ];
-        for decoding in all {
+        for decoding in decodings {
             let text = decoding.to_string();
             assert!(object_store::path::Path::parse(&text).is_ok(), "{text}");
             assert_eq!(text.parse::<FileDecoding>().unwrap(), decoding);
         }
-        for bad in ["", "gzip", "gzip+UTF-8", "tar+UTF-8+0", "gzip+UTF-8+x"] {
-            assert!(bad.parse::<FileDecoding>().is_err(), "{bad}");
+        for invalid in ["", "gzip", "gzip+UTF-8", "tar+UTF-8+0", "gzip+UTF-8+x"] {
+            assert!(invalid.parse::<FileDecoding>().is_err(), "{invalid}");
         }
     }
 }

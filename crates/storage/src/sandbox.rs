@@ -145,6 +145,8 @@ pub(crate) fn walk_directory(allowed: &[PathBuf], prefix: &Path) -> Result<Direc
     let start = local_path(prefix)?;
     let Some(canonical) = resolve_within(allowed, &start) else { return Err(symlink_escape_error(&start)) };
     let (mut listing, mut visited_count) = (DirectoryListing::default(), 0);
+    // Each entry is a directory to visit, with the canonical paths of itself and its ancestors to detect symlink
+    // cycles.
     let mut pending = vec![(start, vec![canonical])];
     while let Some((directory, ancestors)) = pending.pop() {
         visited_count += 1;
@@ -284,8 +286,8 @@ mod tests {
 
     #[test]
     fn concurrently_created_and_deleted_path_stays_allowed() {
-        let folder = tempfile::tempdir().unwrap();
-        let roots = [folder.path().canonicalize().unwrap()];
+        let directory = tempfile::tempdir().unwrap();
+        let roots = [directory.path().canonicalize().unwrap()];
         let (object, done) = (roots[0].join("object"), AtomicBool::new(false));
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -294,16 +296,16 @@ mod tests {
                     std::fs::remove_file(&object).unwrap();
                 }
             });
-            let lost = (0..20_000).filter(|_| resolve_within(&roots, &object).as_ref() != Some(&object)).count();
+            let failures = (0..20_000).filter(|_| resolve_within(&roots, &object).as_ref() != Some(&object)).count();
             done.store(true, Ordering::Relaxed);
-            assert_eq!(lost, 0);
+            assert_eq!(failures, 0);
         });
     }
 
     #[test]
     fn dangling_symlinks_are_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().canonicalize().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
         std::os::unix::fs::symlink("nowhere", root.join("link")).unwrap();
         assert_eq!(resolve_within(std::slice::from_ref(&root), &root.join("link")), None);
         assert_eq!(resolve_within(std::slice::from_ref(&root), &root.join("link/below")), None);

@@ -58,7 +58,7 @@ impl Drop for ScratchDir {
     fn drop(&mut self) {
         match remove_scratch_dir(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                debug!(%error, folder = %self.path.display(), "failed to remove a scratch directory; the next process will remove it");
+                debug!(%error, directory = %self.path.display(), "failed to remove a scratch directory; the next process will remove it");
             }
             _ => {}
         }
@@ -93,7 +93,7 @@ fn lock_owner_file(directory: &Path) -> io::Result<Option<File>> {
             Ok(Some(owner))
         }
         Err(error) => {
-            debug!(%error, folder = %directory.display(), "the file system does not support file locks");
+            debug!(%error, directory = %directory.display(), "the file system does not support file locks");
             Ok(None)
         }
     }
@@ -108,11 +108,11 @@ fn remove_stale_dirs(parent: &Path, prefix: &str) {
         // The lock is held until the directory is gone, so that only one of several processes removes it.
         let Some(_lock) = lock_if_stale(&directory) else { continue };
         match remove_scratch_dir(&directory) {
-            Ok(()) => info!(folder = %directory.display(), "removed the stale scratch directory of a killed process"),
+            Ok(()) => info!(directory = %directory.display(), "removed the stale scratch directory of a killed process"),
             // Another process finished removing it just before this one took the lock.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                warn!(%error, folder = %directory.display(), "failed to remove the stale scratch directory of a killed process")
+                warn!(%error, directory = %directory.display(), "failed to remove the stale scratch directory of a killed process")
             }
         }
     }
@@ -132,7 +132,7 @@ fn lock_if_stale(directory: &Path) -> Option<File> {
         Ok(()) => Some(owner),
         Err(TryLockError::WouldBlock) => None,
         Err(TryLockError::Error(error)) => {
-            debug!(%error, folder = %directory.display(), "cannot determine whether the scratch directory is in use");
+            debug!(%error, directory = %directory.display(), "cannot determine whether the scratch directory is in use");
             None
         }
     }

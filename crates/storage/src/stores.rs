@@ -2,7 +2,11 @@
 //!
 //! Only the local directories and the bucket prefixes that the operator configured can be resolved. This allow list
 //! applies to jobs and to SQL alike.
+//!
+//! *Pinned input* means the input files of a job, which are read through [`crate::pin`] at the version that the job
+//! first saw.
 
+mod aws_profile;
 mod azure;
 mod backends;
 mod federation;
@@ -10,8 +14,7 @@ mod gcs;
 mod idle_timeout;
 mod location;
 pub mod metadata_cache;
-mod modified_times;
-mod profile;
+mod object_entries;
 mod s3;
 pub mod schema_workers;
 mod unsigned;
@@ -41,7 +44,7 @@ use crate::sandbox::{self, SandboxedStore};
 pub use backends::StoreSettings;
 pub use location::{bucket_root, canonical_location, is_remote};
 use metadata_cache::{EncodedFooter, MetadataCache};
-pub use modified_times::ObjectEntry;
+pub use object_entries::ObjectEntry;
 
 /// The part size of a multipart upload.
 const UPLOAD_PART_BYTES: usize = 8 << 20;
@@ -126,7 +129,9 @@ pub struct StoreRegistry {
 
 #[derive(Debug)]
 struct RegistryState {
+    /// The allowed local directories, as canonical paths.
     roots: Vec<PathBuf>,
+    /// Instructions for allowing more locations, which are added to the error for a rejected one.
     remedy: String,
     local: Arc<dyn ObjectStore>,
     /// The remote stores, keyed by canonical `SCHEME://BUCKET`.
@@ -135,6 +140,7 @@ struct RegistryState {
     summary_cache: MetadataCache<dyn Any + Send + Sync>,
 }
 
+/// The sandboxed client of one bucket, and the key prefixes that are allowed in it.
 #[derive(Debug)]
 struct RemoteBucket {
     store: Arc<dyn ObjectStore>,
@@ -145,7 +151,8 @@ impl StoreRegistry {
     /// Opens the stores. Local roots must exist, and all prefixes of one bucket must have the same settings.
     pub fn new(options: StoreOptions) -> Result<Self, DataError> {
         let roots = options.local_roots.iter().map(|root| canonical_root(root)).collect::<Result<Vec<_>, _>>()?;
-        // Group the prefixes by bucket, because each bucket has one client.
+        // Group the prefixes by bucket, because each bucket has one client. A group holds the parsed location and the
+        // configuration of its first prefix, and the paths of all its prefixes.
         let mut buckets: BTreeMap<String, (location::RemoteLocation, RemoteStoreConfig, Vec<Path>)> = BTreeMap::new();
         for entry in options.remotes {
             let parsed = location::parse(&entry.prefix).map_err(|reason| option_error(&entry.prefix, &reason))?;
@@ -392,6 +399,7 @@ impl StoreRegistry {
         Ok(())
     }
 
+    /// Uploads the contents of `reader` in parts of [`UPLOAD_PART_BYTES`].
     async fn upload_multipart(&self, location: &str, mut reader: impl AsyncRead + Unpin) -> Result<(), DataError> {
         let (store, path) = self.resolve(location)?;
         let to_write_error = |e| DataError::store("write", location, e);
@@ -463,7 +471,8 @@ impl StoreRegistry {
         let metas: Vec<_> = store.list(Some(&path)).try_collect().await.map_err(|e| DataError::store("list", directory, e))?;
         let mut objects: Vec<_> = metas.into_iter().map(|meta| (canonical_location(directory, &meta.location), meta)).collect();
         objects.sort_by(|(a, a_meta), (b, b_meta)| (a, a_meta.size).cmp(&(b, b_meta.size)));
-        // Hadoop writes an empty object as a directory marker.
+        // Hadoop writes an empty object as a directory marker. An empty object is certainly a marker if other objects
+        // are listed below it, or if it is the listed directory itself.
         let is_directory = |index: usize| {
             let (name, meta) = &objects[index];
             let child_prefix = format!("{name}/");

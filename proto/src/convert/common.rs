@@ -1,4 +1,5 @@
-//! Conversions for `common.proto`.
+//! Conversions for `common.proto`: stage ids, fencing tokens, and blocks (aligned subtrees of the reduction tree over
+//! shards).
 
 use sheaf_cluster::coverage::ShardBlock;
 use sheaf_cluster::id::{FencingToken, Generation, JobId, StageId, Term};

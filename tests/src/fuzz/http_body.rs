@@ -116,7 +116,7 @@ async fn start_server(scratch: &ScratchStore) -> SocketAddr {
         threads: 1,
         reload_interval: hour,
         monitor: Some(false),
-        monitor_every: hour,
+        monitor_interval: hour,
         alerts: None,
     };
     let server = ModelServer::start(registry, options).await.unwrap();

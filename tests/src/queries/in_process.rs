@@ -38,7 +38,7 @@ impl InProcessRunner {
         let mut local = LocalSqlSession::new(&StoreRegistry::new(options).unwrap(), 1, 8192, 0);
         for name in stock_datafusion::list_tables(folder) {
             let files = list_table_files(&folder.join(&name));
-            self.runtime.block_on(local.table(&name, &files)).unwrap();
+            self.runtime.block_on(local.add_table(&name, &files)).unwrap();
         }
         let local = Arc::new(local);
         *latest = Some((folder.to_owned(), Arc::clone(&local)));

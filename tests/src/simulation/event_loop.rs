@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::durable::MAX_INLINE_CHECKPOINT_BYTES;
+use sheaf_cluster::replicated_state::MAX_INLINE_CHECKPOINT_BYTES;
 use sheaf_cluster::{
     CheckpointLocation, ClusterLogEntry, FailKind, FencingToken, JobId, JobOutcome, LogEntryReply, SchedulerCommand,
     SchedulerEvent, StageId, StagePlan, Step, WorkerId,
@@ -103,7 +103,7 @@ impl SimWorld {
             SchedulerCommand::CancelJob { job } => {
                 self.send_to_drivers(Continuation::StopDriver { job, outcome: JobOutcome::Cancelled })
             }
-            SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
+            SchedulerCommand::OpenStage { worker, stage, token, preload: prepare } => {
                 let Some(entry) = self.leader().and_then(|leader| leader.stages.get(&stage)) else { return };
                 let work = entry.spec;
                 self.send_to_worker(worker, CoordinatorFrame::Open { stage, token, prepare, work });

@@ -114,7 +114,7 @@ impl SchedulerUnderTest {
             SimMutation::FailWrongJob => {
                 for command in &mut commands {
                     if let SchedulerCommand::FailJob { job, .. } = command
-                        && let Some(other) = self.engine.running().into_iter().find(|other: &JobId| other != job)
+                        && let Some(other) = self.engine.running_jobs().into_iter().find(|other: &JobId| other != job)
                     {
                         *job = other;
                     }

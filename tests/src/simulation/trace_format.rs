@@ -44,7 +44,7 @@ pub(super) fn format_command(command: &SchedulerCommand) -> String {
         SchedulerCommand::StartJob { job } => format!("start {job}"),
         SchedulerCommand::FailJob { job, kind, message, .. } => format!("fail {job} ({kind:?}): {message}"),
         SchedulerCommand::CancelJob { job } => format!("cancel {job}"),
-        SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
+        SchedulerCommand::OpenStage { worker, stage, token, preload: prepare } => {
             format!("worker {worker} opens {stage} with token {token} and prepares {prepare:?}")
         }
         SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
@@ -70,7 +70,7 @@ pub(super) fn format_command(command: &SchedulerCommand) -> String {
 /// Formats a log entry.
 pub(super) fn format_entry(entry: &ClusterLogEntry) -> String {
     match entry {
-        ClusterLogEntry::Kept { changes, .. } => format!("{} values stored", changes.len()),
+        ClusterLogEntry::KeyValuesUpdated { changes, .. } => format!("{} values stored", changes.len()),
         ClusterLogEntry::LeaderStarted { .. } => "leader started".to_owned(),
         ClusterLogEntry::JobSubmitted { job, key, .. } => format!("{job} submitted with key {key:?}"),
         ClusterLogEntry::JobStarted { job, .. } => format!("{job} started"),

@@ -136,7 +136,7 @@ impl SimWorld {
     fn describe_unfinished(&self) -> Vec<String> {
         let waiting_reason = |job: &JobId| {
             let scheduler = self.coordinator.process.as_ref()?.scheduler.as_ref()?;
-            scheduler.engine.waiting(job).map(|waiting| waiting.to_string())
+            scheduler.engine.wait_reason(job).map(|waiting| waiting.to_string())
         };
         let remaining = self.clients.iter().enumerate().filter(|(_, client)| !client.is_done());
         let describe = |(number, client): (usize, &SimClient)| match &client.job {

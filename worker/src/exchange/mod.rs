@@ -2,12 +2,12 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `held.rs` | the split partials that this worker keeps until their step ends |
+//! | `held_partials.rs` | the split partials that this worker keeps until their step ends |
 //! | `peers.rs` | the addresses of other workers, and the connections to them |
 //! | `relay.rs` | fetches a broadcast in pieces from other workers |
 //! | `service.rs` | the gRPC service that other workers call |
 
-mod held;
+mod held_partials;
 mod peers;
 mod relay;
 mod service;
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use sheaf_cluster::id::StageId;
 use sheaf_runtime::connect::ClusterCredentials;
 
-pub(crate) use self::held::HeldPartials;
+pub(crate) use self::held_partials::HeldPartials;
 use self::peers::PeerDirectory;
 use self::relay::RelayCache;
 use crate::control_client::CoordinatorClient;

@@ -12,7 +12,8 @@ use tonic::{Code, Status};
 
 use super::lock;
 
-/// The time for which a worker that failed as a relay is not used as one.
+/// The time for which a worker is not used as a relay after it has failed as one. A relay passes pieces of a large
+/// broadcast from the coordinator on to other workers.
 const RELAY_BACKOFF: Duration = Duration::from_secs(30);
 /// The time for which a request is repeated after the connection to a worker has broken. It exceeds the coordinator's default
 /// heartbeat timeout, so that the coordinator decides whether a worker is lost.
@@ -52,8 +53,9 @@ impl PeerDirectory {
         lock(&self.peers).keys().copied().collect()
     }
 
+    /// Returns a client for a worker, connecting on first use.
     pub(crate) async fn connect(&self, worker: u64) -> Result<PeerServiceClient<ClusterChannel>, Status> {
-        let peer = self.find(worker).ok_or_else(|| Status::unavailable("it has left the cluster"))?;
+        let peer = self.find(worker).ok_or_else(|| Status::unavailable("the worker has left the cluster"))?;
         let open = || async {
             let client = PeerServiceClient::new(self.connector.open_channel(&peer.address).await?);
             Ok::<_, Status>(client.max_decoding_message_size(MAX_MESSAGE_BYTES))

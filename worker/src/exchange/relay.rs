@@ -63,6 +63,8 @@ impl WorkerExchange {
         if relays.len() < 2 {
             return fetch::document(&self.client, key, piece_bytes).await;
         }
+        // Read the first bytes and the total size from the coordinator. `most` is the maximum number of bytes to
+        // return.
         let (head, size) = fetch::document_piece(&self.client, key, v1::Piece { from: 0, most: HEAD_BYTES }).await?;
         // All workers derive the same first relay from the key. The pieces then go round-robin over the relays.
         let first_relay = xxhash_rust::xxh3::xxh3_64(key.as_bytes()) as u32 as usize;
@@ -83,6 +85,7 @@ impl WorkerExchange {
         cached.get_or_try_init(|| self.read_piece(key, offset)).await.cloned()
     }
 
+    /// Fetches a piece through the worker `relay`, or from the coordinator if that fails.
     async fn fetch_piece(&self, relay: u64, key: &str, offset: u64) -> Result<Bytes, Status> {
         if relay == self.worker {
             return self.relay_piece(key, offset).await;
@@ -105,6 +108,7 @@ impl WorkerExchange {
         self.read_piece(key, offset).await
     }
 
+    /// Reads a piece directly from the coordinator.
     async fn read_piece(&self, key: &str, offset: u64) -> Result<Bytes, Status> {
         Ok(fetch::document_piece(&self.client, key, v1::Piece { from: offset, most: PIECE_BYTES }).await?.0)
     }

@@ -1,4 +1,5 @@
-//! The gRPC service through which workers read each other's partials and relayed pieces.
+//! The gRPC service through which workers read from each other: pieces of partial results in a reduce-scatter step, and
+//! relayed pieces of large broadcasts.
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use crate::value_batches::batch_values;
 pub(crate) struct ExchangeService {
     endpoint: ExchangeEndpoint,
     metrics: WorkerMetrics,
+    /// The approximate maximum size of a response message, in bytes.
     piece_bytes: usize,
 }
 
@@ -29,7 +31,7 @@ impl ExchangeEndpoint {
 
 impl ExchangeService {
     fn find_exchange(&self) -> Result<Arc<WorkerExchange>, Status> {
-        lock(&self.endpoint.0).upgrade().ok_or_else(|| Status::unavailable("it is not in the cluster"))
+        lock(&self.endpoint.0).upgrade().ok_or_else(|| Status::unavailable("the worker is not in the cluster"))
     }
 }
 
@@ -43,11 +45,11 @@ impl PeerService for ExchangeService {
     ) -> Result<Response<Self::FetchPartialsStream>, Status> {
         let v1::FetchPartialsRequest { stage, step, partition, ranges } = request.into_inner();
         let DecodedStage(stage) = stage.try_into()?;
-        let held = lock(&self.find_exchange()?.stages).get(&stage).cloned();
-        let held = held.ok_or_else(|| Status::not_found(format!("it has closed stage {stage}")))?;
+        let held_partials = lock(&self.find_exchange()?.stages).get(&stage).cloned();
+        let held_partials = held_partials.ok_or_else(|| Status::not_found(format!("the worker has closed stage {stage}")))?;
         let mut values = Vec::with_capacity(ranges.len());
         for range in ranges {
-            let piece = held.wait_for_piece(step, &(range.start..range.end), partition).await?;
+            let piece = held_partials.wait_for_piece(step, &(range.start..range.end), partition).await?;
             values.push(BlockValue { present: piece.is_some(), value: piece.unwrap_or_default(), ..BlockValue::default() });
         }
         self.metrics.record_peer_bytes(values.iter().map(|value| value.value.len()).sum());

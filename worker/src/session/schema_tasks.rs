@@ -1,4 +1,7 @@
 //! Runs the coordinator's schema inference tasks for as long as a session lasts.
+//!
+//! The worker opens a stream and announces how many tasks it can run at once (its task slots). The coordinator then
+//! sends tasks, each of which summarizes some input files, and may cancel them.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -34,16 +37,17 @@ pub(super) async fn serve(name: String, mut client: CoordinatorClient, resources
     loop {
         match serve_stream(&name, &mut client, &resources).await {
             Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented | Code::PermissionDenied) => {
-                info!(why = status.message(), "the coordinator does not send schema inference tasks to this worker");
+                info!(reason = status.message(), "the coordinator does not send schema inference tasks to this worker");
                 return;
             }
             // The control stream decides whether the worker is still in the cluster.
-            result => debug!(ended = ?result, "the stream of schema inference tasks ended; opening it again"),
+            result => debug!(?result, "the stream of schema inference tasks ended; opening it again"),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
+/// Opens one task stream, and runs its tasks until the stream ends.
 async fn serve_stream(name: &str, client: &mut CoordinatorClient, resources: &WorkerResources) -> Result<(), Status> {
     let slots = QueryWorker { threads: resources.threads as u32, memory: resources.cache.budget().limit() }.task_slots().max(1);
     let (reports, outgoing) = mpsc::unbounded_channel();

@@ -1,8 +1,8 @@
-//! Progress events in JSON Lines format.
+//! Progress events in JSON Lines format, written when `SHEAF_PROGRESS=json`.
 //!
 //! A phase event looks like `{"phase": "train", "state": "running", "seconds": 1.2, "done": 3, "total": 31, "unit":
-//! "shards", "rows": 800000, "workers": 2, "step": 12, "loss": 0.01}`. Unknown fields are omitted. A message is written
-//! as `{"note": "..."}`.
+//! "shards", "rows": 800000, "workers": 2, "step": 12, "loss": 0.01}`. Fields whose value is not known are omitted. A
+//! message is written as `{"note": "..."}`.
 
 use serde_json::{Map, Value, json};
 
@@ -18,7 +18,7 @@ pub(super) fn finished(phase: &PhaseInfo, state: &PhaseState) -> String {
     phase_event(phase, state, "finished")
 }
 
-/// Returns the event for a phase that stopped before it finished.
+/// Returns the event for a phase that stopped before it finished. Its state is named `broken_off` for compatibility.
 pub(super) fn interrupted(phase: &PhaseInfo, state: &PhaseState) -> String {
     phase_event(phase, state, "broken_off")
 }
@@ -45,8 +45,8 @@ fn phase_event(phase: &PhaseInfo, state: &PhaseState, status: &str) -> String {
         ("loss", loss),
     ];
     let rounds = state.rounds.map(|(count, unit)| (unit, Some(json!(count))));
-    let nonzero = fields.into_iter().chain(rounds).filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    Value::Object(nonzero.collect::<Map<_, _>>()).to_string()
+    let present_fields = fields.into_iter().chain(rounds).filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    Value::Object(present_fields.collect::<Map<_, _>>()).to_string()
 }
 
 #[cfg(test)]
@@ -58,21 +58,21 @@ mod tests {
 
     #[test]
     fn phases_emit_start_and_end_events() {
-        let caught = CapturedOutput::default();
-        let progress = ProgressReporter::json_lines(Box::new(caught.clone()));
+        let captured = CapturedOutput::default();
+        let progress = ProgressReporter::json_lines(Box::new(captured.clone()));
         let train = progress.phase("train", Some(31), "shards");
         train.step(12, 0.5, Some((3, "trees")));
         train.set_rows(800, 2);
         train.finish();
         drop(progress.phase("score", None, "rows"));
         progress.note("a \"note\"");
-        let told: Vec<Value> = caught.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        let states: Vec<_> = told.iter().map(|t| t["state"].as_str().unwrap_or("note")).collect();
+        let events: Vec<Value> = captured.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let states: Vec<_> = events.iter().map(|event| event["state"].as_str().unwrap_or("note")).collect();
         assert_eq!(states.first(), Some(&"running"));
         assert_eq!(states[states.len() - 4..], ["finished", "running", "broken_off", "note"]);
-        let end = &told[told.len() - 4];
+        let end = &events[events.len() - 4];
         let expected = json!({"phase": "train", "total": 31, "step": 12, "trees": 3, "loss": 0.5, "rows": 800, "workers": 2});
-        assert!(expected.as_object().unwrap().iter().all(|(name, fact)| end[name] == *fact), "{end}");
-        assert_eq!(told.last().unwrap()["note"], "a \"note\"");
+        assert!(expected.as_object().unwrap().iter().all(|(name, value)| end[name] == *value), "{end}");
+        assert_eq!(events.last().unwrap()["note"], "a \"note\"");
     }
 }

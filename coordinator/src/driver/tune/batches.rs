@@ -1,7 +1,8 @@
 //! Trial batching for hyperparameter search.
 //!
-//! Trials that differ only in their regularization penalties form one batch per fold, and are trained in shared passes.
-//! Batches run concurrently. Features are fitted once for all batches with the same learner, feature steps and fold.
+//! Trials that differ only in their regularization penalties form a family. A batch is one family on one fold, and its
+//! trials are trained in the same passes over the data. Batches run concurrently, each with its own [`StageRunner`].
+//! Features are fitted once for all batches with the same learner, feature steps and fold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use tokio::sync::OnceCell;
 use super::load_or_compute;
 use crate::driver::JobDriver;
 use crate::driver::evaluation_requests::EvaluationData;
-use crate::driver::held_out::{HoldoutEvaluator, HoldoutResult};
-use crate::driver::lane::{MAX_CONCURRENT_LANES, StageLane};
+use crate::driver::holdout::{HoldoutEvaluator, HoldoutResult};
+use crate::driver::stage_runner::{MAX_CONCURRENT_RUNNERS, StageRunner};
 use crate::stage_timings::StageTimings;
 
 /// The maximum number of trials in a batch.
@@ -33,9 +34,8 @@ const MAX_TRIALS_PER_BATCH: usize = 32;
 /// The first stage number of a search. A search needs more numbers than a phase has, so it uses a range above those of
 /// all phases.
 const FIRST_STAGE: u32 = 1 << 30;
-/// The number of stage numbers reserved for each lane, which is a sequence of stages that runs concurrently with
-/// others.
-const STAGES_PER_LANE: u32 = 1 << 12;
+/// The number of stage numbers reserved for each [`StageRunner`].
+const STAGES_PER_RUNNER: u32 = 1 << 12;
 
 /// The inputs shared by all trials.
 pub struct TrialContext<'a> {
@@ -43,15 +43,16 @@ pub struct TrialContext<'a> {
     pub job: &'a Job,
     pub evaluation_data: &'a EvaluationData<'a>,
     pub target: Option<&'a TargetSpec>,
+    /// The names of the metrics to compute for every trial.
     pub metrics: Vec<String>,
 }
 
 /// The result or error of a trial on one fold, and its share of the batch's duration in seconds.
 pub type TrialOutcome = (Result<HoldoutResult, String>, f64);
 
-/// A feature pipeline that is fitted, in its own lane, by the first batch that needs it.
+/// A feature pipeline that is fitted, with its own stage runner, by the first batch that needs it.
 struct SharedFeatures {
-    lane: u32,
+    runner_index: u32,
     pipeline: OnceCell<Result<FeaturePipeline, ExecutionError>>,
 }
 
@@ -67,13 +68,15 @@ struct TrialFamily {
 
 /// One family of trials on one fold.
 struct TrialBatch<'a> {
-    lane: u32,
+    /// Selects the batch's range of stage numbers, and identifies its stored result.
+    runner_index: u32,
     fold: u32,
     family: &'a TrialFamily,
     features: Arc<SharedFeatures>,
 }
 
-/// The result of a batch. It is stored, so that a new leader does not train the batch again.
+/// The result of a batch. It is stored, so that a restarted coordinator does not train the batch again. The stored keys
+/// are kept for compatibility.
 #[derive(Serialize, Deserialize)]
 struct BatchResult {
     /// One result per trial, or the error that failed the whole batch.
@@ -87,7 +90,7 @@ struct BatchResult {
 /// Runs the batches of a search, and holds the state that persists across rounds.
 #[derive(Default)]
 pub struct TrialRunner {
-    next_lane: u32,
+    next_runner_index: u32,
     /// The fitted features, keyed by the JSON of the algorithm and feature steps, and by the fold.
     features: BTreeMap<(String, u32), Arc<SharedFeatures>>,
     pub timings: StageTimings,
@@ -104,6 +107,7 @@ impl TrialRunner {
     ) -> Result<(), ExecutionError> {
         let mut families: Vec<TrialFamily> = Vec::new();
         let best_score = trials.iter().filter_map(|trial| *trial.scores.first()?).max_by(f64::total_cmp);
+        // Group the trials into families. A trial with invalid settings fails at once, on every fold.
         for trial_index in &round.trials {
             match build_trial_job(trial_context.job, &trials[*trial_index]) {
                 Ok((job, mut train)) => {
@@ -120,7 +124,7 @@ impl TrialRunner {
             batches.extend(round.folds.clone().map(|fold| self.create_batch(family, fold)));
         }
         let runs: Vec<_> = batches.iter().map(|batch| batch.run(trial_context)).collect();
-        let mut results = futures::stream::iter(runs).buffered(MAX_CONCURRENT_LANES);
+        let mut results = futures::stream::iter(runs).buffered(MAX_CONCURRENT_RUNNERS);
         while let Some((batch, result)) = results.next().await.transpose()? {
             self.timings.add(&result.timings);
             let seconds = result.seconds / batch.family.trials.len() as f64;
@@ -136,14 +140,14 @@ impl TrialRunner {
     }
 
     fn create_batch<'a>(&mut self, family: &'a TrialFamily, fold: u32) -> TrialBatch<'a> {
-        let lane = self.next_lane;
-        // Reserve two lanes: one for training, and one for fitting the features.
-        self.next_lane += 2;
-        let create_features = || Arc::new(SharedFeatures { lane: lane + 1, pipeline: OnceCell::new() });
+        let runner_index = self.next_runner_index;
+        // Reserve two stage runners: one for training, and one for fitting the features.
+        self.next_runner_index += 2;
+        let create_features = || Arc::new(SharedFeatures { runner_index: runner_index + 1, pipeline: OnceCell::new() });
         // The key includes the algorithm, because a learner that accepts raw strings gets different features.
         let features_key = json!([family.learners[0].algorithm, family.job.features]).to_string();
         TrialBatch {
-            lane,
+            runner_index,
             fold,
             family,
             features: Arc::clone(self.features.entry((features_key, fold)).or_insert_with(create_features)),
@@ -151,15 +155,15 @@ impl TrialRunner {
     }
 }
 
-/// Returns the loss that a trial must reach to beat the `best` metric value so far, if the trial can be pruned during
-/// training.
+/// Returns the loss that a trial must reach to beat `best_value`, the best metric value so far, if the trial can be
+/// pruned during training.
 ///
 /// This applies only without folds or successive halving, which provide their own pruning points.
-pub fn pruning_threshold(job: &Job, train: &TrainSpec, best: f64) -> Option<f64> {
+pub fn pruning_threshold(job: &Job, train: &TrainSpec, best_value: f64) -> Option<f64> {
     let tune = job.tune.as_ref().filter(|tune| tune.prune && !tune.maximize && tune.search != SearchMethod::Halving)?;
     // With a target transform, the learner's loss and the metric are on different scales.
     let is_comparable = job.folds().is_none() && job.columns.target_transform.is_none();
-    metric_to_validation_loss(&train.algorithm, &train.params, &tune.metric, best).filter(|_| is_comparable)
+    metric_to_validation_loss(&train.algorithm, &train.params, &tune.metric, best_value).filter(|_| is_comparable)
 }
 
 /// Returns the job of a trial, and its learner with the trees or epochs reduced to the trial's successive halving
@@ -203,12 +207,13 @@ fn add_to_family(families: &mut Vec<TrialFamily>, trial: usize, job: Job, train:
 }
 
 impl TrialBatch<'_> {
+    /// Returns the batch with its result, which is loaded from the store if the batch ran before a restart.
     async fn run(&self, trial_context: &TrialContext<'_>) -> Result<(&Self, BatchResult), ExecutionError> {
         Ok((
             self,
             load_or_compute(
                 trial_context.driver,
-                &format!("trials-{}", self.lane),
+                &format!("trials-{}", self.runner_index),
                 Box::pin(self.train_and_evaluate(trial_context)),
             )
             .await?,
@@ -218,25 +223,26 @@ impl TrialBatch<'_> {
     /// Trains and evaluates the batch. Parameter and data errors fail only its trials; any other error fails the job.
     async fn train_and_evaluate(&self, trial_context: &TrialContext<'_>) -> Result<BatchResult, ExecutionError> {
         let (start_time, evaluator) = (Instant::now(), HoldoutEvaluator::new(&self.family.job, self.fold));
-        let create_lane = |lane_index: u32| {
-            StageLane::new(
+        let create_runner = |runner_index: u32| {
+            StageRunner::new(
                 trial_context.driver,
                 trial_context.evaluation_data.dataset,
-                FIRST_STAGE + lane_index * STAGES_PER_LANE,
+                FIRST_STAGE + runner_index * STAGES_PER_RUNNER,
                 1,
             )
         };
-        let (mut feature_lane, mut training_lane) = (create_lane(self.features.lane), create_lane(self.lane));
+        let (mut feature_runner, mut training_runner) =
+            (create_runner(self.features.runner_index), create_runner(self.runner_index));
         let results = match self
             .features
             .pipeline
-            .get_or_init(|| evaluator.fit_features(&mut feature_lane, trial_context.evaluation_data, trial_context.target))
+            .get_or_init(|| evaluator.fit_features(&mut feature_runner, trial_context.evaluation_data, trial_context.target))
             .await
         {
             Ok(pipeline) => {
                 evaluator
                     .train_and_evaluate(
-                        &mut training_lane,
+                        &mut training_runner,
                         trial_context.evaluation_data,
                         pipeline,
                         &self.family.learners,
@@ -246,11 +252,11 @@ impl TrialBatch<'_> {
             }
             Err(error) => Err(error.clone()),
         };
-        training_lane.timings.add(&feature_lane.timings);
+        training_runner.timings.add(&feature_runner.timings);
         let results = match results {
             Err(error) if !matches!(error.kind, ExecutionErrorKind::Job | ExecutionErrorKind::Data) => return Err(error),
             results => results.map_err(|error| error.message),
         };
-        Ok(BatchResult { results, seconds: start_time.elapsed().as_secs_f64(), timings: training_lane.timings })
+        Ok(BatchResult { results, seconds: start_time.elapsed().as_secs_f64(), timings: training_runner.timings })
     }
 }

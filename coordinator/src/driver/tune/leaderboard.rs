@@ -10,8 +10,9 @@ use sheaf_records::job_result::{TrialResult, TrialState, TuningSummary};
 use super::TuningOutcome;
 use super::batches::TrialOutcome;
 use crate::driver::folds::FoldResults;
-use crate::driver::held_out::HoldoutResult;
+use crate::driver::holdout::HoldoutResult;
 
+/// The results of one trial so far.
 #[derive(Default)]
 struct TrialEntry {
     /// The results per fold, from the trial's latest successive halving rung.
@@ -35,9 +36,9 @@ impl<'a> Leaderboard<'a> {
     /// Records the result of a trial on one fold. Returns its score, for which higher is better.
     pub fn record(&mut self, trial: usize, fold: u32, (result, seconds): TrialOutcome) -> Option<f64> {
         let (entry, metric) = (self.entries.entry(trial).or_default(), &self.tune.metric);
-        let value = result.as_ref().map_err(Clone::clone).and_then(|HoldoutResult { metrics: measured, .. }| {
-            let reason = measured.undefined.get(metric).map_or("there are no rows to evaluate it on", String::as_str);
-            measured.value(metric).ok_or_else(|| format!("{metric} is undefined: {reason}"))
+        let value = result.as_ref().map_err(Clone::clone).and_then(|HoldoutResult { metrics, .. }| {
+            let reason = metrics.undefined.get(metric).map_or("there are no rows to evaluate it on", String::as_str);
+            metrics.value(metric).ok_or_else(|| format!("{metric} is undefined: {reason}"))
         });
         entry.seconds += seconds;
         // A new successive halving rung starts again at fold 0, and replaces the results of the previous rung.
@@ -51,7 +52,7 @@ impl<'a> Leaderboard<'a> {
         value.ok().map(|value| if self.tune.maximize { value } else { -value })
     }
 
-    fn folds(&self, trial: usize) -> FoldResults {
+    fn fold_results(&self, trial: usize) -> FoldResults {
         FoldResults::from_results(self.job, self.entries[&trial].fold_results.clone())
     }
 
@@ -78,7 +79,7 @@ impl<'a> Leaderboard<'a> {
                 format!(
                     "{} {:.5}{progress}",
                     self.tune.metric,
-                    self.folds(trial_index).mean(&self.tune.metric).unwrap_or(f64::NAN)
+                    self.fold_results(trial_index).mean(&self.tune.metric).unwrap_or(f64::NAN)
                 )
             }
         };
@@ -98,7 +99,8 @@ impl<'a> Leaderboard<'a> {
             ));
         };
         let summarize = |(rank, trial_index): (usize, &usize)| {
-            let (trial, entry, folds) = (&trials[*trial_index], &self.entries[trial_index], self.folds(*trial_index).summary());
+            let (trial, entry, folds) =
+                (&trials[*trial_index], &self.entries[trial_index], self.fold_results(*trial_index).summary());
             let progress = self.partial_progress(*trial_index, trial);
             let state = if entry.error.is_some() {
                 TrialState::Failed
@@ -133,7 +135,7 @@ impl<'a> Leaderboard<'a> {
             best: best + 1,
             trials: ranking.iter().enumerate().map(summarize).collect(),
         };
-        Ok(TuningOutcome { winner: trials[best].candidate.clone(), folds: self.folds(best), summary })
+        Ok(TuningOutcome { winner: trials[best].candidate.clone(), folds: self.fold_results(best), summary })
     }
 
     fn failures(&self) -> impl Iterator<Item = String> {

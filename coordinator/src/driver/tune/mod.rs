@@ -1,8 +1,8 @@
 //! Hyperparameter search.
 //!
-//! `sheaf_learn` chooses the trials of each round. `batches` trains and evaluates them concurrently and in shared
-//! passes, and `leaderboard` collects the results. After a restart, the new leader replays the same rounds and reuses
-//! the stored results.
+//! `sheaf_learn` chooses the trials of each round. `batches` trains and evaluates them concurrently, sharing passes
+//! over the data where possible, and `leaderboard` collects the results. After a restart, the coordinator replays the
+//! same rounds and reuses the stored results.
 
 mod batches;
 mod leaderboard;
@@ -14,7 +14,7 @@ use sheaf_dataflow::target::TargetSpec;
 use sheaf_job::{FOLDS, Job, TuneSpec};
 use sheaf_learn::search::{HyperparameterSearch, SearchCandidate, SearchConfig};
 use sheaf_learn::shard::DataSplit;
-use sheaf_proto::v1::{self, watch_job_response::Event as Watch};
+use sheaf_proto::v1::{self, watch_job_response::Event as WatchEvent};
 use sheaf_records::documents::join;
 use sheaf_records::error::ExecutionError;
 use sheaf_records::job_result::TuningSummary;
@@ -25,16 +25,17 @@ use self::batches::{TrialContext, TrialRunner};
 use self::leaderboard::Leaderboard;
 use super::evaluation_requests::EvaluationData;
 use super::folds::FoldResults;
-use super::lane::MAX_CONCURRENT_LANES;
+use super::stage_runner::MAX_CONCURRENT_RUNNERS;
 use super::{JobDriver, OpenPhase, checkpoint};
 
 /// The outcome of a hyperparameter search.
 #[derive(Serialize, Deserialize)]
 pub struct TuningOutcome {
+    /// The best candidate.
     pub winner: SearchCandidate,
     /// The held-out results of the best candidate.
     pub folds: FoldResults,
-    /// The summary of the search for the job result.
+    /// The summary of the search for the job result. The stored key is kept for compatibility.
     #[serde(rename = "told")]
     pub summary: TuningSummary,
 }
@@ -52,10 +53,10 @@ pub async fn run(
     if let Some(tuning) = driver.enter_phase("tune", &format!("{} trials by {}", config.trials, tune.metric)).await? {
         return Ok(Some(tuning));
     }
-    let mut search = tune
-        .fixed_candidate
-        .clone()
-        .map_or_else(|| HyperparameterSearch::new(config), |only| HyperparameterSearch::with_single_candidate(config, only));
+    let mut search = tune.fixed_candidate.clone().map_or_else(
+        || HyperparameterSearch::new(config),
+        |candidate| HyperparameterSearch::with_single_candidate(config, candidate),
+    );
     let trial_context = TrialContext { driver, job, evaluation_data, target, metrics: metric_names(job, tune) };
     let (mut runner, mut leaderboard, mut within_budget) = (TrialRunner::default(), Leaderboard::new(job, tune), true);
     for round_number in 0.. {
@@ -66,7 +67,7 @@ pub async fn run(
             search.tell(trial, leaderboard.record(trial, fold, outcome));
             // Report a trial once, after the last fold of the round.
             if fold + 1 == round.folds.end {
-                driver.emit(Watch::Note(v1::Note { text: leaderboard.format_trial(trial, &trials[trial]) }));
+                driver.emit(WatchEvent::Note(v1::Note { text: leaderboard.format_trial(trial, &trials[trial]) }));
             }
         };
         runner.run(&trial_context, &trials, &round, on_result).await?;
@@ -80,7 +81,7 @@ pub async fn run(
         );
     }
     leaderboard.warnings(&search).into_iter().for_each(|warning| driver.warn(warning));
-    driver.record_lane_timings(runner.timings);
+    driver.record_runner_timings(runner.timings);
     driver.finish_phase(&tuning).await?;
     Ok(Some(tuning))
 }
@@ -92,7 +93,7 @@ fn search_config<'a>(job: &Job, tune: &'a TuneSpec) -> SearchConfig<'a> {
         space: tune.space(),
         trials: if tune.fixed_candidate.is_some() { 1 } else { tune.trials },
         // The time budget and the pruning threshold are only checked between rounds, so they need small rounds.
-        trials_per_round: if tune.budget_s.is_some() || can_prune { MAX_CONCURRENT_LANES } else { usize::MAX },
+        trials_per_round: if tune.budget_s.is_some() || can_prune { MAX_CONCURRENT_RUNNERS } else { usize::MAX },
         folds: job.folds().unwrap_or(1),
         prune: tune.prune,
         seed: tune.seed.unwrap_or(job.seed),
@@ -138,6 +139,6 @@ async fn load_or_compute<T: Serialize + DeserializeOwned>(
     let value = compute.await?;
     let bytes = bytes::Bytes::from(json!(value).to_string());
     retry::with_store_retries(|| stores.put_atomic(&location, bytes.clone())).await?;
-    crate::crash::point("after-trial");
+    crate::crash::crash_point("after-trial");
     Ok(value)
 }

@@ -1,15 +1,16 @@
-//! Job summaries for clients, built from the job's log record, its feed and a few cached fields of its request.
+//! Job summaries for clients, built from the job's record in the Raft log, its latest progress event and a few cached
+//! fields of its request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use sheaf_cluster::durable::{JobOutcome, JobRecord, JobState};
 use sheaf_cluster::id::{JobId, Millis};
+use sheaf_cluster::replicated_state::{JobOutcome, JobRecord, JobState};
 use sheaf_proto::v1;
 use tonic::Status;
 
-pub use super::find::name as state_name;
-use super::{internal_status, waiting_reason, wire_kind};
+pub use super::lookup::name as state_name;
+use super::{fail_kind_to_proto, internal_status, waiting_reason};
 use crate::context::{AcceptedJobSpec, CoordinatorContext};
 use crate::wire::serialize_result;
 
@@ -18,24 +19,24 @@ const MAX_CACHED_REQUESTS: usize = 20_000;
 
 /// The fields of a job request that listings need.
 #[derive(Debug, Clone, Default)]
-struct RequestDigest {
+struct RequestInfo {
     name: String,
     retry_of: String,
     estimate: v1::JobEstimate,
 }
 
-/// Builds job summaries, and caches request fields so that listings do not reread the requests.
+/// Builds job summaries, and caches request fields by document hash so that listings do not reread the requests.
 #[derive(Debug, Default)]
-pub struct JobSummarizer(Mutex<BTreeMap<String, Arc<RequestDigest>>>);
+pub struct JobSummarizer(Mutex<BTreeMap<String, Arc<RequestInfo>>>);
 
 impl JobSummarizer {
-    async fn load_digest(&self, context: &CoordinatorContext, spec_hash: &str) -> Result<Arc<RequestDigest>, Status> {
+    async fn load_request_info(&self, context: &CoordinatorContext, spec_hash: &str) -> Result<Arc<RequestInfo>, Status> {
         let cached = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(spec_hash).cloned();
-        if let Some(digest) = cached {
-            return Ok(digest);
+        if let Some(request_info) = cached {
+            return Ok(request_info);
         }
         let accepted_spec: AcceptedJobSpec = context.documents.get(spec_hash).await.map_err(internal_status)?;
-        let digest = Arc::new(RequestDigest {
+        let request_info = Arc::new(RequestInfo {
             name: accepted_spec.request.job().name.clone(),
             retry_of: accepted_spec.retry_of.unwrap_or_default(),
             estimate: (&accepted_spec.estimate).into(),
@@ -44,8 +45,8 @@ impl JobSummarizer {
         if cache.len() >= MAX_CACHED_REQUESTS {
             cache.clear();
         }
-        cache.insert(spec_hash.to_owned(), Arc::clone(&digest));
-        Ok(digest)
+        cache.insert(spec_hash.to_owned(), Arc::clone(&request_info));
+        Ok(request_info)
     }
 
     /// Returns a job's summary for a listing. An unreadable request yields a placeholder name rather than failing the
@@ -56,62 +57,66 @@ impl JobSummarizer {
         job: &JobId,
         record: &JobRecord,
     ) -> Result<v1::JobSummary, Status> {
-        let digest = self.load_digest(context, &record.spec).await.unwrap_or_else(|status| {
+        let request_info = self.load_request_info(context, &record.spec).await.unwrap_or_else(|status| {
             tracing::warn!(job = job.0, error = status.message(), "could not read the request of a job");
-            Arc::new(RequestDigest { name: "(job request missing from the store)".into(), ..RequestDigest::default() })
+            Arc::new(RequestInfo { name: "(job request missing from the store)".into(), ..RequestInfo::default() })
         });
-        self.build_summary(&digest, context, job, record).await
+        self.build_summary(&request_info, context, job, record).await
     }
 
     /// Returns a job's summary, without its result.
     pub async fn summary(&self, context: &CoordinatorContext, job: &JobId, record: &JobRecord) -> Result<v1::JobSummary, Status> {
-        let digest = self.load_digest(context, &record.spec).await?;
-        self.build_summary(&digest, context, job, record).await
+        let request_info = self.load_request_info(context, &record.spec).await?;
+        self.build_summary(&request_info, context, job, record).await
     }
 
     async fn build_summary(
         &self,
-        digest: &RequestDigest,
+        request_info: &RequestInfo,
         context: &CoordinatorContext,
         job: &JobId,
         record: &JobRecord,
     ) -> Result<v1::JobSummary, Status> {
         let (error, error_kind) = match &record.state {
-            JobState::Ended(JobOutcome::Failed { kind, message, .. }) => (message.clone(), wire_kind(*kind)),
+            JobState::Ended(JobOutcome::Failed { kind, message, .. }) => (message.clone(), fail_kind_to_proto(*kind)),
             _ => (String::new(), v1::FailKind::Unspecified),
         };
         let is_active = !record.has_ended();
-        let phase = record.phases.values().rev().find(|p| is_active && p.finished.is_none());
-        let time = |time: Option<Millis>| time.map_or(0, |t| t.0);
+        let current_phase = record.phases.values().rev().find(|p| is_active && p.finished.is_none());
+        let millis_or_zero = |millis_or_zero: Option<Millis>| millis_or_zero.map_or(0, |t| t.0);
         Ok(v1::JobSummary {
             job: job.0.clone(),
-            name: digest.name.clone(),
+            name: request_info.name.clone(),
             state: state_name(&record.state).to_owned(),
-            phase: phase.map_or_else(String::new, |p| p.name.clone()),
+            phase: current_phase.map_or_else(String::new, |p| p.name.clone()),
             waiting: if is_active { waiting_reason(context, job).await? } else { String::new() },
             namespace: record.namespace.clone(),
             priority: record.priority,
             submitted_ms: record.submitted.0,
-            started_ms: time(record.started),
+            started_ms: millis_or_zero(record.started),
             restarts: record.restarts,
-            ended_ms: time(record.ended),
-            deadline_ms: time(record.deadline),
+            ended_ms: millis_or_zero(record.ended),
+            deadline_ms: millis_or_zero(record.deadline),
             progress: if is_active { context.feeds.for_job(job).progress() } else { None },
             error,
             error_kind: error_kind.into(),
             cancel_requested: record.cancel_requested,
-            retry_of: digest.retry_of.clone(),
-            phases: phases(record),
-            stages: if phase.is_some_and(|p| p.name == "prepare") { context.query_registry.stages(job) } else { Vec::new() },
-            estimate: Some(digest.estimate),
+            retry_of: request_info.retry_of.clone(),
+            phases: summarize_phases(record),
+            stages: if current_phase.is_some_and(|p| p.name == "prepare") {
+                context.query_registry.stages(job)
+            } else {
+                Vec::new()
+            },
+            estimate: Some(request_info.estimate),
             ..Default::default()
         })
     }
 }
 
 /// Returns the phases in order. A phase that was running when the job ended gets the job's end time.
-fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
-    let summary = |phase: &sheaf_cluster::durable::PhaseRecord| {
+fn summarize_phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
+    let summary = |phase: &sheaf_cluster::replicated_state::PhaseRecord| {
         let end_time = phase.finished.as_ref().map(|f| f.finished_at).or(record.ended);
         let (started_ms, ended_ms) = (phase.entered.0, end_time.map_or(0, |at| at.0));
         v1::PhaseSummary { phase: phase.name.clone(), started_ms, ended_ms }
@@ -120,7 +125,7 @@ fn phases(record: &JobRecord) -> Vec<v1::PhaseSummary> {
 }
 
 /// Returns a job's result as JSON, or an empty string if it has none.
-pub async fn result(context: &CoordinatorContext, record: &JobRecord) -> Result<String, Status> {
+pub async fn load_result_json(context: &CoordinatorContext, record: &JobRecord) -> Result<String, Status> {
     let hash = match &record.state {
         JobState::Ended(JobOutcome::Succeeded { result }) => Some(result),
         JobState::Ended(JobOutcome::Failed { result, .. }) => result.as_ref(),

@@ -46,7 +46,7 @@ fn revoking_a_lease_returns_its_uncovered_shards() {
     let (mut run, token, newer) = step();
     assert_eq!(submit(&mut run, W1, token, 0, 1, 7), PartialVerdict::Accept);
     let all = vec![0..1, 2..4];
-    assert_eq!(run.revoke(W1), RevokedShards { outstanding: all.clone(), missing: all });
+    assert_eq!(run.revoke(W1), RevokedShards { outstanding: all.clone(), to_reassign: all });
     run.grant(W2, newer, vec![0..1, 2..4], NOW);
     assert_eq!(submit(&mut run, W1, token, 1, 1, 7), PartialVerdict::Reject(RejectionReason::NotLeased));
     assert_eq!(submit(&mut run, W2, token, 1, 1, 7), PartialVerdict::Reject(RejectionReason::NotLeased));
@@ -113,14 +113,14 @@ fn a_partly_covered_block_leaves_speculative_shards_with_the_other_worker() {
     // Shard 2 is still outstanding on W2, but shards 0 and 3 are now unassigned.
     assert_eq!(submit(&mut run, W1, token, 2, 0, 7), PartialVerdict::PartlyCovered(vec![0..1, 3..4]));
     assert_eq!((run.outstanding_shards(W1), run.outstanding_shards(W2)), (0, 5));
-    assert_eq!(run.revoke(W2), RevokedShards { outstanding: vec![2..3, 4..8], missing: vec![2..3, 4..8] });
+    assert_eq!(run.revoke(W2), RevokedShards { outstanding: vec![2..3, 4..8], to_reassign: vec![2..3, 4..8] });
 }
 
 #[test]
 fn revocation_does_not_reassign_shards_held_by_the_other_worker() {
     let (mut run, token, newer) = speculative_step();
     assert_eq!(run.record_failure(W2, newer, 1, NOW), Some(FailedAttempt { attempts: 1, needs_reassignment: false }));
-    assert_eq!(run.revoke(W1), RevokedShards { outstanding: vec![0..4], missing: vec![0..2, 3..4] });
+    assert_eq!(run.revoke(W1), RevokedShards { outstanding: vec![0..4], to_reassign: vec![0..2, 3..4] });
     assert_eq!(submit(&mut run, W1, token, 0, 2, 7), PartialVerdict::Reject(RejectionReason::NotLeased));
     assert_eq!(submit(&mut run, W2, newer, 0, 2, 7), PartialVerdict::Accept);
     assert_eq!(run.outstanding_shards(W2), 4);

@@ -1,8 +1,8 @@
 //! Adding workers to a stage (elastic scale-out).
 //!
-//! A worker that joins a running stage is told which load units it will take over. It preloads them, reports that it is
-//! ready, and owns exactly those units from the next step on. Workers that join at the same time preload one share
-//! each.
+//! A worker that joins a running stage is *promised* the load units (ranges of shards that are read together) that it
+//! will take over. It preloads them, reports that it is ready, and owns exactly those units from the next step on.
+//! Workers that join at the same time are promised disjoint shares.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use super::{SchedulingContext, StageMember, StageRun};
 use crate::command::SchedulerCommand;
 use crate::id::{FencingToken, Millis, WorkerId};
 use crate::membership::WorkerMembership;
-use crate::note::{DisplayShards, SchedulingNoteKind};
 use crate::placement::{ShardLayout, WorkerWeights, layout_from_owners, place_units};
 use crate::poison_shards::{RecentLosses, ShardLossHistory};
+use crate::scheduling_note::{DisplayShards, SchedulingNoteKind};
 
 /// Delay before a worker that failed to prepare is asked again.
 const PREPARE_RETRY_DELAY: Millis = Millis(5_000);
@@ -22,8 +22,8 @@ const PREPARE_RETRY_DELAY: Millis = Millis(5_000);
 impl StageRun {
     /// Adds candidate workers to the stage and sends them `OpenStage`.
     ///
-    /// If the stage has a worker limit, it prefers the workers that own the most shards of the view, then those with
-    /// the fewest outstanding shards in other stages.
+    /// If the stage has a worker limit, it prefers the workers that already own the most shards of its data, then those
+    /// with the fewest outstanding shards in other stages, which `outstanding` returns.
     pub fn add_workers(&mut self, candidates: &[WorkerId], outstanding: impl Fn(WorkerId) -> u32, cx: &mut SchedulingContext) {
         let is_eligible = |id: &WorkerId| !self.members.contains_key(id) && cx.workers.weight(*id).is_some();
         let mut joiners: Vec<WorkerId> = candidates.iter().copied().filter(is_eligible).collect();
@@ -49,16 +49,16 @@ impl StageRun {
             // same stream.
             self.members
                 .insert(worker, StageMember { open_token: token, ready: !has_started, acknowledged: false, retry_at: None });
-            let prepare = self.preloadable_shards(&shares.remove(&worker).unwrap_or_default(), cx);
-            if !prepare.is_empty() {
+            let preload = self.preloadable_shards(&shares.remove(&worker).unwrap_or_default(), cx);
+            if !preload.is_empty() {
                 let text = format!(
                     "worker {worker} joins {} and preloads {} to take them over",
                     self.describe_position(),
-                    DisplayShards(&prepare)
+                    DisplayShards(&preload)
                 );
-                self.emit_note(SchedulingNoteKind::Joining, Some(worker), prepare.clone(), text, cx);
+                self.emit_note(SchedulingNoteKind::Joining, Some(worker), preload.clone(), text, cx);
             }
-            cx.out.push(SchedulerCommand::OpenStage { worker, stage: self.stage.clone(), token, prepare });
+            cx.out.push(SchedulerCommand::OpenStage { worker, stage: self.stage.clone(), token, preload });
         }
         self.lease_deferred(cx);
     }
@@ -113,15 +113,15 @@ impl StageRun {
         share
     }
 
-    /// Returns the parts of `share` that are safe to preload. An isolated suspect shard is read only by the worker that
-    /// runs it.
+    /// Returns the parts of `share` that are safe to preload. A shard that runs in isolation, because it is suspected
+    /// of crashing workers, is read only by the worker that runs it.
     fn preloadable_shards(&self, share: &[Range<u32>], cx: &SchedulingContext) -> Vec<Range<u32>> {
         let Some(step) = &self.step else { return share.to_vec() };
         let mut safe_ranges = Vec::new();
         for range in share {
             let mut start = range.start;
             let is_isolated =
-                |(_, suspicion): &(u32, &ShardLossHistory)| RecentLosses::requires_isolation(suspicion, cx.options.max_attempts);
+                |(_, history): &(u32, &ShardLossHistory)| RecentLosses::requires_isolation(history, cx.options.max_attempts);
             for (shard, _) in step.suspects(range.clone()).filter(is_isolated) {
                 safe_ranges.push(start..shard);
                 start = shard + 1;
@@ -172,7 +172,7 @@ impl StageRun {
         if !is_preparing && failure.is_none() {
             return None;
         }
-        let mut missing = self.remove(worker).unwrap_or_default().missing;
+        let mut missing = self.remove_worker(worker).unwrap_or_default().to_reassign;
         if failure.is_some_and(|failure| failure.needs_reassignment) {
             missing.push(shard..shard + 1);
             missing.sort_by_key(|range| range.start);
@@ -184,15 +184,15 @@ impl StageRun {
 
     /// Resends `OpenStage` to the workers that failed to prepare and whose retry delay has passed.
     pub fn retry_preparation(&mut self, cx: &mut SchedulingContext) {
-        let due = |member: &StageMember| member.retry_at.is_some_and(|retry_at| retry_at <= cx.now);
-        let due: Vec<WorkerId> = self.members.iter().filter(|(_, member)| due(member)).map(|(id, _)| *id).collect();
+        let is_due = |member: &StageMember| member.retry_at.is_some_and(|retry_at| retry_at <= cx.now);
+        let due: Vec<WorkerId> = self.members.iter().filter(|(_, member)| is_due(member)).map(|(id, _)| *id).collect();
         for worker in due {
             let token = self.issue_token(cx);
-            let prepare = self.preloadable_shards(&self.promised_shards(worker), cx);
+            let preload = self.preloadable_shards(&self.promised_shards(worker), cx);
             if let Some(member) = self.members.get_mut(&worker) {
                 (member.open_token, member.retry_at) = (token, None);
             }
-            cx.out.push(SchedulerCommand::OpenStage { worker, stage: self.stage.clone(), token, prepare });
+            cx.out.push(SchedulerCommand::OpenStage { worker, stage: self.stage.clone(), token, preload });
         }
     }
 }

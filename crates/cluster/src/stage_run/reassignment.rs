@@ -1,7 +1,8 @@
 //! Shard reassignment within a step.
 //!
-//! Shards that were lost, failed, returned or deferred are leased to the available workers, one worker per load unit.
-//! Suspected poison shards wait until an idle worker can run one of them in isolation.
+//! Shards that were lost, failed, returned or deferred are leased (assigned) to the available workers. The shards of
+//! one load unit, a range that is read together, go to the same worker. Shards that are suspected of crashing workers
+//! wait until an idle worker can run one of them in isolation.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,12 +12,13 @@ use crate::command::SchedulerCommand;
 use crate::id::{FencingToken, WorkerId};
 use crate::lease::StepRun;
 use crate::membership::WorkerMembership;
-use crate::note::{DisplayShards, SchedulingNoteKind};
 use crate::placement::{ShardLayout, WorkerWeights, split_proportionally};
 use crate::poison_shards::RecentLosses;
+use crate::scheduling_note::{DisplayShards, SchedulingNoteKind};
 use crate::stage::{push_merged, single_range};
 
-/// The index of a load unit, and tagged shard ranges within it.
+/// The index of a load unit, and shard ranges within it. Each range has a tag, such as the worker that it was taken
+/// from.
 type UnitRanges<T> = (usize, Vec<(T, Range<u32>)>);
 
 type UnitRangeList<T> = Vec<UnitRanges<T>>;
@@ -29,8 +31,8 @@ impl StageRun {
         let max_attempts = cx.options.max_attempts;
         let suspects = missing.iter().flat_map(|range| step.suspects(range.clone()));
         let isolated: Vec<(u32, String)> = suspects
-            .filter(|(_, suspicion)| RecentLosses::requires_isolation(suspicion, max_attempts))
-            .map(|(shard, suspicion)| (shard, suspicion.causes.join("; ")))
+            .filter(|(_, history)| RecentLosses::requires_isolation(history, max_attempts))
+            .map(|(shard, history)| (shard, history.causes.join("; ")))
             .collect();
         if isolated.is_empty() {
             return self.distribute(missing, avoid, cx);
@@ -109,20 +111,20 @@ impl StageRun {
 
     /// Splits ranges at unit boundaries and groups them by unit, so that each unit is loaded by only one worker.
     pub(super) fn group_by_unit<T: Copy>(&self, missing: impl IntoIterator<Item = (T, Range<u32>)>) -> UnitRangeList<T> {
-        let mut pieces = UnitRangeList::new();
+        let mut groups = UnitRangeList::new();
         for (tag, Range { mut start, end }) in missing {
             let mut unit = self.unit_of_shard(start);
             while start < end {
                 let piece_end = end.min(self.cuts[unit + 1]);
-                match pieces.last_mut() {
+                match groups.last_mut() {
                     Some((last, ranges)) if *last == unit => ranges.push((tag, start..piece_end)),
-                    _ => pieces.push((unit, vec![(tag, start..piece_end)])),
+                    _ => groups.push((unit, vec![(tag, start..piece_end)])),
                 }
                 start = piece_end;
                 unit += 1;
             }
         }
-        pieces
+        groups
     }
 
     /// Grants the worker an additional lease in the current step, and makes it the owner of the affected units.
@@ -223,12 +225,12 @@ fn merge_adjacent(mut ranges: Vec<Range<u32>>) -> Vec<Range<u32>> {
 }
 
 /// Distributes units among workers in contiguous runs, in proportion to their weights.
-pub(super) fn distribute_by_weight<T>(pieces: UnitRangeList<T>, weights: &WorkerWeights) -> Vec<(WorkerId, UnitRanges<T>)> {
+pub(super) fn distribute_by_weight<T>(units: UnitRangeList<T>, weights: &WorkerWeights) -> Vec<(WorkerId, UnitRanges<T>)> {
     let size = |(_, ranges): &UnitRanges<T>| ranges.iter().map(|(_, range)| range.end - range.start).sum();
-    let sizes: Vec<u32> = pieces.iter().map(size).collect();
+    let sizes: Vec<u32> = units.iter().map(size).collect();
     let (workers, shares): (Vec<WorkerId>, Vec<u128>) =
         weights.iter().map(|(worker, weight)| (*worker, u128::from(*weight))).unzip();
-    pieces.into_iter().zip(split_proportionally(&sizes, &shares)).map(|(piece, index)| (workers[index], piece)).collect()
+    units.into_iter().zip(split_proportionally(&sizes, &shares)).map(|(piece, index)| (workers[index], piece)).collect()
 }
 
 /// Groups assigned items by worker.

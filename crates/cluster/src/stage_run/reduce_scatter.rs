@@ -1,5 +1,8 @@
-//! The state of a reduce-scatter step: which workers hold partials, and which owners have not answered yet.
-//! [`crate::exchange`] describes the protocol.
+//! The state of a reduce-scatter step (an *exchange*), in which workers merge their partial results (partials) among
+//! themselves.
+//!
+//! It tracks the *holders*, which keep the partials that they computed, and the *owners*, which each merge one
+//! partition of those partials and have not reported yet. [`crate::exchange`] describes the protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -8,20 +11,22 @@ use super::{SchedulingContext, StageRun};
 use crate::command::SchedulerCommand;
 use crate::exchange::{ExchangeCommand, ExchangeEvent, ExchangeMessage, PartialHolders};
 use crate::id::{FencingToken, Step, WorkerId};
-use crate::note::SchedulingNoteKind;
 use crate::placement::ShardLayout;
+use crate::scheduling_note::SchedulingNoteKind;
 
 /// A reduce-scatter step that is neither complete nor aborted.
 #[derive(Debug, Clone)]
 pub(super) struct ExchangeRun {
     step: Step,
     partitions: Vec<u32>,
+    /// The shards whose accepted partials each worker holds.
     holders: ShardLayout,
     /// The reason why the step cannot be completed.
     failure: Option<String>,
-    /// Once owners are assigned: their token, and the owner of each partition without a result.
-    pending: Option<(FencingToken, BTreeMap<u32, WorkerId>)>,
-    /// Present until every shard is covered, if the owners were assigned at the start of the step.
+    /// The fencing token of the owners, and the owner of each partition that has no result yet. It is `None` until
+    /// owners are assigned.
+    pending_owners: Option<(FencingToken, BTreeMap<u32, WorkerId>)>,
+    /// Present until a partial has been accepted for every shard, if the owners were assigned at the start of the step.
     early_assignment: Option<EarlyAssignment>,
 }
 
@@ -39,14 +44,15 @@ struct EarlyAssignment {
 impl StageRun {
     /// Handles an event of a reduce-scatter step. Late and repeated events change nothing.
     pub fn handle_exchange(&mut self, step: Step, event: ExchangeEvent, cx: &mut SchedulingContext) {
+        // If owners are assigned in this step: their token, the pending owners, and the fields that record a failure.
         let pending = self.exchange.as_mut().filter(|exchange| exchange.step == step).and_then(|exchange| {
-            let (token, owners) = exchange.pending.as_mut()?;
+            let (token, owners) = exchange.pending_owners.as_mut()?;
             Some((*token, owners, &mut exchange.failure, &mut exchange.early_assignment))
         });
         match (event, pending) {
             (ExchangeEvent::StepReady { partitions }, _) => {
                 let was_in_progress = self.has_step_in_progress();
-                self.begin(step, cx);
+                self.begin_step(step, cx);
                 if !was_in_progress && self.has_step_in_progress() {
                     self.exchange = Some(self.begin_exchange(step, partitions, cx));
                 }
@@ -55,7 +61,7 @@ impl StageRun {
                 if token == expected_token && owners.get(&partition) == Some(&worker) =>
             {
                 owners.remove(&partition);
-                self.command_exchange(step, ExchangeCommand::AcceptResult { partition }, cx);
+                self.send_exchange_command(step, ExchangeCommand::AcceptResult { partition }, cx);
             }
             // A failure under an early assignment does not abort the step: the partitions are assigned again once all
             // shards are covered.
@@ -73,12 +79,18 @@ impl StageRun {
 
     /// Creates the state of a step that has just begun, and assigns its owners at once if nothing has changed since the last one.
     fn begin_exchange(&mut self, step: Step, partitions: Vec<u32>, cx: &mut SchedulingContext) -> ExchangeRun {
-        let mut exchange =
-            ExchangeRun { step, partitions, holders: ShardLayout::new(), failure: None, pending: None, early_assignment: None };
+        let mut exchange = ExchangeRun {
+            step,
+            partitions,
+            holders: ShardLayout::new(),
+            failure: None,
+            pending_owners: None,
+            early_assignment: None,
+        };
         let is_all_leased = self.step.as_ref().is_some_and(|run| run.unassigned_shards() == 0);
-        if self.was_reduced && is_all_leased && self.layout.keys().eq(&self.last_holders) {
-            let (token, leases) = (self.token, self.layout.clone());
-            exchange.pending = Some(self.assign_owners(step, &exchange.partitions, &leases, cx));
+        if self.last_exchange_completed && is_all_leased && self.layout.keys().eq(&self.last_holders) {
+            let (token, leases) = (self.layout_token, self.layout.clone());
+            exchange.pending_owners = Some(self.assign_owners(step, &exchange.partitions, &leases, cx));
             exchange.early_assignment = Some(EarlyAssignment { token, leases, responded: BTreeSet::new(), has_failed: false });
         }
         exchange
@@ -107,25 +119,26 @@ impl StageRun {
     }
 
     /// Records that a worker has left the stage, with any partials that it held.
-    pub(super) fn lose_holder(&mut self, worker: WorkerId) {
+    pub(super) fn record_holder_loss(&mut self, worker: WorkerId) {
         if let Some(early) = self.exchange.as_mut().and_then(|exchange| exchange.early_assignment.as_mut()) {
             early.has_failed |= early.leases.contains_key(&worker);
         }
         if let Some(exchange) = self.exchange.as_mut().filter(|exchange| exchange.holders.contains_key(&worker)) {
-            let is_owner = exchange.pending.as_ref().is_some_and(|(_, owners)| owners.values().any(|owner| *owner == worker));
-            let when = if is_owner { "before it reduced its partition" } else { "with partial results" };
-            exchange.failure.get_or_insert(format!("worker {worker} left {when}"));
+            let is_owner =
+                exchange.pending_owners.as_ref().is_some_and(|(_, owners)| owners.values().any(|owner| *owner == worker));
+            let circumstance = if is_owner { "before it reduced its partition" } else { "with partial results" };
+            exchange.failure.get_or_insert(format!("worker {worker} left {circumstance}"));
         }
     }
 
     /// Once all shards are covered, assigns owners, completes the step or aborts it. Returns whether the step has
     /// ended.
     pub fn advance_exchange(&mut self, cx: &mut SchedulingContext) -> bool {
-        // Even a failed step first covers all shards. The survivors have to read the lost worker's shards anyway, and a shard
-        // that kills workers is identified only within one step.
+        // Even a failed step first covers all shards. The remaining workers have to read the lost worker's shards
+        // anyway, and a shard that crashes workers can be identified only within one step.
         let is_covered = self.step.as_ref().is_some_and(|step| step.is_complete());
         let Some(mut exchange) = self.exchange.take_if(|_| is_covered) else { return false };
-        let partitions_to_assign = match (exchange.early_assignment.take(), &exchange.pending) {
+        let partitions_to_assign = match (exchange.early_assignment.take(), &exchange.pending_owners) {
             // The early assignment holds, because every leaseholder has responded and nothing has failed.
             (Some(early), _) if !early.has_failed && early.leases.keys().eq(&early.responded) => {
                 exchange.holders = early.leases;
@@ -139,10 +152,10 @@ impl StageRun {
             (_, None) => Some(exchange.partitions.clone()),
         };
         if let Some(partitions) = partitions_to_assign.filter(|_| exchange.failure.is_none()) {
-            exchange.pending = Some(self.assign_owners(exchange.step, &partitions, &exchange.holders, cx));
+            exchange.pending_owners = Some(self.assign_owners(exchange.step, &partitions, &exchange.holders, cx));
         }
         // The step is reduced once no partition is waiting for its owner.
-        let (step, is_reduced) = (exchange.step, exchange.pending.as_ref().is_some_and(|(_, owners)| owners.is_empty()));
+        let (step, is_reduced) = (exchange.step, exchange.pending_owners.as_ref().is_some_and(|(_, owners)| owners.is_empty()));
         if is_reduced {
             cx.out.push(SchedulerCommand::CompleteStep { stage: self.stage.clone(), step });
         } else if let Some(failure) = exchange.failure {
@@ -150,12 +163,12 @@ impl StageRun {
             let has_moved = !self.last_holders.is_empty() && !exchange.holders.keys().eq(&self.last_holders);
             let kind = if has_moved { SchedulingNoteKind::Moved } else { SchedulingNoteKind::Retried };
             self.emit_note(kind, None, Vec::new(), format!("step {step} is computed again, because {failure}"), cx);
-            self.command_exchange(step, ExchangeCommand::Abort, cx);
+            self.send_exchange_command(step, ExchangeCommand::Abort, cx);
         } else {
             self.exchange = Some(exchange);
             return false;
         }
-        (self.last_holders, self.was_reduced) = (exchange.holders.into_keys().collect(), is_reduced);
+        (self.last_holders, self.last_exchange_completed) = (exchange.holders.into_keys().collect(), is_reduced);
         true
     }
 
@@ -174,12 +187,12 @@ impl StageRun {
             // The stage's number spreads the first partitions of concurrent stages over different workers.
             let (worker, _) = holders[(partition as usize + self.stage.number as usize) % holders.len()];
             owners.insert(partition, worker);
-            self.command_exchange(step, ExchangeCommand::Reduce { worker, token, partition, holders: holders.clone() }, cx);
+            self.send_exchange_command(step, ExchangeCommand::Reduce { worker, token, partition, holders: holders.clone() }, cx);
         }
         (token, owners)
     }
 
-    fn command_exchange(&self, step: Step, body: ExchangeCommand, cx: &mut SchedulingContext) {
+    fn send_exchange_command(&self, step: Step, body: ExchangeCommand, cx: &mut SchedulingContext) {
         cx.out.push(SchedulerCommand::Exchange(ExchangeMessage { stage: self.stage.clone(), step, body }));
     }
 }

@@ -1,7 +1,10 @@
 //! Speculative execution and straggler detection.
 //!
-//! A straggler's outstanding shards are also leased to workers that are idle in the current step. The timings of
-//! completed steps feed the estimate of each worker's throughput.
+//! A straggler's outstanding (assigned but undelivered) shards are also leased to workers that are idle in the current
+//! step. The timings of completed steps feed the estimate of each worker's throughput.
+//!
+//! A *unit* is a load unit, a range of shards that is read together. A worker is *cold* in a step if it has to read
+//! units that are not in its cache.
 
 use std::ops::Range;
 
@@ -11,8 +14,8 @@ use crate::command::SchedulerCommand;
 use crate::id::{Millis, WorkerId};
 use crate::lease::{StepRun, WorkerStepStats};
 use crate::membership::WorkerMembership;
-use crate::note::{DisplayShards, SchedulingNoteKind};
 use crate::placement::WorkerWeights;
+use crate::scheduling_note::{DisplayShards, SchedulingNoteKind};
 use crate::stage::push_merged;
 use crate::throughput::{FULL_THROUGHPUT, ThroughputVerdict, fixed_point_ratio};
 
@@ -40,6 +43,7 @@ impl StageRun {
         };
         let stragglers: Vec<WorkerStepStats> =
             stats.iter().filter(|_| cx.options.speculate).filter(is_straggler).copied().collect();
+        // Deferred shards are those that no worker could take when they were due to be assigned.
         let are_deferred_overdue = step.has_deferred() && cx.now.since(step.started_at) > threshold;
         if stragglers.is_empty() && !are_deferred_overdue {
             return;
@@ -59,8 +63,8 @@ impl StageRun {
     /// Returns the time after which a worker is a straggler, or `None` if there is no baseline yet.
     ///
     /// The baseline is the median time of the workers that have finished or, if fewer than half have, twice the median
-    /// of the last step. The threshold is `speculate_percent` of the baseline but at least `speculate_floor`,
-    /// multiplied by the number of concurrent stages.
+    /// of the last step. The threshold is `straggler_threshold_percent` of the baseline but at least
+    /// `min_straggler_time`, multiplied by the number of concurrent stages.
     fn straggler_threshold(&self, stats: &[WorkerStepStats], cx: &SchedulingContext) -> Option<Millis> {
         let mut times: Vec<u64> = stats.iter().filter_map(completion_time).map(|time| time.0).collect();
         times.sort_unstable();
@@ -69,8 +73,8 @@ impl StageRun {
             finished_count if finished_count * 2 >= stats.len() => Some(times[(finished_count - 1) / 2]),
             _ => self.typical_step_time.map(|baseline| baseline.0 * GRACE_FACTOR),
         };
-        let limit = baseline? * u64::from(cx.options.speculate_percent) / 100;
-        Some(Millis(limit.max(cx.options.speculate_floor.0) * u64::from(cx.concurrent_stages)))
+        let limit = baseline? * u64::from(cx.options.straggler_threshold_percent) / 100;
+        Some(Millis(limit.max(cx.options.min_straggler_time.0) * u64::from(cx.concurrent_stages)))
     }
 
     /// Returns whether every worker has to read uncached units, in which case their times are comparable.
@@ -88,14 +92,14 @@ impl StageRun {
     fn grant_speculative_leases(&mut self, stragglers: &[WorkerStepStats], helpers: &WorkerWeights, cx: &mut SchedulingContext) {
         let Some(step) = self.step.as_ref() else { return };
         let mut outstanding: Vec<(WorkerId, Range<u32>)> = Vec::new();
-        let mut notes = Vec::new();
+        let mut log_entries = Vec::new();
         for stat in stragglers {
             let exclusive_ranges = step.exclusively_outstanding(stat.worker);
             if exclusive_ranges.is_empty() {
                 continue;
             }
             let elapsed = cx.now.since(stat.last_assigned);
-            notes.push((stat.worker, exclusive_ranges.clone(), elapsed));
+            log_entries.push((stat.worker, exclusive_ranges.clone(), elapsed));
             outstanding.extend(exclusive_ranges.into_iter().map(|range| (stat.worker, range)));
         }
         if outstanding.is_empty() {
@@ -103,8 +107,9 @@ impl StageRun {
         }
         outstanding.sort_by_key(|(_, range)| range.start);
         let assignments = group_by_worker(distribute_by_weight(self.group_by_unit(outstanding), helpers));
-        for (worker, shards, elapsed) in notes {
+        for (worker, shards, elapsed) in log_entries {
             self.stragglers.insert(worker);
+            // Name at most eight workers, to keep the log line short.
             let helper_list = assignments.keys().take(8).map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let text = format!(
                 "worker {worker} has had {} outstanding for {elapsed} ms; running speculative copies on worker {helper_list}",
@@ -113,9 +118,9 @@ impl StageRun {
             self.emit_note(SchedulingNoteKind::Speculated, Some(worker), shards, text, cx);
         }
         let token = self.issue_token(cx);
-        for (worker, pieces) in assignments {
-            self.speculative_owners.extend(pieces.iter().map(|(unit, _)| (*unit, worker)));
-            let ranges_by_straggler: Vec<(WorkerId, Range<u32>)> = pieces.into_iter().flat_map(|(_, ranges)| ranges).collect();
+        for (worker, units) in assignments {
+            self.speculative_owners.extend(units.iter().map(|(unit, _)| (*unit, worker)));
+            let ranges_by_straggler: Vec<(WorkerId, Range<u32>)> = units.into_iter().flat_map(|(_, ranges)| ranges).collect();
             let mut ranges = Vec::new();
             ranges_by_straggler.iter().for_each(|(_, range)| push_merged(&mut ranges, range.clone()));
             let Some(run) = self.step.as_mut() else { return };
@@ -160,11 +165,11 @@ impl StageRun {
             } else if completed_single_assignment(stat)
                 && let Some(time) = completion_time(stat)
             {
-                self.window.add(stat.worker, stat.granted, time);
+                self.throughput_window.add(stat.worker, stat.granted, time);
             }
         }
-        if self.window.record_step(cx.now.since(step.started_at), cx.concurrent_stages, cx.options.throughput_window) {
-            verdicts.extend(self.window.evaluate(|worker| cx.workers.weight_and_throughput(worker)));
+        if self.throughput_window.record_step(cx.now.since(step.started_at), cx.concurrent_stages, cx.options.throughput_window) {
+            verdicts.extend(self.throughput_window.evaluate(|worker| cx.workers.weight_and_throughput(worker)));
         }
         verdicts
     }
@@ -191,8 +196,8 @@ impl StageRun {
         self.is_layout_stale = true;
     }
 
-    /// Emits a note about a change in a worker's share of shards.
-    pub fn note_throughput_change(&self, worker: WorkerId, relative_throughput: u32, cx: &mut SchedulingContext) {
+    /// Logs a change in a worker's share of shards to the job's log.
+    pub fn log_throughput_change(&self, worker: WorkerId, relative_throughput: u32, cx: &mut SchedulingContext) {
         if self.members.contains_key(&worker) {
             let percent = (u64::from(relative_throughput) * 100).div_ceil(u64::from(FULL_THROUGHPUT));
             let text = format!("worker {worker} gets {percent}% of a full share of shards from the next step on");
@@ -237,33 +242,37 @@ mod tests {
             let stage = StageId { job: "a".into(), number: 0 };
             let plan = StagePlan::tasks(2 * workers as u32);
             let cuts = plan.cuts().expect("tasks can be spread");
-            let home = vec![None; cuts.len() - 1];
+            let unit_owners = vec![None; cuts.len() - 1];
             let (tokens, options, run) =
-                (TokenIssuer::new(Term(1)), SchedulingOptions::default(), StageRun::new(stage, &plan, cuts, home));
+                (TokenIssuer::new(Term(1)), SchedulingOptions::default(), StageRun::new(stage, &plan, cuts, unit_owners));
             let mut fixture = Self { workers: WorkerMembership::default(), tokens, options, concurrent_stages: 1, run };
             for worker in (1..=workers).map(WorkerId) {
                 fixture.workers.join(worker, 1, Millis(0));
                 let member = StageMember { open_token: FencingToken::default(), ready: true, acknowledged: true, retry_at: None };
                 fixture.run.members.insert(worker, member);
             }
-            fixture.at(0, |run, cx| run.begin(Step(0), cx));
+            fixture.run_at(0, |run, cx| run.begin_step(Step(0), cx));
             fixture
         }
 
-        fn at<T>(&mut self, now: u64, act: impl FnOnce(&mut StageRun, &mut SchedulingContext) -> T) -> Vec<String> {
+        /// Runs `act` at time `now`, and returns the resulting `Compute` commands as `worker: ranges`.
+        fn run_at<T>(&mut self, now: u64, act: impl FnOnce(&mut StageRun, &mut SchedulingContext) -> T) -> Vec<String> {
             let (mut out, now) = (Vec::new(), Millis(now));
-            let Self { workers, tokens, options, concurrent_stages: rivals, run } = self;
-            act(run, &mut SchedulingContext { workers, tokens, options, concurrent_stages: *rivals, now, out: &mut out });
-            let order = |command: &SchedulerCommand| match command {
+            let Self { workers, tokens, options, concurrent_stages, run } = self;
+            act(
+                run,
+                &mut SchedulingContext { workers, tokens, options, concurrent_stages: *concurrent_stages, now, out: &mut out },
+            );
+            let format_compute = |command: &SchedulerCommand| match command {
                 SchedulerCommand::Compute { worker, ranges, .. } => Some(format!("{worker}: {ranges:?}")),
                 _ => None,
             };
-            out.iter().filter_map(order).collect()
+            out.iter().filter_map(format_compute).collect()
         }
 
         /// Delivers both shards of a worker at time `now`.
         fn deliver(&mut self, worker: u64, now: u64) {
-            let (token, step) = (self.run.token, self.run.step.as_mut().expect("a step is under way"));
+            let (token, step) = (self.run.layout_token, self.run.step.as_mut().expect("a step is under way"));
             let block = ShardBlock { level: 1, index: worker as u32 - 1 };
             let verdict = step.submit_block((WorkerId(worker), token), Term(1), block, 5, Millis(now));
             assert!(matches!(verdict, PartialVerdict::Accept), "{verdict:?}");
@@ -272,76 +281,76 @@ mod tests {
         /// Asserts the speculative leases that are granted at time `now`.
         #[track_caller]
         fn check(&mut self, now: u64, expected: &[&str]) {
-            assert_eq!(self.at(now, StageRun::speculate_on_stragglers), expected, "at {now} ms");
+            assert_eq!(self.run_at(now, StageRun::speculate_on_stragglers), expected, "at {now} ms");
         }
     }
 
     /// Returns a stage with four workers, of which the first three finished after 400, 500 and 900 ms.
     fn with_one_unfinished_worker() -> Fixture {
-        let mut scene = Fixture::new(4);
-        [(1, 400), (2, 500), (3, 900)].into_iter().for_each(|(worker, now)| scene.deliver(worker, now));
-        scene
+        let mut fixture = Fixture::new(4);
+        [(1, 400), (2, 500), (3, 900)].into_iter().for_each(|(worker, now)| fixture.deliver(worker, now));
+        fixture
     }
 
     #[test]
     fn speculation_starts_once_at_twice_the_median_time() {
-        let mut scene = with_one_unfinished_worker();
-        scene.check(1_000, &[]);
-        scene.check(1_001, &["1: [6..7]", "3: [7..8]"]);
-        scene.check(9_000, &[]);
+        let mut fixture = with_one_unfinished_worker();
+        fixture.check(1_000, &[]);
+        fixture.check(1_001, &["1: [6..7]", "3: [7..8]"]);
+        fixture.check(9_000, &[]);
     }
 
     #[test]
     fn speculation_does_not_start_before_the_floor() {
-        let mut scene = Fixture::new(2);
-        scene.deliver(1, 3);
-        scene.check(250, &[]);
-        scene.check(251, &["1: [2..4]"]);
+        let mut fixture = Fixture::new(2);
+        fixture.deliver(1, 3);
+        fixture.check(250, &[]);
+        fixture.check(251, &["1: [2..4]"]);
     }
 
     #[test]
     fn the_baseline_is_twice_the_last_step_when_few_workers_are_done() {
-        let mut scene = Fixture::new(4);
-        scene.deliver(1, 100);
-        scene.check(9_000, &[]);
-        scene.run.typical_step_time = Some(Millis(100));
-        scene.check(400, &[]);
-        scene.check(401, &["1: [2..8]"]);
+        let mut fixture = Fixture::new(4);
+        fixture.deliver(1, 100);
+        fixture.check(9_000, &[]);
+        fixture.run.typical_step_time = Some(Millis(100));
+        fixture.check(400, &[]);
+        fixture.check(401, &["1: [2..8]"]);
     }
 
     #[test]
     fn a_cold_cache_doubles_the_threshold_unless_all_caches_are_cold() {
-        let mut scene = with_one_unfinished_worker();
-        scene.run.cold_workers = BTreeSet::from([WorkerId(4)]);
-        scene.check(2_000, &[]);
-        scene.check(2_001, &["1: [6..7]", "3: [7..8]"]);
-        let mut scene = with_one_unfinished_worker();
-        scene.run.cold_workers = (1..=4).map(WorkerId).collect();
-        scene.check(1_001, &["1: [6..7]", "3: [7..8]"]);
+        let mut fixture = with_one_unfinished_worker();
+        fixture.run.cold_workers = BTreeSet::from([WorkerId(4)]);
+        fixture.check(2_000, &[]);
+        fixture.check(2_001, &["1: [6..7]", "3: [7..8]"]);
+        let mut fixture = with_one_unfinished_worker();
+        fixture.run.cold_workers = (1..=4).map(WorkerId).collect();
+        fixture.check(1_001, &["1: [6..7]", "3: [7..8]"]);
     }
 
     #[test]
     fn two_concurrent_stages_double_the_threshold() {
-        let mut scene = Fixture { concurrent_stages: 2, ..with_one_unfinished_worker() };
-        scene.check(2_000, &[]);
-        scene.check(2_001, &["1: [6..7]", "3: [7..8]"]);
+        let mut fixture = Fixture { concurrent_stages: 2, ..with_one_unfinished_worker() };
+        fixture.check(2_000, &[]);
+        fixture.check(2_001, &["1: [6..7]", "3: [7..8]"]);
     }
 
     #[test]
     fn draining_reserved_and_unready_workers_get_no_speculative_leases() {
-        let mut scene = with_one_unfinished_worker();
-        scene.workers.drain(WorkerId(1));
-        scene.workers.reserve(WorkerId(2), scene.run.stage.clone(), None);
-        scene.check(1_001, &["3: [6..8]"]);
-        let mut scene = with_one_unfinished_worker();
-        scene.run.members.values_mut().for_each(|member| member.ready = false);
-        scene.check(9_000, &[]);
+        let mut fixture = with_one_unfinished_worker();
+        fixture.workers.drain(WorkerId(1));
+        fixture.workers.reserve(WorkerId(2), fixture.run.stage.clone(), None);
+        fixture.check(1_001, &["3: [6..8]"]);
+        let mut fixture = with_one_unfinished_worker();
+        fixture.run.members.values_mut().for_each(|member| member.ready = false);
+        fixture.check(9_000, &[]);
     }
 
     #[test]
     fn an_isolated_suspect_shard_is_never_run_speculatively() {
-        let mut scene = with_one_unfinished_worker();
-        scene.workers.reserve(WorkerId(4), scene.run.stage.clone(), Some(6));
-        scene.check(9_000, &[]);
+        let mut fixture = with_one_unfinished_worker();
+        fixture.workers.reserve(WorkerId(4), fixture.run.stage.clone(), Some(6));
+        fixture.check(9_000, &[]);
     }
 }

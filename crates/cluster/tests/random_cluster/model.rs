@@ -260,7 +260,7 @@ impl ReferenceModel {
                 self.assert_failure_is_justified(event, shard.as_ref().expect("a shard is to blame"), message);
                 self.mark_ending(job);
             }
-            SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
+            SchedulerCommand::OpenStage { worker, stage, token, preload: prepare } => {
                 self.assert_alive(*worker);
                 assert!(!self.draining.contains(worker), "{worker} is draining");
                 self.assert_token_is_monotonic(stage, *token);

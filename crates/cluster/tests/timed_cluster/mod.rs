@@ -261,7 +261,9 @@ impl TimedCluster {
                 self.jobs.get_mut(&job).expect("it runs").failed = Some(message);
                 self.end(job);
             }
-            SchedulerCommand::OpenStage { worker, stage, token, prepare } => self.assign(worker, stage, None, token, prepare),
+            SchedulerCommand::OpenStage { worker, stage, token, preload: prepare } => {
+                self.assign(worker, stage, None, token, prepare)
+            }
             SchedulerCommand::Compute { worker, stage, step, token, ranges } => {
                 self.assign(worker, stage, Some(step), token, ranges)
             }

@@ -1,26 +1,27 @@
 //! Custom metrics defined in SQL, such as `avg(abs(prediction - target))`.
 //!
-//! The expressions inside aggregates become extra columns next to the features (`term`), and the arithmetic around the
-//! aggregates becomes a formula (`syntax`). Custom metrics are therefore accumulated in the same pass as built-in ones,
-//! including for slices, bootstrap replicates and thresholds.
+//! Each expression inside an aggregate is a *term* ([`MetricTerm`]), which becomes an extra column next to the
+//! features. The arithmetic around the aggregates becomes a [`MetricFormula`]. Custom metrics are therefore accumulated
+//! in the same pass as built-in ones, including for slices, bootstrap replicates and thresholds.
 
-mod syntax;
+mod parser;
 
 use arrow::datatypes::Schema;
 use sheaf_job::{Job, JobError};
 use sheaf_learn::metrics::formula::{CustomMetrics, MetricFormula};
 use sheaf_learn::model::{Model, PredictionTask};
 
+use crate::encoding::metric_term::{MetricTerm, TermInput};
+use crate::encoding::{AuxiliaryColumn, EncodingSpec};
 use crate::features::{FeatureType, expression};
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::roles;
 use crate::score::ScorerSpec;
-use crate::view::term::{MetricTerm, TermInput};
-use crate::view::{AuxiliaryColumn, EncodingSpec};
 
-/// A job's custom metrics, planned against its prepared columns.
+/// A job's custom metrics, planned against the columns that its `prepare` query produces.
 #[derive(Debug, Clone, Default)]
 pub struct CustomMetricPlan {
+    /// The name and the formula of each metric. Formulas refer to `terms` by index.
     formulas: Vec<(String, MetricFormula)>,
     terms: Vec<MetricTerm>,
 }
@@ -36,7 +37,7 @@ impl CustomMetricPlan {
         let columns: Vec<(String, FeatureType)> = visible.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
         for (name, sql) in &job.evaluate.custom_metrics {
             let path = format!("evaluate.metrics.{name}");
-            metric_plan.formulas.push((name.clone(), syntax::parse_formula(sql, &path, &job.params, &mut term_sqls)?));
+            metric_plan.formulas.push((name.clone(), parser::parse_formula(sql, &path, &job.params, &mut term_sqls)?));
             // Plan only the terms that this metric added.
             for sql in &term_sqls[metric_plan.terms.len()..] {
                 let add_hint = |error: JobError| match (task, &error.hint) {
@@ -53,6 +54,7 @@ impl CustomMetricPlan {
                         format!("`{sql}` is {}, but a metric can only aggregate numbers", planned_term.ty.name()),
                     ));
                 }
+                // Record only the columns and job parameters that the term uses.
                 let reads = visible.iter().filter(|(name, ..)| planned_term.reads.contains(name)).cloned().collect();
                 let params = job.params.clone().into_iter().filter(|(name, _)| planned_term.params.contains(name)).collect();
                 metric_plan.terms.push(MetricTerm {
@@ -78,16 +80,16 @@ impl CustomMetricPlan {
         self.terms.iter().any(|term| term.reads(&TermInput::Score))
     }
 
-    /// Adds the terms as columns to the view on which a model is evaluated.
-    pub fn add_to(&self, view: &mut EncodingSpec, pipeline: &FeaturePipeline, model: &Model) -> CustomMetrics {
+    /// Adds the terms as columns to the encoding specification with which a model is evaluated.
+    pub fn add_to(&self, encoding: &mut EncodingSpec, pipeline: &FeaturePipeline, model: &Model) -> CustomMetrics {
         let add_columns = |term: &MetricTerm| {
             let scorer = term.reads(&TermInput::Score).then(|| ScorerSpec::new(pipeline.clone(), model.clone()));
             let term =
-                MetricTerm { scorer, target: view.target.clone().filter(|_| term.reads(&TermInput::Class)), ..term.clone() };
-            // Each term gets two columns, for a negative and a positive decision. They are the same unless the term
-            // reads the decision.
+                MetricTerm { scorer, target: encoding.target.clone().filter(|_| term.reads(&TermInput::Class)), ..term.clone() };
+            // Each term gets two columns, for a negative and a positive predicted class. They are the same unless the
+            // term reads the predicted class (the decision).
             [false, term.reads(&TermInput::Decision)].map(|is_positive| {
-                view.add_auxiliary(AuxiliaryColumn::Term(Box::new(MetricTerm { is_positive, ..term.clone() })))
+                encoding.add_auxiliary(AuxiliaryColumn::Term(Box::new(MetricTerm { is_positive, ..term.clone() })))
             })
         };
         CustomMetrics { formulas: self.formulas.clone(), terms: self.terms.iter().map(add_columns).collect() }

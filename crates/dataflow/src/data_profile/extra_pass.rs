@@ -1,13 +1,14 @@
-//! Optional profiling pass over numeric, date and timestamp columns.
+//! Optional second pass of the data profiler, over numeric, date and timestamp columns.
 //!
 //! It computes histograms and weighted moments, and detects two kinds of leakage: columns that perfectly separate the
-//! target's classes, and timestamps later than the row's own time. The pass runs only if one of these is needed.
+//! target's classes, and timestamps later than the row's own time. [`DataProfiler`] reads the rows again only if one of
+//! these is needed.
 
 use std::collections::BTreeMap;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use serde::Serialize;
-use sheaf_job::features::frame::suggest_name;
+use sheaf_job::features::schema::suggest_name;
 use sheaf_learn::distributions::ln_gamma;
 use sheaf_learn::math::ln;
 use sheaf_learn::statistics::category_targets::WeightedMoments;
@@ -15,14 +16,14 @@ use sheaf_learn::statistics::profile::ColumnProfile;
 use sheaf_storage::error::DataError;
 
 use super::{DataProfileOptions, DataProfileReport, DataProfiler, LEAKAGE_THRESHOLD, MAX_CLASSES};
+use crate::encoding::column_reader;
 use crate::features::column_types::to_f64;
 use crate::features::distinct::distinct_strings;
 use crate::features::{FeatureType, FitError};
-use crate::view::column_reader;
 
 /// Significance level for perfect class separation, which small classes can show by chance.
 const SEPARATION_P_VALUE: f64 = 1e-4;
-const DAY_NS: f64 = 86_400e9;
+const NS_PER_DAY: f64 = 86_400e9;
 
 /// A column's name and type.
 type TypedColumn = (String, FeatureType);
@@ -30,7 +31,7 @@ type TypedColumn = (String, FeatureType);
 /// Histogram of a column's finite values, with the conventions of `numpy.histogram`.
 #[derive(Debug, Clone, Serialize)]
 pub struct ColumnHistogram {
-    /// The column.
+    /// The column name.
     pub column: String,
     /// Edges of equal-width bins from the minimum to the maximum. Bins include their lower edge, and the last bin also
     /// includes its upper edge.
@@ -42,13 +43,13 @@ pub struct ColumnHistogram {
 /// Weighted mean and variance of a column's finite values.
 #[derive(Debug, Clone, Serialize)]
 pub struct WeightedSummary {
-    /// The column.
+    /// The column name.
     pub column: String,
     /// Sum of the weights.
     pub weight: f64,
-    /// Mean.
+    /// The weighted mean.
     pub mean: f64,
-    /// Variance, ddof 0.
+    /// The weighted population variance (no correction for degrees of freedom).
     pub variance: f64,
 }
 
@@ -63,6 +64,7 @@ impl ColumnHistogram {
         Some(Self { column: profile.name.clone(), edges, counts: vec![0.0; usize::from(bins)] })
     }
 
+    /// Adds `weight` to the bin that contains `x`.
     fn add(&mut self, x: f64, weight: f64) {
         let bin = self.edges[1..self.counts.len()].partition_point(|edge| *edge <= x);
         self.counts[bin] += weight;
@@ -79,7 +81,7 @@ struct ClassRange {
 
 const EMPTY_RANGE: ClassRange = ClassRange { rows: 0.0, low: f64::INFINITY, high: f64::NEG_INFINITY };
 
-/// Per-row class, weight and time of a batch. Each is empty if it is not needed.
+/// The class, weight and time of each row of a batch. An attribute that is not needed is empty or `None`.
 struct RowAttributes {
     classes: Vec<Option<usize>>,
     weights: Vec<f64>,
@@ -91,14 +93,17 @@ struct ColumnAccumulator<'a> {
     column: &'a TypedColumn,
     histogram: Option<ColumnHistogram>,
     moments: WeightedMoments,
+    /// The range of the values in each target class.
     class_ranges: Vec<ClassRange>,
+    /// The number of rows in which this column is later than the row's time column.
     future_rows: u64,
 }
 
 impl ColumnAccumulator<'_> {
+    /// Adds the column's values from one batch. Values that are not finite are ignored.
     fn update(&mut self, values: &[f64], attributes: &RowAttributes) {
         let ty = self.column.1;
-        let times = attributes.times.as_ref().filter(|_| is_time(ty));
+        let times = attributes.times.as_ref().filter(|_| is_temporal(ty));
         for (row, x) in values.iter().copied().enumerate().filter(|(_, x)| x.is_finite()) {
             let weight = attributes.weights.get(row).copied();
             if let Some(histogram) = &mut self.histogram {
@@ -113,8 +118,11 @@ impl ColumnAccumulator<'_> {
             }
             if let Some((times, row_time_type)) = times {
                 // A timestamp is truncated to its day when compared with a date.
-                self.future_rows +=
-                    u64::from(if ty == *row_time_type { x > times[row] } else { day(x, ty) > day(times[row], *row_time_type) });
+                self.future_rows += u64::from(if ty == *row_time_type {
+                    x > times[row]
+                } else {
+                    epoch_day(x, ty) > epoch_day(times[row], *row_time_type)
+                });
             }
         }
     }
@@ -125,6 +133,7 @@ impl ColumnAccumulator<'_> {
     fn separates_classes(&self) -> bool {
         let mut ranges = self.class_ranges.clone();
         ranges.sort_by(|a, b| a.low.total_cmp(&b.low));
+        // Compute the probability in log space, because the factorials overflow.
         let ln_factorial = |count: f64| ln_gamma(count + 1.0);
         let ln_separating = ln_factorial(ranges.len() as f64) + ranges.iter().map(|range| ln_factorial(range.rows)).sum::<f64>();
         ranges.iter().all(|range| range.rows > 0.0)
@@ -135,6 +144,7 @@ impl ColumnAccumulator<'_> {
     /// Adds the column's histogram, weighted moments and warnings to `report`.
     fn report(self, options: &DataProfileOptions, time: Option<&TypedColumn>, report: &mut DataProfileReport) {
         let (name, ty) = self.column;
+        // Do not warn twice about a column that the first pass already reported as leaking the target.
         let already_reported = report
             .target
             .iter()
@@ -151,7 +161,7 @@ impl ColumnAccumulator<'_> {
             ));
         }
         let WeightedMoments { weight, mean, squared_deviations: deviation } = self.moments;
-        if weight > 0.0 && !is_time(*ty) && options.weight.as_ref() != Some(name) {
+        if weight > 0.0 && !is_temporal(*ty) && options.weight.as_ref() != Some(name) {
             report.weighted.push(WeightedSummary { column: name.clone(), weight, mean, variance: deviation / weight });
         }
         report.histograms.extend(self.histogram);
@@ -167,15 +177,16 @@ impl DataProfiler<'_> {
         report: &mut DataProfileReport,
     ) -> Result<(), DataError> {
         let weight = find_column(typed_columns, options.weight.as_deref(), FeatureType::is_number, "numbers")?;
-        let job_time = typed_columns.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_time(*ty));
-        let time = find_column(typed_columns, options.time.as_deref(), is_time, "dates or times")?.or(job_time);
+        let job_time = typed_columns.iter().find(|(name, ty)| self.job.columns.time.as_ref() == Some(name) && is_temporal(*ty));
+        let time = find_column(typed_columns, options.time.as_deref(), is_temporal, "dates or times")?.or(job_time);
         // Looking for future timestamps requires a second time column to compare with.
-        let time = time.filter(|_| typed_columns.iter().filter(|(_, ty)| is_time(*ty)).count() > 1);
+        let time = time.filter(|_| typed_columns.iter().filter(|(_, ty)| is_temporal(*ty)).count() > 1);
         let profile = |name: &str| report.columns.iter().find(|column| column.name == name);
+        // Check class separation only if the target's distinct count is exact and small enough for classification.
         let class_target =
             options.target.as_deref().and_then(profile).filter(|target| target.exact && target.distinct <= MAX_CLASSES);
-        let classes = class_target.map_or(0, |target| target.distinct as usize);
-        let target = typed_columns.iter().find(|(name, _)| classes > 1 && options.target.as_ref() == Some(name));
+        let class_count = class_target.map_or(0, |target| target.distinct as usize);
+        let target = typed_columns.iter().find(|(name, _)| class_count > 1 && options.target.as_ref() == Some(name));
         if options.bins.is_none() && weight.or(time).or(target).is_none() {
             return Ok(());
         }
@@ -187,12 +198,12 @@ impl DataProfiler<'_> {
                 column,
                 histogram,
                 moments: WeightedMoments::default(),
-                class_ranges: vec![EMPTY_RANGE; classes],
+                class_ranges: vec![EMPTY_RANGE; class_count],
                 future_rows: 0,
             });
         }
         let mut class_indices = BTreeMap::new();
-        let mut reader = self.runner.prepared(self.job, self.now_ns, None).await?;
+        let mut reader = self.runner.prepared_rows(self.job, self.now_ns, None).await?;
         while let Some(batch) = reader.next().await? {
             let attributes = RowAttributes {
                 classes: target.map(|target| read_classes(&batch, target, &mut class_indices)).transpose()?.unwrap_or_default(),
@@ -211,13 +222,13 @@ impl DataProfiler<'_> {
     }
 }
 
-fn is_time(ty: FeatureType) -> bool {
+fn is_temporal(ty: FeatureType) -> bool {
     matches!(ty, FeatureType::Date | FeatureType::Timestamp)
 }
 
 /// Returns the day of a date or timestamp, in days since the Unix epoch.
-fn day(time: f64, ty: FeatureType) -> f64 {
-    if ty == FeatureType::Date { time } else { (time / DAY_NS).floor() }
+fn epoch_day(time: f64, ty: FeatureType) -> f64 {
+    if ty == FeatureType::Date { time } else { (time / NS_PER_DAY).floor() }
 }
 
 /// Looks up the column `name`, if given, and checks its type with `accepts_type`. `expected` describes the expected
@@ -233,7 +244,7 @@ fn find_column<'a>(
         Some(column) if accepts_type(column.1) => return Ok(Some(column)),
         Some((_, ty)) => format!("`{name}` has type {}, but must contain {expected}; cast it in a SELECT", ty.name()),
         None => {
-            let hint = suggest_name(name, typed_columns.iter().map(|(candidate, _)| candidate.as_str()), "there are:");
+            let hint = suggest_name(name, typed_columns.iter().map(|(candidate, _)| candidate.as_str()), "available columns:");
             format!("unknown column `{name}`: {hint}")
         }
     };
@@ -248,6 +259,7 @@ fn read_values(batch: &RecordBatch, column: &TypedColumn) -> Result<Vec<f64>, Fi
     Ok(to_f64(&read_column(batch, column)?, column.1))
 }
 
+/// Reads the weight column, and returns an error if a weight is missing, infinite or negative.
 fn read_weights(batch: &RecordBatch, column: &TypedColumn) -> Result<Vec<f64>, DataError> {
     let weights = read_values(batch, column)?;
     if weights.iter().all(|weight| weight.is_finite() && *weight >= 0.0) {
@@ -265,8 +277,9 @@ fn read_classes(
     class_indices: &mut BTreeMap<Vec<u8>, usize>,
 ) -> Result<Vec<Option<usize>>, FitError> {
     let (codes, values) = distinct_strings(&read_column(batch, target)?, target.1)?;
+    // Dictionary codes are local to this batch, so map them to class indices that are stable across batches.
     let mut class_by_code: Vec<Option<usize>> = vec![None; values.len()];
-    let class = |code: &u32| {
+    let class_of_code = |code: &u32| {
         let (position, next_class) = (*code as usize, class_indices.len());
         Some(
             *class_by_code
@@ -274,5 +287,5 @@ fn read_classes(
                 .get_or_insert_with(|| *class_indices.entry(values[position].to_vec()).or_insert(next_class)),
         )
     };
-    Ok(codes.iter().map(class).collect())
+    Ok(codes.iter().map(class_of_code).collect())
 }

@@ -26,8 +26,8 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visi
         ($t:ty) => {
             for (i, v) in array.as_primitive::<$t>().iter().enumerate() {
                 // Avoid allocating for single digits, which most class labels are.
-                let digit = |v: i128| usize::try_from(v).ok().and_then(|at| "0123456789".get(at..)?.get(..1));
-                visit(i, v.map(|v| digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
+                let single_digit = |v: i128| usize::try_from(v).ok().and_then(|at| "0123456789".get(at..)?.get(..1));
+                visit(i, v.map(|v| single_digit(v.into()).map_or_else(|| Cow::Owned(v.to_string()), Cow::Borrowed)));
             }
         };
     }
@@ -77,11 +77,11 @@ pub(crate) fn for_each_string<'a>(array: &'a ArrayRef, ty: FeatureType, mut visi
         }
         FeatureType::Vector => {
             for (i, vector) in array.as_list::<i32>().iter().enumerate() {
-                let text = |vector: ArrayRef| {
+                let join_elements = |vector: ArrayRef| {
                     let numbers = vector.as_primitive::<Float64Type>().iter();
                     numbers.map(|x| x.map_or_else(String::new, canonical_float)).collect::<Vec<_>>().join(",")
                 };
-                visit(i, vector.map(|vector| Cow::Owned(format!("[{}]", text(vector)))));
+                visit(i, vector.map(|vector| Cow::Owned(format!("[{}]", join_elements(vector)))));
             }
         }
     }
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
     use arrow::array::{Date32Array, Float64Array, Int64Array, TimestampNanosecondArray};
 
-    fn texts(array: &ArrayRef, ty: FeatureType) -> Vec<Option<String>> {
+    fn canonical_strings(array: &ArrayRef, ty: FeatureType) -> Vec<Option<String>> {
         let mut out = Vec::with_capacity(array.len());
         for_each_string(array, ty, |_, text| out.push(text.map(Cow::into_owned)));
         out
@@ -163,13 +163,14 @@ mod tests {
     fn check(array: ArrayRef, expected: &[Option<&str>]) {
         let ty = FeatureType::from_arrow(array.data_type()).unwrap();
         let expected: Vec<Option<String>> = expected.iter().map(|v| v.map(String::from)).collect();
-        assert_eq!(texts(&array, ty), expected);
+        assert_eq!(canonical_strings(&array, ty), expected);
     }
 
     #[test]
     fn type_validation_agrees_with_parsing() {
-        let texts = ["1", "-1", "300", "0.1", "0.5", "true", "x", "", "2026-12-23", "2026-12-23T10:00:00", "1677-01-01T00:00:00"];
-        let sized = [8, 16, 32, 64].into_iter().flat_map(|bits| [FeatureType::Int(bits), FeatureType::UInt(bits)]);
+        let inputs =
+            ["1", "-1", "300", "0.1", "0.5", "true", "x", "", "2026-12-23", "2026-12-23T10:00:00", "1677-01-01T00:00:00"];
+        let integer_types = [8, 16, 32, 64].into_iter().flat_map(|bits| [FeatureType::Int(bits), FeatureType::UInt(bits)]);
         let others = [
             FeatureType::Bool,
             FeatureType::Float32,
@@ -179,8 +180,8 @@ mod tests {
             FeatureType::Date,
             FeatureType::Timestamp,
         ];
-        for ty in sized.chain(others) {
-            for text in texts {
+        for ty in integer_types.chain(others) {
+            for text in inputs {
                 assert_eq!(ty.can_represent(text), parse_scalar(text, ty).is_some(), "{text} as {ty:?}");
             }
         }
@@ -193,8 +194,8 @@ mod tests {
         let floats = vec![1.0, -0.0, 0.1, f64::NAN, 1e21];
         check(Arc::new(Float64Array::from(floats)), &[Some("1"), Some("0"), Some("0.1"), None, Some("1000000000000000000000")]);
         check(Arc::new(Date32Array::from(vec![0, -1, 19_789])), &[Some("1970-01-01"), Some("1969-12-31"), Some("2024-03-07")]);
-        let stamps = vec![0, -1, 1_500_000_000];
+        let timestamps = vec![0, -1, 1_500_000_000];
         let expected = [Some("1970-01-01T00:00:00"), Some("1969-12-31T23:59:59.999999999"), Some("1970-01-01T00:00:01.5")];
-        check(Arc::new(TimestampNanosecondArray::from(stamps)), &expected);
+        check(Arc::new(TimestampNanosecondArray::from(timestamps)), &expected);
     }
 }

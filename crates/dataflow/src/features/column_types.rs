@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn decimals_are_divided_once() {
+    fn decimals_convert_with_correct_rounding() {
         let array: ArrayRef =
             Arc::new(arrow::array::Decimal128Array::from(vec![Some(12345), None]).with_precision_and_scale(10, 2).unwrap());
         let out = to_f64(&array, FeatureType::Decimal(10, 2));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, Int32Array};
 use arrow::datatypes::{Date32Type, TimestampNanosecondType};
 use sheaf_job::features::op::DatePart;
-use sheaf_job::features::zone::TimeZoneSpec;
+use sheaf_job::features::time_zone::TimeZoneSpec;
 
 use crate::features::column_types::FeatureType;
 
@@ -51,6 +51,7 @@ fn iso_week(days: i64) -> i64 {
     (day_of_year(days + 3 - day_of_week(days)) - 1) / 7 + 1
 }
 
+/// Returns one part of the time given as days since 1970-01-01 and nanoseconds since midnight.
 fn date_part(part: DatePart, days: i64, nanos_of_day: i64) -> i32 {
     let value = match part {
         DatePart::Year => civil_from_days(days).0,

@@ -33,6 +33,7 @@ pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<Dict
             // Compare vectors by their raw bytes, 8 per element.
             assign_codes(array, |row| &bytes[offsets[row] as usize * 8..offsets[row + 1] as usize * 8])
         }
+        // The remaining types have a fixed width, so compare their raw bytes.
         _ => {
             let data = array.to_data();
             let width = array.data_type().primitive_width().unwrap_or(1);
@@ -40,7 +41,7 @@ pub(crate) fn distinct_strings(array: &ArrayRef, ty: FeatureType) -> Result<Dict
             assign_codes(array, |row| &bytes[start + row * width..][..width])
         }
     };
-    let arrow_error = |source| FitError::Arrow { what: "pick distinct values".into(), source };
+    let arrow_error = |source| FitError::Arrow { operation: "pick distinct values".into(), source };
     let distinct_values = take(array, &UInt32Array::from(first_rows), None).map_err(arrow_error)?;
     let mut values: Vec<Box<[u8]>> = Vec::with_capacity(distinct_values.len());
     // NaN is non-null in the array, but counts as a missing value.
@@ -64,6 +65,7 @@ fn assign_codes<'a>(array: &ArrayRef, value: impl Fn(usize) -> &'a [u8]) -> (Vec
     let nulls = array.nulls();
     for row in 0..array.len() {
         let code = if nulls.is_some_and(|nulls| nulls.is_null(row)) { NULL } else { interner.intern(value(row)) };
+        // Codes are consecutive, so this is the first occurrence of the value.
         if code as usize == first_rows.len() {
             first_rows.push(row as u32);
         }
@@ -79,6 +81,7 @@ mod tests {
     use arrow::array::{BooleanArray, Float32Array, Int64Array, StringArray};
     use std::sync::Arc;
 
+    /// Checks that every row's code decodes to the row's canonical string.
     fn check(array: ArrayRef, ty: FeatureType) {
         let (codes, values) = distinct_strings(&array, ty).unwrap();
         let mut rows = 0;

@@ -11,31 +11,33 @@ use crate::features::{FeatureType, FitError};
 
 /// Looks up and averages word vectors.
 pub(crate) struct TextEmbedder {
-    embed: EmbeddingOp,
+    op: EmbeddingOp,
     analyzer: TextAnalyzer,
 }
 
 impl TextEmbedder {
-    pub(crate) fn new(embed: EmbeddingOp) -> Result<Self, FitError> {
-        let invalid = |problem: String| FitError::Data(format!("column `{}`: {problem}", embed.column));
-        let (size, columns) = (embed.vectors.size(), embed.outputs.len());
-        if size != columns && !embed.vectors.words().is_empty() {
+    /// Creates an embedder, or returns an error if the vectors do not match the output columns.
+    pub(crate) fn new(op: EmbeddingOp) -> Result<Self, FitError> {
+        let invalid = |problem: String| FitError::Data(format!("column `{}`: {problem}", op.column));
+        let (dimensions, output_count) = (op.vectors.size(), op.outputs.len());
+        if dimensions != output_count && !op.vectors.words().is_empty() {
             return Err(invalid(format!(
-                "the word vectors have {size} dimensions, but there are {columns} output columns; the pipeline is corrupt \
+                "the word vectors have {dimensions} dimensions, but there are {output_count} output columns; the pipeline is corrupt \
                  or was modified"
             )));
         }
-        let analyzer = TextAnalyzer::new(&embed.analysis).map_err(invalid)?;
-        Ok(Self { embed, analyzer })
+        let analyzer = TextAnalyzer::new(&op.analysis).map_err(invalid)?;
+        Ok(Self { op, analyzer })
     }
 
+    /// Returns the name of the input column.
     pub(crate) fn column(&self) -> &str {
-        &self.embed.column
+        &self.op.column
     }
 
     /// Returns the named output columns, one per dimension.
     pub(crate) fn encode(&self, array: &ArrayRef, ty: FeatureType) -> Vec<(String, ColumnValues)> {
-        let EmbeddingOp { vectors, outputs, .. } = &self.embed;
+        let EmbeddingOp { vectors, outputs, .. } = &self.op;
         let mut columns = vec![vec![0.0_f64; array.len()]; outputs.len()];
         let mut sums = vec![0.0_f64; outputs.len()];
         for_each_string(array, ty, |row, text| {
@@ -44,6 +46,7 @@ impl TextEmbedder {
             sums.fill(0.0);
             self.analyzer.for_each_term(&text, |word| {
                 word_count += 1;
+                // A word without a vector adds nothing to the sums, but still counts toward the mean.
                 sums.iter_mut().zip(vectors.vector_of(word).unwrap_or_default()).for_each(|(sum, x)| *sum += f64::from(*x));
             });
             for (column, sum) in columns.iter_mut().zip(&sums) {

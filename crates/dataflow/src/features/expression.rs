@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, Volatility};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::prelude::SessionContext;
 use sheaf_formats::types::UTC;
-use sheaf_job::features::frame::{format_name_list, suggest_name};
+use sheaf_job::features::schema::{format_name_list, suggest_name};
 use sheaf_job::features::{PlannedExpression, SqlExpressionPlanner};
 use sheaf_job::{JobError, JobParam};
 use sheaf_sql::functions::CLOCK_FUNCTIONS;
@@ -47,13 +47,16 @@ impl SqlExpressionPlanner for ExpressionPlanner {
 
 /// A compiled expression, ready to evaluate.
 pub(crate) struct CompiledExpression {
+    /// The SQL text, for error messages.
     text: String,
     schema: SchemaRef,
     physical: Arc<dyn PhysicalExpr>,
+    /// The type that the result is cast to.
     ty: FeatureType,
 }
 
-/// Plans `sql` over `columns` and returns the columns and parameters that it reads, and its result type.
+/// Plans `sql` over `columns` and returns the columns and parameters that it reads, and its result type. `path` is the
+/// location of the expression in the job file, for error messages.
 pub(crate) fn plan(
     session: &SessionContext,
     path: &str,
@@ -144,6 +147,7 @@ fn bind(
     substitute_params(expr, path, sql, params, &columns)
 }
 
+/// Replaces `$name` placeholders with literals. Also returns the names of the parameters used.
 fn substitute_params(
     expr: Expr,
     path: &str,
@@ -155,7 +159,7 @@ fn substitute_params(
     let bound_expr = expr.transform(|e| {
         let Expr::Placeholder(placeholder) = &e else { return Ok(Transformed::no(e)) };
         let name = placeholder.id.trim_start_matches('$').to_string();
-        let Some(value) = params.get(&name).and_then(literal) else {
+        let Some(value) = params.get(&name).and_then(param_to_scalar) else {
             unknown_param = Some(name);
             return Ok(Transformed::no(e));
         };
@@ -224,7 +228,7 @@ fn planning_error(path: &str, sql: &str, error: &DataFusionError, columns: &[(St
 }
 
 /// Converts a parameter to a scalar. Returns `None` for a date or timestamp that does not parse.
-fn literal(param: &JobParam) -> Option<ScalarValue> {
+fn param_to_scalar(param: &JobParam) -> Option<ScalarValue> {
     Some(match param {
         JobParam::Bool(v) => ScalarValue::Boolean(Some(*v)),
         JobParam::Int(v) => ScalarValue::Int64(Some(*v)),

@@ -34,8 +34,8 @@ pub(crate) fn apply(step: &HashOp, columns: &[(ArrayRef, FeatureType)], rows: us
                 }
             });
         }
-        for (row, entry_counts) in entry_counts.into_iter().enumerate() {
-            append_row(&mut scratch[row * stride..row * stride + entry_counts], &mut entries);
+        for (row, entry_count) in entry_counts.into_iter().enumerate() {
+            append_row(&mut scratch[row * stride..row * stride + entry_count], &mut entries);
             offsets.push(entries.len() as u32);
         }
     }
@@ -71,12 +71,13 @@ mod tests {
         let step = HashOp { columns: vec!["a".into(), "long".into()], size: 5, output: "hashed".into() };
         let (offsets, entries) = apply(&step, &[(Arc::clone(&array), FeatureType::Text), (array, FeatureType::Text)], rows);
         assert_eq!(offsets.len(), rows + 1);
-        for (row, ends) in offsets.windows(2).enumerate() {
-            let cell = |name: &String| value(row).map(|text| feature_bucket(format!("{name}={text}").as_bytes(), step.size));
-            let mut cells: Vec<(u32, f32)> = step.columns.iter().filter_map(cell).collect();
+        for (row, bounds) in offsets.windows(2).enumerate() {
+            let hash_entry =
+                |name: &String| value(row).map(|text| feature_bucket(format!("{name}={text}").as_bytes(), step.size));
+            let mut row_entries: Vec<(u32, f32)> = step.columns.iter().filter_map(hash_entry).collect();
             let mut expected = Vec::new();
-            append_row(&mut cells, &mut expected);
-            assert_eq!(expected, &entries[ends[0] as usize..ends[1] as usize]);
+            append_row(&mut row_entries, &mut expected);
+            assert_eq!(expected, &entries[bounds[0] as usize..bounds[1] as usize]);
         }
     }
 }

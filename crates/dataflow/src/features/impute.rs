@@ -12,7 +12,7 @@ use crate::features::column_types::{FeatureType, missing_mask, to_f64};
 
 /// Replaces missing values of a column of type `from`.
 pub(crate) fn apply(array: &ArrayRef, from: FeatureType, fill: &FillOp) -> Result<ArrayRef, FitError> {
-    let arrow_error = |source| FitError::Arrow { what: format!("impute `{}`", fill.column), source };
+    let arrow_error = |source| FitError::Arrow { operation: format!("impute `{}`", fill.column), source };
     if fill.data_type == FeatureType::Float64 {
         let value: f64 = fill.value.parse().map_err(|_| invalid_fill_value(fill))?;
         let filled = to_f64(array, from).into_iter().map(|v| if v.is_nan() { value } else { v });

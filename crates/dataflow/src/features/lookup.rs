@@ -20,8 +20,10 @@ const NO_INDEX: u32 = u32::MAX;
 /// Maps categories to one-hot indices.
 pub(crate) struct OneHotLookup {
     column: String,
+    /// Whether an unknown category is an error.
     strict: bool,
     index: HashMap<String, u32>,
+    /// The number of rows encoded so far that had an unknown category.
     unknown_rows: AtomicU64,
 }
 
@@ -60,16 +62,19 @@ impl OneHotLookup {
 pub(crate) struct TableLookup {
     column: String,
     output: String,
+    /// Whether an unknown category is an error.
     strict: bool,
     /// Index of each category in `encoding`.
     index: HashMap<String, usize>,
     encoding: FoldEncoding,
-    /// For cross-fitting: the fold assignment, and the per-fold tables that training rows use instead of `encoding`.
+    /// For cross-fitting (out-of-fold target encoding): the fold assignment, and the per-fold tables that training rows
+    /// use instead of `encoding`.
     cross_fitted: Option<(FoldAssignment, Vec<FoldEncoding>)>,
 }
 
-/// Sentinel indices for a category that was not seen in training, and for a missing value.
+/// Sentinel index for a category that was not seen in training.
 const UNSEEN: usize = usize::MAX;
+/// Sentinel index for a missing value.
 const MISSING: usize = usize::MAX - 1;
 
 impl TableLookup {
@@ -80,7 +85,7 @@ impl TableLookup {
                     cross_fitted.seed,
                     CROSS_FITTING_PURPOSE,
                     cross_fitted.folds.len() as u32,
-                    &cross_fitted.cuts,
+                    &cross_fitted.fold_start_times,
                 ),
                 cross_fitted.folds,
             )
@@ -90,7 +95,7 @@ impl TableLookup {
             column: table.column,
             strict: table.strict,
             index: table.names.into_iter().zip(0..).collect(),
-            encoding: FoldEncoding { values: table.numbers, unseen: table.unseen, missing: table.missing },
+            encoding: FoldEncoding { values: table.encoded_values, unseen: table.unseen, missing: table.missing },
             cross_fitted,
         }
     }
@@ -120,14 +125,15 @@ impl TableLookup {
         let Some((folds, fold_encodings)) = &self.cross_fitted else {
             return Ok(indices.into_iter().map(|index| value_at(&self.encoding, index)).collect());
         };
-        let TrainingRows { ids, is_training: is } = rows.training;
-        let encoding = |row: usize| if is(row) { &fold_encodings[folds.fold_of(ids[row]) as usize] } else { &self.encoding };
+        let TrainingRows { ids, is_training } = rows.training;
+        let encoding =
+            |row: usize| if is_training(row) { &fold_encodings[folds.fold_of(ids[row]) as usize] } else { &self.encoding };
         Ok(indices.into_iter().enumerate().map(|(row, index)| value_at(encoding(row), index)).collect())
     }
 }
 
-/// Looks up every row in `index`. Also returns the first unknown category and the number of rows with any unknown
-/// category.
+/// Looks up every row in `index`, substituting `unseen` for unknown categories and `missing` for missing values. Also
+/// returns the first unknown category and the number of rows with any unknown category.
 fn look_up<T: Copy>(
     index: &HashMap<String, T>,
     array: &ArrayRef,

@@ -3,6 +3,7 @@
 //! The steps, their fitted state and the operations that they compile to are defined in `sheaf_job::features`. This
 //! module does not read files or train models.
 
+pub(crate) mod bag_of_words;
 pub(crate) mod canonical_string;
 pub(crate) mod column_types;
 pub(crate) mod date_parts;
@@ -11,13 +12,12 @@ pub(crate) mod embed;
 pub(crate) mod expression;
 pub(crate) mod hash;
 pub(crate) mod impute;
+pub(crate) mod lineage;
 pub(crate) mod lookup;
 pub(crate) mod numeric;
 pub(crate) mod run;
 pub(crate) mod sparse_vector;
-pub(crate) mod trace;
 pub(crate) mod vectors;
-pub(crate) mod words;
 
 use datafusion::common::DataFusionError;
 use sheaf_job::JobError;
@@ -45,17 +45,17 @@ pub enum FitError {
     },
     /// An algorithm's result could not be decoded, which indicates a version mismatch between processes.
     #[error("malformed result of `{label}`: {source}")]
-    Result {
-        /// Label of the request.
+    MalformedResult {
+        /// The label of the statistics request whose result was malformed.
         label: String,
         /// The decoding error.
         source: serde_json::Error,
     },
     /// An Arrow operation failed while building columns.
-    #[error("{what}: {source}")]
+    #[error("{operation}: {source}")]
     Arrow {
         /// Description of the failed operation.
-        what: String,
+        operation: String,
         /// The Arrow error.
         source: arrow::error::ArrowError,
     },
@@ -65,7 +65,7 @@ impl From<FeatureFitError> for FitError {
     fn from(error: FeatureFitError) -> FitError {
         match error {
             FeatureFitError::Data(message) => FitError::Data(message),
-            FeatureFitError::Result { label, source } => FitError::Result { label, source },
+            FeatureFitError::MalformedResult { label, source } => FitError::MalformedResult { label, source },
         }
     }
 }
@@ -76,7 +76,7 @@ impl From<FitError> for DataError {
             FitError::Job(error) => DataError::Job(error),
             FitError::Data(message) => DataError::input("features", message),
             FitError::Expression { .. } => DataError::input("features", error.to_string()),
-            FitError::Result { .. } | FitError::Arrow { .. } => DataError::internal("features", error),
+            FitError::MalformedResult { .. } | FitError::Arrow { .. } => DataError::internal("features", error),
         }
     }
 }

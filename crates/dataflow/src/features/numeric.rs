@@ -44,28 +44,30 @@ pub(crate) fn product(product: &ProductOp, inputs: &[(ArrayRef, FeatureType)], r
 /// Scales each row to unit norm across the input columns.
 pub(crate) fn normalize(norm: VectorNorm, inputs: &[(ArrayRef, FeatureType)], rows: usize) -> Vec<ColumnValues> {
     let mut columns: Vec<Vec<f64>> = inputs.iter().map(|(array, ty)| to_f64(array, *ty)).collect();
-    let mut lengths = vec![0.0_f64; rows];
+    let mut norms = vec![0.0_f64; rows];
     for column in &columns {
-        for (length, x) in lengths.iter_mut().zip(column).filter(|(_, x)| !x.is_nan()) {
+        for (row_norm, x) in norms.iter_mut().zip(column).filter(|(_, x)| !x.is_nan()) {
             match norm {
-                VectorNorm::L1 => *length += x.abs(),
-                VectorNorm::L2 => *length += x * x,
-                VectorNorm::Max => *length = length.max(x.abs()),
+                VectorNorm::L1 => *row_norm += x.abs(),
+                VectorNorm::L2 => *row_norm += x * x,
+                VectorNorm::Max => *row_norm = row_norm.max(x.abs()),
             }
         }
     }
     if norm == VectorNorm::L2 {
-        lengths.iter_mut().for_each(|length| *length = length.sqrt());
+        norms.iter_mut().for_each(|row_norm| *row_norm = row_norm.sqrt());
     }
     for column in &mut columns {
-        column.iter_mut().zip(&lengths).filter(|(_, length)| **length > 0.0).for_each(|(x, length)| *x /= length);
+        column.iter_mut().zip(&norms).filter(|(_, row_norm)| **row_norm > 0.0).for_each(|(x, row_norm)| *x /= row_norm);
     }
     columns.into_iter().map(float_column).collect()
 }
 
 /// Applies a power transform (Box-Cox or Yeo-Johnson). Values outside its domain become missing.
-pub(crate) fn power_transform(power: &PowerTransformOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
-    float_column(to_f64(array, *ty).into_iter().map(|x| power.family.apply_relative(x, power.lambda, power.origin)).collect())
+pub(crate) fn power_transform(transform: &PowerTransformOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
+    float_column(
+        to_f64(array, *ty).into_iter().map(|x| transform.family.apply_relative(x, transform.lambda, transform.origin)).collect(),
+    )
 }
 
 /// Probabilities are clipped to this distance from 0 and 1 before the inverse normal CDF, as in scikit-learn.
@@ -75,21 +77,22 @@ const PROBABILITY_CLIP: f64 = 1e-7;
 /// to their midpoint.
 pub(crate) fn quantile_transform(quantiles: &QuantileTransformOp, (array, ty): &(ArrayRef, FeatureType)) -> ColumnValues {
     let edges = &quantiles.edges;
-    let last = edges.len().saturating_sub(1);
+    let last_index = edges.len().saturating_sub(1);
     let transform = |x: f64| {
         let (count_below, count_at_or_below) =
             (edges.partition_point(|edge| *edge < x), edges.partition_point(|edge| *edge <= x));
+        // Find the fractional position of `x` among the quantiles, clamped to the first and the last.
         let rank = if count_below == 0 {
             0.0
-        } else if count_at_or_below > last {
-            last as f64
+        } else if count_at_or_below > last_index {
+            last_index as f64
         } else if count_below < count_at_or_below {
             (count_below + count_at_or_below - 1) as f64 / 2.0
         } else {
             let (low, high) = (edges[count_below - 1], edges[count_below]);
             (count_below - 1) as f64 + (x - low) / (high - low)
         };
-        let probability = rank / last.max(1) as f64;
+        let probability = rank / last_index.max(1) as f64;
         if quantiles.normal { normal_quantile(probability.clamp(PROBABILITY_CLIP, 1.0 - PROBABILITY_CLIP)) } else { probability }
     };
     float_column(to_f64(array, *ty).into_iter().map(|x| if x.is_nan() { x } else { transform(x) }).collect())
@@ -102,14 +105,14 @@ pub(crate) fn project(project: &ProjectionOp, inputs: &[(ArrayRef, FeatureType)]
     for (column, mean) in columns.iter_mut().zip(&project.means) {
         column.iter_mut().for_each(|x| *x -= mean);
     }
-    let output = |(_, factors): &(String, Vec<f64>)| {
+    let compute_output = |(_, factors): &(String, Vec<f64>)| {
         let mut out = vec![0.0; rows];
         for (column, factor) in columns.iter().zip(factors) {
             out.iter_mut().zip(column).for_each(|(sum, x)| *sum += x * factor);
         }
         float_column(out)
     };
-    project.outputs.iter().map(output).collect()
+    project.outputs.iter().map(compute_output).collect()
 }
 
 #[cfg(test)]
@@ -131,10 +134,10 @@ mod tests {
         let edges = BinningOp { column: "x".into(), edges: vec![0.0, 3.0] };
         assert_eq!(read(&discretize(&edges, &x)), [Some(2.0), None, Some(1.0)]);
         let factors = vec![("x".into(), 2), ("y".into(), 1)];
-        let made = product(&ProductOp { output: "p".into(), factors }, &[x.clone(), y.clone()], 3);
-        assert_eq!(read(&made), [Some(36.0), None, Some(0.0)]);
-        let both = normalize(VectorNorm::L2, &[x, y], 3);
-        assert_eq!(read(&both[0]), [Some(0.6), None, Some(0.0)]);
-        assert_eq!(read(&both[1]), [Some(0.8), Some(1.0), Some(0.0)]);
+        let polynomial = product(&ProductOp { output: "p".into(), factors }, &[x.clone(), y.clone()], 3);
+        assert_eq!(read(&polynomial), [Some(36.0), None, Some(0.0)]);
+        let normalized = normalize(VectorNorm::L2, &[x, y], 3);
+        assert_eq!(read(&normalized[0]), [Some(0.6), None, Some(0.0)]);
+        assert_eq!(read(&normalized[1]), [Some(0.8), Some(1.0), Some(0.0)]);
     }
 }

@@ -11,21 +11,24 @@ use datafusion::prelude::SessionContext;
 use serde::{Serialize, Serializer};
 use sheaf_job::features::FeatureOp;
 use sheaf_job::features::op::SqlColumn;
-use sheaf_job::features::zone::TimeZoneSpec;
+use sheaf_job::features::time_zone::TimeZoneSpec;
 
+use crate::features::bag_of_words::WordCounter;
 use crate::features::column_types::check_timestamp_range;
 use crate::features::embed::TextEmbedder;
 use crate::features::expression::{self, CompiledExpression};
+use crate::features::lineage::FoldedOps;
 use crate::features::lookup::{OneHotLookup, TableLookup};
-use crate::features::trace::FoldedOps;
-use crate::features::words::WordCounter;
 use crate::features::{FeatureType, FitError, FittedStep, date_parts, hash, impute, numeric, sparse_vector, vectors};
 
-/// The values of an intermediate column: a plain Arrow array, one-hot indices, or sparse rows in CSR form.
+/// The values of an intermediate column.
 #[derive(Debug, Clone)]
 pub(crate) enum ColumnValues {
+    /// An Arrow array and its feature type.
     Plain(ArrayRef, FeatureType),
-    Code(Vec<u32>),
+    /// The one-hot index of each row.
+    OneHot(Vec<u32>),
+    /// Sparse rows in CSR form: the row offsets and the `(feature index, value)` entries.
     Sparse(Vec<u32>, Vec<(u32, f32)>),
 }
 
@@ -35,10 +38,11 @@ pub(crate) type ColumnsByName = BTreeMap<String, ColumnValues>;
 /// An operation and its input types, which together determine how its output is computed.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct TypedOp {
-    #[serde(serialize_with = "briefly")]
+    #[serde(serialize_with = "serialize_for_cache_key")]
     op: FeatureOp,
     /// The types of the columns that the operation reads.
-    reads: Vec<FeatureType>,
+    #[serde(rename = "reads")]
+    input_types: Vec<FeatureType>,
     /// Index of the step that the operation belongs to.
     #[serde(skip)]
     step: usize,
@@ -48,7 +52,7 @@ pub(crate) struct TypedOp {
 }
 
 /// Serializes an operation for the cache keys of its output columns. Word vectors are replaced by their digest.
-fn briefly<S: Serializer>(op: &FeatureOp, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_for_cache_key<S: Serializer>(op: &FeatureOp, serializer: S) -> Result<S::Ok, S::Error> {
     match op {
         FeatureOp::Embed(embed) => {
             (&embed.column, &embed.analysis, embed.vectors.digest().to_string(), &embed.outputs).serialize(serializer)
@@ -66,14 +70,16 @@ pub(crate) struct LoweredSteps {
     renames: Vec<usize>,
 }
 
-/// Flattens fitted steps into a list of operations, omitting the `folded` ones.
+/// Flattens fitted steps into a list of operations, omitting the `folded` ones: affine transforms that the learner
+/// applies itself.
 pub(crate) fn lower(steps: &[FittedStep], inputs: &[(String, FeatureType)], folded: &FoldedOps) -> LoweredSteps {
     let mut types: BTreeMap<&str, FeatureType> = inputs.iter().map(|(name, ty)| (name.as_str(), *ty)).collect();
     let (mut typed_ops, mut renames) = (Vec::new(), Vec::new());
     let mut producers = BTreeMap::<String, Vec<usize>>::new();
     let ops = steps.iter().enumerate().flat_map(|(index, step)| step.ops.iter().map(move |op| (index, &step.key_path, op)));
-    for (_, (step, place, op)) in ops.enumerate().filter(|(index, _)| !folded.contains(index)) {
-        let reads = op.reads().into_iter().filter_map(|column| types.get(column).copied()).collect();
+    for (_, (step, key_path, op)) in ops.enumerate().filter(|(index, _)| !folded.contains(index)) {
+        let input_types = op.reads().into_iter().filter_map(|column| types.get(column).copied()).collect();
+        // Track the column types as the operations rename, create and replace columns.
         if let FeatureOp::Rename(names) = op {
             let renamed: Vec<_> =
                 names.iter().filter_map(|(old, new)| Some((new.as_str(), types.remove(old.as_str())?))).collect();
@@ -88,7 +94,7 @@ pub(crate) fn lower(steps: &[FittedStep], inputs: &[(String, FeatureType)], fold
                 producers.entry(column.to_owned()).or_default().push(typed_ops.len());
             }
         }
-        typed_ops.push(TypedOp { op: op.clone(), reads, step, path: place.clone() });
+        typed_ops.push(TypedOp { op: op.clone(), input_types, step, path: key_path.clone() });
     }
     LoweredSteps { ops: typed_ops, producers, renames }
 }
@@ -110,7 +116,7 @@ pub(crate) fn prune_steps(
 impl LoweredSteps {
     /// Returns the operations that `outputs` depends on, and the input columns that they require.
     ///
-    /// Only those operations are visited, because a view with thousands of columns calls this once per column.
+    /// Only those operations are visited, because an encoding with thousands of columns calls this once per column.
     pub(crate) fn dependencies_of(&self, outputs: impl IntoIterator<Item = String>) -> (Vec<TypedOp>, BTreeSet<String>) {
         let mut required = BTreeSet::new();
         // Walk backward through the operations: the max-heap yields the latest pending one first.
@@ -169,14 +175,14 @@ pub(crate) struct TrainingRows<'a> {
 
 /// Returns whether any operation is cross-fitted, and so encodes training rows differently from other rows.
 pub(crate) fn has_cross_fitting(ops: &[TypedOp]) -> bool {
-    ops.iter().any(|typed_op| matches!(&typed_op.op, FeatureOp::Table(table) if table.cross_fitting.is_some()))
+    ops.iter().any(|typed_op| matches!(&typed_op.op, FeatureOp::CategoryLookup(table) if table.cross_fitting.is_some()))
 }
 
 /// Returns the column by which cross-fitted operations assign their folds, if it is not the row ID. A job has at most
 /// one.
 pub(crate) fn cross_fitting_group(ops: &[TypedOp]) -> Option<&str> {
     ops.iter().find_map(|typed_op| match &typed_op.op {
-        FeatureOp::Table(table) => table.cross_fitting.as_ref()?.group.as_deref(),
+        FeatureOp::CategoryLookup(table) => table.cross_fitting.as_ref()?.group.as_deref(),
         _ => None,
     })
 }
@@ -188,21 +194,22 @@ pub(crate) enum CompiledOp {
     Table(TableLookup),
     Words(WordCounter),
     Embed(TextEmbedder),
+    /// An operation that needs no compilation.
     Plain(FeatureOp),
 }
 
 /// Compiles SQL expressions and builds lookup tables. Other operations need no preparation.
 pub(crate) fn compile(ops: Vec<TypedOp>, session: &SessionContext) -> Result<Vec<CompiledOp>, FitError> {
-    let compile_op = |TypedOp { op, reads, path: step_path, .. }| match op {
+    let compile_op = |TypedOp { op, input_types: reads, path: step_path, .. }| match op {
         FeatureOp::Sql(sql) => {
             let path = format!("{step_path}.{}", sql.column);
             let columns: Vec<(String, FeatureType)> = sql.reads.iter().cloned().zip(reads).collect();
             let compiled = expression::compile(session, &path, &sql.expression, &columns, &sql.params, sql.data_type)?;
             Ok(CompiledOp::Sql(compiled, sql))
         }
-        FeatureOp::Slots(one_hot) => Ok(CompiledOp::OneHot(OneHotLookup::new(one_hot))),
-        FeatureOp::Table(table) => Ok(CompiledOp::Table(TableLookup::new(table))),
-        FeatureOp::Words(words) => Ok(CompiledOp::Words(WordCounter::new(words)?)),
+        FeatureOp::OneHot(one_hot) => Ok(CompiledOp::OneHot(OneHotLookup::new(one_hot))),
+        FeatureOp::CategoryLookup(table) => Ok(CompiledOp::Table(TableLookup::new(table))),
+        FeatureOp::BagOfWords(words) => Ok(CompiledOp::Words(WordCounter::new(words)?)),
         FeatureOp::Embed(embed) => Ok(CompiledOp::Embed(TextEmbedder::new(embed)?)),
         other => Ok(CompiledOp::Plain(other)),
     };
@@ -224,7 +231,7 @@ pub(crate) fn run(ops: &[CompiledOp], columns: &mut ColumnsByName, rows: &BatchR
             }
             CompiledOp::OneHot(lookup) => {
                 let (array, ty) = plain_column(columns, lookup.column())?;
-                (lookup.column(), ColumnValues::Code(lookup.encode(&array, ty)?))
+                (lookup.column(), ColumnValues::OneHot(lookup.encode(&array, ty)?))
             }
             CompiledOp::Table(lookup) => {
                 let (array, ty) = plain_column(columns, lookup.column())?;
@@ -253,7 +260,7 @@ pub(crate) fn run(ops: &[CompiledOp], columns: &mut ColumnsByName, rows: &BatchR
 /// Applies an operation that needs no compilation.
 fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result<(), FitError> {
     let (column, values) = match op {
-        FeatureOp::Indicate { column, output } => {
+        FeatureOp::MissingIndicator { column, output } => {
             let (array, ty) = plain_column(columns, column)?;
             (output, ColumnValues::Plain(impute::missing_indicator(&array, ty), FeatureType::Int(64)))
         }
@@ -266,16 +273,16 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
             let (offsets, entries) = hash::apply(hash_op, &inputs, rows);
             (&hash_op.output, ColumnValues::Sparse(offsets, entries))
         }
-        FeatureOp::Part { column, part, zone, output } => {
+        FeatureOp::ExtractDatePart { column, part, zone, output } => {
             let (array, ty) = plain_column(columns, column)?;
             check_timestamp_range(column, &array, ty)?;
             let unknown_zone_error = |name: &String| FitError::Data(format!("`{column}`: unknown time zone `{name}`"));
             let zone = zone.as_ref().map(|name| TimeZoneSpec::parse(name).ok_or_else(|| unknown_zone_error(name))).transpose()?;
             (output, ColumnValues::Plain(date_parts::extract(&array, ty, *part, zone), FeatureType::Int(32)))
         }
-        FeatureOp::Element { column, index: at, size, output } => {
+        FeatureOp::Element { column, index: element_index, size, output } => {
             let (array, _) = plain_column(columns, column)?;
-            (output, ColumnValues::Plain(vectors::extract_element(column, &array, *at, *size)?, FeatureType::Float64))
+            (output, ColumnValues::Plain(vectors::extract_element(column, &array, *element_index, *size)?, FeatureType::Float64))
         }
         FeatureOp::SparseVector { column, size } => {
             (column, sparse_vector::parse(column, &plain_column(columns, column)?.0, *size)?)
@@ -287,7 +294,7 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
                 product.factors.iter().map(|(column, _)| plain_column(columns, column)).collect::<Result<Vec<_>, _>>()?;
             (&product.output, numeric::product(product, &inputs, rows))
         }
-        FeatureOp::Unit(unit) => {
+        FeatureOp::Normalize(unit) => {
             let inputs = unit.columns.iter().map(|column| plain_column(columns, column)).collect::<Result<Vec<_>, _>>()?;
             columns.extend(unit.columns.iter().cloned().zip(numeric::normalize(unit.norm, &inputs, rows)));
             return Ok(());
@@ -308,7 +315,11 @@ fn run_plain(op: &FeatureOp, columns: &mut ColumnsByName, rows: usize) -> Result
             return Ok(());
         }
         // These are compiled and handled by `run`.
-        FeatureOp::Sql(_) | FeatureOp::Slots(_) | FeatureOp::Table(_) | FeatureOp::Words(_) | FeatureOp::Embed(_) => {
+        FeatureOp::Sql(_)
+        | FeatureOp::OneHot(_)
+        | FeatureOp::CategoryLookup(_)
+        | FeatureOp::BagOfWords(_)
+        | FeatureOp::Embed(_) => {
             return Ok(());
         }
     };
@@ -346,12 +357,13 @@ mod tests {
         let steps = [scaled("x"), scaled("y"), renamed("x", "z"), renamed("y", "x"), scaled("x")];
         let inputs = ["x", "y"].map(|name| (name.to_owned(), FeatureType::Float64));
         let lowered = lower(&steps, &inputs, &FoldedOps::new());
-        let of = |name: &str| {
+        let dependencies = |name: &str| {
             let (ops, reads) = lowered.dependencies_of([name.to_owned()]);
-            let made: Vec<String> = ops.iter().map(|typed| format!("{:?}{:?}", typed.op.writes(), typed.op.reads())).collect();
-            (made.join(" "), reads.into_iter().collect::<Vec<_>>().join(" "))
+            let op_summaries: Vec<String> =
+                ops.iter().map(|typed| format!("{:?}{:?}", typed.op.writes(), typed.op.reads())).collect();
+            (op_summaries.join(" "), reads.into_iter().collect::<Vec<_>>().join(" "))
         };
-        assert_eq!(of("x"), (r#"["y"]["y"] ["x"]["y"] ["x"]["x"]"#.to_owned(), "y".to_owned()));
-        assert_eq!(of("z"), (r#"["x"]["x"] ["z"]["x"]"#.to_owned(), "x".to_owned()));
+        assert_eq!(dependencies("x"), (r#"["y"]["y"] ["x"]["y"] ["x"]["x"]"#.to_owned(), "y".to_owned()));
+        assert_eq!(dependencies("z"), (r#"["x"]["x"] ["z"]["x"]"#.to_owned(), "x".to_owned()));
     }
 }

@@ -10,8 +10,8 @@ use crate::features::FitError;
 /// Returns element `index` of every vector, or null for a null vector. Fails if a vector does not have `size` elements.
 pub(crate) fn extract_element(column: &str, vectors: &ArrayRef, index: u32, size: u32) -> Result<ArrayRef, FitError> {
     let vectors = vectors.as_list::<i32>();
-    let (offsets, numbers) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>());
-    let number = |row: usize| {
+    let (offsets, elements) = (vectors.value_offsets(), vectors.values().as_primitive::<Float64Type>());
+    let element_of_row = |row: usize| {
         if vectors.is_null(row) {
             return Ok(None);
         }
@@ -20,7 +20,7 @@ pub(crate) fn extract_element(column: &str, vectors: &ArrayRef, index: u32, size
             return Err(FitError::Data(format!("a vector in column `{column}` has {length} elements; expected {size}")));
         }
         let index = offsets[row] as usize + index as usize;
-        Ok(numbers.is_valid(index).then(|| numbers.value(index)))
+        Ok(elements.is_valid(index).then(|| elements.value(index)))
     };
-    Ok(Arc::new((0..vectors.len()).map(number).collect::<Result<Float64Array, _>>()?))
+    Ok(Arc::new((0..vectors.len()).map(element_of_row).collect::<Result<Float64Array, _>>()?))
 }

@@ -5,24 +5,24 @@ use std::collections::BTreeSet;
 use arrow::datatypes::Schema;
 use serde::{Deserialize, Serialize};
 use sheaf_job::Job;
-use sheaf_job::features::frame::{FeatureColumn, FeatureColumnKind};
+use sheaf_job::features::schema::{FeatureColumn, FeatureColumnKind};
 use sheaf_job::features::{FeaturePlan, type_name};
 
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource};
 use crate::pipeline::{fit_statistics, is_encodable};
 use crate::roles::PANDAS_INDEX_ROLE;
 use crate::target;
-use crate::view::{EncodedOutput, EncodingSpec, OutputSource};
 
 /// The usage of one prepared column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnUse {
     /// The prepared column.
     pub name: String,
-    /// Its type.
+    /// The name of the column's type.
     pub data_type: String,
     /// `feature`, `target`, `key`, `ignore`, …; several are separated by commas.
     pub role: String,
-    /// Whether the job reads it.
+    /// Whether the job reads the column.
     pub used: bool,
     /// A human-readable reason why the column is or is not used.
     #[serde(rename = "why")]
@@ -31,8 +31,8 @@ pub struct ColumnUse {
 
 /// Returns the usage of all prepared columns, in order.
 pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePlan) -> Vec<ColumnUse> {
-    let feature_inputs = read_by_features(plan);
-    let columns = plan.roles.iter();
+    let feature_inputs = feature_input_columns(plan);
+    let columns = plan.initial_columns.iter();
     let positions = sheaf_formats::types::index_by_name(prepared_schema);
     let usage = |col: &FeatureColumn| {
         let data_type = positions
@@ -42,14 +42,16 @@ pub(crate) fn column_uses(job: &Job, prepared_schema: &Schema, plan: &FeaturePla
         let role = col.role.clone().unwrap_or_else(|| "feature".into());
         let feeds_feature = feature_inputs.contains(&col.name);
         let has_required_role = role.split(", ").any(|r| ["target", "weight", "offset", "split", "key", "query"].contains(&r));
-        let why = usage_reason(job, plan, col, feeds_feature);
-        ColumnUse { name: col.name.clone(), data_type, role, used: feeds_feature || has_required_role, reason: why }
+        let reason = usage_reason(job, plan, col, feeds_feature);
+        ColumnUse { name: col.name.clone(), data_type, role, used: feeds_feature || has_required_role, reason }
     };
     columns.map(usage).collect()
 }
 
+/// Explains why a column is or is not used.
 fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feeds_feature: bool) -> String {
     let algorithm = job.train.as_ref().map_or("nothing", |t| t.algorithm.as_str());
+    // A column with several roles is explained by the first.
     let role = col.role.as_deref().map(|r| r.split(", ").next().unwrap_or(r));
     match role {
         Some("target") if job.train.as_ref().is_some_and(target::is_unsupervised) => match target::has_class_labels(job) {
@@ -82,16 +84,16 @@ fn usage_reason(job: &Job, plan: &FeaturePlan, col: &FeatureColumn, feeds_featur
 
 fn describe_encoding(plan: &FeaturePlan, name: &str) -> String {
     match plan.schema.get(name).map(|c| &c.kind) {
-        Some(FeatureColumnKind::Slots) if plan.is_native_categorical(name) => "feature, treated as categorical".into(),
-        Some(FeatureColumnKind::Slots) => "feature, one-hot encoded".into(),
+        Some(FeatureColumnKind::OneHot) if plan.is_native_categorical(name) => "feature, treated as categorical".into(),
+        Some(FeatureColumnKind::OneHot) => "feature, one-hot encoded".into(),
         Some(FeatureColumnKind::Sparse(_)) => "feature, hashed".into(),
-        Some(FeatureColumnKind::Words) => "feature, bag of words".into(),
+        Some(FeatureColumnKind::BagOfWords) => "feature, bag of words".into(),
         _ => "feature".into(),
     }
 }
 
 /// Returns the prepared columns that the final features depend on.
-fn read_by_features(plan: &FeaturePlan) -> BTreeSet<String> {
+fn feature_input_columns(plan: &FeaturePlan) -> BTreeSet<String> {
     let features = plan.schema.features().filter(|c| is_encodable(&c.kind));
     let outputs = features.map(|c| EncodedOutput { name: c.name.clone(), source: OutputSource::Feature }).collect();
     EncodingSpec { steps: fit_statistics::to_fitted_steps(&plan.steps), outputs, ..EncodingSpec::new(plan.inputs.clone()) }

@@ -1,7 +1,10 @@
-//! Statistics for fitting feature steps: builds the requests and interprets their results.
+//! Statistics for fitting feature steps: builds the requests of a [`PipelineFitter`] and interprets their results.
 //!
 //! Each precondition on the key, split and target takes one request. Steps that do not depend on each other's output
-//! share one request.
+//! form a [`FitBatch`] and share one request, and therefore one pass over the data.
+//!
+//! A request names a distributed algorithm (`counts`, `vocabulary`, `moments`, ...) and gives its parameters as JSON.
+//! The parameter `segment` selects the data split that the algorithm reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,53 +17,54 @@ use sheaf_learn::shard::DataSplit;
 use sheaf_learn::statistics::counts::CountsOutput;
 use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
 
+use crate::encoding::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 use crate::features::{FeatureType, FitError, FittedStep};
 use crate::pipeline::{FitPrecondition, FitRequest, PipelineFitter};
 use crate::target::{self, TargetKind};
-use crate::view::{EncodedOutput, EncodingSpec, OutputSource, RowIds, RowPredicate};
 
 /// Maximum number of distinct values in a split column.
 const MAX_SPLIT_VALUES: u64 = 1_000;
 /// Every integer up to this magnitude (2^53) is exactly representable as an `f64`.
 const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
 
-/// Returns a request that runs `program` over `columns`, each encoded as `source` specifies.
+/// Returns a request that runs `program`, an algorithm name and its parameters, over `columns`. Each column is encoded
+/// as `source` specifies.
 pub(crate) fn request(
     label: String,
-    mut view: EncodingSpec,
+    mut encoding: EncodingSpec,
     columns: &[String],
     source: impl Fn(String) -> OutputSource,
     program: (&str, Value),
 ) -> FitRequest {
-    view.outputs = columns.iter().map(|name| EncodedOutput { name: name.clone(), source: source(name.clone()) }).collect();
-    let schema = view.schema();
-    FitRequest { label, view, program: ProgramSpec { name: program.0.into(), params: program.1, schema } }
+    encoding.outputs = columns.iter().map(|name| EncodedOutput { name: name.clone(), source: source(name.clone()) }).collect();
+    let schema = encoding.schema();
+    FitRequest { label, encoding, program: ProgramSpec { name: program.0.into(), params: program.1, schema } }
 }
 
 /// Returns the request that verifies a precondition.
 pub(crate) fn precondition_request(fitter: &PipelineFitter, precondition: FitPrecondition) -> FitRequest {
-    let view = EncodingSpec::new(fitter.inputs.clone());
+    let encoding = EncodingSpec::new(fitter.inputs.clone());
     let roles = &fitter.roles;
     match precondition {
         FitPrecondition::Key => {
             let null_flag = |column| OutputSource::Flag { test: RowPredicate::Null(column), filter: None };
-            request(format!("check key {}", abbreviate_names(&roles.key)), view, &roles.key, null_flag, ("counts", json!({})))
+            request(format!("check key {}", abbreviate_names(&roles.key)), encoding, &roles.key, null_flag, ("counts", json!({})))
         }
         FitPrecondition::Split => {
             let column: Vec<String> = fitter.split.column().map(String::from).into_iter().collect();
             let program = ("vocabulary", json!({"limit": MAX_SPLIT_VALUES, "segment": "all"}));
-            request(format!("check split {}", column.join(", ")), view, &column, OutputSource::Text, program)
+            request(format!("check split {}", column.join(", ")), encoding, &column, OutputSource::Text, program)
         }
         FitPrecondition::Classes => {
             let column: Vec<String> = roles.target.iter().cloned().collect();
             let params = json!({"limit": target::MAX_CLASSES, "segment": "all", "advice": target::TOO_MANY_CLASSES_HINT});
             let program = ("vocabulary", params);
-            request(format!("check target {}", column.join(", ")), view, &column, OutputSource::Text, program)
+            request(format!("check target {}", column.join(", ")), encoding, &column, OutputSource::Text, program)
         }
         FitPrecondition::Numbers => {
             let columns: Vec<String> = numeric_roles(fitter).into_iter().map(|(_, column)| column).collect();
-            let view = EncodingSpec { split: fitter.split.clone(), ..view };
-            request(format!("check {}", columns.join(", ")), view, &columns, OutputSource::Number, ("moments", json!({})))
+            let encoding = EncodingSpec { split: fitter.split.clone(), ..encoding };
+            request(format!("check {}", columns.join(", ")), encoding, &columns, OutputSource::Number, ("moments", json!({})))
         }
     }
 }
@@ -89,13 +93,13 @@ pub(crate) fn verify_precondition(
             }
         }
         FitPrecondition::Split => {
-            let vocabulary = statistics::vocabulary(&label, result)?;
+            let vocabulary = statistics::decode_distinct_values(&label, result)?;
             let column = fitter.split.column().unwrap_or_default();
             fitter.split.validate_values(statistics::find_column("split", &vocabulary, column)?)?;
             Ok(None)
         }
         FitPrecondition::Classes => {
-            let vocabulary = statistics::vocabulary(&label, result)?;
+            let vocabulary = statistics::decode_distinct_values(&label, result)?;
             let column = fitter.roles.target.clone().unwrap_or_default();
             let ty = fitter.type_of(&column).unwrap_or(FeatureType::Text);
             let vocabulary = statistics::find_column("columns.target", &vocabulary, &column)?;
@@ -134,7 +138,7 @@ fn verify_numeric_role(fitter: &mut PipelineFitter, role: &str, column: &str, ou
         return Err(target::null_error(column, missing, rows));
     }
     if missing > 0 {
-        return Err(crate::view::null_role_error(role, column, missing, rows));
+        return Err(crate::encoding::null_role_error(role, column, missing, rows));
     }
     if infinite > 0 {
         let message = format!("{role} `{column}` is infinite in {infinite} of {rows} rows; remove these rows in `prepare`");
@@ -159,39 +163,40 @@ fn verify_numeric_role(fitter: &mut PipelineFitter, role: &str, column: &str, ou
 type IndexedFit = (usize, StepFitResult);
 
 /// Steps that can be fitted in the same pass, because none reads a column that an earlier unfitted step changes.
-pub(crate) struct FitWave<'a> {
+pub(crate) struct FitBatch<'a> {
     /// The preceding steps, which are already fitted.
     fitted_steps: Vec<FittedStep>,
-    /// The index of each step in the wave, and what it has to learn.
+    /// The index of each step in the batch, and the step itself.
     unfitted_steps: Vec<(usize, &'a UnfittedStep)>,
     /// The statistics to compute, each with its deduplicated columns.
     statistics: Vec<(&'a FeatureStatistic, Vec<&'a String>)>,
 }
 
-impl<'a> FitWave<'a> {
-    /// Returns the next wave, or `None` if every step is fitted.
+impl<'a> FitBatch<'a> {
+    /// Returns the next batch of steps, or `None` if every step is fitted.
     pub(crate) fn next(steps: &'a [PlannedStep]) -> Option<Self> {
         let first = steps.iter().position(|step| matches!(step.action, StepAction::Fit(_)))?;
-        let mut wave =
-            FitWave { fitted_steps: to_fitted_steps(&steps[..first]), unfitted_steps: Vec::new(), statistics: Vec::new() };
+        let mut fit_batch =
+            FitBatch { fitted_steps: to_fitted_steps(&steps[..first]), unfitted_steps: Vec::new(), statistics: Vec::new() };
         let mut changed_columns = BTreeSet::new();
         for (index, step) in steps.iter().enumerate().skip(first) {
             if let StepAction::Fit(unfitted) = &step.action
                 && !unfitted.columns.iter().any(|column| changed_columns.contains(column.as_str()))
             {
-                wave.add_statistic(unfitted);
-                wave.unfitted_steps.push((index, unfitted));
+                fit_batch.add_statistic(unfitted);
+                fit_batch.unfitted_steps.push((index, unfitted));
             }
-            // Every step from the first unfitted one on changes its output columns, whether or not it joins the wave. A
-            // rename also changes the columns that it reads.
+            // Every step from the first unfitted one on changes its output columns, whether or not it joins the batch.
+            // A rename also changes the columns that it reads.
             for op in step.action.ops() {
                 changed_columns.extend(op.writes());
                 changed_columns.extend(matches!(op, FeatureOp::Rename(_)).then(|| op.reads()).into_iter().flatten());
             }
         }
-        Some(wave)
+        Some(fit_batch)
     }
 
+    /// Adds the step's statistic and columns, merging them with an equal statistic that is already in the batch.
     fn add_statistic(&mut self, unfitted: &'a UnfittedStep) {
         let index = self.statistics.iter().position(|(statistic, _)| *statistic == &unfitted.statistic).unwrap_or_else(|| {
             self.statistics.push((&unfitted.statistic, Vec::new()));
@@ -203,7 +208,7 @@ impl<'a> FitWave<'a> {
         columns.extend(new_columns);
     }
 
-    /// Returns a single request for all statistics of the wave.
+    /// Returns a single request for all statistics of the batch.
     pub(crate) fn request(&self, fitter: &PipelineFitter) -> FitRequest {
         let describe =
             |(_, unfitted): &(usize, &UnfittedStep)| format!("{} {}", unfitted.label, abbreviate_names(&unfitted.columns));
@@ -216,7 +221,7 @@ impl<'a> FitWave<'a> {
             columns.iter().map(|column| EncodedOutput { name: (*column).clone(), source: source(statistic, column) })
         });
         let (steps, split, held_out) = (self.fitted_steps.clone(), fitter.split.clone(), fitter.held_out_fold);
-        let mut view = EncodingSpec {
+        let mut encoding = EncodingSpec {
             steps,
             split,
             held_out_fold: held_out,
@@ -224,26 +229,26 @@ impl<'a> FitWave<'a> {
             ..EncodingSpec::new(fitter.inputs.clone())
         };
         if self.statistics.iter().any(|(statistic, _)| statistic.reads_target()) {
-            (view.target, view.weight) = (fitter.target.clone(), fitter.roles.weight.clone());
-            view.target_transform = fitter.roles.target_transform;
+            (encoding.target, encoding.weight) = (fitter.target.clone(), fitter.roles.weight.clone());
+            encoding.target_transform = fitter.roles.target_transform;
             // Target encoders assign their folds by group, unless the folds are time periods.
             let has_random_folds = self
                 .statistics
                 .iter()
-                .any(|(statistic, _)| matches!(statistic, FeatureStatistic::Targets { cuts, .. } if cuts.is_empty()));
+                .any(|(statistic, _)| matches!(statistic, FeatureStatistic::CategoryTargets { cuts, .. } if cuts.is_empty()));
             let group = fitter.roles.split_group().filter(|_| has_random_folds);
-            view.row_ids = group.map_or(RowIds::OfRows, |group| RowIds::OfGroups(group.to_owned()));
+            encoding.row_ids = group.map_or(RowIds::OfRows, |group| RowIds::OfGroups(group.to_owned()));
         }
         // Several statistics are computed together in a shared scan.
         let (name, params) = match self.statistics.as_slice() {
             [(statistic, _)] => statistic.program(),
             several => (shared_scan::NAME, shared_scan::params(several.iter().map(|(s, columns)| (s.program(), columns.len())))),
         };
-        let program = ProgramSpec { name: name.into(), params, schema: view.schema() };
-        FitRequest { label, view, program }
+        let program = ProgramSpec { name: name.into(), params, schema: encoding.schema() };
+        FitRequest { label, encoding, program }
     }
 
-    /// Fits each step of the wave from the computed statistics.
+    /// Fits each step of the batch from the computed statistics.
     pub(crate) fn fit(&self, steps: &[PlannedStep], result: Value) -> Result<Vec<IndexedFit>, FitError> {
         let results: Vec<Value> = match self.statistics.len() {
             1 => vec![result],
@@ -308,6 +313,7 @@ fn looks_like_row_number(split_moments: &[&ColumnMoments]) -> bool {
     let low = split_moments.iter().filter_map(|m| m.min).fold(f64::INFINITY, f64::min);
     let high = split_moments.iter().filter_map(|m| m.max).fold(f64::NEG_INFINITY, f64::max);
     let mean = split_moments.iter().filter_map(|m| Some(m.mean? * m.rows as f64)).sum::<f64>() / n;
+    // Pool the splits' sums of squared deviations around the overall mean.
     let squared_deviations = |m: &ColumnMoments| Some(m.m2? + m.rows as f64 * (m.mean? - mean) * (m.mean? - mean));
     let variance = split_moments.iter().filter_map(|m| squared_deviations(m)).sum::<f64>() / n;
     let expected = (n * n - 1.0) / 12.0;

@@ -31,6 +31,7 @@ use crate::{ranking_groups, sink};
 #[derive(Debug)]
 pub struct DistributedQuery {
     pub(super) text: String,
+    /// The location of the query in the job file, for error messages.
     pub(super) path: String,
     pub(super) params: BTreeMap<String, JobParam>,
     pub(super) now_ns: i64,
@@ -63,6 +64,7 @@ impl DistributedQuery {
         })
     }
 
+    /// Plans the query over open tables. Returns the plan and the schema of the prepared columns.
     async fn plan_over_tables(
         &self,
         session: &SessionContext,
@@ -89,8 +91,9 @@ impl DistributedQuery {
     fn cast_to_prepared(&self, plan: LogicalPlan, schema: &SchemaRef) -> Result<LogicalPlan, DataError> {
         let to_job_error = |e| DataError::Job(JobError::at(&self.path, sql::message(&e)));
         let input_schema = Arc::clone(plan.schema());
+        // Very wide tables are planned with their columns bundled together, so expand the bundles into plain columns.
         if bundles::has_bundles(input_schema.as_arrow()) {
-            return bundles::expand(plan, true).map_err(to_job_error);
+            return bundles::expand(plan, /* prepared */ true).map_err(to_job_error);
         }
         // Skip a no-op projection for wide tables, where it is slow to plan.
         let has_prepared_types = input_schema
@@ -197,13 +200,21 @@ pub(super) fn query_tables(open_tables: Vec<(String, OpenTable)>, is_read: impl 
 }
 
 fn query_table(name: String, table: OpenTable) -> QueryTable {
-    let (survey, log_partitions) = (table.survey_result(), table.log_partitions());
+    let (scan_statistics, log_partitions) = (table.inference_stats(), table.log_partitions());
     let (csv, format) = match table.source {
         DatasetSource::Csv(options) => (Some(options), None),
         DatasetSource::Rows(format) => (None, Some(format)),
-        DatasetSource::Parquet | DatasetSource::Sink | DatasetSource::Query(_) => (None, None),
+        DatasetSource::Parquet | DatasetSource::Materialized | DatasetSource::Query(_) => (None, None),
     };
-    QueryTable { name, csv, format, survey, metadata_columns: log_partitions, files: table.files, columns: table.columns }
+    QueryTable {
+        name,
+        csv,
+        format,
+        inference_stats: scan_statistics,
+        metadata_columns: log_partitions,
+        files: table.files,
+        columns: table.columns,
+    }
 }
 
 fn explain(tables: &[QueryTable], plan: &LogicalPlan) -> String {

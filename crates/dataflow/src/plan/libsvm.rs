@@ -6,8 +6,8 @@ use sheaf_formats::table::OpenTable;
 use sheaf_formats::types::ColumnSpec;
 use sheaf_job::{Job, TableFormat};
 
-/// Gives each LIBSVM table the features that it had in training. If the job combines tables by column name, as a split
-/// by tables does, each also gets the features of the other LIBSVM tables.
+/// Gives each LIBSVM table the features that it had in training. If the job combines tables with `UNION ALL BY NAME`,
+/// as it does when each data split comes from its own table, each also gets the features of the other LIBSVM tables.
 pub(super) fn add_absent_features(job: &Job, tables: &mut [(String, OpenTable)]) {
     // LIBSVM feature N is the column `fN`.
     let feature_index = |name: &String| name.strip_prefix('f')?.parse::<usize>().ok();

@@ -1,7 +1,7 @@
 //! Distributed execution of a selective filter over a large table, so that all workers share the scan.
 //!
-//! The distributed query engine writes the same rows, in the same canonical order and with the same row IDs, as the
-//! shard writer does in a single task.
+//! The rows that pass a selective filter are materialized. The distributed query engine writes the same rows, in the
+//! same order and with the same row IDs, as a single task would.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use sheaf_sql::physical::estimate_row_width;
 use sheaf_sql::sql;
 
 /// The size of a table's files, in bytes, up to which one task is faster than a shuffle.
-const ONE_TASK_BYTES: u64 = 16 << 20;
+const MAX_SINGLE_TASK_BYTES: u64 = 16 << 20;
 
 impl DatasetPlan {
     /// Returns this row-wise plan as a query for the query engine, and the estimated size of its result in bytes.
@@ -21,14 +21,14 @@ impl DatasetPlan {
     /// or is small enough for one task.
     pub fn as_distributed_filter(&self, counted_dataset: &Dataset) -> Option<(Self, u64)> {
         let file_bytes = counted_dataset.files.iter().fold(0, |bytes, file| u64::saturating_add(bytes, file.size));
-        if counted_dataset.source != DatasetSource::Parquet || file_bytes <= ONE_TASK_BYTES {
+        if counted_dataset.source != DatasetSource::Parquet || file_bytes <= MAX_SINGLE_TASK_BYTES {
             return None;
         }
         let table = QueryTable {
             name: counted_dataset.table.clone(),
             csv: None,
             format: None,
-            survey: None,
+            inference_stats: None,
             metadata_columns: None,
             files: counted_dataset.files.clone(),
             columns: counted_dataset.table_columns.clone(),

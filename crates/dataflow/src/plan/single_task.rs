@@ -35,7 +35,7 @@ impl SingleTaskPlan {
     pub(super) fn try_new(query: &LogicalPlan, plan: Arc<dyn ExecutionPlan>, file_bytes: u64) -> Result<Option<Self>> {
         let bytes = estimate_input_bytes(query)?
             .zip(usize::try_from(file_bytes).ok())
-            .map(|(column_bytes, files)| column_bytes.max(files));
+            .map(|(column_bytes, file_size)| column_bytes.max(file_size));
         let Some(bytes) = bytes.filter(|bytes| *bytes <= MAX_INPUT_BYTES) else { return Ok(None) };
         let is_partitioned = |node: &Arc<dyn ExecutionPlan>| {
             let shuffles =
@@ -56,6 +56,7 @@ fn estimate_input_bytes(query: &LogicalPlan) -> Result<Option<usize>> {
             P::TableScan(scan) => estimate_scan_bytes(scan),
             P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Union(_) | P::Limit(_) | P::Sort(_) => Some(0),
             P::Window(_) | P::Aggregate(_) | P::Distinct(_) | P::Values(_) | P::EmptyRelation(_) => Some(0),
+            // Expanding the bundled columns of a wide table does not add rows.
             _ if bundles::is_expansion(node) => Some(0),
             _ => None,
         };

@@ -1,4 +1,4 @@
-//! Single-process query execution with DataFusion, over pinned tables.
+//! Single-process query execution with DataFusion.
 //!
 //! It also serves as the reference against which distributed results are tested.
 
@@ -24,7 +24,7 @@ use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::watch;
 
 use super::planned_query::AdhocQueryPlan;
-use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, RowStream, RunQueries, to_data_error};
+use super::{JOB_PATH, QueryProgress, QueryRequest, QueryRows, QueryRunner, RowStream, to_data_error};
 
 /// Options for local query execution.
 #[derive(Debug, Clone, Copy)]
@@ -81,6 +81,7 @@ impl LocalQueryRunner {
         Ok((session, query_plan))
     }
 
+    /// Plans and starts a query. Errors in the statement are reported at `path`.
     async fn start(
         &self,
         request: &QueryRequest,
@@ -88,7 +89,7 @@ impl LocalQueryRunner {
         progress: watch::Sender<QueryProgress>,
     ) -> Result<QueryRows, DataError> {
         let (session, query_plan) = self.plan(request, path).await?;
-        let physical = query_plan.physical(&session.state()).await?;
+        let physical = query_plan.create_physical_plan(&session.state()).await?;
         let tasks = u32::try_from(physical.properties().output_partitioning().partition_count()).unwrap_or(u32::MAX);
         progress.send_replace(QueryProgress { stages: 1, stages_done: 0, tasks, tasks_done: 0 });
         let schema = physical.schema();
@@ -111,7 +112,7 @@ impl LocalQueryRunner {
 
     /// Streams the job's prepared rows with their prepared types, limited to `rows` if given. Errors refer to paths in
     /// the job file.
-    pub async fn prepared(&self, job: &Job, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
+    pub async fn prepared_rows(&self, job: &Job, now_ns: i64, rows: Option<u64>) -> Result<QueryRows, DataError> {
         let Some(last_table) = job.tables.last() else { return Err(JobError::at("tables", "the job has no tables").into()) };
         let (path, sql) = match &job.prepare {
             Some(text) => ("prepare".to_owned(), text.clone()),
@@ -130,7 +131,7 @@ impl LocalQueryRunner {
 }
 
 #[async_trait]
-impl RunQueries for LocalQueryRunner {
+impl QueryRunner for LocalQueryRunner {
     async fn run(&self, request: QueryRequest, progress: watch::Sender<QueryProgress>) -> Result<QueryRows, DataError> {
         self.start(&request, JOB_PATH, progress).await
     }

@@ -31,7 +31,8 @@ pub struct AdhocQueryPlan {
 }
 
 impl AdhocQueryPlan {
-    /// Pins the query's tables and plans it in `session`. Errors in the statement are reported at `path`.
+    /// Opens the query's tables, pins their files to their current versions, and plans the query in `session`. Errors
+    /// in the statement are reported at `path`.
     #[inline(never)]
     pub fn plan<'a>(
         session: &'a SessionContext,
@@ -56,6 +57,7 @@ impl AdhocQueryPlan {
         })
     }
 
+    /// Plans the query over `tables`, without the fallback to legacy CSV rules.
     async fn plan_once(
         session: &SessionContext,
         stores: &StoreRegistry,
@@ -91,12 +93,12 @@ impl AdhocQueryPlan {
         let query =
             sql::plan_ad_hoc_query(session, &sql_tables, &views, &request.sql, &request.params, request.now_ns, path).await?;
         let logical = deadline::optimize(session, &with_limit(&query, request.row_limit)?);
-        let logical = logical.and_then(|plan| bundles::expand(plan, false)).map_err(|e| to_data_error(&e))?;
+        let logical = logical.and_then(|plan| bundles::expand(plan, /* prepared */ false)).map_err(|e| to_data_error(&e))?;
         Ok(Self { tables: opened, query, logical })
     }
 
     /// Creates the physical plan for the session `state`.
-    pub async fn physical(&self, state: &SessionState) -> Result<Arc<dyn ExecutionPlan>, DataError> {
+    pub async fn create_physical_plan(&self, state: &SessionState) -> Result<Arc<dyn ExecutionPlan>, DataError> {
         state.query_planner().create_physical_plan(&self.logical, state).await.map_err(|e| to_data_error(&e))
     }
 
@@ -118,8 +120,9 @@ impl AdhocQueryPlan {
             text.push_str(&format!("table {name}: {} files, {rows} rows, {bytes} bytes\n", open_table.files.len()));
         }
         text.push_str(&format!("\n{}\n\n", self.logical.display_indent()));
-        let physical = displayable(self.physical(state).await?.as_ref()).indent(false).to_string();
+        let physical = displayable(self.create_physical_plan(state).await?.as_ref()).indent(/* verbose */ false).to_string();
         let files = self.tables.iter().flat_map(|(_, table)| &table.files);
+        // Remove the version pins from the file paths that the plan displays.
         text.push_str(files.fold(physical, |text, file| pinned::without_pin(&text, file)).trim_end());
         Ok(text)
     }

@@ -105,19 +105,19 @@ mod tests {
     fn batches_round_trip_through_bounded_chunks() {
         let (mut encoder, mut decoder) =
             (QueryResultEncoder::for_schema(&batch(0, 1).schema()).unwrap(), QueryResultDecoder::default());
-        let (sent, mut found, mut pieces) = ([batch(0, 20_000), batch(20_001, 3)], Vec::new(), 0);
+        let (sent, mut received, mut chunk_count) = ([batch(0, 20_000), batch(20_001, 3)], Vec::new(), 0);
         for batch in &sent {
             for slice in split_batch(batch) {
-                let piece = encoder.encode(&slice).unwrap();
-                assert!(piece.len() < 2 * CHUNK_BYTES, "{}", piece.len());
-                found.extend(decoder.decode(piece).unwrap());
-                pieces += 1;
+                let chunk = encoder.encode(&slice).unwrap();
+                assert!(chunk.len() < 2 * CHUNK_BYTES, "{}", chunk.len());
+                received.extend(decoder.decode(chunk).unwrap());
+                chunk_count += 1;
             }
         }
-        found.extend(decoder.decode(encoder.finish().unwrap()).unwrap());
-        assert!(pieces > 3, "{pieces} pieces");
+        received.extend(decoder.decode(encoder.finish().unwrap()).unwrap());
+        assert!(chunk_count > 3, "{chunk_count} chunks");
         let schema = decoder.schema().unwrap();
-        assert_eq!(concat_batches(&schema, &found).unwrap(), concat_batches(&schema, &sent).unwrap());
+        assert_eq!(concat_batches(&schema, &received).unwrap(), concat_batches(&schema, &sent).unwrap());
     }
 
     #[test]

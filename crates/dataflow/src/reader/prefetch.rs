@@ -22,17 +22,19 @@ pub(crate) const PREFETCH_BYTES: u64 = 16 << 20;
 /// A fetch that was started ahead of its use.
 struct PendingFetch {
     task: AbortOnDropHandle<Result<DecodeJob, DataError>>,
+    /// The estimated size of the fetch.
     bytes: u64,
 }
 
-/// The load units of a range of rows, in order. Dropping it cancels the pending fetches.
+/// The load units (Parquet row groups) of a range of rows, in order. Dropping it cancels the pending fetches.
 pub(crate) struct UnitQueue {
     loader: Arc<UnitLoader>,
     prepare: Arc<CompiledPrepare>,
     /// The global numbers of the rows that have not been requested yet.
     rows: Range<u64>,
-    /// The index of the next unit, and the global number of its first row.
-    unit: usize,
+    /// The index of the next unit.
+    next_unit: usize,
+    /// The global number of the next unit's first row.
     unit_start: u64,
     pending: VecDeque<PendingFetch>,
 }
@@ -40,7 +42,7 @@ pub(crate) struct UnitQueue {
 impl UnitQueue {
     /// Creates the queue. Nothing is fetched yet.
     pub(crate) fn new(loader: Arc<UnitLoader>, query: Arc<CompiledPrepare>, rows: Range<u64>) -> Self {
-        Self { loader, prepare: query, rows, unit: 0, unit_start: 0, pending: VecDeque::new() }
+        Self { loader, prepare: query, rows, next_unit: 0, unit_start: 0, pending: VecDeque::new() }
     }
 
     /// Starts to decode the next unit. Returns `None` after the last one.
@@ -78,12 +80,12 @@ impl UnitQueue {
     /// Returns the first unit that has not been requested, and the range of rows to read within it.
     fn peek(&mut self) -> Option<(LoadUnit, Range<u64>)> {
         while !self.rows.is_empty() {
-            let unit = *self.loader.dataset.units.get(self.unit)?;
+            let unit = *self.loader.dataset.units.get(self.next_unit)?;
             let end = self.unit_start + unit.rows;
             if end > self.rows.start {
                 return Some((unit, self.rows.start - self.unit_start..self.rows.end.min(end) - self.unit_start));
             }
-            (self.unit, self.unit_start) = (self.unit + 1, end);
+            (self.next_unit, self.unit_start) = (self.next_unit + 1, end);
         }
         None
     }

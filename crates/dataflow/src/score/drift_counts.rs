@@ -1,4 +1,7 @@
-//! Drift monitoring during scoring: counts inputs and predictions into the bins of the training profile.
+//! Drift monitoring during scoring: counts inputs and predictions into the histogram bins that were recorded in
+//! training.
+//!
+//! Predictions are also aggregated by *slice*, that is, by each distinct value of the configured slice columns.
 
 use arrow::array::{ArrayRef, RecordBatch};
 use sheaf_learn::drift::{CellCounts, DriftCounts, HistogramGrid, SlicePredictions};
@@ -26,10 +29,12 @@ impl CompiledScorer {
     ) -> Result<(), FitError> {
         let Some(drift) = &self.drift else { return Ok(()) };
         counts.rows += prepared.num_rows() as u64;
+        // The monitored inputs come first, followed by the monitored prediction columns.
         for (index, (reference, bin_counts)) in drift.columns().zip(&mut counts.columns).enumerate() {
             let (name, is_input) = (&reference.name, index < drift.inputs.len());
             let (array, actual_type) = monitored_column(if is_input { prepared } else { scored }, name)?;
-            // The bins are those of the training type: 0.1 as f64 is below the edge 0.1 as f32.
+            // Cast to the training type, which the bin edges were computed in. For example, 0.1 as `f64` is below the
+            // edge 0.1 as `f32`.
             let ty = self.input_types.get(name).filter(|_| is_input).copied().unwrap_or(actual_type);
             count_into_bins((&cast_to(name, array, ty)?, ty), &reference.distribution.grid, bin_counts)?;
         }
@@ -49,7 +54,7 @@ impl CompiledScorer {
                 if let Some(slice) = slices.get_mut(*code as usize) {
                     *slice = SlicePredictions {
                         rows: slice.rows + 1,
-                        selected: slice.selected + u64::from(*score >= threshold),
+                        predicted_positive: slice.predicted_positive + u64::from(*score >= threshold),
                         sum: slice.sum + score,
                     };
                 }
@@ -67,6 +72,7 @@ fn monitored_column<'a>(rows: &'a RecordBatch, name: &str) -> Result<(&'a ArrayR
     column.ok_or_else(|| FitError::Data(format!("monitored column `{name}` is missing or does not have a scalar type")))
 }
 
+/// Adds the values of a column to `bin_counts`, using the numeric edges or the categories of `grid`.
 fn count_into_bins(
     (array, ty): (&ArrayRef, FeatureType),
     grid: &HistogramGrid,
@@ -74,7 +80,7 @@ fn count_into_bins(
 ) -> Result<(), FitError> {
     match grid {
         HistogramGrid::Edges(edges) => to_f64(array, ty).into_iter().for_each(|value| bin_counts.add_number(edges, value, 1)),
-        HistogramGrid::Texts(categories) => {
+        HistogramGrid::Strings(categories) => {
             let (codes, values) = distinct_strings(array, ty)?;
             let mut row_counts = vec![0; values.len()];
             codes.iter().filter(|code| (**code as usize) < values.len()).for_each(|code| row_counts[*code as usize] += 1);

@@ -7,13 +7,13 @@ use sheaf_sql::sql::select_all_sql;
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::read_options::{ResolvedCsvOptions, TableReadOptions};
 
-/// Marks a job as one that prepares rows for a model. `read_options` tells how training read the tables, and `features`
-/// holds the name and type name of each prepared column that the model depends on.
-pub fn set_input(job: &mut Job, read_options: &[TableReadOptions], features: &[(String, String)], labels: LabelUse) {
+/// Marks a job as one that prepares rows for a model to score. `read_options` specifies how the tables were read in
+/// training, and `features` holds the name and type name of each prepared column that the model depends on.
+pub fn set_scoring_input(job: &mut Job, read_options: &[TableReadOptions], features: &[(String, String)], labels: LabelUse) {
     let to_training_table = |table: &TableReadOptions| TrainingTable {
         name: table.name.clone(),
         columns: table.columns.iter().map(|column| (column.name.clone(), column.kind.clone())).collect(),
-        text: training_parse_options(std::slice::from_ref(table)),
+        csv_options: training_parse_options(std::slice::from_ref(table)),
     };
     let mut tables: Vec<TrainingTable> = read_options.iter().map(to_training_table).collect();
 
@@ -29,13 +29,13 @@ pub fn set_input(job: &mut Job, read_options: &[TableReadOptions], features: &[(
             tables.push(TrainingTable {
                 name: table.name.clone(),
                 columns: features.to_vec(),
-                text: training_parse_options(read_options),
+                csv_options: training_parse_options(read_options),
             });
         }
     }
     let query = job.prepare.clone().unwrap_or_else(|| select_all_sql(&last_table));
     let features = features.iter().map(|(name, _)| name.clone()).collect();
-    job.scoring = Some(Box::new(ScoringInput { query, features, keep: Vec::new(), tables, labels }));
+    job.scoring = Some(Box::new(ScoringInput { query, features, passthrough_columns: Vec::new(), tables, labels }));
 }
 
 /// Returns the name and type name of each prepared column that a fitted pipeline reads, including its offset.

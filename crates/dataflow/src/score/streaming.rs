@@ -28,7 +28,7 @@ pub use self::whole_table::WholeTable;
 use super::{CompiledScorer, ScorerSpec, pipeline_features};
 use crate::features::FitError;
 
-/// Scores Arrow batches that come from another program. It can be shared between threads.
+/// Scores Arrow batches that the caller supplies. It can be shared between threads.
 pub struct StreamingScorer {
     scorer: CompiledScorer,
     input: InputColumns,
@@ -97,7 +97,7 @@ impl StreamingScorer {
         session: &SessionContext,
         now_ns: i64,
     ) -> Result<Self, FitError> {
-        let PlannedTable { table_schema: all, query, path } = plan_table(job, rows, session, now_ns).await?;
+        let PlannedTable { table_schema, query, path } = plan_table(job, rows, session, now_ns).await?;
         if query.shape == QueryShape::General {
             return Err(not_row_wise_error(job));
         }
@@ -113,7 +113,7 @@ impl StreamingScorer {
         let inputs = scorer.inputs();
         // If an input is missing, the scorer sees all columns, so that its error can list them.
         let prepare = compile(inputs.iter().all(|name| output_indices.contains_key(name.as_str())).then_some(&inputs[..]))?;
-        let fields: Vec<Field> = prepare.source_columns.iter().map(|index| all.field(*index).clone()).collect();
+        let fields: Vec<Field> = prepare.source_columns.iter().map(|index| table_schema.field(*index).clone()).collect();
         if let Some(field) = fields.iter().find(|field| field.data_type().is_null()) {
             let message = format!("column `{}` has a type that is not supported", field.name());
             return Err(JobError::at(path, message).hint("cast it to a number, text, boolean, date or timestamp").into());
@@ -121,7 +121,7 @@ impl StreamingScorer {
         let compiled = scorer.compile(Arc::clone(&prepare.schema), session)?;
         let source_columns = |query: &RowwiseQuery| {
             let positions: BTreeSet<usize> = query.source_columns.iter().copied().collect();
-            positions.into_iter().map(|index| all.field(index).name().clone()).collect()
+            positions.into_iter().map(|index| table_schema.field(index).name().clone()).collect()
         };
         let (required_columns, read_columns) =
             (source_columns(&compile(Some(&feature_inputs(&scorer)))?), source_columns(&prepare));
@@ -176,6 +176,7 @@ impl StreamingScorer {
         take_rows(&scored, &UInt32Array::from(positions))
     }
 
+    /// Scores prepared rows and updates the drift counts.
     fn score_prepared(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let scored = self.score_in_batches(rows)?;
         if let Some(counts) = &self.drift_counts {
@@ -184,6 +185,7 @@ impl StreamingScorer {
         Ok(scored)
     }
 
+    /// Scores prepared rows in slices of at most the scorer's recommended batch size.
     fn score_in_batches(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let max_rows = self.scorer.batch_rows();
         if rows.num_rows() <= max_rows {
@@ -224,7 +226,7 @@ async fn plan_table(job: &Job, rows: &Schema, session: &SessionContext, now_ns: 
     Ok(PlannedTable { table_schema, query, path })
 }
 
-/// Returns the scored rows at some positions. A null position gives a row of nulls.
+/// Returns the scored rows at `positions`. A null position yields a row of nulls.
 fn take_rows(scored: &RecordBatch, positions: &dyn Array) -> Result<RecordBatch, FitError> {
     let columns = take_arrays(scored.columns(), positions, None);
     columns
@@ -238,7 +240,7 @@ fn with_nullable_fields(schema: &Schema) -> SchemaRef {
 
 /// Returns the prepared columns that the features are computed from.
 fn feature_inputs(scorer: &ScorerSpec) -> Vec<String> {
-    crate::view::EncodingSpec::scoring(&scorer.pipeline).inputs()
+    crate::encoding::EncodingSpec::scoring(&scorer.pipeline).inputs()
 }
 
 /// Restricts the scorer's key and monitoring slice columns to those present in `rows`.

@@ -1,7 +1,8 @@
-//! Encodes the sorted rows of a bucket as Parquet files, one chunk of rows at a time.
+//! Encodes the sorted rows of a bucket (one hash partition of a materialized dataset) as Parquet files, one chunk of
+//! rows at a time.
 //!
-//! Row ids and row groups depend only on the rows, and not on how they are divided into chunks. The size limit decides only which
-//! file holds a row group.
+//! Row ids and row groups depend only on the rows, and not on how they are divided into chunks. The size limit decides
+//! only which file holds a row group. In this module, a *query* is a ranking group: the rows that share a query ID.
 
 use std::sync::Arc;
 
@@ -18,9 +19,9 @@ use super::{RowOrdering, SortedRows, content_hashes, sink_error};
 use crate::ranking_groups;
 
 /// The number of rows in a row group, before it is rounded up to a multiple of the shard size.
-const GROUP_ROWS: usize = 65_536;
+const ROW_GROUP_ROWS: usize = 65_536;
 /// The largest number of row groups in one file. It keeps footers small, and is well below the limit of Parquet.
-const MAX_FILE_GROUPS: usize = 4096;
+const MAX_ROW_GROUPS_PER_FILE: usize = 4096;
 
 /// The layout of a bucket's files.
 #[derive(Debug, Clone)]
@@ -29,8 +30,8 @@ pub struct BucketLayout {
     pub ordering: RowOrdering,
     /// The number of rows in a shard.
     pub shard_rows: usize,
-    /// Set if the rows are a complete small dataset, to the number of hash bits that would select its buckets. The file is then
-    /// not compressed, and has the row groups that those buckets would have.
+    /// For a small dataset that is written as one uncompressed file, the number of hash bits that would otherwise
+    /// select its buckets. The file gets the same row groups that those buckets would have.
     pub single_file_bucket_bits: Option<u32>,
     /// The size in bytes from which a file is closed at the end of the current row group.
     pub target_file_bytes: usize,
@@ -71,7 +72,7 @@ pub struct BucketEncoder {
     last_row: Option<(u128, u64)>,
     /// The number of rows in the open row group.
     group_rows: usize,
-    /// The bucket of the open row group. It changes only in a complete dataset.
+    /// The bucket of the open row group. It changes only if [`BucketLayout::single_file_bucket_bits`] is set.
     group_bucket: u128,
     properties: Option<WriterProperties>,
     writer: Option<ArrowWriter<Vec<u8>>>,
@@ -106,12 +107,12 @@ impl BucketEncoder {
         }
         let batch = self.with_row_ids(&rows)?;
         let mut start = 0;
-        for end in self.group_ends(&rows) {
+        for end in self.row_group_ends(&rows) {
             let file_bytes = self.layout.target_file_bytes;
             let writer = self.writer(&batch)?;
             writer.write(&batch.slice(start, end - start)).map_err(sink_error)?;
             writer.flush().map_err(sink_error)?;
-            if writer.bytes_written() >= file_bytes || writer.flushed_row_groups().len() >= MAX_FILE_GROUPS {
+            if writer.bytes_written() >= file_bytes || writer.flushed_row_groups().len() >= MAX_ROW_GROUPS_PER_FILE {
                 files.extend(self.close_file()?);
             }
             start = end;
@@ -133,7 +134,7 @@ impl BucketEncoder {
 
     /// Returns the rows of all ranking queries that are complete, and holds back the last one if more rows will follow.
     fn complete_queries(&mut self, rows: SortedRows) -> Result<SortedRows, DataError> {
-        let Some(query) = &self.layout.ordering.query else { return Ok(rows) };
+        let Some(query) = &self.layout.ordering.query_id_column else { return Ok(rows) };
         let rows = match self.open_query.take() {
             Some(open_query) => open_query.concat(&rows)?,
             None => rows,
@@ -177,9 +178,10 @@ impl BucketEncoder {
     ///
     /// A row group holds a fixed number of shards. With ranking queries it is one shard: as many whole queries as fit, or a
     /// single longer one.
-    fn group_ends(&mut self, rows: &SortedRows) -> Vec<usize> {
-        let (has_queries, bits) = (self.layout.ordering.query.is_some(), self.layout.single_file_bucket_bits.unwrap_or(0));
-        let max_group_rows = self.group_limit();
+    fn row_group_ends(&mut self, rows: &SortedRows) -> Vec<usize> {
+        let (has_queries, bits) =
+            (self.layout.ordering.query_id_column.is_some(), self.layout.single_file_bucket_bits.unwrap_or(0));
+        let max_group_rows = self.row_group_limit();
         // With 0 bits the shift overflows, and every row is in bucket 0.
         let bucket = |hash: u128| hash.checked_shr(u128::BITS - bits).unwrap_or(0);
         let (mut ends, mut position) = (Vec::new(), 0);
@@ -197,9 +199,9 @@ impl BucketEncoder {
     }
 
     /// Returns the target number of rows in a row group.
-    fn group_limit(&self) -> usize {
+    fn row_group_limit(&self) -> usize {
         let shard_rows = self.layout.shard_rows;
-        if self.layout.ordering.query.is_some() { shard_rows } else { GROUP_ROWS.next_multiple_of(shard_rows) }
+        if self.layout.ordering.query_id_column.is_some() { shard_rows } else { ROW_GROUP_ROWS.next_multiple_of(shard_rows) }
     }
 
     /// Returns the writer of the open file. The first rows of the bucket decide how the columns are encoded.
@@ -218,16 +220,17 @@ impl BucketEncoder {
     fn choose_properties(&self, batch: &RecordBatch) -> WriterProperties {
         let builder = match self.layout.single_file_bucket_bits {
             Some(_) => encoding::fast_writer_properties(batch.schema_ref()),
-            None => encoding::writer_properties(batch, self.group_limit().min(batch.num_rows() + self.remaining)),
+            None => encoding::writer_properties(batch, self.row_group_limit().min(batch.num_rows() + self.remaining)),
         };
         // Rows are ordered by their hash, so statistics would let a reader skip nothing. Hashes do not compress.
         builder
             .set_statistics_enabled(EnabledStatistics::None)
             .set_column_compression(rowid::ROW_ID.into(), Compression::UNCOMPRESSED)
-            .set_max_row_group_row_count(Some(self.group_limit().max(ranking_groups::MAX_GROUP_ROWS)))
+            .set_max_row_group_row_count(Some(self.row_group_limit().max(ranking_groups::MAX_GROUP_ROWS)))
             .build()
     }
 
+    /// Finishes the open file, if there is one.
     fn close_file(&mut self) -> Result<Option<EncodedFile>, DataError> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
         writer.flush().map_err(sink_error)?;
@@ -259,7 +262,8 @@ mod tests {
     }
 
     fn layout(key: Option<&str>, query: Option<&str>, shard_rows: usize) -> BucketLayout {
-        let ordering = RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query: query.map(str::to_owned) };
+        let ordering =
+            RowOrdering { key: key.into_iter().map(str::to_owned).collect(), query_id_column: query.map(str::to_owned) };
         BucketLayout { ordering, shard_rows, single_file_bucket_bits: None, target_file_bytes: usize::MAX }
     }
 
@@ -330,7 +334,7 @@ mod tests {
     fn shards_end_between_queries() {
         let ids: ScalarBuffer<u128> = vec![7, 7, 7, 1, 1, 9, 9, 9, 9, 9, 9, 4].into();
         let rows = SortedRows { batch: queries([None; 12]), bucket_hashes: ids.clone(), sort_hashes: ids };
-        let ends = |shard_rows| BucketEncoder::new(layout(None, Some("q"), shard_rows), 12).group_ends(&rows);
+        let ends = |shard_rows| BucketEncoder::new(layout(None, Some("q"), shard_rows), 12).row_group_ends(&rows);
         assert_eq!([ends(5), ends(6), ends(2), ends(100)], [vec![5, 11], vec![5, 11], vec![3, 5, 11], vec![]]);
     }
 

@@ -1,7 +1,8 @@
-//! The canonical order of prepared rows: by the hash that selects the bucket, then by the hash of the key, then by content.
+//! The canonical order in which prepared rows are materialized: by the hash that selects the bucket (hash partition),
+//! then by the hash of the key, then by content.
 //!
-//! The order is total, except among identical rows. Sorting all rows at once and merging sorted runs therefore give the same
-//! sequence.
+//! The order is total, except among identical rows. Sorting all rows at once and merging sorted runs therefore give the
+//! same sequence.
 
 use std::cmp::Ordering;
 
@@ -29,23 +30,26 @@ pub struct SortedRows {
 impl SortedRows {
     /// Sorts the rows in memory.
     pub fn sort(batch: RecordBatch, ordering: &RowOrdering) -> Result<Self, DataError> {
+        // `from_sorted` only computes the hashes, so it also works on unsorted rows.
         let unsorted = Self::from_sorted(batch, ordering)?;
         let rows = u32::try_from(unsorted.num_rows()).map_err(|_| sink_error("cannot sort more than 2^32 rows in memory"))?;
         // The top 32 bits of the hash and the row number fit one integer. Only ties need the full comparison.
         let packed = |(hash, row): (&u128, u32)| ((hash >> 96) as u64) << 32 | u64::from(row);
-        let mut order: Vec<u64> = unsorted.bucket_hashes.iter().zip(0..rows).map(packed).collect();
-        order.sort_unstable();
+        let mut sort_indices: Vec<u64> = unsorted.bucket_hashes.iter().zip(0..rows).map(packed).collect();
+        sort_indices.sort_unstable();
         let mut comparator = RowComparator::new(std::slice::from_ref(&unsorted))?;
-        for ties in order.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|ties| ties.len() > 1) {
+        for ties in sort_indices.chunk_by_mut(|a, b| a >> 32 == b >> 32).filter(|ties| ties.len() > 1) {
             ties.sort_by(|a, b| comparator.compare((0, *a as u32 as usize), (0, *b as u32 as usize)));
         }
-        let order = UInt32Array::from_iter_values(order.into_iter().map(|packed| packed as u32));
-        let take = |hashes: &[u128]| order.values().iter().map(|row| hashes[*row as usize]).collect::<ScalarBuffer<u128>>();
-        let sorted_hashes = take(&unsorted.sort_hashes);
-        let buckets = if ordering.query.is_some() { take(&unsorted.bucket_hashes) } else { sorted_hashes.clone() };
+        let sort_indices = UInt32Array::from_iter_values(sort_indices.into_iter().map(|packed| packed as u32));
+        let reorder =
+            |hashes: &[u128]| sort_indices.values().iter().map(|row| hashes[*row as usize]).collect::<ScalarBuffer<u128>>();
+        let sorted_hashes = reorder(&unsorted.sort_hashes);
+        let bucket_hashes =
+            if ordering.query_id_column.is_some() { reorder(&unsorted.bucket_hashes) } else { sorted_hashes.clone() };
         Ok(Self {
-            batch: take_record_batch(&unsorted.batch, &order).map_err(sink_error)?,
-            bucket_hashes: buckets,
+            batch: take_record_batch(&unsorted.batch, &sort_indices).map_err(sink_error)?,
+            bucket_hashes,
             sort_hashes: sorted_hashes,
         })
     }
@@ -53,8 +57,11 @@ impl SortedRows {
     /// Computes the hashes of rows that are in canonical order already.
     pub fn from_sorted(batch: RecordBatch, ordering: &RowOrdering) -> Result<Self, DataError> {
         let row_hashes = ScalarBuffer::from(sort_hashes(&batch, &ordering.key)?);
-        let buckets =
-            if ordering.query.is_some() { ScalarBuffer::from(ordering.bucket_hashes(&batch)?) } else { row_hashes.clone() };
+        let buckets = if ordering.query_id_column.is_some() {
+            ScalarBuffer::from(ordering.bucket_hashes(&batch)?)
+        } else {
+            row_hashes.clone()
+        };
         Ok(Self { batch, bucket_hashes: buckets, sort_hashes: row_hashes })
     }
 
@@ -63,7 +70,8 @@ impl SortedRows {
     /// Removes and returns all rows that no later row of any run can precede. At least one of `heads` is empty afterwards, and the
     /// caller must refill or drop it before the next step. There must be at least one head, and each must have rows.
     pub fn merge_step(heads: &mut [Self]) -> Result<Self, DataError> {
-        let mut taken_rows = Vec::with_capacity(heads.len());
+        let mut emitted_row_counts = Vec::with_capacity(heads.len());
+        // The rows to emit, as `(run, row)` pairs.
         let mut order: Vec<(usize, usize)> = Vec::new();
         {
             let mut comparator = RowComparator::new(heads)?;
@@ -75,7 +83,7 @@ impl SortedRows {
                 let previous_len = order.len();
                 order
                     .extend((0..head.num_rows()).map(|row| (run, row)).take_while(|row| comparator.compare(*row, bound).is_le()));
-                taken_rows.push(order.len() - previous_len);
+                emitted_row_counts.push(order.len() - previous_len);
             }
             // The stable sort finds the ascending runs and merges them.
             order.sort_by(|a, b| comparator.compare(*a, *b));
@@ -86,8 +94,8 @@ impl SortedRows {
             bucket_hashes: order.iter().map(|(run, row)| heads[*run].bucket_hashes[*row]).collect(),
             sort_hashes: order.iter().map(|(run, row)| heads[*run].sort_hashes[*row]).collect(),
         };
-        for (head, taken_rows) in heads.iter_mut().zip(taken_rows) {
-            *head = head.slice(taken_rows, head.num_rows() - taken_rows);
+        for (head, emitted_row_counts) in heads.iter_mut().zip(emitted_row_counts) {
+            *head = head.slice(emitted_row_counts, head.num_rows() - emitted_row_counts);
         }
         Ok(merged)
     }

@@ -5,10 +5,10 @@
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde_json::{Value, json};
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::pipeline::{FeaturePipeline, FitRequest, PipelineFitter};
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::Job;
 use sheaf_learn::hash::physical_row_id;
 use sheaf_learn::shard::EncodedShard;
@@ -56,7 +56,7 @@ pub fn run_request(request: &FitRequest, shards: &[PreparedShard]) -> Result<Val
     // Round-trip the request through JSON, as when it is sent to a worker.
     let text = serde_json::to_string(request).unwrap();
     let request: FitRequest = serde_json::from_str(&text).unwrap();
-    let read = request.view.inputs();
+    let read = request.encoding.inputs();
     // A worker reads only the columns that the view names.
     let projected: Vec<PreparedShard> = shards
         .iter()
@@ -66,7 +66,7 @@ pub fn run_request(request: &FitRequest, shards: &[PreparedShard]) -> Result<Val
             PreparedShard { batch: s.batch.project(&keep).unwrap(), ..s.clone() }
         })
         .collect();
-    let encoded = encode(&request.view, &projected)?;
+    let encoded = encode(&request.encoding, &projected)?;
     let program = request.program.build().map_err(|e| FitError::Data(e.to_string()))?;
     sheaf_learn::program::run(program.as_ref(), &encoded).map_err(|e| FitError::Data(e.to_string()))
 }
@@ -78,10 +78,10 @@ pub fn fit(job: &Job, batch: &RecordBatch, shard_rows: usize) -> Result<(Feature
     let mut labels = Vec::new();
     while let Some(request) = fitting.request()? {
         labels.push(request.label.clone());
-        fitting.supply(run_request(&request, &shards)?)?;
+        fitting.supply_result(run_request(&request, &shards)?)?;
     }
     let warnings = fitting.warnings().to_vec();
-    Ok((fitting.pipeline(), warnings, labels))
+    Ok((fitting.into_pipeline(), warnings, labels))
 }
 
 /// Returns the messages of all static validation errors.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Date32Array, Float64Array, Int64Array, StringArray};
 use arrow::record_batch::RecordBatch;
+use sheaf_dataflow::encoding::{CompiledEncoding, EncodingSpec};
 use sheaf_dataflow::features::FitError;
 use sheaf_dataflow::prepared::PreparedShard;
-use sheaf_dataflow::view::{CompiledView, EncodingSpec};
 use sheaf_job::Job;
 use sheaf_job::features::STEPS;
 use sheaf_job::file::{JobOverrides, JobSource, read, render};
@@ -72,7 +72,7 @@ fn table(rows: usize, values: usize, training: usize) -> RecordBatch {
 }
 
 /// Returns each row's feature indices and the bit patterns of their values.
-fn features(view: &CompiledView, batch: &RecordBatch) -> Vec<Vec<(u32, u64)>> {
+fn features(view: &CompiledEncoding, batch: &RecordBatch) -> Vec<Vec<(u32, u64)>> {
     let shard = view.encode(&PreparedShard { index: 0, batch: batch.clone(), row_ids: vec![0; batch.num_rows()] }).unwrap();
     let cells = |column: &EncodedColumn, row: usize| match (column, column.number(row)) {
         (EncodedColumn::Code(codes), _) => vec![(codes[row], 1.0_f64.to_bits())],

@@ -105,13 +105,13 @@ pub async fn prepare_dataset(folder: &TestDirectory, job: &Job) -> Dataset {
 /// Runs the counting or materialization pass that `planned` requires.
 pub async fn run_required_pass(planned: DatasetPlan, stores: &StoreRegistry, area: &str) -> Result<Dataset, DataError> {
     match planned.required_pass {
-        RequiredPass::Nothing => Ok(planned.dataset),
+        RequiredPass::NotNeeded => Ok(planned.dataset),
         RequiredPass::Materialize => sink::materialize(&planned.dataset, stores, area).await,
         RequiredPass::Query => planned.materialize_locally(stores, area).await,
         RequiredPass::Count => {
             let reader = ShardReader::open(Arc::new(planned.dataset.clone()), stores.clone(), None).await?;
             let mut counts = Vec::new();
-            for unit in 0..planned.dataset.units() {
+            for unit in 0..planned.dataset.unit_count() {
                 counts.push(reader.count_unit_rows(unit).await?);
             }
             match planned.dataset.with_counts(counts) {
@@ -132,7 +132,7 @@ pub async fn read(
 }
 
 pub async fn read_all(dataset: &Dataset, stores: &StoreRegistry) -> Vec<PreparedShard> {
-    read(dataset, stores, 0..dataset.shards()).await.unwrap()
+    read(dataset, stores, 0..dataset.shard_count()).await.unwrap()
 }
 
 /// Concatenates the rows of `shards` into one batch.

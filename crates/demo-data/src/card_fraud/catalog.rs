@@ -1,4 +1,4 @@
-//! Fictional reference data for `card-fraud`: merchant categories, payment channels and countries.
+//! Fictional reference data for the `card-fraud` demo dataset: merchant categories, payment channels and countries.
 //!
 //! This module contains only constants. The parent module samples from them.
 
@@ -9,9 +9,9 @@ pub struct MerchantCategory {
     /// Fraction of transactions; the fractions sum to 1.
     pub share: f64,
     /// Mean of ln(amount).
-    pub mean: f64,
+    pub log_amount_mean: f64,
     /// Standard deviation of ln(amount).
-    pub spread: f64,
+    pub log_amount_std: f64,
     /// Contribution of the category to the fraud logit.
     pub risk: f64,
     /// Fraction of transactions per channel, in the order of [`CHANNELS`].
@@ -20,18 +20,24 @@ pub struct MerchantCategory {
 
 /// Payment channels.
 pub const CHANNELS: [&str; 4] = ["chip", "contactless", "online", "swipe"];
-/// Index of `online`.
+/// Index of `online` in [`CHANNELS`].
 pub const ONLINE: usize = 2;
-/// Index of `swipe`.
+/// Index of `swipe` in [`CHANNELS`].
 pub const SWIPE: usize = 3;
 
-/// Index of `digital_goods`, the category used for card testing.
+/// Index in [`CATEGORIES`] of `digital_goods`, the category used for card testing.
 pub const DIGITAL_GOODS: usize = 10;
-/// Categories used in account takeovers, whose goods are easy to resell.
-pub const RESOLD: [usize; 4] = [4, 5, 7, 11];
+/// Indices into [`CATEGORIES`] of the categories used in account takeovers, whose goods are easy to resell.
+pub const TAKEOVER_CATEGORIES: [usize; 4] = [4, 5, 7, 11];
 
-const fn category(name: &'static str, share: f64, (mean, spread): (f64, f64), risk: f64, channels: [f64; 4]) -> MerchantCategory {
-    MerchantCategory { name, share, mean, spread, risk, channels }
+const fn category(
+    name: &'static str,
+    share: f64,
+    (log_amount_mean, log_amount_std): (f64, f64),
+    risk: f64,
+    channels: [f64; 4],
+) -> MerchantCategory {
+    MerchantCategory { name, share, log_amount_mean, log_amount_std, risk, channels }
 }
 
 /// All categories.
@@ -83,16 +89,16 @@ mod tests {
 
     #[test]
     fn shares_add_up_to_one() {
-        let close = |sum: f64| assert!((sum - 1.0).abs() < 1e-9, "{sum}");
-        close(CATEGORIES.iter().map(|c| c.share).sum());
-        close(COUNTRIES.iter().map(|c| c.1).sum());
-        CATEGORIES.iter().for_each(|c| close(c.channels.iter().sum()));
+        let assert_is_one = |sum: f64| assert!((sum - 1.0).abs() < 1e-9, "{sum}");
+        assert_is_one(CATEGORIES.iter().map(|c| c.share).sum());
+        assert_is_one(COUNTRIES.iter().map(|c| c.1).sum());
+        CATEGORIES.iter().for_each(|c| assert_is_one(c.channels.iter().sum()));
     }
 
     #[test]
     fn index_constants_match_their_names() {
         assert_eq!((CHANNELS[ONLINE], CHANNELS[SWIPE]), ("online", "swipe"));
         assert_eq!(CATEGORIES[DIGITAL_GOODS].name, "digital_goods");
-        assert_eq!(RESOLD.map(|c| CATEGORIES[c].name), ["marketplace", "electronics", "travel", "jewellery"]);
+        assert_eq!(TAKEOVER_CATEGORIES.map(|c| CATEGORIES[c].name), ["marketplace", "electronics", "travel", "jewellery"]);
     }
 }

@@ -1,4 +1,4 @@
-//! Arrow schema and record batch conversion for `card-fraud`.
+//! Arrow schema and record batch conversion for the `card-fraud` demo dataset.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -8,6 +8,7 @@ use super::{CATEGORIES, CHANNELS, COUNTRIES, CardTransaction};
 
 /// Returns the schema: 15 columns, of which four are nullable.
 pub fn schema() -> SchemaRef {
+    // Each entry is (name, type, nullable).
     arrays::schema(&[
         ("transaction_id", DataType::Int64, false),
         ("at", arrays::timestamp_type(), false),
@@ -31,7 +32,7 @@ pub fn schema() -> SchemaRef {
 pub fn batch(rows: &[CardTransaction]) -> anyhow::Result<RecordBatch> {
     let columns = vec![
         longs(rows.iter().map(|r| r.id)),
-        timestamps(rows.iter().map(|r| r.at_us)),
+        timestamps(rows.iter().map(|r| r.timestamp_us)),
         longs(rows.iter().map(|r| 400_000 + r.card as i64)),
         ints_or_null(rows.iter().map(|r| r.customer_age)),
         longs(rows.iter().map(|r| r.merchant)),

@@ -7,7 +7,7 @@ fn rows(seed: u64, n: u64) -> Vec<CardTransaction> {
     (0..n)
         .map(|row| {
             let attacks = data.attacks.in_block(row / BLOCK_ROWS);
-            let attack = attacks.iter().flatten().find_map(|a| Some((*a, a.payment(row % BLOCK_ROWS)?)));
+            let attack = attacks.iter().flatten().find_map(|a| Some((*a, a.payment_index(row % BLOCK_ROWS)?)));
             data.row(row, attack)
         })
         .collect()
@@ -37,7 +37,7 @@ fn fraud_and_null_rates_are_in_range() {
 #[test]
 fn values_are_in_their_ranges() {
     let rows = rows(5, 30_000);
-    assert!(rows.is_sorted_by_key(|r| r.at_us));
+    assert!(rows.is_sorted_by_key(|r| r.timestamp_us));
     assert!(rows.iter().all(|r| r.amount >= 0.01 && r.amount <= 250_000.0));
     assert!(rows.iter().all(|r| r.distance_km.is_none_or(|d| (0.0..=20_000.0).contains(&d))));
     assert!(rows.iter().all(|r| r.device_score.is_none_or(|s| (0.0..=1.0).contains(&s))));
@@ -71,7 +71,7 @@ fn features_are_predictive_of_fraud() {
         let (a, b) = (share(&fraud, condition), share(&legitimate, condition));
         assert!(a > times * b, "{what}: {a} of frauds, {b} of honest rows");
     };
-    assert_more_frequent("night", 2.0, |r| seasonality::hour_of_day(r.at_us) < 6);
+    assert_more_frequent("night", 2.0, |r| seasonality::hour_of_day(r.timestamp_us) < 6);
     assert_more_frequent("online", 2.0, |r| r.channel == ONLINE);
     assert_more_frequent("foreign", 3.0, |r| r.foreign);
     assert_more_frequent("doubtful device", 4.0, |r| r.device_score.is_some_and(|s| s < 0.6));

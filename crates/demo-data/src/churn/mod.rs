@@ -22,13 +22,14 @@ pub const TABLES: &[&str] = &["customer_months", "sessions", "payments", "ticket
 
 /// Returns the table generators for `customers` customers.
 pub fn tables(customers: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
-    let part = |kind| {
+    let generator = |kind| {
         Box::new(ChurnTableGenerator { kind, customers, simulator: CustomerSimulator::new(seed) }) as Box<dyn TableGenerator>
     };
-    ChurnTable::ALL.into_iter().map(part).collect()
+    ChurnTable::ALL.into_iter().map(generator).collect()
 }
 
-/// Generator of one of the tables. A unit is a customer.
+/// Generator of one of the tables. The unit of generation is a customer: each index passed to `batch` yields all rows
+/// of one customer.
 struct ChurnTableGenerator {
     kind: ChurnTable,
     customers: u64,
@@ -73,6 +74,7 @@ mod tests {
     #[test]
     fn churners_visit_less_and_have_no_events_after_leaving() {
         let simulator = CustomerSimulator::new(7);
+        // Both arrays are indexed by the label: 0 for retained, 1 for churned.
         let (mut rows, mut visits) = ([0.0, 0.0], [0.0, 0.0]);
         for customer in (0..4_000).map(|customer| simulator.simulate(customer)) {
             for month in &customer.months {
@@ -81,13 +83,13 @@ mod tests {
                 visits[usize::from(month.churned)] +=
                     customer.sessions.iter().filter(|event| days.contains(&event.at_us)).count() as f64;
             }
-            let last = customer.months.last().map_or(0, |month| month.as_of);
-            let gone = customer.months.iter().any(|month| month.churned);
+            let last_snapshot_day = customer.months.last().map_or(0, |month| month.as_of);
+            let has_churned = customer.months.iter().any(|month| month.churned);
             let events = customer.sessions.iter().map(|event| event.at_us);
-            assert!(events.max().is_none_or(|at| !gone || at < i64::from(last + 31) * simulation::DAY_US));
+            assert!(events.max().is_none_or(|at| !has_churned || at < i64::from(last_snapshot_day + 31) * simulation::DAY_US));
         }
-        let share = rows[1] / (rows[0] + rows[1]);
-        assert!((0.03..0.12).contains(&share), "{share}");
+        let churn_rate = rows[1] / (rows[0] + rows[1]);
+        assert!((0.03..0.12).contains(&churn_rate), "{churn_rate}");
         assert!(visits[1] / rows[1] < 0.8 * visits[0] / rows[0], "{visits:?} in {rows:?}");
     }
 }

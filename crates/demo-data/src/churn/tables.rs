@@ -1,4 +1,4 @@
-//! Arrow schemas and record batch conversion for `churn`.
+//! Arrow schemas and record batch conversion for the `churn` demo dataset.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -27,7 +27,9 @@ impl ChurnTable {
         ChurnTable::Messages,
     ];
 
+    /// Returns the table's schema, which starts with `customer_id`.
     pub fn schema(self) -> SchemaRef {
+        // Each entry is (name, type, nullable).
         let specific_columns: &[(&str, DataType, bool)] = match self {
             ChurnTable::CustomerMonths => {
                 &[("as_of", DataType::Date32, false), ("plan", DataType::Utf8, false), ("churned", DataType::Boolean, false)]
@@ -49,6 +51,7 @@ impl ChurnTable {
         arrays::schema(&[&[("customer_id", DataType::Int64, false)], specific_columns].concat())
     }
 
+    /// Converts the snapshots or events of `customers` to a record batch of this table.
     pub fn batch(self, customers: &[SimulatedCustomer]) -> anyhow::Result<RecordBatch> {
         if let ChurnTable::CustomerMonths = self {
             let rows = customers.iter().flat_map(|customer| customer.months.iter().map(move |month| (customer, month)));
@@ -63,23 +66,25 @@ impl ChurnTable {
         }
         let rows = customers.iter().flat_map(|customer| self.events(customer).iter().map(|event| (customer.id, event)));
         let rows: Vec<_> = rows.collect();
-        let (at, day) = (
+        // Each closure builds a column from the events. Every table selects those that it needs.
+        let (timestamp, date) = (
             || timestamps(rows.iter().map(|(_, event)| event.at_us)),
             || dates(rows.iter().map(|(_, event)| event.at_us.div_euclid(DAY_US) as i32)),
         );
-        let (value, whole) =
+        let (float_value, int_value) =
             (|| floats(rows.iter().map(|(_, event)| event.value)), || ints(rows.iter().map(|(_, event)| event.value as i32)));
-        let flag = || booleans(rows.iter().map(|(_, event)| event.kind == 1));
+        let boolean_column = || booleans(rows.iter().map(|(_, event)| event.kind == 1));
         let specific_columns = match self {
-            ChurnTable::Sessions => vec![at(), value(), strings(rows.iter().map(|(_, event)| DEVICES[event.kind]))],
-            ChurnTable::Payments => vec![day(), value(), flag()],
-            ChurnTable::Tickets => vec![at(), whole()],
-            ChurnTable::Deliveries => vec![day(), whole()],
-            ChurnTable::CustomerMonths | ChurnTable::Messages => vec![at(), flag()],
+            ChurnTable::Sessions => vec![timestamp(), float_value(), strings(rows.iter().map(|(_, event)| DEVICES[event.kind]))],
+            ChurnTable::Payments => vec![date(), float_value(), boolean_column()],
+            ChurnTable::Tickets => vec![timestamp(), int_value()],
+            ChurnTable::Deliveries => vec![date(), int_value()],
+            ChurnTable::CustomerMonths | ChurnTable::Messages => vec![timestamp(), boolean_column()],
         };
         Ok(RecordBatch::try_new(self.schema(), [vec![longs(rows.iter().map(|(id, _)| *id))], specific_columns].concat())?)
     }
 
+    /// Returns the customer's events that belong to this table.
     fn events(self, customer: &SimulatedCustomer) -> &[CustomerEvent] {
         match self {
             ChurnTable::CustomerMonths => &[],

@@ -22,7 +22,7 @@ pub const TABLES: &[&str] = &["impressions"];
 
 /// Returns the table generator for `rows` impressions.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
-    vec![Box::new(Impressions { rows, log: ImpressionSampler::new(seed) })]
+    vec![Box::new(ImpressionTableGenerator { rows, sampler: ImpressionSampler::new(seed) })]
 }
 
 /// A log-normal count column: `exp(log_mean + log_std * z)`, where `z` is standard normal.
@@ -40,21 +40,22 @@ struct CountColumn {
 struct CategoricalColumn {
     name: &'static str,
     /// Number of distinct values. Low ranks are the most frequent.
-    values: u64,
+    cardinality: u64,
     /// Standard deviation of a value's effect on the log-odds of a click.
-    weight: f64,
+    effect_std: f64,
     /// Fraction of missing values.
     missing: f64,
 }
 
-const fn count(name: &'static str, middle: f64, spread: f64, slope: f64, missing: f64) -> CountColumn {
-    CountColumn { name, log_mean: middle, log_std: spread, coefficient: slope, missing }
+const fn count(name: &'static str, log_mean: f64, log_std: f64, coefficient: f64, missing: f64) -> CountColumn {
+    CountColumn { name, log_mean, log_std, coefficient, missing }
 }
 
-const fn category(name: &'static str, values: u64, weight: f64, missing: f64) -> CategoricalColumn {
-    CategoricalColumn { name, values, weight, missing }
+const fn category(name: &'static str, cardinality: u64, effect_std: f64, missing: f64) -> CategoricalColumn {
+    CategoricalColumn { name, cardinality, effect_std, missing }
 }
 
+/// The count columns, each given as (name, log mean, log standard deviation, coefficient, missing fraction).
 const COUNTS: [CountColumn; 13] = [
     count("i1", 0.4, 1.2, 0.28, 0.42),
     count("i2", 1.9, 2.0, 0.10, 0.0),
@@ -71,6 +72,7 @@ const COUNTS: [CountColumn; 13] = [
     count("i13", 1.7, 1.1, -0.08, 0.2),
 ];
 
+/// The categorical columns, each given as (name, cardinality, effect standard deviation, missing fraction).
 const CATEGORIES: [CategoricalColumn; 26] = [
     category("c1", 1_400, 0.20, 0.0),
     category("c2", 550, 0.30, 0.0),
@@ -119,6 +121,7 @@ struct ImpressionSampler {
 struct Impression {
     clicked: bool,
     counts: [Option<i32>; COUNTS.len()],
+    /// The hashed value of each categorical column.
     codes: [Option<u32>; CATEGORIES.len()],
 }
 
@@ -127,44 +130,49 @@ impl ImpressionSampler {
         Self { rows: RandomStreams::new(seed, "click-logs rows"), values: RandomStreams::new(seed, "click-logs values") }
     }
 
+    /// Generates the impression with the given row index.
     fn impression(&self, row: u64) -> Impression {
         let draws = self.rows.at(row);
-        let mut odds = INTERCEPT;
+        let mut log_odds = INTERCEPT;
         let counts = std::array::from_fn(|i| {
-            let (count, (value, gap)) = (&COUNTS[i], draws.pair(i));
-            if gap < count.missing {
+            let (count, (value_draw, missing_draw)) = (&COUNTS[i], draws.pair(i));
+            if missing_draw < count.missing {
                 return None;
             }
-            let z = normal(value);
-            odds += count.coefficient * z;
+            let z = normal(value_draw);
+            log_odds += count.coefficient * z;
+            // The cap on the exponent keeps the count within `i32`.
             Some(math::exp((count.log_mean + count.log_std * z).min(20.0)) as i32)
         });
         let codes = std::array::from_fn(|i| {
-            let (category, (value, gap)) = (&CATEGORIES[i], draws.pair(COUNTS.len() + i));
-            if gap < category.missing {
+            let (category, (value_draw, missing_draw)) = (&CATEGORIES[i], draws.pair(COUNTS.len() + i));
+            if missing_draw < category.missing {
                 return None;
             }
-            let rank = zipf(category.values, value * value);
+            // Squaring the uniform sample skews the distribution further toward low ranks.
+            let rank = zipf(category.cardinality, value_draw * value_draw);
             let (effect, code) = self.values.at(rank).pair(i);
-            odds += category.weight * effect_scale(rank) * normal(effect);
+            log_odds += category.effect_std * effect_scale(rank) * normal(effect);
+            // Scale the uniform sample by 2^32 to get a 32-bit code.
             Some((code * 4_294_967_296.0) as u32)
         });
-        Impression { clicked: draws.uniform(39) < math::sigmoid(odds), counts, codes }
+        // Streams 0 to 38 belong to the feature columns, and stream 39 decides the label.
+        Impression { clicked: draws.uniform(39) < math::sigmoid(log_odds), counts, codes }
     }
 }
 
 /// Builds a nullable string array of codes, each formatted as eight hexadecimal digits.
-fn codes(values: impl Iterator<Item = Option<u32>>) -> ArrayRef {
+fn hex_code_array(values: impl Iterator<Item = Option<u32>>) -> ArrayRef {
     Arc::new(values.map(|code| code.map(|code| format!("{code:08x}"))).collect::<StringArray>())
 }
 
-/// Generator of the `impressions` table. A unit is a row.
-struct Impressions {
+/// Generator of the `impressions` table. Each index passed to `batch` yields one row.
+struct ImpressionTableGenerator {
     rows: u64,
-    log: ImpressionSampler,
+    sampler: ImpressionSampler,
 }
 
-impl TableGenerator for Impressions {
+impl TableGenerator for ImpressionTableGenerator {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
@@ -181,10 +189,10 @@ impl TableGenerator for Impressions {
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
-        let rows: Vec<Impression> = units.clone().map(|row| self.log.impression(row)).collect();
+        let rows: Vec<Impression> = units.clone().map(|row| self.sampler.impression(row)).collect();
         let mut columns = vec![longs(units.map(|row| row as i64 + 1)), booleans(rows.iter().map(|row| row.clicked))];
         columns.extend((0..COUNTS.len()).map(|i| ints_or_null(rows.iter().map(|row| row.counts[i]))));
-        columns.extend((0..CATEGORIES.len()).map(|i| codes(rows.iter().map(|row| row.codes[i]))));
+        columns.extend((0..CATEGORIES.len()).map(|i| hex_code_array(rows.iter().map(|row| row.codes[i]))));
         Ok(RecordBatch::try_new(self.schema(), columns)?)
     }
 }
@@ -197,14 +205,14 @@ mod tests {
 
     #[test]
     fn cardinalities_click_rate_and_null_rate_are_in_range() {
-        let log = ImpressionSampler::new(5);
-        let rows: Vec<Impression> = (0..20_000).map(|row| log.impression(row)).collect();
+        let sampler = ImpressionSampler::new(5);
+        let rows: Vec<Impression> = (0..20_000).map(|row| sampler.impression(row)).collect();
         let clicks = rows.iter().filter(|row| row.clicked).count();
         assert!((4_000..6_500).contains(&clicks), "{clicks} clicks");
         let distinct = |i: usize| rows.iter().filter_map(|row| row.codes[i]).collect::<BTreeSet<u32>>().len();
         assert_eq!((distinct(8), distinct(16)), (3, 10));
         assert!(distinct(2) > 3_000, "{} values of c3", distinct(2));
-        let gaps = rows.iter().filter(|row| row.counts[0].is_none()).count();
-        assert!((8_000..8_800).contains(&gaps), "{gaps} gaps in i1");
+        let null_count = rows.iter().filter(|row| row.counts[0].is_none()).count();
+        assert!((8_000..8_800).contains(&null_count), "{null_count} nulls in i1");
     }
 }

@@ -20,6 +20,7 @@ pub const TABLES: &[&str] = &["sales"];
 
 /// 2024-01-01, a Monday, in days since the Unix epoch.
 const FIRST_DAY: i32 = 19_723;
+/// Number of days in 2024 and 2025.
 const DAYS: i32 = 731;
 /// Days of the year on which all shops are closed.
 const HOLIDAYS: [i32; 7] = [0, 89, 92, 121, 276, 358, 359];
@@ -29,7 +30,7 @@ const RENOVATION_DAYS: i32 = 12;
 
 /// Returns the table generator for `products` time series.
 pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
-    let sales = Sales {
+    let sales = SalesTableGenerator {
         products,
         shops: RandomStreams::new(seed, "demand shops"),
         series: RandomStreams::new(seed, "demand products"),
@@ -38,8 +39,9 @@ pub fn tables(products: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
     vec![Box::new(sales)]
 }
 
-/// Generator of the `sales` table. A unit is the time series of one product in one shop.
-struct Sales {
+/// Generator of the `sales` table. The unit of generation is the time series of one product in one shop.
+struct SalesTableGenerator {
+    /// Number of time series, which are distributed over the shops in turn.
     products: u64,
     shops: RandomStreams<2>,
     series: RandomStreams<4>,
@@ -50,44 +52,57 @@ struct Sales {
 struct Sale {
     shop: i32,
     product: i32,
+    /// Date in days since the Unix epoch.
     day: i32,
     price: f64,
     promotion: bool,
-    units: i32,
+    units_sold: i32,
 }
 
-impl Sales {
+impl SalesTableGenerator {
+    /// Returns whether the shop is open `day` days after [`FIRST_DAY`]. It is closed on Sundays, on holidays and during
+    /// its one renovation.
     fn is_open(&self, shop: u64, day: i32) -> bool {
-        let renovation = 60 + uniform_index(500, self.shops.at(shop).uniform(0)) as i32;
-        day % 7 != 6 && !HOLIDAYS.contains(&(day % 366)) && !(renovation..renovation + RENOVATION_DAYS).contains(&day)
+        let renovation_start = 60 + uniform_index(500, self.shops.at(shop).uniform(0)) as i32;
+        day % 7 != 6 && !HOLIDAYS.contains(&(day % 366)) && !(renovation_start..renovation_start + RENOVATION_DAYS).contains(&day)
     }
 
-    /// Generates the time series of a unit, with one row per day on which the shop is open.
-    fn generate_series(&self, unit: u64) -> Vec<Sale> {
-        let (shop, product, series_draws) = (unit % SHOPS, unit / SHOPS, self.series.at(unit));
+    /// Generates the time series with the given index, with one row per day on which the shop is open.
+    fn generate_series(&self, series_index: u64) -> Vec<Sale> {
+        let (shop, product, series_draws) = (series_index % SHOPS, series_index / SHOPS, self.series.at(series_index));
         let base_demand = 6.0 * math::exp(0.8 * normal(series_draws.uniform(0)) + 0.3 * normal(self.shops.at(shop).uniform(1)));
-        let (summer, price) = (0.5 * normal(series_draws.uniform(1)), hundredths(1.2 + 4.0 * series_draws.uniform(2)));
-        let (mut level, mut out) = (0.0, Vec::new());
+        let (seasonal_amplitude, price) =
+            (0.5 * normal(series_draws.uniform(1)), hundredths(1.2 + 4.0 * series_draws.uniform(2)));
+        let (mut popularity, mut sales) = (0.0, Vec::new());
         for day in 0..DAYS {
-            let day_draws = self.days.at(unit * DAYS as u64 + day as u64);
+            let day_draws = self.days.at(series_index * DAYS as u64 + day as u64);
             // Popularity is an autoregressive process that persists for several weeks.
-            level = 0.97 * level + 0.1 * normal(day_draws.uniform(0));
+            popularity = 0.97 * popularity + 0.1 * normal(day_draws.uniform(0));
             if !self.is_open(shop, day) {
                 continue;
             }
             let promotion = day_draws.uniform(1) < 0.08;
-            let season = summer * (1.0 - f64::from((day % 366 - 183).abs()) / 91.5);
-            let week = [0.0, -0.1, -0.05, 0.0, 0.2, 0.5][(day % 7) as usize];
-            let mean = base_demand * math::exp(level + season + week + if promotion { 0.5 } else { 0.0 });
+            // The seasonal effect is a triangle wave from -1 at the turn of the year to 1 at midyear, times the
+            // amplitude.
+            let season = seasonal_amplitude * (1.0 - f64::from((day % 366 - 183).abs()) / 91.5);
+            let weekday_effect = [0.0, -0.1, -0.05, 0.0, 0.2, 0.5][(day % 7) as usize];
+            let mean = base_demand * math::exp(popularity + season + weekday_effect + if promotion { 0.5 } else { 0.0 });
             let units = poisson(mean.min(150.0), day_draws.uniform(2)) as i32;
             let price = if promotion { hundredths(price * 0.8) } else { price };
-            out.push(Sale { shop: shop as i32 + 1, product: product as i32 + 1, day: FIRST_DAY + day, price, promotion, units });
+            sales.push(Sale {
+                shop: shop as i32 + 1,
+                product: product as i32 + 1,
+                day: FIRST_DAY + day,
+                price,
+                promotion,
+                units_sold: units,
+            });
         }
-        out
+        sales
     }
 }
 
-impl TableGenerator for Sales {
+impl TableGenerator for SalesTableGenerator {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
@@ -123,7 +138,7 @@ impl TableGenerator for Sales {
             dates(rows.iter().map(|row| row.day)),
             floats(rows.iter().map(|row| row.price)),
             booleans(rows.iter().map(|row| row.promotion)),
-            ints(rows.iter().map(|row| row.units)),
+            ints(rows.iter().map(|row| row.units_sold)),
         ];
         Ok(RecordBatch::try_new(self.schema(), columns)?)
     }
@@ -139,6 +154,7 @@ mod tests {
         let batch = sales.batch(0..300).expect("a batch");
         let days = arrow::array::AsArray::as_primitive::<arrow::datatypes::Date32Type>(batch.column(2)).clone();
         let units = arrow::array::AsArray::as_primitive::<arrow::datatypes::Int32Type>(batch.column(5)).clone();
+        // (total units sold, row count) for each weekday, starting with Monday.
         let mut sold = [(0.0, 0.0); 7];
         for (day, units) in days.values().iter().zip(units.values()) {
             let (sum, count) = &mut sold[((day - FIRST_DAY) % 7) as usize];

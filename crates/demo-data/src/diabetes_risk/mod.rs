@@ -34,7 +34,7 @@ pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
     kinds
         .into_iter()
         .map(|kind| {
-            Box::new(PatientTableGenerator { kind, rows, histories: RecordGenerator::new(seed) }) as Box<dyn TableGenerator>
+            Box::new(PatientTableGenerator { kind, rows, records: RecordGenerator::new(seed) }) as Box<dyn TableGenerator>
         })
         .collect()
 }
@@ -49,11 +49,13 @@ enum PatientTable {
     Diagnoses,
 }
 
-/// Generator of one of the tables. A unit is a patient.
+/// Generator of one of the tables. The unit of generation is a patient: each index passed to `batch` yields all rows of
+/// one patient.
 struct PatientTableGenerator {
     kind: PatientTable,
+    /// Number of patients.
     rows: u64,
-    histories: RecordGenerator,
+    records: RecordGenerator,
 }
 
 impl TableGenerator for PatientTableGenerator {
@@ -95,19 +97,17 @@ impl TableGenerator for PatientTableGenerator {
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
-        let patients = units.map(|index| self.histories.patient(index));
+        let patients = units.map(|index| self.records.patient(index));
         match self.kind {
             PatientTable::Patients => tables::patients(&patients.collect::<Vec<_>>()),
-            PatientTable::Visits => tables::visits(&patients.flat_map(|p| self.histories.visits(&p)).collect::<Vec<_>>()),
+            PatientTable::Visits => tables::visits(&patients.flat_map(|p| self.records.visits(&p)).collect::<Vec<_>>()),
             PatientTable::LabResults => {
-                tables::lab_results(&patients.flat_map(|p| self.histories.lab_results(&p)).collect::<Vec<_>>())
+                tables::lab_results(&patients.flat_map(|p| self.records.lab_results(&p)).collect::<Vec<_>>())
             }
             PatientTable::Medications => {
-                tables::medications(&patients.flat_map(|p| self.histories.medications(&p)).collect::<Vec<_>>())
+                tables::medications(&patients.flat_map(|p| self.records.medications(&p)).collect::<Vec<_>>())
             }
-            PatientTable::Diagnoses => {
-                tables::diagnoses(&patients.flat_map(|p| self.histories.diagnoses(&p)).collect::<Vec<_>>())
-            }
+            PatientTable::Diagnoses => tables::diagnoses(&patients.flat_map(|p| self.records.diagnoses(&p)).collect::<Vec<_>>()),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Arrow schemas and record batch conversion for `diabetes-risk`.
+//! Arrow schemas and record batch conversion for the `diabetes-risk` demo dataset.
+//!
+//! Schemas list their columns as (name, type, nullable).
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -31,7 +33,7 @@ pub fn patients(rows: &[PatientState]) -> anyhow::Result<RecordBatch> {
         strings(rows.iter().map(|r| REGIONS[r.region].0)),
         strings(rows.iter().map(|r| SMOKING[r.smoking].0)),
         floats(rows.iter().map(|r| r.height_cm)),
-        booleans_or_null(rows.iter().map(|r| r.family_known)),
+        booleans_or_null(rows.iter().map(|r| r.recorded_family_history)),
     ];
     Ok(RecordBatch::try_new(patients_schema(), columns)?)
 }

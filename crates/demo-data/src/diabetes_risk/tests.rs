@@ -47,10 +47,10 @@ fn patients_are_in_their_ranges() {
     assert!(patients.iter().all(|p| (AS_OF - 86 * 366..AS_OF - 29 * 365).contains(&p.birth)));
     assert!(patients.iter().all(|p| (16.0..=58.0).contains(&p.bmi) && (140.0..=210.0).contains(&p.height_cm)));
     assert!(patients.iter().all(|p| (4.2..=6.6).contains(&p.hba1c) && (20.0..=110.0).contains(&p.hdl)));
-    assert!(patients.iter().all(|p| p.diagnosed.is_none_or(|day| (AS_OF..HORIZON + 365).contains(&day))));
-    assert_in_range("unknown family", share(&patients, |p| p.family_known.is_none()), 0.07..0.09);
+    assert!(patients.iter().all(|p| p.diagnosis_day.is_none_or(|day| (AS_OF..HORIZON + 365).contains(&day))));
+    assert_in_range("unknown family", share(&patients, |p| p.recorded_family_history.is_none()), 0.07..0.09);
     assert_in_range("men", share(&patients, |p| p.male), 0.46..0.50);
-    assert_in_range("diagnosed too late", share(&patients, |p| p.diagnosed.is_some() && !p.diabetes()), 0.012..0.024);
+    assert_in_range("diagnosed too late", share(&patients, |p| p.diagnosis_day.is_some() && !p.diabetes()), 0.012..0.024);
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn medications_agree_with_the_risk() {
         assert!(drugs.iter().all(|m| m.started < AS_OF && m.stopped.is_none_or(|day| day > m.started)));
         assert!(drugs.iter().all(|m| m.drug < DRUGS.len()));
         let found = histories.diagnoses(patient);
-        assert_eq!(found.iter().find(|d| d.code == 0).map(|d| d.day), patient.diagnosed);
+        assert_eq!(found.iter().find(|d| d.code == 0).map(|d| d.day), patient.diagnosis_day);
         assert!(found.iter().all(|d| d.code < CODES.len() && (FIRST_DAY..HORIZON + 365).contains(&d.day)));
     }
 }

@@ -1,4 +1,4 @@
-//! Arrow schema and record batch conversion for `search-ranking`.
+//! Arrow schema and record batch conversion for the `search-ranking` demo dataset.
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -8,6 +8,7 @@ use super::SearchResultRow;
 
 /// Returns the schema: 22 columns, of which three are nullable.
 pub fn schema() -> SchemaRef {
+    // Each entry is (name, type, nullable).
     arrays::schema(&[
         ("result_id", DataType::Int64, false),
         ("query_id", DataType::Int64, false),
@@ -41,7 +42,7 @@ pub fn batch(rows: &[SearchResultRow]) -> anyhow::Result<RecordBatch> {
         longs(rows.iter().map(|r| r.query)),
         ints(rows.iter().map(|r| r.grade)),
         strings(rows.iter().map(|r| r.topic)),
-        ints(rows.iter().map(|r| r.words)),
+        ints(rows.iter().map(|r| r.word_count)),
         floats(rows.iter().map(|r| r.volume)),
         floats(rows.iter().map(|r| r.title_match)),
         floats(rows.iter().map(|r| r.body_match)),

@@ -25,17 +25,17 @@ pub const TABLES: &[&str] = &["results"];
 
 /// Returns the table generator for `rows` queries.
 pub fn tables(rows: u64, seed: u64) -> Vec<Box<dyn TableGenerator>> {
-    vec![Box::new(Results { queries: rows, search: SearchSampler::new(seed) })]
+    vec![Box::new(ResultTableGenerator { queries: rows, sampler: SearchSampler::new(seed) })]
 }
 
 /// Query topics, with their fraction of queries and the weights of freshness and price.
 pub const TOPICS: [QueryTopic; 6] = [
-    QueryTopic { name: "electronics", share: 0.28, fresh: 0.5, price: 0.6 },
-    QueryTopic { name: "clothing", share: 0.24, fresh: 0.3, price: 0.4 },
-    QueryTopic { name: "home", share: 0.18, fresh: 0.0, price: 0.5 },
-    QueryTopic { name: "books", share: 0.12, fresh: 0.2, price: 0.1 },
-    QueryTopic { name: "news", share: 0.10, fresh: 1.2, price: 0.0 },
-    QueryTopic { name: "services", share: 0.08, fresh: 0.1, price: 0.3 },
+    QueryTopic { name: "electronics", share: 0.28, freshness_weight: 0.5, price_weight: 0.6 },
+    QueryTopic { name: "clothing", share: 0.24, freshness_weight: 0.3, price_weight: 0.4 },
+    QueryTopic { name: "home", share: 0.18, freshness_weight: 0.0, price_weight: 0.5 },
+    QueryTopic { name: "books", share: 0.12, freshness_weight: 0.2, price_weight: 0.1 },
+    QueryTopic { name: "news", share: 0.10, freshness_weight: 1.2, price_weight: 0.0 },
+    QueryTopic { name: "services", share: 0.08, freshness_weight: 0.1, price_weight: 0.3 },
 ];
 
 /// A query topic.
@@ -45,15 +45,15 @@ pub struct QueryTopic {
     /// Fraction of queries with this topic.
     pub share: f64,
     /// Weight of freshness in the utility.
-    pub fresh: f64,
+    pub freshness_weight: f64,
     /// Weight of a low price in the utility.
-    pub price: f64,
+    pub price_weight: f64,
 }
 
 /// Range of the number of documents per query.
 pub const DOCUMENTS: Range<u64> = 5..61;
 /// Minimum utility for the grades 1, 2, 3 and 4.
-const GRADES: [f64; 4] = [0.35, 1.15, 1.95, 2.75];
+const GRADE_THRESHOLDS: [f64; 4] = [0.35, 1.15, 1.95, 2.75];
 
 /// A search query.
 #[derive(Debug, Clone, Copy)]
@@ -63,7 +63,8 @@ pub struct SearchQuery {
     pub topic: usize,
     /// Number of documents retrieved.
     pub documents: u64,
-    words: u32,
+    /// Number of words in the query text.
+    word_count: u32,
     /// Number of searches per month.
     volume: f64,
     /// Scale factor of the query's match scores.
@@ -76,15 +77,20 @@ pub struct SearchQuery {
 #[derive(Debug, Clone, Copy)]
 pub struct SearchDocument {
     query: SearchQuery,
-    number: u64,
+    /// Zero-based position among the documents of the query.
+    position: u64,
+    /// Strength of the query's match in the title, from 0 to 1.
     title: f64,
+    /// Strength of the match in the body text, from 0 to 1.
     body: f64,
+    /// Strength of the match in the anchor text of incoming links, from 0 to 1.
     anchors: f64,
     same_topic: bool,
     /// Popularity as a standard normal score.
     popularity: f64,
     age_days: f64,
     price: f64,
+    /// The part of the utility that no column explains.
     noise: f64,
 }
 
@@ -99,17 +105,22 @@ impl SearchDocument {
     /// Returns the document's latent relevance to its query. The columns only show noisy versions of its components.
     pub fn utility(&self) -> f64 {
         let topic = &TOPICS[self.query.topic];
-        let fresh = math::exp(-self.age_days / 60.0) - 0.4;
-        let cheap = math::ln(self.query.typical_price / self.price);
-        let matched = 2.2 * self.title + 1.1 * self.body + 0.5 * self.anchors + 1.2 * self.title * self.body - 2.1;
-        let topical = if self.same_topic { 0.4 } else { -0.9 };
-        matched + topical + 0.45 * self.popularity + topic.fresh * fresh + topic.price * cheap + self.noise
+        let freshness = math::exp(-self.age_days / 60.0) - 0.4;
+        let cheapness = math::ln(self.query.typical_price / self.price);
+        let text_match = 2.2 * self.title + 1.1 * self.body + 0.5 * self.anchors + 1.2 * self.title * self.body - 2.1;
+        let topic_bonus = if self.same_topic { 0.4 } else { -0.9 };
+        text_match
+            + topic_bonus
+            + 0.45 * self.popularity
+            + topic.freshness_weight * freshness
+            + topic.price_weight * cheapness
+            + self.noise
     }
 
     /// Returns the relevance grade from 0 to 4.
     pub fn grade(&self) -> i32 {
         let utility = self.utility();
-        GRADES.iter().filter(|threshold| utility >= **threshold).count() as i32
+        GRADE_THRESHOLDS.iter().filter(|threshold| utility >= **threshold).count() as i32
     }
 }
 
@@ -138,7 +149,7 @@ impl SearchSampler {
             index,
             topic: weighted_index(TOPICS.iter().map(|t| t.share), 1.0, topic),
             documents: DOCUMENTS.start + uniform_index(DOCUMENTS.end - DOCUMENTS.start, documents),
-            words: 1 + poisson(1.8, words).min(8),
+            word_count: 1 + poisson(1.8, words).min(8),
             volume: round_half_up(math::exp(4.0 + 1.8 * normal(volume))),
             scale: math::exp(2.0 + 0.5 * normal(scale)),
             typical_price: math::exp(3.5 + 1.1 * normal(price)),
@@ -147,23 +158,23 @@ impl SearchSampler {
 
     /// Returns the documents retrieved for a query.
     pub fn documents(&self, query: SearchQuery) -> impl Iterator<Item = SearchDocument> + '_ {
-        (0..query.documents).map(move |number| self.document(query, number))
+        (0..query.documents).map(move |position| self.document(query, position))
     }
 
-    fn document(&self, query: SearchQuery, number: u64) -> SearchDocument {
-        let draws = self.documents.at(counter(query, number));
-        let ((title, body), (anchors, topic), (liked, age), (price, noise)) =
+    fn document(&self, query: SearchQuery, position: u64) -> SearchDocument {
+        let draws = self.documents.at(document_index(query, position));
+        let ((title, body), (anchors, topic), (popularity_draw, age), (price, noise)) =
             (draws.pair(0), draws.pair(1), draws.pair(2), draws.pair(3));
         // The body match is correlated with the title match.
         let title = title * title;
         SearchDocument {
             query,
-            number,
+            position,
             title,
             body: 0.5 * title + 0.5 * body,
             anchors: anchors * anchors,
             same_topic: topic < 0.8,
-            popularity: normal(liked),
+            popularity: normal(popularity_draw),
             age_days: exponential(120.0, age),
             price: query.typical_price * math::exp(0.5 * normal(price)),
             noise: 0.45 * normal(noise),
@@ -171,12 +182,14 @@ impl SearchSampler {
     }
 
     fn observation_draws(&self, document: &SearchDocument) -> UniformDraws<'_> {
-        self.observations.at(counter(document.query, document.number))
+        self.observations.at(document_index(document.query, document.position))
     }
 
     /// Returns the row for a document: its label and noisy observed features.
     pub fn observe(&self, document: &SearchDocument) -> SearchResultRow {
         let (draws, query) = (self.observation_draws(document), &document.query);
+        // Sixteen independent uniform samples, each of which supplies the noise or the missing-value decision of one
+        // column.
         let ((a, b), (c, d), (e, f)) = (draws.pair(0), draws.pair(1), draws.pair(2));
         let ((g, h), (i, j), (k, l)) = (draws.pair(3), draws.pair(4), draws.pair(5));
         let ((m, n), (o, p)) = (draws.pair(6), draws.pair(7));
@@ -185,11 +198,11 @@ impl SearchSampler {
         let reviews = f64::from(poisson(6.0 + 4.0 * math::exp(0.3 * document.popularity), e));
         let rating = (3.7 + 0.6 * document.popularity + 0.4 * normal(f)).clamp(1.0, 5.0);
         SearchResultRow {
-            id: counter(*query, document.number) as i64 + 1,
+            id: document_index(*query, document.position) as i64 + 1,
             query: query.id(),
             grade: document.grade(),
             topic: TOPICS[query.topic].name,
-            words: query.words as i32,
+            word_count: query.word_count as i32,
             volume: query.volume,
             title_match: hundredths((document.title + 0.06 * normal(a)).clamp(0.0, 1.0)),
             body_match: hundredths(query.scale * (document.body + 0.07 * normal(b)).max(0.0)),
@@ -212,8 +225,8 @@ impl SearchSampler {
 }
 
 /// Returns the global index of a document. Each query has a range of 64 indices.
-fn counter(query: SearchQuery, number: u64) -> u64 {
-    query.index * 64 + number
+fn document_index(query: SearchQuery, position: u64) -> u64 {
+    query.index * 64 + position
 }
 
 /// One row of the table: the observed features of a document and its query.
@@ -222,7 +235,7 @@ pub struct SearchResultRow {
     query: i64,
     grade: i32,
     topic: &'static str,
-    words: i32,
+    word_count: i32,
     volume: f64,
     title_match: f64,
     body_match: f64,
@@ -239,16 +252,18 @@ pub struct SearchResultRow {
     spam_score: f64,
     load_ms: f64,
     length: f64,
+    /// A random category that is unrelated to the grade.
     shelf: i32,
 }
 
-/// Generator of the `results` table. A unit is a query.
-struct Results {
+/// Generator of the `results` table. The unit of generation is a query: each index passed to `batch` yields all results
+/// of one query.
+struct ResultTableGenerator {
     queries: u64,
-    search: SearchSampler,
+    sampler: SearchSampler,
 }
 
-impl TableGenerator for Results {
+impl TableGenerator for ResultTableGenerator {
     fn name(&self) -> &'static str {
         TABLES[0]
     }
@@ -270,8 +285,8 @@ impl TableGenerator for Results {
     }
 
     fn batch(&self, units: Range<u64>) -> anyhow::Result<RecordBatch> {
-        let documents = units.flat_map(|index| self.search.documents(self.search.query(index)));
-        columns::batch(&documents.map(|document| self.search.observe(&document)).collect::<Vec<_>>())
+        let documents = units.flat_map(|index| self.sampler.documents(self.sampler.query(index)));
+        columns::batch(&documents.map(|document| self.sampler.observe(&document)).collect::<Vec<_>>())
     }
 }
 
@@ -281,25 +296,31 @@ mod tests {
 
     #[test]
     fn query_sizes_and_grade_distribution_are_in_range() {
-        let search = SearchSampler::new(7);
-        let queries: Vec<SearchQuery> = (0..3_000).map(|index| search.query(index)).collect();
-        assert!(queries.iter().all(|q| DOCUMENTS.contains(&q.documents) && (1..=9).contains(&q.words)));
-        let documents: Vec<SearchDocument> = queries.iter().flat_map(|q| search.documents(*q)).collect();
+        let sampler = SearchSampler::new(7);
+        let queries: Vec<SearchQuery> = (0..3_000).map(|index| sampler.query(index)).collect();
+        assert!(queries.iter().all(|q| DOCUMENTS.contains(&q.documents) && (1..=9).contains(&q.word_count)));
+        let documents: Vec<SearchDocument> = queries.iter().flat_map(|q| sampler.documents(*q)).collect();
         let mean = documents.len() as f64 / queries.len() as f64;
         assert!((31.0..34.0).contains(&mean), "{mean} documents a query");
         let share = |grade: i32| documents.iter().filter(|d| d.grade() == grade).count() as f64 / documents.len() as f64;
         let shares: Vec<f64> = (0..5).map(share).collect();
         assert!(shares[0] > 0.4 && shares[0] < 0.75 && shares.windows(2).all(|s| s[0] > s[1]) && shares[4] > 0.01, "{shares:?}");
-        let has_relevant_result = |q: &SearchQuery| search.documents(*q).any(|d| d.grade() > 0);
-        let found = queries.iter().filter(|q| has_relevant_result(q)).count() as f64 / queries.len() as f64;
-        assert!(found > 0.97 && found < 1.0, "{found} of the queries have something relevant");
+        let has_relevant_result = |q: &SearchQuery| sampler.documents(*q).any(|d| d.grade() > 0);
+        let relevant_fraction = queries.iter().filter(|q| has_relevant_result(q)).count() as f64 / queries.len() as f64;
+        assert!(
+            relevant_fraction > 0.97 && relevant_fraction < 1.0,
+            "{relevant_fraction} of the queries have something relevant"
+        );
     }
 
     #[test]
     fn rows_are_functions_of_seed_and_query() {
         let rows = |seed: u64, units: Range<u64>| tables(100, seed)[0].batch(units).expect("a batch");
-        let all = rows(3, 0..50);
-        assert_eq!(all.slice(all.num_rows() - rows(3, 40..50).num_rows(), rows(3, 40..50).num_rows()), rows(3, 40..50));
-        assert_ne!(rows(4, 0..50), all);
+        let full_batch = rows(3, 0..50);
+        assert_eq!(
+            full_batch.slice(full_batch.num_rows() - rows(3, 40..50).num_rows(), rows(3, 40..50).num_rows()),
+            rows(3, 40..50)
+        );
+        assert_ne!(rows(4, 0..50), full_batch);
     }
 }

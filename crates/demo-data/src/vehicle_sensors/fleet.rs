@@ -1,5 +1,5 @@
-//! Fictional fleet for `vehicle-sensors`: van models, depots, maintenance types, fault codes, and the static attributes
-//! of each vehicle.
+//! Fictional fleet for the `vehicle-sensors` demo dataset: van models, depots, maintenance types, fault codes, and the
+//! static attributes of each vehicle.
 
 use super::super::sampling::{RandomStreams, normal, uniform_index, weighted_index};
 
@@ -33,7 +33,7 @@ pub const DEPOTS: [(&str, f64, f64); 5] =
 
 /// Maintenance types with their typical cost.
 pub const MAINTENANCE_TYPES: [(&str, f64); 4] = [("drive_belt", 420.0), ("oil", 160.0), ("tyres", 780.0), ("inspection", 90.0)];
-/// Index of `drive_belt`.
+/// Index of `drive_belt` in [`MAINTENANCE_TYPES`].
 pub const BELT: usize = 0;
 
 /// Fault codes: low voltage, overheating, catalyst.
@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn shares_add_up_to_one() {
-        let close = |sum: f64| assert!((sum - 1.0).abs() < 1e-9, "{sum}");
-        close(MODELS.iter().map(|m| m.share).sum());
-        close(DEPOTS.iter().map(|d| d.1).sum());
+        let assert_is_one = |sum: f64| assert!((sum - 1.0).abs() < 1e-9, "{sum}");
+        assert_is_one(MODELS.iter().map(|m| m.share).sum());
+        assert_is_one(DEPOTS.iter().map(|d| d.1).sum());
         assert_eq!(MAINTENANCE_TYPES[BELT].0, "drive_belt");
     }
 }

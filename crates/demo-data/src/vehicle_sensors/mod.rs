@@ -39,7 +39,8 @@ enum FleetTable {
     Maintenance,
 }
 
-/// Generator of one of the tables. A unit is a vehicle.
+/// Generator of one of the tables. The unit of generation is a vehicle: each index passed to `batch` yields all rows of
+/// one vehicle.
 struct FleetTableGenerator {
     kind: FleetTable,
     fleet: FleetSimulator,

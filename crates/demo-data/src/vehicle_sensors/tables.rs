@@ -1,4 +1,6 @@
-//! Arrow schemas and record batch conversion for `vehicle-sensors`.
+//! Arrow schemas and record batch conversion for the `vehicle-sensors` demo dataset.
+//!
+//! Schemas list their columns as (name, type, nullable).
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, SchemaRef};
@@ -84,7 +86,7 @@ pub fn maintenance(rows: &[MaintenanceEvent]) -> anyhow::Result<RecordBatch> {
         longs(rows.iter().map(|r| r.vehicle)),
         timestamps(rows.iter().map(|r| r.at_us)),
         floats(rows.iter().map(|r| r.odometer_km)),
-        strings(rows.iter().map(|r| MAINTENANCE_TYPES[r.work].0)),
+        strings(rows.iter().map(|r| MAINTENANCE_TYPES[r.maintenance_type].0)),
         floats(rows.iter().map(|r| r.cost)),
     ];
     Ok(RecordBatch::try_new(maintenance_schema(), columns)?)

@@ -17,8 +17,8 @@ fn all_series(fleet: &FleetSimulator) -> Vec<VehicleSeries> {
 
 /// Returns (true remaining life, km until replacement) for each reading whose belt is later replaced.
 fn labelled(series: &VehicleSeries) -> Vec<(f64, f64)> {
-    let next = |at: i64| series.events.iter().find(|e| e.work == BELT && e.at_us > at);
-    series.readings.iter().filter_map(|r| Some((r.left_km, next(r.at_us)?.odometer_km - r.odometer_km))).collect()
+    let next = |at: i64| series.events.iter().find(|e| e.maintenance_type == BELT && e.at_us > at);
+    series.readings.iter().filter_map(|r| Some((r.remaining_km, next(r.at_us)?.odometer_km - r.odometer_km))).collect()
 }
 
 /// The belt's true state is the best possible predictor, because no sensor shows how early or late the workshop is.
@@ -48,7 +48,7 @@ fn readings_have_expected_ranges_and_null_rates() {
     for series in &series {
         assert!(series.readings.is_sorted_by(|a, b| a.at_us < b.at_us && a.odometer_km < b.odometer_km));
         assert!(series.events.is_sorted_by(|a, b| a.at_us < b.at_us && a.odometer_km <= b.odometer_km));
-        assert!(series.events[0].work == BELT && series.events[0].at_us < series.readings[0].at_us);
+        assert!(series.events[0].maintenance_type == BELT && series.events[0].at_us < series.readings[0].at_us);
     }
     assert!(readings.iter().all(|r| (3.0..=118.0).contains(&r.speed_kmh) && (700..=4_500).contains(&r.rpm)));
     assert!(readings.iter().all(|r| (-20.0..=40.0).contains(&r.ambient_c)));

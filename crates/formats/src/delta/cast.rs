@@ -36,7 +36,7 @@ pub(super) fn delta_type(data_type: &DataType) -> Option<DeltaType> {
         T::Timestamp(_, _) => DeltaType::TIMESTAMP,
         T::Dictionary(_, values) => delta_type(values)?,
         T::List(item) | T::LargeList(item) | T::FixedSizeList(item, _) => {
-            ArrayType::new(delta_type(item.data_type())?, true).into()
+            ArrayType::new(delta_type(item.data_type())?, /* contains_null */ true).into()
         }
         T::Struct(fields) => {
             let fields = fields.iter().map(|field| Some(StructField::nullable(field.name(), delta_type(field.data_type())?)));
@@ -61,12 +61,13 @@ pub(super) fn cast_primitive(values: &ArrayRef, to: &DeltaType, name: &str) -> R
         }
         (T::Timestamp(_, _) | T::Date32, T::Timestamp(_, zone)) => {
             // The zone is removed and attached without shifting any value: `timestamp_ntz` gets the time of day in UTC.
-            let naive = match from {
+            let without_time_zone = match from {
                 T::Timestamp(unit, _) => cast(values, &T::Int64).and_then(|ticks| cast(&ticks, &T::Timestamp(*unit, None))),
                 _ => Ok(Arc::clone(values)),
             };
             let hint = format!("Delta stores microseconds; use date_trunc('microsecond', \"{name}\") in `prepare`");
-            let micros = cast_exactly(&naive.map_err(to_job_error)?, &T::Timestamp(TimeUnit::Microsecond, None), to, name);
+            let micros =
+                cast_exactly(&without_time_zone.map_err(to_job_error)?, &T::Timestamp(TimeUnit::Microsecond, None), to, name);
             let micros = micros.map_err(|error| error.hint(hint))?;
             Ok(Arc::new(micros.as_primitive::<TimestampMicrosecondType>().clone().with_timezone_opt(zone.clone())))
         }

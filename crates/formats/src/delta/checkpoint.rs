@@ -20,15 +20,16 @@ pub(super) fn is_due_after(snapshot: &Snapshot) -> bool {
     (snapshot.version() + 1).saturating_sub(snapshot.log_segment().checkpoint_version.unwrap_or(0)) >= interval
 }
 
-/// Writes a checkpoint of a snapshot, and `_last_checkpoint`. It blocks.
+/// Writes a checkpoint of a snapshot, and updates `_last_checkpoint`. This function blocks.
 pub(super) fn write(snapshot: SnapshotRef, engine: &KernelEngine) -> KernelResult<()> {
     without_unused_features(snapshot)?.checkpoint(engine, None).map(drop)
 }
 
-/// Returns the snapshot under a protocol that the kernel agrees to write.
+/// Returns a copy of the snapshot whose protocol the Delta kernel supports for writing.
 ///
-/// The kernel rejects writer versions 3 to 6 because they allow constraints and generated columns, which do not affect a
-/// checkpoint. It copies the actions of a checkpoint from the log, so the checkpoint still contains the table's real protocol.
+/// The kernel rejects writer versions 3 to 6 because they allow constraints and generated columns, which do not affect
+/// a checkpoint. It copies the actions of a checkpoint from the log, so the checkpoint still contains the table's real
+/// protocol.
 fn without_unused_features(snapshot: SnapshotRef) -> KernelResult<SnapshotRef> {
     let table = snapshot.table_configuration();
     if table.ensure_operation_supported(Operation::Write).is_ok() {

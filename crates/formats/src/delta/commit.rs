@@ -24,13 +24,14 @@ const ENGINE_INFO: &str = concat!("sheaf/", env!("CARGO_PKG_VERSION"));
 /// The metadata domain that stores the highest row id of a table with row tracking.
 const ROW_TRACKING_DOMAIN: &str = "delta.rowTracking";
 
+/// The JSON configuration of the [`ROW_TRACKING_DOMAIN`] metadata domain.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct RowTrackingDomain {
     row_id_high_water_mark: i64,
 }
 
-/// Files that wait to be committed.
+/// Data files that have been written but not yet committed.
 #[derive(Debug)]
 pub(super) struct PendingCommit {
     pub(super) options: DeltaWriteOptions,
@@ -39,13 +40,15 @@ pub(super) struct PendingCommit {
     pub(super) files: Vec<NewDataFile>,
 }
 
-/// Returns the transaction id of a run. The transaction's version is the number of rows that the run wrote.
+/// Returns the Delta transaction id (`appId`) for a run, which is one execution of the writing job. The transaction's
+/// version is the number of rows that the run wrote.
 pub(super) fn transaction_id(run: &str) -> String {
     format!("sheaf-{run}")
 }
 
 impl PendingCommit {
-    /// Returns the actions that create the table at `location`. It uses no feature, so it gets the lowest protocol.
+    /// Returns the actions that create the table at `location`. The table uses no table features, so it gets the lowest
+    /// protocol version.
     pub(super) fn create_actions(&self, location: &str) -> KernelResult<Vec<Value>> {
         let now = Utc::now().timestamp_millis();
         let metadata = json!({
@@ -66,7 +69,7 @@ impl PendingCommit {
         Ok(actions)
     }
 
-    /// Returns the actions of the version that follows a snapshot. It blocks.
+    /// Returns the actions of the version that follows a snapshot. This function blocks.
     pub(super) fn update_actions(
         &self,
         snapshot: &Snapshot,
@@ -122,6 +125,7 @@ impl PendingCommit {
         })
     }
 
+    /// Returns the `txn` action, which records that this run has committed and how many rows it wrote.
     fn transaction_action(&self, now: i64) -> Value {
         let rows: u64 = self.files.iter().map(|file| file.rows).sum();
         json!({"txn": {"appId": transaction_id(&self.options.run), "version": rows, "lastUpdated": now}})

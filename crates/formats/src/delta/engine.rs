@@ -78,11 +78,11 @@ impl KernelEngine {
         self.runtime.block_on(read).map_err(to_kernel_error)
     }
 
-    /// Reads the files one after the other, and decodes each with `open`.
+    /// Reads the files sequentially, and decodes each with `decode`, which receives the file's content and URL.
     fn read_batches<I>(
         &self,
         files: &[FileMeta],
-        open: impl Fn(Bytes, &str) -> KernelResult<I> + Send + 'static,
+        decode: impl Fn(Bytes, &str) -> KernelResult<I> + Send + 'static,
     ) -> KernelResult<FileDataReadResultIterator>
     where
         I: Iterator<Item = KernelResult<ArrowEngineData>> + Send + 'static,
@@ -90,7 +90,7 @@ impl KernelEngine {
         let (engine, files) = (self.clone(), files.to_vec());
         let read_file = move |file: FileMeta| match engine
             .read_object(&file.location)
-            .and_then(|bytes| open(bytes, file.location.as_str()))
+            .and_then(|bytes| decode(bytes, file.location.as_str()))
         {
             Ok(rows) => Box::new(rows) as Box<dyn Iterator<Item = _> + Send>,
             Err(error) => Box::new(std::iter::once(Err(error))),
@@ -145,8 +145,8 @@ impl StorageHandler for KernelEngine {
 }
 
 impl JsonHandler for KernelEngine {
-    fn parse_json(&self, texts: Box<dyn EngineData>, schema: SchemaRef) -> KernelResult<Box<dyn EngineData>> {
-        parse_json(texts, schema)
+    fn parse_json(&self, json_strings: Box<dyn EngineData>, schema: SchemaRef) -> KernelResult<Box<dyn EngineData>> {
+        parse_json(json_strings, schema)
     }
 
     fn read_json_files(
@@ -156,10 +156,10 @@ impl JsonHandler for KernelEngine {
         _: Option<PredicateRef>,
     ) -> KernelResult<FileDataReadResultIterator> {
         self.read_batches(files, move |bytes, location| {
-            let (columns, order) = (Arc::new(json_arrow_schema(&schema)?), build_json_reorder_indices(&schema)?);
+            let (columns, reorder_indices) = (Arc::new(json_arrow_schema(&schema)?), build_json_reorder_indices(&schema)?);
             let rows = ReaderBuilder::new(columns).with_coerce_primitive(true).build(Cursor::new(bytes))?;
             let location = location.to_owned();
-            Ok(rows.map(move |batch| fixup_json_read(batch?, &order, &location)))
+            Ok(rows.map(move |batch| fixup_json_read(batch?, &reorder_indices, &location)))
         })
     }
 
@@ -191,8 +191,9 @@ impl ParquetHandler for KernelEngine {
     ) -> KernelResult<FileDataReadResultIterator> {
         self.read_batches(files, move |bytes, location| {
             let metadata = ArrowReaderMetadata::load(&bytes, reader_options())?;
-            let (order, mask) = parquet_read_plan(&schema, &metadata)?;
-            let row_indexes = ordering_needs_row_indexes(&order).then(|| RowIndexBuilder::new(metadata.metadata().row_groups()));
+            let (reorder_indices, mask) = parquet_read_plan(&schema, &metadata)?;
+            let row_indexes =
+                ordering_needs_row_indexes(&reorder_indices).then(|| RowIndexBuilder::new(metadata.metadata().row_groups()));
             let mut row_indexes = row_indexes.map(RowIndexBuilder::build).transpose()?;
             let mut builder = ParquetRecordBatchReaderBuilder::new_with_metadata(bytes, metadata);
             if let Some(mask) = mask {
@@ -200,7 +201,7 @@ impl ParquetHandler for KernelEngine {
             }
             let (location, schema) = (location.to_owned(), Arc::clone(&schema));
             let fix_up = move |batch: Result<RecordBatch, _>| {
-                fixup_parquet_read(batch?, &order, row_indexes.as_mut(), Some(&location), Some(&schema))
+                fixup_parquet_read(batch?, &reorder_indices, row_indexes.as_mut(), Some(&location), Some(&schema))
             };
             Ok(builder.build()?.map(fix_up))
         })

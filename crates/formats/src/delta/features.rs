@@ -50,26 +50,27 @@ pub(super) fn check_writable(snapshot: &Snapshot) -> Result<(), JobError> {
     let configuration = snapshot.table_configuration();
     let version = configuration.protocol().min_writer_version();
     if version > MAX_WRITER_VERSION {
-        return Err(unsupported(&format!("writer version {version}")));
+        return Err(unsupported_feature_error(&format!("writer version {version}")));
     }
     for feature in configuration.protocol().writer_features().unwrap_or_default() {
         let name = feature.to_string();
         if !SUPPORTED.contains(&name.as_str()) && !SUPPORTED_IF_UNUSED.contains(&name.as_str()) {
-            return Err(unsupported(&format!("the feature `{name}`")));
+            return Err(unsupported_feature_error(&format!("the feature `{name}`")));
         }
     }
     let properties = configuration.metadata().configuration().iter();
     let constraints = properties.filter_map(|(key, condition)| Some((key.strip_prefix("delta.constraints.")?, condition)));
     if let Some((name, condition)) = constraints.min() {
-        return Err(unsupported(&format!("the feature `checkConstraints` (constraint `{name}`: {condition})")));
+        return Err(unsupported_feature_error(&format!("the feature `checkConstraints` (constraint `{name}`: {condition})")));
     }
     snapshot.schema().fields().try_for_each(check_column)
 }
 
+/// Rejects a column if it, or a field nested in it, uses one of the [`COLUMN_FEATURES`].
 fn check_column(column: &StructField) -> Result<(), JobError> {
     match COLUMN_FEATURES.iter().find(|(key, _, _)| column.metadata.contains_key(*key)) {
         Some((_, feature, description)) => {
-            Err(unsupported(&format!("the feature `{feature}` (column `{}` {description})", column.name())))
+            Err(unsupported_feature_error(&format!("the feature `{feature}` (column `{}` {description})", column.name())))
         }
         None => check_nested_columns(column.data_type()),
     }
@@ -84,7 +85,7 @@ fn check_nested_columns(data_type: &DataType) -> Result<(), JobError> {
     }
 }
 
-fn unsupported(feature: &str) -> JobError {
+fn unsupported_feature_error(feature: &str) -> JobError {
     JobError::at("", format!("this Delta table uses {feature}, which is not supported for writing"))
         .hint("write to another table or directory, and copy the rows from there with a tool that supports it")
 }

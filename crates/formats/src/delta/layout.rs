@@ -21,10 +21,11 @@ use sheaf_job::JobError;
 use super::cast::{arrow_error, cast_primitive, delta_type, type_mismatch};
 use crate::types;
 
-/// The hint for a column that the table requires and the rows lack.
+/// The hint for a column that the table requires and the rows lack. `keep` and `prepare` are keys of the job file.
 const ADD_COLUMN_HINT: &str = "list the column in `keep`, or compute it in `prepare`";
 
-/// Everything that decides what the data files of a Delta table contain. It is sent to the workers.
+/// The schema, column mapping and partitioning that the data files of a Delta table must follow. The coordinator sends
+/// it to the workers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DeltaLayout {
     /// The table's logical schema.
@@ -34,13 +35,13 @@ pub struct DeltaLayout {
     partition_columns: Vec<String>,
     /// Whether the table has the feature `allowColumnDefaults`.
     has_defaults: bool,
-    /// Physical names of the columns that get statistics. Only [`super::write::layout`] sets them.
+    /// Physical names of the columns that get statistics. Only [`super::write::plan_layout`] sets them.
     pub(super) indexed_columns: BTreeSet<String>,
 }
 
 impl DeltaLayout {
     /// Returns the layout of an existing table.
-    pub(super) fn of_table(snapshot: &Snapshot) -> Self {
+    pub(super) fn from_snapshot(snapshot: &Snapshot) -> Self {
         let configuration = snapshot.table_configuration();
         Self {
             schema: StructType::clone(&snapshot.schema()),
@@ -102,7 +103,8 @@ impl DeltaLayout {
         Ok(())
     }
 
-    /// Returns the schema of the data files for rows of the given schema, or the reason why the table cannot take them.
+    /// Returns the schema of the data files for rows of the given schema, or an error if the table cannot store such
+    /// rows.
     pub fn file_schema(&self, rows: SchemaRef) -> Result<SchemaRef, JobError> {
         Ok(self.convert(&RecordBatch::new_empty(rows))?.schema())
     }
@@ -116,6 +118,8 @@ impl DeltaLayout {
             .map_err(|error| JobError::at("", format!("the rows cannot be written to the Delta table: {error}")))
     }
 
+    /// Rejects partition columns that have an unsupported type, are missing without a default, or would violate NOT
+    /// NULL.
     fn check_partition_columns(&self, rows: &RecordBatch) -> Result<(), JobError> {
         for column in self.partition_columns.iter().filter_map(|name| self.schema.field(name)) {
             let (name, data_type) = (column.name(), column.data_type());
@@ -132,7 +136,7 @@ impl DeltaLayout {
                 continue;
             };
             let has_empty_string =
-                || values.as_string_opt::<i32>().is_some_and(|texts| texts.iter().any(|text| text == Some("")));
+                || values.as_string_opt::<i32>().is_some_and(|strings| strings.iter().any(|text| text == Some("")));
             if !column.is_nullable() && has_empty_string() {
                 let error =
                     partition_error("which is NOT NULL, and the new rows have an empty string there, which Delta stores as null");
@@ -209,6 +213,7 @@ impl DeltaLayout {
         value.to_array(rows).map(Some).map_err(|e| arrow_error(name, &e))
     }
 
+    /// Converts the values of column `name` to the Delta type `to`, recursing into lists and structs.
     fn convert_values(&self, values: &ArrayRef, to: &DeltaType, name: &str) -> Result<ArrayRef, JobError> {
         match (values.data_type(), to) {
             (DataType::Null, _) => {
@@ -242,6 +247,7 @@ impl DeltaLayout {
     }
 }
 
+/// Looks up a field of the table, or of the struct whose path is `prefix`. The error lists the available fields.
 fn find_column<'t>(table: &'t StructType, name: &str, prefix: &str) -> Result<&'t StructField, JobError> {
     table.field(name).ok_or_else(|| {
         let names: Vec<String> = table.fields().map(|column| format!("{prefix}{}", column.name())).collect();

@@ -17,7 +17,7 @@ use url::Url;
 use super::engine::KernelEngine;
 use crate::types::{self, ColumnSpec};
 
-/// The tag of a data file that names the job section or model that wrote it.
+/// The key of the tag in a file's `add` action that names the job section or model that wrote the file.
 pub(super) const WRITER_TAG: &str = "sheaf.writer";
 
 /// The state of a Delta table at its latest version.
@@ -49,7 +49,7 @@ pub struct DeltaColumn {
 pub struct DeltaDataFile {
     /// The URL of the file.
     pub url: Url,
-    /// The path exactly as the log spells it.
+    /// The path exactly as it appears in the log.
     pub(super) path: String,
     pub(super) size: u64,
     /// The partition values, keyed by physical column name.
@@ -85,6 +85,7 @@ struct ScanFileRow {
     file_constant_values: FileConstantValues,
 }
 
+/// The values of a [`ScanFileRow`] that apply to every row of the data file.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct FileConstantValues {
@@ -96,15 +97,15 @@ struct FileConstantValues {
     default_row_commit_version: Option<i64>,
 }
 
-/// Reads the latest state of the table from its log. It blocks.
+/// Reads the latest state of the table from its log. This function blocks.
 pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResult<DeltaTableState> {
     let snapshot = Snapshot::builder_for(table.as_str()).build(engine)?;
     let schema = snapshot.schema();
-    let arrow: Schema = schema.as_ref().try_into_arrow()?;
+    let arrow_schema: Schema = schema.as_ref().try_into_arrow()?;
     let partition_names = snapshot.table_configuration().metadata().partition_columns().to_vec();
     let mapping = snapshot.table_configuration().column_mapping_mode();
     let (mut columns, mut partitions) = (Vec::new(), Vec::new());
-    for (field, arrow_field) in schema.fields().zip(arrow.fields()) {
+    for (field, arrow_field) in schema.fields().zip(arrow_schema.fields()) {
         let physical_name = field.physical_name(mapping).to_owned();
         let field_id = field.column_mapping_id().filter(|_| mapping == ColumnMappingMode::Id);
         let spec = ColumnSpec { name: field.name().clone(), kind: source_type_name(arrow_field.data_type()) };
@@ -114,7 +115,7 @@ pub(super) fn read_table_state(engine: &KernelEngine, table: &Url) -> KernelResu
     Ok(DeltaTableState { url: table.clone(), columns, partitions, files: active_files(&snapshot, engine)? })
 }
 
-/// Returns the data files of a snapshot, sorted by URL. It blocks.
+/// Returns the data files of a snapshot, sorted by URL. This function blocks.
 pub(super) fn active_files(snapshot: &SnapshotRef, engine: &KernelEngine) -> KernelResult<Vec<DeltaDataFile>> {
     let scan = Arc::clone(snapshot).scan_builder().build()?;
     let mut files = Vec::new();

@@ -22,14 +22,15 @@ pub(crate) struct ColumnMapper<'l> {
 pub(crate) struct FileMapping {
     /// Maps names in the file to logical names, where they differ.
     pub(super) renamed: BTreeMap<String, String>,
-    /// Columns of the file that are not the table's column of the same name, and must not be read as it.
-    pub(super) hidden: BTreeSet<String>,
+    /// Columns of the file that share a name with a table column but are a different column, such as a dropped one.
+    /// They must not be read.
+    pub(super) excluded: BTreeSet<String>,
 }
 
 impl FileMapping {
     /// Returns whether matching the file's columns by name gives the right result.
     pub(crate) fn is_identity(&self) -> bool {
-        self.renamed.is_empty() && self.hidden.is_empty()
+        self.renamed.is_empty() && self.excluded.is_empty()
     }
 }
 
@@ -43,7 +44,7 @@ impl<'l> ColumnMapper<'l> {
     }
 
     /// Maps the columns of a file, or explains why they cannot be identified.
-    pub(crate) fn map(&self, file: &ParquetFile) -> Result<FileMapping, &'static str> {
+    pub(crate) fn map_file(&self, file: &ParquetFile) -> Result<FileMapping, &'static str> {
         let fields = file.metadata().file_metadata().schema_descr().root_schema().get_fields();
         let infos = fields.iter().map(|field| field.get_basic_info());
         let ids: Vec<Option<i64>> = infos.map(|info| info.has_id().then(|| info.id().into())).collect();
@@ -62,7 +63,7 @@ impl<'l> ColumnMapper<'l> {
                     mapping.renamed.insert(name, logical.clone());
                 }
                 None if self.logical_names.contains(name.as_str()) => {
-                    mapping.hidden.insert(name);
+                    mapping.excluded.insert(name);
                 }
                 _ => {}
             }

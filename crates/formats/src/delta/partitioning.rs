@@ -21,10 +21,11 @@ use crate::encoding;
 /// Partition values by column name, in the string form of the log.
 pub(super) type PartitionValues = BTreeMap<String, Option<String>>;
 
-/// The position of a row in a [`PartitionBuffer`]: its batch, and its row in that batch.
+/// The position of a row in a [`PartitionBuffer`], as (batch index, row index within the batch).
 type RowPosition = (usize, usize);
 
-/// The size of the buffered rows at which they are written. The encoded files take at most about as much again.
+/// The size of the buffered rows at which they are flushed. The encoded files need at most about the same amount of
+/// additional memory.
 const BUFFER_BYTES: usize = 32 << 20;
 
 /// Returns whether Arrow formats values of this type as the protocol requires of partition values.
@@ -38,9 +39,9 @@ pub(super) fn can_partition(data_type: &DeltaType) -> bool {
 pub struct PartitionFile {
     /// The number of rows.
     pub rows: u64,
-    /// The content.
+    /// The encoded Parquet file.
     pub bytes: Bytes,
-    /// Its entry in the log.
+    /// The file's metadata for the Delta log.
     pub description: FileDescription,
 }
 
@@ -52,7 +53,8 @@ pub struct PartitionBuffer<'l> {
     /// The physical names of the partition columns.
     columns: Vec<String>,
     batches: Vec<RecordBatch>,
-    /// The rows of each partition, by its values. An empty string is null, as in the protocol.
+    /// The rows of each partition, keyed by its partition values. An empty string stands for null, as in the Delta
+    /// protocol.
     partitions: BTreeMap<Vec<String>, Vec<RowPosition>>,
     buffered_bytes: usize,
 }

@@ -24,14 +24,14 @@ use super::log::DeltaDataFile;
 use super::mapping::FileMapping;
 use crate::parquet_file::ParquetFile;
 
-/// Returns the rewrite for a data file of the table at the given URL.
+/// Returns the deletion vector and column mapping to apply when reading a data file of the table at the given URL.
 pub(crate) fn describe_file(table: &Url, file: &DeltaDataFile, mapping: FileMapping) -> ParquetRewrite {
     let deleted = file.deletion_vector.as_ref().map(|deleted| deleted.descriptor.to_string());
     ParquetRewrite {
         table: table.to_string(),
         column_mapping: mapping.renamed,
         deletion_vector: deleted,
-        excluded_columns: mapping.hidden,
+        excluded_columns: mapping.excluded,
     }
 }
 
@@ -41,6 +41,7 @@ pub(crate) fn rewrite_to_ipc(object: &PinnedObject, rewrite: &ParquetRewrite) ->
     stream::once(async move { encode_ipc_stream(object, rewrite).await }).try_flatten().boxed()
 }
 
+/// Opens the file, and returns a stream that reads its live rows and encodes them as Arrow IPC.
 async fn encode_ipc_stream(
     object: PinnedObject,
     rewrite: ParquetRewrite,
@@ -83,15 +84,15 @@ async fn encode_ipc_stream(
 
 /// Reads a deletion vector and returns the indexes of the deleted rows in ascending order.
 async fn read_deleted_rows(object: &PinnedObject, table: &str, vector: &str) -> Result<Vec<u64>, DataError> {
-    let invalid = |error: &dyn std::fmt::Display| {
+    let to_input_error = |error: &dyn std::fmt::Display| {
         DataError::input(&object.file().location, format!("cannot read the deletion vector: {error}"))
     };
-    let vector: DeletionVectorDescriptor = serde_json::from_str(vector).map_err(|e| invalid(&e))?;
-    let table = Url::parse(table).map_err(|e| invalid(&e))?;
-    let root = table.join("/").map_err(|e| invalid(&e))?;
+    let vector: DeletionVectorDescriptor = serde_json::from_str(vector).map_err(|e| to_input_error(&e))?;
+    let table = Url::parse(table).map_err(|e| to_input_error(&e))?;
+    let root = table.join("/").map_err(|e| to_input_error(&e))?;
     let engine = KernelEngine { store: object.store(), root, runtime: Handle::current() };
     let result = tokio::task::spawn_blocking(move || vector.row_indexes(Arc::new(engine), &table)).await;
-    result.map_err(|e| invalid(&e))?.map_err(|e| invalid(&e))
+    result.map_err(|e| to_input_error(&e))?.map_err(|e| to_input_error(&e))
 }
 
 /// Returns the ranges of rows that are not deleted.

@@ -16,7 +16,8 @@ use serde_json::Value;
 use super::log::{DeltaColumn, DeltaDataFile, DeltaTableState};
 use crate::types::{self, ColumnSpec};
 
-/// The most decimal digits that survive a writer that stores decimal bounds as doubles, as deltalake does.
+/// The largest decimal precision whose bounds stay exact if a writer stores them as doubles, as the `deltalake` package
+/// does.
 const MAX_EXACT_DIGITS: u8 = 15;
 
 /// Spark and deltalake truncate timestamp bounds to milliseconds.
@@ -88,9 +89,9 @@ impl<'l> LogStatistics<'l> {
                 _ => None,
             }
         };
-        let texts: StringArray = self.log.files.iter().zip(&self.files).map(bound_text).collect();
-        let bounds = cast(&texts, &data_type).ok()?;
-        let DataType::Timestamp(TimeUnit::Microsecond, zone) = data_type else { return Some(bounds) };
+        let bound_strings: StringArray = self.log.files.iter().zip(&self.files).map(bound_text).collect();
+        let bounds = cast(&bound_strings, &data_type).ok()?;
+        let DataType::Timestamp(TimeUnit::Microsecond, time_zone) = data_type else { return Some(bounds) };
         let widen = |time: i64| match side {
             BoundSide::Max => time.saturating_add(TIMESTAMP_TOLERANCE_MICROS),
             // Truncation toward zero raises a time before 1970.
@@ -98,7 +99,7 @@ impl<'l> LogStatistics<'l> {
             BoundSide::Min => time,
         };
         let times = bounds.as_primitive::<TimestampMicrosecondType>();
-        Some(Arc::new(times.unary::<_, TimestampMicrosecondType>(widen).with_timezone_opt(zone)))
+        Some(Arc::new(times.unary::<_, TimestampMicrosecondType>(widen).with_timezone_opt(time_zone)))
     }
 }
 

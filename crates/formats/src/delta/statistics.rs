@@ -41,7 +41,7 @@ impl NanColumns {
     }
 }
 
-/// The facts that the log records about a data file, apart from its path. The writer of the file provides them.
+/// The metadata that the Delta log records about a data file, apart from its path. The writer of the file provides it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileDescription {
     pub(super) partition_values: PartitionValues,
@@ -132,7 +132,8 @@ fn to_json(
     serde_json::to_string(&statistics).map_err(|error| ParquetError::External(Box::new(error)))
 }
 
-/// Returns the most extreme bound of some row groups, or `None` if one of them has no bound.
+/// Returns the minimum or maximum of the bounds of the given row groups, or `None` if one of them has no bound.
+/// `exceeds` is `lt` for the minimum and `gt` for the maximum.
 fn extreme_bound(bounds: &ArrayRef, groups: &[usize], exceeds: fn(&ScalarValue, &ScalarValue) -> bool) -> Option<ScalarValue> {
     let mut extreme = None;
     for group in groups {
@@ -155,8 +156,8 @@ fn bound_json(bound: ScalarValue) -> Option<Box<RawValue>> {
         ScalarValue::Decimal128(value, precision, scale) => Decimal128Type::format_decimal(value?, precision, scale),
         ScalarValue::Utf8(value) => serde_json::Value::from(value?).to_string(),
         ScalarValue::Date32(days) => format_time(DateTime::from_timestamp(i64::from(days?) * 86_400, 0)?, "%Y-%m-%d")?,
-        ScalarValue::TimestampMicrosecond(micros, zone) => {
-            let format = if zone.is_some() { "%Y-%m-%dT%H:%M:%S%.6fZ" } else { "%Y-%m-%dT%H:%M:%S%.6f" };
+        ScalarValue::TimestampMicrosecond(micros, time_zone) => {
+            let format = if time_zone.is_some() { "%Y-%m-%dT%H:%M:%S%.6fZ" } else { "%Y-%m-%dT%H:%M:%S%.6f" };
             format_time(DateTime::from_timestamp_micros(micros?)?, format)?
         }
         other if other.data_type().is_integer() || other.data_type() == DataType::Boolean => other.to_string(),

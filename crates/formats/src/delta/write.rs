@@ -30,14 +30,14 @@ pub struct NewDataFile {
     pub path: String,
     /// The number of rows in the file.
     pub rows: u64,
-    /// Its size, partition values and statistics.
+    /// The file's size, partition values and statistics.
     pub description: FileDescription,
 }
 
 /// Identifies the writer of a commit and its write mode.
 #[derive(Debug, Clone)]
 pub struct DeltaWriteOptions {
-    /// The id of the run. A run commits at most once.
+    /// The id of the run, which is one execution of the writing job. A run commits at most once.
     pub run: String,
     /// The job section or model that owns the new files.
     pub writer: String,
@@ -45,6 +45,7 @@ pub struct DeltaWriteOptions {
     pub mode: WriteMode,
 }
 
+/// A failure of the Delta kernel, or a write that the table cannot accept.
 #[derive(Debug, thiserror::Error)]
 enum WriteError {
     #[error(transparent)]
@@ -74,12 +75,13 @@ pub async fn check_write(stores: &StoreRegistry, table_dir: &str, options: Delta
     .await
 }
 
-/// Returns the layout that rows must be written with, or rejects their schema. If there is no table, it is that of a new one.
+/// Returns the layout that rows must be written with, or rejects their schema. If the table does not exist, returns the
+/// layout of a new table.
 pub async fn plan_layout(stores: &StoreRegistry, table_dir: &str, rows: SchemaRef) -> Result<DeltaLayout, DataError> {
     with_table(stores, table_dir, move |table, engine| {
         let table = table.as_deref();
         let mut layout =
-            table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::of_table(snapshot)))?;
+            table.map_or_else(|| DeltaLayout::for_new_table(&rows), |snapshot| Ok(DeltaLayout::from_snapshot(snapshot)))?;
         layout.file_schema(rows)?;
         layout.indexed_columns = statistics::indexed_columns(&layout, table.map(|snapshot| (snapshot, engine)))?;
         Ok(layout)
@@ -87,10 +89,11 @@ pub async fn plan_layout(stores: &StoreRegistry, table_dir: &str, rows: SchemaRe
     .await
 }
 
-/// Rejects columns that the table cannot take, when the rows will have further columns that are not known yet.
+/// Rejects columns that the table cannot store. Use this when the rows will have further columns that are not known
+/// yet.
 pub async fn check_columns(stores: &StoreRegistry, table_dir: &str, known_columns: SchemaRef) -> Result<(), DataError> {
     with_table(stores, table_dir, move |table, _| match table {
-        Some(snapshot) => Ok(DeltaLayout::of_table(&snapshot).check_columns(&known_columns)?),
+        Some(snapshot) => Ok(DeltaLayout::from_snapshot(&snapshot).check_columns(&known_columns)?),
         None => Ok(DeltaLayout::for_new_table(&known_columns).map(drop)?),
     })
     .await
@@ -121,7 +124,8 @@ async fn commit(stores: &StoreRegistry, table_dir: &str, pending: Arc<PendingCom
         let next = with_table(stores, table_dir, move |table, engine| next_version(&pending, table, engine, &location)).await?;
         let Some(NextVersion { version, actions, needs_checkpoint }) = next else { return Ok(()) };
         let text = actions.iter().map(|action| action.to_string() + "\n").collect::<String>();
-        // If the version exists, another writer was faster or the response to this request was lost. The next pass finds out.
+        // If the version exists, another writer committed first or the response to this request was lost. The next
+        // iteration checks whether this run has committed.
         if stores.put_if_absent(&format!("{table_dir}/_delta_log/{version:020}.json"), text.into()).await? {
             if needs_checkpoint {
                 write_checkpoint(stores, table_dir).await;
@@ -155,7 +159,7 @@ fn next_version(
     }
     features::check_writable(&snapshot)?;
     // Statistics are optional, so the files stay valid if other columns are indexed by now.
-    let mut current = DeltaLayout::of_table(&snapshot);
+    let mut current = DeltaLayout::from_snapshot(&snapshot);
     current.indexed_columns.clone_from(&pending.layout.indexed_columns);
     if current != pending.layout {
         return Err(table_changed_error().into());
@@ -165,12 +169,12 @@ fn next_version(
 }
 
 /// Writes a checkpoint. The rows are committed already, so a failure is only logged, and the next commit tries again.
-async fn write_checkpoint(stores: &StoreRegistry, folder: &str) {
+async fn write_checkpoint(stores: &StoreRegistry, table_dir: &str) {
     let write = |table: Option<SnapshotRef>, engine: &KernelEngine| -> Result<(), WriteError> {
         Ok(table.map_or(Ok(()), |snapshot| checkpoint::write(snapshot, engine))?)
     };
-    if let Err(error) = with_table(stores, folder, write).await {
-        tracing::warn!(folder, %error, "failed to write a checkpoint of the Delta table");
+    if let Err(error) = with_table(stores, table_dir, write).await {
+        tracing::warn!(table_dir, %error, "failed to write a checkpoint of the Delta table");
     }
 }
 
@@ -199,6 +203,7 @@ fn replaced_files(
     Err(JobError::at("", message).hint(hint).into())
 }
 
+/// Returns the number of rows that a run has committed, which is stored as the version of its Delta transaction.
 fn committed_rows(table: Option<&Snapshot>, engine: &KernelEngine, run: &str) -> KernelResult<Option<u64>> {
     let Some(snapshot) = table else { return Ok(None) };
     Ok(snapshot.get_app_id_version(&transaction_id(run), engine)?.and_then(|rows| u64::try_from(rows).ok()))

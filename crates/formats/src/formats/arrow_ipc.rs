@@ -16,9 +16,9 @@ use arrow::ipc::{Block, root_as_footer};
 
 use super::{BatchIterator, FileInput, RangeReader, RowFormat};
 
-/// The first and the last bytes of a file.
+/// The magic bytes at the start and the end of an IPC file.
 const MAGIC: &[u8] = b"ARROW1";
-/// The footer's length as 32 bits, followed by the magic bytes.
+/// The size of the trailer: the footer's length as 32 bits, followed by the magic bytes.
 const TRAILER_BYTES: u64 = 10;
 /// The first bytes of a Feather V1 file, which is not in the Arrow IPC format.
 const FEATHER_V1_MAGIC: &[u8] = b"FEA1";

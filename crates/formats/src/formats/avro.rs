@@ -34,7 +34,7 @@ impl RowFormat for AvroFormat {
     }
 }
 
-/// Returns the length of the header, including its marker, if these first bytes of a file contain a valid one.
+/// Returns the length of the header, including its sync marker, if these first bytes of a file contain a valid one.
 pub(super) fn measure_header(head: &[u8]) -> Option<usize> {
     let mut rest = head;
     let is_valid = ReaderBuilder::new().build(&mut rest).is_ok();
@@ -60,11 +60,11 @@ fn union_to_numeric(union: &UnionArray) -> Option<ArrayRef> {
     let DataType::Union(fields, _) = union.data_type() else { return None };
     let mut type_names = fields.iter().map(|(_, field)| types::name(field.data_type()));
     let first = type_names.next()?;
-    let common_type = types::parse(&type_names.try_fold(first, |widest, kind| table::common_type(&widest, &kind))?)
+    let common_type = types::parse(&type_names.try_fold(first, |widest, next| table::common_type(&widest, &next))?)
         .filter(DataType::is_numeric)?;
     let values =
         fields.iter().map(|(id, _)| cast_strict(union.child(id), &common_type).ok()).collect::<Option<Vec<ArrayRef>>>()?;
-    let child_index = |id: i8| fields.iter().position(|(widest, _)| widest == id);
+    let child_index = |id: i8| fields.iter().position(|(type_id, _)| type_id == id);
     let rows = (0..union.len()).map(|row| Some((child_index(union.type_id(row))?, union.value_offset(row))));
     let values: Vec<&dyn Array> = values.iter().map(AsRef::as_ref).collect();
     interleave(&values, &rows.collect::<Option<Vec<_>>>()?).ok()

@@ -8,7 +8,7 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::stores::StoreRegistry;
 
 use super::{FileFormat, drop_empty_files};
-use crate::source::{DatasetSource, LoadUnit, QueryTable, TableSurvey};
+use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text;
 use crate::text::schema_hints;
@@ -34,8 +34,9 @@ impl FileFormat for CsvFormat {
         open_with_dialect(stores, table.files.clone(), &declared_table, &options, job_path).await
     }
 
-    fn restore_metadata(&self, table: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats) {
-        let stats = TableFileStats::Text { rows: survey.rows, nulls: Vec::new(), splittable: survey.splittable };
+    fn restore_metadata(&self, table: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
+        let stats =
+            TableFileStats::Text { rows: inference_stats.rows, nulls: Vec::new(), splittable: inference_stats.splittable };
         (DatasetSource::Csv(table.csv.clone().unwrap_or_default()), stats)
     }
 
@@ -44,7 +45,8 @@ impl FileFormat for CsvFormat {
     }
 }
 
-/// Detects the CSV dialect, unless the table uses the version 0.1 rules, and then infers the schema.
+/// Detects the CSV dialect and then infers the schema. Detection is skipped for a table that is read with the rules of
+/// Sheaf 0.1.
 async fn open_csv(
     stores: &StoreRegistry,
     mut files: Vec<PinnedFile>,
@@ -79,8 +81,10 @@ async fn open_with_dialect(
 ) -> Result<OpenTable, DataError> {
     let hints = schema_hints(table, job_path)?;
     let scan = text::infer_csv_table(stores, files, options, &hints, job_path).await?;
-    let unit = |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
-    let units = scan.rows.iter().enumerate().map(unit).collect();
+    // Each file is one load unit, the smallest part of a table that a worker loads.
+    let load_unit =
+        |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
+    let units = scan.rows.iter().enumerate().map(load_unit).collect();
     let stats = TableFileStats::from_csv(&scan);
     let warnings = scan.warnings.iter().map(|warning| format!("{job_path}: {warning}")).collect();
     let (source, partitions) = (DatasetSource::Csv(scan.options), TablePartitions::default());

@@ -28,9 +28,10 @@ const BATCH_BYTES: usize = 64 << 20;
 const MAX_DEPTH: usize = 128;
 /// The longest name of a flattened column. Every field of an object repeats the names of the objects around it.
 const MAX_NAME_BYTES: usize = 4096;
-/// Marks a key in the metadata of a batch's schema as the name of a field that held an object in one of the rows.
+/// The metadata value that marks a key in a batch's schema metadata as the name of a field that held an object in one
+/// of the rows.
 pub(super) const OBJECT_MARKER: &str = "json object";
-/// A key in the metadata of a field that has a JSON string among its values.
+/// The field metadata key that is present if any of the column's values is a JSON string.
 pub(super) const HAS_STRINGS_KEY: &str = "json strings";
 
 /// The JSON format.
@@ -59,10 +60,11 @@ impl RowFormat for JsonFormat {
     }
 }
 
-/// Reads all columns of a range of a file. Its first record is a row even if it is the only one.
-pub(super) struct JsonRange;
+/// The JSON decoder for a byte range of a file, used for schema inference. It reads all columns, and never treats a
+/// single object as a whole table.
+pub(super) struct JsonRangeFormat;
 
-impl RowFormat for JsonRange {
+impl RowFormat for JsonRangeFormat {
     fn is_text(&self) -> bool {
         true
     }
@@ -142,7 +144,9 @@ impl JsonBatchReader {
                         if !std::mem::replace(&mut self.checked_first_record, true)
                             && let Some(table) = single_object::table_to_records(&record)?
                         {
-                            if self.is_last(length)? {
+                            // Whether or not it is replaced, the buffer is parsed again, because `is_last_record` may
+                            // refill it.
+                            if self.is_last_record(length)? {
                                 (self.buffer, self.offset) = (table.into_bytes(), 0);
                             }
                             continue;
@@ -177,7 +181,7 @@ impl JsonBatchReader {
     }
 
     /// Returns whether the next record, which has `length` bytes, is the last one in the file.
-    fn is_last(&mut self, length: usize) -> Result<bool, String> {
+    fn is_last_record(&mut self, length: usize) -> Result<bool, String> {
         loop {
             if !self.buffer[self.offset + length..].trim_ascii().is_empty() {
                 return Ok(false);
@@ -279,6 +283,7 @@ struct JsonBatchBuilder {
     rows: usize,
 }
 
+/// Collects the values of one flattened column as strings.
 struct JsonColumnBuilder {
     name: String,
     values: StringBuilder,
@@ -347,11 +352,11 @@ impl JsonBatchBuilder {
                 }
                 Some(b'"') => {
                     let JsonString(text) = serde_json::from_str(text).map_err(|error| error.to_string())?;
-                    self.append_value(&name, Some(&text), true)?;
+                    self.append_value(&name, Some(&text), /* quoted */ true)?;
                 }
                 // A null counts as quoted, so that it does not affect whether all values are strings.
-                Some(b'n') => self.append_value(&name, None, true)?,
-                _ => self.append_value(&name, Some(text), false)?,
+                Some(b'n') => self.append_value(&name, None, /* quoted */ true)?,
+                _ => self.append_value(&name, Some(text), /* quoted */ false)?,
             }
         }
         Ok(())
@@ -378,6 +383,7 @@ impl JsonBatchBuilder {
         Ok(())
     }
 
+    /// Returns the buffered rows as a batch, and resets the builder for the next one.
     fn finish(&mut self) -> Result<RecordBatch, String> {
         let rows = std::mem::take(&mut self.rows);
         let (mut fields, mut arrays): (Vec<_>, Vec<ArrayRef>) = (Vec::new(), Vec::new());

@@ -50,7 +50,7 @@ struct LibsvmBatchReader {
 struct SparseBatch {
     labels: StringBuilder,
     query_ids: StringBuilder,
-    has_queries: bool,
+    has_query_ids: bool,
     /// The entries as (row, feature index, value).
     entries: Vec<(usize, usize, f64)>,
     /// The features that occur in `entries`.
@@ -84,6 +84,7 @@ impl Iterator for LibsvmBatchReader {
 }
 
 impl SparseBatch {
+    /// Adds the row on one line. Blank lines and comments, which start with `#`, are ignored.
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
         let mut tokens = line.split('#').next().unwrap_or_default().split_ascii_whitespace();
         let Some(label) = tokens.next() else { return Ok(()) };
@@ -106,7 +107,7 @@ impl SparseBatch {
             self.entries.push((self.rows, index, value));
             self.features.insert(index);
         }
-        self.has_queries |= query.is_some();
+        self.has_query_ids |= query.is_some();
         self.query_ids.append_option(query);
         self.rows += 1;
         Ok(())
@@ -126,10 +127,10 @@ impl SparseBatch {
                 values[index][row] = value;
             }
         }
-        let mut fields = vec![untyped_field(LABEL_COLUMN, false)];
+        let mut fields = vec![untyped_field(LABEL_COLUMN, /* quoted */ false)];
         let mut columns: Vec<ArrayRef> = vec![Arc::new(self.labels.finish())];
-        if self.has_queries {
-            fields.push(untyped_field(QUERY_ID_COLUMN, false));
+        if self.has_query_ids {
+            fields.push(untyped_field(QUERY_ID_COLUMN, /* quoted */ false));
             columns.push(Arc::new(self.query_ids.finish()));
         }
         for (feature, values) in features.into_iter().zip(values) {
@@ -148,8 +149,8 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &'static str, wanted: Option<&Schema>) -> Result<RecordBatch, String> {
-        LibsvmFormat.read_batches(Box::new(text.as_bytes()), wanted)?.next().unwrap()
+    fn read(text: &'static str, projection: Option<&Schema>) -> Result<RecordBatch, String> {
+        LibsvmFormat.read_batches(Box::new(text.as_bytes()), projection)?.next().unwrap()
     }
 
     #[test]
@@ -159,8 +160,8 @@ mod tests {
         let names: Vec<_> = batch.schema_ref().fields().iter().map(|f| f.name().clone()).collect();
         assert_eq!(names, ["label", "qid", "f1", "f2", "f3"]);
         assert_eq!(batch.column(3).as_primitive::<Float64Type>().values(), &[0.0, 1000.0]);
-        let wanted = Schema::new(vec![Field::new("f9", DataType::Float64, true)]);
-        let batch = read(text, Some(&wanted)).unwrap();
+        let projection = Schema::new(vec![Field::new("f9", DataType::Float64, true)]);
+        let batch = read(text, Some(&projection)).unwrap();
         assert_eq!(batch.column_by_name("f9").unwrap().as_primitive::<Float64Type>().values(), &[0.0, 0.0]);
     }
 

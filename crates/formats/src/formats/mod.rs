@@ -1,8 +1,9 @@
 //! File formats: Parquet, CSV, JSON, Arrow IPC, Avro and LIBSVM.
 //!
 //! Each format is one module and one line in [`file_format`]. It implements [`FileFormat`], or, if its files are read
-//! sequentially, the simpler [`RowFormat`], which only decodes bytes to record batches. File discovery, pinning and
-//! partitions are the same for all formats and belong to the `table` module.
+//! sequentially, the simpler [`RowFormat`], which only decodes bytes to record batches. File discovery, pinning (fixing
+//! each file to the version that the job first saw) and partitions are the same for all formats and belong to the
+//! `table` module.
 
 mod arrow_ipc;
 mod avro;
@@ -12,7 +13,7 @@ mod libsvm;
 mod parquet;
 mod random_access;
 mod row_format;
-mod row_pass;
+mod row_summary;
 mod schema_inference;
 
 use std::collections::HashMap;
@@ -33,13 +34,13 @@ use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use crate::batches::cast_strict;
-use crate::source::{DatasetSource, QueryTable, TableSurvey};
+use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats};
 use crate::text;
 pub use random_access::FileBytes;
 use random_access::RangeReader;
 use row_format::RowFormatAdapter;
-pub(crate) use row_pass::RowPass;
+pub(crate) use row_summary::RowSchemaPass;
 
 /// A buffered reader over the decompressed content of a file.
 type FileInput = Box<dyn BufRead + Send>;
@@ -63,8 +64,8 @@ pub fn file_format(format: TableFormat) -> &'static dyn FileFormat {
 /// A file format that can infer the schema of a table and plan a scan of it.
 #[async_trait]
 pub trait FileFormat: Sync {
-    /// Reads the columns, load units and statistics of the files, not including partition columns. `job_path` is the
-    /// table's path in the job file, for error messages.
+    /// Reads the columns, load units (row groups, or whole files for other formats than Parquet) and statistics of the
+    /// files, not including partition columns. `job_path` is the table's path in the job file, for error messages.
     async fn open(
         &self,
         stores: &StoreRegistry,
@@ -80,7 +81,7 @@ pub trait FileFormat: Sync {
     }
 
     /// Returns the source and the statistics of a table from its stored result of schema inference. No file is opened.
-    fn restore_metadata(&self, table: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats);
+    fn restore_metadata(&self, table: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats);
 
     /// Returns whether a scan can use its filters to skip rows.
     fn supports_pruning(&self) -> bool {
@@ -106,7 +107,7 @@ pub trait RowFormat: Sync {
         false
     }
 
-    /// Whether a column that a file lacks is 0 by the format's definition, and so deserves no warning.
+    /// Returns whether the format defines a missing column as 0, so that its absence from a file needs no warning.
     fn omits_zeros(&self) -> bool {
         false
     }
@@ -150,7 +151,8 @@ fn batch_rows(columns: usize) -> usize {
     (BATCH_VALUES / columns.max(1)).clamp(1, BATCH_ROWS)
 }
 
-/// The metadata key that marks a string field whose type must be inferred from its values.
+/// The metadata key that marks a string field whose type must be inferred from its values. Its value is `quoted` or
+/// `bare` (unquoted).
 const UNTYPED_KEY: &str = "found";
 
 /// Returns a string field whose type must be inferred from its values. `quoted` is true if the file writes all of them
@@ -201,6 +203,7 @@ fn read_raw_batches(
             let original = saved_error.lock().unwrap_or_else(PoisonError::into_inner).take();
             original.unwrap_or_else(|| DataError::input(&location, message))
         };
+        // Prefer reading through the file's footer, and fall back to the sequential stream.
         let indexed_batches = ranges.and_then(|ranges| format.read_indexed_batches(ranges).transpose());
         let batches = match indexed_batches.unwrap_or_else(|| format.read_batches(file, projection.as_deref())) {
             Ok(batches) => batches,

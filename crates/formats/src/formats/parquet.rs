@@ -1,4 +1,5 @@
-//! Parquet tables. The schema and the row counts come from the file footers, and each row group is one load unit.
+//! Parquet tables. The schema and the row counts come from the file footers. Each row group is one load unit, the
+//! smallest part of a table that a worker loads.
 
 use async_trait::async_trait;
 use sheaf_job::{JobError, TableFormat, TableSpec};
@@ -9,7 +10,7 @@ use sheaf_storage::stores::StoreRegistry;
 
 use super::FileFormat;
 use crate::parquet_file::{FooterSummary, ParquetFile};
-use crate::source::{DatasetSource, QueryTable, TableSurvey};
+use crate::source::{DatasetSource, QueryTable, TableInferenceStats};
 use crate::table::{MergedSchema, OpenTable, TableFileStats, TablePartitions, merge_schemas};
 
 /// The Parquet format.
@@ -27,8 +28,8 @@ impl FileFormat for ParquetFormat {
         open_parquet(stores, files, table, job_path).await
     }
 
-    fn restore_metadata(&self, _: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats) {
-        (DatasetSource::Parquet, TableFileStats::Rows { rows: survey.rows })
+    fn restore_metadata(&self, _: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
+        (DatasetSource::Parquet, TableFileStats::Rows { rows: inference_stats.rows })
     }
 
     fn supports_pruning(&self) -> bool {
@@ -36,6 +37,7 @@ impl FileFormat for ParquetFormat {
     }
 }
 
+/// Reads the footers of the files and merges their schemas.
 async fn open_parquet(
     stores: &StoreRegistry,
     mut files: Vec<PinnedFile>,

@@ -33,7 +33,7 @@ pub struct FileBytes {
 }
 
 impl FileBytes {
-    /// Opens a pinned file.
+    /// Opens a pinned file, which is read only at the version that the job first saw.
     pub(super) fn from_pinned(object: PinnedObject) -> Self {
         let stream = text::decoded_text(&object, &object.file().decoding.clone().unwrap_or_default());
         let size = object.file().decoding.is_none().then_some(object.file().size);
@@ -44,13 +44,14 @@ impl FileBytes {
         Self { stream, size, fetch: Box::new(fetch) }
     }
 
-    /// Opens a range of a plain pinned file as a file of its own that begins with `header`.
+    /// Opens a byte range of an uncompressed, untranscoded file as if it were a separate file that begins with
+    /// `header`.
     pub(super) fn from_range(object: PinnedObject, header: Bytes, range: Range<u64>) -> Self {
         let stream = stream::iter([Ok(header)]).chain(object.clone().stream_range(range)).boxed();
         Self { stream, size: None, ..Self::from_pinned(object) }
     }
 
-    /// Opens an object of the store of pinned files. Errors name it as `location`.
+    /// Opens an object of the object store that serves pinned files. Errors refer to it as `location`.
     pub async fn from_object(store: Arc<dyn ObjectStore>, meta: ObjectMeta, location: String) -> object_store::Result<Self> {
         let to_data_error = move |error: object_store::Error| DataError::store("read", &location, error);
         let stream = store.get(&meta.location).await?.into_stream().map_err(to_data_error.clone()).boxed();
@@ -79,7 +80,7 @@ impl FileBytes {
 pub struct RangeReader {
     size: u64,
     fetch: Box<dyn Fn(Range<u64>) -> io::Result<Bytes>>,
-    /// The bytes that were fetched last, and their offset in the file.
+    /// The bytes that were fetched last. They start at offset `window_start` of the file.
     window: Bytes,
     window_start: u64,
 }

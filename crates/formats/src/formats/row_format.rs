@@ -8,7 +8,7 @@ use sheaf_storage::stores::StoreRegistry;
 
 use super::schema_inference::infer_table;
 use super::{FileFormat, RowFormat, drop_empty_files};
-use crate::source::{DatasetSource, LoadUnit, QueryTable, TableSurvey};
+use crate::source::{DatasetSource, LoadUnit, QueryTable, TableInferenceStats};
 use crate::table::{OpenTable, TableFileStats, TablePartitions};
 use crate::text::schema_hints;
 
@@ -27,8 +27,8 @@ impl FileFormat for RowFormatAdapter {
         open_rows(stores, files, table, (self.0, self.1), job_path).await
     }
 
-    fn restore_metadata(&self, _: &QueryTable, survey: TableSurvey) -> (DatasetSource, TableFileStats) {
-        (DatasetSource::Rows(self.0), TableFileStats::Rows { rows: survey.rows })
+    fn restore_metadata(&self, _: &QueryTable, inference_stats: TableInferenceStats) -> (DatasetSource, TableFileStats) {
+        (DatasetSource::Rows(self.0), TableFileStats::Rows { rows: inference_stats.rows })
     }
 
     fn as_row_format(&self) -> Option<&'static dyn RowFormat> {
@@ -56,13 +56,15 @@ async fn open_rows(
             return Err(error.hint(format!("columns: {}", names.join(", "))).into());
         }
     }
-    let unit = |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
+    // Each file is one load unit, the smallest part of a table that a worker loads.
+    let load_unit =
+        |(i, rows): (usize, &u64)| LoadUnit { file: i as u32, group: 0, first_row: 0, source_rows: *rows, rows: *rows };
     let open_table = OpenTable {
         format,
         source: DatasetSource::Rows(format),
         files: inferred.files,
         columns: inferred.columns,
-        units: inferred.rows.iter().enumerate().map(unit).collect(),
+        units: inferred.rows.iter().enumerate().map(load_unit).collect(),
         partitions: TablePartitions::default(),
         has_log_metadata: false,
         has_mixed_schemas: false,

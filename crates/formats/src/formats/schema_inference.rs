@@ -11,7 +11,7 @@ use sheaf_storage::pin::PinnedFile;
 use sheaf_storage::read_transform::FileDecoding;
 use sheaf_storage::stores::StoreRegistry;
 
-use super::row_pass::{ColumnValues, RowPass, TypeEvidence};
+use super::row_summary::{RowColumnSummary, RowSchemaPass, TypeEvidence};
 use super::{RowFormat, value_parse_options};
 use crate::inference_cache::{self, InferenceCache};
 use crate::schema_tasks::TaskRunner;
@@ -35,8 +35,9 @@ pub(crate) struct InferredTable {
 /// The merged summaries of all files, before the job's declarations are applied.
 #[derive(Default)]
 struct TableSummary {
-    /// The columns, each with the number of files that have it. A declared column has exactly one type.
-    columns: Vec<(ColumnValues, usize)>,
+    /// The columns, each with the number of files that have it. A column whose type the files declare has exactly one
+    /// type.
+    columns: Vec<(RowColumnSummary, usize)>,
     /// The names of the JSON fields that hold an object in some record.
     object_fields: HashSet<String>,
     /// The detected compression and encoding of each file.
@@ -62,13 +63,14 @@ pub(crate) async fn infer_table(
         None => SUMMARIES.put(key, summarize(format, reader.is_text(), stores, &files).await?),
     };
     if reader.is_text() {
-        files.iter_mut().zip(&table.decodings).for_each(|(file, packing)| file.decoding.clone_from(packing));
+        files.iter_mut().zip(&table.decodings).for_each(|(file, decoding)| file.decoding.clone_from(decoding));
     }
     // `"user": null` represents a missing object where other records have `"user": {"age": 3}`. It makes `user_age`
     // null and is not a column of its own, unless the job names it or the model that is being scored had it.
-    let is_column =
-        |column: &ColumnValues| column.has_values || !table.object_fields.contains(&column.name) || hints.mentions(&column.name);
-    let columns: Vec<&(ColumnValues, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
+    let is_column = |column: &RowColumnSummary| {
+        column.has_values || !table.object_fields.contains(&column.name) || hints.mentions(&column.name)
+    };
+    let columns: Vec<&(RowColumnSummary, usize)> = table.columns.iter().filter(|(column, _)| is_column(column)).collect();
     let (mut warnings, file_count) = (table.warnings.clone(), files.len());
     for (column, files_with_column) in columns.iter().filter(|(column, _)| matches!(column.evidence, TypeEvidence::Declared(_))) {
         // A job may declare a type only where the file format does not define one.
@@ -98,7 +100,7 @@ async fn summarize(
     stores: &StoreRegistry,
     files: &[PinnedFile],
 ) -> Result<TableSummary, DataError> {
-    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(RowPass(format), files);
+    let mut summaries = TaskRunner::for_contents(stores, files).await.read_files(RowSchemaPass(format), files);
     let (mut table, mut positions) = (TableSummary::default(), HashMap::<String, usize>::new());
     while let Some(summary) = summaries.try_next().await? {
         let file = &files[table.rows.len()];
@@ -152,10 +154,10 @@ fn merge_column_types(earlier_type: &str, file_type: &str, column: &str, file: &
 }
 
 /// Decides the type of a column, and adds a warning if it was probably meant as a number.
-fn choose_type(column: &ColumnValues, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
+fn choose_type(column: &RowColumnSummary, hints: &SchemaHints, warnings: &mut Vec<String>) -> ColumnSpec {
     let (name, is_declared_in_job) = (&column.name, hints.is_declared(&column.name));
     let kind = match &column.evidence {
-        TypeEvidence::Declared(kinds) => kinds.first().cloned().unwrap_or_default(),
+        TypeEvidence::Declared(type_names) => type_names.first().cloned().unwrap_or_default(),
         TypeEvidence::Inferred(values) if values.are_vectors() && !is_declared_in_job => VECTOR_TYPE_NAME.to_owned(),
         TypeEvidence::Inferred(values) => {
             let inferred = hints.data_type(name, &values.inference, &value_parse_options());

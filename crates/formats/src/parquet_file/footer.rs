@@ -1,4 +1,5 @@
-//! Reads the footer of a pinned Parquet file, through the process's footer cache.
+//! Reads the footer of a Parquet file through the process's footer cache, which is keyed by the file's pinned
+//! (recorded) version.
 //!
 //! The cache holds the encoded bytes, which take about a fifth of the memory of a decoded footer.
 
@@ -19,7 +20,8 @@ use super::to_parquet_error;
 /// The number of bytes read from the end of a file in the first request, which usually includes the whole footer.
 const FOOTER_PREFETCH_BYTES: u64 = 64 << 10;
 
-/// Serves the decoder from bytes that are already in memory where it can, and records the ranges that it asks for.
+/// Serves the metadata decoder from bytes that are already in memory where possible, and records the ranges that it
+/// requests.
 struct FooterSource<'a> {
     object: &'a PinnedObject,
     available: &'a EncodedFooter,
@@ -29,7 +31,7 @@ struct FooterSource<'a> {
 impl MetadataFetch for FooterSource<'_> {
     fn fetch(&mut self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>> {
         async move {
-            // A damaged footer can point anywhere. That is a fault of the file, not of the store.
+            // A damaged footer can point anywhere. Report that as a corrupt file and not as a store error.
             let size = self.object.file().size;
             if range.start > range.end || range.end > size {
                 return Err(ParquetError::EOF(format!("the footer refers to bytes {range:?} of a file of {size} bytes")));
@@ -61,7 +63,7 @@ pub(super) async fn load(object: &PinnedObject) -> Result<ParquetMetaData> {
     let reader = ParquetMetaDataReader::new().with_offset_index_policy(PageIndexPolicy::Optional);
     let footer = reader.load_and_finish(source, size).await?;
     if let Some((cache, key)) = cache {
-        // A slice would keep all of the guessed range in memory.
+        // Copy the bytes, because a slice would keep the whole prefetched range in memory.
         let copies: Vec<_> = requested.0.iter().map(|(start, bytes)| (*start, Bytes::copy_from_slice(bytes))).collect();
         let bytes = copies.iter().map(|(_, bytes)| bytes.len()).sum();
         cache.insert(key, Arc::new(EncodedFooter(copies)), bytes);

@@ -1,5 +1,8 @@
 //! The schema inference task that reads the footers of some Parquet files and returns the exact statistics that
 //! planning needs.
+//!
+//! The coordinator sends these tasks to workers if a table has many files, and merges the results into a
+//! `FooterSummary`.
 
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -22,7 +25,7 @@ pub(crate) struct FooterTask(Vec<PinnedFile>);
 pub(crate) struct FooterReport {
     #[serde(rename = "facts")]
     pub(super) stats: FooterStats,
-    /// Equal for files whose Parquet schemas, including field ids, are equal.
+    /// A hash that is equal for files whose Parquet schemas, including field ids, are equal.
     pub(super) schema_digest: [u8; 32],
 }
 

@@ -30,7 +30,7 @@ const DISTRIBUTED_SAMPLE_FILES: usize = 32;
 /// The maximum number of footers that are held as examples of their schemas.
 const MAX_SCHEMA_EXAMPLES: usize = 32;
 
-/// A callback that gets each file and a footer with the file's schema.
+/// A callback that receives each file, and the footer of a file with the same schema.
 type SchemaVisitor<'a> = &'a mut (dyn FnMut(&PinnedFile, &ParquetFile) -> Result<(), DataError> + Send);
 
 /// The approximate memory of a [`ColumnSpec`] and its strings.
@@ -75,7 +75,7 @@ impl FooterStats {
 /// The summary of a table's footers.
 #[derive(Debug, Default)]
 pub struct FooterSummary {
-    /// A load unit for each row group.
+    /// One load unit, the part of a table that a worker reads at once, for each row group.
     pub units: Vec<LoadUnit>,
     /// The columns of each file. Consecutive files with equal columns share one list.
     pub file_columns: Vec<Arc<[ColumnSpec]>>,
@@ -102,8 +102,8 @@ impl FooterSummary {
         Ok(summary)
     }
 
-    /// Reads the footers of all files, and calls `visit` with each file in order. The footer that it gets may be that of
-    /// another file with the same schema, so `visit` must look at nothing but the schema.
+    /// Reads the footers of all files, and calls `visit` with each file in order. The footer that it receives may be
+    /// that of another file with the same schema, so `visit` must use only the schema.
     pub(crate) async fn read(
         stores: &StoreRegistry,
         files: &[PinnedFile],
@@ -168,6 +168,7 @@ impl FooterSummary {
         self.units.iter().fold(0, |rows, unit| u64::saturating_add(rows, unit.source_rows))
     }
 
+    /// Adds the statistics of the next file.
     fn add(&mut self, FooterStats { row_groups, specs, columns, is_retyped }: FooterStats) {
         let (index, mut first_row) = (self.file_columns.len() as u32, 0);
         for (group, rows) in (0..).zip(row_groups) {
@@ -187,6 +188,7 @@ impl FooterSummary {
     }
 
     fn estimate_bytes(&self) -> usize {
+        // Consecutive files with equal columns share one list, which is counted once.
         let spec_count: usize = self.file_columns.chunk_by(Arc::ptr_eq).map(|run| run[0].len()).sum();
         measure_sample(&self.sample)
             + size_of_val(&self.units[..])
@@ -222,11 +224,12 @@ async fn read_sample(
     Ok(sample)
 }
 
+/// Returns the memory size of the decoded footers in bytes.
 fn measure_sample(sample: &[ParquetFile]) -> usize {
     sample.iter().map(|file| file.metadata().memory_size()).sum()
 }
 
-/// Returns the nulls of a column in one file, if it is not nested and every row group records them.
+/// Returns the null count of a column in one file, if the column is not nested and every row group records it.
 fn count_nulls(footer: &ParquetMetaData, column: usize) -> Option<u64> {
     let mut leaves = find_leaves(footer, column);
     let (leaf, None) = (leaves.next()?, leaves.next()) else { return None };

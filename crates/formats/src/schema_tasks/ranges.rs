@@ -1,7 +1,7 @@
-//! Splits a pass over large files into byte ranges that workers read in parallel.
+//! Splits schema inference over large files into byte ranges that workers read in parallel.
 //!
 //! A range task guesses where its first record begins. The guesses are right if every range ends where the next one
-//! begins. If they are not, or if a range has an error, one task reads the whole file. That task alone reports errors in
+//! begins. If they are not, or if a range has an error, one task reads the whole file. Only that task reports errors in
 //! the data, so they have the line numbers of a sequential read.
 
 use std::ops::Range;
@@ -18,14 +18,15 @@ use sheaf_storage::stores::StoreRegistry;
 
 use super::{InputError, SchemaTask, TaskRunner};
 
-/// The number of ranges of a file, unless they would be shorter than one read or longer than [`MAX_RANGE_PIECES`].
+/// The number of ranges of a file, unless they would be shorter than one chunk or longer than [`MAX_RANGE_CHUNKS`]
+/// chunks.
 const RANGES_PER_FILE: u64 = 64;
-/// The longest range, in reads of [`READ_CHUNK_BYTES`] bytes.
-const MAX_RANGE_PIECES: u64 = 32;
+/// The maximum length of a range, in chunks of [`READ_CHUNK_BYTES`] bytes.
+const MAX_RANGE_CHUNKS: u64 = 32;
 /// The bytes before an offset that are searched first for the start of a record.
-const SHORT_WINDOW: u64 = 64 << 10;
+const SHORT_WINDOW_BYTES: u64 = 64 << 10;
 
-/// A pass over all records of a file, for one family of formats.
+/// A schema inference pass over all records of a file, for one family of formats.
 #[async_trait]
 pub(crate) trait FilePass: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The kind of the task that reads a whole file.
@@ -127,10 +128,12 @@ impl TaskRunner {
     ) -> BoxStream<'static, Result<P::Summary, DataError>> {
         let (mut range_tasks, mut file_tasks) = (Vec::new(), Vec::new());
         for file in files {
-            let ranges = if self.would_split(file) && pass.can_split(file) { split(file.size) } else { Vec::new() };
+            let ranges = if self.would_split(file) && pass.can_split(file) { split_into_ranges(file.size) } else { Vec::new() };
             file_tasks.push((FileTask { pass: pass.clone(), file: file.clone() }, ranges.len()));
             range_tasks.extend(ranges.into_iter().map(|range| RangeTask { pass: pass.clone(), file: file.clone(), range }));
         }
+        // Merge the range outputs of each file. A file that was not split, or whose ranges cannot be merged, falls back
+        // to its whole-file task.
         let state = (self.run_all(range_tasks), file_tasks.into_iter());
         let merged = stream::unfold(state, |(mut outputs, mut file_tasks)| async move {
             let (task, range_count) = file_tasks.next()?;
@@ -169,14 +172,14 @@ async fn merge_ranges<P: FilePass>(
 }
 
 /// Splits a file at multiples of [`READ_CHUNK_BYTES`], which is where the reads of a sequential pass end too.
-fn split(size: u64) -> Vec<Range<u64>> {
-    let length = (size / RANGES_PER_FILE / READ_CHUNK_BYTES).clamp(1, MAX_RANGE_PIECES) * READ_CHUNK_BYTES;
+fn split_into_ranges(size: u64) -> Vec<Range<u64>> {
+    let length = (size / RANGES_PER_FILE / READ_CHUNK_BYTES).clamp(1, MAX_RANGE_CHUNKS) * READ_CHUNK_BYTES;
     (0..size.div_ceil(length)).map(|index| index * length..size.min((index + 1) * length)).collect()
 }
 
 /// Returns the bytes from the start of the record that contains `offset` up to that offset, or `None` if the record begins
 /// too far before it. `find_start` returns the position after the last complete record in a window of the file.
-pub(crate) async fn read_tail(
+pub(crate) async fn read_partial_record(
     object: &PinnedObject,
     offset: u64,
     find_start: &(dyn Fn(&[u8]) -> Option<usize> + Sync),
@@ -184,7 +187,7 @@ pub(crate) async fn read_tail(
     if offset == 0 {
         return Ok(Some(Bytes::new()));
     }
-    for length in [SHORT_WINDOW, READ_CHUNK_BYTES] {
+    for length in [SHORT_WINDOW_BYTES, READ_CHUNK_BYTES] {
         let window = object.read(offset.saturating_sub(length)..offset).await?;
         if let Some(start) = find_start(&window) {
             return Ok(Some(window.slice(start..)));

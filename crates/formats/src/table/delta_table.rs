@@ -35,7 +35,8 @@ pub async fn read_log(
 
 /// Opens the files that remain in `log` after pruning.
 ///
-/// The log has no ETags, so the files are pinned from `listing`, the listing of the directory.
+/// The log has no ETags, so the files are pinned (their versions recorded) from `listing`, the listing of the
+/// directory.
 pub async fn open_delta_table(
     stores: &StoreRegistry,
     table_dir: &str,
@@ -85,7 +86,7 @@ async fn read_footers(
 ) -> Result<(DatasetSource, FooterSummary), DataError> {
     let (mapper, mut mappings) = (ColumnMapper::new(log), Vec::with_capacity(files.len()));
     let map = |file: &PinnedFile, footer: &ParquetFile| -> Result<(), DataError> {
-        mappings.push(mapper.map(footer).map_err(|reason| DataError::input(&file.location, reason))?);
+        mappings.push(mapper.map_file(footer).map_err(|reason| DataError::input(&file.location, reason))?);
         Ok(())
     };
     let footers = FooterSummary::read(stores, files, map).await?;
@@ -107,8 +108,8 @@ async fn read_footers(
 /// Returns the partition values of each file, as the log records them.
 pub fn partition_values(columns: &[delta::DeltaColumn], files: &[delta::DeltaDataFile]) -> TablePartitions {
     let value = |column: &delta::DeltaColumn| {
-        let texts = files.iter().map(|file| file.partition_values.get(&column.physical_name).cloned().flatten());
-        (column.spec.clone(), texts.collect::<Vec<_>>())
+        let strings = files.iter().map(|file| file.partition_values.get(&column.physical_name).cloned().flatten());
+        (column.spec.clone(), strings.collect::<Vec<_>>())
     };
     TablePartitions::from_strings(columns.iter().map(value).collect())
 }

@@ -1,8 +1,10 @@
-//! Pins the files of a table. An object store's listing already has sizes and ETags, which saves a HEAD request per file.
+//! Pins the files of a table, which means recording the size, modification time and ETag that every later read must
+//! match.
 //!
-//! Reads compare a pin with the response's headers, and the data fingerprint hashes it, so a pin from a listing must equal
-//! the one from a HEAD request. Stores format listings differently, so the first and last files are checked both ways. If
-//! either differs, every file is pinned by its own request.
+//! An object store's listing already has these values, which saves a HEAD request per file. Reads compare a pin with
+//! the response's headers, and a model's data fingerprint hashes it, so a pin from a listing must equal the one from a
+//! HEAD request. Stores format listings differently, so the first and last files are checked both ways. If either
+//! differs, every file is pinned by its own request.
 
 use std::collections::HashMap;
 
@@ -24,11 +26,11 @@ pub async fn pin_files(
     let from_listing: Vec<Option<PinnedFile>> =
         files.iter().map(|(location, path)| pin_from_listing(location, path, listing.get(location)?)).collect();
     let listed_pins: Vec<&PinnedFile> = from_listing.iter().flatten().collect();
-    // With fewer than three files, probing saves no requests.
+    // With fewer than three files, checking the first and the last saves no requests.
     let [first, _, .., last] = listed_pins[..] else { return pin_by_request(stores, files).await };
-    let probes = vec![(first.location.clone(), first.path.clone()), (last.location.clone(), last.path.clone())];
-    let probed = pin_by_request(stores, probes).await?;
-    if probed[0] != *first || probed[1] != *last {
+    let spot_check_files = vec![(first.location.clone(), first.path.clone()), (last.location.clone(), last.path.clone())];
+    let spot_check_pins = pin_by_request(stores, spot_check_files).await?;
+    if spot_check_pins[0] != *first || spot_check_pins[1] != *last {
         return pin_by_request(stores, files).await;
     }
     // A Delta log can name files outside the directory, and files that were written after the listing.
@@ -37,6 +39,7 @@ pub async fn pin_files(
     Ok(from_listing.into_iter().filter_map(|pinned| pinned.or_else(|| requested.next())).collect())
 }
 
+/// Pins each file with a HEAD request of its own.
 async fn pin_by_request(stores: &StoreRegistry, files: Vec<(String, String)>) -> Result<Vec<PinnedFile>, DataError> {
     let pins = futures::stream::iter(files.into_iter().map(|(location, path)| {
         let stores = stores.clone();
@@ -45,7 +48,8 @@ async fn pin_by_request(stores: &StoreRegistry, files: Vec<(String, String)>) ->
     pins.buffered(MAX_CONCURRENT_OPENS).try_collect().await
 }
 
-/// Converts a listing's entry to the form of HTTP headers. Returns `None` if it has no ETag.
+/// Returns the pin for a listing's entry, normalized to the form that HTTP headers have. Returns `None` if the entry
+/// has no ETag.
 fn pin_from_listing(location: &str, path: &str, meta: &ObjectMeta) -> Option<PinnedFile> {
     let etag = meta.e_tag.as_ref().filter(|etag| !etag.is_empty())?;
     Some(PinnedFile {

@@ -45,10 +45,10 @@ impl TablePartitions {
     /// Builds the partitions from a string for each column and file, as a Delta log records them. `None` is null.
     pub fn from_strings(columns: Vec<(ColumnSpec, Vec<Option<String>>)>) -> Self {
         let mut partitions = Self { columns: Vec::new(), values: Vec::new() };
-        for (column, texts) in columns {
+        for (column, strings) in columns {
             let data_type = types::parse(&column.kind).unwrap_or(DataType::Utf8);
-            partitions.values.resize(texts.len(), Vec::new());
-            for (values, text) in partitions.values.iter_mut().zip(texts) {
+            partitions.values.resize(strings.len(), Vec::new());
+            for (values, text) in partitions.values.iter_mut().zip(strings) {
                 // The Delta protocol treats an empty string as null.
                 values.push(parse_value(text.as_deref().filter(|text| !text.is_empty()), &data_type));
             }
@@ -124,8 +124,8 @@ pub fn infer_partition_columns(
     Ok((columns, warnings))
 }
 
-/// Returns the table definition for opening the files. Declared types of partition columns become hints, because the
-/// files need not contain those columns.
+/// Returns the table definition for opening the files. The declared types of partition columns move from `schema`
+/// (required) to `types` (preferred), because the files need not contain those columns.
 pub fn without_partition_declarations(table: &TableSpec, partition_columns: &[ColumnSpec]) -> TableSpec {
     let mut table = table.clone();
     for column in partition_columns {
@@ -135,8 +135,8 @@ pub fn without_partition_declarations(table: &TableSpec, partition_columns: &[Co
 }
 
 /// Returns the first string that cannot be parsed as the given type.
-fn first_unparsable<'t>(texts: &[Option<&'t str>], data_type: &DataType) -> Option<&'t str> {
-    texts.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(data_type).is_err())
+fn first_unparsable<'t>(values: &[Option<&'t str>], data_type: &DataType) -> Option<&'t str> {
+    values.iter().flatten().copied().find(|text| ScalarValue::from(*text).cast_to(data_type).is_err())
 }
 
 /// Returns the value of the outermost partition directory for a column.
@@ -146,15 +146,16 @@ fn partition_value<'f>(segments: &'f [(&str, Option<String>)], name: &str) -> Op
 
 /// Infers the type of a partition column. It is a string if two directory names would become the same number. A warning
 /// reports that case, or a code-like value that loses its leading zeros.
-fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) {
+fn infer_type(name: &str, values: &[Option<&str>]) -> (DataType, Option<String>) {
     /// Months, days and days of the year are padded to fewer digits than this; postal codes and account numbers have more.
     const CODE_DIGITS: usize = 4;
-    let inferred = narrowest_type(texts);
+    let inferred = narrowest_type(values);
     if inferred != DataType::Int64 {
         return (inferred, None);
     }
+    // Maps each number to the first directory value that represents it.
     let mut spellings = BTreeMap::new();
-    for &text in texts.iter().flatten() {
+    for &text in values.iter().flatten() {
         let first = *spellings.entry(text.parse::<i64>().ok()).or_insert(text);
         if first != text {
             let warning = format!(
@@ -164,7 +165,7 @@ fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) 
             return (DataType::Utf8, Some(warning));
         }
     }
-    let code = texts.iter().flatten().find(|text| text.len() >= CODE_DIGITS && text.starts_with('0'));
+    let code = values.iter().flatten().find(|text| text.len() >= CODE_DIGITS && text.starts_with('0'));
     let warning = code.map(|text| {
         format!(
             "the directory `{name}={text}` is read as a number, without its leading zeros; to keep them, declare \
@@ -176,9 +177,9 @@ fn infer_type(name: &str, texts: &[Option<&str>]) -> (DataType, Option<String>) 
 
 /// Returns `Int64` or `Date32` if all values parse as that, and otherwise `Utf8`. As in Spark, `month=01` is an
 /// integer.
-fn narrowest_type(texts: &[Option<&str>]) -> DataType {
+fn narrowest_type(values: &[Option<&str>]) -> DataType {
     let all_values =
-        |fits: fn(&str) -> bool| texts.iter().flatten().next().is_some() && texts.iter().flatten().all(|text| fits(text));
+        |fits: fn(&str) -> bool| values.iter().flatten().next().is_some() && values.iter().flatten().all(|text| fits(text));
     if all_values(|text| text.parse::<i64>().is_ok() && !text.starts_with('+')) {
         DataType::Int64
     } else if all_values(|text| text.len() == 10 && chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d").is_ok()) {
@@ -200,28 +201,28 @@ mod tests {
     use super::*;
 
     fn parse_partitions(paths: &[&str], file_columns: &[&str]) -> TablePartitions {
-        let (mut all, _) = infer_partition_columns(paths, &TableSpec::default(), "t").unwrap();
-        all.retain(|column| !file_columns.contains(&column.name.as_str()));
-        TablePartitions::from_paths(paths.iter().copied(), all)
+        let (mut columns, _) = infer_partition_columns(paths, &TableSpec::default(), "t").unwrap();
+        columns.retain(|column| !file_columns.contains(&column.name.as_str()));
+        TablePartitions::from_paths(paths.iter().copied(), columns)
     }
 
     #[test]
     fn partition_directories_become_typed_columns() {
         let paths =
             ["y=2025/m=01/c=S%C3%BCd/d=2026-01-31/a.parquet", "y=2026/m=12/c=__HIVE_DEFAULT_PARTITION__/d=2026-02-01/a.parquet"];
-        let found = parse_partitions(&paths, &["d"]);
-        let kinds: Vec<(&str, &str)> = found.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
+        let partitions = parse_partitions(&paths, &["d"]);
+        let kinds: Vec<(&str, &str)> = partitions.columns.iter().map(|c| (c.name.as_str(), c.kind.as_str())).collect();
         assert_eq!(kinds, [("y", "int64"), ("m", "int64"), ("c", "utf8")]);
         let first = [ScalarValue::Int64(Some(2025)), ScalarValue::Int64(Some(1)), ScalarValue::Utf8(Some("Süd".into()))];
-        assert_eq!(found.values[0], first);
-        assert_eq!(found.values[1].last().unwrap(), &ScalarValue::Utf8(None));
+        assert_eq!(partitions.values[0], first);
+        assert_eq!(partitions.values[1].last().unwrap(), &ScalarValue::Utf8(None));
     }
 
     #[test]
     fn file_outside_partition_directories_gets_nulls() {
-        let found = parse_partitions(&["old.csv", "y=1/b.csv", "y=1/z=a/c.csv"], &[]);
-        let texts = found.to_strings();
-        assert_eq!(texts, [[None, None], [Some("1".into()), None], [Some("1".into()), Some("a".into())]]);
+        let partitions = parse_partitions(&["old.csv", "y=1/b.csv", "y=1/z=a/c.csv"], &[]);
+        let strings = partitions.to_strings();
+        assert_eq!(strings, [[None, None], [Some("1".into()), None], [Some("1".into()), Some("a".into())]]);
     }
 
     #[test]

@@ -76,11 +76,12 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
         return None;
     }
     let (a, b) = (types::parse(a)?, types::parse(b)?);
-    // Different names for the same Arrow type: one of them is an unannotated string.
+    // Different names for the same Arrow type: one of them is a Parquet binary column that holds text without a UTF-8
+    // annotation.
     if a == b {
         return Some(types::UNMARKED_UTF8.to_owned());
     }
-    let (signed, whole) = (|t: &DataType| t.is_signed_integer(), |t: &DataType| t.is_integer());
+    let (signed, is_integer) = (|t: &DataType| t.is_signed_integer(), |t: &DataType| t.is_integer());
     let width = |t: &DataType| t.primitive_width().unwrap_or_default();
     let both = |fits: fn(&DataType) -> bool| fits(&a) && fits(&b);
     let widest = |a: &DataType, b: &DataType| if width(a) >= width(b) { a.clone() } else { b.clone() };
@@ -90,13 +91,13 @@ pub(crate) fn common_type(a: &str, b: &str) -> Option<String> {
         let unsigned = if signed(&a) { &b } else { &a };
         // Only a 20-digit decimal holds both `UInt64` and negative values.
         if width(unsigned) == 8 { DataType::Decimal128(20, 0) } else { DataType::Int64 }
-    } else if (a.is_floating() || whole(&a)) && (b.is_floating() || whole(&b)) {
+    } else if (a.is_floating() || is_integer(&a)) && (b.is_floating() || is_integer(&b)) {
         DataType::Float64
     } else {
         match (&a, &b) {
             (DataType::List(_), DataType::List(_)) => return Some("list(float64)".into()),
-            (DataType::Timestamp(_, zone), DataType::Timestamp(_, other)) if zone == other => {
-                DataType::Timestamp(arrow::datatypes::TimeUnit::Nanosecond, zone.clone())
+            (DataType::Timestamp(_, time_zone), DataType::Timestamp(_, other)) if time_zone == other => {
+                DataType::Timestamp(arrow::datatypes::TimeUnit::Nanosecond, time_zone.clone())
             }
             _ => return None,
         }

@@ -19,7 +19,7 @@ use sheaf_storage::stores::StoreRegistry;
 use tokio::sync::mpsc::Receiver;
 
 use super::{BOM, TypeInference, decode, field_decoder, value};
-use crate::schema_tasks::read_tail;
+use crate::schema_tasks::read_partial_record;
 
 /// The minimum size of a block in bytes, except for the last one.
 const MIN_BLOCK_BYTES: usize = 2 << 20;
@@ -98,8 +98,9 @@ pub(super) async fn summarize_file(
     Ok(read_blocks(span, file, options, names, threads).await?.map(|(summary, _)| summary))
 }
 
-/// Reads the records that end within a range of a plain file, and returns their byte range and their summary. The range
-/// must begin and end where the reads of [`summarize_file`] do, so that both decode the same blocks.
+/// Reads the records that end within a range of an uncompressed UTF-8 file, and returns their byte range and their
+/// summary. The range must begin and end at the chunk boundaries of [`summarize_file`], so that both decode the same
+/// blocks.
 pub(super) async fn summarize_range(
     stores: &StoreRegistry,
     file: &PinnedFile,
@@ -109,9 +110,11 @@ pub(super) async fn summarize_range(
 ) -> Result<Option<(Range<u64>, CsvRecordSummary)>, DataError> {
     let object = file.open(stores)?;
     let find_start = |window: &[u8]| guess_record_start(window, options);
-    let Some(tail) = read_tail(&object, range.start, &find_start).await? else { return Ok(None) };
-    let start = range.start - tail.len() as u64;
-    let text = stream::iter((!tail.is_empty()).then_some(Ok(tail))).chain(object.stream_range(range.clone())).boxed();
+    let Some(partial_record) = read_partial_record(&object, range.start, &find_start).await? else { return Ok(None) };
+    let start = range.start - partial_record.len() as u64;
+    let text = stream::iter((!partial_record.is_empty()).then_some(Ok(partial_record)))
+        .chain(object.stream_range(range.clone()))
+        .boxed();
     let span = TextSpan { text, is_first: range.start == 0, is_last: range.end == file.size };
     let result = read_blocks(span, file, options, names, 1).await?;
     Ok(result.map(|(summary, leftover_bytes)| (start..range.end - leftover_bytes as u64, summary)))
@@ -124,13 +127,16 @@ fn guess_record_start(window: &[u8], options: &CsvOptions) -> Option<usize> {
     let find_end = |in_quotes: bool| {
         QuoteTracker { in_quotes, ..QuoteTracker::new(options) }.last_record_end(&window[scan_start..]).ok().flatten()
     };
+    // Assume first that the line break is outside quotes, then that it is inside.
     find_end(false).or_else(|| find_end(true)).map(|end| scan_start + end + 1)
 }
 
-/// Text that begins with a record, and whether it includes the start and the end of its file.
+/// A part of a file's text that begins at the start of a record.
 struct TextSpan {
     text: BoxStream<'static, Result<Bytes, DataError>>,
+    /// Whether the span includes the start of the file.
     is_first: bool,
+    /// Whether the span includes the end of the file.
     is_last: bool,
 }
 
@@ -190,7 +196,7 @@ async fn read_blocks(
         let Ok(block_summaries) = blocks.par_iter().enumerate().map(summarize).collect::<Result<Vec<_>, _>>() else {
             return Ok(None);
         };
-        block_summaries.into_iter().for_each(|block_summaries| summary.merge(block_summaries));
+        block_summaries.into_iter().for_each(|block_summary| summary.merge(block_summary));
         is_past_header = true;
         blocks.clear();
     }
@@ -242,6 +248,7 @@ struct QuoteTracker {
 
 /// A quote that neither begins nor ends a field.
 enum IrregularQuote {
+    /// The quote is invalid in RFC 4180, or is escaped. The file is left to the sequential reader.
     Misplaced,
     /// The field already spans several lines, so its closing quote is probably missing. Holds the start of the field.
     Unterminated(String),
@@ -403,21 +410,21 @@ mod tests {
         let text = "id,x,note\n1,1.5,\"a\nb\"\n\n2,,\n3,-2.25,c\r\n4,NA,\"d,\"\"e\"\"\"";
         let (options, names) =
             (CsvOptions { header: true, lenient: true, ..CsvOptions::default() }, ["id", "x", "note"].map(str::to_owned));
-        let read = |pieces: &[&str], is_first| {
-            let pieces: Vec<Bytes> = pieces.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
-            summarize_block(&pieces, &options, &names, is_first).unwrap()
+        let read = |chunks: &[&str], is_first| {
+            let chunks: Vec<Bytes> = chunks.iter().map(|piece| Bytes::copy_from_slice(piece.as_bytes())).collect();
+            summarize_block(&chunks, &options, &names, is_first).unwrap()
         };
-        let single_block = read(&[text], true);
+        let single_block = read(&[text], /* is_first */ true);
         assert_eq!(
             (single_block.rows, &single_block.nulls[..], single_block.multiline, single_block.empty_rows),
             (4, &[0, 1, 1][..], true, 0)
         );
-        assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], true).empty_rows, 2);
+        assert_eq!(read(&["id,x,note\n,,\n1,,\n,,"], /* is_first */ true).empty_rows, 2);
         for cut in 0..=text.len() {
             let Some(Some(end)) = QuoteTracker::new(&options).last_record_end(&text.as_bytes()[..cut]).ok() else { continue };
             let (first, rest) = text.split_at(end + 1);
-            let mut merged = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], true);
-            merged.merge(read(&[rest], false));
+            let mut merged = read(&[&first[..first.len() / 2], &first[first.len() / 2..]], /* is_first */ true);
+            merged.merge(read(&[rest], /* is_first */ false));
             assert_eq!(
                 (merged.rows, &merged.nulls, merged.multiline),
                 (single_block.rows, &single_block.nulls, single_block.multiline),

@@ -41,8 +41,10 @@ pub(super) fn align_headers(headers: &[ParsedHeader], options: &CsvOptions) -> V
 /// Returns a warning for each column that some files lack.
 pub(super) fn missing_column_warnings(files: &[PinnedFile]) -> Vec<String> {
     let mut counts = BTreeMap::<&String, usize>::new();
-    for name in
-        files.iter().filter_map(|file| file.decoding.as_ref()?.column_alignment.as_ref()).flat_map(|order| &order.missing_columns)
+    for name in files
+        .iter()
+        .filter_map(|file| file.decoding.as_ref()?.column_alignment.as_ref())
+        .flat_map(|alignment| &alignment.missing_columns)
     {
         *counts.entry(name).or_default() += 1;
     }
@@ -71,10 +73,11 @@ pub(super) fn align_columns(
     alignment: &ColumnAlignment,
     file: &PinnedFile,
 ) -> BoxStream<'static, Result<Bytes, DataError>> {
+    // The decoder needs only the number of columns that the file has, so they get placeholder names.
     let names: Vec<String> =
         (alignment.missing_columns.len()..alignment.positions.len()).map(|index| index.to_string()).collect();
     // The header is decoded as an ordinary record, so that it is reordered too.
-    let decoder = field_decoder(&names, &alignment.csv, false);
+    let decoder = field_decoder(&names, &alignment.csv, /* header */ false);
     let state = AlignmentStream {
         text,
         decoder,
@@ -101,16 +104,16 @@ impl AlignmentStream {
                 self.pending = chunk;
             }
             self.is_eof = self.pending.is_empty();
-            let failed =
+            let to_input_error =
                 |error: String| DataError::input(&self.file.location, format!("not readable as delimited text: {error}"));
-            let consumed = self.decoder.decode(&self.pending).map_err(|error| failed(error.to_string()))?;
+            let consumed = self.decoder.decode(&self.pending).map_err(|error| to_input_error(error.to_string()))?;
             self.pending = self.pending.slice(consumed..);
             if self.decoder.capacity() == 0 || self.is_eof {
                 let batch =
                     self.decoder.flush().map_err(|error| DataError::input(&self.file.location, parse_error_message(&error)))?;
                 if let Some(batch) = batch {
                     let has_header = !std::mem::replace(&mut self.wrote_header, true);
-                    return write_aligned(&self.alignment, &batch, has_header).map(Some).map_err(failed);
+                    return write_aligned(&self.alignment, &batch, has_header).map(Some).map_err(to_input_error);
                 }
             }
         }
@@ -128,6 +131,7 @@ fn write_aligned(alignment: &ColumnAlignment, batch: &RecordBatch, has_header: b
         .from_writer(Vec::new());
     let columns: Vec<_> = batch.columns().iter().map(|column| column.as_string::<i32>()).collect();
     for row in 0..batch.num_rows() {
+        // A position beyond the file's columns refers to an entry of `missing_columns`.
         let fields = alignment.positions.iter().map(|source_index| match columns.get(*source_index) {
             Some(column) if column.is_valid(row) => column.value(row),
             None if has_header && row == 0 => alignment.missing_columns[*source_index - columns.len()].as_str(),
@@ -145,10 +149,14 @@ mod tests {
     #[test]
     fn permutation_requires_the_same_columns() {
         let names = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
-        let of = |first, own| {
-            ColumnAlignment::for_permutation(&names(first), &names(own), &CsvOptions::default()).map(|order| order.positions)
+        let positions = |first, other| {
+            ColumnAlignment::for_permutation(&names(first), &names(other), &CsvOptions::default())
+                .map(|alignment| alignment.positions)
         };
-        assert_eq!(of("a,b,c", "c,a,b"), Some(vec![1, 2, 0]));
-        assert_eq!([of("a,b", "a,b"), of("a,b", "a,c"), of("a,b", "a"), of("a,b", "b,a,c")], [None, None, None, None]);
+        assert_eq!(positions("a,b,c", "c,a,b"), Some(vec![1, 2, 0]));
+        assert_eq!(
+            [positions("a,b", "a,b"), positions("a,b", "a,c"), positions("a,b", "a"), positions("a,b", "b,a,c")],
+            [None, None, None, None]
+        );
     }
 }

@@ -98,9 +98,9 @@ async fn read_head(mut text: BoxStream<'static, Result<Bytes, DataError>>) -> Re
 pub(crate) fn decoded_text(object: &PinnedObject, decoding: &FileDecoding) -> BoxStream<'static, Result<Bytes, DataError>> {
     match &decoding.column_alignment {
         None => decompress_and_transcode(object, decoding),
-        Some(order) => column_alignment::align_columns(
+        Some(alignment) => column_alignment::align_columns(
             decompress_and_transcode(object, &FileDecoding { column_alignment: None, ..decoding.clone() }),
-            order,
+            alignment,
             object.file(),
         ),
     }
@@ -117,6 +117,7 @@ fn decompress_and_transcode(object: &PinnedObject, decoding: &FileDecoding) -> B
         None => Box::pin(bytes),
         Some(TextCompression::Gzip) => {
             let mut members = GzipDecoder::new(bytes);
+            // A compressed file may be a concatenation of several members, frames or streams.
             members.multiple_members(true);
             Box::pin(members)
         }

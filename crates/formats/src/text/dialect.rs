@@ -73,8 +73,8 @@ fn has_single_quotes(text: &[u8], is_truncated: bool, options: &CsvOptions, deli
         && records_are_single_lines()
 }
 
-/// Returns whether spaces are delimiters: all records have the same number of fields, and too many to be words of one
-/// value.
+/// Returns whether spaces are delimiters: all records have the same number of fields, and there are too many fields to
+/// be the words of a single value.
 fn looks_space_delimited(text: &[u8], is_truncated: bool, options: &CsvOptions) -> bool {
     let widths = record_widths(text, is_truncated, options, b' ');
     let Some(width) = widths.first().filter(|_| has_uniform_width(&widths)) else { return false };
@@ -82,6 +82,7 @@ fn looks_space_delimited(text: &[u8], is_truncated: bool, options: &CsvOptions) 
     let is_group = |field: &[u8]| field.len() == 3 && field.iter().all(u8::is_ascii_digit);
     let rows = || flexible_reader(text, options, b' ').into_byte_records().map_while(Result::ok).take(widths.len()).skip(1);
     let are_numbers = || rows().all(|row| row.iter().all(is_number)) && !rows().all(|row| row.iter().skip(1).all(is_group));
+    // The record counts include the header. Fewer fields or records suffice if all data values are numbers.
     (*width >= MIN_SPACE_FIELDS && widths.len() > 2) || (*width >= MIN_NUMERIC_SPACE_FIELDS && widths.len() > 1 && are_numbers())
 }
 
@@ -264,8 +265,8 @@ mod tests {
     }
 
     fn detect(text: &str) -> (char, u32) {
-        let layout = detect_dialect(&head(text), &CsvOptions::default(), b',');
-        (char::from(layout.delimiter), layout.skip)
+        let dialect = detect_dialect(&head(text), &CsvOptions::default(), b',');
+        (char::from(dialect.delimiter), dialect.skip)
     }
 
     #[test]
@@ -306,15 +307,12 @@ mod tests {
 
     #[test]
     fn single_column_with_a_likely_delimiter_warns() {
-        let warning_for = |text: &str| single_column_warning(text.as_bytes(), false, &CsvOptions::default(), "n");
+        let warning_for =
+            |text: &str| single_column_warning(text.as_bytes(), /* is_truncated */ false, &CsvOptions::default(), "n");
         for (text, expected) in
             [("a b c\n1 2 3\n", "--delimiter \" \""), ("a:b\n1:2\n", "\":\""), ("a;b\n1;2\n2;3\n3\n", "\";\"")]
         {
-            assert!(
-                warning_for(text).is_some_and(|warning_for| warning_for.contains(expected)),
-                "{text}: {:?}",
-                warning_for(text)
-            );
+            assert!(warning_for(text).is_some_and(|warning| warning.contains(expected)), "{text}: {:?}", warning_for(text));
         }
         for text in ["name\nAnn Lee\n", "a b\n", "at\n10:30\n", "note of a day\nhello\n"] {
             assert_eq!(warning_for(text), None, "{text}");

@@ -24,7 +24,8 @@ static DIALECTS: InferenceCache<(Vec<Option<FileDecoding>>, CsvOptions)> = Infer
 pub(crate) struct DetectedDecoding {
     compression: Option<TextCompression>,
     encoding: Option<String>,
-    skip: u32,
+    #[serde(rename = "skip")]
+    skip_lines: u32,
 }
 
 impl DetectedDecoding {
@@ -32,12 +33,12 @@ impl DetectedDecoding {
     pub(crate) async fn detect(stores: &StoreRegistry, file: &PinnedFile) -> Result<Self, DataError> {
         let (FileDecoding { compression, encoding, .. }, _) =
             decode::detect_decoding(&file.open(stores)?, &CsvOptions::default(), "").await?;
-        Ok(Self { compression, encoding, skip: 0 })
+        Ok(Self { compression, encoding, skip_lines: 0 })
     }
 
     /// Returns the decoding, or `None` for plain UTF-8 text.
     pub(crate) fn to_decoding(&self) -> Option<FileDecoding> {
-        let (compression, encoding, skip) = (self.compression, self.encoding.clone(), self.skip);
+        let (compression, encoding, skip) = (self.compression, self.encoding.clone(), self.skip_lines);
         Some(FileDecoding { compression, encoding, skip_lines: skip, ..FileDecoding::default() })
             .filter(|decoding| *decoding != FileDecoding::default())
     }
@@ -59,12 +60,13 @@ pub(crate) struct FileDialect {
     #[serde(rename = "packing")]
     decoding: DetectedDecoding,
     delimiter: char,
-    /// The quote that the options give or that the file needs.
+    /// The quote character that the options set or that was detected, if any.
     quote: Option<char>,
     is_empty: bool,
-    /// The header, if it is valid. The pass over the records reports one that is not.
+    /// The header, if it is valid. An invalid header is reported later, by the pass over the records.
     header: Option<ParsedHeader>,
-    /// The header of a file without `quote` if an earlier file needs single quotes, which then apply to this one too.
+    /// The header as parsed with single quotes, if `quote` is `None`. It is used if an earlier file needs single
+    /// quotes, which then apply to this file too.
     single_quoted_header: Option<ParsedHeader>,
 }
 
@@ -79,17 +81,17 @@ impl SchemaTask for SniffTask {
 
     async fn run(&self, stores: &StoreRegistry) -> Result<FileDialect, DataError> {
         let Self { file, options, job_path } = self;
-        let has_tabs = file.path.to_ascii_lowercase().split('.').any(|part| part == "tsv" || part == "tab");
+        let has_tsv_extension = file.path.to_ascii_lowercase().split('.').any(|part| part == "tsv" || part == "tab");
         let (FileDecoding { compression, encoding, .. }, head) =
             decode::detect_decoding(&file.open(stores)?, options, job_path).await?;
-        let detected = dialect::detect_dialect(&head, options, if has_tabs { b'\t' } else { b',' });
+        let detected = dialect::detect_dialect(&head, options, if has_tsv_extension { b'\t' } else { b',' });
         let (delimiter, quote) = (char::from(detected.delimiter), options.quote.or(detected.quote.map(char::from)));
         let read_header = |quote: Option<char>| {
             let options = CsvOptions { lenient: true, delimiter: Some(delimiter), quote, ..options.clone() };
             read_header(dialect::skip_lines(&head.text, detected.skip), &options).ok()
         };
         Ok(FileDialect {
-            decoding: DetectedDecoding { compression, encoding, skip: detected.skip },
+            decoding: DetectedDecoding { compression, encoding, skip_lines: detected.skip },
             delimiter,
             quote,
             is_empty: head.text.is_empty(),
@@ -117,6 +119,8 @@ pub(crate) async fn detect_csv_options(
     Ok(detected.1.clone())
 }
 
+/// Sniffs all files, checks that they use the same delimiter, and aligns their columns by name. Returns the decoding of
+/// each file and the completed options.
 async fn sniff_files(
     stores: &StoreRegistry,
     files: &[PinnedFile],

@@ -1,4 +1,7 @@
 //! Type inference for columns of text: finds the narrowest type that all values in all files can be parsed as.
+//!
+//! With `CsvOptions::lenient`, inference also recognizes missing-value markers such as `NA`, thousands and decimal
+//! separators, and non-ISO dates. It also produces warnings for columns that fall back to strings.
 
 mod accounting;
 mod hints;
@@ -21,11 +24,11 @@ use literals::{
 };
 pub(super) use locale::{infer_locale, thousands_point_warnings};
 
-/// The share of numbers (or timestamps) in a string column at which the other values are probably errors, and cause a
-/// warning.
-const WARNING_SHARE: f64 = 0.9;
-/// The number of numbers (or timestamps) at which a single other value, such as `Total` in the last row, causes a
-/// warning.
+/// The fraction of numbers (or timestamps) in a string column at which the other values are probably errors, and cause
+/// a warning.
+const WARNING_FRACTION: f64 = 0.9;
+/// The minimum count of numbers (or timestamps) at which a single other value, such as `Total` in the last row, causes
+/// a warning.
 const MIN_VALUES_FOR_OUTLIER: u64 = 5;
 /// The maximum number of characters of a value that a message shows.
 const MAX_EXAMPLE_CHARS: usize = 40;
@@ -66,6 +69,7 @@ pub(crate) struct TypeInference {
     /// Whether any number has both such a point and a decimal comma.
     #[serde(rename = "both")]
     has_point_and_comma: bool,
+    /// The evidence for the order of day and month.
     #[serde(rename = "days")]
     dates: DateEvidence,
     /// The count of values that are numbers.
@@ -172,7 +176,7 @@ impl TypeInference {
                 continue;
             }
             match options.lenient {
-                false => self.observe_value(value, false),
+                false => self.observe_value(value, /* is_code */ false),
                 true => match normalize_value(value) {
                     Some(value) => self.observe_lenient(&value),
                     None => self.missing_count += 1,
@@ -250,11 +254,12 @@ impl TypeInference {
     fn observe_lenient(&mut self, value: &str) {
         let (was_timestamp, is_code) = (self.timestamp, is_code(value));
         self.observe_value(value, is_code);
-        // Such a value is still a valid timestamp at microsecond precision.
+        // A value outside the nanosecond range is still a valid timestamp at microsecond precision.
         if exceeds_nanosecond_range(value) {
             self.exceeds_nanoseconds = true;
             self.timestamp = was_timestamp && (is_iso_date(value) || string_to_datetime(&Utc, value).is_ok());
         }
+        // A number that is not an i64 is either a very large integer or has a fraction.
         if self.float && !self.int {
             let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
             match digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -262,6 +267,7 @@ impl TypeInference {
                 false => self.has_fraction = true,
             }
         }
+        // Collect the evidence for warnings about values that are not numbers.
         if !self.float && !is_plain_float(value) {
             self.amounts.observe_value(value);
             match value.starts_with(|c: char| c.is_ascii_digit()) && parse_date(value).is_some() {
@@ -273,6 +279,7 @@ impl TypeInference {
             true => (self.thousands_commas.all_valid, self.decimal_commas.all_valid) = (false, false),
             false => self.observe_separators(value),
         }
+        // Narrow down the possible orders of day and month.
         if self.dates.dmy || self.dates.mdy {
             self.dates = match parse_date(value) {
                 None => DateEvidence { dmy: false, mdy: false, ..self.dates },
@@ -292,11 +299,11 @@ impl TypeInference {
         let (has_comma, has_point) = (value.contains(','), value.contains('.'));
         // A plain number always fits commas as thousands separators. It fits decimal commas if it also has no point.
         let is_number = self.float && !has_comma && value.bytes().all(is_plain);
-        for (commas, group, point, is_known) in
+        for (commas, thousands_separator, decimal_separator, is_known_valid) in
             [(&mut self.thousands_commas, ',', '.', is_number), (&mut self.decimal_commas, '.', ',', is_number && !has_point)]
         {
-            if commas.all_valid && !is_known {
-                let separators = match_separators(value, group, point);
+            if commas.all_valid && !is_known_valid {
+                let separators = match_separators(value, thousands_separator, decimal_separator);
                 *commas = CommaEvidence {
                     all_valid: separators.is_valid,
                     is_unambiguous: commas.is_unambiguous || (separators.is_unambiguous && has_comma),
@@ -346,12 +353,12 @@ impl TypeInference {
 
     /// Returns whether all values are dates in the table's order of day and month.
     fn matches_date_order(&self, options: &CsvOptions) -> bool {
-        let DateEvidence { dmy, mdy, has_year_last: turned, .. } = self.dates;
+        let DateEvidence { dmy, mdy, has_year_last, .. } = self.dates;
         match options.dates {
             _ if !options.lenient => false,
             Some(DateOrder::Dmy) => dmy,
             Some(DateOrder::Mdy) => mdy,
-            None => (dmy || mdy) && !turned,
+            None => (dmy || mdy) && !has_year_last,
         }
     }
 
@@ -362,8 +369,8 @@ impl TypeInference {
         let (fits, data_type) = match preferred {
             DataType::Utf8 => (true, DataType::Utf8),
             DataType::Boolean => (self.bool, DataType::Boolean),
-            kind if kind.is_integer() => (self.integral, DataType::Int64),
-            kind if kind.is_floating() => (self.float || has_separators, DataType::Float64),
+            data_type_of_column if data_type_of_column.is_integer() => (self.integral, DataType::Int64),
+            data_type_of_column if data_type_of_column.is_floating() => (self.float || has_separators, DataType::Float64),
             DataType::Date32 => (self.date || (self.matches_date_order(options) && !self.dates.has_time), DataType::Date32),
             DataType::Timestamp(_, _) => (self.timestamp || self.matches_date_order(options), self.timestamp_type()),
             _ => (false, DataType::Utf8),
@@ -424,7 +431,7 @@ impl TypeInference {
                 "{prefix} because `{example}` is not a number, although {percent}% of its values are numbers; {remedy}"
             ));
         }
-        let (percent, example) = nearly_all(
+        let (percent, example) = dominant_percentage(
             self.datetime_count,
             self.number_count + self.non_number_count - self.datetime_count,
             self.unparsed_example.as_deref(),
@@ -437,18 +444,18 @@ impl TypeInference {
 
     /// Returns the percentage of numeric values and an example of the others, if nearly all values are numbers.
     pub(crate) fn mostly_numeric(&self) -> Option<(f64, &str)> {
-        nearly_all(self.number_count, self.non_number_count, self.non_number_example.as_deref())
+        dominant_percentage(self.number_count, self.non_number_count, self.non_number_example.as_deref())
     }
 }
 
-/// Returns the percentage of matching values and an example of the others, if at least [`WARNING_SHARE`] of the values
-/// match or there is a single outlier. Returns `None` if all match.
-fn nearly_all(matching: u64, others: u64, example: Option<&str>) -> Option<(f64, &str)> {
-    let share = matching as f64 / (matching + others).max(1) as f64;
+/// Returns the percentage of matching values and an example of the others, if at least [`WARNING_FRACTION`] of the
+/// values match or there is a single outlier. Returns `None` if all match.
+fn dominant_percentage(matching: u64, non_matching: u64, example: Option<&str>) -> Option<(f64, &str)> {
+    let fraction = matching as f64 / (matching + non_matching).max(1) as f64;
     // Round down, so that the percentage is never shown as 100.
-    let percent = (share * 1000.0).floor() / 10.0;
-    let is_single_outlier = others == 1 && matching >= MIN_VALUES_FOR_OUTLIER;
-    (others > 0 && (share >= WARNING_SHARE || is_single_outlier)).then_some((percent, example?))
+    let percent = (fraction * 1000.0).floor() / 10.0;
+    let is_single_outlier = non_matching == 1 && matching >= MIN_VALUES_FOR_OUTLIER;
+    (non_matching > 0 && (fraction >= WARNING_FRACTION || is_single_outlier)).then_some((percent, example?))
 }
 
 #[cfg(test)]
@@ -459,18 +466,18 @@ mod tests {
     #[test]
     fn totals_row_causes_a_type_warning() {
         let times = ["2026-01-01", "2026-01-02", "2026-01-03", "2026-01-04", "2026-01-05", "Total"];
-        let (inference, _) = observe(&times, true);
+        let (inference, _) = observe(&times, /* lenient */ true);
         let warning = inference.warning("day").unwrap();
         assert!(warning.contains("`Total` is not a date or timestamp, although 83.3% of its values are"), "{warning}");
-        let (inference, _) = observe(&["1", "2", "3", "4", "5", "Total"], true);
+        let (inference, _) = observe(&["1", "2", "3", "4", "5", "Total"], /* lenient */ true);
         assert!(inference.warning("id").unwrap().contains("`Total` is not a number"));
-        let (inference, _) = observe(&["2026-01-01", "2026-01-02", "soon", "later"], true);
+        let (inference, _) = observe(&["2026-01-01", "2026-01-02", "soon", "later"], /* lenient */ true);
         assert_eq!(inference.warning("day"), None, "a column of words");
     }
 
     #[test]
     fn suspicious_strings_cause_warnings() {
-        let warning_for = |values: &[&str]| observe(values, true).0.warning("c").unwrap_or_default();
+        let warning_for = |values: &[&str]| observe(values, /* lenient */ true).0.warning("c").unwrap_or_default();
         assert!(warning_for(&["north", "south", "Total"]).contains("the last value of column `c` is `Total`"));
         assert!(warning_for(&[" north", " south"]).contains("begins with a space"));
         for number in ["2\u{a0}944", "39.1 mm"] {
@@ -516,21 +523,21 @@ mod tests {
             (inference.data_type(options), compatible_types, inference.warning("c"), outlier, inference.missing_count)
         };
         let mut rng_state = 7_u64;
-        let mut random_below = |below: usize| {
+        let mut random_below = |bound: usize| {
             // A linear congruential generator, with Knuth's MMIX constants.
             rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (rng_state >> 33) as usize % below
+            (rng_state >> 33) as usize % bound
         };
         for round in 0..4000 {
             // Use few distinct values per round, because a mix of all of them is always inferred as a string.
-            let kinds: Vec<&str> = (0..1 + round % 4).map(|_| VALUES[random_below(VALUES.len())]).collect();
-            let values: Vec<&str> = (0..12).map(|_| kinds[random_below(kinds.len())]).collect();
-            let (single_pass, options) = observe(&values, true);
+            let distinct_values: Vec<&str> = (0..1 + round % 4).map(|_| VALUES[random_below(VALUES.len())]).collect();
+            let values: Vec<&str> = (0..12).map(|_| distinct_values[random_below(distinct_values.len())]).collect();
+            let (single_pass, options) = observe(&values, /* lenient */ true);
             let cuts = [random_below(13), random_below(13)];
             let (first, last) = (cuts[0].min(cuts[1]), cuts[0].max(cuts[1]));
-            let mut merged = observe(&values[..first], true).0;
-            merged.merge(observe(&values[first..last], true).0);
-            merged.merge(observe(&values[last..], true).0);
+            let mut merged = observe(&values[..first], /* lenient */ true).0;
+            merged.merge(observe(&values[first..last], /* lenient */ true).0);
+            merged.merge(observe(&values[last..], /* lenient */ true).0);
             assert_eq!(
                 infer_locale(&CsvOptions { lenient: true, ..CsvOptions::default() }, &names(), &[merged.clone()]),
                 options,
@@ -554,29 +561,29 @@ mod tests {
     }
 
     fn infer_strict(values: &[&str]) -> DataType {
-        let (inference, options) = observe(values, false);
+        let (inference, options) = observe(values, /* lenient */ false);
         inference.data_type(&options)
     }
 
     fn infer_lenient(values: &[&str]) -> DataType {
-        let (inference, options) = observe(values, true);
+        let (inference, options) = observe(values, /* lenient */ true);
         inference.data_type(&options)
     }
 
     #[test]
     fn infers_the_narrowest_common_type() {
-        for of in [infer_strict, infer_lenient] {
-            assert_eq!(of(&["1", "-2"]), DataType::Int64);
-            assert_eq!(of(&["1", "2.5", "nan", "-inf", "1e-3"]), DataType::Float64);
-            assert_eq!(of(&["true", "False"]), DataType::Boolean);
-            assert_eq!(of(&["2026-01-31", "2026-02-01"]), DataType::Date32);
-            assert_eq!(of(&["2026-01-31", "2026-02-01T10:00:00Z"]), types::timestamp_utc());
-            assert_eq!(of(&["1", "x"]), DataType::Utf8);
-            assert_eq!(of(&["2026-01-31", "7"]), DataType::Utf8);
-            assert_eq!(of(&[]), DataType::Utf8);
+        for infer in [infer_strict, infer_lenient] {
+            assert_eq!(infer(&["1", "-2"]), DataType::Int64);
+            assert_eq!(infer(&["1", "2.5", "nan", "-inf", "1e-3"]), DataType::Float64);
+            assert_eq!(infer(&["true", "False"]), DataType::Boolean);
+            assert_eq!(infer(&["2026-01-31", "2026-02-01"]), DataType::Date32);
+            assert_eq!(infer(&["2026-01-31", "2026-02-01T10:00:00Z"]), types::timestamp_utc());
+            assert_eq!(infer(&["1", "x"]), DataType::Utf8);
+            assert_eq!(infer(&["2026-01-31", "7"]), DataType::Utf8);
+            assert_eq!(infer(&[]), DataType::Utf8);
             // Codes with leading zeros stay text.
-            assert_eq!(of(&["007", "123"]), DataType::Utf8);
-            assert_eq!(of(&["0", "0.5"]), DataType::Float64);
+            assert_eq!(infer(&["007", "123"]), DataType::Utf8);
+            assert_eq!(infer(&["0", "0.5"]), DataType::Float64);
         }
     }
 
@@ -614,7 +621,7 @@ mod tests {
 
     #[test]
     fn type_warnings_suggest_a_fix() {
-        let warning_for = |values: &[&str]| observe(values, true).0.warning("income");
+        let warning_for = |values: &[&str]| observe(values, /* lenient */ true).0.warning("income");
         let mut incomes = vec!["12.5"; 24];
         assert_eq!(warning_for(&incomes), None);
         incomes.insert(7, "about 3");

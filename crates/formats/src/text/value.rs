@@ -25,7 +25,7 @@ pub(super) fn normalize_value(value: &str) -> Option<Cow<'_, str>> {
     //
     // The longest marker is shorter than 10 bytes.
     let may_be_marker = value.len() <= 9 && !value.starts_with(|c: char| c.is_ascii_digit());
-    let is_missing = may_be_marker && MISSING_MARKERS.iter().any(|word| word.eq_ignore_ascii_case(value));
+    let is_missing = may_be_marker && MISSING_MARKERS.iter().any(|marker| marker.eq_ignore_ascii_case(value));
     (!value.is_empty() && !is_missing).then(|| if value.is_ascii() { remove_group_spaces(value) } else { to_ascii_number(value) })
 }
 
@@ -36,6 +36,7 @@ fn to_ascii_number(value: &str) -> Cow<'_, str> {
         // Full-width forms are offset from ASCII by 0xfee0.
         '\u{ff0b}'..='\u{ff0f}' | '\u{ff10}'..='\u{ff19}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
         '\u{2212}' => '-',
+        // No-break and thin spaces, and the typographic apostrophe, all separate thousands.
         '\u{a0}' | '\u{202f}' | '\u{2009}' | '\u{2019}' => ' ',
         other => other,
     };
@@ -56,9 +57,12 @@ fn remove_group_spaces(value: &str) -> Cow<'_, str> {
     let digits = integer_part.strip_prefix(['-', '+']).unwrap_or(integer_part);
     let mut groups = digits.split([' ', '\'']);
     let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let first_group = groups.next().is_some_and(|first_group| (1..=3).contains(&first_group.len()) && is_digits(first_group));
-    let is_grouped_number =
-        first_group && !fraction.is_empty() && is_digits(fraction) && groups.all(|group| group.len() == 3 && is_digits(group));
+    let first_group_is_valid =
+        groups.next().is_some_and(|first_group| (1..=3).contains(&first_group.len()) && is_digits(first_group));
+    let is_grouped_number = first_group_is_valid
+        && !fraction.is_empty()
+        && is_digits(fraction)
+        && groups.all(|group| group.len() == 3 && is_digits(group));
     if is_grouped_number { Cow::Owned(value.replace([' ', '\''], "")) } else { Cow::Borrowed(value) }
 }
 
@@ -81,27 +85,29 @@ pub(super) struct SeparatorMatch {
     pub(super) is_not_list: bool,
 }
 
-/// Matches a value against the thousands separator `group` and the decimal separator `point`.
-pub(super) fn match_separators(value: &str, group: char, point: char) -> SeparatorMatch {
+/// Matches a value against a thousands separator and a decimal separator.
+pub(super) fn match_separators(value: &str, thousands_separator: char, decimal_separator: char) -> SeparatorMatch {
     let mismatch = SeparatorMatch { is_valid: false, is_unambiguous: false, is_not_list: false };
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
-    let (integer_part, fraction) = match digits.split_once(point) {
+    let (integer_part, fraction) = match digits.split_once(decimal_separator) {
         Some((integer_part, fraction)) => (integer_part, Some(fraction)),
         None => (digits, None),
     };
     let is_digits = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
-    let mut groups = integer_part.split(group);
+    let mut groups = integer_part.split(thousands_separator);
     let first = groups.next().unwrap_or_default();
     let (mut separator_count, mut groups_are_valid) = (0, true);
-    for other in groups {
-        (separator_count, groups_are_valid) = (separator_count + 1, groups_are_valid && other.len() == 3 && is_digits(other));
+    for digit_group in groups {
+        (separator_count, groups_are_valid) =
+            (separator_count + 1, groups_are_valid && digit_group.len() == 3 && is_digits(digit_group));
     }
-    let first_fits = is_digits(first) && if separator_count > 0 { (1..=3).contains(&first.len()) && first != "0" } else { true };
-    let fits = groups_are_valid
-        && first_fits
+    let first_is_valid =
+        is_digits(first) && if separator_count > 0 { (1..=3).contains(&first.len()) && first != "0" } else { true };
+    let is_valid = groups_are_valid
+        && first_is_valid
         && fraction.is_none_or(is_digits)
         && (!first.is_empty() || fraction.is_some_and(|f| !f.is_empty()));
-    if !fits {
+    if !is_valid {
         return mismatch;
     }
     // The comma in `1,200` may be either separator. `1,2`, `1,200,300` and `1.200,5` are unambiguous.
@@ -111,18 +117,22 @@ pub(super) fn match_separators(value: &str, group: char, point: char) -> Separat
     // `1,200.5` is not a list, and `1,234,567` is unlikely to be one, because the first item of a list of three-digit
     // numbers would have three digits too.
     let is_not_list = separator_count > 0 && (fraction.is_some() || (separator_count > 1 && first.len() < 3));
-    SeparatorMatch { is_valid: fits, is_unambiguous, is_not_list }
+    SeparatorMatch { is_valid, is_unambiguous, is_not_list }
 }
 
 /// Rewrites a number with a decimal point and without thousands separators.
 fn normalize_number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
-    let point = options.decimal.unwrap_or('.');
-    let group = options.thousands.or_else(|| (point == ',').then_some('.'));
-    if !value.contains(point) && group.is_none_or(|group| !value.contains(group)) {
+    let decimal_separator = options.decimal.unwrap_or('.');
+    let thousands_separator = options.thousands.or_else(|| (decimal_separator == ',').then_some('.'));
+    if !value.contains(decimal_separator)
+        && thousands_separator.is_none_or(|thousands_separator| !value.contains(thousands_separator))
+    {
         return Cow::Borrowed(value);
     }
-    match group {
-        Some(group) if match_separators(value, group, point).is_valid => Cow::Owned(value.replace(group, "").replace(point, ".")),
+    match thousands_separator {
+        Some(thousands_separator) if match_separators(value, thousands_separator, decimal_separator).is_valid => {
+            Cow::Owned(value.replace(thousands_separator, "").replace(decimal_separator, "."))
+        }
         _ => Cow::Borrowed(value),
     }
 }
@@ -130,6 +140,7 @@ fn normalize_number<'a>(value: &'a str, options: &CsvOptions) -> Cow<'a, str> {
 /// A parsed date with an optional time, and the orders of day and month in which it is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DateCandidate<'a> {
+    /// The three numbers of the date, in the order in which they were written.
     parts: [u32; 3],
     /// Whether it begins with the year.
     pub(super) is_year_first: bool,
@@ -153,13 +164,13 @@ pub(super) fn parse_date(value: &str) -> Option<DateCandidate<'_>> {
     };
     let separator = day.chars().find(|c| !c.is_ascii_digit()).filter(|c| matches!(c, '-' | '/' | '.'))?;
     let mut parts = [0; 3];
-    let (mut texts, mut widths) = (day.split(separator), [0; 3]);
+    let (mut fields, mut widths) = (day.split(separator), [0; 3]);
     for (part, width) in parts.iter_mut().zip(&mut widths) {
-        let text = texts.next()?;
+        let text = fields.next()?;
         *width = text.len();
         *part = text.parse().ok().filter(|_| (1..=4).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit()))?;
     }
-    if texts.next().is_some() || time.is_some_and(|time| normalize_time(time).is_none()) {
+    if fields.next().is_some() || time.is_some_and(|time| normalize_time(time).is_none()) {
         return None;
     }
     let is_valid_date =
@@ -232,22 +243,22 @@ fn normalize_offset(offset: &str) -> Option<String> {
     is_valid.then(|| format!("{sign}{}:{}", &digits[..2], digits.get(2..).filter(|m| !m.is_empty()).unwrap_or("00")))
 }
 
-/// Rewrites a value in the form that Arrow's cast accepts for the type `to`. Returns `None` if the value is missing.
-fn normalize_for_cast<'a>(value: &'a str, to: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
+/// Rewrites a value in the form that Arrow's cast accepts for `target_type`. Returns `None` if the value is missing.
+fn normalize_for_cast<'a>(value: &'a str, target_type: &DataType, options: &CsvOptions) -> Option<Cow<'a, str>> {
     let value = if options.lenient { normalize_value(value)? } else { Cow::Borrowed(value) };
-    let rewritten = match to {
-        kind if kind.is_integer() => match normalize_number(&value, options) {
+    let rewritten = match target_type {
+        data_type if data_type.is_integer() => match normalize_number(&value, options) {
             Cow::Borrowed(number) => {
                 (number.len() != strip_zero_fraction(number).len()).then(|| strip_zero_fraction(number).to_owned())
             }
             Cow::Owned(number) => Some(strip_zero_fraction(&number).to_owned()),
         },
-        kind if kind.is_numeric() => match normalize_number(&value, options) {
+        data_type if data_type.is_numeric() => match normalize_number(&value, options) {
             Cow::Borrowed(_) => None,
             Cow::Owned(number) => Some(number),
         },
         DataType::Date32 | DataType::Timestamp(_, _) if options.lenient => {
-            parse_date(&value).and_then(|m| m.format_iso(options.dates))
+            parse_date(&value).and_then(|date| date.format_iso(options.dates))
         }
         _ => None,
     };
@@ -263,29 +274,33 @@ pub(super) struct InvalidValue {
     pub(super) value: String,
 }
 
-/// Parses strings as values of the type `to`. Null markers become null.
+/// Parses strings as values of `target_type`. Null markers become null.
+///
+/// The inner error is the first value that cannot be parsed. The outer error is a failure of Arrow's cast itself.
 pub(super) fn parse_strings(
     strings: &ArrayRef,
-    to: &DataType,
+    target_type: &DataType,
     options: &CsvOptions,
 ) -> Result<Result<ArrayRef, InvalidValue>, ArrowError> {
     let strings = apply_null_markers(strings, &options.null);
-    if *to == DataType::Utf8 {
+    if *target_type == DataType::Utf8 {
         return Ok(Ok(strings));
     }
-    let has_separators = to.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
+    let has_separators =
+        target_type.is_numeric() && (options.decimal.is_some_and(|point| point != '.') || options.thousands.is_some());
     // Fast path: use Arrow's cast directly if it accepts every value and no value needs normalizing.
-    let typed = cast_or_null(&strings, to)?;
+    let typed = cast_or_null(&strings, target_type)?;
     if !has_separators && typed.null_count() == strings.null_count() && !(options.lenient && has_nan(&typed)) {
         return Ok(Ok(typed));
     }
     let normalized: StringArray =
-        strings.as_string::<i32>().iter().map(|value| normalize_for_cast(value?, to, options)).collect();
+        strings.as_string::<i32>().iter().map(|value| normalize_for_cast(value?, target_type, options)).collect();
     let normalized: ArrayRef = Arc::new(normalized);
-    let typed = cast_or_null(&normalized, to)?;
+    let typed = cast_or_null(&normalized, target_type)?;
     if typed.null_count() == normalized.null_count() {
         return Ok(Ok(typed));
     }
+    // The first value that the cast turned into null is the invalid one.
     let row = (0..normalized.len()).find(|i| typed.is_null(*i) && normalized.is_valid(*i)).unwrap_or_default();
     Ok(Err(InvalidValue { row, value: strings.as_string::<i32>().value(row).to_owned() }))
 }
@@ -304,21 +319,21 @@ pub(super) fn apply_null_markers(strings: &ArrayRef, null_markers: &[String]) ->
     if null_markers.is_empty() {
         return Arc::clone(strings);
     }
-    let is_value = |value: &&str| !null_markers.iter().any(|null_markers| null_markers == value);
+    let is_value = |value: &&str| !null_markers.iter().any(|marker| marker == value);
     Arc::new(strings.as_string::<i32>().iter().map(|value| value.filter(is_value)).collect::<StringArray>())
 }
 
 /// Casts strings to a type. Values that cannot be parsed become null.
-fn cast_or_null(strings: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+fn cast_or_null(strings: &ArrayRef, target_type: &DataType) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions { safe: true, ..Default::default() };
-    match to {
+    match target_type {
         // A timestamp without an offset is UTC.
         DataType::Timestamp(unit, Some(_)) => {
             let naive = cast_with_options(strings, &DataType::Timestamp(*unit, None), &options)?;
-            cast_with_options(&naive, to, &options)
+            cast_with_options(&naive, target_type, &options)
         }
-        DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), to, &options),
-        _ => cast_with_options(strings, to, &options),
+        DataType::List(_) => cast_with_options(&vectors::parse_vectors(strings.as_string::<i32>()), target_type, &options),
+        _ => cast_with_options(strings, target_type, &options),
     }
 }
 
@@ -330,12 +345,12 @@ mod tests {
     use super::*;
     use crate::types;
 
-    fn parse_and_format(values: &[&str], kind: &str, options: &CsvOptions) -> Result<Vec<String>, InvalidValue> {
-        let texts: ArrayRef = Arc::new(StringArray::from(values.to_vec()));
-        let typed = parse_strings(&texts, &types::parse(kind).unwrap(), options).unwrap()?;
+    fn parse_and_format(values: &[&str], type_name: &str, options: &CsvOptions) -> Result<Vec<String>, InvalidValue> {
+        let strings: ArrayRef = Arc::new(StringArray::from(values.to_vec()));
+        let typed = parse_strings(&strings, &types::parse(type_name).unwrap(), options).unwrap()?;
         let format = FormatOptions::default().with_null("∅");
-        let shown = ArrayFormatter::try_new(&typed, &format).unwrap();
-        Ok((0..typed.len()).map(|i| shown.value(i).to_string()).collect())
+        let formatter = ArrayFormatter::try_new(&typed, &format).unwrap();
+        Ok((0..typed.len()).map(|i| formatter.value(i).to_string()).collect())
     }
 
     fn lenient() -> CsvOptions {
@@ -386,9 +401,10 @@ mod tests {
     #[test]
     fn separator_matches_report_ambiguity() {
         let classify = |value: &str, group, point| {
-            let SeparatorMatch { is_valid: fits, is_unambiguous: is_sure, .. } = match_separators(value, group, point);
-            (fits, is_sure)
+            let SeparatorMatch { is_valid, is_unambiguous, .. } = match_separators(value, group, point);
+            (is_valid, is_unambiguous)
         };
+        // Each pair is `(is_valid, is_unambiguous)`.
         for (value, english, german) in [
             ("1,200", (true, false), (true, false)),
             ("1,200,300", (true, true), (false, false)),
@@ -412,7 +428,13 @@ mod tests {
         {
             assert_eq!(parse_date(value), None, "{value}");
         }
-        let (both, iso) = (parse_date("1/5/2026").unwrap(), parse_date("2026-01-05").unwrap());
-        assert!(both.dmy && both.mdy && !both.is_year_first && iso.is_year_first && both.format_iso(None).is_none());
+        let (ambiguous, iso) = (parse_date("1/5/2026").unwrap(), parse_date("2026-01-05").unwrap());
+        assert!(
+            ambiguous.dmy
+                && ambiguous.mdy
+                && !ambiguous.is_year_first
+                && iso.is_year_first
+                && ambiguous.format_iso(None).is_none()
+        );
     }
 }

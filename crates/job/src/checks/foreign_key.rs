@@ -1,7 +1,7 @@
 //! The `foreign_key` check: referential integrity against another table.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED,
@@ -14,9 +14,9 @@ pub const KIND: CheckDefinition = CheckDefinition {
     doc: "every combination of values in these columns exists in another table; nulls are ignored",
     keys: &[
         COLUMNS,
-        parameter_row("to", ParameterRange::Text("a table"), ParameterDefault::Required, "the referenced table")
+        define_parameter("to", ParameterRange::Text("a table"), ParameterDefault::Required, "the referenced table")
             .with_aliases(&["references"]),
-        parameter_row(
+        define_parameter(
             "key",
             ParameterRange::Columns,
             ParameterDefault::Depends("same as `columns`"),
@@ -33,17 +33,21 @@ pub const KIND: CheckDefinition = CheckDefinition {
     plan: plan_check::<ForeignKey>,
 };
 
+/// Arguments of the `foreign_key` check. The field names are its keys in job files.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ForeignKey {
     columns: Vec<String>,
+    /// The referenced table.
     to: String,
+    /// The referenced columns. Defaults to `columns`.
     #[serde(default)]
     key: Option<Vec<String>>,
 }
 
 impl ForeignKey {
-    fn pairs(&self) -> impl Iterator<Item = (&String, &String)> {
+    /// Pairs each checked column with the column that it references.
+    fn column_pairs(&self) -> impl Iterator<Item = (&String, &String)> {
         self.columns.iter().zip(self.key.as_ref().unwrap_or(&self.columns))
     }
 
@@ -52,7 +56,7 @@ impl ForeignKey {
         let not_null: Vec<String> =
             self.columns.iter().map(|column| format!("child.{} IS NOT NULL", quote_identifier(column))).collect();
         let join_conditions: Vec<String> = self
-            .pairs()
+            .column_pairs()
             .map(|(column, key)| format!("parent.{} = child.{}", quote_identifier(key), quote_identifier(column)))
             .collect();
         format!(
@@ -67,8 +71,9 @@ impl ForeignKey {
 
 impl CheckArguments for ForeignKey {
     fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan {
-        // `pairs` stops at the shorter list, so this detects any difference in length.
-        if self.pairs().count() != self.key.as_ref().unwrap_or(&self.columns).len() || self.pairs().count() != self.columns.len()
+        // `column_pairs` stops at the shorter list, so this detects any difference in length.
+        if self.column_pairs().count() != self.key.as_ref().unwrap_or(&self.columns).len()
+            || self.column_pairs().count() != self.columns.len()
         {
             planner.error(
                 "`columns` and `key` have different lengths",
@@ -76,7 +81,8 @@ impl CheckArguments for ForeignKey {
             );
         }
         let names = self.columns.iter().map(|column| format!("`{column}`")).collect::<Vec<_>>().join(", ");
-        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counts| CheckVerdict {
+        // The input query returns only the unmatched rows, so every row is a violation.
+        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::AllRows)]), move |counts| CheckVerdict {
             violations: counts.rows,
             message: format!("rows whose {names} is not in `{}`: {}", self.to, counts.rows),
         })

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED, RowPredicate,
@@ -15,9 +15,9 @@ pub const KIND: CheckDefinition = CheckDefinition {
     name: "freshness",
     doc: "the latest timestamp in a column is recent enough, relative to the time the job was submitted",
     keys: &[
-        parameter_row("column", ParameterRange::Text("a column"), ParameterDefault::Required, "the timestamp or date column")
+        define_parameter("column", ParameterRange::Text("a column"), ParameterDefault::Required, "the timestamp or date column")
             .with_aliases(&["loaded_at_field"]),
-        parameter_row(
+        define_parameter(
             "within",
             ParameterRange::Text("a duration, such as 2d or 12h"),
             ParameterDefault::Required,
@@ -28,7 +28,7 @@ pub const KIND: CheckDefinition = CheckDefinition {
     aliases: &["recency", "fresh"],
     normalize: validate_duration,
     input: |args, table| match Freshness::deserialize(args) {
-        Ok(fresh) => CheckInput::Query(fresh.query(table.unwrap_or(PREPARED))),
+        Ok(freshness) => CheckInput::Query(freshness.query(table.unwrap_or(PREPARED))),
         Err(_) => CheckInput::Rows,
     },
     plan: plan_check::<Freshness>,
@@ -45,6 +45,7 @@ fn validate_duration(args: ParsedArguments) -> Result<Value, ArgumentError> {
 #[serde(deny_unknown_fields)]
 struct Freshness {
     column: String,
+    /// The maximum age of the latest timestamp, such as `2d`.
     within: String,
 }
 
@@ -52,7 +53,7 @@ impl Freshness {
     /// Returns a query that produces one row if the latest timestamp is too old or missing, and no rows otherwise.
     fn query(&self, table: &str) -> String {
         let (latest_sql, within) = (format!("max({})", quote_identifier(&self.column)), JobDuration::parse(&self.within));
-        let within = within.map(|length| length.sql).unwrap_or_default();
+        let within = within.map(|duration| duration.sql).unwrap_or_default();
         format!(
             "SELECT newest FROM (SELECT {latest_sql} AS newest FROM {}) WHERE newest IS NULL OR newest < now() - INTERVAL '{within}'",
             quote_identifier(table)
@@ -62,7 +63,8 @@ impl Freshness {
 
 impl CheckArguments for Freshness {
     fn plan(self, _: &mut CheckPlanner<'_>) -> CheckPlan {
-        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), move |counts| CheckVerdict {
+        // The input query returns a row only if the data is stale.
+        CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::AllRows)]), move |counts| CheckVerdict {
             violations: counts.rows,
             message: format!("the latest `{}` is more than {} old", self.column, self.within),
         })

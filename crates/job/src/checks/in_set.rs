@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, plan_check, quote_identifier, quote_literal,
@@ -21,7 +21,7 @@ pub const KIND: CheckDefinition = CheckDefinition {
     doc: "every value is in a list of accepted values; nulls are ignored",
     keys: &[
         COLUMNS,
-        parameter_row("values", VALUE_LIST, ParameterDefault::Required, "the accepted values").with_aliases(&[
+        define_parameter("values", VALUE_LIST, ParameterDefault::Required, "the accepted values").with_aliases(&[
             "value_set",
             "accepted_values",
             "set",
@@ -57,13 +57,14 @@ impl CheckArguments for InSet {
                 }
             }
         }
+        // The message lists at most five of the accepted values.
         let listed_values: Vec<String> = self.values.iter().take(5).map(ToString::to_string).collect();
         let ellipsis = if self.values.len() > listed_values.len() { ", …" } else { "" };
         let allowed = format!("{}{ellipsis}", listed_values.join(", "));
         let describe =
             move |column: &str, violations, rows| format!("`{column}` is not one of {allowed} in {violations} of {rows} rows");
         let index_of = |column: &String| columns.iter().position(|other| other == column).unwrap_or_default();
-        CheckPlan::per_column(&columns, |column| RowPredicate::True(predicates[index_of(column)].clone()), describe)
+        CheckPlan::per_column(&columns, |column| RowPredicate::Sql(predicates[index_of(column)].clone()), describe)
     }
 }
 

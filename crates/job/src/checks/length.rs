@@ -1,7 +1,7 @@
 //! The `length` check: string lengths must be within bounds.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, describe_bounds, plan_check,
@@ -14,13 +14,13 @@ pub const KIND: CheckDefinition = CheckDefinition {
     doc: "the length of every string is within the bounds; nulls are ignored",
     keys: &[
         COLUMNS,
-        parameter_row(
+        define_parameter(
             "min",
             ParameterRange::Integer(0, u32::MAX as u64),
             ParameterDefault::Depends("none"),
             "minimum number of characters",
         ),
-        parameter_row(
+        define_parameter(
             "max",
             ParameterRange::Integer(0, u32::MAX as u64),
             ParameterDefault::Depends("none"),
@@ -46,14 +46,11 @@ impl CheckArguments for LengthArgs {
         let LengthArgs { columns, min, max } = self;
         let columns = planner.resolve_columns(&columns, |ty| ty == FeatureType::Text, "string columns");
         let (min_length, max_length) = (min.unwrap_or(0), max.unwrap_or(i64::MAX as u64));
-        let test = |column: &String| {
-            RowPredicate::True(format!(
-                "character_length({}) NOT BETWEEN {min_length} AND {max_length}",
-                quote_identifier(column)
-            ))
+        let predicate_for = |column: &String| {
+            RowPredicate::Sql(format!("character_length({}) NOT BETWEEN {min_length} AND {max_length}", quote_identifier(column)))
         };
         let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
-        CheckPlan::per_column(&columns, test, move |column, violations, rows| {
+        CheckPlan::per_column(&columns, predicate_for, move |column, violations, rows| {
             format!("the length of `{column}` is not {allowed} in {violations} of {rows} rows")
         })
     }

@@ -23,9 +23,9 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec as Key, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 
-use crate::features::frame::{FeatureColumn, FeatureSchema};
+use crate::features::schema::{FeatureColumn, FeatureSchema};
 use crate::features::step::{ArgumentError, ParsedArguments};
 use crate::features::{FeatureType, SqlExpressionPlanner};
 use crate::{JobError, JobParam};
@@ -52,8 +52,8 @@ pub struct CheckDefinition {
     pub name: &'static str,
     /// User-facing description of the condition under which the check passes.
     pub doc: &'static str,
-    /// Parameters. If only the first one is required, its value may be given without the key.
-    pub keys: &'static [Key],
+    /// The specification of each parameter. If only the first one is required, its value may be given without the key.
+    pub keys: &'static [ParameterSpec],
     /// Names that other tools use for this check. They are accepted with a note.
     pub aliases: &'static [&'static str],
     /// Validates the parsed arguments and converts them to the form stored in the job.
@@ -73,7 +73,7 @@ impl fmt::Debug for CheckDefinition {
 /// The rows that a check runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckInput {
-    /// Prepared rows, or those of the table that the check names.
+    /// The prepared rows (the result of the job's `prepare` query), or the rows of the table that the check names.
     Rows,
     /// The result of this query, which may read `prepared` and any table.
     Query(String),
@@ -85,7 +85,7 @@ pub enum CheckInput {
 pub const PREPARED: &str = "prepared";
 
 /// The `columns` parameter, which is the first parameter of most checks.
-pub const COLUMNS: Key = parameter_row(
+pub const COLUMNS: ParameterSpec = define_parameter(
     "columns",
     ParameterRange::Columns,
     ParameterDefault::Required,
@@ -103,11 +103,13 @@ pub fn find_check(name: &str) -> Option<&'static CheckDefinition> {
 #[serde(rename_all = "snake_case")]
 pub enum RowPredicate {
     /// Matches every row.
-    Row,
+    #[serde(rename = "row")]
+    AllRows,
     /// The column is null. NaN does not count as null.
     Null(String),
     /// The value is below `min`, above `max` or NaN. Nulls do not match.
-    Outside {
+    #[serde(rename = "outside")]
+    OutOfRange {
         /// The column.
         column: String,
         /// Smallest allowed value.
@@ -116,7 +118,8 @@ pub enum RowPredicate {
         max: Option<f64>,
     },
     /// This row-wise SQL predicate is true.
-    True(String),
+    #[serde(rename = "true")]
+    Sql(String),
 }
 
 /// The counts that a check needs.
@@ -147,6 +150,7 @@ pub struct CheckVerdict {
     pub message: String,
 }
 
+/// Turns the counts of a check into its verdict.
 type VerdictFn = dyn Fn(&ViolationCounts) -> CheckVerdict + Send + Sync;
 
 /// A check whose columns have been resolved.
@@ -167,16 +171,19 @@ impl CheckPlan {
     /// its name, its number of violations and the total number of rows.
     pub fn per_column(
         columns: &[String],
-        test: impl Fn(&String) -> RowPredicate,
+        predicate_for: impl Fn(&String) -> RowPredicate,
         describe: impl Fn(&str, u64, u64) -> String + Send + Sync + 'static,
     ) -> Self {
         let names = columns.to_vec();
-        Self::new(CheckCounts::Rows(columns.iter().map(|column| (column.clone(), test(column))).collect()), move |counts| {
-            let failing = names.iter().zip(&counts.violations).filter(|(_, rows)| **rows > 0);
-            let (violations, messages): (Vec<u64>, Vec<String>) =
-                failing.map(|(column, rows)| (*rows, describe(column, *rows, counts.rows))).unzip();
-            CheckVerdict { violations: violations.iter().sum(), message: messages.join("; ") }
-        })
+        Self::new(
+            CheckCounts::Rows(columns.iter().map(|column| (column.clone(), predicate_for(column))).collect()),
+            move |counts| {
+                let failing = names.iter().zip(&counts.violations).filter(|(_, rows)| **rows > 0);
+                let (violations, messages): (Vec<u64>, Vec<String>) =
+                    failing.map(|(column, rows)| (*rows, describe(column, *rows, counts.rows))).unzip();
+                CheckVerdict { violations: violations.iter().sum(), message: messages.join("; ") }
+            },
+        )
     }
 
     /// Evaluates the counts.
@@ -193,7 +200,7 @@ pub struct CheckPlanner<'a> {
     pub sql: &'a dyn SqlExpressionPlanner,
     /// Job parameters, which predicates may use.
     pub params: &'a BTreeMap<String, JobParam>,
-    /// Columns with a role.
+    /// Columns with a role, such as the target or the key.
     pub role_columns: Vec<String>,
     /// Key path of the check, such as `checks[2].range`.
     pub path: String,
@@ -204,11 +211,16 @@ pub struct CheckPlanner<'a> {
 impl CheckPlanner<'_> {
     /// Resolves patterns to column names. Records an error for each explicitly named column of an unsupported type.
     /// `expected` describes the supported types.
-    pub fn resolve_columns(&mut self, patterns: &[String], fits: impl Fn(FeatureType) -> bool, expected: &str) -> Vec<String> {
-        let fits = |col: &FeatureColumn| col.ty().is_some_and(&fits);
-        let mut selection = self.schema.select(&self.path, patterns, fits, expected);
+    pub fn resolve_columns(
+        &mut self,
+        patterns: &[String],
+        is_supported: impl Fn(FeatureType) -> bool,
+        expected: &str,
+    ) -> Vec<String> {
+        let is_supported = |col: &FeatureColumn| col.ty().is_some_and(&is_supported);
+        let mut selection = self.schema.select(&self.path, patterns, is_supported, expected);
         self.errors.append(&mut selection.errors);
-        for col in selection.names.iter().filter_map(|name| self.schema.get(name)).filter(|col| !fits(col)) {
+        for col in selection.names.iter().filter_map(|name| self.schema.get(name)).filter(|col| !is_supported(col)) {
             let message = format!("column `{}` is {}, but this check requires {expected}", col.name, col.kind.name());
             self.errors.push(JobError::at(&self.path, message).hint("cast it in `prepare`, or remove it from the check"));
         }
@@ -235,6 +247,7 @@ impl CheckPlanner<'_> {
 
 /// The typed arguments of a check.
 trait CheckArguments: DeserializeOwned {
+    /// Resolves the check's columns, records all errors and returns the counts to compute.
     fn plan(self, planner: &mut CheckPlanner<'_>) -> CheckPlan;
 }
 
@@ -256,14 +269,15 @@ struct ColumnsArgs {
 }
 
 /// The `min` parameter. Both `min` and `max` are inclusive.
-const MIN: Key = parameter_row(
+const MIN: ParameterSpec = define_parameter(
     "min",
     ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
     ParameterDefault::Depends("none"),
     "minimum allowed value",
 )
 .with_aliases(&["min_value", "ge"]);
-const MAX: Key = parameter_row(
+/// The `max` parameter.
+const MAX: ParameterSpec = define_parameter(
     "max",
     ParameterRange::Number(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded),
     ParameterDefault::Depends("none"),

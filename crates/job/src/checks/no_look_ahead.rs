@@ -1,19 +1,19 @@
 //! The `no_look_ahead` check: detects data leakage from the future (point-in-time correctness).
 //!
-//! The check recomputes the prepared rows from the tables as of several cutoff dates. A feature whose value differs
-//! from the one computed on all data depends on future rows. Floating-point sums are exact, so rounding cannot cause a
-//! difference.
+//! The check recomputes the prepared rows (the result of the job's `prepare` query) from the tables as of several
+//! cutoff dates. A feature whose value differs from the one computed on all data depends on future rows. Floating-point
+//! sums are exact, so rounding cannot cause a difference.
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, PREPARED, RowPredicate,
     plan_check, quote_identifier,
 };
 use crate::features::FeatureType;
-use crate::features::frame::FeatureColumn;
+use crate::features::schema::FeatureColumn;
 use crate::features::step::store_unchanged;
 use crate::history::{self, HistorySpec};
 use crate::{Job, JobError, TableSpec};
@@ -28,13 +28,13 @@ pub(super) const KIND: CheckDefinition = CheckDefinition {
     name: NAME,
     doc: "no feature depends on data from after its row's timestamp, according to each table's `time` column",
     keys: &[
-        parameter_row(
+        define_parameter(
             "dates",
             ParameterRange::Integer(0, 100),
             ParameterDefault::Fixed("2"),
             "number of cutoff dates to test; 0 disables the check",
         ),
-        parameter_row(
+        define_parameter(
             "time",
             ParameterRange::Text("a column"),
             ParameterDefault::Depends("`columns.time`, or the `time` of a table"),
@@ -53,6 +53,7 @@ pub(super) const KIND: CheckDefinition = CheckDefinition {
 pub struct LookAheadCheck {
     /// Number of cutoff dates to test.
     pub dates: u32,
+    /// The prepared column that holds each row's timestamp, if the check names one.
     time: Option<String>,
 }
 
@@ -114,6 +115,7 @@ impl LookAheadCheck {
             let error = JobError::at("tables", "no table has a `time` column that records when its rows became known");
             return Err(error.hint("set the column: `tables: {payments: {path: …, time: paid_on}}`"));
         }
+        // The features are all columns other than the time, the key, the ignored columns and those with a role.
         let roles = &job.columns;
         let role_columns = [&roles.target, &roles.time, &roles.group, &roles.query, &roles.weight, &roles.offset];
         let is_feature = |name: &String| {
@@ -131,13 +133,14 @@ impl LookAheadCheck {
         // In a `history` section, a date means the start of that day in the section's time zone.
         let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == FeatureType::Date);
         let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
-        let spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
+        let history_spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();
         let (group_by, time) = (group_by.join(", "), format!("CAST({} AS TIMESTAMP)", quote_identifier(time)));
         let select_rows = |view: &str, condition: String, is_as_of: bool| {
             let columns = features.iter().map(|name| format!(", {name}")).collect::<String>();
             format!("SELECT {group_by}{columns}, {is_as_of} AS {AS_OF_FLAG} FROM {view} WHERE {condition}")
         };
 
+        // Without `prepare`, the prepared rows are those of the last table.
         let select_last_table = job.tables.last().map(|table| format!("SELECT * FROM {}", quote_identifier(&table.name)));
         let prepare = job.prepare.clone().or(select_last_table).unwrap_or_default();
         let mut tables = job.tables.clone();
@@ -146,15 +149,18 @@ impl LookAheadCheck {
         dates.sort_unstable_by(|a, b| b.cmp(a));
         dates.dedup();
         let up_to_newest_cutoff = dates.first().map_or("false".to_owned(), |date| format!("{time} <= {}", timestamp_sql(*date)));
-        let mut union_branches = vec![select_rows(PREPARED, up_to_newest_cutoff, false)];
+        // The first branch of the union computes the rows from all data.
+        let mut union_branches = vec![select_rows(PREPARED, up_to_newest_cutoff, /* is_as_of */ false)];
         // Go from the newest date to the oldest, because each cutoff filters the tables of the previous one.
         for (index, date) in dates.iter().enumerate() {
-            let cutoff = timestamp_sql(spec.as_ref().map_or(*date, |spec| spec.find_cutoff(*date)));
+            let cutoff = timestamp_sql(history_spec.as_ref().map_or(*date, |history_spec| history_spec.find_cutoff(*date)));
+            // Shadow each table: redefine the views, and filter the tables with a `time` column to the rows known at
+            // the cutoff.
             for table in &job.tables {
                 let shadow = |sql: String| TableSpec { replaces_existing: true, ..TableSpec::view(&table.name, sql) };
                 tables.extend(table.sql.clone().map(shadow));
                 let known_at = table.time.as_ref().map(|known_at| {
-                    let (name, known_at) = (quote_identifier(&table.name), history::check_time(&table.name, known_at));
+                    let (name, known_at) = (quote_identifier(&table.name), history::checked_time_sql(&table.name, known_at));
                     // A time beyond the range of nanoseconds, such as 9999-12-31, lies before or after every date.
                     let (before_cutoff, is_distant_past) = (
                         format!("TRY_CAST({known_at} AS TIMESTAMP) <= {cutoff}"),
@@ -166,22 +172,27 @@ impl LookAheadCheck {
                 });
                 tables.extend(known_at);
             }
+            // This cutoff covers the prepared rows that are later than the next older date.
             let view = format!("{AS_OF_FLAG}_{index}");
             tables.push(TableSpec::view(&view, &prepare));
             let lower_bound = dates
                 .get(index + 1)
-                .map(|lower_bound| format!(" AND {time} > {}", timestamp_sql(*lower_bound)))
+                .map(|older_date| format!(" AND {time} > {}", timestamp_sql(*older_date)))
                 .unwrap_or_default();
-            union_branches.push(select_rows(&view, format!("{time} <= {}{lower_bound}", timestamp_sql(*date)), true));
+            union_branches.push(select_rows(
+                &view,
+                format!("{time} <= {}{lower_bound}", timestamp_sql(*date)),
+                /* is_as_of */ true,
+            ));
         }
         // Group the two versions of each row, and show both values of every feature that differs.
         let diff_columns = features.iter().map(|name| {
-            let (is_as_of, full_value) =
+            let (as_of_value, full_value) =
                 (format!("max({name}) FILTER (WHERE {AS_OF_FLAG})"), format!("max({name}) FILTER (WHERE NOT {AS_OF_FLAG})"));
             let text = |value: &str| format!("coalesce(CAST({value} AS VARCHAR), 'null')");
             format!(
-                ",\n  CASE WHEN {is_as_of} IS DISTINCT FROM {full_value} THEN {} || ' → ' || {} END AS {name}",
-                text(&is_as_of),
+                ",\n  CASE WHEN {as_of_value} IS DISTINCT FROM {full_value} THEN {} || ' → ' || {} END AS {name}",
+                text(&as_of_value),
                 text(&full_value)
             )
         });
@@ -214,7 +225,7 @@ impl CheckArguments for LookAheadCheck {
         let features: Vec<String> = planner.schema.cols.iter().filter(is_feature).map(|col| col.name.clone()).collect();
         let predicates = features
             .iter()
-            .map(|name| (name.clone(), RowPredicate::True(format!("{} IS NOT NULL", quote_identifier(name)))))
+            .map(|name| (name.clone(), RowPredicate::Sql(format!("{} IS NOT NULL", quote_identifier(name)))))
             .collect();
         CheckPlan::new(CheckCounts::Rows(predicates), move |counts| {
             let leaking = features.iter().zip(&counts.violations).filter(|(_, rows)| **rows > 0);

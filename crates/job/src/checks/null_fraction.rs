@@ -1,7 +1,7 @@
 //! The `null_fraction` check: limits the fraction of nulls in each column.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{FRACTION, ParameterDefault, parameter_row};
+use sheaf_learn::parameter::{FRACTION, ParameterDefault, define_parameter};
 
 use super::{
     COLUMNS, CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, RowPredicate, plan_check,
@@ -12,7 +12,7 @@ use crate::features::step::store_unchanged;
 pub const KIND: CheckDefinition = CheckDefinition {
     name: "null_fraction",
     doc: "the fraction of nulls in each column does not exceed a maximum",
-    keys: &[COLUMNS, parameter_row("max", FRACTION, ParameterDefault::Required, "maximum allowed fraction of nulls")],
+    keys: &[COLUMNS, define_parameter("max", FRACTION, ParameterDefault::Required, "maximum allowed fraction of nulls")],
     aliases: &["missing_fraction"],
     normalize: store_unchanged,
     input: table_rows,

@@ -33,6 +33,6 @@ impl CheckArguments for RangeArgs {
         let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
         let describe =
             move |column: &str, violations, rows| format!("`{column}` is not {allowed} in {violations} of {rows} rows");
-        CheckPlan::per_column(&columns, |column| RowPredicate::Outside { column: column.clone(), min, max }, describe)
+        CheckPlan::per_column(&columns, |column| RowPredicate::OutOfRange { column: column.clone(), min, max }, describe)
     }
 }

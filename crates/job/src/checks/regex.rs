@@ -2,7 +2,7 @@
 
 use ::regex::Regex;
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     COLUMNS, CheckArguments, CheckDefinition, CheckPlan, CheckPlanner, RowPredicate, plan_check, quote_identifier, quote_literal,
@@ -16,7 +16,7 @@ pub const KIND: CheckDefinition = CheckDefinition {
     doc: "every string contains a match of the pattern; nulls are ignored",
     keys: &[
         COLUMNS,
-        parameter_row(
+        define_parameter(
             "pattern",
             ParameterRange::Text("a regular expression"),
             ParameterDefault::Required,
@@ -50,9 +50,10 @@ impl CheckArguments for RegexArgs {
             );
         }
         let pattern = quote_literal(&self.pattern);
-        let test = |column: &String| RowPredicate::True(format!("NOT regexp_like({}, {pattern})", quote_identifier(column)));
+        let predicate_for =
+            |column: &String| RowPredicate::Sql(format!("NOT regexp_like({}, {pattern})", quote_identifier(column)));
         let RegexArgs { pattern: raw_pattern, .. } = self;
-        CheckPlan::per_column(&columns, test, move |column, violations, rows| {
+        CheckPlan::per_column(&columns, predicate_for, move |column, violations, rows| {
             format!("`{column}` does not match `{raw_pattern}` in {violations} of {rows} rows")
         })
     }

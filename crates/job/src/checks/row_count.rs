@@ -1,7 +1,7 @@
 //! The `row_count` check: the number of rows must be within bounds.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckPlan, CheckPlanner, CheckVerdict, describe_bounds, plan_check, table_rows,
@@ -12,10 +12,20 @@ pub const KIND: CheckDefinition = CheckDefinition {
     name: "row_count",
     doc: "the number of rows is within the bounds",
     keys: &[
-        parameter_row("min", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("none"), "minimum number of rows")
-            .with_aliases(&["min_value"]),
-        parameter_row("max", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("none"), "maximum number of rows")
-            .with_aliases(&["max_value"]),
+        define_parameter(
+            "min",
+            ParameterRange::Integer(0, u64::MAX),
+            ParameterDefault::Depends("none"),
+            "minimum number of rows",
+        )
+        .with_aliases(&["min_value"]),
+        define_parameter(
+            "max",
+            ParameterRange::Integer(0, u64::MAX),
+            ParameterDefault::Depends("none"),
+            "maximum number of rows",
+        )
+        .with_aliases(&["max_value"]),
     ],
     aliases: &["rows", "expect_table_row_count_to_be_between"],
     normalize: validate_bounds,

@@ -5,7 +5,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::{
     CheckArguments, CheckCounts, CheckDefinition, CheckInput, CheckPlan, CheckPlanner, CheckVerdict, MAX, MIN, RowPredicate,
@@ -18,7 +18,7 @@ pub const KIND: CheckDefinition = CheckDefinition {
     doc: "a SQL condition is not false in any row, a query returns no rows, or a query's single value is within the \
          bounds; queries may read `prepared` and any table",
     keys: &[
-        parameter_row("text", ParameterRange::Sql, ParameterDefault::Required, "a row-wise condition, or a query")
+        define_parameter("text", ParameterRange::Sql, ParameterDefault::Required, "a row-wise condition, or a query")
             .with_aliases(&["condition", "expression", "query"]),
         MIN,
         MAX,
@@ -35,6 +35,7 @@ pub const KIND: CheckDefinition = CheckDefinition {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SqlCheckArgs {
+    /// The predicate or query.
     text: String,
     #[serde(default)]
     min: Option<f64>,
@@ -45,8 +46,8 @@ struct SqlCheckArgs {
 /// Returns whether `text` is a query rather than a predicate.
 fn is_query(text: &str) -> bool {
     let trimmed = text.trim_start_matches(|c: char| c.is_whitespace() || c == '(');
-    let word = trimmed.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-    ["select", "with", "values"].iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
+    let first_word = trimmed.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
+    ["select", "with", "values"].iter().any(|keyword| first_word.eq_ignore_ascii_case(keyword))
 }
 
 fn reject_bounds_on_predicate(args: ParsedArguments) -> Result<Value, ArgumentError> {
@@ -67,7 +68,7 @@ impl CheckArguments for SqlCheckArgs {
         let SqlCheckArgs { text, min, max } = self;
         if !is_query(&text) {
             planner.validate_predicate(&text);
-            let condition = RowPredicate::True(format!("NOT ({text})"));
+            let condition = RowPredicate::Sql(format!("NOT ({text})"));
             return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), condition)]), move |counts| {
                 let violations = counts.violations.iter().sum();
                 CheckVerdict { violations, message: format!("`{text}` is false in {violations} of {} rows", counts.rows) }
@@ -75,15 +76,15 @@ impl CheckArguments for SqlCheckArgs {
         }
         // A query without bounds must return no rows.
         if min.is_none() && max.is_none() {
-            return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::Row)]), |counts| CheckVerdict {
+            return CheckPlan::new(CheckCounts::Rows(vec![(String::new(), RowPredicate::AllRows)]), |counts| CheckVerdict {
                 violations: counts.rows,
                 message: format!("the query returned {} rows", counts.rows),
             });
         }
         // A query with bounds must return one number. A null counts as a violation.
-        let value =
+        let value_column =
             planner.schema.cols.first().filter(|col| planner.schema.cols.len() == 1 && col.ty().is_some_and(|ty| ty.is_number()));
-        let Some(value) = value.map(|col| col.name.clone()) else {
+        let Some(value_column) = value_column.map(|col| col.name.clone()) else {
             planner.error(
                 "the query must return a single numeric column",
                 "select one column: SELECT count(*) FROM prepared WHERE …",
@@ -91,10 +92,18 @@ impl CheckArguments for SqlCheckArgs {
             return CheckPlan::new(CheckCounts::Rows(Vec::new()), |_| CheckVerdict::default());
         };
         let allowed = describe_bounds(min.map(|m| m.to_string()), max.map(|m| m.to_string()));
-        let tests = [RowPredicate::Outside { column: value.clone(), min, max }, RowPredicate::Null(value.clone())];
-        CheckPlan::new(CheckCounts::Rows(tests.map(|test| (value.clone(), test)).into()), move |counts| match counts.rows {
-            1 => CheckVerdict { violations: counts.violations.iter().sum(), message: format!("`{value}` is not {allowed}") },
-            rows => CheckVerdict { violations: 1, message: format!("the query returned {rows} rows instead of a single value") },
+        let predicates =
+            [RowPredicate::OutOfRange { column: value_column.clone(), min, max }, RowPredicate::Null(value_column.clone())];
+        CheckPlan::new(CheckCounts::Rows(predicates.map(|predicate| (value_column.clone(), predicate)).into()), move |counts| {
+            match counts.rows {
+                1 => CheckVerdict {
+                    violations: counts.violations.iter().sum(),
+                    message: format!("`{value_column}` is not {allowed}"),
+                },
+                rows => {
+                    CheckVerdict { violations: 1, message: format!("the query returned {rows} rows instead of a single value") }
+                }
+            }
         })
     }
 }

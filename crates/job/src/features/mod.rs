@@ -3,25 +3,25 @@
 //!
 //! This module does not read data. The caller computes the statistics and applies the operations.
 
-pub mod frame;
+mod fitted_step;
 pub mod op;
 mod plan;
 mod scaling;
+pub mod schema;
 pub mod statistics;
 pub(crate) mod step;
 pub(crate) mod steps;
-mod stored;
 mod supervised;
+pub mod time_zone;
+pub mod tokenization;
 mod types;
 mod vectors;
-pub mod words;
-pub mod zone;
 
+pub use fitted_step::FittedStep;
 pub use op::FeatureOp;
 pub use plan::{FeaturePlan, FeaturePlanner, PlannedExpression, PlannedStep, SqlExpressionPlanner, plan_features};
 pub use statistics::{FeatureFitError, FeatureStatistic};
 pub use step::{StepAction, StepDefinition, StepFitResult, StepSyntax, UnfittedStep};
 pub use steps::STEPS;
-pub use stored::FittedStep;
 pub use supervised::TargetType;
 pub use types::{FeatureType, canonical_float, type_name};

@@ -1,12 +1,13 @@
 //! Row operations: the fixed set of primitives that every fitted feature pipeline consists of.
 //!
-//! The operations are plain data. The `dataflow` crate applies them to rows.
+//! The operations are plain data. The `dataflow` crate applies them to rows. They are stored in models, so their
+//! serialized names are frozen even where they differ from the Rust names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use sheaf_learn::statistics::power::PowerTransformFamily;
+use sheaf_learn::statistics::power_transform::PowerTransformFamily;
 use sheaf_learn::statistics::word_vectors::WordEmbeddings;
 use sheaf_learn::text::AnalyzerConfig;
 
@@ -20,7 +21,8 @@ pub enum FeatureOp {
     /// A new or replaced column from a row-wise expression.
     Sql(SqlColumn),
     /// Adds a missing-value indicator: 1 where the input is missing, and 0 otherwise.
-    Indicate {
+    #[serde(rename = "indicate")]
+    MissingIndicator {
         /// Input column.
         column: String,
         /// Output column.
@@ -31,13 +33,16 @@ pub enum FeatureOp {
     /// `(x − shift) · scale` in place.
     Affine(AffineOp),
     /// One-hot encodes a column in place.
-    Slots(OneHotOp),
+    #[serde(rename = "slots")]
+    OneHot(OneHotOp),
     /// Hashes several columns into one sparse column.
     Hash(HashOp),
     /// Converts text to a bag of words in place.
-    Words(BagOfWordsOp),
+    #[serde(rename = "words")]
+    BagOfWords(BagOfWordsOp),
     /// Extracts a date part into a new column.
-    Part {
+    #[serde(rename = "part")]
+    ExtractDatePart {
         /// Input column of dates or timestamps.
         column: String,
         /// The part to extract.
@@ -61,13 +66,15 @@ pub enum FeatureOp {
         output: String,
     },
     /// Maps categories to numbers with a lookup table.
-    Table(CategoryLookupOp),
+    #[serde(rename = "table")]
+    CategoryLookup(CategoryLookupOp),
     /// Replaces values with their bin indices, in place.
     Bins(BinningOp),
     /// A product of powers as a new column.
     Product(ProductOp),
     /// Scales each row's vector to unit norm, in place.
-    Unit(NormalizeOp),
+    #[serde(rename = "unit")]
+    Normalize(NormalizeOp),
     /// Applies a power transform in place.
     Power(PowerTransformOp),
     /// Applies a quantile transform in place.
@@ -188,7 +195,8 @@ pub struct EmbeddingOp {
 #[serde(rename_all = "snake_case")]
 pub enum TermIndex {
     /// A vocabulary in byte order. Other terms are ignored.
-    Known(Vec<String>),
+    #[serde(rename = "known")]
+    Vocabulary(Vec<String>),
     /// Feature hashing, as in [`HashOp`].
     Hashed {
         /// Number of hash buckets, from 1 to 2²⁴.
@@ -204,9 +212,11 @@ pub enum TermIndex {
 pub enum TermFrequencyMode {
     /// The count n.
     #[default]
-    Times,
+    #[serde(rename = "times")]
+    Raw,
     /// Binary: 1 if the term occurs.
-    Once,
+    #[serde(rename = "once")]
+    Binary,
     /// 1 + ln n.
     Sublinear,
 }
@@ -219,7 +229,8 @@ pub struct CategoryLookupOp {
     /// The categories, as canonical strings.
     pub names: Vec<String>,
     /// The encoded value of each category, in the order of `names`.
-    pub numbers: Vec<f64>,
+    #[serde(rename = "numbers")]
+    pub encoded_values: Vec<f64>,
     /// The encoded value of an unseen category. If `None`, the category becomes missing, or is an error if `strict` is
     /// set.
     pub unseen: Option<f64>,
@@ -243,7 +254,7 @@ impl CategoryLookupOp {
         Self {
             column: column.to_owned(),
             names: Vec::new(),
-            numbers: Vec::new(),
+            encoded_values: Vec::new(),
             unseen: None,
             strict: false,
             missing: None,
@@ -253,7 +264,8 @@ impl CategoryLookupOp {
     }
 }
 
-/// The random-stream purpose for assigning rows to the folds of [`CrossFitting`].
+/// The label that separates the random numbers for the folds of [`CrossFitting`] from those for other purposes.
+/// Changing it changes the folds.
 pub const CROSS_FITTING_PURPOSE: &str = "cross fitting";
 
 /// Cross-fitted encodings, which prevent target leakage. A training row gets the encoding fitted on the other folds, so
@@ -267,7 +279,8 @@ pub struct CrossFitting {
     /// For a time-based split, the start times of all folds after the first, in nanoseconds since the Unix epoch. Each
     /// fold's encoding is fitted on the earlier folds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub cuts: Vec<i64>,
+    #[serde(rename = "cuts")]
+    pub fold_start_times: Vec<i64>,
     /// The prepared column to assign folds by instead of the row ID, so that each group is in a single fold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
@@ -426,24 +439,26 @@ impl FeatureOp {
     /// Returns the input columns. For a rename, these are the old names.
     pub fn reads(&self) -> Vec<&str> {
         match self {
-            FeatureOp::Sql(sql) => names(&sql.reads),
-            FeatureOp::Hash(hash) => names(&hash.columns),
-            FeatureOp::Unit(unit) => names(&unit.columns),
+            FeatureOp::Sql(sql) => as_str_refs(&sql.reads),
+            FeatureOp::Hash(hash) => as_str_refs(&hash.columns),
+            FeatureOp::Normalize(normalize) => as_str_refs(&normalize.columns),
             FeatureOp::Product(product) => product.factors.iter().map(|(column, _)| column.as_str()).collect(),
-            FeatureOp::Indicate { column, .. } | FeatureOp::Part { column, .. } | FeatureOp::Element { column, .. } => {
+            FeatureOp::MissingIndicator { column, .. }
+            | FeatureOp::ExtractDatePart { column, .. }
+            | FeatureOp::Element { column, .. } => {
                 vec![column]
             }
             FeatureOp::SparseVector { column, .. } => vec![column],
             FeatureOp::Fill(fill) => vec![&fill.column],
             FeatureOp::Affine(affine) => vec![&affine.column],
-            FeatureOp::Slots(one_hot) => vec![&one_hot.column],
-            FeatureOp::Words(words) => vec![&words.column],
+            FeatureOp::OneHot(one_hot) => vec![&one_hot.column],
+            FeatureOp::BagOfWords(bag_of_words) => vec![&bag_of_words.column],
             FeatureOp::Embed(embed) => vec![&embed.column],
-            FeatureOp::Table(table) => vec![&table.column],
+            FeatureOp::CategoryLookup(lookup) => vec![&lookup.column],
             FeatureOp::Bins(bins) => vec![&bins.column],
             FeatureOp::Power(power) => vec![&power.column],
             FeatureOp::Quantiles(quantiles) => vec![&quantiles.column],
-            FeatureOp::Project(project) => names(&project.columns),
+            FeatureOp::Project(project) => as_str_refs(&project.columns),
             FeatureOp::Rename(renames) => renames.iter().map(|(old, _)| old.as_str()).collect(),
         }
     }
@@ -452,24 +467,26 @@ impl FeatureOp {
     pub fn writes(&self) -> Vec<&str> {
         match self {
             FeatureOp::Sql(sql) => vec![&sql.column],
-            FeatureOp::Indicate { output, .. } | FeatureOp::Part { output, .. } | FeatureOp::Element { output, .. } => {
+            FeatureOp::MissingIndicator { output, .. }
+            | FeatureOp::ExtractDatePart { output, .. }
+            | FeatureOp::Element { output, .. } => {
                 vec![output]
             }
             FeatureOp::Hash(hashed) => vec![&hashed.output],
-            FeatureOp::Embed(embed) => names(&embed.outputs),
+            FeatureOp::Embed(embed) => as_str_refs(&embed.outputs),
             FeatureOp::Product(product) => vec![&product.output],
             FeatureOp::Project(project) => project.outputs.iter().map(|(output, _)| output.as_str()).collect(),
             FeatureOp::Rename(renames) => renames.iter().map(|(_, new)| new.as_str()).collect(),
-            FeatureOp::Table(table) => vec![table.output.as_ref().unwrap_or(&table.column)],
+            FeatureOp::CategoryLookup(lookup) => vec![lookup.output.as_ref().unwrap_or(&lookup.column)],
             FeatureOp::Fill(_)
             | FeatureOp::Affine(_)
-            | FeatureOp::Slots(_)
-            | FeatureOp::Words(_)
+            | FeatureOp::OneHot(_)
+            | FeatureOp::BagOfWords(_)
             | FeatureOp::SparseVector { .. }
             | FeatureOp::Bins(_)
             | FeatureOp::Power(_)
             | FeatureOp::Quantiles(_)
-            | FeatureOp::Unit(_) => self.reads(),
+            | FeatureOp::Normalize(_) => self.reads(),
         }
     }
 
@@ -478,26 +495,26 @@ impl FeatureOp {
         match self {
             FeatureOp::Sql(sql) => Some(sql.data_type),
             FeatureOp::Fill(fill) => Some(fill.data_type),
-            FeatureOp::Indicate { .. } => Some(FeatureType::Int(64)),
-            FeatureOp::Part { .. } | FeatureOp::Bins(_) => Some(FeatureType::Int(32)),
+            FeatureOp::MissingIndicator { .. } => Some(FeatureType::Int(64)),
+            FeatureOp::ExtractDatePart { .. } | FeatureOp::Bins(_) => Some(FeatureType::Int(32)),
             FeatureOp::Affine(_)
-            | FeatureOp::Table(_)
+            | FeatureOp::CategoryLookup(_)
             | FeatureOp::Product(_)
             | FeatureOp::Power(_)
             | FeatureOp::Quantiles(_)
             | FeatureOp::Project(_)
             | FeatureOp::Embed(_)
-            | FeatureOp::Unit(_)
+            | FeatureOp::Normalize(_)
             | FeatureOp::Element { .. } => Some(FeatureType::Float64),
-            FeatureOp::Slots(_)
+            FeatureOp::OneHot(_)
             | FeatureOp::Hash(_)
-            | FeatureOp::Words(_)
+            | FeatureOp::BagOfWords(_)
             | FeatureOp::SparseVector { .. }
             | FeatureOp::Rename(_) => None,
         }
     }
 }
 
-fn names(columns: &[String]) -> Vec<&str> {
+fn as_str_refs(columns: &[String]) -> Vec<&str> {
     columns.iter().map(String::as_str).collect()
 }

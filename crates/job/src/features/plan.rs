@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::frame::{FeatureColumn, FeatureColumnKind, FeatureSchema};
+use super::schema::{FeatureColumn, FeatureColumnKind, FeatureSchema};
 use super::step::StepAction;
 use super::steps::{self, one_hot};
 use super::supervised::TargetType;
@@ -31,7 +31,7 @@ pub struct FeaturePlan {
     /// The steps in order.
     pub steps: Vec<PlannedStep>,
     /// The columns before the first step, with their roles.
-    pub roles: Vec<FeatureColumn>,
+    pub initial_columns: Vec<FeatureColumn>,
     /// The columns after the last step.
     pub schema: FeatureSchema,
     /// Warnings raised during planning.
@@ -107,7 +107,7 @@ pub fn plan_features(
     errors: Vec<JobError>,
     sql: &dyn SqlExpressionPlanner,
 ) -> Result<FeaturePlan, Vec<JobError>> {
-    let (inputs, roles) = (schema.inputs(), schema.cols.clone());
+    let (inputs, initial_columns) = (schema.inputs(), schema.cols.clone());
     let mut planner = FeaturePlanner {
         job,
         sql,
@@ -132,7 +132,7 @@ pub fn plan_features(
     Ok(FeaturePlan {
         inputs,
         steps,
-        roles,
+        initial_columns,
         schema: planner.schema,
         warnings: planner.warnings,
         notes: planner.notes,
@@ -141,6 +141,7 @@ pub fn plan_features(
 }
 
 impl FeaturePlanner<'_> {
+    /// Plans the step at `index` in the job's `features` list, and appends its actions to `planned_steps`.
     fn plan_step(&mut self, index: usize, step: &FeatureStep, planned_steps: &mut Vec<PlannedStep>) {
         self.step_path = format!("features[{index}].{}", step.name);
         let actions = match steps::STEPS.iter().find(|definition| definition.name == step.name) {
@@ -167,7 +168,13 @@ impl FeaturePlanner<'_> {
     /// Resolves patterns to numeric columns. Wildcards skip columns that are declared categorical.
     pub fn select_numeric(&mut self, columns: &[String]) -> Vec<String> {
         let matches_wildcard = |c: &FeatureColumn| c.ty().is_some_and(FeatureType::is_number) && !c.categorical;
-        self.select(columns, matches_wildcard, |c| c.ty().is_some_and(FeatureType::is_numeric_feature), "numeric columns", false)
+        self.select(
+            columns,
+            matches_wildcard,
+            |c| c.ty().is_some_and(FeatureType::is_numeric_feature),
+            "numeric columns",
+            /* allow_roles */ false,
+        )
     }
 
     /// Resolves patterns to categorical columns. Wildcards match strings, booleans and columns that are declared
@@ -242,7 +249,7 @@ impl FeaturePlanner<'_> {
             let error = JobError::at(&self.step_path, format!("output column `{}` already exists", col.name));
             self.errors.push(error.hint("rename or drop the existing column first"));
         } else {
-            self.schema.put(col);
+            self.schema.insert(col);
         }
     }
 
@@ -268,12 +275,12 @@ impl FeaturePlanner<'_> {
             && col.role.is_none()
         {
             col.feature = false;
-            self.note(name, format!("read by {}", self.step_path));
+            self.record_change(name, format!("read by {}", self.step_path));
         }
     }
 
     /// Records the latest change to a column, for display in plans.
-    pub fn note(&mut self, name: &str, description: String) {
+    pub fn record_change(&mut self, name: &str, description: String) {
         self.notes.insert(name.to_string(), description);
     }
 
@@ -297,7 +304,7 @@ impl FeaturePlanner<'_> {
             return;
         }
         for name in &columns {
-            self.encode(name, FeatureColumnKind::Slots);
+            self.encode(name, FeatureColumnKind::OneHot);
         }
         planned_steps.push(PlannedStep {
             id: CATEGORIES_STEP.into(),
@@ -344,7 +351,7 @@ fn unsupported_feature_error(col: &FeatureColumn, algorithm: &str) -> Option<Job
         FeatureColumnKind::Plain(_) if col.categorical => {
             "its integers are category codes: encode it with one_hot or hash, or drop it"
         }
-        FeatureColumnKind::Other(_) => "list it in columns.ignore, or cast it in `prepare`",
+        FeatureColumnKind::Unsupported(_) => "list it in columns.ignore, or cast it in `prepare`",
         _ => return None,
     };
     let kind_name = if col.categorical { "categorical".to_string() } else { col.kind.name() };

@@ -1,14 +1,15 @@
 //! Feature scaling: shared planning for the steps that compute `(x − shift) · scale` with constants fitted on the
 //! training rows.
 
-use super::frame::FeatureColumnKind;
 use super::op::{AffineOp, FeatureOp};
 use super::plan::FeaturePlanner;
+use super::schema::FeatureColumnKind;
 use super::statistics::{FeatureFitError, FeatureStatistic, FiniteMoments, StepStatistics};
 use super::step::StepAction;
 use super::types::FeatureType;
 
-/// Plans a step that fits a shift and a scale for each column. `constants` computes them from `statistic`.
+/// Plans a step that fits a shift and a scale for each column. `constants` computes the pair `(shift, scale)` from
+/// `statistic`.
 pub(super) fn plan(
     planner: &mut FeaturePlanner<'_>,
     label: &str,
@@ -50,6 +51,7 @@ pub(super) fn plan_from_moments(
         if !indicators.iter().any(|name| name == column) {
             statistics.warn(column, "is constant in the training rows and is scaled to 0");
         }
+        // Subtracting the constant and scaling by 0 maps every value to 0.
         Ok((moments.min, 0.0))
     })
 }

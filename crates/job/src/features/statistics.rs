@@ -11,12 +11,12 @@ use sheaf_learn::shard::DataSplit;
 use sheaf_learn::statistics::category_targets::{CategoryTargetsOutput, ColumnTargets};
 use sheaf_learn::statistics::covariance::CovarianceOutput;
 use sheaf_learn::statistics::moments::{ColumnMoments, MomentsOutput};
-use sheaf_learn::statistics::power::{ColumnPower, PowerOutput, PowerTransformFamily};
+use sheaf_learn::statistics::power_transform::{ColumnPowerTransform, PowerTransformFamily, PowerTransformOutput};
 use sheaf_learn::statistics::quantiles::{ColumnQuantiles, QuantilesOutput};
-use sheaf_learn::statistics::relations::{RelationsOutput, TargetRelation};
+use sheaf_learn::statistics::target_association::{AssociationStatistics, TargetAssociationOutput};
+use sheaf_learn::statistics::term_vocabulary::{ColumnTerms, TermSelection, TermVocabularyOutput};
 use sheaf_learn::statistics::vocabulary::VocabularyOutput;
 use sheaf_learn::statistics::word_vectors::{self, Word2VecParams, WordVectorsOutput};
-use sheaf_learn::statistics::words::{ColumnWords, TermSelection, WordsOutput};
 
 use super::steps::target_encode;
 
@@ -28,7 +28,7 @@ pub enum FeatureFitError {
     Data(String),
     /// A statistic's result cannot be decoded, which means that the processes run different versions.
     #[error("malformed result of `{label}`: {source}")]
-    Result {
+    MalformedResult {
         /// The step or statistic that was computed.
         label: String,
         /// The decoding error.
@@ -48,14 +48,14 @@ pub enum FeatureStatistic {
     /// Means and covariances of numeric columns.
     Covariance,
     /// Association between each column and the target.
-    Relations {
+    TargetAssociations {
         /// Maximum number of categories per column.
         limit: u64,
         /// Columns that are read as categories.
         categorical_columns: Vec<String>,
     },
     /// Distinct values as canonical strings, with their row counts.
-    Values {
+    DistinctValues {
         /// Maximum number of distinct values per column.
         limit: u64,
         /// Hint to show if the limit is exceeded.
@@ -66,9 +66,9 @@ pub enum FeatureStatistic {
     /// Word embeddings for one text column.
     WordVectors(Box<Word2VecParams>),
     /// The vocabulary of text columns.
-    Words(TermSelection),
+    TextVocabulary(TermSelection),
     /// Target statistics for each category and cross-fitting fold ([`super::op::CrossFitting`]).
-    Targets {
+    CategoryTargets {
         /// Maximum number of distinct values per column.
         limit: u64,
         /// Number of folds.
@@ -82,25 +82,28 @@ pub enum FeatureStatistic {
 
 impl FeatureStatistic {
     /// Returns the name and parameters of the distributed algorithm that computes the statistic.
+    ///
+    /// The parameter names are frozen: `segment` is the data split, `advice` is the hint for an exceeded limit, and
+    /// `only_few` omits the values of a column that exceeds the limit instead of failing.
     pub fn program(&self) -> (&'static str, Value) {
         match self {
             FeatureStatistic::Moments => ("moments", json!({})),
             FeatureStatistic::Quantiles(probabilities) => {
                 ("quantiles", json!({"probabilities": probabilities, "segment": "train"}))
             }
-            FeatureStatistic::Values { limit, hint: None } => ("vocabulary", json!({"limit": limit, "segment": "train"})),
-            FeatureStatistic::Values { limit, hint: advice } => {
+            FeatureStatistic::DistinctValues { limit, hint: None } => ("vocabulary", json!({"limit": limit, "segment": "train"})),
+            FeatureStatistic::DistinctValues { limit, hint: advice } => {
                 ("vocabulary", json!({"limit": limit, "segment": "train", "advice": advice}))
             }
             FeatureStatistic::LowCardinalityValues(limit) => {
                 ("vocabulary", json!({"limit": limit, "segment": "train", "only_few": true}))
             }
             FeatureStatistic::WordVectors(params) => (word_vectors::NAME, json!(params)),
-            FeatureStatistic::Words(selection) => ("words", json!(selection)),
+            FeatureStatistic::TextVocabulary(selection) => ("words", json!(selection)),
             FeatureStatistic::Power(family) => ("power", json!({"family": family})),
             FeatureStatistic::Covariance => ("covariance", json!({})),
-            FeatureStatistic::Relations { limit, .. } => ("relations", json!({"limit": limit})),
-            FeatureStatistic::Targets { limit, folds, seed, cuts } => {
+            FeatureStatistic::TargetAssociations { limit, .. } => ("relations", json!({"limit": limit})),
+            FeatureStatistic::CategoryTargets { limit, folds, seed, cuts } => {
                 ("category_targets", target_encode::params(*limit, *folds, *seed, cuts))
             }
         }
@@ -109,16 +112,20 @@ impl FeatureStatistic {
     /// Returns whether the statistic reads `column` as strings.
     pub fn reads_text(&self, column: &str) -> bool {
         match self {
-            FeatureStatistic::Values { .. } | FeatureStatistic::Words(_) | FeatureStatistic::Targets { .. } => true,
+            FeatureStatistic::DistinctValues { .. }
+            | FeatureStatistic::TextVocabulary(_)
+            | FeatureStatistic::CategoryTargets { .. } => true,
             FeatureStatistic::LowCardinalityValues(_) | FeatureStatistic::WordVectors(_) => true,
-            FeatureStatistic::Relations { categorical_columns: texts, .. } => texts.iter().any(|text| text == column),
+            FeatureStatistic::TargetAssociations { categorical_columns: categorical_names, .. } => {
+                categorical_names.iter().any(|text| text == column)
+            }
             _ => false,
         }
     }
 
     /// Returns whether the statistic reads the target, and therefore also weights and row IDs.
     pub fn reads_target(&self) -> bool {
-        matches!(self, FeatureStatistic::Targets { .. } | FeatureStatistic::Relations { .. })
+        matches!(self, FeatureStatistic::CategoryTargets { .. } | FeatureStatistic::TargetAssociations { .. })
     }
 }
 
@@ -149,16 +156,17 @@ pub struct DistinctValueCounts {
 /// A principal component: its explained variance and its direction.
 pub type PrincipalComponent = (f64, Vec<f64>);
 
+/// The decoded result of a [`FeatureStatistic`].
 enum StatisticResult {
     Moments(BTreeMap<String, ColumnMoments>),
     Quantiles(Vec<ColumnQuantiles>),
-    Values(Vec<DistinctValueCounts>),
-    Words(Vec<ColumnWords>),
+    DistinctValues(Vec<DistinctValueCounts>),
+    TextVocabulary(Vec<ColumnTerms>),
     WordVectors(WordVectorsOutput),
-    Targets(Vec<ColumnTargets>),
-    Power(Vec<ColumnPower>),
+    CategoryTargets(Vec<ColumnTargets>),
+    Power(Vec<ColumnPowerTransform>),
     Covariance(CovarianceOutput),
-    Relations(Vec<(String, TargetRelation)>),
+    TargetAssociations(Vec<(String, AssociationStatistics)>),
 }
 
 /// The computed statistic for one step, and the warnings raised while fitting the step.
@@ -174,26 +182,30 @@ impl<'a> StepStatistics<'a> {
     ///
     /// # Errors
     /// Fails if the result belongs to another algorithm, or if there are no training rows.
-    pub fn read(step_path: &'a str, statistic: &FeatureStatistic, result: Value) -> Result<Self, FeatureFitError> {
+    pub fn decode(step_path: &'a str, statistic: &FeatureStatistic, result: Value) -> Result<Self, FeatureFitError> {
         let decoded = match statistic {
-            FeatureStatistic::Moments => {
-                StatisticResult::Moments(moments(step_path, result)?.into_iter().map(|m| (m.name.clone(), m)).collect())
-            }
+            FeatureStatistic::Moments => StatisticResult::Moments(
+                decode_training_moments(step_path, result)?.into_iter().map(|m| (m.name.clone(), m)).collect(),
+            ),
             FeatureStatistic::Quantiles(_) => {
                 StatisticResult::Quantiles(decode_result::<QuantilesOutput>(step_path, result)?.columns)
             }
-            FeatureStatistic::Values { .. } | FeatureStatistic::LowCardinalityValues(_) => {
-                StatisticResult::Values(vocabulary(step_path, result)?)
+            FeatureStatistic::DistinctValues { .. } | FeatureStatistic::LowCardinalityValues(_) => {
+                StatisticResult::DistinctValues(decode_distinct_values(step_path, result)?)
             }
-            FeatureStatistic::Power(_) => StatisticResult::Power(decode_result::<PowerOutput>(step_path, result)?.columns),
+            FeatureStatistic::Power(_) => {
+                StatisticResult::Power(decode_result::<PowerTransformOutput>(step_path, result)?.columns)
+            }
             FeatureStatistic::Covariance => StatisticResult::Covariance(decode_result(step_path, result)?),
-            FeatureStatistic::Relations { .. } => {
-                StatisticResult::Relations(decode_result::<RelationsOutput>(step_path, result)?.columns)
+            FeatureStatistic::TargetAssociations { .. } => {
+                StatisticResult::TargetAssociations(decode_result::<TargetAssociationOutput>(step_path, result)?.columns)
             }
             FeatureStatistic::WordVectors(_) => StatisticResult::WordVectors(decode_result(step_path, result)?),
-            FeatureStatistic::Words(_) => StatisticResult::Words(decode_result::<WordsOutput>(step_path, result)?.columns),
-            FeatureStatistic::Targets { .. } => {
-                StatisticResult::Targets(decode_result::<CategoryTargetsOutput>(step_path, result)?.columns)
+            FeatureStatistic::TextVocabulary(_) => {
+                StatisticResult::TextVocabulary(decode_result::<TermVocabularyOutput>(step_path, result)?.columns)
+            }
+            FeatureStatistic::CategoryTargets { .. } => {
+                StatisticResult::CategoryTargets(decode_result::<CategoryTargetsOutput>(step_path, result)?.columns)
             }
         };
         Ok(Self { step_path, result: decoded, warnings: Vec::new() })
@@ -237,8 +249,10 @@ impl<'a> StepStatistics<'a> {
     ///
     /// # Errors
     /// Fails if the column has no values.
-    pub fn values(&self, column: &str) -> Result<&DistinctValueCounts, FeatureFitError> {
-        let StatisticResult::Values(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+    pub fn distinct_values(&self, column: &str) -> Result<&DistinctValueCounts, FeatureFitError> {
+        let StatisticResult::DistinctValues(columns) = &self.result else {
+            return Err(missing_from_result(self.step_path, column));
+        };
         let counts = self::find_column(self.step_path, columns, column)?;
         if counts.values.is_empty() { Err(all_missing_error(self.step_path, column)) } else { Ok(counts) }
     }
@@ -248,7 +262,9 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if the result does not include the column.
     pub fn low_cardinality_values(&self, column: &str) -> Result<Vec<String>, FeatureFitError> {
-        let StatisticResult::Values(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+        let StatisticResult::DistinctValues(columns) = &self.result else {
+            return Err(missing_from_result(self.step_path, column));
+        };
         Ok(self::find_column(self.step_path, columns, column)?.values.iter().map(|(value, _)| value.clone()).collect())
     }
 
@@ -256,7 +272,7 @@ impl<'a> StepStatistics<'a> {
     ///
     /// # Errors
     /// Fails if the column has no values, or has values outside the transform's domain.
-    pub fn power(&self, column: &str) -> Result<&ColumnPower, FeatureFitError> {
+    pub fn power(&self, column: &str) -> Result<&ColumnPowerTransform, FeatureFitError> {
         let StatisticResult::Power(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
         if columns.is_empty() {
             return Err(no_training_rows());
@@ -279,23 +295,23 @@ impl<'a> StepStatistics<'a> {
     /// # Errors
     /// Fails if there are missing or infinite values, or fewer than two rows.
     pub fn components(&self, columns: &[String]) -> Result<(Vec<f64>, Vec<PrincipalComponent>), FeatureFitError> {
-        let place = |name: &String| match &self.result {
+        let locate = |name: &String| match &self.result {
             StatisticResult::Covariance(covariance) => {
-                covariance.columns.iter().position(|column| column == name).map(|indices| (indices, covariance))
+                covariance.columns.iter().position(|column| column == name).map(|index| (index, covariance))
             }
             _ => None,
         };
         let mut indices = Vec::with_capacity(columns.len());
         for name in columns {
-            let (place, covariance) = place(name).ok_or_else(|| missing_from_result(self.step_path, name))?;
-            if covariance.invalid_values[place] > 0 {
+            let (index, covariance) = locate(name).ok_or_else(|| missing_from_result(self.step_path, name))?;
+            if covariance.invalid_values[index] > 0 {
                 return Err(FeatureFitError::Data(format!(
                     "{}: column `{name}` has {} missing or infinite values in the training rows: add an impute step \
                      before this one",
-                    self.step_path, covariance.invalid_values[place]
+                    self.step_path, covariance.invalid_values[index]
                 )));
             }
-            indices.push(place);
+            indices.push(index);
         }
         let StatisticResult::Covariance(covariance) = &self.result else { return Err(no_training_rows()) };
         if covariance.rows < 2 || covariance.means.is_empty() {
@@ -313,15 +329,17 @@ impl<'a> StepStatistics<'a> {
         // The sample covariance is the matrix of centered products divided by `rows - 1`.
         let mut products = SymmetricMatrix::new(covariance.columns.len(), covariance.products.clone()).select(&indices);
         products.scale(1.0 / (covariance.rows - 1) as f64);
-        Ok((indices.iter().map(|indices| covariance.means[*indices]).collect(), eigendecompose(&products)))
+        Ok((indices.iter().map(|index| covariance.means[*index]).collect(), eigendecompose(&products)))
     }
 
     /// Returns the association between a column and the target.
     ///
     /// # Errors
     /// Fails if there are no training rows.
-    pub fn relation(&self, column: &str) -> Result<&TargetRelation, FeatureFitError> {
-        let StatisticResult::Relations(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+    pub fn target_association(&self, column: &str) -> Result<&AssociationStatistics, FeatureFitError> {
+        let StatisticResult::TargetAssociations(columns) = &self.result else {
+            return Err(missing_from_result(self.step_path, column));
+        };
         if columns.is_empty() {
             return Err(no_training_rows());
         }
@@ -346,21 +364,25 @@ impl<'a> StepStatistics<'a> {
     ///
     /// # Errors
     /// Fails if the vocabulary is empty.
-    pub fn words(&self, column: &str) -> Result<&ColumnWords, FeatureFitError> {
-        let StatisticResult::Words(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+    pub fn text_vocabulary(&self, column: &str) -> Result<&ColumnTerms, FeatureFitError> {
+        let StatisticResult::TextVocabulary(columns) = &self.result else {
+            return Err(missing_from_result(self.step_path, column));
+        };
         if columns.is_empty() {
             return Err(no_training_rows());
         }
-        let words =
-            columns.iter().find(|words| words.name == column).ok_or_else(|| missing_from_result(self.step_path, column))?;
-        if words.terms.is_empty() {
+        let vocabulary = columns
+            .iter()
+            .find(|vocabulary| vocabulary.name == column)
+            .ok_or_else(|| missing_from_result(self.step_path, column))?;
+        if vocabulary.terms.is_empty() {
             return Err(FeatureFitError::Data(format!(
                 "{}: the vocabulary of column `{column}` is empty after reading {} training texts: lower `min_texts`, or \
                  check `pattern` and `stop_words`",
-                self.step_path, words.documents
+                self.step_path, vocabulary.documents
             )));
         }
-        Ok(words)
+        Ok(vocabulary)
     }
 
     /// Returns the word embeddings of a column.
@@ -381,8 +403,10 @@ impl<'a> StepStatistics<'a> {
     ///
     /// # Errors
     /// Fails if there are no training rows.
-    pub fn targets(&self, column: &str) -> Result<&ColumnTargets, FeatureFitError> {
-        let StatisticResult::Targets(columns) = &self.result else { return Err(missing_from_result(self.step_path, column)) };
+    pub fn category_targets(&self, column: &str) -> Result<&ColumnTargets, FeatureFitError> {
+        let StatisticResult::CategoryTargets(columns) = &self.result else {
+            return Err(missing_from_result(self.step_path, column));
+        };
         if columns.is_empty() {
             return Err(no_training_rows());
         }
@@ -408,11 +432,11 @@ impl<'a> StepStatistics<'a> {
 /// # Errors
 /// Fails if the result is not a valid `T`.
 pub fn decode_result<T: DeserializeOwned>(label: &str, result: Value) -> Result<T, FeatureFitError> {
-    serde_json::from_value(result).map_err(|source| FeatureFitError::Result { label: label.to_string(), source })
+    serde_json::from_value(result).map_err(|source| FeatureFitError::MalformedResult { label: label.to_string(), source })
 }
 
 /// Decodes the moments of the training split.
-fn moments(label: &str, result: Value) -> Result<Vec<ColumnMoments>, FeatureFitError> {
+fn decode_training_moments(label: &str, result: Value) -> Result<Vec<ColumnMoments>, FeatureFitError> {
     let mut output: MomentsOutput = decode_result(label, result)?;
     output.splits.remove(DataSplit::Train.name()).ok_or_else(no_training_rows)
 }
@@ -421,17 +445,17 @@ fn moments(label: &str, result: Value) -> Result<Vec<ColumnMoments>, FeatureFitE
 ///
 /// # Errors
 /// Fails if no rows were scanned.
-pub fn vocabulary(label: &str, result: Value) -> Result<Vec<DistinctValueCounts>, FeatureFitError> {
+pub fn decode_distinct_values(label: &str, result: Value) -> Result<Vec<DistinctValueCounts>, FeatureFitError> {
     let output: VocabularyOutput = decode_result(label, result)?;
     if output.columns.is_empty() {
         return Err(no_training_rows());
     }
-    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    let to_string = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let columns = output.columns.into_iter().map(|c| DistinctValueCounts {
         name: c.name,
         rows: c.rows,
         nulls: c.nulls,
-        values: c.values.into_iter().map(|e| (text(e.value.0), e.count)).collect(),
+        values: c.values.into_iter().map(|e| (to_string(e.value.0), e.count)).collect(),
     });
     Ok(columns.collect())
 }

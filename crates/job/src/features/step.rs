@@ -8,11 +8,11 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 
-use super::frame::FeatureColumn;
 use super::op::FeatureOp;
 use super::plan::FeaturePlanner;
+use super::schema::FeatureColumn;
 use super::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 
 /// The definition of a kind of feature step: its syntax in job files and its planning function.
@@ -36,7 +36,7 @@ pub enum StepSyntax {
     /// Named parameters, starting with `columns`. If no other parameter is required, the columns may be given without
     /// the key. The function validates the parsed arguments and converts them to the form stored in the job. Most steps
     /// use [`store_unchanged`].
-    Keys(&'static [ParameterSpec], fn(ParsedArguments) -> Result<Value, ArgumentError>),
+    Parameters(&'static [ParameterSpec], fn(ParsedArguments) -> Result<Value, ArgumentError>),
     /// A map from output column names to SQL expressions.
     Expressions,
     /// A map from old column names to new ones.
@@ -50,7 +50,7 @@ pub type ParsedArguments = Map<String, Value>;
 pub type ArgumentError = (&'static str, &'static str, &'static str);
 
 /// The `columns` parameter, which is the first parameter of each step.
-pub const COLUMNS: ParameterSpec = parameter_row(
+pub const COLUMNS: ParameterSpec = define_parameter(
     "columns",
     ParameterRange::Columns,
     ParameterDefault::Required,
@@ -109,7 +109,7 @@ impl StepAction {
         ops: Vec<FeatureOp>,
         fit: impl Fn(&mut FeatureOp, &mut StepStatistics<'_>) -> Result<(), FeatureFitError> + Send + Sync + 'static,
     ) -> Self {
-        StepAction::Fit(UnfittedStep { label: label.into(), statistic, columns, ops, fit: Arc::new(fit), change: None })
+        StepAction::Fit(UnfittedStep { label: label.into(), statistic, columns, ops, fit: Arc::new(fit), schema_change: None })
     }
 
     /// Creates an action whose output columns depend on the statistic of `columns`. The schema is unchanged until the
@@ -122,7 +122,7 @@ impl StepAction {
     ) -> Self {
         let fit: Arc<FitFn> = Arc::new(|_, _| Ok(()));
         let (label, change) = (label.into(), Some(Arc::new(change) as Arc<SchemaChangeFn>));
-        StepAction::Fit(UnfittedStep { label, statistic, columns, ops: Vec::new(), fit, change })
+        StepAction::Fit(UnfittedStep { label, statistic, columns, ops: Vec::new(), fit, schema_change: change })
     }
 
     /// Returns the operations. Those that are not fitted yet have placeholder constants.
@@ -176,7 +176,7 @@ pub struct UnfittedStep {
     /// Fills in the constants of one operation.
     fit: Arc<FitFn>,
     /// Computes the change to the feature set, for steps whose output columns depend on the data.
-    change: Option<Arc<SchemaChangeFn>>,
+    schema_change: Option<Arc<SchemaChangeFn>>,
 }
 
 impl fmt::Debug for UnfittedStep {
@@ -191,10 +191,11 @@ impl UnfittedStep {
     /// # Errors
     /// Fails if a column's values are unsuitable for the step.
     pub fn fit(&self, step_path: &str, result: Value) -> Result<StepFitResult, FeatureFitError> {
-        let mut statistics = StepStatistics::read(step_path, &self.statistic, result)?;
+        let mut statistics = StepStatistics::decode(step_path, &self.statistic, result)?;
         let mut ops = self.ops.clone();
         ops.iter_mut().try_for_each(|op| (self.fit)(op, &mut statistics))?;
-        let change = self.change.as_ref().map_or_else(|| Ok(FeatureSetChange::default()), |change| change(&mut statistics))?;
+        let change =
+            self.schema_change.as_ref().map_or_else(|| Ok(FeatureSetChange::default()), |change| change(&mut statistics))?;
         let output_columns = |op: &FeatureOp| {
             op.writes().into_iter().zip(op.output_type()).map(|(name, ty)| FeatureColumn::plain(name, ty)).collect::<Vec<_>>()
         };

@@ -1,13 +1,14 @@
 //! The target of supervised feature steps, such as feature selection and target encoding.
 //!
-//! With a `train` section, the learner's task determines whether the target holds numbers or class labels. In a transform job,
-//! the first supervised step determines it, and the steps after it read the target in the same way.
+//! With a `train` section, the learner's task determines whether the target holds numbers or class labels. In a
+//! transform job, which has no `train` section, the first supervised step determines it, and the steps after it read
+//! the target in the same way.
 
 use sheaf_learn::registry;
 use sheaf_learn::task::PredictionTask;
 
-use super::frame::FeatureColumn;
 use super::plan::FeaturePlanner;
+use super::schema::FeatureColumn;
 use super::types::FeatureType;
 use crate::Job;
 
@@ -15,7 +16,7 @@ use crate::Job;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TargetType {
     /// Continuous values.
-    Numbers,
+    Continuous,
     /// Exactly two class labels, one of which is positive.
     Binary,
     /// Two or more class labels.
@@ -37,7 +38,7 @@ impl FeaturePlanner<'_> {
             return match registry::task(&train.algorithm, &train.params)? {
                 PredictionTask::Multiclass => Some(TargetType::Multiclass),
                 PredictionTask::Binary | PredictionTask::Anomaly => Some(TargetType::Binary),
-                task if task.info().is_supervised => Some(TargetType::Numbers),
+                task if task.info().is_supervised => Some(TargetType::Continuous),
                 _ => {
                     let message = format!("this step needs a target, and {} does not use one", train.algorithm);
                     self.error(key, message, "remove the step, or run it in a separate job without `train`");

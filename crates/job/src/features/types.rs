@@ -205,8 +205,8 @@ mod tests {
 
     #[test]
     fn names_round_trip() {
-        let sized = [8, 16, 32, 64].into_iter().flat_map(|b| [FeatureType::Int(b), FeatureType::UInt(b)]);
-        let all = [
+        let integer_types = [8, 16, 32, 64].into_iter().flat_map(|b| [FeatureType::Int(b), FeatureType::UInt(b)]);
+        let other_types = [
             FeatureType::Bool,
             FeatureType::Float32,
             FeatureType::Text,
@@ -216,7 +216,7 @@ mod tests {
             FeatureType::Decimal(10, 2),
             FeatureType::Decimal(5, -1),
         ];
-        for ty in sized.chain(all) {
+        for ty in integer_types.chain(other_types) {
             assert_eq!(FeatureType::parse(&ty.name()), Some(ty));
             assert_eq!(FeatureType::from_arrow(&ty.to_arrow()), Some(ty));
         }

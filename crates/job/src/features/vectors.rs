@@ -25,7 +25,7 @@ pub(super) fn plan_expansion(column: &str) -> [StepAction; 2] {
     let expand_elements = move |statistics: &mut StepStatistics<'_>| {
         let size = uniform_length(&name, &length_name, statistics)?;
         let element =
-            |at: u32| FeatureOp::Element { column: name.clone(), index: at, size, output: format!("{name}[{}]", at + 1) };
+            |index: u32| FeatureOp::Element { column: name.clone(), index, size, output: format!("{name}[{}]", index + 1) };
         Ok(FeatureSetChange { ops: (0..size).map(element).collect(), excluded: vec![name.clone()] })
     };
     let columns = vec![format!("{column}_length")];

@@ -3,13 +3,13 @@
 //! The parser is pure. The caller reads the file and supplies the current time, the environment and the base directory.
 //! Unsupported features are rejected by name, never ignored.
 //!
-//! `yaml` builds a tree with source locations, `read` provides typed accessors that collect errors, and `params`
+//! `yaml` builds a tree with source locations, `reader` provides typed accessors that collect errors, and `params`
 //! substitutes `$name`. Each file in `sections` parses one section and defines its JSON Schema. `render` formats the
 //! errors.
 
 mod overrides;
 mod params;
-mod read;
+mod reader;
 mod render;
 mod schema;
 mod sections;
@@ -214,8 +214,11 @@ impl JobFile {
             .find(": ")
             .filter(|position| rest[..*position].chars().all(|c| c.is_alphanumeric() || c == '_'))
             .map_or(0, |position| position + 2);
+        // Skip the whitespace before the value.
         let text_offset = value_offset + rest[value_offset..].len() - rest[value_offset..].trim_start().len();
         let text = &rest[text_offset..];
+        // The content of a literal block scalar starts on the next line, and its first non-blank line sets the
+        // indentation.
         let position = if text.starts_with('|') {
             let first_content_line = lines[start.line..].iter().find(|line| !line.trim().is_empty())?;
             SourceSpan {
@@ -253,7 +256,7 @@ fn split_position_suffix(path: &str) -> Option<(&str, usize, usize)> {
 
 /// Parses a job file. On failure, returns all errors in file order.
 pub fn read(source: &JobSource, overrides: &JobOverrides) -> Result<JobFile, Vec<JobDiagnostic>> {
-    let mut reader = read::JobFileReader::new(&source.text, overrides);
+    let mut reader = reader::JobFileReader::new(&source.text, overrides);
     let job = match yaml::parse(&source.text, &mut reader.diagnostics) {
         Some(mut root) => {
             overrides::apply(&mut root, &overrides.set, &mut reader.diagnostics);
@@ -262,7 +265,7 @@ pub fn read(source: &JobSource, overrides: &JobOverrides) -> Result<JobFile, Vec
         }
         None => None,
     };
-    let read::JobFileReader { mut diagnostics, mut notes, spans, .. } = reader;
+    let reader::JobFileReader { mut diagnostics, mut notes, spans, .. } = reader;
     for entries in [&mut diagnostics, &mut notes] {
         entries.sort_by(|a, b| (a.line, a.column, &a.path, &a.message).cmp(&(b.line, b.column, &b.path, &b.message)));
         entries.dedup();

@@ -4,12 +4,13 @@
 //! List items are addressed by index (`checks[0].name`), and feature steps also by ID or name
 //! (`features.impute.strategy`).
 
-use super::read::join;
+use super::reader::join;
 use super::sections::JOB;
 use super::suggest::did_you_mean;
 use super::yaml::{self, YamlEntry, YamlNode, YamlScalarStyle, YamlValue, shorten};
 use super::{JobDiagnostic, SourceSpan};
 
+/// An error in an override: the message and the suggested fix.
 type MessageAndHint = (String, String);
 
 /// Returns whether a `--set` name is a key path in the job rather than a declared parameter.
@@ -32,6 +33,7 @@ pub fn apply(root: &mut YamlNode, set: &[(String, String)], diagnostics: &mut Ve
     }
 }
 
+/// Returns the names in the job file's `params` section.
 fn declared_params(root: &YamlNode) -> Vec<&str> {
     let YamlValue::Map(entries) = &root.value else { return Vec::new() };
     match entries.iter().find(|entry| entry.key == "params").map(|entry| &entry.value.value) {
@@ -41,7 +43,7 @@ fn declared_params(root: &YamlNode) -> Vec<&str> {
 }
 
 /// Creates a node without a source location.
-fn node(value: YamlValue) -> YamlNode {
+fn unlocated_node(value: YamlValue) -> YamlNode {
     YamlNode { span: SourceSpan::default(), range: (0, 0), value }
 }
 
@@ -51,13 +53,13 @@ pub fn parse_value(text: &str) -> YamlNode {
     let parsed = text.starts_with(['[', '{', '"', '\'']).then(|| yaml::parse(text, &mut errors)).flatten();
     match parsed.filter(|_| errors.is_empty()) {
         Some(parsed) => strip_locations(parsed),
-        None => node(YamlValue::Scalar { text: text.to_owned(), style: YamlScalarStyle::Plain }),
+        None => unlocated_node(YamlValue::Scalar { text: text.to_owned(), style: YamlScalarStyle::Plain }),
     }
 }
 
 /// Removes the source locations from a tree, because they would be mistaken for locations in the job file.
 fn strip_locations(parsed: YamlNode) -> YamlNode {
-    node(match parsed.value {
+    unlocated_node(match parsed.value {
         YamlValue::List(items) => YamlValue::List(items.into_iter().map(strip_locations).collect()),
         YamlValue::Map(entries) => {
             let entry =
@@ -85,7 +87,7 @@ pub fn set_at_path(target: &mut YamlNode, path: &str, rest: &str, new_value: Yam
     };
     // The node is in short form if it is not a map. A path that indexes into it leaves it as a list.
     if let (Some(key), false, false) = (shorthand_key, matches!(target.value, YamlValue::Map(_)), rest.starts_with('[')) {
-        let value = std::mem::replace(target, node(YamlValue::Map(Vec::new())));
+        let value = std::mem::replace(target, unlocated_node(YamlValue::Map(Vec::new())));
         target.span = value.span;
         target.value = YamlValue::Map(vec![YamlEntry { key: key.to_owned(), span: value.span, value }]);
     }
@@ -94,7 +96,7 @@ pub fn set_at_path(target: &mut YamlNode, path: &str, rest: &str, new_value: Yam
             let (key, rest) = next_key(entries, path, rest)?;
             let existing_index = entries.iter().position(|entry| entry.key == key);
             let i = existing_index.unwrap_or_else(|| {
-                let value = node(YamlValue::Scalar { text: String::new(), style: YamlScalarStyle::Plain });
+                let value = unlocated_node(YamlValue::Scalar { text: String::new(), style: YamlScalarStyle::Plain });
                 entries.push(YamlEntry { key: key.to_owned(), span: SourceSpan::default(), value });
                 entries.len() - 1
             });
@@ -133,8 +135,8 @@ fn next_key<'p>(entries: &[YamlEntry], path: &str, rest: &'p str) -> Result<(&'p
         return Ok((rest, ""));
     }
     // The key of a metric threshold is `split.metric`.
-    let key_segments = if path == "evaluate.limits" { 2 } else { 1 };
-    let end = rest.match_indices(['.', '[']).map(|(offset, _)| offset).nth(key_segments - 1).unwrap_or(rest.len());
+    let key_parts = if path == "evaluate.limits" { 2 } else { 1 };
+    let end = rest.match_indices(['.', '[']).map(|(offset, _)| offset).nth(key_parts - 1).unwrap_or(rest.len());
     let key = &rest[..end];
     match strip_key(rest, key).filter(|_| !key.is_empty()) {
         Some(rest) => Ok((key, rest)),
@@ -165,7 +167,7 @@ fn next_item<'n, 'p>(
     let (name, remainder) = rest.split_once('.').unwrap_or((rest, ""));
     // Each match is a pair of the item's index and the index of the step's entry within the item.
     let mut matching_steps = Vec::new();
-    let mut names = Vec::new();
+    let mut available_names = Vec::new();
     for (i, item) in items.iter().enumerate() {
         let YamlValue::Map(entries) = &item.value else { continue };
         for (j, entry) in entries.iter().enumerate() {
@@ -173,7 +175,7 @@ fn next_item<'n, 'p>(
                 YamlValue::Scalar { text, .. } if entry.key == "id" => text.as_str(),
                 _ => entry.key.as_str(),
             };
-            names.push(id.to_owned());
+            available_names.push(id.to_owned());
             if id == name {
                 // An `id` key is a sibling of the step that it names.
                 let step = if entry.key == "id" { entries.iter().position(|other| other.key != "id") } else { Some(j) };
@@ -187,8 +189,8 @@ fn next_item<'n, 'p>(
             _ => unreachable!("the item was matched as a map above"),
         },
         [] => {
-            let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            Err((format!("`{path}` has no item named `{}`", shorten(name)), did_you_mean(name, &names)))
+            let available_names: Vec<&str> = available_names.iter().map(String::as_str).collect();
+            Err((format!("`{path}` has no item named `{}`", shorten(name)), did_you_mean(name, &available_names)))
         }
         candidates => {
             let item_paths: Vec<String> = candidates.iter().map(|(i, _)| format!("{path}[{i}]")).collect();

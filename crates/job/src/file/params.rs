@@ -12,10 +12,11 @@ use crate::JobParam;
 
 use super::SourceSpan;
 use super::overrides::is_key_path;
-use super::read::{JobFileReader, MapGrammar, is_url, join};
+use super::reader::{JobFileReader, MapGrammar, is_url, join};
 use super::suggest::did_you_mean;
 use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, resolve_scalar, shorten};
 
+/// The keys of a parameter whose value comes from an environment variable.
 const ENVIRONMENT: MapGrammar = MapGrammar {
     description: "a parameter from the environment",
     keys: &["env", "default"],
@@ -27,7 +28,7 @@ const ENVIRONMENT: MapGrammar = MapGrammar {
     ],
 };
 
-/// The built-in parameter.
+/// The name of the built-in parameter that holds the submission time.
 const NOW: &str = "now";
 
 /// Declared parameters and `$now`.
@@ -40,6 +41,7 @@ pub struct ParamScope {
     now: String,
 }
 
+/// An error in a placeholder: the message and the suggested fix.
 type MessageAndHint = (String, String);
 
 impl ParamScope {
@@ -47,6 +49,7 @@ impl ParamScope {
         self.declared.keys().map(String::as_str).chain([NOW]).collect()
     }
 
+    /// Returns an error if `name` is neither declared nor built in.
     fn undeclared_error(&self, name: &str) -> Option<MessageAndHint> {
         let known_names = self.names();
         if known_names.contains(&name) || self.invalid_names.iter().any(|invalid_name| invalid_name == name) {
@@ -56,7 +59,7 @@ impl ParamScope {
     }
 
     /// Finds undeclared or malformed placeholders in SQL. Returns the text of each, with a message and a hint.
-    pub fn undeclared(&self, sql: &str) -> Vec<(String, String, String)> {
+    pub fn placeholder_errors(&self, sql: &str) -> Vec<(String, String, String)> {
         let mut errors = Vec::new();
         for name in placeholders(sql) {
             if let Some(identifier) = name.strip_prefix('{') {
@@ -77,15 +80,17 @@ impl ParamScope {
     /// Substitutes `$name` and `${name}`. `$$` is a literal dollar sign. A string that consists of a single placeholder
     /// takes the parameter's type.
     pub fn substitute(&self, text: &str) -> Result<YamlScalar, MessageAndHint> {
-        self.expand(text, false)
+        self.expand(text, /* is_path */ false)
     }
 
     /// Substitutes parameters in a path. A parameter in the value of a `column=value` directory is percent-encoded, as
     /// in Hive.
     pub fn substitute_in_path(&self, text: &str) -> Result<YamlScalar, MessageAndHint> {
-        self.expand(text, true)
+        self.expand(text, /* is_path */ true)
     }
 
+    /// Substitutes the placeholders in `text`. If `is_path` is set, values in partition directories are
+    /// percent-encoded.
     fn expand(&self, text: &str, is_path: bool) -> Result<YamlScalar, MessageAndHint> {
         let mut out = String::with_capacity(text.len());
         let mut rest = text;
@@ -219,8 +224,8 @@ fn placeholders(sql: &str) -> Vec<String> {
 
 /// Parses the `params` section, applies the overrides, and stores the result in the reader.
 pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>) {
-    reader.params.now =
-        DateTime::<Utc>::from_timestamp_nanos(reader.overrides.now_ns).to_rfc3339_opts(SecondsFormat::AutoSi, true);
+    reader.params.now = DateTime::<Utc>::from_timestamp_nanos(reader.overrides.now_ns)
+        .to_rfc3339_opts(SecondsFormat::AutoSi, /* use_z */ true);
     if let Some(entries) = node.and_then(|n| reader.entries(n, "params")) {
         for entry in entries.iter().filter(|e| !e.value.is_null()) {
             match read_declaration(reader, entry) {
@@ -257,7 +262,7 @@ fn read_declaration(reader: &mut JobFileReader<'_>, entry: &YamlEntry) -> Option
         return None;
     }
     let declared = match &entry.value.value {
-        YamlValue::Map(_) => from_environment(reader, &entry.value, &path)?,
+        YamlValue::Map(_) => read_environment_param(reader, &entry.value, &path)?,
         YamlValue::Scalar { .. } => Some(read_literal(reader, &entry.value, &path)?),
         YamlValue::List(_) => {
             reader.report_expected(&entry.value, &path, "a single value or {env: NAME, default: value}");
@@ -299,6 +304,7 @@ fn apply_override(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str,
     }
 }
 
+/// Reads a parameter value that is written in the job file. A quoted value is never a number or a boolean.
 fn read_literal(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<JobParam> {
     let YamlValue::Scalar { text, style } = &node.value else {
         reader.report_expected(node, path, "a single value");
@@ -317,7 +323,7 @@ fn read_literal(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> 
 
 /// Parses `{env: NAME, default: value}`. Returns `Some(None)` if it is valid, but the variable is unset and there is no
 /// default.
-fn from_environment(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<Option<JobParam>> {
+fn read_environment_param(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str) -> Option<Option<JobParam>> {
     let fields = reader.fields(node, path, &ENVIRONMENT)?;
     if fields.has_rejected_key {
         return None;
@@ -350,6 +356,7 @@ fn from_environment(reader: &mut JobFileReader<'_>, node: &YamlNode, path: &str)
     }
 }
 
+/// Records an error for each `--set` name that is neither a declared parameter nor a key path.
 fn reject_undeclared_overrides(reader: &mut JobFileReader<'_>) {
     let known_names: Vec<String> = reader.params.declared.keys().chain(&reader.params.invalid_names).cloned().collect();
     let known_names: Vec<&str> = known_names.iter().map(String::as_str).collect();
@@ -409,7 +416,7 @@ fn parse_temporal(text: &str) -> Option<Result<JobParam, String>> {
         let date = NaiveDate::parse_from_str(text, "%Y-%m-%d");
         return Some(date.map(|_| JobParam::Date(text.to_owned())).map_err(|_| format!("`{text}` is not a valid date")));
     }
-    let utc = parse_timestamp(text).map(|t| JobParam::Timestamp(t.to_rfc3339_opts(SecondsFormat::AutoSi, true)));
+    let utc = parse_timestamp(text).map(|t| JobParam::Timestamp(t.to_rfc3339_opts(SecondsFormat::AutoSi, /* use_z */ true)));
     Some(utc.ok_or_else(|| format!("`{}` is not an ISO date and time", shorten(text))))
 }
 
@@ -460,6 +467,7 @@ fn describe_type(param: &JobParam) -> &'static str {
     }
 }
 
+/// Returns whether a parameter name suggests a password, token or key.
 fn looks_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_secret_word =

@@ -10,6 +10,7 @@ const MAX_EXCERPT_CHARS: usize = 120;
 /// ANSI escape sequences for the parts of a diagnostic.
 struct Style {
     error: &'static str,
+    /// The arrow, line number and bars that surround the source excerpt.
     frame: &'static str,
     bold: &'static str,
     reset: &'static str,
@@ -76,6 +77,7 @@ fn excerpt(line: &str, column: usize, width: usize) -> (String, usize, usize) {
     (text, caret_offset, width.clamp(1, (end - span_start).max(1)))
 }
 
+/// Replaces a tab with a space, and other control characters with the replacement character.
 fn printable(c: char) -> char {
     // Unicode bidirectional overrides can disguise the contents of a line.
     let is_bidi_control = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');

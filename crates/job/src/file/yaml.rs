@@ -115,12 +115,13 @@ pub fn resolve_scalar(text: &str) -> YamlScalar {
     parse_number(text).unwrap_or_else(|| YamlScalar::Text(text.to_owned()))
 }
 
+/// Parses an integer or a float of the YAML core schema. Returns `None` if the text is not a number.
 fn parse_number(text: &str) -> Option<YamlScalar> {
-    if let Some(leading_digits) = text.strip_prefix("0x") {
-        return parse_radix(leading_digits, 16);
+    if let Some(digits) = text.strip_prefix("0x") {
+        return parse_radix(digits, 16);
     }
-    if let Some(leading_digits) = text.strip_prefix("0o") {
-        return parse_radix(leading_digits, 8);
+    if let Some(digits) = text.strip_prefix("0o") {
+        return parse_radix(digits, 8);
     }
     let (negative, unsigned) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -165,8 +166,14 @@ fn parse_radix(digits: &str, radix: u32) -> Option<YamlScalar> {
 /// Parses a single YAML document. Returns `None` after a fatal error. Other errors, such as a duplicate key, are
 /// recorded, and the first value is retained.
 pub fn parse(text: &str, diagnostics: &mut Vec<JobDiagnostic>) -> Option<YamlNode> {
-    let mut builder =
-        TreeBuilder { diagnostics, frames: Vec::new(), anchors: BTreeMap::new(), node_count: 0, text_bytes: 0, root: None };
+    let mut builder = TreeBuilder {
+        diagnostics,
+        open_collections: Vec::new(),
+        anchors: BTreeMap::new(),
+        node_count: 0,
+        text_bytes: 0,
+        root: None,
+    };
     match builder.run(text) {
         Ok(()) => builder.root,
         Err(fatal) => {
@@ -188,14 +195,17 @@ enum OpenCollection {
         anchor: usize,
         entries: Vec<YamlEntry>,
         key_spans: BTreeMap<String, SourceSpan>,
+        /// The key whose value has not been parsed yet.
         pending_key: Option<(String, SourceSpan)>,
     },
 }
 
+/// Builds a [`YamlNode`] tree from parser events, and enforces the size limits.
 struct TreeBuilder<'d> {
     diagnostics: &'d mut Vec<JobDiagnostic>,
     /// The stack of open collections, innermost last.
-    frames: Vec<OpenCollection>,
+    open_collections: Vec<OpenCollection>,
+    /// The anchored nodes, by the parser's anchor ID.
     anchors: BTreeMap<usize, YamlNode>,
     node_count: usize,
     text_bytes: usize,
@@ -209,6 +219,7 @@ impl TreeBuilder<'_> {
             let message = format!("the file has {} bytes, but at most {MAX_BYTES} are allowed", text.len());
             return Err(JobDiagnostic::new(SourceSpan::default(), "", message));
         }
+        // Skip a byte order mark.
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut parser = Parser::new_from_str(text);
         let mut documents = 0;
@@ -254,13 +265,17 @@ impl TreeBuilder<'_> {
             }
             Event::SequenceStart(anchor, tag) => {
                 self.begin_collection(tag.is_some(), span)?;
-                self.frames.push(OpenCollection::List { start: (span.start, to_source_span(span)), anchor, items: Vec::new() });
+                self.open_collections.push(OpenCollection::List {
+                    start: (span.start, to_source_span(span)),
+                    anchor,
+                    items: Vec::new(),
+                });
                 Ok(())
             }
             Event::MappingStart(anchor, tag) => {
                 self.begin_collection(tag.is_some(), span)?;
                 let start = (span.start, to_source_span(span));
-                self.frames.push(OpenCollection::Map {
+                self.open_collections.push(OpenCollection::Map {
                     start,
                     anchor,
                     entries: Vec::new(),
@@ -277,7 +292,7 @@ impl TreeBuilder<'_> {
 
     fn handle_scalar(&mut self, text: String, style: YamlScalarStyle, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
         // In a map without a pending key, the scalar is the next key.
-        if let Some(OpenCollection::Map { pending_key: key @ None, .. }) = self.frames.last_mut() {
+        if let Some(OpenCollection::Map { pending_key: key @ None, .. }) = self.open_collections.last_mut() {
             if style == YamlScalarStyle::Plain && text == "<<" {
                 let mut error = JobDiagnostic::new(to_source_span(span), "", "merge keys (`<<`) are not supported");
                 error.set_hint("list the keys explicitly, or use an alias (`*name`) for an entire value");
@@ -301,17 +316,17 @@ impl TreeBuilder<'_> {
         if tagged {
             return Err(tag_error(span));
         }
-        if matches!(self.frames.last(), Some(OpenCollection::Map { pending_key: None, .. })) {
+        if matches!(self.open_collections.last(), Some(OpenCollection::Map { pending_key: None, .. })) {
             return Err(JobDiagnostic::new(to_source_span(span), "", "a key must be a string, not a list or a map"));
         }
-        if self.frames.len() >= MAX_DEPTH {
+        if self.open_collections.len() >= MAX_DEPTH {
             return Err(JobDiagnostic::new(to_source_span(span), "", format!("nested deeper than {MAX_DEPTH} levels")));
         }
         self.count_toward_limits(1, 0, span)
     }
 
     fn end_collection(&mut self, span: &Span) -> Result<(), JobDiagnostic> {
-        let (start, location, anchor, value) = match self.frames.pop() {
+        let (start, location, anchor, value) = match self.open_collections.pop() {
             Some(OpenCollection::List { start: (start, location), anchor, items }) => {
                 (start, location, anchor, YamlValue::List(items))
             }
@@ -327,14 +342,14 @@ impl TreeBuilder<'_> {
     }
 
     fn expand_alias(&mut self, anchor: usize, span: &Span) -> Result<(), JobDiagnostic> {
-        if matches!(self.frames.last(), Some(OpenCollection::Map { pending_key: None, .. })) {
+        if matches!(self.open_collections.last(), Some(OpenCollection::Map { pending_key: None, .. })) {
             return Err(JobDiagnostic::new(to_source_span(span), "", "a key must be a string, not an alias"));
         }
         let Some(node) = self.anchors.get(&anchor).cloned() else {
             return Err(JobDiagnostic::new(to_source_span(span), "", "the alias is inside the value that it refers to"));
         };
         let (nodes, text_bytes, height) = measure(&node);
-        if self.frames.len() + height > MAX_DEPTH {
+        if self.open_collections.len() + height > MAX_DEPTH {
             return Err(JobDiagnostic::new(
                 to_source_span(span),
                 "",
@@ -370,11 +385,12 @@ impl TreeBuilder<'_> {
 
     /// Adds a finished node to the innermost open collection, or makes it the root.
     fn attach(&mut self, node: YamlNode) {
-        match self.frames.last_mut() {
+        match self.open_collections.last_mut() {
             None => self.root = Some(node),
             Some(OpenCollection::List { items, .. }) => items.push(node),
             Some(OpenCollection::Map { entries, key_spans, pending_key: key, .. }) => {
-                let (key, key_span) = key.take().expect("a value follows its key: a frame without key takes scalars as keys");
+                let (key, key_span) =
+                    key.take().expect("a map without a pending key takes the next scalar as a key, so every value has one");
                 match key_spans.get(&key) {
                     Some(first_span) => {
                         let message = format!(
@@ -397,9 +413,9 @@ impl TreeBuilder<'_> {
 
 /// Returns the node count, the total size of scalars and keys in bytes, and the height of a tree.
 fn measure(node: &YamlNode) -> (usize, usize, usize) {
-    let add_child = |(nodes, text, height): (usize, usize, usize), child: &YamlNode, key: usize| {
-        let (n, t, h) = measure(child);
-        (nodes + n, text + t + key, height.max(h + 1))
+    let add_child = |(nodes, text, height): (usize, usize, usize), child: &YamlNode, key_bytes: usize| {
+        let (child_nodes, child_text_bytes, child_height) = measure(child);
+        (nodes + child_nodes, text + child_text_bytes + key_bytes, height.max(child_height + 1))
     };
     match &node.value {
         YamlValue::Scalar { text, .. } => (1, text.len(), 0),
@@ -419,6 +435,7 @@ fn tag_error(span: &Span) -> JobDiagnostic {
     error
 }
 
+/// Converts a syntax error to a diagnostic, with a hint at its likely cause.
 fn scan_error(error: &ScanError, text: &str) -> JobDiagnostic {
     let marker = error.marker();
     let lines = text.lines().count().max(1);

@@ -1,25 +1,31 @@
-//! Calendar days in a time zone. A window is an hour shorter or longer when it spans a daylight saving time change.
+//! Calendar days in a time zone, for point-in-time features (the `history` section of a job).
+//!
+//! A lookback window that is counted in days is an hour shorter or longer when it spans a daylight saving time change.
+//! This module finds those differences for the SQL generator, and warns about time columns whose days may be
+//! miscounted. The *rows* are the table that gets the features, and the *events* are the tables that they are computed
+//! from.
 
 use std::collections::BTreeSet;
 
 use arrow_schema::DataType;
 
 use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimeBounds, TimedTable};
-use crate::features::zone::TimeZoneSpec;
+use crate::features::time_zone::TimeZoneSpec;
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
 /// Number of weeks from 1970 to 2100, the period that is searched for offset changes.
-const WEEKS: i64 = 6_784;
+const SAMPLED_WEEKS: i64 = 6_784;
 
 /// The UTC offsets of a time zone, sampled once a week.
 pub(super) struct WeeklyOffsets(Vec<i32>);
 
 impl WeeklyOffsets {
     pub(super) fn from_zone(zone: TimeZoneSpec) -> Self {
-        Self((0..WEEKS).map(|week| zone.utc_offset(week * 7 * DAY_SECONDS)).collect())
+        Self((0..SAMPLED_WEEKS).map(|week| zone.utc_offset(week * 7 * DAY_SECONDS)).collect())
     }
 
-    /// Returns each amount, in seconds and other than 0, by which the clocks can go forward within `days` days.
+    /// Returns each nonzero amount, in seconds, by which the UTC offset can change over `days` days. A positive amount
+    /// means that the clocks go forward.
     pub(super) fn possible_shifts(&self, days: u32) -> BTreeSet<i32> {
         let weeks = days as usize / 7;
         let mut shifts = BTreeSet::new();
@@ -41,18 +47,19 @@ pub(super) fn has_calendar_lag(spec: &HistorySpec) -> bool {
 }
 
 /// Returns a warning if the section counts days in UTC although a time column is stored with another zone.
-pub(super) fn stored_zone_warning(spec: &HistorySpec, stored: ColumnTypes<'_>) -> Option<String> {
+pub(super) fn stored_zone_warning(spec: &HistorySpec, stored_types: ColumnTypes<'_>) -> Option<String> {
     let mut lookbacks = spec.sources.iter().flat_map(|source| &source.features).filter_map(EventFeature::lookback);
-    let has_dates = spec.tables().any(|table| stored(&table.name, &table.time) == Some(DataType::Date32));
-    if spec.zone.is_some() || !(has_dates || lookbacks.any(|lookback| lookback.calendar_days().is_some())) {
+    let has_dates = spec.tables().any(|table| stored_types(&table.name, &table.time) == Some(DataType::Date32));
+    // The time zone matters only if none is set, and the section uses dates or windows in calendar days.
+    if spec.time_zone.is_some() || !(has_dates || lookbacks.any(|lookback| lookback.calendar_days().is_some())) {
         return None;
     }
     spec.tables().find_map(|table| {
-        let DataType::Timestamp(_, Some(zone)) = stored(&table.name, &table.time)? else { return None };
+        let DataType::Timestamp(_, Some(zone)) = stored_types(&table.name, &table.time)? else { return None };
         let offsets = WeeklyOffsets::from_zone(TimeZoneSpec::parse(&zone)?).0;
         // A constant offset moves midnight, which matters only where dates are compared with timestamps.
-        let matters = offsets.iter().any(|offset| *offset != offsets[0] || (has_dates && *offset != 0));
-        matters.then(|| {
+        let zone_affects_days = offsets.iter().any(|offset| *offset != offsets[0] || (has_dates && *offset != 0));
+        zone_affects_days.then(|| {
             format!(
                 "{NAME}: column `{}` of `{}` is stored in the time zone {zone}, but days are counted in UTC; add \
                  `zone: {zone}` to `history` to follow its calendar and daylight saving time, or `zone: UTC` to keep this",
@@ -64,13 +71,13 @@ pub(super) fn stored_zone_warning(spec: &HistorySpec, stored: ColumnTypes<'_>) -
 
 /// Returns a warning for each table of events that seems to hold dates as timestamps, as pandas writes them, if the rows have
 /// times of day.
-pub(super) fn midnight_warnings(spec: &HistorySpec, stored: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
+pub(super) fn midnight_warnings(spec: &HistorySpec, stored_types: ColumnTypes<'_>, bounds: TimeBounds<'_>) -> Vec<String> {
     // Returns `None` for a column that does not hold timestamps, and `Some(false)` if the bounds are unknown.
     let has_only_midnights = |table: &TimedTable| {
-        let DataType::Timestamp(_, zone) = stored(&table.name, &table.time)? else { return None };
+        let DataType::Timestamp(_, zone) = stored_types(&table.name, &table.time)? else { return None };
         let bounds = bounds(&table.name, &table.time);
         let mut zones =
-            [Some("UTC"), zone.as_deref(), spec.zone.as_deref()].into_iter().flatten().filter_map(TimeZoneSpec::parse);
+            [Some("UTC"), zone.as_deref(), spec.time_zone.as_deref()].into_iter().flatten().filter_map(TimeZoneSpec::parse);
         let is_midnight =
             |zone: TimeZoneSpec, second: i64| second.saturating_add(zone.utc_offset(second).into()) % DAY_SECONDS == 0;
         Some(!bounds.is_empty() && zones.any(|zone| bounds.iter().all(|second| is_midnight(zone, *second))))

@@ -1,4 +1,7 @@
-//! Type-dependent SQL expressions that read the times, keys and values of a `history` section.
+//! Type-dependent SQL expressions that read the times, keys and values of a `history` section (point-in-time features).
+//!
+//! The *rows* are the table that gets the features, and the *events* are the tables that they are computed from. The
+//! `history_*` functions in the generated SQL are Sheaf's own; they take a column label for their error messages.
 //!
 //! A column of unknown type is read unchanged, so that the SQL planner reports it if it does not exist.
 
@@ -8,7 +11,7 @@ use super::calendar::{DAY_SECONDS, describe_same_day_leak, has_calendar_lag};
 use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimedTable, label_column, quote_name};
 use crate::JobError;
 
-/// Reads the columns of one table.
+/// Generates the SQL expressions that read the columns of one table.
 pub(super) struct ColumnReader<'a> {
     pub(super) table: &'a TimedTable,
     pub(super) types: ColumnTypes<'a>,
@@ -24,6 +27,7 @@ impl ColumnReader<'_> {
         label_column(&self.table.name, column)
     }
 
+    /// Returns whether the time column holds dates instead of timestamps.
     pub(super) fn has_dates(&self) -> bool {
         matches!(self.type_of(&self.table.time), Some(DataType::Date32))
     }
@@ -53,6 +57,7 @@ impl ColumnReader<'_> {
     pub(super) fn key_sql(&self, column: &str, rows: &ColumnReader<'_>, rows_column: &str) -> Result<String, JobError> {
         let (key, label) = (self.value_sql(column), self.label(column));
         let (Some(event_type), Some(row_type)) = (self.type_of(column), rows.type_of(rows_column)) else { return Ok(key) };
+        // These types are comparable without a conversion.
         if event_type == row_type
             || (event_type.is_string() && row_type.is_string())
             || (event_type.is_temporal() && row_type.is_temporal())
@@ -60,7 +65,7 @@ impl ColumnReader<'_> {
             return Ok(key);
         }
         let is_comparable = event_type.is_string() || row_type.is_string() || (event_type.is_numeric() && row_type.is_numeric());
-        let Some(target) = sql_type(&event_type).and(sql_type(&row_type)).filter(|_| is_comparable) else {
+        let Some(target_type) = sql_type(&event_type).and(sql_type(&row_type)).filter(|_| is_comparable) else {
             let message = format!(
                 "key `{column}` of `{}` is {event_type}, which cannot be matched with key `{rows_column}` of `{}`, which is {row_type}",
                 self.table.name, rows.table.name
@@ -68,10 +73,11 @@ impl ColumnReader<'_> {
             return Err(JobError::at(format!("{NAME}.by"), message).hint("CAST one of them in a table with `sql`"));
         };
         if row_type.is_floating() && !event_type.is_floating() {
-            return Ok(format!("history_key(TRY_CAST({key} AS {target}), {label})"));
+            return Ok(format!("history_key(TRY_CAST({key} AS {target_type}), {label})"));
         }
+        // A key without a fractional part needs only a cast.
         if !event_type.is_numeric() || event_type.is_integer() {
-            return Ok(format!("TRY_CAST({key} AS {target})"));
+            return Ok(format!("TRY_CAST({key} AS {target_type})"));
         }
         // A cast would round a fraction to another entity's key.
         let key = if event_type.is_floating() && !row_type.is_floating() { format!("history_key({key}, {label})") } else { key };
@@ -79,7 +85,7 @@ impl ColumnReader<'_> {
             let integer = format!("TRY_CAST({key} AS BIGINT)");
             format!("CASE WHEN {integer} = {key} THEN CAST({integer} AS VARCHAR) ELSE CAST({key} AS VARCHAR) END")
         } else {
-            format!("CASE WHEN TRY_CAST({key} AS {target}) = {key} THEN TRY_CAST({key} AS {target}) END")
+            format!("CASE WHEN TRY_CAST({key} AS {target_type}) = {key} THEN TRY_CAST({key} AS {target_type}) END")
         })
     }
 }
@@ -123,19 +129,19 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
     }
     for source in &spec.sources {
         let (events, name) = (ColumnReader { table: &source.table, types }, &source.table.name);
-        for (column, rows_column) in source.table.by.iter().zip(&spec.rows.by) {
-            if let (Some(from), Some(to)) = (events.type_of(column), rows.type_of(rows_column))
-                && from.is_string() != to.is_string()
+        for (column, rows_column) in source.table.entity_keys.iter().zip(&spec.rows.entity_keys) {
+            if let (Some(event_type), Some(row_type)) = (events.type_of(column), rows.type_of(rows_column))
+                && event_type.is_string() != row_type.is_string()
             {
                 warnings.push(format!(
-                    "{NAME}.{name}: key `{column}` is {from}, but key `{rows_column}` of `{}` is {to}; the events' keys are \
+                    "{NAME}.{name}: key `{column}` is {event_type}, but key `{rows_column}` of `{}` is {row_type}; the events' keys are \
                      converted, and those that are spelled differently match no row; CAST one of them in a table with `sql`",
                     spec.rows.name
                 ));
             }
         }
         // A row at midnight UTC does not see an event at that same time.
-        let can_leak_same_day = spec.zone.is_some() || !rows.has_dates();
+        let can_leak_same_day = spec.time_zone.is_some() || !rows.has_dates();
         if can_leak_same_day && events.type_of(&source.table.time).is_some_and(|data_type| data_type.is_string()) {
             warnings.push(describe_same_day_leak(&source.table, "holds strings, and one with only a date is read as midnight"));
         }
@@ -152,7 +158,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
     }
     let has_zoned_timestamps =
         spec.tables().any(|table| matches!(types(&table.name, &table.time), Some(DataType::Timestamp(_, Some(_)))));
-    if spec.zone.is_none() && has_zoned_timestamps && has_calendar_lag(spec) {
+    if spec.time_zone.is_none() && has_zoned_timestamps && has_calendar_lag(spec) {
         warnings.push(format!(
             "{NAME}: a day of `lag` is 24 hours, so it misses local times across a change to or from daylight saving time; \
              add the time zone to `history`, such as `zone: Europe/Berlin`, or `zone: UTC` to keep this"

@@ -13,7 +13,7 @@ use arrow_schema::DataType;
 use serde::{Deserialize, Serialize};
 
 use crate::duration::JobDuration;
-use crate::features::zone::TimeZoneSpec;
+use crate::features::time_zone::TimeZoneSpec;
 use crate::{JobError, TableSpec};
 
 /// The name of the section and of its view.
@@ -28,7 +28,8 @@ pub struct HistorySpec {
     /// The table whose rows get the features.
     pub(crate) rows: TimedTable,
     /// The time zone in which days begin; UTC if absent.
-    pub(crate) zone: Option<String>,
+    #[serde(rename = "zone")]
+    pub(crate) time_zone: Option<String>,
     pub(crate) sources: Vec<EventSource>,
 }
 
@@ -39,7 +40,8 @@ pub(crate) struct TimedTable {
     /// The time column.
     pub(crate) time: String,
     /// The columns that identify the entity.
-    pub(crate) by: Vec<String>,
+    #[serde(rename = "by")]
+    pub(crate) entity_keys: Vec<String>,
 }
 
 /// A table of events, and the features that are computed from it.
@@ -62,8 +64,9 @@ pub(crate) enum EventFeature {
     /// The latest value of a column that is not null.
     Last(String),
     /// The days since the latest event.
-    Since,
-    /// The value of a column at an exact distance before the row.
+    #[serde(rename = "since")]
+    DaysSince,
+    /// The value of a column at exactly the duration `by` before the row.
     Lag { column: String, by: LookbackWindow },
 }
 
@@ -72,13 +75,13 @@ pub(crate) enum EventFeature {
 pub(crate) struct LookbackWindow {
     /// The duration as written in the job file. It is the suffix of the column names.
     name: String,
-    /// The duration as a SQL interval and in seconds; absent for `all`.
+    /// The duration as a SQL interval and in seconds; `None` for the unbounded window, which job files call `all`.
     length: Option<(String, u64)>,
 }
 
 impl LookbackWindow {
     /// Returns the window over all earlier events.
-    pub(crate) fn all() -> Self {
+    pub(crate) fn unbounded() -> Self {
         Self { name: "all".into(), length: None }
     }
 
@@ -99,7 +102,7 @@ impl EventFeature {
             Self::Count(window) => format!("{table}_count_{}", window.name),
             Self::Aggregate { function, column, window } => format!("{table}_{function}_{column}_{}", window.name),
             Self::Last(column) => format!("{table}_last_{column}"),
-            Self::Since => format!("{table}_days_since"),
+            Self::DaysSince => format!("{table}_days_since"),
             Self::Lag { column, by } => format!("{table}_lag_{column}_{}", by.name),
         }
     }
@@ -107,20 +110,20 @@ impl EventFeature {
     fn lookback(&self) -> Option<&LookbackWindow> {
         match self {
             Self::Count(window) | Self::Aggregate { window, .. } | Self::Lag { by: window, .. } => Some(window),
-            Self::Last(_) | Self::Since => None,
+            Self::Last(_) | Self::DaysSince => None,
         }
     }
 }
 
-/// Returns the type of a column, given the names of its table and itself; `None` if it is unknown.
+/// A callback that returns the type of a column, given the table name and the column name, or `None` if it is unknown.
 pub type ColumnTypes<'a> = &'a dyn Fn(&str, &str) -> Option<DataType>;
 
-/// Returns the minimum and maximum of each row group of a timestamp column in seconds since 1970, given the names of its table
-/// and itself. The result is empty if they are unknown.
+/// A callback that returns the minimum and maximum of each row group of a timestamp column, in seconds since 1970,
+/// given the table name and the column name. The result is empty if they are unknown.
 pub type TimeBounds<'a> = &'a dyn Fn(&str, &str) -> Vec<i64>;
 
 /// The view's SQL for known column types.
-pub struct TypedHistory {
+pub struct HistoryQuery {
     /// The query.
     pub sql: String,
     /// Warnings, each prefixed with its key path in the job file.
@@ -155,9 +158,9 @@ impl HistorySpec {
     ///
     /// # Errors
     /// The time zone is unknown, or the keys of rows and events cannot be compared.
-    pub fn to_sql(&self, types: ColumnTypes<'_>) -> Result<TypedHistory, JobError> {
+    pub fn to_sql(&self, types: ColumnTypes<'_>) -> Result<HistoryQuery, JobError> {
         let sql = timeline::generate_sql(self, types)?;
-        Ok(TypedHistory { sql, warnings: columns::type_warnings(self, types) })
+        Ok(HistoryQuery { sql, warnings: columns::type_warnings(self, types) })
     }
 
     /// Returns the warnings that follow from the metadata of files: about time zones, and about dates stored as
@@ -171,17 +174,21 @@ impl HistorySpec {
             .collect()
     }
 
-    /// Returns the time up to which tables must be known to compute the rows of a date. Both are in nanoseconds since 1970.
+    /// Returns the time up to which events are needed to compute the rows dated `date`. Both are in nanoseconds
+    /// since 1970.
     ///
-    /// West of Greenwich, that is the local midnight. It is never before `date`, the midnight in UTC, which dates are cast to.
+    /// `date` is the midnight in UTC, which dates are cast to. In a time zone west of Greenwich, the result is the
+    /// later local midnight. It is never before `date`.
     pub(crate) fn find_cutoff(&self, date: i64) -> i64 {
         const SECOND_NS: i64 = 1_000_000_000;
-        let Some(zone) = self.zone.as_deref().and_then(TimeZoneSpec::parse) else { return date };
+        let Some(zone) = self.time_zone.as_deref().and_then(TimeZoneSpec::parse) else { return date };
         // The clocks may change between the two midnights.
         let offsets = [0, calendar::DAY_SECONDS].map(|seconds_later| zone.utc_offset(date.div_euclid(SECOND_NS) + seconds_later));
+        // Only a negative UTC offset delays the cutoff. Use the more negative of the two.
         date.saturating_sub(i64::from(offsets[0].min(offsets[1]).min(0)) * SECOND_NS)
     }
 
+    /// Returns the table of rows, followed by the tables of events.
     fn tables(&self) -> impl Iterator<Item = &TimedTable> {
         std::iter::once(&self.rows).chain(self.sources.iter().map(|source| &source.table))
     }
@@ -193,7 +200,7 @@ pub fn without_spec(sql: &str) -> &str {
 }
 
 /// Returns the SQL that reads a time column of any type, and fails on numbers that cannot be seconds since 1970.
-pub(crate) fn check_time(table: &str, column: &str) -> String {
+pub(crate) fn checked_time_sql(table: &str, column: &str) -> String {
     format!("history_seconds({}, {})", quote_name(column), label_column(table, column))
 }
 
@@ -202,6 +209,7 @@ fn label_column(table: &str, column: &str) -> String {
     quote_string(&format!("column `{column}` of `{table}`"))
 }
 
+/// Splits a view's SQL into the JSON specification and the generic SQL. Returns `None` if it has no such comment.
 fn split_comment(sql: &str) -> Option<(&str, &str)> {
     sql.strip_prefix(SPEC_COMMENT)?.split_once('\n')
 }

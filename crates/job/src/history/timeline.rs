@@ -1,25 +1,29 @@
 //! SQL generation for point-in-time features: merges rows and events into one timeline per entity, and applies window
 //! functions to it.
 //!
-//! An event is placed one nanosecond after its time, so that no row sees itself or a simultaneous event. Events that
-//! have only a date are ordered by a second column, the calendar day, so that no row sees the events of its own day
-//! either.
+//! The *rows* are the table that gets the features, and the *events* are the tables that they are computed from. An
+//! event is placed one nanosecond after its time, so that no row sees itself or a simultaneous event. Events that have
+//! only a date are ordered by a second column, the calendar day, so that no row sees the events of its own day either.
+//! The column that orders a window, [`TIME`] or [`DAY`], is called its *axis*.
 
 use super::calendar::WeeklyOffsets;
 use super::columns::ColumnReader;
 use super::{ColumnTypes, EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, quote_name, quote_string};
 use crate::JobError;
-use crate::features::zone::TimeZoneSpec;
+use crate::features::time_zone::TimeZoneSpec;
 
-/// Helper columns of the timeline.
+/// Helper column that orders the timeline by timestamp.
 const TIME: &str = "__history_time";
+/// Helper column that orders the timeline by calendar day.
 const DAY: &str = "__history_day";
+/// Helper column that is true for rows and false for events.
 const IS_ROW: &str = "__history_is_row";
-const ARGUMENT: &str = "__history_";
+/// Prefix of the numbered helper columns that hold the arguments of window functions.
+const ARGUMENT_PREFIX: &str = "__history_";
 
 /// Generates the view's SQL.
 pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result<String, JobError> {
-    let zone_name = spec.zone.as_deref().unwrap_or("UTC");
+    let zone_name = spec.time_zone.as_deref().unwrap_or("UTC");
     let zone = TimeZoneSpec::parse(zone_name).ok_or_else(|| JobError::at(NAME, format!("unknown time zone `{zone_name}`")))?;
     let mut timeline = Timeline {
         rows: ColumnReader { table: &spec.rows, types },
@@ -30,12 +34,12 @@ pub(super) fn generate_sql(spec: &HistorySpec, types: ColumnTypes<'_>) -> Result
         branches: String::new(),
         uses_days: false,
     };
-    // The argument is false because this is the table of rows, not of events.
-    let time = timeline.rows.time_sql(false);
+    let time = timeline.rows.time_sql(/* is_event_table */ false);
     for source in &spec.sources {
         timeline.add_source(source)?;
     }
     let Timeline { rows, zone, offsets, arguments, features, branches, uses_days } = timeline;
+    // Compute each row's position on both axes. The instant of a date is its midnight in the time zone.
     let (instant, day) = match rows.has_dates() {
         true if offsets.is_some() => (format!("history_midnight({time}, {zone})"), time),
         true => (time.clone(), time),
@@ -66,13 +70,13 @@ struct Timeline<'a> {
     rows: ColumnReader<'a>,
     /// The name of the time zone, as a SQL string.
     zone: String,
-    /// Its offsets; absent for UTC.
+    /// The UTC offsets of the time zone; `None` for UTC.
     offsets: Option<WeeklyOffsets>,
     /// The helper columns that window functions read.
     arguments: Vec<String>,
     /// The select list of the features.
     features: Vec<String>,
-    /// A branch of the union for each table of events.
+    /// The SQL of one `UNION ALL` branch for each table of events.
     branches: String,
     /// True if any window is ordered by [`DAY`].
     uses_days: bool,
@@ -85,10 +89,10 @@ impl Timeline<'_> {
         // If the rows are dates in UTC as well, the two axes are the same, and one sort serves both.
         let by_day = events.has_dates() && (self.offsets.is_some() || !self.rows.has_dates());
         self.uses_days |= by_day;
-        let (axis, time) = (if by_day { DAY } else { TIME }, events.time_sql(true));
+        let (axis, time) = (if by_day { DAY } else { TIME }, events.time_sql(/* is_event_table */ true));
 
         let (mut columns, mut predicates) = (Vec::new(), Vec::new());
-        for (column, rows_column) in source.table.by.iter().zip(&self.rows.table.by) {
+        for (column, rows_column) in source.table.entity_keys.iter().zip(&self.rows.table.entity_keys) {
             let key = events.key_sql(column, &self.rows, rows_column)?;
             columns.push(format!("{key} AS {}", quote_name(rows_column)));
             predicates.push(format!("{key} IS NOT NULL"));
@@ -103,7 +107,7 @@ impl Timeline<'_> {
         for feature in &source.features {
             let expression = argument_of(feature, &events, &time);
             let index = expressions.iter().position(|existing| *existing == expression).unwrap_or(expressions.len());
-            let argument = format!("{ARGUMENT}{}", first_argument_index + index);
+            let argument = format!("{ARGUMENT_PREFIX}{}", first_argument_index + index);
             if index == expressions.len() {
                 columns.push(format!("{expression} AS {argument}"));
                 self.arguments.push(argument.clone());
@@ -130,11 +134,14 @@ impl Timeline<'_> {
             EventFeature::Last(_) => {
                 null_without_time(&format!("({})['value']", self.window_call("max", argument, axis, "UNBOUNDED", "CURRENT ROW")))
             }
-            EventFeature::Since => {
+            EventFeature::DaysSince => {
                 // Convert nanoseconds to days.
-                format!("(CAST({axis} AS BIGINT) - {}) / 86400e9", self.aggregate("max", argument, &LookbackWindow::all(), axis))
+                format!(
+                    "(CAST({axis} AS BIGINT) - {}) / 86400e9",
+                    self.aggregate("max", argument, &LookbackWindow::unbounded(), axis)
+                )
             }
-            EventFeature::Lag { by, .. } => self.for_each_length(by, axis, |interval| {
+            EventFeature::Lag { by, .. } => self.calendar_aware_window(by, axis, |interval| {
                 // Events are placed one nanosecond late, so the single-instant frame is one nanosecond closer than the
                 // lag.
                 let frame_offset = format!("INTERVAL '{interval} -1 nanoseconds'");
@@ -143,11 +150,12 @@ impl Timeline<'_> {
         }
     }
 
+    /// Returns the SQL of an aggregate function over a lookback window.
     fn aggregate(&self, function: &str, argument: &str, window: &LookbackWindow, axis: &str) -> String {
         if window.length.is_none() {
             return null_without_time(&self.window_call(function, argument, axis, "UNBOUNDED", "CURRENT ROW"));
         }
-        let value = self.for_each_length(window, axis, |interval| {
+        let value = self.calendar_aware_window(window, axis, |interval| {
             self.window_call(function, argument, axis, &format!("INTERVAL '{interval}'"), "CURRENT ROW")
         });
         // The bounded frame of a row without a time holds no event, so only a count has to be made null.
@@ -159,7 +167,7 @@ impl Timeline<'_> {
     /// A frame has a fixed length, but calendar days do not. So there is a frame for each length that they can have in
     /// the time zone, and every row picks its own. Ordering by local time instead would show later events to a row in
     /// the hour that is repeated in the fall.
-    fn for_each_length(&self, lookback: &LookbackWindow, axis: &str, window_sql: impl Fn(&str) -> String) -> String {
+    fn calendar_aware_window(&self, lookback: &LookbackWindow, axis: &str, window_sql: impl Fn(&str) -> String) -> String {
         let interval = lookback.length.as_ref().map_or("", |(interval, _)| interval.as_str());
         let calendar = self.offsets.as_ref().filter(|_| axis == TIME).zip(lookback.calendar_days());
         let Some((offsets, days)) = calendar else { return window_sql(interval) };
@@ -173,7 +181,7 @@ impl Timeline<'_> {
 
     /// Returns a window function call over the entity's timeline, with the frame `from PRECEDING` to `to`.
     fn window_call(&self, function: &str, argument: &str, axis: &str, from: &str, to: &str) -> String {
-        let keys = self.rows.table.by.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(", ");
+        let keys = self.rows.table.entity_keys.iter().map(|name| quote_name(name)).collect::<Vec<_>>().join(", ");
         format!("{function}({argument}) OVER (PARTITION BY {keys} ORDER BY {axis} RANGE BETWEEN {from} PRECEDING AND {to})")
     }
 }
@@ -188,10 +196,11 @@ fn argument_of(feature: &EventFeature, events: &ColumnReader<'_>, time: &str) ->
             let value = events.value_sql(column);
             format!("CASE WHEN {value} IS NOT NULL THEN named_struct('at', {time}, 'value', {value}) END")
         }
-        EventFeature::Since => format!("CAST({time} AS BIGINT)"),
+        EventFeature::DaysSince => format!("CAST({time} AS BIGINT)"),
     }
 }
 
+/// Wraps a SQL expression so that it is null for a row whose time is null.
 fn null_without_time(value: &str) -> String {
     format!("CASE WHEN {TIME} IS NOT NULL THEN {value} END")
 }

@@ -1,4 +1,4 @@
-//! The decision tree learner (CART).
+//! The decision tree learner (CART). It is trained as a forest of one tree, by the code in [`super::forests`].
 
 use super::forests::{ForestEntry, ForestKind, SINGLE_TREE_PARAMS, build, forest_entry, from_params};
 use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
@@ -6,16 +6,17 @@ use crate::kernels::SimdLevel;
 use crate::registry::RegistryEntry;
 use crate::shard::EncodedSchema;
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
-    details: &["explain", "leaves", "staged"],
+    // The optional outputs of `predict` that the model supports.
+    extra_outputs: &["explain", "leaves", "staged"],
     ..forest_entry(ForestEntry {
         name: "decision_tree",
         summary: "a single decision tree for classification or regression",
         aliases: &["cart", "tree"],
         external_estimators: &[("DecisionTreeClassifier", CLASSIFIER_HINT), ("DecisionTreeRegressor", REGRESSOR_HINT)],
         params: SINGLE_TREE_PARAMS,
-        build: |spec, level| build(ForestKind::Single, spec, level),
+        build: |spec, simd_level| build(ForestKind::Single, spec, simd_level),
         check: |params| from_params(ForestKind::Single, params, &EncodedSchema::default(), SimdLevel::detect()).map(|_| ()),
     })
 };

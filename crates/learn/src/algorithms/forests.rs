@@ -19,7 +19,9 @@ use super::logistic_regression::{CLASS_WEIGHT, parse_class_weight};
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
-use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter::{
+    COUNT, NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
+};
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
@@ -47,29 +49,29 @@ const COMMON_PARAMS: [ParameterSpec; 12] = {
     use ParameterRange::{Integer, OneOf};
     use ParameterDefault::{Depends, Fixed, Required};
     [
-        parameter_row("task", OneOf(&["regression", "binary", "multiclass"]), Required, "the type of prediction task; it is not inferred from the target"),
-        parameter_row("max_depth", Integer(1, MAX_DEPTH as u64), Depends("16 for binary classification, otherwise none"), "maximum depth of a tree"),
-        parameter_row("max_leaves", Integer(2, MAX_LEAVES as u64), Depends("none"), "maximum number of leaves in a tree").with_aliases(MAX_LEAVES_ALIASES),
-        parameter_row("min_samples_leaf", COUNT, Fixed("1"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight").with_aliases(MIN_SAMPLES_LEAF_ALIASES),
-        parameter_row("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of row weights in a leaf"),
-        parameter_row("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
-        parameter_row("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
-        parameter_row("cat_smooth", NON_NEGATIVE, Fixed("1"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
+        define_parameter("task", OneOf(&["regression", "binary", "multiclass"]), Required, "the type of prediction task; it is not inferred from the target"),
+        define_parameter("max_depth", Integer(1, MAX_DEPTH as u64), Depends("16 for binary classification, otherwise none"), "maximum depth of a tree"),
+        define_parameter("max_leaves", Integer(2, MAX_LEAVES as u64), Depends("none"), "maximum number of leaves in a tree").with_aliases(MAX_LEAVES_ALIASES),
+        define_parameter("min_samples_leaf", COUNT, Fixed("1"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the total weight").with_aliases(MIN_SAMPLES_LEAF_ALIASES),
+        define_parameter("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of row weights in a leaf"),
+        define_parameter("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
+        define_parameter("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
+        define_parameter("cat_smooth", NON_NEGATIVE, Fixed("1"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
              considered"),
-        parameter_row("max_cat_threshold", COUNT, Fixed("32"), "maximum number of categories on the smaller side of a categorical split"),
-        parameter_row("min_data_per_group", COUNT, Fixed("1"), "minimum number of rows on each side of a categorical split"),
-        parameter_row("monotone", MONOTONE, Depends("none"), "monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column"),
+        define_parameter("max_cat_threshold", COUNT, Fixed("32"), "maximum number of categories on the smaller side of a categorical split"),
+        define_parameter("min_data_per_group", COUNT, Fixed("1"), "minimum number of rows on each side of a categorical split"),
+        define_parameter("monotone", MONOTONE, Depends("none"), "monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column"),
         CLASS_WEIGHT,
     ]
 };
-const TREE_COUNT: ParameterSpec = parameter_row(
+const TREE_COUNT: ParameterSpec = define_parameter(
     "trees",
     ParameterRange::Integer(1, MAX_TREES as u64),
     ParameterDefault::Fixed("100"),
     "number of trees in the forest; for multiclass, each is stored as one tree per class",
 )
 .with_aliases(TREES_ALIASES);
-const COLSAMPLE_BYNODE: ParameterSpec = parameter_row(
+const COLSAMPLE_BYNODE: ParameterSpec = define_parameter(
     "colsample_bynode",
     POSITIVE_FRACTION,
     ParameterDefault::Depends("sqrt(n)/n of n features for classification, 1 for regression"),
@@ -99,13 +101,13 @@ pub(super) struct ForestEntry {
 
 /// Builds the registry entry of a forest learner.
 pub(super) const fn forest_entry(entry: ForestEntry) -> RegistryEntry {
-    let ForestEntry { name, summary, aliases: entry_aliases, external_estimators: estimators, params, build, check } = entry;
+    let ForestEntry { name, summary, aliases, external_estimators, params, build, check } = entry;
     RegistryEntry {
         name,
         summary,
         kind: ProgramKind::Learner,
-        aliases: entry_aliases,
-        external_estimators: estimators,
+        aliases,
+        external_estimators,
         params,
         external_param_hints: MIGRATION_HINTS,
         tasks: &[PredictionTask::Regression, PredictionTask::Binary, PredictionTask::Multiclass],
@@ -113,7 +115,7 @@ pub(super) const fn forest_entry(entry: ForestEntry) -> RegistryEntry {
         accepts_categories: true,
         accepts_missing: true,
         needs_shuffled_rows: false,
-        details: &["explain", "leaves"],
+        extra_outputs: &["explain", "leaves"],
         build,
         check,
     }
@@ -127,21 +129,21 @@ fn task(values: &BTreeMap<String, Value>) -> Option<PredictionTask> {
 
 /// Builds the distributed program that trains a forest.
 pub(super) fn build(
-    forest: ForestKind,
+    kind: ForestKind,
     spec: &ProgramSpec,
     simd_level: SimdLevel,
 ) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    Ok(create_program(from_params(forest, &to_parameter_map(&spec.params)?, &spec.schema, simd_level)?))
+    Ok(create_program(from_params(kind, &to_parameter_map(&spec.params)?, &spec.schema, simd_level)?))
 }
 
 /// Creates a forest learner from its parameters.
 pub(super) fn from_params(
-    forest: ForestKind,
+    kind: ForestKind,
     values: &BTreeMap<String, Value>,
     schema: &EncodedSchema,
-    level: SimdLevel,
+    simd_level: SimdLevel,
 ) -> Result<TreeBoosting, LearnError> {
-    let params = ParameterReader::new(values, if forest == ForestKind::Single { SINGLE_TREE_PARAMS } else { ENSEMBLE_PARAMS })?;
+    let params = ParameterReader::new(values, if kind == ForestKind::Single { SINGLE_TREE_PARAMS } else { ENSEMBLE_PARAMS })?;
     // Settings that forests do not expose take the defaults of gradient boosting.
     let params = params.with_fallback_defaults(gradient_boosting::PARAMS);
     check_sparse_features(&params, schema)?;
@@ -158,18 +160,19 @@ pub(super) fn from_params(
             return Err(error.hint("class weights apply only to `binary` and `multiclass`"));
         }
     };
+    // Forests reuse the boosting trainer, in a mode in which the trees are independent.
     let mut settings = settings(&params, schema)?;
     settings.growth = GrowthPolicy::DepthWise;
     settings.learning_rate = 1.0;
     settings.forest = true;
-    settings.bootstrap = forest == ForestKind::Random;
-    settings.random_thresholds = forest == ForestKind::Extra;
-    if forest == ForestKind::Single {
+    settings.bootstrap = kind == ForestKind::Random;
+    settings.random_thresholds = kind == ForestKind::Extra;
+    if kind == ForestKind::Single {
         settings.trees = 1;
     }
     if params.get("max_depth").is_none() {
-        // Deeper trees improve regression and multiclass results (hotel and hpc in `bench/trees/small_tables.py`), but
-        // make binary results worse (spam7).
+        // Deeper trees improve regression and multiclass results (the `hotel` and `hpc` datasets in
+        // `bench/trees/small_tables.py`), but make binary results worse (`spam7`).
         settings.max_depth = (task == PredictionTask::Binary).then_some(16);
     }
     if params.get("max_leaves").is_none() {
@@ -180,7 +183,8 @@ pub(super) fn from_params(
     }
     // Averaging over the trees already regularizes categorical splits.
     settings.regularization.cat_l2 = 0.0;
-    if params.get("colsample_bynode").is_none() && task != PredictionTask::Regression && forest != ForestKind::Single {
+    // For classification, an ensemble considers sqrt(n) of the n features at each split by default.
+    if params.get("colsample_bynode").is_none() && task != PredictionTask::Regression && kind != ForestKind::Single {
         let feature_count = schema.count_inputs().max(1) as f64;
         settings.colsample_bynode = feature_count.sqrt() / feature_count;
     }
@@ -189,14 +193,17 @@ pub(super) fn from_params(
     if task == PredictionTask::Multiclass && settings.regularization.monotone.is_empty() && classes * columns <= MAX_CLASS_COLUMNS
     {
         settings.classes_per_tree = classes.max(1);
-        settings.limits.cells /= settings.classes_per_tree;
+        // Each histogram now holds the sums of all classes, so reduce the size limit accordingly.
+        settings.limits.max_cells /= settings.classes_per_tree;
     }
     let objective = match task {
         PredictionTask::Binary => TreeObjective::Brier(SquaredError),
-        PredictionTask::Multiclass => TreeObjective::Shares(MulticlassBrierObjective { classes: schema.classes.len() as u32 }),
+        PredictionTask::Multiclass => {
+            TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes: schema.classes.len() as u32 })
+        }
         PredictionTask::Regression | PredictionTask::Ranking | PredictionTask::Anomaly | PredictionTask::Cluster => {
             TreeObjective::SquaredError(SquaredError)
         }
     };
-    Ok(TreeBoosting { settings, objective, class_weight, simd_level: level, schema: schema.clone() })
+    Ok(TreeBoosting { settings, objective, class_weight, simd_level, schema: schema.clone() })
 }

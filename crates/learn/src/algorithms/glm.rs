@@ -2,6 +2,10 @@
 //!
 //! One statistics pass over the training rows is followed by L-BFGS or Newton steps. The objective is Σ w·loss / Σ w +
 //! l1·‖β‖₁ + l2/2·‖β‖₂². The intercept is never penalized.
+//!
+//! The optimizers have an ask/tell interface: `ask` returns the point to evaluate, and `tell` passes in the result.
+//! They work on standardized features, while the workers evaluate the unscaled *stored* columns of each shard.
+//! [`FeatureScaling`] converts between the two. The *width* of a schema is its number of coefficients.
 
 pub mod regularization_path;
 
@@ -87,6 +91,7 @@ pub struct FittedLinear {
 /// The coordinator's training state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GlmState {
+    /// The feature scaling. Like `optimizer`, it is `None` until the statistics pass is done.
     scaling: Option<FeatureScaling>,
     optimizer: Option<GlmOptimizer>,
     status: OptimizerStatus,
@@ -147,7 +152,7 @@ impl GlmOptimizer {
     }
 
     fn wants_hessian(&self) -> bool {
-        matches!(self, GlmOptimizer::Newton(o) if o.wants_hessian())
+        matches!(self, GlmOptimizer::Newton(o) if o.needs_hessian())
     }
 }
 
@@ -168,8 +173,8 @@ impl DistributedAlgorithm for GlmLearner {
     }
 
     fn step_input(&self, state: &GlmState) -> GlmStepInput {
-        let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else { return GlmStepInput::Survey };
-        let point = self.to_stored_space(scaling, optimizer.ask());
+        let (Some(scaling), Some(optimizer)) = (&state.scaling, &state.optimizer) else { return GlmStepInput::Statistics };
+        let point = self.to_stored_column_function(scaling, optimizer.ask());
         if optimizer.wants_hessian() {
             GlmStepInput::SecondOrder { point, center: scaling.center.clone(), factor: scaling.factor.clone() }
         } else {
@@ -188,14 +193,14 @@ impl DistributedAlgorithm for GlmLearner {
         if range.is_empty() {
             return None;
         }
-        Some(self.compute_partial(step_input, shard, range).unwrap_or_else(|e| GlmPartial::Fault(e.to_string())))
+        Some(self.compute_partial(step_input, shard, range).unwrap_or_else(|e| GlmPartial::Error(e.to_string())))
     }
 
     fn estimate_total_bytes(&self, step_input: &GlmStepInput) -> usize {
         // One coordinate per feature, plus the intercept. The Hessian is sent as a packed triangle.
         let dimension = self.schema.width() + 1;
         match step_input {
-            GlmStepInput::Survey => estimate_sum_bytes(2 * dimension),
+            GlmStepInput::Statistics => estimate_sum_bytes(2 * dimension),
             GlmStepInput::Gradient(_) => estimate_sum_bytes(dimension),
             GlmStepInput::SecondOrder { .. } => estimate_sum_bytes(dimension * (dimension + 1) / 2),
         }
@@ -207,8 +212,8 @@ impl DistributedAlgorithm for GlmLearner {
             return Err(LearnError::Data("partial result does not match the training schema".into()));
         }
         match total {
-            GlmPartial::Fault(fault) => return Err(LearnError::Data(fault)),
-            GlmPartial::Survey(statistics) => self.initialize(state, &statistics)?,
+            GlmPartial::Error(message) => return Err(LearnError::Data(message)),
+            GlmPartial::Statistics(statistics) => self.initialize(state, &statistics)?,
             GlmPartial::Gradient { loss, residual, sums } => self.tell_gradient(state, loss, residual, &sums)?,
             GlmPartial::SecondOrder { loss, gradient, hessian } => self.tell_hessian(state, loss, &gradient, hessian)?,
         }
@@ -250,19 +255,12 @@ impl DistributedAlgorithm for GlmLearner {
         let converged = match state.status {
             OptimizerStatus::Converged => true,
             OptimizerStatus::Stalled => optimizer.relative_gradient() <= STALLED_TOLERANCE,
-            OptimizerStatus::Continue | OptimizerStatus::Exhausted => false,
+            OptimizerStatus::Continue | OptimizerStatus::IterationLimit => false,
         };
         let warnings = self.warnings(scaling, optimizer, converged, loss);
         let model = Model::Linear(LinearModel { task, intercept, coefficients });
-        let expected = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
-        Ok(FittedLinear {
-            model,
-            iterations: optimizer.iterations(),
-            converged,
-            loss,
-            warnings,
-            expected_contributions: expected,
-        })
+        let expected_contributions = crate::explain::linear::expected_contributions(&model, &self.schema, &scaling.mean);
+        Ok(FittedLinear { model, iterations: optimizer.iterations(), converged, loss, warnings, expected_contributions })
     }
 }
 
@@ -278,10 +276,10 @@ impl ElementwisePartial for GlmLearner {
 
     fn select_vectors(partial: &mut GlmPartial) -> Vec<&mut Vec<f64>> {
         match partial {
-            GlmPartial::Survey(statistics) => statistics.select_sparse_sums(),
+            GlmPartial::Statistics(statistics) => statistics.select_sparse_sums(),
             GlmPartial::Gradient { sums, .. } => vec![sums],
             GlmPartial::SecondOrder { gradient, hessian, .. } => vec![gradient, hessian],
-            GlmPartial::Fault(_) => Vec::new(),
+            GlmPartial::Error(_) => Vec::new(),
         }
     }
 }
@@ -321,7 +319,7 @@ impl GlmLearner {
     }
 
     /// Converts an optimizer point to a linear function of the stored columns.
-    fn to_stored_space(&self, scaling: &FeatureScaling, point: &[f64]) -> LinearFunction {
+    fn to_stored_column_function(&self, scaling: &FeatureScaling, point: &[f64]) -> LinearFunction {
         let (intercept, coefficients) = self.split_intercept(point);
         LinearFunction::from_standardized(&self.schema, scaling, intercept, coefficients)
     }
@@ -333,11 +331,11 @@ impl GlmLearner {
         range: std::ops::Range<usize>,
     ) -> Result<GlmPartial, LearnError> {
         let class_weight = match step_input {
-            GlmStepInput::Survey => None,
+            GlmStepInput::Statistics => None,
             GlmStepInput::Gradient(point) | GlmStepInput::SecondOrder { point, .. } => point.class_weight,
         };
-        let (design, rows) = self.read_rows(shard, range, class_weight)?;
-        self.run_kernel(step_input, &design, rows)
+        let (design_matrix, rows) = self.read_rows(shard, range, class_weight)?;
+        self.run_kernel(step_input, &design_matrix, rows)
     }
 
     /// Returns the design matrix and the targets of a range of rows.
@@ -347,7 +345,7 @@ impl GlmLearner {
         range: std::ops::Range<usize>,
         class_weight: Option<[f64; 2]>,
     ) -> Result<(DesignMatrix<'s>, RowTargets<'s>), LearnError> {
-        let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
+        let design_matrix = DesignMatrix::new(&self.schema, shard, range.clone())?;
         let check_length = |role: &str, values: &'_ Option<SharedSlice<f64>>| match values {
             Some(v) if v.len() != shard.rows => {
                 Err(LearnError::Data(format!("shard {} has {} {role}s for {} rows", shard.index, v.len(), shard.rows)))
@@ -366,43 +364,52 @@ impl GlmLearner {
             offset: shard.offset.as_ref().map(|o| &o[range.clone()]),
             class_weight,
         };
-        Ok((design, rows))
+        Ok((design_matrix, rows))
     }
 
+    /// Runs the SIMD kernel that computes the partial for a step input.
     fn run_kernel(
         &self,
         step_input: &GlmStepInput,
-        design: &DesignMatrix<'_>,
+        design_matrix: &DesignMatrix<'_>,
         rows: RowTargets<'_>,
     ) -> Result<GlmPartial, LearnError> {
         let (point, affine) = match step_input {
-            GlmStepInput::Survey => {
+            GlmStepInput::Statistics => {
                 let classes = if self.loss == GlmLoss::Logistic { 2 } else { 1 };
                 let per_class = classes == 2 && self.class_weight != ClassWeight::None;
-                return Ok(GlmPartial::Survey(kernels::compute_statistics(self.simd_level, classes, per_class, design, rows)));
+                return Ok(GlmPartial::Statistics(kernels::compute_statistics(
+                    self.simd_level,
+                    classes,
+                    per_class,
+                    design_matrix,
+                    rows,
+                )));
             }
             GlmStepInput::Gradient(point) => (point, None),
-            GlmStepInput::SecondOrder { point, center: centre, factor } => {
-                (point, Some(AffineTransform { shift: centre, scale: factor }))
+            GlmStepInput::SecondOrder { point, center, factor } => {
+                (point, Some(AffineTransform { shift: center, scale: factor }))
             }
         };
         let shift = point.expand_shifts(&numeric_feature_mask(&self.schema));
-        let lengths = affine.map_or([design.width; 2], |a| [a.shift.len(), a.scale.len()]);
-        let (Some(shift), true) = (shift, point.weight.len() == design.width && lengths == [design.width; 2]) else {
+        // Check that every vector of the step input has one entry per coefficient.
+        let lengths = affine.map_or([design_matrix.width; 2], |a| [a.shift.len(), a.scale.len()]);
+        let (Some(shift), true) = (shift, point.weight.len() == design_matrix.width && lengths == [design_matrix.width; 2])
+        else {
             return Err(LearnError::Data(format!(
                 "the step input has {} coefficients, but the schema has {}",
                 point.weight.len(),
-                design.width
+                design_matrix.width
             )));
         };
         let linear = LinearPredictor { intercept: point.intercept, shift: &shift, weight: &point.weight };
         Ok(match affine {
             None => {
-                let first_order = kernels::gradient(self.simd_level, self.loss, design, linear, rows);
+                let first_order = kernels::gradient(self.simd_level, self.loss, design_matrix, linear, rows);
                 GlmPartial::Gradient { loss: first_order.loss, residual: first_order.intercept_gradient, sums: first_order.sums }
             }
             Some(affine) => {
-                let second_order = kernels::second_order(self.simd_level, self.loss, design, linear, affine, rows);
+                let second_order = kernels::second_order(self.simd_level, self.loss, design_matrix, linear, affine, rows);
                 GlmPartial::SecondOrder {
                     loss: second_order.loss,
                     gradient: second_order.gradient,
@@ -466,6 +473,7 @@ impl GlmLearner {
         gradient: &[f64],
         hessian: Vec<f64>,
     ) -> (Vec<f64>, SymmetricMatrix) {
+        // The sums always start with the intercept's coordinate. Drop it if no intercept is fitted.
         let first_coordinate = usize::from(!self.fit_intercept);
         let mut matrix = SymmetricMatrix::new(scaling.factor.len() + 1, hessian);
         if !self.fit_intercept {
@@ -475,6 +483,7 @@ impl GlmLearner {
         (gradient[first_coordinate..].iter().map(|g| g / scaling.weight).collect(), matrix)
     }
 
+    /// Passes the total of a gradient step to the optimizer.
     fn tell_gradient(&self, state: &mut GlmState, loss: f64, residual: f64, sums: &[f64]) -> Result<(), LearnError> {
         let (scaling, optimizer) = initialized_state(state)?;
         let mut gradient = self.mean_gradient(scaling, residual, sums);
@@ -495,6 +504,7 @@ impl GlmLearner {
         Ok(())
     }
 
+    /// Passes the total of a second-order step to the optimizer.
     fn tell_hessian(&self, state: &mut GlmState, loss: f64, gradient: &[f64], hessian: Vec<f64>) -> Result<(), LearnError> {
         let (scaling, _) = initialized_state(state)?;
         let (mean_loss, (gradient, matrix)) = (loss / scaling.weight, self.mean_gradient_and_hessian(scaling, gradient, hessian));
@@ -529,6 +539,7 @@ impl GlmLearner {
         loss + 0.5 * squares
     }
 
+    /// Returns warnings about constant or collinear features, perfect separation and lack of convergence.
     fn warnings(&self, scaling: &FeatureScaling, optimizer: &GlmOptimizer, converged: bool, loss: f64) -> Vec<String> {
         let names = self.schema.dense_feature_names();
         let mut warnings = Vec::new();
@@ -543,11 +554,11 @@ impl GlmLearner {
                 warnings.push(format!("these features are collinear with earlier features and get a coefficient of 0: {list}"));
             }
         }
-        let gradient = optimizer.relative_gradient();
+        let relative_gradient = optimizer.relative_gradient();
         if self.loss == GlmLoss::Logistic && self.l1 == 0.0 && scaling.l2 == 0.0 && loss < SEPARATION_LOSS {
             warnings.push("the classes are perfectly separated, so the coefficients grow without bound; set `l2` above 0".into());
         } else if !converged {
-            let steps = optimizer.iterations();
+            let iterations = optimizer.iterations();
             let solver_hint = match (optimizer, self.loss) {
                 (GlmOptimizer::Lbfgs(_), _) if is_too_wide(self.schema.width()) => "",
                 (GlmOptimizer::Lbfgs(_), GlmLoss::Squared) => "set `solver: gram`, or ",
@@ -555,7 +566,7 @@ impl GlmLearner {
                 (GlmOptimizer::Newton(_), _) => "",
             };
             warnings.push(format!(
-                "the solver did not converge after {steps} iterations (relative gradient norm {gradient:e}); \
+                "the solver did not converge after {iterations} iterations (relative gradient norm {relative_gradient:e}); \
                  {solver_hint}increase `max_iterations` or `l2`"
             ));
         }
@@ -563,15 +574,16 @@ impl GlmLearner {
     }
 }
 
-/// Returns the size in bytes of `sums` floats, or 0 if it is negligible.
-pub(super) fn estimate_sum_bytes(sums: usize) -> usize {
-    if sums < NEGLIGIBLE_SUM_COUNT { 0 } else { sums * size_of::<f64>() }
+/// Returns the size in bytes of `sum_count` floats, or 0 if it is negligible.
+pub(super) fn estimate_sum_bytes(sum_count: usize) -> usize {
+    if sum_count < NEGLIGIBLE_SUM_COUNT { 0 } else { sum_count * size_of::<f64>() }
 }
 
 fn overflow_error() -> LearnError {
     LearnError::Data("the loss overflows: scale the features or the target, for example with a larger unit or a logarithm".into())
 }
 
+/// Returns the scaling and the optimizer, or an error if the statistics pass has not run yet.
 fn initialized_state(state: &mut GlmState) -> Result<(&FeatureScaling, &mut GlmOptimizer), LearnError> {
     match (&state.scaling, &mut state.optimizer) {
         (Some(scaling), Some(optimizer)) => Ok((scaling, optimizer)),

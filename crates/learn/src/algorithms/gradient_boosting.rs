@@ -12,7 +12,7 @@ use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
 use crate::parameter::{
-    COUNT, FRACTION, NON_NEGATIVE, POSITIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row,
+    COUNT, FRACTION, NON_NEGATIVE, POSITIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
 };
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
@@ -28,11 +28,12 @@ use crate::trees::params::{MAX_DEPTH, MAX_LEAVES, MAX_TREES, MIGRATION_HINTS, se
 use crate::trees::sparse::algorithm::create_program;
 use crate::trees::trial_pruning;
 
-/// The settings that correspond to other libraries' classifiers and regressors, for hints.
+/// Hint that names the settings equivalent to another library's classifier.
 pub(super) const CLASSIFIER_HINT: &str = "with `task: binary` or `task: multiclass`";
+/// Hint that names the settings equivalent to another library's regressor.
 pub(super) const REGRESSOR_HINT: &str = "with `task: regression`";
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "gradient_boosting",
     summary: "gradient boosted trees for regression (including count and quantile losses), classification and ranking",
@@ -67,11 +68,12 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: true,
     accepts_missing: true,
     needs_shuffled_rows: false,
-    details: &["explain", "leaves", "staged"],
+    extra_outputs: &["explain", "leaves", "staged"],
     build,
     check,
 };
 
+/// The valid values of `monotone`, as a description and a JSON Schema.
 pub(super) const MONOTONE: ParameterRange =
     ParameterRange::Other("a map from column to 1 or -1", r#"{"type": "object", "additionalProperties": {"enum": [1, 0, -1]}}"#);
 const INTERACTIONS: ParameterRange = ParameterRange::Other(
@@ -104,49 +106,49 @@ pub(super) const PARAMS: &[ParameterSpec] = {
     use ParameterDefault::{Depends, Fixed};
     use std::ops::Bound::Excluded;
     &[
-        parameter_row("task", OneOf(&["regression", "binary", "multiclass", "ranking"]), Depends("none"), "the type of prediction task, which selects the objective `squared_error` (regression), `binary`, \
+        define_parameter("task", OneOf(&["regression", "binary", "multiclass", "ranking"]), Depends("none"), "the type of prediction task, which selects the objective `squared_error` (regression), `binary`, \
              `multiclass` or `lambdarank` (ranking); either `task` or `objective` is required"),
-        parameter_row("objective", OneOf(OBJECTIVES), Depends("none"), "the loss function to minimize").with_aliases(&["loss"]),
-        parameter_row("delta", POSITIVE, Fixed("0.9"), "the residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`)"),
-        parameter_row("probability", Number(Excluded(0.0), Excluded(1.0)), Fixed("0.5"), "the quantile to predict with the `quantile` objective"),
-        parameter_row("power", Number(Excluded(1.0), Excluded(2.0)), Fixed("1.5"), "variance power of the `tweedie` objective").with_aliases(&["tweedie_variance_power"]),
-        parameter_row("truncation_level", COUNT, Fixed("30"), "ranking objectives use only pairs in which at least one row is among this many top-ranked rows of its query").with_aliases(&["lambdarank_truncation_level"]),
-        parameter_row("sigmoid", POSITIVE, Fixed("1"), "steepness of the sigmoid in the pairwise loss of ranking objectives"),
-        parameter_row("lambdarank_norm", Boolean, Fixed("true"), "whether ranking objectives normalize the gradients of each query"),
-        parameter_row("trees", Integer(1, MAX_TREES as u64), Fixed("100"), "number of boosting rounds; for multiclass, each round adds one tree per class").with_aliases(TREES_ALIASES),
-        parameter_row("learning_rate", POSITIVE_FRACTION, Fixed("0.1"), "shrinkage factor applied to the leaf values of each tree").with_aliases(&["eta", "step_size", "shrinkage"]),
-        parameter_row("growth", OneOf(&["leaf_wise", "depth_wise"]), Fixed("leaf_wise"), "tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows level by level"),
-        parameter_row("max_depth", Integer(1, MAX_DEPTH as u64), Depends("none; 6 with `depth_wise`"), "maximum depth of a tree"),
-        parameter_row("max_leaves", Integer(2, MAX_LEAVES as u64), Depends("31; none with `depth_wise`"), "maximum number of leaves in a tree").with_aliases(MAX_LEAVES_ALIASES),
-        parameter_row("min_samples_leaf", COUNT, Fixed("20"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum").with_aliases(MIN_SAMPLES_LEAF_ALIASES),
-        parameter_row("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of Hessians in a leaf").with_aliases(&["min_sum_hessian_in_leaf"]),
-        parameter_row("l1", NON_NEGATIVE, Fixed("0"), "L1 regularization of the leaf values").with_aliases(&["reg_alpha", "lambda_l1"]),
-        parameter_row("l2", NON_NEGATIVE, Fixed("0"), "L2 regularization of the leaf values").with_aliases(&["reg_lambda", "lambda_l2", "l2_regularization", "lambda"]),
-        parameter_row("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
-        parameter_row("subsample", POSITIVE_FRACTION, Fixed("1"), "fraction of the training rows sampled for each tree").with_aliases(&["bagging_fraction", "subsampling_rate", "sample_rate"]),
-        parameter_row("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
-        parameter_row("colsample_bynode", POSITIVE_FRACTION, Fixed("1"), "fraction of the tree's features considered at each split").with_aliases(&["feature_fraction_bynode"]),
-        parameter_row("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
-        parameter_row("cat_smooth", NON_NEGATIVE, Fixed("10"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
+        define_parameter("objective", OneOf(OBJECTIVES), Depends("none"), "the loss function to minimize").with_aliases(&["loss"]),
+        define_parameter("delta", POSITIVE, Fixed("0.9"), "the residual at which the `huber` loss changes from quadratic to linear (LightGBM's `alpha`)"),
+        define_parameter("probability", Number(Excluded(0.0), Excluded(1.0)), Fixed("0.5"), "the quantile to predict with the `quantile` objective"),
+        define_parameter("power", Number(Excluded(1.0), Excluded(2.0)), Fixed("1.5"), "variance power of the `tweedie` objective").with_aliases(&["tweedie_variance_power"]),
+        define_parameter("truncation_level", COUNT, Fixed("30"), "ranking objectives use only pairs in which at least one row is among this many top-ranked rows of its query").with_aliases(&["lambdarank_truncation_level"]),
+        define_parameter("sigmoid", POSITIVE, Fixed("1"), "steepness of the sigmoid in the pairwise loss of ranking objectives"),
+        define_parameter("lambdarank_norm", Boolean, Fixed("true"), "whether ranking objectives normalize the gradients of each query"),
+        define_parameter("trees", Integer(1, MAX_TREES as u64), Fixed("100"), "number of boosting rounds; for multiclass, each round adds one tree per class").with_aliases(TREES_ALIASES),
+        define_parameter("learning_rate", POSITIVE_FRACTION, Fixed("0.1"), "shrinkage factor applied to the leaf values of each tree").with_aliases(&["eta", "step_size", "shrinkage"]),
+        define_parameter("growth", OneOf(&["leaf_wise", "depth_wise"]), Fixed("leaf_wise"), "tree growth policy: `leaf_wise` splits the leaf with the highest gain first, `depth_wise` grows level by level"),
+        define_parameter("max_depth", Integer(1, MAX_DEPTH as u64), Depends("none; 6 with `depth_wise`"), "maximum depth of a tree"),
+        define_parameter("max_leaves", Integer(2, MAX_LEAVES as u64), Depends("31; none with `depth_wise`"), "maximum number of leaves in a tree").with_aliases(MAX_LEAVES_ALIASES),
+        define_parameter("min_samples_leaf", COUNT, Fixed("20"), "minimum number of rows in a leaf, estimated from the leaf's fraction of the Hessian sum").with_aliases(MIN_SAMPLES_LEAF_ALIASES),
+        define_parameter("min_child_weight", NON_NEGATIVE, Fixed("0.001"), "minimum sum of Hessians in a leaf").with_aliases(&["min_sum_hessian_in_leaf"]),
+        define_parameter("l1", NON_NEGATIVE, Fixed("0"), "L1 regularization of the leaf values").with_aliases(&["reg_alpha", "lambda_l1"]),
+        define_parameter("l2", NON_NEGATIVE, Fixed("0"), "L2 regularization of the leaf values").with_aliases(&["reg_lambda", "lambda_l2", "l2_regularization", "lambda"]),
+        define_parameter("min_split_gain", NON_NEGATIVE, Fixed("0"), "a node is split only if the loss reduction is greater than this value").with_aliases(MIN_SPLIT_GAIN_ALIASES),
+        define_parameter("subsample", POSITIVE_FRACTION, Fixed("1"), "fraction of the training rows sampled for each tree").with_aliases(&["bagging_fraction", "subsampling_rate", "sample_rate"]),
+        define_parameter("colsample_bytree", POSITIVE_FRACTION, Fixed("1"), "fraction of the features sampled for each tree").with_aliases(&["feature_fraction"]),
+        define_parameter("colsample_bynode", POSITIVE_FRACTION, Fixed("1"), "fraction of the tree's features considered at each split").with_aliases(&["feature_fraction_bynode"]),
+        define_parameter("max_bins", Integer(2, 255), Fixed("255"), "maximum number of histogram bins per feature; missing values get an additional bin").with_aliases(&["max_bin"]),
+        define_parameter("cat_smooth", NON_NEGATIVE, Fixed("10"), "smoothing of category statistics in categorical splits; also the minimum number of rows for a category to be \
              considered"),
-        parameter_row("cat_l2", NON_NEGATIVE, Fixed("10"), "additional L2 regularization in splits of features with many categories; it adapts to the data, up to 30 \
+        define_parameter("cat_l2", NON_NEGATIVE, Fixed("10"), "additional L2 regularization in splits of features with many categories; it adapts to the data, up to 30 \
              times this value if the categories differ only by chance, and less if they differ clearly"),
-        parameter_row("max_cat_threshold", COUNT, Fixed("32"), "maximum number of categories on the smaller side of a categorical split"),
-        parameter_row("min_data_per_group", COUNT, Depends("100; with fewer than 1,000 rows, a tenth of the rows but at least `min_samples_leaf`"), "minimum number of rows on each side of a categorical split, for features with more than 4 categories"),
-        parameter_row("monotone", MONOTONE, Depends("none"), "monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column"),
-        parameter_row("interactions", INTERACTIONS, Depends("any"), "interaction constraints: groups of columns that may be used together in one branch of a tree"),
+        define_parameter("max_cat_threshold", COUNT, Fixed("32"), "maximum number of categories on the smaller side of a categorical split"),
+        define_parameter("min_data_per_group", COUNT, Depends("100; with fewer than 1,000 rows, a tenth of the rows but at least `min_samples_leaf`"), "minimum number of rows on each side of a categorical split, for features with more than 4 categories"),
+        define_parameter("monotone", MONOTONE, Depends("none"), "monotonic constraints: predictions are non-decreasing (1) or non-increasing (-1) in the column"),
+        define_parameter("interactions", INTERACTIONS, Depends("any"), "interaction constraints: groups of columns that may be used together in one branch of a tree"),
         CLASS_WEIGHT,
-        parameter_row("early_stopping", EARLY_STOPPING_RANGE, Fixed("false"), "stop when the validation loss has not improved for this many boosting rounds, and keep the trees up to the \
+        define_parameter("early_stopping", EARLY_STOPPING_RANGE, Fixed("false"), "stop when the validation loss has not improved for this many boosting rounds, and keep the trees up to the \
              best round"),
-        parameter_row(trial_pruning::NAME, NON_NEGATIVE, Depends("none"), "stop early if the trend of the validation loss shows that it will not fall to this value; hyperparameter \
+        define_parameter(trial_pruning::NAME, NON_NEGATIVE, Depends("none"), "stop early if the trend of the validation loss shows that it will not fall to this value; hyperparameter \
              search sets it to the loss of the best trial so far"),
-        parameter_row(trial_pruning::OLDER_NAME, NON_NEGATIVE, Depends("none"), "older name of `prune_above`"),
-        parameter_row("boosting", OneOf(&["gbdt", "dart"]), Fixed("gbdt"), "boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier trees in \
+        define_parameter(trial_pruning::OLDER_NAME, NON_NEGATIVE, Depends("none"), "older name of `prune_above`"),
+        define_parameter("boosting", OneOf(&["gbdt", "dart"]), Fixed("gbdt"), "boosting type: `gbdt` is standard gradient boosting; `dart` drops a random subset of the earlier trees in \
              each round").with_aliases(&["boosting_type"]),
-        parameter_row("drop_rate", FRACTION, Fixed("0.1"), "fraction of the earlier trees dropped in a round (`dart` only)").with_aliases(&["rate_drop"]),
-        parameter_row("max_drop", COUNT, Fixed("50"), "maximum number of trees dropped in a round (`dart` only)"),
-        parameter_row("skip_drop", FRACTION, Fixed("0.5"), "probability of skipping dropout in a round (`dart` only)"),
-        parameter_row("warm_start", MODEL_REFERENCE, Depends("none"), "a registered gradient boosting model to continue training from; new trees are added to its trees"),
+        define_parameter("drop_rate", FRACTION, Fixed("0.1"), "fraction of the earlier trees dropped in a round (`dart` only)").with_aliases(&["rate_drop"]),
+        define_parameter("max_drop", COUNT, Fixed("50"), "maximum number of trees dropped in a round (`dart` only)"),
+        define_parameter("skip_drop", FRACTION, Fixed("0.5"), "probability of skipping dropout in a round (`dart` only)"),
+        define_parameter("warm_start", MODEL_REFERENCE, Depends("none"), "a registered gradient boosting model to continue training from; new trees are added to its trees"),
         SEED,
     ]
 };
@@ -158,7 +160,7 @@ pub(super) const MAX_LEAVES_ALIASES: &[&str] = &["num_leaves", "max_leaf_nodes"]
 pub(super) const MIN_SAMPLES_LEAF_ALIASES: &[&str] =
     &["min_data_in_leaf", "min_child_samples", "min_instances_per_node", "min_rows"];
 pub(super) const MIN_SPLIT_GAIN_ALIASES: &[&str] = &["gamma", "min_gain_to_split"];
-pub(super) const SEED: ParameterSpec = parameter_row(
+pub(super) const SEED: ParameterSpec = define_parameter(
     "seed",
     ParameterRange::Integer(0, u64::MAX),
     ParameterDefault::Depends("the job's `seed`"),
@@ -173,7 +175,7 @@ pub(super) const SEED: ParameterSpec = parameter_row(
 pub fn from_params(
     params: &BTreeMap<String, Value>,
     schema: &EncodedSchema,
-    level: SimdLevel,
+    simd_level: SimdLevel,
 ) -> Result<TreeBoosting, LearnError> {
     let params = ParameterReader::new(params, PARAMS)?;
     check_sparse_features(&params, schema)?;
@@ -197,7 +199,7 @@ pub fn from_params(
         settings.prune_above = Some(params.number(name)?);
     }
     settings.warm_start = warm_start::parse_initial_model(&params, objective, schema)?.map(Arc::new);
-    Ok(TreeBoosting { settings, objective, class_weight, simd_level: level, schema: schema.clone() })
+    Ok(TreeBoosting { settings, objective, class_weight, simd_level, schema: schema.clone() })
 }
 
 /// Converts a metric value to the equivalent validation loss. Returns `None` unless the metric determines the loss and
@@ -227,6 +229,7 @@ pub(super) fn check_sparse_features(params: &ParameterReader<'_>, schema: &Encod
 pub(super) const TASKS: &[(&str, PredictionTask)] =
     &[("regression", PredictionTask::Regression), ("binary", PredictionTask::Binary), ("multiclass", PredictionTask::Multiclass)];
 
+/// The value of the `objective` parameter, before the objective's own parameters are read.
 #[derive(Clone, Copy, PartialEq)]
 enum ObjectiveName {
     Unspecified,

@@ -8,14 +8,14 @@ use crate::algorithm::LearnError;
 use crate::isolation::forest::IsolationForest;
 use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
-use crate::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
 use crate::shard::EncodedSchema;
 use crate::trees::params::seed;
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "isolation_forest",
     summary: "unsupervised anomaly detection; gives each row an anomaly score between 0 and 1",
@@ -29,18 +29,18 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: true,
     accepts_missing: true,
     needs_shuffled_rows: false,
-    details: &[],
+    extra_outputs: &[],
     build,
     check,
 };
 
 #[rustfmt::skip]
 const PARAMS: &[ParameterSpec] = &[
-    parameter_row("trees", ParameterRange::Integer(1, 10_000), ParameterDefault::Fixed("100"), "number of trees in the forest").with_aliases(&["n_estimators", "ntrees", "num_estimators"]),
-    parameter_row("max_samples", ParameterRange::Integer(2, 65_536), ParameterDefault::Fixed("256"), "number of rows sampled without replacement for each tree").with_aliases(&["sample_size"]),
-    parameter_row("max_features", POSITIVE_FRACTION, ParameterDefault::Fixed("1"), "fraction of the features sampled for each tree"),
-    parameter_row("contamination", CONTAMINATION, ParameterDefault::Fixed("none"), "expected fraction of anomalies in the training rows; if set, predictions include an `anomaly` column"),
-    parameter_row("seed", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("the job's `seed`"), "seed for sampling rows and features and for choosing splits").with_aliases(&["random_state", "random_seed"]),
+    define_parameter("trees", ParameterRange::Integer(1, 10_000), ParameterDefault::Fixed("100"), "number of trees in the forest").with_aliases(&["n_estimators", "ntrees", "num_estimators"]),
+    define_parameter("max_samples", ParameterRange::Integer(2, 65_536), ParameterDefault::Fixed("256"), "number of rows sampled without replacement for each tree").with_aliases(&["sample_size"]),
+    define_parameter("max_features", POSITIVE_FRACTION, ParameterDefault::Fixed("1"), "fraction of the features sampled for each tree"),
+    define_parameter("contamination", CONTAMINATION, ParameterDefault::Fixed("none"), "expected fraction of anomalies in the training rows; if set, predictions include an `anomaly` column"),
+    define_parameter("seed", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("the job's `seed`"), "seed for sampling rows and features and for choosing splits").with_aliases(&["random_state", "random_seed"]),
 ];
 
 const CONTAMINATION: ParameterRange = ParameterRange::Other(
@@ -48,6 +48,7 @@ const CONTAMINATION: ParameterRange = ParameterRange::Other(
     r#"{"oneOf": [{"const": "none"}, {"type": "number", "exclusiveMinimum": 0, "maximum": 0.5}]}"#,
 );
 
+/// Other libraries' parameters that have no equivalent, each with the hint to show.
 const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("bootstrap", "remove it: rows are always sampled without replacement"),
     ("max_depth", "remove it: the depth is derived from `max_samples`"),
@@ -78,7 +79,7 @@ fn parse_contamination(params: &ParameterReader<'_>) -> Result<Option<f64>, Lear
     fraction.map(Some).ok_or_else(|| invalid_value_error("contamination", value, &CONTAMINATION.describe()))
 }
 
-fn build(spec: &ProgramSpec, _level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
+fn build(spec: &ProgramSpec, _simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     Ok(Box::new(ErasedAlgorithm(from_params(&to_parameter_map(&spec.params)?, &spec.schema)?)))
 }
 
@@ -95,9 +96,9 @@ mod tests {
 
     #[test]
     fn parameters_are_checked() {
-        let assert_rejected = |params: Value, part: &str| {
-            let text = check(&to_parameter_map(&params).unwrap()).unwrap_err().to_string();
-            assert!(text.contains(part), "{params}: {text}");
+        let assert_rejected = |params: Value, expected_fragment: &str| {
+            let message = check(&to_parameter_map(&params).unwrap()).unwrap_err().to_string();
+            assert!(message.contains(expected_fragment), "{params}: {message}");
         };
         check(&to_parameter_map(&json!({"trees": 50, "max_samples": 128, "contamination": 0.02, "max_features": 0.5})).unwrap())
             .unwrap();

@@ -1,4 +1,4 @@
-//! The k-means clustering learner.
+//! The k-means clustering learner: its parameters and registry entry. The algorithm is in [`crate::clusters`].
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use crate::algorithm::LearnError;
 use crate::clusters::kmeans::KMeans;
 use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
-use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
 use crate::shard::EncodedSchema;
 use crate::trees::params::seed;
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "kmeans",
     summary: "k-means clustering (unsupervised)",
@@ -29,21 +29,22 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: false,
     accepts_missing: false,
     needs_shuffled_rows: false,
-    details: &[],
+    extra_outputs: &[],
     build,
     check,
 };
 
 #[rustfmt::skip]
 const PARAMS: &[ParameterSpec] = &[
-    parameter_row("k", ParameterRange::Integer(1, 10_000), ParameterDefault::Required, "number of clusters").with_aliases(&["n_clusters", "num_clusters", "clusters"]),
-    parameter_row("starts", ParameterRange::Integer(1, 50), ParameterDefault::Fixed("1"), "number of initializations to run in parallel; the one with the lowest loss after 3 iterations is kept").with_aliases(&["n_init"]),
-    parameter_row("max_iterations", COUNT, ParameterDefault::Fixed("300"), "maximum number of iterations").with_aliases(&["max_iter", "iterations"]),
-    parameter_row("tolerance", NON_NEGATIVE, ParameterDefault::Fixed("0.0001"), "convergence tolerance: training stops when the total squared shift of the cluster centers is at most this value \
+    define_parameter("k", ParameterRange::Integer(1, 10_000), ParameterDefault::Required, "number of clusters").with_aliases(&["n_clusters", "num_clusters", "clusters"]),
+    define_parameter("starts", ParameterRange::Integer(1, 50), ParameterDefault::Fixed("1"), "number of initializations to run in parallel; the one with the lowest loss after 3 iterations is kept").with_aliases(&["n_init"]),
+    define_parameter("max_iterations", COUNT, ParameterDefault::Fixed("300"), "maximum number of iterations").with_aliases(&["max_iter", "iterations"]),
+    define_parameter("tolerance", NON_NEGATIVE, ParameterDefault::Fixed("0.0001"), "convergence tolerance: training stops when the total squared shift of the cluster centers is at most this value \
          times the mean feature variance").with_aliases(&["tol"]),
-    parameter_row("seed", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("the job's `seed`"), "seed for initializing the cluster centers").with_aliases(&["random_state", "random_seed"]),
+    define_parameter("seed", ParameterRange::Integer(0, u64::MAX), ParameterDefault::Depends("the job's `seed`"), "seed for initializing the cluster centers").with_aliases(&["random_state", "random_seed"]),
 ];
 
+/// Other libraries' parameters that have no equivalent, each with the hint to show.
 const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("init", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),
     ("init_mode", "remove it: centers are always initialized with k-means|| (scalable k-means++)"),

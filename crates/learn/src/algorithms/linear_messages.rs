@@ -1,4 +1,8 @@
-//! The step inputs and partial results that the coordinator and the workers exchange while they train a linear model.
+//! The step inputs and partial results that the coordinator and the workers exchange while they train a generalized
+//! linear model (see [`super::glm`]).
+//!
+//! The *stored columns* are the features as a shard holds them, before standardization. A *feature index* is the
+//! position of a coefficient; a categorical or sparse column has several. Their number is the schema's *width*.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +15,7 @@ use crate::shard::EncodedSchema;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum GlmStepInput {
     /// The statistics pass.
-    Survey,
+    Statistics,
     /// Computes the loss and gradient at a point.
     Gradient(LinearFunction),
     /// Computes the loss, gradient and Hessian at a point, with respect to the standardized features.
@@ -72,17 +76,18 @@ impl LinearFunction {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum GlmPartial {
     /// The dataset statistics.
-    Survey(DesignStatistics),
+    Statistics(DesignStatistics),
     /// The sums for the loss and the gradient.
     Gradient {
         /// Σ w·loss.
         loss: f64,
         /// Σ r.
         residual: f64,
-        /// Σ r·x.
+        /// Σ r·x, where x is the stored columns after the shift.
         sums: Vec<f64>,
     },
-    /// Sums of loss, gradient and packed Hessian of `[1, t]`.
+    /// The sums for the loss, the gradient and the packed Hessian with respect to `[1, t]`, where 1 stands for the
+    /// intercept.
     SecondOrder {
         /// Σ w·loss.
         loss: f64,
@@ -91,8 +96,8 @@ pub enum GlmPartial {
         /// Σ c·t t'.
         hessian: Vec<f64>,
     },
-    /// The shard does not match the schema.
-    Fault(String),
+    /// An error message: a shard does not match the schema, or incompatible partials were merged.
+    Error(String),
 }
 
 impl GlmPartial {
@@ -100,7 +105,7 @@ impl GlmPartial {
     pub fn matches_dimensions(&self, columns: usize, width: usize) -> bool {
         let dimension = width + 1;
         match self {
-            GlmPartial::Survey(statistics) => {
+            GlmPartial::Statistics(statistics) => {
                 let dense_width = statistics.min.len();
                 // The moments have one entry per dense feature, plus one for the target.
                 let moments_match =
@@ -118,23 +123,25 @@ impl GlmPartial {
             GlmPartial::SecondOrder { gradient, hessian, .. } => {
                 gradient.len() == dimension && hessian.len() == dimension * (dimension + 1) / 2
             }
-            GlmPartial::Fault(_) => true,
+            GlmPartial::Error(_) => true,
         }
     }
 
     /// Returns whether both partials belong to the same kind of step and the same schema.
     fn is_compatible_with(&self, other: &Self) -> bool {
         match (self, other) {
-            (GlmPartial::Survey(a), GlmPartial::Survey(b)) => {
+            (GlmPartial::Statistics(a), GlmPartial::Statistics(b)) => {
                 let width = a.min.len() + a.sparse.first().map_or(0, |sums| sums.linear.len());
                 [a.classes.len(), a.sparse.len(), a.min.len()] == [b.classes.len(), b.sparse.len(), b.min.len()]
                     && other.matches_dimensions(a.invalid_values.len(), width)
             }
+            // The number of columns matters only for statistics, so pass 0.
             (GlmPartial::Gradient { sums, .. }, GlmPartial::Gradient { .. }) => other.matches_dimensions(0, sums.len()),
-            (GlmPartial::SecondOrder { gradient, hessian, .. }, GlmPartial::SecondOrder { gradient: g, hessian: h, .. }) => {
-                (gradient.len(), hessian.len()) == (g.len(), h.len())
-            }
-            (GlmPartial::Fault(_), _) | (_, GlmPartial::Fault(_)) => true,
+            (
+                GlmPartial::SecondOrder { gradient, hessian, .. },
+                GlmPartial::SecondOrder { gradient: other_gradient, hessian: other_hessian, .. },
+            ) => (gradient.len(), hessian.len()) == (other_gradient.len(), other_hessian.len()),
+            (GlmPartial::Error(_), _) | (_, GlmPartial::Error(_)) => true,
             _ => false,
         }
     }
@@ -144,27 +151,30 @@ impl MergeablePartial for GlmPartial {
     fn merge(&mut self, right: Self) {
         let add = |a: &mut [f64], b: Vec<f64>| a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         if !self.is_compatible_with(&right) {
-            *self = GlmPartial::Fault("cannot merge partial results from different steps".into());
+            *self = GlmPartial::Error("cannot merge partial results from different steps".into());
             return;
         }
         match (&mut *self, right) {
-            (GlmPartial::Fault(_), _) => {}
-            (_, GlmPartial::Fault(message)) => *self = GlmPartial::Fault(message),
-            (GlmPartial::Survey(a), GlmPartial::Survey(b)) => a.merge(b),
-            (GlmPartial::Gradient { loss, residual, sums }, GlmPartial::Gradient { loss: l, residual: r, sums: s }) => {
-                *loss += l;
-                *residual += r;
-                add(sums, s);
+            (GlmPartial::Error(_), _) => {}
+            (_, GlmPartial::Error(message)) => *self = GlmPartial::Error(message),
+            (GlmPartial::Statistics(a), GlmPartial::Statistics(b)) => a.merge(b),
+            (
+                GlmPartial::Gradient { loss, residual, sums },
+                GlmPartial::Gradient { loss: right_loss, residual: right_residual, sums: right_sums },
+            ) => {
+                *loss += right_loss;
+                *residual += right_residual;
+                add(sums, right_sums);
             }
             (
                 GlmPartial::SecondOrder { loss, gradient, hessian },
-                GlmPartial::SecondOrder { loss: l, gradient: g, hessian: h },
+                GlmPartial::SecondOrder { loss: right_loss, gradient: right_gradient, hessian: right_hessian },
             ) => {
-                *loss += l;
-                add(gradient, g);
-                add(hessian, h);
+                *loss += right_loss;
+                add(gradient, right_gradient);
+                add(hessian, right_hessian);
             }
-            _ => *self = GlmPartial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = GlmPartial::Error("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -176,20 +186,21 @@ mod tests {
     #[test]
     fn merging_partials_of_different_schemas_gives_an_error() {
         let gradient = |n: usize| GlmPartial::Gradient { loss: 1.0, residual: 2.0, sums: vec![3.0; n] };
-        let second = |n: usize| GlmPartial::SecondOrder {
+        let second_order = |n: usize| GlmPartial::SecondOrder {
             loss: 1.0,
             gradient: vec![2.0; n + 1],
             hessian: vec![3.0; (n + 1) * (n + 2) / 2],
         };
-        for (mut left, right) in [(gradient(2), gradient(3)), (second(3), second(2)), (gradient(2), second(2))] {
+        for (mut left, right) in [(gradient(2), gradient(3)), (second_order(3), second_order(2)), (gradient(2), second_order(2))]
+        {
             left.merge(right);
-            assert!(matches!(left, GlmPartial::Fault(_)), "{left:?}");
+            assert!(matches!(left, GlmPartial::Error(_)), "{left:?}");
             assert!(left.matches_dimensions(7, 7));
         }
-        let mut left = second(2);
-        left.merge(second(2));
+        let mut left = second_order(2);
+        left.merge(second_order(2));
         assert!(left.matches_dimensions(2, 2) && !left.matches_dimensions(2, 3), "{left:?}");
-        left.merge(GlmPartial::Fault("odd".into()));
-        assert_eq!(left, GlmPartial::Fault("odd".into()));
+        left.merge(GlmPartial::Error("odd".into()));
+        assert_eq!(left, GlmPartial::Error("odd".into()));
     }
 }

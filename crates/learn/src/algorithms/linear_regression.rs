@@ -1,6 +1,7 @@
 //! The linear regression learner: squared loss ½ (y − f)² with L1 and L2 regularization (elastic net).
 //!
-//! Narrow data is solved from the Gram matrix in one pass, and wide data with L-BFGS.
+//! A model with few coefficients is solved from the Gram matrix in one pass, and a larger one with L-BFGS. The number
+//! of coefficients is called the *width*. The training code is in [`super::glm`].
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,7 @@ use crate::algorithm::LearnError;
 use crate::kernels::{GlmLoss, SimdLevel};
 use crate::model::PredictionTask;
 use crate::optimizer::StoppingCriteria;
-use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
@@ -19,7 +20,7 @@ use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "linear_regression",
     summary: "least squares regression with optional L1 and L2 regularization (lasso, ridge, elastic net)",
@@ -39,7 +40,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: false,
     accepts_missing: false,
     needs_shuffled_rows: false,
-    details: &["explain"],
+    extra_outputs: &["explain"],
     build,
     check,
 };
@@ -50,16 +51,17 @@ const AUTO_GRAM_MAX_WIDTH: usize = 512;
 const MAX_GRAM_WIDTH: usize = 2048;
 
 #[rustfmt::skip]
+// The rows of the parameter table that linear and logistic regression share.
 pub(super) mod rows {
-    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterSpec, ParameterRange::Boolean, ParameterDefault::{Depends, Fixed}, parameter_row};
+    use crate::parameter::{COUNT, NON_NEGATIVE, ParameterSpec, ParameterRange::Boolean, ParameterDefault::{Depends, Fixed}, define_parameter};
 
-    pub const L1: ParameterSpec = parameter_row("l1", NON_NEGATIVE, Fixed("0"), "strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0").with_aliases(&["l1_regularization", "l1_reg"]);
-    pub const L2: ParameterSpec = parameter_row("l2", NON_NEGATIVE, Depends("0; with hashed or text features, their mean squared norm per row divided by the number of rows"), "strength of the L2 penalty Σ β² / 2, which shrinks the coefficients").with_aliases(&["l2_regularization", "l2_reg"]);
-    pub const FIT_INTERCEPT: ParameterSpec = parameter_row("fit_intercept", Boolean, Fixed("true"), "whether to fit an intercept; it is never penalized").with_aliases(&["intercept"]);
-    pub const STANDARDIZATION: ParameterSpec = parameter_row("standardization", Boolean, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the \
+    pub const L1: ParameterSpec = define_parameter("l1", NON_NEGATIVE, Fixed("0"), "strength of the L1 penalty Σ abs(β), which drives coefficients to exactly 0").with_aliases(&["l1_regularization", "l1_reg"]);
+    pub const L2: ParameterSpec = define_parameter("l2", NON_NEGATIVE, Depends("0; with hashed or text features, their mean squared norm per row divided by the number of rows"), "strength of the L2 penalty Σ β² / 2, which shrinks the coefficients").with_aliases(&["l2_regularization", "l2_reg"]);
+    pub const FIT_INTERCEPT: ParameterSpec = define_parameter("fit_intercept", Boolean, Fixed("true"), "whether to fit an intercept; it is never penalized").with_aliases(&["intercept"]);
+    pub const STANDARDIZATION: ParameterSpec = define_parameter("standardization", Boolean, Depends("true, except for hashed and text features"), "whether to standardize the features before applying the penalties; coefficients are always returned on the \
          original scale").with_aliases(&["standardize"]);
-    pub const MAX_ITERATIONS: ParameterSpec = parameter_row("max_iterations", COUNT, Fixed("1000"), "maximum number of solver iterations").with_aliases(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
-    pub const TOLERANCE: ParameterSpec = parameter_row("tolerance", NON_NEGATIVE, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
+    pub const MAX_ITERATIONS: ParameterSpec = define_parameter("max_iterations", COUNT, Fixed("1000"), "maximum number of solver iterations").with_aliases(&["max_iter", "max_iters", "n_iter", "num_iterations"]);
+    pub const TOLERANCE: ParameterSpec = define_parameter("tolerance", NON_NEGATIVE, Depends("1e-9; 1e-3 with hashed or text features"), "convergence tolerance for the gradient norm, relative to its initial value");
 }
 
 const PARAMS: &[ParameterSpec] = &[
@@ -67,7 +69,7 @@ const PARAMS: &[ParameterSpec] = &[
     L2,
     FIT_INTERCEPT,
     STANDARDIZATION,
-    parameter_row(
+    define_parameter(
         "solver",
         ParameterRange::OneOf(&["auto", "gram", "lbfgs"]),
         ParameterDefault::Fixed("auto"),
@@ -106,6 +108,7 @@ pub(super) const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("seed", "remove it: this algorithm uses no randomness"),
 ];
 
+/// The value of the `solver` parameter.
 #[derive(Clone, Copy)]
 enum SolverChoice {
     Auto,

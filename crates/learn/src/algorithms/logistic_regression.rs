@@ -1,7 +1,7 @@
 //! The logistic regression learner, with L1 and L2 regularization.
 //!
-//! Binary classification minimizes ln(1 + e^f) − y f with L-BFGS, or with Newton's method if there are few features.
-//! Multiclass classification uses [`SoftmaxLearner`].
+//! Binary classification minimizes ln(1 + e^f) − y f, for the score f and the label y, with L-BFGS, or with Newton's
+//! method if the *width* (the number of coefficients) is small. Multiclass classification uses [`SoftmaxLearner`].
 
 use std::collections::BTreeMap;
 
@@ -14,14 +14,14 @@ use super::softmax::SoftmaxLearner;
 use crate::algorithm::LearnError;
 use crate::kernels::{GlmLoss, SimdLevel};
 use crate::model::PredictionTask;
-use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
 use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "logistic_regression",
     summary: "linear model for binary or multiclass classification, with optional L1 and L2 regularization",
@@ -35,7 +35,7 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: false,
     accepts_missing: false,
     needs_shuffled_rows: false,
-    details: &["explain"],
+    extra_outputs: &["explain"],
     build,
     check,
 };
@@ -43,14 +43,15 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
 /// The maximum number of coefficients for which `solver: auto` starts with Newton's method. A Hessian costs as much as
 /// width / 4 gradients, and saves about as many.
 const AUTO_NEWTON_MAX_WIDTH: usize = 64;
-/// The same limit with an L1 penalty, for which first-order methods are slow. Without one, Newton's method takes over
-/// up to this width after `LBFGS_ITERATIONS_BEFORE_NEWTON`.
+/// The maximum number of coefficients for which `solver: auto` starts with Newton's method if there is an L1 penalty,
+/// for which first-order methods are slow. Without one, Newton's method takes over up to this width after
+/// `LBFGS_ITERATIONS_BEFORE_NEWTON`.
 const NEWTON_FALLBACK_MAX_WIDTH: usize = 512;
 /// This many L-BFGS iterations suffice unless the features are collinear or the optimal coefficients are very large.
 const LBFGS_ITERATIONS_BEFORE_NEWTON: u32 = 100;
 
 /// The `class_weight` parameter, which all classifiers share.
-pub(super) const CLASS_WEIGHT: ParameterSpec = parameter_row(
+pub(super) const CLASS_WEIGHT: ParameterSpec = define_parameter(
     "class_weight",
     ParameterRange::Other(
         "none, balanced or a map from class to a number above 0",
@@ -67,13 +68,13 @@ const PARAMS: &[ParameterSpec] = &[
     FIT_INTERCEPT,
     STANDARDIZATION,
     CLASS_WEIGHT,
-    parameter_row(
+    define_parameter(
         "task",
         ParameterRange::OneOf(&["binary", "multiclass"]),
         ParameterDefault::Fixed("binary"),
         "binary classification, or multiclass (multinomial) classification with any number of classes",
     ),
-    parameter_row(
+    define_parameter(
         "solver",
         ParameterRange::OneOf(&["auto", "newton", "lbfgs"]),
         ParameterDefault::Fixed("auto"),
@@ -84,6 +85,7 @@ const PARAMS: &[ParameterSpec] = &[
     TOLERANCE,
 ];
 
+/// The value of the `solver` parameter.
 #[derive(Clone, Copy)]
 enum SolverChoice {
     Auto,
@@ -134,7 +136,7 @@ fn task(params: &ParameterReader<'_>) -> Result<PredictionTask, LearnError> {
 fn multiclass_from_params(
     params: &BTreeMap<String, Value>,
     schema: &EncodedSchema,
-    level: SimdLevel,
+    simd_level: SimdLevel,
 ) -> Result<SoftmaxLearner, LearnError> {
     let params = ParameterReader::new(params, PARAMS)?;
     if params.get("solver").and_then(Value::as_str) == Some("newton") {
@@ -148,7 +150,7 @@ fn multiclass_from_params(
         standardization: params.optional_flag("standardization")?,
         class_weight,
         stopping_criteria: parse_stopping_criteria(&params, schema)?,
-        simd_level: level,
+        simd_level,
         schema: schema.clone(),
     })
 }
@@ -180,7 +182,7 @@ pub(super) fn parse_class_weight(params: &ParameterReader<'_>, classes: &[String
             }
         }
     }
-    Ok(ClassWeight::Given(factors))
+    Ok(ClassWeight::Explicit(factors))
 }
 
 fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {

@@ -1,4 +1,6 @@
 //! The multilayer perceptron (MLP) learner: a feedforward neural network for regression and classification.
+//!
+//! This module holds its parameters and registry entry. The training code is in [`crate::networks`].
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
@@ -12,7 +14,7 @@ use crate::kernels::SimdLevel;
 use crate::model::PredictionTask;
 use crate::networks::optimizer::{LearningRateSchedule, NetworkOptimizer, OptimizerKind};
 use crate::networks::{ActivationFunction, MlpLearner};
-use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use crate::parameter::{COUNT, NON_NEGATIVE, POSITIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::registry::{ProgramKind, RegistryEntry};
@@ -20,7 +22,7 @@ use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use crate::trees::params::{early_stopping, seed};
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = RegistryEntry {
     name: "mlp",
     summary: "multilayer perceptron: a fully connected neural network for regression and classification",
@@ -39,44 +41,47 @@ pub const ENTRY: RegistryEntry = RegistryEntry {
     accepts_categories: true,
     accepts_missing: false,
     needs_shuffled_rows: true,
-    details: &[],
+    extra_outputs: &[],
     build,
     check,
 };
 
-/// The maximum number of hidden layers. `MAX_LAYER_UNITS` limits the size of each.
+/// The maximum number of hidden layers.
 const MAX_HIDDEN_LAYERS: usize = 20;
+/// The maximum number of units in one hidden layer.
 const MAX_LAYER_UNITS: u64 = 16_384;
 
-const HIDDEN: ParameterRange = ParameterRange::Other(
+/// The valid values of `hidden`, as a description and a JSON Schema.
+const HIDDEN_SIZES_RANGE: ParameterRange = ParameterRange::Other(
     "a list of up to 20 integers from 1 to 16384",
     r#"{"oneOf": [{"type": "integer", "minimum": 1, "maximum": 16384}, {"type": "array", "maxItems": 20, "items": {"type": "integer", "minimum": 1, "maximum": 16384}}]}"#,
 );
 
 #[rustfmt::skip]
 const PARAMS: &[ParameterSpec] = &[
-    parameter_row("task", ParameterRange::OneOf(&["regression", "binary", "multiclass"]), ParameterDefault::Required, "the type of prediction task: regression minimizes the squared error, and classification the log loss"),
-    parameter_row("hidden", HIDDEN, ParameterDefault::Fixed("[128]"), "number of units in each hidden layer").with_aliases(&["hidden_layer_sizes", "hidden_layers"]),
-    parameter_row("activation", ParameterRange::OneOf(&["relu", "gelu", "tanh"]), ParameterDefault::Fixed("relu"), "activation function of the hidden layers"),
-    parameter_row("dropout", ParameterRange::Number(Included(0.0), Excluded(1.0)), ParameterDefault::Fixed("0"), "dropout rate of the hidden layers").with_aliases(&["dropout_rate"]),
-    parameter_row("embedding", ParameterRange::Integer(1, 1_000), ParameterDefault::Depends("half the number of categories, at most 50"), "embedding dimension for categorical features").with_aliases(&["embedding_size", "embedding_dim"]),
-    parameter_row("epochs", COUNT, ParameterDefault::Fixed("30"), "number of passes over the training rows").with_aliases(&["num_epochs", "max_iter", "max_epochs"]),
-    parameter_row("batch_size", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("1/256 of the training rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica"), "number of rows per mini-batch; sizes above 256 are approximate").with_aliases(&["mini_batch_size"]),
-    parameter_row("learning_rate", POSITIVE, ParameterDefault::Fixed("0.001"), "step size of the optimizer").with_aliases(&["lr", "learning_rate_init", "step_size"]),
-    parameter_row("optimizer", ParameterRange::OneOf(&["adam", "adamw", "sgd"]), ParameterDefault::Fixed("adam"), "optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum").with_aliases(&["solver"]),
-    parameter_row("momentum", ParameterRange::Number(Included(0.0), Excluded(1.0)), ParameterDefault::Fixed("0.9"), "momentum factor (`sgd` only)"),
-    parameter_row("weight_decay", NON_NEGATIVE, ParameterDefault::Fixed("0"), "L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient"),
-    parameter_row("schedule", ParameterRange::OneOf(&["constant", "linear", "cosine"]), ParameterDefault::Fixed("constant"), "learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch").with_aliases(&["lr_schedule"]),
-    parameter_row("warmup", NON_NEGATIVE, ParameterDefault::Fixed("0"), "number of epochs over which the learning rate increases linearly from 0").with_aliases(&["warmup_epochs"]),
-    parameter_row("early_stopping", EARLY_STOPPING_RANGE, ParameterDefault::Fixed("false"), "stop when the validation loss has not improved for this many epochs, and keep the weights of the best epoch"),
-    parameter_row("local_steps", COUNT, ParameterDefault::Fixed("1"), "1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they are combined, \
+    define_parameter("task", ParameterRange::OneOf(&["regression", "binary", "multiclass"]), ParameterDefault::Required, "the type of prediction task: regression minimizes the squared error, and classification the log loss"),
+    define_parameter("hidden", HIDDEN_SIZES_RANGE, ParameterDefault::Fixed("[128]"), "number of units in each hidden layer").with_aliases(&["hidden_layer_sizes", "hidden_layers"]),
+    define_parameter("activation", ParameterRange::OneOf(&["relu", "gelu", "tanh"]), ParameterDefault::Fixed("relu"), "activation function of the hidden layers"),
+    define_parameter("dropout", ParameterRange::Number(Included(0.0), Excluded(1.0)), ParameterDefault::Fixed("0"), "dropout rate of the hidden layers").with_aliases(&["dropout_rate"]),
+    define_parameter("embedding", ParameterRange::Integer(1, 1_000), ParameterDefault::Depends("half the number of categories, at most 50"), "embedding dimension for categorical features").with_aliases(&["embedding_size", "embedding_dim"]),
+    define_parameter("epochs", COUNT, ParameterDefault::Fixed("30"), "number of passes over the training rows").with_aliases(&["num_epochs", "max_iter", "max_epochs"]),
+    define_parameter("batch_size", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("1/256 of the training rows, rounded up to a power of two from 32 to 4096; with many `replicas`, up to 256 per replica"), "number of rows per mini-batch; sizes above 256 are approximate").with_aliases(&["mini_batch_size"]),
+    define_parameter("learning_rate", POSITIVE, ParameterDefault::Fixed("0.001"), "step size of the optimizer").with_aliases(&["lr", "learning_rate_init", "step_size"]),
+    define_parameter("optimizer", ParameterRange::OneOf(&["adam", "adamw", "sgd"]), ParameterDefault::Fixed("adam"), "optimization algorithm: Adam, AdamW, or stochastic gradient descent with momentum").with_aliases(&["solver"]),
+    define_parameter("momentum", ParameterRange::Number(Included(0.0), Excluded(1.0)), ParameterDefault::Fixed("0.9"), "momentum factor (`sgd` only)"),
+    define_parameter("weight_decay", NON_NEGATIVE, ParameterDefault::Fixed("0"), "L2 regularization of the weights, but not the biases; `adamw` decouples it from the gradient"),
+    define_parameter("schedule", ParameterRange::OneOf(&["constant", "linear", "cosine"]), ParameterDefault::Fixed("constant"), "learning rate schedule; `linear` and `cosine` decay to 0 at the end of the last epoch").with_aliases(&["lr_schedule"]),
+    define_parameter("warmup", NON_NEGATIVE, ParameterDefault::Fixed("0"), "number of epochs over which the learning rate increases linearly from 0").with_aliases(&["warmup_epochs"]),
+    define_parameter("early_stopping", EARLY_STOPPING_RANGE, ParameterDefault::Fixed("false"), "stop when the validation loss has not improved for this many epochs, and keep the weights of the best epoch"),
+    define_parameter("local_steps", COUNT, ParameterDefault::Fixed("1"), "1 trains synchronously; above 1, each of the `replicas` takes up to this many steps before they are combined, \
          which needs fewer network round trips"),
-    parameter_row("replicas", ParameterRange::Integer(1, 4_096), ParameterDefault::Fixed("16"), "with `local_steps` above 1: the number of model copies that train in parallel and share each batch; at most one \
+    define_parameter("replicas", ParameterRange::Integer(1, 4_096), ParameterDefault::Fixed("16"), "with `local_steps` above 1: the number of model copies that train in parallel and share each batch; at most one \
          per shard"),
     CLASS_WEIGHT,
     SEED,
 ];
 
+/// Other libraries' parameters that have no equivalent, each with the hint to show.
 const EXTERNAL_PARAM_HINTS: &[(&str, &str)] = &[
     ("alpha", "use `weight_decay`, which is scikit-learn's `alpha` divided by the batch size"),
     ("layers", "use `hidden`, without the sizes of the input layer and the output layer"),
@@ -117,7 +122,7 @@ fn parse_hidden_sizes(params: &ParameterReader<'_>) -> Result<Vec<u32>, LearnErr
         Value::Array(sizes) if sizes.len() <= MAX_HIDDEN_LAYERS => sizes.iter().map(size).collect(),
         single_size => size(single_size).map(|size| vec![size]),
     };
-    sizes.ok_or_else(|| invalid_value_error("hidden", value, &HIDDEN.describe()))
+    sizes.ok_or_else(|| invalid_value_error("hidden", value, &HIDDEN_SIZES_RANGE.describe()))
 }
 
 fn from_params(
@@ -195,8 +200,8 @@ mod tests {
     #[test]
     fn invalid_parameters_are_rejected() {
         let check = |params: Value, expected: &str| {
-            let text = check(&to_parameter_map(&params).unwrap()).map_or_else(|e| e.to_string(), |()| "fine".into());
-            assert!(text.contains(expected), "{params}: {text}");
+            let outcome = check(&to_parameter_map(&params).unwrap()).map_or_else(|e| e.to_string(), |()| "fine".into());
+            assert!(outcome.contains(expected), "{params}: {outcome}");
         };
         check(json!({"task": "binary", "hidden": [64, 32], "class_weight": "balanced"}), "fine");
         check(json!({"task": "binary", "hidden": 64}), "fine");

@@ -1,4 +1,5 @@
-//! Learners. Each has one file here and one line in the registry. The linear learners share the code in [`glm`].
+//! The learners (training algorithms). Each has a module here and an entry in [`crate::registry`]. The linear learners
+//! share the code in [`glm`].
 
 pub mod decision_tree;
 pub mod extra_trees;

@@ -1,5 +1,5 @@
 //! The random forest learner (L. Breiman, 2001). Each tree is grown on a bootstrap sample, with features sampled at
-//! every node.
+//! every node. The training code is in [`super::forests`].
 
 use super::forests::{ENSEMBLE_PARAMS, ForestEntry, ForestKind, build, forest_entry, from_params};
 use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
@@ -7,13 +7,13 @@ use crate::kernels::SimdLevel;
 use crate::registry::RegistryEntry;
 use crate::shard::EncodedSchema;
 
-/// The registry entry.
+/// The learner's entry in [`crate::registry`].
 pub const ENTRY: RegistryEntry = forest_entry(ForestEntry {
     name: "random_forest",
     summary: "an ensemble of decision trees, each grown on a bootstrap sample with random feature subsets",
     aliases: &["rf", "drf"],
     external_estimators: &[("RandomForestClassifier", CLASSIFIER_HINT), ("RandomForestRegressor", REGRESSOR_HINT)],
     params: ENSEMBLE_PARAMS,
-    build: |spec, level| build(ForestKind::Random, spec, level),
+    build: |spec, simd_level| build(ForestKind::Random, spec, simd_level),
     check: |params| from_params(ForestKind::Random, params, &EncodedSchema::default(), SimdLevel::detect()).map(|_| ()),
 });

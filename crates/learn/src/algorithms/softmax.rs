@@ -1,9 +1,13 @@
 //! Multinomial (softmax) logistic regression with L1 and L2 regularization, fitted with L-BFGS.
 //!
 //! Each class has a linear function f, and the loss is −ln(e^f_y / Σ e^f). The statistics pass and the scaling are the
-//! same as in the binary case, except that standardization ignores class weights. On large datasets, a warm-up phase on
-//! a sample of the rows first gets close to the optimum. The Hessian estimated there preconditions the remaining
-//! iterations.
+//! same as in the binary case ([`super::glm`]), except that standardization ignores class weights. On large datasets, a
+//! warm-up phase on a sample of the rows first gets close to the optimum. The Hessian estimated there preconditions the
+//! remaining iterations.
+//!
+//! A *coordinate* is one entry of the optimizer's point, which holds the intercept and the coefficients of each class
+//! in turn. The optimizer has an ask/tell interface: `ask` returns the point to evaluate, and `tell` passes in the
+//! result.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +30,9 @@ use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 /// A stalled fit counts as converged if its relative gradient norm is at most this.
 const STALLED_TOLERANCE: f64 = 1e-6;
 
-/// The warm-up phase reads one in this many blocks of rows, until it meets `WARMUP_STOP`.
+/// The warm-up phase reads one in this many blocks of rows.
 const WARMUP_STRIDE: usize = 16;
+/// The stopping criteria of the warm-up phase.
 const WARMUP_STOP: StoppingCriteria = StoppingCriteria { max_iterations: 30, tolerance: 1e-2 };
 /// The warm-up phase is skipped unless its sample has this many rows per coordinate and per class.
 const MIN_WARMUP_ROWS: f64 = 50.0;
@@ -89,13 +94,13 @@ struct SoftmaxProgress {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum SoftmaxStepInput {
     /// The statistics pass.
-    Survey,
+    Statistics,
     /// Computes the loss and gradient, given the linear function of each class, the class weights and the sampling
     /// stride.
     Gradient(Vec<LinearFunction>, Vec<f64>, usize),
     /// Computes the Hessian on a sample of the rows, given the linear functions, the class weights, and the centers and
     /// factors of the features.
-    Curvature(Vec<LinearFunction>, Vec<f64>, [Vec<f64>; 2]),
+    Hessian(Vec<LinearFunction>, Vec<f64>, [Vec<f64>; 2]),
 }
 
 /// The partial result of one step.
@@ -103,42 +108,48 @@ pub enum SoftmaxStepInput {
 pub enum SoftmaxPartial {
     /// The dataset statistics, the total weight of each class, and the number of rows whose target is not a valid
     /// class.
-    Survey(Box<DesignStatistics>, Vec<f64>, u64),
+    Statistics(Box<DesignStatistics>, Vec<f64>, u64),
     /// Σ w and Σ w·loss, the sum of the residuals r of each class, and Σ r·x ordered by class.
     Gradient([f64; 2], Vec<f64>, Vec<f64>),
     /// Σ w, and the Hessian of each pair of classes.
-    Curvature(f64, Vec<f64>),
-    /// The shard does not match the schema.
-    Fault(String),
+    Hessian(f64, Vec<f64>),
+    /// An error message: a shard does not match the schema, or partials of different steps were merged.
+    Error(String),
 }
 
 impl MergeablePartial for SoftmaxPartial {
     fn merge(&mut self, right: Self) {
         let add = |a: &mut [f64], b: Vec<f64>| a.iter_mut().zip(b).for_each(|(a, b)| *a += b);
         match (&mut *self, right) {
-            (SoftmaxPartial::Fault(_), _) => {}
-            (_, SoftmaxPartial::Fault(message)) => *self = SoftmaxPartial::Fault(message),
-            (SoftmaxPartial::Survey(a, weights, invalid_targets), SoftmaxPartial::Survey(b, w, other_invalid_targets)) => {
+            (SoftmaxPartial::Error(_), _) => {}
+            (_, SoftmaxPartial::Error(message)) => *self = SoftmaxPartial::Error(message),
+            (
+                SoftmaxPartial::Statistics(a, weights, invalid_targets),
+                SoftmaxPartial::Statistics(b, other_weight, other_invalid_targets),
+            ) => {
                 a.merge(*b);
-                add(weights, w);
+                add(weights, other_weight);
                 *invalid_targets += other_invalid_targets;
             }
-            (SoftmaxPartial::Gradient(totals, residuals, sums), SoftmaxPartial::Gradient(t, r, s)) => {
-                add(totals, t.to_vec());
-                add(residuals, r);
-                add(sums, s);
+            (
+                SoftmaxPartial::Gradient(totals, residuals, sums),
+                SoftmaxPartial::Gradient(other_totals, other_residuals, other_sums),
+            ) => {
+                add(totals, other_totals.to_vec());
+                add(residuals, other_residuals);
+                add(sums, other_sums);
             }
-            (SoftmaxPartial::Curvature(weight, sums), SoftmaxPartial::Curvature(w, s)) => {
-                *weight += w;
-                add(sums, s);
+            (SoftmaxPartial::Hessian(weight, sums), SoftmaxPartial::Hessian(other_weight, other_sums)) => {
+                *weight += other_weight;
+                add(sums, other_sums);
             }
-            _ => *self = SoftmaxPartial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = SoftmaxPartial::Error("cannot merge partial results from different steps".into()),
         }
     }
 }
 
 impl SoftmaxLearner {
-    fn classes(&self) -> usize {
+    fn class_count(&self) -> usize {
         self.schema.classes.len()
     }
 
@@ -151,7 +162,7 @@ impl SoftmaxLearner {
     fn map_penalty_factors(&self, transform: impl Fn(f64) -> f64, scaling: &FeatureScaling) -> Vec<f64> {
         let feature_penalties = scaling.penalty_factor.iter().map(|f| transform(*f));
         let class_penalties: Vec<f64> = self.fit_intercept.then_some(0.0).into_iter().chain(feature_penalties).collect();
-        class_penalties.repeat(self.classes())
+        class_penalties.repeat(self.class_count())
     }
 
     fn penalty(&self, progress: &SoftmaxProgress, point: &[f64]) -> f64 {
@@ -165,7 +176,7 @@ impl SoftmaxLearner {
         if self.fit_intercept { (class_point[0], &class_point[1..]) } else { (0.0, class_point) }
     }
 
-    fn compute_partial(&self, message: &SoftmaxStepInput, shard: &EncodedShard) -> Result<SoftmaxPartial, LearnError> {
+    fn compute_partial(&self, step_input: &SoftmaxStepInput, shard: &EncodedShard) -> Result<SoftmaxPartial, LearnError> {
         let range = shard.range(DataSplit::Train);
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         if shard.offset.is_some() {
@@ -177,33 +188,34 @@ impl SoftmaxLearner {
         };
         let (target, weight) = (&target[range.clone()], shard.weight.as_ref().filter(|w| w.len() == shard.rows));
         let weight = weight.map(|weight| &weight[range]);
-        let (points, factors) = match message {
-            SoftmaxStepInput::Survey => {
+        let (points, factors) = match step_input {
+            SoftmaxStepInput::Statistics => {
                 // Compute the statistics as for a single class, without per-class sums. The class weights are totaled
                 // below.
                 let statistics = kernels::compute_statistics(
                     self.simd_level,
                     1,
-                    false,
+                    /* per_class */ false,
                     &design,
                     RowTargets { target, weight, offset: None, class_weight: None },
                 );
-                let (mut weights, mut invalid_targets) = (vec![0.0; self.classes()], 0);
+                let (mut weights, mut invalid_targets) = (vec![0.0; self.class_count()], 0);
                 for (row, y) in target.iter().enumerate() {
-                    match class_index(*y, self.classes()) {
+                    match class_index(*y, self.class_count()) {
                         Some(class) => weights[class] += weight.map_or(1.0, |weight| weight[row]),
                         None => invalid_targets += 1,
                     }
                 }
-                return Ok(SoftmaxPartial::Survey(Box::new(statistics), weights, invalid_targets));
+                return Ok(SoftmaxPartial::Statistics(Box::new(statistics), weights, invalid_targets));
             }
-            SoftmaxStepInput::Gradient(points, factors, _) | SoftmaxStepInput::Curvature(points, factors, _) => (points, factors),
+            SoftmaxStepInput::Gradient(points, factors, _) | SoftmaxStepInput::Hessian(points, factors, _) => (points, factors),
         };
         let schema_mismatch = || LearnError::Data("the step input does not match the schema of the shard".into());
+        // Check that the step input has one function per class, and that each function matches the schema.
         let numeric = numeric_feature_mask(&self.schema);
         let shifts: Option<Vec<Vec<f64>>> = points.iter().map(|point| point.expand_shifts(&numeric)).collect();
         let shifts = shifts
-            .filter(|shifts| shifts.len() == self.classes() && factors.len() == self.classes())
+            .filter(|shifts| shifts.len() == self.class_count() && factors.len() == self.class_count())
             .ok_or_else(schema_mismatch)?;
         if points.iter().any(|p| p.weight.len() != design.width || p.shift != points[0].shift) {
             return Err(schema_mismatch());
@@ -212,19 +224,20 @@ impl SoftmaxLearner {
         let functions: Vec<_> = points.iter().zip(&shifts).map(linear).collect();
         let functions: Vec<LinearPredictor<'_>> =
             functions.iter().map(|(intercept, shift, weight)| LinearPredictor { intercept: *intercept, shift, weight }).collect();
-        if let SoftmaxStepInput::Curvature(_, _, [shift, scale]) = message {
+        if let SoftmaxStepInput::Hessian(_, _, [shift, scale]) = step_input {
             if [shift.len(), scale.len()] != [design.width; 2] {
                 return Err(schema_mismatch());
             }
-            let (affine, classes) = (AffineTransform { shift, scale }, ClassTargets { target, weight, factors });
+            let (affine, classes) = (AffineTransform { shift, scale }, ClassTargets { target, weight, class_weights: factors });
             let (total, sums) = compute_hessian_sums(self.simd_level, &design, &functions, affine, classes, WARMUP_STRIDE);
-            return Ok(SoftmaxPartial::Curvature(total, sums));
+            return Ok(SoftmaxPartial::Hessian(total, sums));
         }
-        let stride = if let SoftmaxStepInput::Gradient(_, _, stride) = message { (*stride).max(1) } else { 1 };
+        let stride = if let SoftmaxStepInput::Gradient(_, _, stride) = step_input { (*stride).max(1) } else { 1 };
         let gradient = kernels::softmax(self.simd_level, &design, &functions, target, weight, factors, stride);
         Ok(SoftmaxPartial::Gradient([gradient.weight, gradient.loss], gradient.residuals, gradient.sums))
     }
 
+    /// Derives the feature scaling and the class weights from the statistics pass, and creates the optimizer.
     fn initialize(
         &self,
         statistics: &DesignStatistics,
@@ -247,7 +260,7 @@ impl SoftmaxLearner {
         if scaling.factor.iter().chain(&scaling.center).any(|x| !x.is_finite()) || !weight.is_finite() {
             return Err(LearnError::Data("the sum of the features or weights overflows: scale them down".into()));
         }
-        let mut start = vec![0.0; self.classes() * self.coordinates_per_class()];
+        let mut start = vec![0.0; self.class_count() * self.coordinates_per_class()];
         if self.fit_intercept {
             // Start the intercepts at the centered log priors of the classes.
             let log_prior = |total: f64| math::ln(total / weight);
@@ -281,7 +294,7 @@ impl SoftmaxLearner {
     }
 
     /// Converts the coordinates of one class to a linear function of the stored columns.
-    fn to_stored_space(&self, scaling: &FeatureScaling, class_point: &[f64]) -> LinearFunction {
+    fn to_stored_column_function(&self, scaling: &FeatureScaling, class_point: &[f64]) -> LinearFunction {
         let (intercept, coefficients) = self.split_intercept(class_point);
         LinearFunction::from_standardized(&self.schema, scaling, intercept, coefficients)
     }
@@ -295,7 +308,7 @@ impl SoftmaxLearner {
         sums: &[f64],
     ) -> Result<OptimizerStatus, LearnError> {
         let (scaling, numeric) = (&progress.scaling, numeric_feature_mask(&self.schema));
-        let mut gradient = Vec::with_capacity(self.classes() * self.coordinates_per_class());
+        let mut gradient = Vec::with_capacity(self.class_count() * self.coordinates_per_class());
         let width = self.schema.width();
         for (class, (residual, total)) in residuals.iter().zip(&progress.class_totals).enumerate() {
             // Keep the coordinates of a class without training rows fixed.
@@ -306,6 +319,7 @@ impl SoftmaxLearner {
             let sums = sums.get(class * width..(class + 1) * width).unwrap_or_default();
             gradient.extend(self.fit_intercept.then_some(residual / weight));
             gradient.extend(sums.iter().enumerate().map(|(j, sum)| {
+                // The kernel centers only numeric features, so center the sums of the others here.
                 let sum = if numeric[j] { *sum } else { sum - scaling.center[j] * residual };
                 scaling.factor[j] * sum / weight
             }));
@@ -324,6 +338,7 @@ impl SoftmaxLearner {
         if progress.sampling_stride == 1 || status == OptimizerStatus::Continue {
             return Ok(status);
         }
+        // The warm-up phase has ended, so continue on all rows.
         progress.sampling_stride = 1;
         // A dense preconditioner does not account for the kinks of an L1 penalty.
         progress.needs_hessian = self.l1 == 0.0 && gradient.len() <= MAX_HESSIAN_COORDINATES;
@@ -340,19 +355,19 @@ fn overflow_error() -> LearnError {
 
 impl ElementwisePartial for SoftmaxLearner {
     fn estimate_vector_bytes(&self, state: &SoftmaxState) -> usize {
-        let coordinates = self.classes() * self.coordinates_per_class();
+        let coordinates = self.class_count() * self.coordinates_per_class();
         match &state.progress {
             None => estimate_sum_bytes(2 * self.coordinates_per_class()),
-            Some(begun) if begun.needs_hessian => estimate_sum_bytes(coordinates.pow(2) / 2),
+            Some(progress) if progress.needs_hessian => estimate_sum_bytes(coordinates.pow(2) / 2),
             Some(_) => estimate_sum_bytes(coordinates),
         }
     }
 
     fn select_vectors(partial: &mut SoftmaxPartial) -> Vec<&mut Vec<f64>> {
         match partial {
-            SoftmaxPartial::Survey(survey, ..) => survey.select_sparse_sums(),
-            SoftmaxPartial::Gradient(.., sums) | SoftmaxPartial::Curvature(_, sums) => vec![sums],
-            SoftmaxPartial::Fault(_) => Vec::new(),
+            SoftmaxPartial::Statistics(statistics, ..) => statistics.select_sparse_sums(),
+            SoftmaxPartial::Gradient(.., sums) | SoftmaxPartial::Hessian(_, sums) => vec![sums],
+            SoftmaxPartial::Error(_) => Vec::new(),
         }
     }
 }
@@ -374,52 +389,50 @@ impl DistributedAlgorithm for SoftmaxLearner {
     }
 
     fn step_input(&self, state: &SoftmaxState) -> SoftmaxStepInput {
-        let Some(progress) = &state.progress else { return SoftmaxStepInput::Survey };
+        let Some(progress) = &state.progress else { return SoftmaxStepInput::Statistics };
         let point = if progress.needs_hessian { progress.optimizer.point() } else { progress.optimizer.ask() };
         let points = point
             .chunks(self.coordinates_per_class().max(1))
-            .map(|class_point| self.to_stored_space(&progress.scaling, class_point))
+            .map(|class_point| self.to_stored_column_function(&progress.scaling, class_point))
             .collect();
         if progress.needs_hessian {
             let centers_and_factors = [progress.scaling.center.clone(), progress.scaling.factor.clone()];
-            return SoftmaxStepInput::Curvature(points, progress.class_weights.clone(), centers_and_factors);
+            return SoftmaxStepInput::Hessian(points, progress.class_weights.clone(), centers_and_factors);
         }
         SoftmaxStepInput::Gradient(points, progress.class_weights.clone(), progress.sampling_stride)
     }
 
     fn partial(&self, step_input: &SoftmaxStepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<SoftmaxPartial> {
         let result = (!shard.range(DataSplit::Train).is_empty()).then(|| self.compute_partial(step_input, shard));
-        result.map(|result| result.unwrap_or_else(|e| SoftmaxPartial::Fault(e.to_string())))
+        result.map(|result| result.unwrap_or_else(|e| SoftmaxPartial::Error(e.to_string())))
     }
 
     fn estimate_total_bytes(&self, step_input: &SoftmaxStepInput) -> usize {
         match step_input {
-            SoftmaxStepInput::Survey => estimate_sum_bytes(2 * self.coordinates_per_class()),
+            SoftmaxStepInput::Statistics => estimate_sum_bytes(2 * self.coordinates_per_class()),
             SoftmaxStepInput::Gradient(points, ..) => estimate_sum_bytes(points.len() * self.coordinates_per_class()),
-            SoftmaxStepInput::Curvature(points, ..) => {
-                estimate_sum_bytes((points.len() * self.coordinates_per_class()).pow(2) / 2)
-            }
+            SoftmaxStepInput::Hessian(points, ..) => estimate_sum_bytes((points.len() * self.coordinates_per_class()).pow(2) / 2),
         }
     }
 
     fn update(&self, state: &mut SoftmaxState, total: Option<SoftmaxPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (total, &mut state.progress) {
             (None, _) => return Err(LearnError::Data("there are no training rows".into())),
-            (Some(SoftmaxPartial::Fault(message)), _) => return Err(LearnError::Data(message)),
-            (Some(SoftmaxPartial::Survey(survey, weights, invalid_targets)), begun) => {
-                *begun = Some(self.initialize(&survey, &weights, invalid_targets)?)
+            (Some(SoftmaxPartial::Error(message)), _) => return Err(LearnError::Data(message)),
+            (Some(SoftmaxPartial::Statistics(statistics, weights, invalid_targets)), progress) => {
+                *progress = Some(self.initialize(&statistics, &weights, invalid_targets)?)
             }
-            (Some(SoftmaxPartial::Gradient(totals, residuals, sums)), Some(begun)) => {
-                state.status = self.tell_gradient(begun, totals, &residuals, &sums)?;
+            (Some(SoftmaxPartial::Gradient(totals, residuals, sums)), Some(progress)) => {
+                state.status = self.tell_gradient(progress, totals, &residuals, &sums)?;
             }
-            (Some(SoftmaxPartial::Curvature(weight, sums)), Some(begun)) => {
-                let l2 = self.map_penalty_factors(|f| begun.scaling.l2 * f * f, &begun.scaling);
-                let matrix = softmax_hessian::assemble_hessian(self.classes(), self.fit_intercept, &l2, (weight, &sums));
+            (Some(SoftmaxPartial::Hessian(weight, sums)), Some(progress)) => {
+                let l2 = self.map_penalty_factors(|f| progress.scaling.l2 * f * f, &progress.scaling);
+                let matrix = softmax_hessian::assemble_hessian(self.class_count(), self.fit_intercept, &l2, (weight, &sums));
                 let preconditioner = Some(matrix).filter(SymmetricMatrix::is_finite);
-                (begun.needs_hessian, begun.optimizer) =
-                    (false, begun.optimizer.clone().warm_restart(self.stopping_criteria, preconditioner));
+                (progress.needs_hessian, progress.optimizer) =
+                    (false, progress.optimizer.clone().warm_restart(self.stopping_criteria, preconditioner));
             }
-            (Some(SoftmaxPartial::Gradient(..) | SoftmaxPartial::Curvature(..)), None) => {
+            (Some(SoftmaxPartial::Gradient(..) | SoftmaxPartial::Hessian(..)), None) => {
                 return Err(LearnError::Data("training has not started".into()));
             }
         }
@@ -454,7 +467,7 @@ impl DistributedAlgorithm for SoftmaxLearner {
         let converged = match state.status {
             OptimizerStatus::Converged => true,
             OptimizerStatus::Stalled => progress.optimizer.relative_gradient() <= STALLED_TOLERANCE,
-            OptimizerStatus::Continue | OptimizerStatus::Exhausted => false,
+            OptimizerStatus::Continue | OptimizerStatus::IterationLimit => false,
         };
         let names = self.schema.dense_feature_names();
         let constant_features =
@@ -470,9 +483,9 @@ impl DistributedAlgorithm for SoftmaxLearner {
                 .map(|(name, _)| format!("class `{name}` has no training rows, so its predicted probability is always 0")),
         );
         if !converged {
-            let steps = progress.optimizer.iterations();
+            let iterations = progress.optimizer.iterations();
             warnings.push(format!(
-                "the solver did not converge after {steps} iterations; increase `max_iterations`, or set `l2` above 0 if \
+                "the solver did not converge after {iterations} iterations; increase `max_iterations`, or set `l2` above 0 if \
                  the classes are perfectly separated"
             ));
         }

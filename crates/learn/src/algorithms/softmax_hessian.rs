@@ -14,7 +14,7 @@ const RIDGE: f64 = 1e-6;
 pub(super) struct ClassTargets<'a> {
     pub target: &'a [f64],
     pub weight: Option<&'a [f64]>,
-    pub factors: &'a [f64],
+    pub class_weights: &'a [f64],
 }
 
 /// Computes the Hessian sums over every `stride`-th chunk of rows.
@@ -22,7 +22,7 @@ pub(super) struct ClassTargets<'a> {
 /// Returns Σ weight and, for each pair of classes k ≤ l, Σ weight · p_k · ([k = l] − p_l) · t t' over the columns `[1,
 /// t_1 … t_p]`, as an upper triangle in row-major order.
 pub(super) fn compute_hessian_sums(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     design: &DesignMatrix<'_>,
     functions: &[LinearPredictor<'_>],
     affine: AffineTransform<'_>,
@@ -31,12 +31,12 @@ pub(super) fn compute_hessian_sums(
 ) -> (f64, Vec<f64>) {
     let triangle_len = (design.width + 1) * (design.width + 2) / 2;
     let mut sums = vec![0.0; functions.len() * (functions.len() + 1) / 2 * triangle_len];
-    let (mut total, zeros) = (0.0, vec![0.0; design.width]);
+    let (mut total_weight, zeros) = (0.0, vec![0.0; design.width]);
     for chunk_start in (0..design.rows).step_by(stride * CHUNK) {
         let rows = chunk_start..design.rows.min(chunk_start + CHUNK);
         let chunk = design.slice(rows.clone());
-        let (probabilities, weights) = class_probabilities(level, &chunk, functions, classes, rows.start);
-        total += weights.iter().sum::<f64>();
+        let (probabilities, weights) = class_probabilities(simd_level, &chunk, functions, classes, rows.start);
+        total_weight += weights.iter().sum::<f64>();
         let pairs = (0..functions.len()).flat_map(|k| (k..functions.len()).map(move |l| (k, l)));
         for ((k, l), sums) in pairs.zip(sums.chunks_exact_mut(triangle_len)) {
             let probability_factor = |p: f64| if k == l { 1.0 - p } else { p };
@@ -46,18 +46,18 @@ pub(super) fn compute_hessian_sums(
             let linear = LinearPredictor { intercept: 0.0, shift: &zeros, weight: &zeros };
             // The second derivative of the squared loss is the row weight, so its kernel computes the weighted Gram
             // matrix.
-            let block = kernels::second_order(level, GlmLoss::Squared, &chunk, linear, affine, rows).hessian;
+            let block = kernels::second_order(simd_level, GlmLoss::Squared, &chunk, linear, affine, rows).hessian;
             let sign = if k == l { 1.0 } else { -1.0 };
             sums.iter_mut().zip(block).for_each(|(sum, x)| *sum += sign * x);
         }
     }
-    (total, sums)
+    (total_weight, sums)
 }
 
 /// Returns the probabilities of each class for a chunk of rows that starts at `first_row`, and the weights of those
 /// rows.
 fn class_probabilities(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     chunk: &DesignMatrix<'_>,
     functions: &[LinearPredictor<'_>],
     classes: ClassTargets<'_>,
@@ -65,15 +65,16 @@ fn class_probabilities(
 ) -> (Vec<Vec<f64>>, Vec<f64>) {
     let mut margins = vec![vec![0.0; chunk.rows]; functions.len()];
     for (function, out) in functions.iter().zip(&mut margins) {
-        kernels::margins(level, chunk, *function, None, out);
+        kernels::margins(simd_level, chunk, *function, None, out);
     }
+    // Apply the softmax in place. Subtracting the largest margin avoids overflow.
     for row in 0..chunk.rows {
         let max_margin = margins.iter().map(|margins| margins[row]).fold(f64::NEG_INFINITY, f64::max);
         margins.iter_mut().for_each(|margins| margins[row] = math::exp(margins[row] - max_margin));
         let sum: f64 = margins.iter().map(|margins| margins[row]).sum();
         margins.iter_mut().for_each(|margins| margins[row] /= sum);
     }
-    let weight = |row: usize| classes.weight.map_or(1.0, |w| w[row]) * classes.factors[classes.target[row] as usize];
+    let weight = |row: usize| classes.weight.map_or(1.0, |w| w[row]) * classes.class_weights[classes.target[row] as usize];
     (margins, (first_row..first_row + chunk.rows).map(weight).collect())
 }
 
@@ -126,34 +127,38 @@ mod tests {
         let target: Vec<f64> = (0..rows).map(|i| ((i * 31) % 3) as f64).collect();
         let weight: Vec<f64> = (0..rows).map(|i| 0.5 + (i % 5) as f64).collect();
         let factors = [1.0, 2.0, 0.5];
-        let (level, shift) = (SimdLevel::detect(), [0.0; 2]);
-        let with = |point: &[f64; 9], then: &mut dyn FnMut(&[LinearPredictor<'_>])| {
-            let functions: Vec<LinearPredictor<'_>> =
-                point.chunks(3).map(|own| LinearPredictor { intercept: own[0], shift: &shift, weight: &own[1..] }).collect();
-            then(&functions);
+        let (simd_level, shift) = (SimdLevel::detect(), [0.0; 2]);
+        let with_predictors = |point: &[f64; 9], visit: &mut dyn FnMut(&[LinearPredictor<'_>])| {
+            let functions: Vec<LinearPredictor<'_>> = point
+                .chunks(3)
+                .map(|class_point| LinearPredictor { intercept: class_point[0], shift: &shift, weight: &class_point[1..] })
+                .collect();
+            visit(&functions);
         };
         let gradient = |point: &[f64; 9]| {
             let mut out = Vec::new();
-            with(point, &mut |functions| {
-                let found = kernels::softmax(level, &design, functions, &target, Some(&weight), &factors, 1);
-                let slopes = found.residuals.iter().zip(found.sums.chunks(2));
-                out = slopes.flat_map(|(r, sums)| [*r, sums[0], sums[1]]).map(|x| x / found.weight).collect();
+            with_predictors(point, &mut |functions| {
+                let result = kernels::softmax(simd_level, &design, functions, &target, Some(&weight), &factors, 1);
+                let class_gradients = result.residuals.iter().zip(result.sums.chunks(2));
+                out = class_gradients.flat_map(|(r, sums)| [*r, sums[0], sums[1]]).map(|x| x / result.weight).collect();
             });
             out
         };
         let point = [0.3, -0.4, 0.9, -0.2, 0.5, 0.1, 0.0, 0.7, -0.6];
         let affine = AffineTransform { shift: &shift, scale: &[1.0; 2] };
-        let classes = ClassTargets { target: &target, weight: Some(&weight), factors: &factors };
-        let mut found = None;
-        with(&point, &mut |functions| found = Some(compute_hessian_sums(level, &design, functions, affine, classes, 1)));
-        let (total, sums) = found.unwrap();
-        let matrix = assemble_hessian(3, true, &[0.0; 9], (total, &sums));
+        let classes = ClassTargets { target: &target, weight: Some(&weight), class_weights: &factors };
+        let mut result = None;
+        with_predictors(&point, &mut |functions| {
+            result = Some(compute_hessian_sums(simd_level, &design, functions, affine, classes, 1))
+        });
+        let (total, sums) = result.unwrap();
+        let matrix = assemble_hessian(3, /* has_intercept */ true, &[0.0; 9], (total, &sums));
         for i in 0..9 {
-            let moved = |by: f64| std::array::from_fn(|j| point[j] + if i == j { by } else { 0.0 });
-            let (up, down) = (gradient(&moved(1e-5)), gradient(&moved(-1e-5)));
+            let perturbed = |delta: f64| std::array::from_fn(|j| point[j] + if i == j { delta } else { 0.0 });
+            let (up, down) = (gradient(&perturbed(1e-5)), gradient(&perturbed(-1e-5)));
             for j in 0..9 {
-                let want = (up[j] - down[j]) / 2e-5;
-                assert!((matrix.get(i, j) - want).abs() < 1e-5, "{i} {j}: {} and {want}", matrix.get(i, j));
+                let expected = (up[j] - down[j]) / 2e-5;
+                assert!((matrix.get(i, j) - expected).abs() < 1e-5, "{i} {j}: {} and {expected}", matrix.get(i, j));
             }
         }
     }

@@ -33,6 +33,7 @@ pub(super) fn parse_initial_model(
         None | Some(Value::Null) => return Ok(None),
         Some(value) => value,
     };
+    // A string is an unresolved model reference, which is valid only while there is no schema.
     match value.as_str() {
         Some(name) if schema.features.is_empty() && !name.is_empty() => return Ok(None),
         Some(name) if !name.is_empty() => {
@@ -76,10 +77,10 @@ mod tests {
     use crate::parameter_reader::to_parameter_map;
     use serde_json::json;
 
-    fn check(params: Value, before: Value, expected: &str) {
-        let found = check_same_objective(&to_parameter_map(&params).unwrap(), &to_parameter_map(&before).unwrap());
-        let text = found.map_or_else(|e| e.to_string(), |()| "fine".into());
-        assert!(text.contains(expected), "{params} {before}: {text}");
+    fn check(params: Value, previous_params: Value, expected: &str) {
+        let result = check_same_objective(&to_parameter_map(&params).unwrap(), &to_parameter_map(&previous_params).unwrap());
+        let outcome = result.map_or_else(|e| e.to_string(), |()| "fine".into());
+        assert!(outcome.contains(expected), "{params} {previous_params}: {outcome}");
     }
 
     #[test]

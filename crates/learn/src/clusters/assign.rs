@@ -3,6 +3,10 @@
 //! Distance bounds from the previous iteration let most rows skip the comparison with all centers (Hamerly, "Making
 //! k-means even faster", 2010). The bounds never change the result: if rounding could matter, the row is compared with
 //! all centers.
+//!
+//! Rows are processed in *chunks* that consist of *blocks* of `LANES` rows, with one row per SIMD lane. Points and
+//! centers are taken relative to an *origin* near the data, to limit cancellation. The *width* is the number of
+//! coordinates of a point.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +17,7 @@ use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
 
 /// The number of rows farthest from their centers that a step keeps, to reinitialize empty clusters.
 const FARTHEST_ROWS: usize = 8;
-/// The number of rows whose distances to their own centers are computed together.
+/// The number of rows whose distances to their assigned centers are computed together.
 const INTERLEAVED_ROWS: usize = 4;
 /// The target number of coordinates in one chunk of rows.
 const CHUNK_VALUES: usize = 1 << 14;
@@ -48,6 +52,7 @@ impl MergeablePartial for ClusterAssignment {
 }
 
 impl ClusterAssignment {
+    /// Returns whether a row at this squared distance belongs in `farthest_rows`.
     pub(super) fn is_among_farthest(&self, squared_distance: f64) -> bool {
         self.farthest_rows.len() < FARTHEST_ROWS || self.farthest_rows.last().is_some_and(|(last, _)| squared_distance > *last)
     }
@@ -82,7 +87,7 @@ impl AssignmentCache {
 /// # Panics
 /// Panics if the design matrix has no features, or a different number than `space`.
 pub(super) fn assign_rows(
-    level: SimdLevel,
+    simd_level: SimdLevel,
     (space, design, weight): (&FeatureSpace, &DesignMatrix<'_>, Option<&[f64]>),
     (centers, origin): (&[f64], &[f64]),
     cache: &mut AssignmentCache,
@@ -92,10 +97,11 @@ pub(super) fn assign_rows(
     if design.is_all_sparse() {
         return super::sparse::assign_sparse_rows(design, weight, centers, origin);
     }
-    let shifted: Vec<f64> =
+    let shifted_centers: Vec<f64> =
         centers.chunks_exact(width).flat_map(|center| center.iter().zip(origin).map(|(c, o)| c - o)).collect();
-    let center_count = shifted.len() / width;
-    if cache.centers.len() != shifted.len() || cache.rows.len() != design.rows {
+    let center_count = shifted_centers.len() / width;
+    // Reset the cache if it does not match these centers and rows. A bound of -1 means unknown.
+    if cache.centers.len() != shifted_centers.len() || cache.rows.len() != design.rows {
         *cache = AssignmentCache { centers: Vec::new(), rows: vec![(0, -1.0); design.rows] };
     }
     let assignment = ClusterAssignment {
@@ -104,20 +110,20 @@ pub(super) fn assign_rows(
         sums: vec![0.0; center_count * width],
         farthest_rows: Vec::new(),
     };
-    let bounds = CenterBounds::new(&shifted, &cache.centers, (width, design.rows));
+    let bounds = CenterBounds::new(&shifted_centers, &cache.centers, (width, design.rows));
     let packed = PackedCenters::new(centers, origin);
-    let mut assignment = level.run(AssignKernel {
+    let mut assignment = simd_level.run(AssignKernel {
         space,
         design,
         weight,
         origin,
-        centers: &shifted,
+        centers: &shifted_centers,
         packed,
         bounds,
         row_bounds: &mut cache.rows,
         assignment,
     });
-    cache.centers = shifted;
+    cache.centers = shifted_centers;
     // The kernel summed points relative to the origin, so add it back.
     for (sums, weight) in assignment.sums.chunks_exact_mut(width).zip(&assignment.weights) {
         sums.iter_mut().zip(origin).for_each(|(sum, origin)| *sum += weight * origin);
@@ -130,7 +136,7 @@ struct CenterBounds {
     /// For each center, a lower bound on the distance to the nearest other center.
     separation: Vec<f64>,
     /// For each center, an upper bound on how far any other center has moved.
-    others_moved: Vec<f64>,
+    max_other_displacement: Vec<f64>,
     /// The computed squared distances differ from ‖x − c‖² by less than this fraction of ‖x‖² + ‖c‖².
     relative_error: f64,
     /// The largest ‖c‖².
@@ -143,10 +149,10 @@ impl CenterBounds {
         let relative_error = 4.0 * (width + 8) as f64 * f64::EPSILON;
         let count = centers.len() / width;
         let center_iter = || centers.chunks_exact(width);
-        let mut others_moved = vec![0.0; count];
-        for (index, (current, previous_centers)) in center_iter().zip(previous_centers.chunks_exact(width)).enumerate() {
-            let displacement = squared_distance(current, previous_centers).sqrt() * (1.0 + relative_error);
-            let others = others_moved
+        let mut max_other_displacement = vec![0.0; count];
+        for (index, (current, previous)) in center_iter().zip(previous_centers.chunks_exact(width)).enumerate() {
+            let displacement = squared_distance(current, previous).sqrt() * (1.0 + relative_error);
+            let others = max_other_displacement
                 .iter_mut()
                 .enumerate()
                 .filter(|(other, bound)| *other != index && (displacement.is_nan() || displacement > **bound));
@@ -162,7 +168,7 @@ impl CenterBounds {
             }
         }
         let max_squared_norm = center_iter().map(|center| center.iter().map(|c| c * c).sum()).fold(0.0, f64::max);
-        Self { separation, others_moved, relative_error, max_squared_norm }
+        Self { separation, max_other_displacement, relative_error, max_squared_norm }
     }
 }
 
@@ -172,10 +178,12 @@ struct AssignKernel<'a> {
     design: &'a DesignMatrix<'a>,
     weight: Option<&'a [f64]>,
     origin: &'a [f64],
-    /// The centers relative to the origin, concatenated. `packed` holds them in the layout of the distance kernel.
+    /// The centers relative to the origin, concatenated.
     centers: &'a [f64],
+    /// The same centers, in the layout of the distance kernel.
     packed: PackedCenters,
     bounds: CenterBounds,
+    /// The cached center and lower bound of each row; see `AssignmentCache::rows`.
     row_bounds: &'a mut [(u32, f32)],
     assignment: ClusterAssignment,
 }
@@ -184,15 +192,17 @@ struct AssignKernel<'a> {
 struct ChunkBuffers {
     /// The coordinates of the rows, block by block.
     points: Vec<[f64; LANES]>,
-    /// ‖x‖² of each row. The next two fields hold its cluster and its squared distance to that center.
+    /// ‖x‖² of each row.
     norms: Vec<f64>,
+    /// The cluster of each row.
     clusters: Vec<u32>,
+    /// The squared distance of each row to its cluster's center.
     squared_distances: Vec<f64>,
     /// The rows that must be compared with all centers.
     unresolved: Vec<u32>,
     /// The coordinates of one block of unresolved rows.
     gathered: Vec<[f64; LANES]>,
-    /// Their values of ‖c‖²/2 − x·c for all centers.
+    /// The values of ‖c‖²/2 − x·c for the gathered rows and all centers.
     products: Vec<[[f64; LANES]; PackedCenters::GROUP_SIZE]>,
 }
 
@@ -202,10 +212,10 @@ impl SimdKernel for AssignKernel<'_> {
     #[inline(always)]
     fn run<V: SimdVector>(mut self) -> ClusterAssignment {
         let (width, total_rows) = (self.design.width, self.design.rows);
-        let blocks = (CHUNK_VALUES / LANES / width).clamp(1, 64);
-        let chunk_rows = blocks * LANES;
+        let blocks_per_chunk = (CHUNK_VALUES / LANES / width).clamp(1, 64);
+        let chunk_rows = blocks_per_chunk * LANES;
         let mut chunk = ChunkBuffers {
-            points: vec![[0.0; LANES]; width * blocks],
+            points: vec![[0.0; LANES]; width * blocks_per_chunk],
             norms: vec![0.0; chunk_rows],
             clusters: vec![0; chunk_rows],
             squared_distances: vec![0.0; chunk_rows],
@@ -250,13 +260,14 @@ impl AssignKernel<'_> {
         for (lane, (cluster, cached_bound)) in cached.iter().enumerate() {
             (clusters[lane], lower_bounds[lane]) = (*cluster, f64::from(*cached_bound));
         }
-        let mut squared_distances = own_center_products(points, self.centers, &self.packed, &clusters);
+        let mut squared_distances = assigned_center_products(points, self.centers, &self.packed, &clusters);
         let mut is_unresolved = [true; LANES];
         for lane in 0..LANES {
             let (cluster, error_margin) =
                 (clusters[lane] as usize, self.bounds.relative_error * (norms[lane] + self.bounds.max_squared_norm));
             squared_distances[lane] = clamp_non_negative(norms[lane] + 2.0 * squared_distances[lane]);
-            let previous_bound = lower_bounds[lane] - self.bounds.others_moved[cluster];
+            // Two lower bounds on the distance to any other center follow from the triangle inequality. Use the larger.
+            let previous_bound = lower_bounds[lane] - self.bounds.max_other_displacement[cluster];
             let separation_bound = self.bounds.separation[cluster] - (squared_distances[lane] + error_margin).sqrt();
             let bound = if previous_bound > separation_bound { previous_bound } else { separation_bound };
             lower_bounds[lane] = bound;
@@ -308,6 +319,7 @@ impl AssignKernel<'_> {
         }
     }
 
+    /// Adds a block of assigned rows to the sums of their clusters.
     #[inline(always)]
     fn accumulate_block(&mut self, chunk: &ChunkBuffers, block: usize, first_row: usize, rows: usize) {
         let width = self.design.width;
@@ -336,16 +348,22 @@ impl AssignKernel<'_> {
     }
 }
 
-/// Returns ‖c‖²/2 − x·c for each row of a block and its own center, in the same order of operations as the full
+/// Returns ‖c‖²/2 − x·c for each row of a block and its assigned center, in the same order of operations as the full
 /// distance kernel.
 #[inline(always)]
-fn own_center_products(points: &DenseRowBlock, centers: &[f64], packed: &PackedCenters, clusters: &[u32; LANES]) -> [f64; LANES] {
+fn assigned_center_products(
+    points: &DenseRowBlock,
+    centers: &[f64],
+    packed: &PackedCenters,
+    clusters: &[u32; LANES],
+) -> [f64; LANES] {
     let (width, mut products) = (points.len(), [0.0; LANES]);
     for (group, clusters) in clusters.as_chunks::<INTERLEAVED_ROWS>().0.iter().enumerate() {
         let mut sums = [0.0; INTERLEAVED_ROWS];
         for row in 0..INTERLEAVED_ROWS {
             sums[row] = packed.half_norms.as_flattened()[clusters[row] as usize];
         }
+        // Process the centers of four rows together, so that their sums are computed independently in one loop.
         let [a, b, c, d] = *clusters;
         let [a, b, c, d] = [
             &centers[a as usize * width..],
@@ -404,29 +422,33 @@ mod tests {
         let design = DesignMatrix::new(&schema, &shard, 0..rows).unwrap();
         let (space, weight) = (FeatureSpace::from_schema(&schema), (0..rows).map(|i| (i % 3) as f64).collect::<Vec<_>>());
         for count in [1, 5, 12] {
-            let mut known = AssignmentCache::default();
-            let mut centres: Vec<f64> = (0..count * 3).map(|i| (i / 3 * 20) as f64).collect();
+            let mut cache = AssignmentCache::default();
+            let mut centers: Vec<f64> = (0..count * 3).map(|i| (i / 3 * 20) as f64).collect();
             for step in 0..12 {
-                let mut spared = 0;
-                for level in SimdLevel::available() {
-                    let find = |known: &mut AssignmentCache| {
-                        let found = assign_rows(level, (&space, &design, Some(&weight)), (&centres, &[3.0, -1.0, 0.0]), known);
-                        let far: Vec<_> =
-                            found.farthest_rows.iter().flat_map(|(square, point)| std::iter::once(square).chain(point)).collect();
-                        let all = found.weights.iter().chain(&found.sums).chain([&found.sse]).chain(far);
-                        all.map(|x| x.to_bits()).collect::<Vec<_>>()
+                let mut bounded_rows = 0;
+                for simd_level in SimdLevel::available() {
+                    let assignment_bits = |cache: &mut AssignmentCache| {
+                        let assignment =
+                            assign_rows(simd_level, (&space, &design, Some(&weight)), (&centers, &[3.0, -1.0, 0.0]), cache);
+                        let farthest: Vec<_> = assignment
+                            .farthest_rows
+                            .iter()
+                            .flat_map(|(square, point)| std::iter::once(square).chain(point))
+                            .collect();
+                        let values = assignment.weights.iter().chain(&assignment.sums).chain([&assignment.sse]).chain(farthest);
+                        values.map(|x| x.to_bits()).collect::<Vec<_>>()
                     };
                     assert_eq!(
-                        find(&mut known),
-                        find(&mut AssignmentCache::default()),
-                        "{count} centres, step {step}, {}",
-                        level.name()
+                        assignment_bits(&mut cache),
+                        assignment_bits(&mut AssignmentCache::default()),
+                        "{count} centers, step {step}, {}",
+                        simd_level.name()
                     );
-                    spared += known.rows.iter().filter(|(_, least)| *least > 0.0).count();
+                    bounded_rows += cache.rows.iter().filter(|(_, lower_bound)| *lower_bound > 0.0).count();
                 }
-                assert!(spared > rows / 2, "bounds of {spared} rows");
-                let moves = [0.0, 0.01, 3.0, 1e-9][step % 4];
-                centres.iter_mut().enumerate().for_each(|(i, c)| *c += moves * ((i * 7 % 5) as f64 - 2.0));
+                assert!(bounded_rows > rows / 2, "bounds of {bounded_rows} rows");
+                let displacement = [0.0, 0.01, 3.0, 1e-9][step % 4];
+                centers.iter_mut().enumerate().for_each(|(i, c)| *c += displacement * ((i * 7 % 5) as f64 - 2.0));
             }
         }
     }

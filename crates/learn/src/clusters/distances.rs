@@ -1,9 +1,12 @@
-//! Squared Euclidean distances between rows and cluster centers, on the scale of the schema.
+//! Squared Euclidean distances between rows and cluster centers, for k-means.
+//!
+//! A row's *point* is its stored values after the shift and scale that the schema specifies. Its number of coordinates
+//! is the *width*. Rows are processed in *blocks* of `LANES` rows, with one row per SIMD lane.
 //!
 //! A distance is computed as ‖x‖² + 2·(‖c‖²/2 − x·c). The mean of the centers is used as the origin, to limit
 //! cancellation. Sums always run over the features in order, so the result depends only on the row and the centers.
 
-use crate::kernels::design::DesignColumn;
+use crate::kernels::design_matrix::DesignColumn;
 use crate::kernels::simd::{SimdKernel, prefetch};
 use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
 use crate::model::feature_shifts_and_scales;
@@ -50,13 +53,13 @@ impl PointBlock<'_> {
 pub(crate) struct FeatureSpace {
     shift: Vec<f64>,
     scale: Vec<f64>,
-    is_number: Vec<bool>,
+    is_numeric: Vec<bool>,
 }
 
 impl FeatureSpace {
     pub(crate) fn from_schema(schema: &EncodedSchema) -> Self {
         let (shift, scale) = feature_shifts_and_scales(schema);
-        Self { shift, scale, is_number: numeric_feature_mask(schema) }
+        Self { shift, scale, is_numeric: numeric_feature_mask(schema) }
     }
 
     /// Returns the number of coordinates of a point.
@@ -71,7 +74,7 @@ impl FeatureSpace {
             origin
                 .iter_mut()
                 .zip(center)
-                .zip(&self.is_number)
+                .zip(&self.is_numeric)
                 .filter(|(_, is_number)| **is_number)
                 .for_each(|((o, c), _)| *o += c);
         }
@@ -88,7 +91,7 @@ impl FeatureSpace {
     /// Panics if the design matrix has no features, or a different number than this space.
     pub(crate) fn for_each_block(
         &self,
-        level: SimdLevel,
+        simd_level: SimdLevel,
         design: &DesignMatrix<'_>,
         (centers, origin): (&[f64], &[f64]),
         visit: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
@@ -98,7 +101,7 @@ impl FeatureSpace {
         if design.is_all_sparse() {
             return super::sparse::for_each_block(design, &centers, visit);
         }
-        level.run(DistanceKernel { space: self, design, origin, centers, visit });
+        simd_level.run(DistanceKernel { space: self, design, origin, centers, visit });
     }
 
     /// Fills `block` with the points of `rows` rows starting at `first_row`, relative to `origin`. The origin must be 0
@@ -112,9 +115,9 @@ impl FeatureSpace {
         rows: usize,
         block: &mut DenseRowBlock,
     ) {
-        for &(feature_index, term) in &design.columns {
+        for &(feature_index, column) in &design.columns {
             let transform = |x: f64| (x - self.shift[feature_index]) * self.scale[feature_index] - origin[feature_index];
-            match term {
+            match column {
                 DesignColumn::F32(x) => {
                     prefetch(x.as_ptr().wrapping_add(first_row + PREFETCH_ROWS));
                     block[feature_index]
@@ -125,26 +128,26 @@ impl FeatureSpace {
                 DesignColumn::F64(x) => {
                     block[feature_index].iter_mut().zip(&x[first_row..first_row + rows]).for_each(|(t, x)| *t = transform(*x))
                 }
-                DesignColumn::Code { codes, width: slots } => {
-                    block[feature_index..feature_index + slots].fill([0.0; LANES]);
+                DesignColumn::Code { codes, width: column_width } => {
+                    block[feature_index..feature_index + column_width].fill([0.0; LANES]);
                     for (row, code) in
-                        codes[first_row..first_row + rows].iter().enumerate().filter(|(_, code)| (**code as usize) < slots)
+                        codes[first_row..first_row + rows].iter().enumerate().filter(|(_, code)| (**code as usize) < column_width)
                     {
                         block[feature_index + *code as usize][row] = 1.0;
                     }
                 }
-                DesignColumn::Sparse { offsets, entries, width: slots } => {
+                DesignColumn::Sparse { offsets, entries, width: column_width } => {
                     expand_sparse(
                         &offsets[first_row..=first_row + rows],
                         entries,
-                        &mut block[feature_index..feature_index + slots],
+                        &mut block[feature_index..feature_index + column_width],
                     );
                 }
-                DesignColumn::Packed { offsets, entries, width: slots } => {
+                DesignColumn::Packed { offsets, entries, width: column_width } => {
                     expand_sparse(
                         &offsets[first_row..=first_row + rows],
                         entries,
-                        &mut block[feature_index..feature_index + slots],
+                        &mut block[feature_index..feature_index + column_width],
                     );
                 }
             }
@@ -201,12 +204,13 @@ impl PackedCenters {
     /// Computes ‖c‖²/2 − x·c for a block of rows and all centers.
     #[inline(always)]
     pub(super) fn compute_products<V: SimdVector>(&self, block: &DenseRowBlock, out: &mut [[[f64; LANES]; Self::GROUP_SIZE]]) {
-        for ((centres, half_norms), out) in self.packed.chunks_exact(self.width).zip(&self.half_norms).zip(out) {
-            group_products::<V>(block, centres, half_norms, out);
+        for ((centers, half_norms), out) in self.packed.chunks_exact(self.width).zip(&self.half_norms).zip(out) {
+            group_products::<V>(block, centers, half_norms, out);
         }
     }
 }
 
+/// The SIMD kernel of [`FeatureSpace::for_each_block`].
 struct DistanceKernel<'a, F> {
     space: &'a FeatureSpace,
     design: &'a DesignMatrix<'a>,

@@ -35,8 +35,9 @@ impl WeightedReservoir {
         Self { capacity: capacity as u32, points: Vec::new() }
     }
 
-    /// Offers a row to the sample, given its weight and a uniform random number in [0, 1).
-    pub(super) fn offer(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
+    /// Adds a row to the sample if its key is among the smallest. `uniform` is a random number in [0, 1), and `point`
+    /// is called only if the row is sampled.
+    pub(super) fn add_row(&mut self, weight: f64, uniform: f64, point: impl FnOnce() -> Vec<f64>) {
         let is_full = self.points.len() == self.capacity as usize;
         // Because −ln(1 − u) ≥ u, most rows can be rejected without computing a logarithm.
         if is_full && self.points.last().is_some_and(|(last, _)| *last * weight < uniform * (1.0 - 1e-9)) {
@@ -167,6 +168,7 @@ impl WeightedPoints<'_> {
         let mut centers: Vec<f64> = Vec::with_capacity(k * self.width);
         let mut nearest_squares: Vec<f64> = vec![1.0; self.weights.len()];
         for center in 0..k as u64 {
+            // The stream name seeds the random numbers, so its spelling must not change.
             let stream = RandomStream::new(seed, "first centres", attempt, center);
             let sampling_weight = |i: usize| self.weights[i] * nearest_squares[i];
             let total: f64 = (0..nearest_squares.len()).map(sampling_weight).sum();
@@ -210,29 +212,29 @@ mod tests {
 
     #[test]
     fn reservoir_sample_does_not_depend_on_partitioning() {
-        let offer = |rows: std::ops::Range<usize>| {
-            let mut draw = WeightedReservoir::new(5);
+        let sample_rows = |rows: std::ops::Range<usize>| {
+            let mut reservoir = WeightedReservoir::new(5);
             let stream = RandomStream::new(1, "test", 0, 0);
-            rows.for_each(|row| draw.offer((row % 3) as f64, stream.uniform(row as u128), || vec![row as f64]));
-            draw
+            rows.for_each(|row| reservoir.add_row((row % 3) as f64, stream.uniform(row as u128), || vec![row as f64]));
+            reservoir
         };
-        let whole = offer(0..100).into_points();
+        let unsplit = sample_rows(0..100).into_points();
         for cut in [1, 40, 99] {
-            let mut parts = offer(0..cut);
-            parts.merge(offer(cut..100));
-            assert_eq!(parts.into_points(), whole);
+            let mut merged = sample_rows(0..cut);
+            merged.merge(sample_rows(cut..100));
+            assert_eq!(merged.into_points(), unsplit);
         }
-        assert!(whole.len() == 5 && whole.iter().all(|row| row % 3.0 != 0.0), "a weight of 0 is never drawn: {whole:?}");
+        assert!(unsplit.len() == 5 && unsplit.iter().all(|row| row % 3.0 != 0.0), "a weight of 0 is never sampled: {unsplit:?}");
     }
 
     #[test]
     fn well_separated_clusters_each_get_a_center() {
         let points: Vec<f64> = (0..30).flat_map(|i| [f64::from(i % 3) * 100.0 + f64::from(i) * 0.01, f64::from(i % 2)]).collect();
-        let found = choose_initial_centers(&points, &[1.0; 30], 2, 3, 2, 7).unwrap_or_default();
-        assert_eq!(found.len(), 2);
-        let mut first: Vec<i64> = found[0].chunks(2).map(|centre| centre[0].round() as i64 / 100).collect();
-        first.sort_unstable();
-        assert_eq!(first, [0, 1, 2]);
+        let center_sets = choose_initial_centers(&points, &[1.0; 30], 2, 3, 2, 7).unwrap_or_default();
+        assert_eq!(center_sets.len(), 2);
+        let mut cluster_ids: Vec<i64> = center_sets[0].chunks(2).map(|center| center[0].round() as i64 / 100).collect();
+        cluster_ids.sort_unstable();
+        assert_eq!(cluster_ids, [0, 1, 2]);
         assert!(choose_initial_centers(&points, &[0.0; 30], 2, 1, 1, 7).is_none());
     }
 }

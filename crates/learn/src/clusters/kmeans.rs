@@ -17,8 +17,9 @@ use crate::philox::RandomStream;
 use crate::scaling::numeric_feature_mask;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 
-/// The number of sampling rounds after the first. Each samples `OVERSAMPLING` candidates per cluster.
+/// The number of sampling rounds after the first.
 const SAMPLING_ROUNDS: usize = 3;
+/// The number of candidates per cluster that each round after the first samples.
 const OVERSAMPLING: usize = 2;
 /// The number of iterations after which only the best start continues.
 const SHARED_ITERATIONS: u32 = 3;
@@ -49,16 +50,17 @@ pub struct KMeans {
     pub schema: EncodedSchema,
 }
 
+/// The phases of training, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum KMeansPhase {
     /// Candidate centers are being sampled.
-    Draw,
+    SampleCandidates,
     /// The candidates are being weighted.
-    Weigh,
+    WeightCandidates,
     /// Lloyd iterations are running.
-    Move,
+    Iterate,
     /// The centers are final; one more pass computes the loss and the cluster sizes.
-    Measure,
+    FinalAssignment,
 }
 
 /// The coordinator's training state.
@@ -75,13 +77,14 @@ pub struct KMeansState {
     variance: f64,
     /// The mean of the rows, which is subtracted before distances are computed; 0 for non-numeric features.
     origin: Vec<f64>,
+    /// One run for each start that is still in progress.
     #[serde(rename = "starts")]
     runs: Vec<KMeansRun>,
     iterations: u32,
     converged: bool,
 }
 
-/// The state of one initialization.
+/// The state of one start (initialization).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct KMeansRun {
     #[serde(rename = "centres")]
@@ -96,9 +99,9 @@ struct KMeansRun {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum KMeansStepInput {
     /// Samples candidates for the given round.
-    Draw(u32),
+    SampleCandidates(u32),
     /// Computes the total weight of the rows nearest to each candidate.
-    Weigh,
+    WeightCandidates,
     /// Assigns rows to clusters, given the origin and the centers of each start.
     Assign(Vec<f64>, Vec<Vec<f64>>),
 }
@@ -107,14 +110,14 @@ pub enum KMeansStepInput {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum KMeansPartial {
     /// The sampled candidates and, in the first round, the dataset statistics.
-    Draw(Box<CandidateSample>),
+    Candidates(Box<CandidateSample>),
     /// For each candidate, the total weight of its rows and their weighted sum. The sums are omitted if they would be
     /// too large.
-    Weigh(Vec<f64>, Vec<f64>),
+    CandidateWeights(Vec<f64>, Vec<f64>),
     /// The cluster sums of each start.
     Assign(Vec<ClusterAssignment>),
-    /// The shard does not match the schema.
-    Fault(String),
+    /// An error message: a shard does not match the schema, or partials of different steps were merged.
+    Error(String),
 }
 
 /// The result of a sampling round.
@@ -139,9 +142,9 @@ pub struct CandidateSample {
 impl MergeablePartial for KMeansPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (KMeansPartial::Fault(_), _) => {}
-            (_, KMeansPartial::Fault(message)) => *self = KMeansPartial::Fault(message),
-            (KMeansPartial::Draw(left), KMeansPartial::Draw(right)) => {
+            (KMeansPartial::Error(_), _) => {}
+            (_, KMeansPartial::Error(message)) => *self = KMeansPartial::Error(message),
+            (KMeansPartial::Candidates(left), KMeansPartial::Candidates(right)) => {
                 left.reservoir.merge(right.reservoir);
                 left.rows += right.rows;
                 left.weight += right.weight;
@@ -150,14 +153,14 @@ impl MergeablePartial for KMeansPartial {
                 left.invalid_values.iter_mut().zip(right.invalid_values).for_each(|(l, r)| *l += r);
                 left.invalid_weights += right.invalid_weights;
             }
-            (KMeansPartial::Weigh(weights, sums), KMeansPartial::Weigh(other_weights, other_sums)) => {
+            (KMeansPartial::CandidateWeights(weights, sums), KMeansPartial::CandidateWeights(other_weights, other_sums)) => {
                 add_elementwise(weights, &other_weights);
                 add_elementwise(sums, &other_sums);
             }
             (KMeansPartial::Assign(left), KMeansPartial::Assign(right)) => {
                 left.iter_mut().zip(right).for_each(|(l, r)| l.merge(r))
             }
-            _ => *self = KMeansPartial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = KMeansPartial::Error("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -166,6 +169,7 @@ impl MergeablePartial for KMeansPartial {
 /// Afterwards, it holds the distance bounds and the cluster sums of each start.
 #[derive(Debug, Default)]
 pub struct KMeansShardState {
+    /// The number of sampling rounds whose candidates `nearest` accounts for.
     applied_rounds: usize,
     candidate_count: u32,
     /// For each training row, the index of its nearest candidate and the squared distance to it.
@@ -225,12 +229,13 @@ impl KMeans {
             invalid_weights: 0,
         };
         let origin = vec![0.0; width];
+        // Passing no centers visits only the points, without computing distances.
         space.for_each_block(self.simd_level, &design, (&[], &origin), |first_row, rows, block, _| {
             for lane in 0..rows {
                 let row = first_row + lane;
                 let weight = weight.map_or(1.0, |weight| weight[row]);
                 let squared_distance = if round == 0 { 1.0 } else { shard_state.nearest[row].1 };
-                sample.reservoir.offer(weight * squared_distance, stream.uniform(row as u128), || block.point(&origin, lane));
+                sample.reservoir.add_row(weight * squared_distance, stream.uniform(row as u128), || block.point(&origin, lane));
                 if round > 0 {
                     continue;
                 }
@@ -243,10 +248,15 @@ impl KMeans {
                 });
             }
         });
-        Ok(KMeansPartial::Draw(Box::new(sample)))
+        Ok(KMeansPartial::Candidates(Box::new(sample)))
     }
 
-    fn weigh_candidates(&self, shard: &EncodedShard, shard_state: &KMeansShardState) -> Result<KMeansPartial, LearnError> {
+    /// Sums the weights of the rows nearest to each candidate and, if there is room, their weighted points.
+    fn compute_candidate_weights(
+        &self,
+        shard: &EncodedShard,
+        shard_state: &KMeansShardState,
+    ) -> Result<KMeansPartial, LearnError> {
         let (design, weight) = self.training_rows(shard)?;
         let (candidate_count, width, weight) =
             (shard_state.candidate_count as usize, design.width, |row: usize| weight.map_or(1.0, |weight| weight[row]));
@@ -266,7 +276,7 @@ impl KMeans {
                 },
             );
         }
-        Ok(KMeansPartial::Weigh(weights, sums))
+        Ok(KMeansPartial::CandidateWeights(weights, sums))
     }
 
     /// Runs the assignment step on a shard for each start, and stores the results in `shard_state`.
@@ -310,11 +320,11 @@ impl KMeans {
         }
         let squared_mean_norm: f64 = sample.sums.iter().map(|sum| (sum / sample.weight) * (sum / sample.weight)).sum();
         state.total_weight = sample.weight;
-        let is_number = numeric_feature_mask(&self.schema);
+        let numeric_mask = numeric_feature_mask(&self.schema);
         state.origin = sample
             .sums
             .iter()
-            .zip(is_number)
+            .zip(numeric_mask)
             .map(|(sum, is_numeric)| if is_numeric { sum / sample.weight } else { 0.0 })
             .collect();
         state.variance = (sample.sum_of_squares / sample.weight - squared_mean_norm).max(0.0) / sample.sums.len() as f64;
@@ -326,14 +336,14 @@ impl KMeans {
         let (width, mut total_shift) = (run.centers.len() / self.k, 0.0);
         let mut farthest_points = assignment.farthest_rows.into_iter().map(|(_, point)| point);
         let clusters = run.centers.chunks_exact_mut(width).zip(assignment.sums.chunks_exact(width)).zip(&assignment.weights);
-        for ((centre, sum), weight) in clusters {
+        for ((center, sum), weight) in clusters {
             let new_center: Vec<f64> = match *weight > 0.0 {
                 true => sum.iter().map(|sum| sum / weight).collect(),
                 // An empty cluster is reinitialized with one of the rows that are farthest from their centers.
-                false => farthest_points.next().unwrap_or_else(|| centre.to_vec()),
+                false => farthest_points.next().unwrap_or_else(|| center.to_vec()),
             };
-            total_shift += squared_distance(centre, &new_center);
-            centre.copy_from_slice(&new_center);
+            total_shift += squared_distance(center, &new_center);
+            center.copy_from_slice(&new_center);
         }
         (run.sse, run.sizes) = (assignment.sse, assignment.weights);
         total_shift
@@ -351,7 +361,7 @@ impl DistributedAlgorithm for KMeans {
     fn start(&self) -> Result<KMeansState, LearnError> {
         let (candidates, origin, runs) = (Vec::new(), Vec::new(), Vec::new());
         Ok(KMeansState {
-            phase: KMeansPhase::Draw,
+            phase: KMeansPhase::SampleCandidates,
             candidates,
             total_weight: 0.0,
             variance: 0.0,
@@ -364,10 +374,10 @@ impl DistributedAlgorithm for KMeans {
 
     fn step_input(&self, state: &KMeansState) -> KMeansStepInput {
         match state.phase {
-            KMeansPhase::Draw => KMeansStepInput::Draw(state.candidates.len() as u32),
-            KMeansPhase::Weigh => KMeansStepInput::Weigh,
-            KMeansPhase::Move | KMeansPhase::Measure => {
-                KMeansStepInput::Assign(state.origin.clone(), state.runs.iter().map(|start| start.centers.clone()).collect())
+            KMeansPhase::SampleCandidates => KMeansStepInput::SampleCandidates(state.candidates.len() as u32),
+            KMeansPhase::WeightCandidates => KMeansStepInput::WeightCandidates,
+            KMeansPhase::Iterate | KMeansPhase::FinalAssignment => {
+                KMeansStepInput::Assign(state.origin.clone(), state.runs.iter().map(|run| run.centers.clone()).collect())
             }
         }
     }
@@ -395,6 +405,7 @@ impl DistributedAlgorithm for KMeans {
             return;
         }
         shard_state.nearest.resize(design.rows, (0, f64::INFINITY));
+        // Update each row's nearest candidate with the rounds that this shard has not seen yet.
         for points in &broadcasts[shard_state.applied_rounds..] {
             let (first_candidate, nearest_candidates) = (shard_state.candidate_count, &mut shard_state.nearest);
             let space = FeatureSpace::from_schema(&self.schema);
@@ -427,34 +438,34 @@ impl DistributedAlgorithm for KMeans {
             return None;
         }
         let result = match step_input {
-            KMeansStepInput::Draw(round) => self.sample_candidates(*round, shard, shard_state),
-            KMeansStepInput::Weigh => self.weigh_candidates(shard, shard_state),
+            KMeansStepInput::SampleCandidates(round) => self.sample_candidates(*round, shard, shard_state),
+            KMeansStepInput::WeightCandidates => self.compute_candidate_weights(shard, shard_state),
             KMeansStepInput::Assign(..) => {
                 self.training_rows(shard).map(|_| KMeansPartial::Assign(shard_state.assignments.clone()))
             }
         };
-        Some(result.unwrap_or_else(|e| KMeansPartial::Fault(e.to_string())))
+        Some(result.unwrap_or_else(|e| KMeansPartial::Error(e.to_string())))
     }
 
     fn update(&self, state: &mut KMeansState, total: Option<KMeansPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (state.phase, total) {
             (_, None) => return Err(LearnError::Data("there are no training rows".into())),
-            (_, Some(KMeansPartial::Fault(message))) => return Err(LearnError::Data(message)),
-            (KMeansPhase::Draw, Some(KMeansPartial::Draw(sample))) => {
+            (_, Some(KMeansPartial::Error(message))) => return Err(LearnError::Data(message)),
+            (KMeansPhase::SampleCandidates, Some(KMeansPartial::Candidates(sample))) => {
                 if state.candidates.is_empty() {
                     self.initialize(state, &sample)?;
                 }
                 if let Some(centers) = self.initial_centers.clone() {
                     state.runs = vec![KMeansRun { centers, sse: 0.0, sizes: Vec::new() }];
-                    state.phase = KMeansPhase::Move;
+                    state.phase = KMeansPhase::Iterate;
                     return Ok(AlgorithmProgress::Continue);
                 }
                 state.candidates.push(sample.reservoir.into_points());
                 if state.candidates.len() > SAMPLING_ROUNDS {
-                    state.phase = KMeansPhase::Weigh;
+                    state.phase = KMeansPhase::WeightCandidates;
                 }
             }
-            (KMeansPhase::Weigh, Some(KMeansPartial::Weigh(weights, sums))) => {
+            (KMeansPhase::WeightCandidates, Some(KMeansPartial::CandidateWeights(weights, sums))) => {
                 // A sampled row is noisy and biased toward outliers, so the mean of the rows nearest to it represents
                 // them better.
                 let (mut points, width) = (state.candidates.concat(), self.schema.width());
@@ -470,13 +481,13 @@ impl DistributedAlgorithm for KMeans {
                         ),
                     )
                 })?;
-                let start = |centers: Vec<f64>| KMeansRun { centers, sse: 0.0, sizes: Vec::new() };
-                state.runs = center_sets.into_iter().map(start).collect();
-                state.phase = KMeansPhase::Move;
+                let new_run = |centers: Vec<f64>| KMeansRun { centers, sse: 0.0, sizes: Vec::new() };
+                state.runs = center_sets.into_iter().map(new_run).collect();
+                state.phase = KMeansPhase::Iterate;
             }
-            (KMeansPhase::Move, Some(KMeansPartial::Assign(assignments))) => {
+            (KMeansPhase::Iterate, Some(KMeansPartial::Assign(assignments))) => {
                 let starts = state.runs.iter_mut().zip(assignments);
-                let max_shift = starts.map(|(start, assignments)| self.update_centers(start, assignments)).fold(0.0, f64::max);
+                let max_shift = starts.map(|(run, assignment)| self.update_centers(run, assignment)).fold(0.0, f64::max);
                 state.iterations += 1;
                 if state.iterations == SHARED_ITERATIONS {
                     state.runs.sort_by(|a, b| a.sse.total_cmp(&b.sse));
@@ -484,12 +495,12 @@ impl DistributedAlgorithm for KMeans {
                 }
                 state.converged = max_shift <= self.tolerance * state.variance;
                 if state.converged || state.iterations >= self.max_iterations {
-                    state.phase = KMeansPhase::Measure;
+                    state.phase = KMeansPhase::FinalAssignment;
                 }
             }
-            (KMeansPhase::Measure, Some(KMeansPartial::Assign(assignments))) => {
-                for (start, assignments) in state.runs.iter_mut().zip(assignments) {
-                    (start.sse, start.sizes) = (assignments.sse, assignments.weights);
+            (KMeansPhase::FinalAssignment, Some(KMeansPartial::Assign(assignments))) => {
+                for (run, assignment) in state.runs.iter_mut().zip(assignments) {
+                    (run.sse, run.sizes) = (assignment.sse, assignment.weights);
                 }
                 state.runs.sort_by(|a, b| a.sse.total_cmp(&b.sse));
                 return Ok(AlgorithmProgress::Done);
@@ -500,7 +511,7 @@ impl DistributedAlgorithm for KMeans {
     }
 
     fn report(&self, state: &KMeansState) -> Vec<ProgressMetric> {
-        let best = state.runs.iter().filter(|start| !start.sizes.is_empty()).map(|start| start.sse).min_by(f64::total_cmp);
+        let best = state.runs.iter().filter(|run| !run.sizes.is_empty()).map(|run| run.sse).min_by(f64::total_cmp);
         best.map(|sse| ProgressMetric { name: "loss".into(), value: sse / state.total_weight }).into_iter().collect()
     }
 

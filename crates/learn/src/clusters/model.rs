@@ -11,7 +11,8 @@ use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::model::{ModelKind, ModelScorer, PredictionTask, feature_shifts_and_scales};
 use crate::shard::{EncodedSchema, EncodedShard};
 
-/// Cluster centers, on the scale of the schema.
+/// The cluster centers of a k-means model. Their coordinates are the features after the shift and scale that the schema
+/// specifies.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterModel {
     /// The coordinates of each center, ordered by decreasing cluster size.
@@ -19,6 +20,7 @@ pub struct ClusterModel {
     pub centers: Vec<Vec<f64>>,
 }
 
+/// Assigns encoded rows to the nearest center of a [`ClusterModel`].
 struct ClusterScorer {
     simd_level: SimdLevel,
     schema: EncodedSchema,

@@ -1,7 +1,9 @@
-//! Distances between centers and rows whose features are all sparse, in time proportional to the stored entries.
+//! K-means distances between centers and rows whose features are all sparse, in time proportional to the stored
+//! entries.
 //!
 //! The sums skip only zero terms and keep the order of the features, so they are bit-for-bit identical to those of the
-//! expanded rows.
+//! dense kernel in [`super::distances`]. As there, a *block* is `LANES` consecutive rows, and a *lane* is a row's
+//! position in its block.
 
 use super::assign::ClusterAssignment;
 use super::distances::{PackedCenters, PointBlock, clamp_non_negative, nearest_centers};
@@ -14,14 +16,15 @@ pub(super) fn for_each_block(
     mut visit: impl FnMut(usize, usize, PointBlock<'_>, &[[f64; LANES]]),
 ) {
     let mut squared_distances = vec![[0.0; LANES]; centers.count];
+    // `products` accumulates ‖c‖²/2 − x·c for one row and every center.
     let mut products = centers.half_norms.clone();
     for first in (0..design.rows).step_by(LANES) {
         let rows = LANES.min(design.rows - first);
         for lane in 0..rows {
-            let mut norm = 0.0;
+            let mut squared_norm = 0.0;
             products.copy_from_slice(&centers.half_norms);
             design.for_each_entry(first + lane, |feature_index, value| {
-                norm += value * value;
+                squared_norm += value * value;
                 for (group, products) in products.iter_mut().enumerate() {
                     products
                         .iter_mut()
@@ -30,7 +33,7 @@ pub(super) fn for_each_block(
                 }
             });
             for (squared_distance, product) in squared_distances.iter_mut().zip(products.as_flattened()) {
-                squared_distance[lane] = clamp_non_negative(norm + 2.0 * product);
+                squared_distance[lane] = clamp_non_negative(squared_norm + 2.0 * product);
             }
         }
         visit(first, rows, PointBlock::Sparse { design, first }, &squared_distances);

@@ -38,9 +38,9 @@ impl ProbabilityCalibration {
 
 /// Fits an isotonic regression with the pool-adjacent-violators algorithm (Ayer et al. 1955).
 fn fit_isotonic(scores: &ScoreDistribution) -> ProbabilityCalibration {
-    let positive_rate = |bin: &ProbabilityBin| bin.positive / (bin.positive + bin.negative);
+    let positive_rate = |bin: &ProbabilityBin| bin.positive_weight / (bin.positive_weight + bin.negative_weight);
     let mut pools: Vec<ProbabilityBin> = Vec::new();
-    for bin in scores.bins().filter(|bin| bin.positive + bin.negative > 0.0) {
+    for bin in scores.bins().filter(|bin| bin.positive_weight + bin.negative_weight > 0.0) {
         let mut pool = bin.clone();
         while let Some(previous) = pools.pop_if(|previous| positive_rate(previous) >= positive_rate(&pool)) {
             pool += previous;
@@ -58,22 +58,24 @@ fn fit_isotonic(scores: &ScoreDistribution) -> ProbabilityCalibration {
 fn fit_platt(scores: &ScoreDistribution, (positive, negative): (f64, f64)) -> ProbabilityCalibration {
     let (positive_target, negative_target, total_weight) =
         ((positive + 1.0) / (positive + 2.0), 1.0 / (negative + 2.0), positive + negative);
+    // The optimizer's point is `[intercept, slope]`. Start from the prior log odds, with a slope of 0.
     let start = vec![ln((positive + 1.0) / (negative + 1.0)), 0.0];
     // The problem has no L1 or L2 penalty, and its loss is not quadratic.
     let mut newton = NewtonOptimizer::new(
         start,
         vec![0.0; 2],
         vec![0.0; 2],
-        false,
+        /* is_quadratic */ false,
         StoppingCriteria { max_iterations: 100, tolerance: 1e-12 },
     );
     loop {
+        // Evaluate the log loss at the point that the optimizer asks for. The Hessian is a packed upper triangle.
         let (mut loss, mut gradient, mut hessian) = (0.0, [0.0; 2], [0.0; 3]);
         for bin in scores.bins() {
             let x = log_odds(bin.min_score.midpoint(bin.max_score));
             let (weight, target_weight) = (
-                (bin.positive + bin.negative) / total_weight,
-                (bin.positive * positive_target + bin.negative * negative_target) / total_weight,
+                (bin.positive_weight + bin.negative_weight) / total_weight,
+                (bin.positive_weight * positive_target + bin.negative_weight * negative_target) / total_weight,
             );
             let margin = newton.ask()[0] + newton.ask()[1] * x;
             let p = sigmoid(margin);

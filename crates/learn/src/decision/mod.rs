@@ -1,7 +1,8 @@
 //! Probability calibration and decision thresholds for binary classifiers.
 //!
-//! `scores` summarizes the predicted probabilities of the validation rows. `calibration` and `threshold` are fitted on
-//! that summary. A [`DecidedModel`] stores both with the model, so that every prediction applies them.
+//! [`scores`] summarizes the predicted probabilities of the validation rows. [`calibration`] and [`threshold`] are
+//! fitted on that summary, in the job's `decide` phase. A [`DecidedModel`] stores both with the model, so that every
+//! prediction applies them.
 
 pub mod calibration;
 pub mod scores;

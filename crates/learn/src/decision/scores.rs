@@ -1,7 +1,9 @@
-//! Score distribution: the `scores` pass counts the validation rows of each class by predicted probability.
+//! Score distribution: the `scores` pass counts the validation rows of each class by predicted probability. Calibration
+//! and threshold tuning are fitted on its result.
 //!
 //! Each distinct probability has its own bin, up to `MAX_BINS`. Beyond that, adjacent probabilities share a bin. The
-//! results of several cross-validation folds can be merged.
+//! results of several cross-validation folds can be merged. A *term* is a per-row number that a custom metric
+//! aggregates (see [`crate::metrics::formula`]).
 
 use std::ops::AddAssign;
 
@@ -28,8 +30,10 @@ pub(super) struct ProbabilityBin {
     pub min_score: f64,
     #[serde(rename = "most")]
     pub max_score: f64,
-    pub positive: f64,
-    pub negative: f64,
+    #[serde(rename = "positive")]
+    pub positive_weight: f64,
+    #[serde(rename = "negative")]
+    pub negative_weight: f64,
     /// For each term of a custom metric, its total if these rows are predicted negative and if they are predicted
     /// positive.
     pub terms: Vec<[TermTotal; 2]>,
@@ -38,8 +42,8 @@ pub(super) struct ProbabilityBin {
 impl AddAssign for ProbabilityBin {
     fn add_assign(&mut self, other: Self) {
         (self.min_score, self.max_score) = (self.min_score.min(other.min_score), self.max_score.max(other.max_score));
-        self.positive += other.positive;
-        self.negative += other.negative;
+        self.positive_weight += other.positive_weight;
+        self.negative_weight += other.negative_weight;
         self.terms.iter_mut().flatten().zip(other.terms.into_iter().flatten()).for_each(|(left, right)| left.merge(right));
     }
 }
@@ -68,9 +72,9 @@ impl ScoreDistribution {
 
     /// Returns the total weights of the positive and the negative rows, or an error if either is zero.
     pub(super) fn class_weights(&self) -> Result<(f64, f64), LearnError> {
-        let (positive, negative) = self
-            .bins()
-            .fold((0.0, 0.0), |(positive_sum, negative_sum), cell| (positive_sum + cell.positive, negative_sum + cell.negative));
+        let (positive, negative) = self.bins().fold((0.0, 0.0), |(positive_sum, negative_sum), bin| {
+            (positive_sum + bin.positive_weight, negative_sum + bin.negative_weight)
+        });
         if positive > 0.0 && negative > 0.0 {
             return Ok((positive, negative));
         }
@@ -136,7 +140,7 @@ impl SinglePass for ScoresPass {
         let (Some(target), Ok(_)) = (&shard.target, DesignMatrix::new(&self.feature_schema, &features, rows.clone())) else {
             return Some(distribution);
         };
-        let bin = |(row, score): (usize, f64)| {
+        let to_keyed_bin = |(row, score): (usize, f64)| {
             let (class, weight) = (target[row], shard.weight.as_ref().map_or(1.0, |weights| weights[row]));
             let term = |column: usize| {
                 let mut total = TermTotal::default();
@@ -147,15 +151,15 @@ impl SinglePass for ScoresPass {
             let bin = ProbabilityBin {
                 min_score: score,
                 max_score: score,
-                positive: class * weight,
-                negative: (1.0 - class) * weight,
+                positive_weight: class * weight,
+                negative_weight: (1.0 - class) * weight,
                 terms,
             };
             let is_valid = (0.0..=1.0).contains(&score) && (class == 0.0 || class == 1.0) && weight >= 0.0;
             is_valid.then(|| (to_sort_key(score / (1.0 - score)), bin))
         };
         let mut bins: Vec<(u64, ProbabilityBin)> =
-            rows.clone().zip(self.scorer.predict(&features, rows)).filter_map(bin).collect();
+            rows.clone().zip(self.scorer.predict(&features, rows)).filter_map(to_keyed_bin).collect();
         distribution.invalid_rows -= bins.len() as u64;
         bins.sort_by_key(|(key, _)| *key);
         distribution.bins = runs_from_sorted(bins);
@@ -172,7 +176,7 @@ impl SinglePass for ScoresPass {
             )));
         }
         let is_finite = |bin: &ProbabilityBin| {
-            (bin.positive + bin.negative).is_finite() && bin.terms.iter().flatten().all(TermTotal::is_finite)
+            (bin.positive_weight + bin.negative_weight).is_finite() && bin.terms.iter().flatten().all(TermTotal::is_finite)
         };
         if !total.bins().all(is_finite) {
             return Err(LearnError::Data(

@@ -15,7 +15,8 @@ use crate::task::PredictionTask;
 #[serde(rename_all = "snake_case")]
 pub enum ThresholdCriterion {
     /// Use this fixed threshold.
-    At(f64),
+    #[serde(rename = "at")]
+    Fixed(f64),
     /// Maximize a built-in or custom metric.
     Maximize(String),
     /// Minimize a built-in or custom metric.
@@ -54,7 +55,7 @@ impl ThresholdCriterion {
     /// Describes the criterion for display to users.
     pub fn describe(&self) -> String {
         match self {
-            Self::At(_) => "as specified in the job".to_owned(),
+            Self::Fixed(_) => "as specified in the job".to_owned(),
             Self::Maximize(name) => format!("the highest {name}"),
             Self::Minimize(name) => format!("the lowest {name}"),
             Self::Precision(minimum) => format!("the highest recall at a precision of {minimum}"),
@@ -71,17 +72,18 @@ impl ThresholdCriterion {
     /// # Errors
     /// Returns an error if the rows do not contain both classes, or if no threshold satisfies the criterion.
     pub fn choose(&self, scores: &ScoreDistribution, custom: Option<&MetricFormula>) -> Result<ChosenThreshold, LearnError> {
-        if let Self::At(threshold) = self {
+        if let Self::Fixed(threshold) = self {
             return Ok(ChosenThreshold { threshold: *threshold, precision: None, recall: None });
         }
         let built_in = self.metric().and_then(|name| MetricDefinition::parse(PredictionTask::Binary, name).ok()?.confusion_fn());
         let (mut best, mut max_precision): (Option<(f64, ChosenThreshold)>, f64) = (None, 0.0);
         for_each_threshold(scores, |threshold, decisions, totals| {
             let (precision, recall) = (decisions.precision().ok(), decisions.recall().ok());
-            let value = || custom.map(|custom| custom.value(totals)).or_else(|| built_in.map(|of| of(decisions)))?.ok();
+            let value =
+                || custom.map(|custom| custom.value(totals)).or_else(|| built_in.map(|metric_fn| metric_fn(decisions)))?.ok();
             // Higher is better. `None` means that this threshold is not eligible.
             let objective = match self {
-                Self::At(_) => None,
+                Self::Fixed(_) => None,
                 Self::Maximize(_) => value(),
                 Self::Minimize(_) => value().map(|value| -value),
                 Self::Precision(minimum) => recall.filter(|_| precision >= Some(*minimum)),
@@ -122,22 +124,24 @@ fn for_each_threshold(
     scores.class_weights()?;
     let bins: Vec<&ProbabilityBin> = scores.bins().rev().collect();
     // Sum in the same order as the loop below, so that the final recall is exactly 1.
-    let (positive, negative) = bins
-        .iter()
-        .fold((0.0, 0.0), |(positive_sum, negative_sum), bin| (positive_sum + bin.positive, negative_sum + bin.negative));
+    let (positive, negative) = bins.iter().fold((0.0, 0.0), |(positive_sum, negative_sum), bin| {
+        (positive_sum + bin.positive_weight, negative_sum + bin.negative_weight)
+    });
     let add = |totals: &mut [TermTotal], bin: &ProbabilityBin, predicted_class: usize| {
         totals.iter_mut().zip(&bin.terms).for_each(|(total, bin_totals)| total.merge(bin_totals[predicted_class]))
     };
-    let mut above = vec![TermTotal::default(); bins[0].terms.len()];
+    // The term totals of the bins above the current threshold, which are predicted positive.
+    let mut predicted_positive_totals = vec![TermTotal::default(); bins[0].terms.len()];
     // `below[i]` holds the term totals of the `i` lowest bins, predicted negative.
-    let mut below = vec![above.clone()];
+    let mut below = vec![predicted_positive_totals.clone()];
     for (index, bin) in bins.iter().rev().enumerate() {
         below.push(below[index].clone());
         add(&mut below[index + 1], bin, 0);
     }
     let (mut true_positive, mut false_positive, mut lowest_positive_score) = (0.0, 0.0, 1.0_f64);
+    // Lower the threshold one bin at a time, starting with no row predicted positive.
     for (index, mut totals) in below.into_iter().rev().enumerate() {
-        totals.iter_mut().zip(&above).for_each(|(total, above_total)| total.merge(*above_total));
+        totals.iter_mut().zip(&predicted_positive_totals).for_each(|(total, above_total)| total.merge(*above_total));
         let threshold = bins
             .get(index)
             .map_or(0.0, |next_bin| lowest_positive_score.midpoint(next_bin.max_score).max(next_bin.max_score.next_up()));
@@ -149,8 +153,8 @@ fn for_each_threshold(
         );
         if let Some(bin) = bins.get(index) {
             (true_positive, false_positive, lowest_positive_score) =
-                (true_positive + bin.positive, false_positive + bin.negative, bin.min_score);
-            add(&mut above, bin, 1);
+                (true_positive + bin.positive_weight, false_positive + bin.negative_weight, bin.min_score);
+            add(&mut predicted_positive_totals, bin, 1);
         }
     }
     Ok(())

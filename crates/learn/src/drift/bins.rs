@@ -1,8 +1,9 @@
-//! Binning for the population stability index (PSI) and the Jensen-Shannon distance.
+//! Binning for the population stability index (PSI) and the Jensen-Shannon distance, which measure data drift.
 //!
-//! A bin is a pair of row counts: one for the training rows and one for the new rows. Each frequent value has its own
-//! bin. The other values are pooled into up to ten bins with equal shares of their training rows. Categories that were
-//! not seen in training have one more bin.
+//! This module merges the fine *cells* of a column's histogram (see [`HistogramGrid`]) into coarser *bins*. Both are
+//! pairs of row counts: one for the training rows and one for the new rows. Each frequent value has its own bin. The
+//! other values are pooled into up to ten bins with equal shares of their training rows. Categories that were not seen
+//! in training have one more bin.
 
 use super::{CellCounts, DriftReference, HistogramGrid};
 
@@ -17,34 +18,46 @@ const MAX_UNPOOLED_STRINGS: usize = 50;
 pub(super) fn bin_counts(reference: &DriftReference, new_counts: &CellCounts) -> Vec<[u64; 2]> {
     let distribution = &reference.distribution;
     let cells: Vec<[u64; 2]> =
-        distribution.cells.rows.iter().zip(&new_counts.rows).map(|(training, current)| [*training, *current]).collect();
-    let (total, is_complete) = (distribution.cells.total(), distribution.grid.count_unlisted(&distribution.cells) == 0);
-    // The training rows that correspond to the share of unseen categories in the new rows.
-    let observed = (u128::from(distribution.grid.count_unlisted(new_counts)) * u128::from(total))
+        distribution.counts.rows.iter().zip(&new_counts.rows).map(|(training, current)| [*training, *current]).collect();
+    let (total, is_complete) = (distribution.counts.total(), distribution.grid.count_unlisted(&distribution.counts) == 0);
+    // The number of new rows with an unseen category, scaled to the size of the training data.
+    let observed_unseen = (u128::from(distribution.grid.count_unlisted(new_counts)) * u128::from(total))
         .div_ceil(u128::from(new_counts.total().max(1))) as u64;
     let mut bins = match &distribution.grid {
         HistogramGrid::Edges(edges) if is_complete && edges.len() <= MAX_UNPOOLED_NUMBERS => cells,
-        HistogramGrid::Texts(texts) if is_complete && texts.len() <= MAX_UNPOOLED_STRINGS => cells,
+        HistogramGrid::Strings(strings) if is_complete && strings.len() <= MAX_UNPOOLED_STRINGS => cells,
         // Integer categories: every value between two known codes is unseen.
         HistogramGrid::Edges(_) if reference.lists_all_categories => {
             let mut listed_cells: Vec<[u64; 2]> = cells.into_iter().skip(1).step_by(2).collect();
-            let unseen = [take_expected_unseen(&mut listed_cells, 0, observed), distribution.grid.count_unlisted(new_counts)];
-            let mut bins = pool_rare_cells(&listed_cells, total, |index| listed_cells[index][0] * MAX_POOLED_BINS >= total, true);
+            let unseen =
+                [take_expected_unseen(&mut listed_cells, 0, observed_unseen), distribution.grid.count_unlisted(new_counts)];
+            let mut bins = pool_rare_cells(
+                &listed_cells,
+                total,
+                |index| listed_cells[index][0] * MAX_POOLED_BINS >= total,
+                /* ordered */ true,
+            );
             bins.push(unseen);
             bins
         }
         // Odd cells hold one value each. Even cells are the gaps between them.
         HistogramGrid::Edges(_) => {
-            pool_rare_cells(&cells, total, |index| index % 2 == 1 && cells[index][0] * MAX_POOLED_BINS >= total, true)
+            pool_rare_cells(
+                &cells,
+                total,
+                |index| index % 2 == 1 && cells[index][0] * MAX_POOLED_BINS >= total,
+                /* ordered */ true,
+            )
         }
         // Rare strings are pooled in byte order. Pooling by frequency would put those that were rare in training by
         // chance into one bin, which would then grow in every new sample.
-        HistogramGrid::Texts(_) => {
+        HistogramGrid::Strings(_) => {
             let mut listed_cells = cells;
             let [unlisted, unseen] = listed_cells.pop().unwrap_or_default();
-            let expected = unlisted + take_expected_unseen(&mut listed_cells, unlisted, observed);
+            let expected = unlisted + take_expected_unseen(&mut listed_cells, unlisted, observed_unseen);
             // A string is frequent if it has at least 1% of the training rows.
-            let mut bins = pool_rare_cells(&listed_cells, total, |index| listed_cells[index][0] * 100 >= total, false);
+            let mut bins =
+                pool_rare_cells(&listed_cells, total, |index| listed_cells[index][0] * 100 >= total, /* ordered */ false);
             bins.push([expected, unseen]);
             bins
         }
@@ -115,7 +128,10 @@ mod tests {
     #[test]
     fn rare_values_are_cut_at_their_own_quantiles() {
         let cells = [[960, 900], [10, 1], [10, 2], [5, 3], [5, 4], [10, 90]];
-        assert_eq!(pool_rare_cells(&cells, 1000, |at| at == 0, false), [[960, 900], [10, 1], [10, 2], [10, 7], [10, 90]]);
+        assert_eq!(
+            pool_rare_cells(&cells, 1000, |index| index == 0, /* ordered */ false),
+            [[960, 900], [10, 1], [10, 2], [10, 7], [10, 90]]
+        );
     }
 
     #[test]

@@ -1,7 +1,10 @@
-//! Drift metrics: PSI, Jensen-Shannon distance, Kolmogorov-Smirnov statistic, Wasserstein distance and simple
-//! statistics.
+//! Drift metrics: population stability index (PSI), Jensen-Shannon distance, Kolmogorov-Smirnov statistic, Wasserstein
+//! distance and simple statistics.
 //!
-//! Each metric compares the new rows of a column with its training rows, and is one entry of [`DRIFT_METRICS`].
+//! Each metric compares the new rows of a column with its training rows, and is one entry of [`DRIFT_METRICS`]. Both
+//! are counted in the *cells* (buckets) of the same histogram; see [`HistogramGrid`] for their layout. The PSI and the
+//! Jensen-Shannon distance use coarser *bins*, which pool rare cells. In formulas, `n` and `m` are the numbers of
+//! training rows and new rows.
 
 use super::bins::bin_counts;
 use super::{CellCounts, DriftReference, HistogramGrid};
@@ -24,6 +27,7 @@ pub struct DriftMetric {
     pub p_value: Option<fn(&DriftComparison<'_>) -> f64>,
 }
 
+/// The p-value that the metrics of distribution shift share.
 const DISTRIBUTION_P_VALUE: Option<fn(&DriftComparison<'_>) -> f64> = Some(|pair| pair.distribution_p_value());
 
 /// All drift metrics.
@@ -59,7 +63,7 @@ pub struct DriftComparison<'a> {
 impl DriftComparison<'_> {
     /// Returns the numbers of training rows and new rows that have a value, or `None` if either is zero.
     fn totals(&self) -> Option<[f64; 2]> {
-        let totals = [self.reference.distribution.cells.total(), self.current.total()];
+        let totals = [self.reference.distribution.counts.total(), self.current.total()];
         (!totals.contains(&0)).then(|| totals.map(|rows| rows as f64))
     }
 
@@ -70,7 +74,7 @@ impl DriftComparison<'_> {
 
     /// Returns the (training, new) row counts of each cell.
     fn cells(&self) -> impl Iterator<Item = [u64; 2]> {
-        self.reference.distribution.cells.rows.iter().zip(&self.current.rows).map(|(training, current)| [*training, *current])
+        self.reference.distribution.counts.rows.iter().zip(&self.current.rows).map(|(training, current)| [*training, *current])
     }
 
     /// Sums `term(p, q)` over the bins, where `p` and `q` are a bin's proportions of the training rows and the new
@@ -80,7 +84,7 @@ impl DriftComparison<'_> {
         Some(
             bin_counts(self.reference, self.current)
                 .iter()
-                .fold(0.0, |sum, [then, now]| sum + term(*then as f64 / n, *now as f64 / m)),
+                .fold(0.0, |sum, [training, current]| sum + term(*training as f64 / n, *current as f64 / m)),
         )
     }
 
@@ -106,8 +110,8 @@ impl DriftComparison<'_> {
     /// proportion of training rows in one gap between edges.
     fn ks(&self) -> Option<f64> {
         let ([n, m], mut cumulative_counts) = (self.edges().and(self.totals())?, [0, 0]);
-        Some(self.cells().fold(0.0, |max_distance: f64, [then, now]| {
-            cumulative_counts = [cumulative_counts[0] + then, cumulative_counts[1] + now];
+        Some(self.cells().fold(0.0, |max_distance: f64, [training, current]| {
+            cumulative_counts = [cumulative_counts[0] + training, cumulative_counts[1] + current];
             max_distance.max((cumulative_counts[0] as f64 / n - cumulative_counts[1] as f64 / m).abs())
         }))
     }
@@ -118,10 +122,11 @@ impl DriftComparison<'_> {
     /// The area under a distribution function within a gap follows from the count and the sum of the gap's values. The
     /// result is therefore exact, except for gaps in which the two distribution functions cross.
     fn wasserstein(&self) -> Option<f64> {
-        let (edges, [n, m], then) = (self.edges()?, self.totals()?, &self.reference.distribution.cells);
-        let proportion_difference = |cell: usize| then.rows[cell] as f64 / n - self.current.rows[cell] as f64 / m;
+        let (edges, [n, m], training) = (self.edges()?, self.totals()?, &self.reference.distribution.counts);
+        let proportion_difference = |cell: usize| training.rows[cell] as f64 / n - self.current.rows[cell] as f64 / m;
+        // The contribution of the values inside a gap to the area between the distribution functions, up to `edge`.
         let area_to =
-            |edge: f64, gap: usize| edge * proportion_difference(2 * gap) - (then.sums[gap] / n - self.current.sums[gap] / m);
+            |edge: f64, gap: usize| edge * proportion_difference(2 * gap) - (training.sums[gap] / n - self.current.sums[gap] / m);
         let (mut area, mut cdf_difference, mut previous_edge) = (0.0, 0.0, *edges.first()?);
         for (gap, edge) in edges.iter().copied().enumerate() {
             area += (cdf_difference * (edge - previous_edge) + area_to(edge, gap)).abs();
@@ -131,7 +136,7 @@ impl DriftComparison<'_> {
         // A constant column has a standard deviation of 0, so its distance is not scaled.
         Some(
             (area + area_to(previous_edge, edges.len()).abs())
-                / self.reference.deviation.filter(|deviation| *deviation > 0.0).unwrap_or(1.0),
+                / self.reference.standard_deviation.filter(|deviation| *deviation > 0.0).unwrap_or(1.0),
         )
     }
 
@@ -142,6 +147,7 @@ impl DriftComparison<'_> {
             .then(|| self.reference.distribution.grid.count_unlisted(self.current) as f64 / self.rows as f64)
     }
 
+    /// Returns the mean of the new rows of a numeric column.
     fn mean(&self) -> Option<f64> {
         let edge_sums = self.edges()?.iter().enumerate().map(|(index, edge)| edge * self.current.rows[2 * index + 1] as f64);
         let sum = edge_sums.chain(self.current.sums.iter().copied()).fold(0.0, |sum, term| sum + term);
@@ -195,29 +201,29 @@ mod tests {
     use super::*;
     use crate::drift::ColumnDistribution;
 
-    fn compute_metric(name: &str, then: &[(f64, u64)], now: &[f64]) -> Option<f64> {
-        let spread = ColumnDistribution::from_numbers(then, 100);
-        let (mut cells, edges) = (spread.grid.empty_counts(), then.iter().map(|(value, _)| *value).collect::<Vec<_>>());
-        now.iter().for_each(|value| cells.add_number(&edges, *value, 1));
-        let then = &DriftReference {
+    fn compute_metric(name: &str, training: &[(f64, u64)], current: &[f64]) -> Option<f64> {
+        let distribution = ColumnDistribution::from_numbers(training, 100);
+        let (mut cells, edges) = (distribution.grid.empty_counts(), training.iter().map(|(value, _)| *value).collect::<Vec<_>>());
+        current.iter().for_each(|value| cells.add_number(&edges, *value, 1));
+        let training = &DriftReference {
             name: String::new(),
-            rows: spread.cells.total(),
-            distribution: spread,
+            rows: distribution.counts.total(),
+            distribution,
             missing: 0,
-            deviation: None,
+            standard_deviation: None,
             lists_all_categories: true,
         };
-        (find_drift_metric(name)?.compute)(&DriftComparison { reference: then, current: &cells, rows: now.len() as u64 })
+        (find_drift_metric(name)?.compute)(&DriftComparison { reference: training, current: &cells, rows: current.len() as u64 })
             .map(|value| (value * 1e6).round() / 1e6)
     }
 
     #[test]
     fn distance_metrics_measure_a_constant_shift() {
-        let then = [(0.0, 1), (1.0, 1), (3.0, 1)];
-        assert_eq!(compute_metric("wasserstein", &then, &[5.0, 6.0, 8.0]), Some(5.0));
-        assert_eq!(compute_metric("wasserstein", &then, &[-0.5, 0.5, 2.5]), Some(0.5));
-        assert_eq!(compute_metric("ks", &then, &[5.0, 6.0, 8.0]), Some(1.0));
-        assert_eq!(compute_metric("js", &then, &[5.0]), Some(0.832555));
+        let training = [(0.0, 1), (1.0, 1), (3.0, 1)];
+        assert_eq!(compute_metric("wasserstein", &training, &[5.0, 6.0, 8.0]), Some(5.0));
+        assert_eq!(compute_metric("wasserstein", &training, &[-0.5, 0.5, 2.5]), Some(0.5));
+        assert_eq!(compute_metric("ks", &training, &[5.0, 6.0, 8.0]), Some(1.0));
+        assert_eq!(compute_metric("js", &training, &[5.0]), Some(0.832555));
     }
 
     #[test]
@@ -228,12 +234,12 @@ mod tests {
 
     #[test]
     fn non_finite_values_count_as_missing() {
-        let now = [f64::NAN, f64::INFINITY, 1.0, 2.0];
+        let current = [f64::NAN, f64::INFINITY, 1.0, 2.0];
         assert_eq!(
-            ["null_shift", "unseen", "mean"].map(|name| compute_metric(name, &[(1.0, 4)], &now)),
+            ["null_shift", "unseen", "mean"].map(|name| compute_metric(name, &[(1.0, 4)], &current)),
             [0.5, 0.25, 1.5].map(Some)
         );
-        assert_eq!(compute_metric("psi", &[(1.0, 4)], &now[..2]), None);
-        assert_eq!(compute_metric("psi", &[], &now), None);
+        assert_eq!(compute_metric("psi", &[(1.0, 4)], &current[..2]), None);
+        assert_eq!(compute_metric("psi", &[], &current), None);
     }
 }

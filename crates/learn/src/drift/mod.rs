@@ -1,7 +1,9 @@
 //! Data drift detection: compares scored rows with the rows that a model was trained on.
 //!
-//! Training stores a histogram ([`ColumnDistribution`]) of each column. New rows are counted into the same cells while
-//! they are scored, and every drift metric is computed from the two sets of counts.
+//! Training stores a histogram ([`ColumnDistribution`]) of each column. A *cell* is one bucket of that histogram, and
+//! its *grid* defines the cells. New rows are counted into the same cells while they are scored, and every drift metric
+//! is computed from the two sets of counts. A *slice* is the set of rows that have the same value in a chosen column,
+//! and a *prepared* column is one that the job's `prepare` query returns.
 
 mod bins;
 mod metrics;
@@ -33,25 +35,27 @@ pub struct DriftReference {
     /// The number of training rows without a finite value.
     pub missing: u64,
     /// The standard deviation (ddof 0), for numeric columns.
-    pub deviation: Option<f64>,
+    #[serde(rename = "deviation")]
+    pub standard_deviation: Option<f64>,
     /// True if the column is categorical and the grid lists every category seen in training.
     #[serde(rename = "knows_all")]
     pub lists_all_categories: bool,
 }
 
 impl DriftReference {
-    /// Builds the reference from a column profile. `is_code` is true if the column's numbers are category codes.
-    pub fn from_profile(column: &ColumnProfile, is_code: bool) -> Self {
+    /// Builds the reference from a column profile. `holds_category_codes` is true if the column's numbers stand for
+    /// categories.
+    pub fn from_profile(column: &ColumnProfile, holds_category_codes: bool) -> Self {
         let (distribution, numbers) =
             (column.histogram.clone().unwrap_or_else(|| ColumnDistribution::from_summary(column)), column.numbers.as_ref());
         Self {
             name: column.name.clone(),
             rows: column.rows,
             missing: column.missing + numbers.map_or(0, |numbers| numbers.infinite),
-            deviation: numbers.and_then(|numbers| numbers.variance).map(f64::sqrt),
-            lists_all_categories: (is_code || numbers.is_none())
+            standard_deviation: numbers.and_then(|numbers| numbers.variance).map(f64::sqrt),
+            lists_all_categories: (holds_category_codes || numbers.is_none())
                 && column.exact
-                && distribution.grid.count_unlisted(&distribution.cells) == 0,
+                && distribution.grid.count_unlisted(&distribution.counts) == 0,
             distribution,
         }
     }
@@ -101,7 +105,8 @@ pub struct SlicePredictions {
     /// The number of rows with a prediction.
     pub rows: u64,
     /// The number of rows predicted positive (binary classification only).
-    pub selected: u64,
+    #[serde(rename = "selected")]
+    pub predicted_positive: u64,
     /// The sum of the predicted probabilities or predicted values.
     pub sum: f64,
 }
@@ -113,7 +118,7 @@ impl DriftCounts {
         let slice = slices.entry(value).or_default();
         *slice = SlicePredictions {
             rows: slice.rows + predictions.rows,
-            selected: slice.selected + predictions.selected,
+            predicted_positive: slice.predicted_positive + predictions.predicted_positive,
             sum: histogram::clamp_to_finite(slice.sum + predictions.sum),
         };
         // Keep one entry beyond the limit, which marks the column as having too many values.

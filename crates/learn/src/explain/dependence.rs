@@ -25,11 +25,11 @@ pub struct PartialDependence {
     pub means: Vec<Vec<Option<f64>>>,
 }
 
-/// Computes the partial dependence of the model's `outputs` outputs on a feature. `rows` must match `schema`. Returns
-/// `None` for a sparse feature.
+/// Computes the partial dependence of each of the model's outputs on the feature at index `feature`. `rows` must match
+/// `schema`. Returns `None` for a sparse feature.
 pub fn partial_dependence(
     model: &dyn ModelScorer,
-    outputs: usize,
+    output_count: usize,
     schema: &EncodedSchema,
     rows: &EncodedShard,
     feature: usize,
@@ -39,7 +39,8 @@ pub fn partial_dependence(
             .into_iter()
             .map(|x| (x.into(), EncodedColumn::F64(vec![x; rows.rows].into())))
             .collect(),
-        (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) => {
+        // A categorical feature, whose codes are indices into `names`.
+        (FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) => {
             let grid_point =
                 |code: u32| Some((names.get(code as usize)?.as_str().into(), EncodedColumn::Code(vec![code; rows.rows].into())));
             codes_by_frequency(codes).into_iter().filter_map(grid_point).take(MAX_GRID_POINTS).collect()
@@ -49,7 +50,7 @@ pub fn partial_dependence(
     let mut dependence = PartialDependence {
         feature: schema.features[feature].name.clone(),
         values: Vec::new(),
-        means: vec![Vec::new(); outputs],
+        means: vec![Vec::new(); output_count],
     };
     let mut modified_rows = rows.clone();
     for (value, column) in grid {
@@ -57,7 +58,7 @@ pub fn partial_dependence(
         let predictions = model.predict(&modified_rows, 0..rows.rows);
         dependence.values.push(value);
         for (output, means) in dependence.means.iter_mut().enumerate() {
-            let sum = CompensatedSum::from_terms(predictions.iter().skip(output).step_by(outputs).copied());
+            let sum = CompensatedSum::from_terms(predictions.iter().skip(output).step_by(output_count).copied());
             means.push(Some(sum.value() / rows.rows as f64).filter(|mean| mean.is_finite()));
         }
     }

@@ -42,13 +42,13 @@ pub fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], sh
     let (functions, features) = (linear_functions(model), schema.features.len());
     let stride = functions.len() * (features + 1);
     let mut out = vec![0.0; shard.rows * stride];
-    for (output, (mut base, mut rest)) in functions.into_iter().enumerate() {
+    for (output, (mut base_value, mut remaining_coefficients)) in functions.into_iter().enumerate() {
         let output_start = output * (features + 1);
         for (column_index, (feature, column)) in schema.features.iter().zip(&shard.columns).enumerate() {
             let coefficients;
-            (coefficients, rest) = rest.split_at(feature.kind.width());
+            (coefficients, remaining_coefficients) = remaining_coefficients.split_at(feature.kind.width());
             let mean = expected.get(output * features + column_index).copied().unwrap_or(0.0);
-            base += mean;
+            base_value += mean;
             let coefficient_at = |feature_index: u32| coefficients.get(feature_index as usize).copied().unwrap_or(0.0);
             for (row, out) in out.chunks_exact_mut(stride).enumerate() {
                 let contribution = match (&feature.kind, column) {
@@ -65,7 +65,7 @@ pub fn contributions(model: &Model, schema: &EncodedSchema, expected: &[f64], sh
             }
         }
         for (row, out) in out.chunks_exact_mut(stride).enumerate() {
-            out[output_start + features] = base + shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
+            out[output_start + features] = base_value + shard.offset.as_ref().map_or(0.0, |offsets| offsets[row]);
         }
     }
     out

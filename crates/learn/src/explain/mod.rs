@@ -1,6 +1,6 @@
 //! Model explanations: partial dependence, Shapley values of linear models, and the row samples that they use.
 //!
-//! SHAP values of trees are in `trees::shap`, and permutation importance is in `metrics::assess`.
+//! SHAP values of trees are in [`crate::trees`], and permutation importance is in [`crate::metrics`].
 
 pub mod dependence;
 pub mod linear;

@@ -48,14 +48,16 @@ impl RowSample {
     pub fn to_shard(&self, schema: &EncodedSchema) -> EncodedShard {
         let column = |column_index: usize| {
             let values = self.rows.iter().map(|row| row.values.get(column_index).map_or(&[][..], Vec::as_slice));
-            let scalar_bits = values.clone().map(|words| words.first().copied().unwrap_or(u64::MAX));
+            let scalar_bits = values.clone().map(|bits| bits.first().copied().unwrap_or(u64::MAX));
             match schema.features[column_index].kind {
                 FeatureKind::Numeric { .. } => EncodedColumn::F64(scalar_bits.map(f64::from_bits).collect()),
-                FeatureKind::Slots { .. } => EncodedColumn::Code(scalar_bits.map(|code| code as u32).collect()),
-                FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => {
+                FeatureKind::Categorical { .. } => EncodedColumn::Code(scalar_bits.map(|code| code as u32).collect()),
+                FeatureKind::Sparse { .. } | FeatureKind::BagOfWords { .. } => {
                     let (mut offsets, mut entries) = (vec![0], Vec::new());
-                    for words in values {
-                        entries.extend(words.iter().map(|word| ((word >> 32) as u32, f32::from_bits(*word as u32))));
+                    for bits in values {
+                        entries.extend(
+                            bits.iter().map(|entry_bits| ((entry_bits >> 32) as u32, f32::from_bits(*entry_bits as u32))),
+                        );
                         offsets.push(entries.len() as u32);
                     }
                     EncodedColumn::sparse(offsets, entries)
@@ -77,6 +79,7 @@ impl RowSample {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SamplePass {
+    // The JSON keys `segment` (data split) and `most` (sample size) are kept for compatibility.
     #[serde(rename = "segment")]
     data_split: DataSplit,
     seed: u64,
@@ -94,7 +97,7 @@ impl SinglePass for SamplePass {
         let prioritize = |row: usize| (stream.bits(u128::from(sampling_keys.number(row).unwrap_or_default() as u64)), row);
         let mut priorities: Vec<(u64, usize)> = shard.range(self.data_split).map(prioritize).collect();
         priorities.sort_unstable();
-        let to_sampled_row = |(priorities, row): (u64, usize)| {
+        let to_sampled_row = |(priority, row): (u64, usize)| {
             let value = |column: &EncodedColumn| match (column, column.number(row)) {
                 (_, Some(number)) => vec![number.to_bits()],
                 (EncodedColumn::Code(codes), _) => vec![u64::from(codes[row])],
@@ -105,7 +108,7 @@ impl SinglePass for SamplePass {
                     .collect(),
             };
             let offset = shard.offset.as_ref().map_or(0, |offsets| offsets[row].to_bits());
-            SampledRow { priority: priorities, offset, values: features.iter().map(value).collect() }
+            SampledRow { priority, offset, values: features.iter().map(value).collect() }
         };
         Some(RowSample {
             max_rows: self.max_rows,

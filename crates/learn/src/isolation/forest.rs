@@ -1,4 +1,5 @@
-//! Distributed isolation forest training.
+//! Distributed isolation forest training, implemented as a [`DistributedAlgorithm`] that the coordinator runs in steps
+//! over the shards (fixed ranges of rows).
 //!
 //! Each step samples rows on the workers for a batch of trees, and the coordinator builds those trees. If
 //! `contamination` is set, further steps score the training rows and find the score at that quantile.
@@ -61,25 +62,25 @@ pub struct IsolationState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IsolationStepInput {
     /// Sample rows for a batch of trees.
-    Draw {
+    SampleRows {
         /// The index of the first tree.
         first: u32,
         /// The number of trees.
         count: u32,
     },
     /// Count the scores of the training rows for one pass of the radix selection.
-    Rank(ScoreRadixSelect),
+    CountScores(ScoreRadixSelect),
 }
 
 /// The partial result of a step.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum IsolationPartial {
     /// The sampled rows for a batch of trees.
-    Drawn(IsolationSample),
+    Sample(IsolationSample),
     /// The digit histogram of the scores.
     Counts(ScoreDigitCounts),
     /// An error, such as a shard that does not match the schema.
-    Fault(String),
+    Error(String),
 }
 
 /// Per-shard state: the anomaly scores of the training rows. Once they are computed, the columns are no longer needed.
@@ -102,14 +103,14 @@ pub struct FittedForest {
 impl MergeablePartial for IsolationPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (IsolationPartial::Fault(a), IsolationPartial::Fault(b)) => keep_smallest_error(a, b),
-            (IsolationPartial::Fault(_), _) => {}
-            (_, IsolationPartial::Fault(message)) => *self = IsolationPartial::Fault(message),
-            (IsolationPartial::Drawn(a), IsolationPartial::Drawn(b)) if a.has_same_shape(&b) => a.merge(b),
+            (IsolationPartial::Error(a), IsolationPartial::Error(b)) => keep_smallest_error(a, b),
+            (IsolationPartial::Error(_), _) => {}
+            (_, IsolationPartial::Error(message)) => *self = IsolationPartial::Error(message),
+            (IsolationPartial::Sample(a), IsolationPartial::Sample(b)) if a.has_same_shape(&b) => a.merge(b),
             (IsolationPartial::Counts(a), IsolationPartial::Counts(b)) => {
                 b.into_iter().for_each(|(digit, count)| *a.entry(digit).or_default() += count);
             }
-            _ => *self = IsolationPartial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = IsolationPartial::Error("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -117,6 +118,7 @@ impl MergeablePartial for IsolationPartial {
 impl IsolationForest {
     /// Estimates the serialized size in bytes of the sample for one tree.
     fn estimate_sample_bytes(&self) -> usize {
+        // A sparse entry takes two values: its feature index and its value.
         let values_per_row =
             if self.schema.is_sparse() { 2 * self.schema.width().min(ASSUMED_ENTRIES) } else { self.schema.features.len() };
         // Allow about 24 bytes per row for its key, position and length, and up to 5 bytes per varint-encoded value.
@@ -166,14 +168,14 @@ impl IsolationForest {
         total: &mut Option<IsolationPartial>,
     ) -> Result<(), LearnError> {
         match *step_input {
-            IsolationStepInput::Draw { first, count } => {
+            IsolationStepInput::SampleRows { first, count } => {
                 check_shape(&self.schema, shard)?;
-                let sample = total.get_or_insert_with(|| IsolationPartial::Drawn(IsolationSample::new(self.max_samples, count)));
-                if let IsolationPartial::Drawn(sample) = sample {
+                let sample = total.get_or_insert_with(|| IsolationPartial::Sample(IsolationSample::new(self.max_samples, count)));
+                if let IsolationPartial::Sample(sample) = sample {
                     sample.add_shard(self.seed, first, &self.schema, shard);
                 }
             }
-            IsolationStepInput::Rank(search) => {
+            IsolationStepInput::CountScores(search) => {
                 let Some(scores) = &shard_state.0 else {
                     return Err(LearnError::Data("the shard has not been scored because the forest is missing".into()));
                 };
@@ -235,8 +237,8 @@ impl IsolationForest {
         state: &mut IsolationState,
         counts: &ScoreDigitCounts,
     ) -> Result<AlgorithmProgress, LearnError> {
-        let search = state.threshold_search.as_mut().and_then(|search| search.advance(counts));
-        let Some(threshold) = search else { return Err(LearnError::Data("there are fewer scores than training rows".into())) };
+        let outcome = state.threshold_search.as_mut().and_then(|outcome| outcome.advance(counts));
+        let Some(threshold) = outcome else { return Err(LearnError::Data("there are fewer scores than training rows".into())) };
         state.threshold = threshold;
         Ok(if threshold.is_some() { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })
     }
@@ -260,10 +262,10 @@ impl DistributedAlgorithm for IsolationForest {
 
     fn step_input(&self, state: &IsolationState) -> IsolationStepInput {
         if let Some(search) = state.threshold_search {
-            return IsolationStepInput::Rank(search);
+            return IsolationStepInput::CountScores(search);
         }
         let first = state.trees.len() as u32;
-        IsolationStepInput::Draw { first, count: self.trees_per_step().min(self.trees - first) }
+        IsolationStepInput::SampleRows { first, count: self.trees_per_step().min(self.trees - first) }
     }
 
     fn broadcast_variable(&self, state: &IsolationState, index: usize) -> Option<TreeModel> {
@@ -277,13 +279,15 @@ impl DistributedAlgorithm for IsolationForest {
         shard: &EncodedShard,
         shard_state: &mut ShardAnomalyScores,
     ) {
-        if let (IsolationStepInput::Rank(_), None, Some(forest)) = (step_input, &shard_state.0, broadcasts.first()) {
+        // Score the rows once, in the first step of the threshold search. The only broadcast variable is the completed
+        // forest.
+        if let (IsolationStepInput::CountScores(_), None, Some(forest)) = (step_input, &shard_state.0, broadcasts.first()) {
             shard_state.0 = Some(anomaly_scores(forest, &self.schema, shard, shard.range(DataSplit::Train)));
         }
     }
 
     fn reads_columns(&self, step_input: &IsolationStepInput, shard_state: &ShardAnomalyScores) -> bool {
-        matches!(step_input, IsolationStepInput::Draw { .. }) || shard_state.0.is_none()
+        matches!(step_input, IsolationStepInput::SampleRows { .. }) || shard_state.0.is_none()
     }
 
     fn shard_state_bytes(&self, shard_state: &ShardAnomalyScores) -> usize {
@@ -322,15 +326,15 @@ impl DistributedAlgorithm for IsolationForest {
             return;
         }
         if let Err(error) = self.add_shard(step_input, shard, shard_state, total) {
-            merge_into(total, IsolationPartial::Fault(error.to_string()));
+            merge_into(total, IsolationPartial::Error(error.to_string()));
         }
     }
 
     fn update(&self, state: &mut IsolationState, total: Option<IsolationPartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
-            Some(IsolationPartial::Fault(message)) => Err(LearnError::Data(message)),
-            Some(IsolationPartial::Drawn(sample)) if state.threshold_search.is_none() => self.grow_batch(state, &sample),
+            Some(IsolationPartial::Error(message)) => Err(LearnError::Data(message)),
+            Some(IsolationPartial::Sample(sample)) if state.threshold_search.is_none() => self.grow_batch(state, &sample),
             Some(IsolationPartial::Counts(counts)) if state.threshold_search.is_some() => {
                 self.advance_threshold_search(state, &counts)
             }

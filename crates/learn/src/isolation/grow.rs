@@ -1,4 +1,4 @@
-//! Isolation tree construction from a row sample.
+//! Isolation tree construction from a row sample. The coordinator calls [`grow`] once for each tree.
 //!
 //! Each node picks a random feature among those that are not constant in its rows:
 //!
@@ -19,9 +19,12 @@ use crate::trees::tree::DecisionTree;
 
 use super::sampling::{NO_CATEGORY, SampledRow};
 
-/// Indices into a node's random stream. Feature selection uses the indices that count up from 0.
+/// The index of the split threshold in a node's random stream. This index and the next two count down from the maximum,
+/// because feature selection uses the indices that count up from 0.
 const THRESHOLD_RANDOM_INDEX: u32 = u32::MAX;
+/// The index of the direction of missing values in a node's random stream.
 const MISSING_RANDOM_INDEX: u32 = u32::MAX - 1;
+/// The index, in a node's random stream, of the category that changes sides if all categories chose the same side.
 const FLIP_RANDOM_INDEX: u32 = u32::MAX - 2;
 
 /// Parameters shared by all trees of a forest.
@@ -66,6 +69,7 @@ pub fn grow(params: IsolationTreeParams<'_>, tree_index: u32, rows: &[SampledRow
         tree: DecisionTree::default(),
     };
     let mut row_indices: Vec<u32> = (0..rows.len() as u32).collect();
+    // Start at the root, which has depth 0 and id 1.
     builder.build_node(&mut row_indices, 0, 1);
     builder.tree
 }
@@ -77,6 +81,7 @@ fn sample_features(params: IsolationTreeParams<'_>, stream: RandomStream) -> Vec
     if sample_size == count {
         return (0..count as u32).collect();
     }
+    // Give each feature a random key and keep those with the smallest keys.
     let mut keyed_features: Vec<(u64, u32)> = (0..count as u32).map(|j| (stream.bits(u128::from(j)), j)).collect();
     keyed_features.sort_unstable();
     let mut features: Vec<u32> = keyed_features[..sample_size].iter().map(|(_, j)| *j).collect();
@@ -84,10 +89,12 @@ fn sample_features(params: IsolationTreeParams<'_>, stream: RandomStream) -> Vec
     features
 }
 
+/// Builds one tree recursively, depth first.
 struct IsolationTreeBuilder<'a> {
     params: IsolationTreeParams<'a>,
     /// Whether the features are the components of sparse vectors.
     is_sparse: bool,
+    /// The features that this tree may split on.
     features: Vec<u32>,
     node_rng: RandomStream,
     category_rng: RandomStream,
@@ -110,6 +117,7 @@ struct Split {
 }
 
 impl Split {
+    /// Returns whether a value, encoded as in [`SampledRow::values`], goes to the left child.
     fn goes_left(&self, value: u32) -> bool {
         match &self.condition {
             SplitCondition::Threshold(_) if f32::from_bits(value).is_nan() => self.missing_left,
@@ -138,6 +146,7 @@ impl IsolationTreeBuilder<'_> {
         split_index as i32
     }
 
+    /// Appends a split node and returns its index. The caller fills in the child references.
     fn push_split(&mut self, split: Split, rows: usize) -> usize {
         let tree = &mut self.tree;
         let (threshold, categories, categorical) = match split.condition {
@@ -156,6 +165,7 @@ impl IsolationTreeBuilder<'_> {
         tree.feature.len() - 1
     }
 
+    /// Appends a leaf and returns its child reference, which is the bitwise NOT of its index.
     fn push_leaf(&mut self, rows: u64, depth: u32) -> i32 {
         self.tree.value.push((f64::from(depth) + average_path_length(rows)) / self.params.path_normalizer);
         self.tree.leaf_cover.push(rows as f64);
@@ -163,6 +173,7 @@ impl IsolationTreeBuilder<'_> {
         !(self.tree.value.len() as i32 - 1)
     }
 
+    /// Returns a feature value of a sampled row, encoded as in [`SampledRow::values`].
     fn value(&self, row: u32, feature: u32) -> u32 {
         let row = &self.rows[row as usize];
         if self.is_sparse { row.sparse_value(feature) } else { row.values[feature as usize] }
@@ -195,6 +206,7 @@ impl IsolationTreeBuilder<'_> {
         None
     }
 
+    /// Returns a random threshold split, or `None` if the feature is constant in `rows`.
     fn split_numeric(&self, rows: &[u32], id: u64, feature: u32) -> Option<Split> {
         let (mut low, mut high, mut non_missing) = (f32::INFINITY, f32::NEG_INFINITY, 0);
         for &row in rows {
@@ -212,10 +224,12 @@ impl IsolationTreeBuilder<'_> {
             let threshold = if sampled < high { sampled } else { low };
             return Some(self.with_default_direction(rows, id, feature, SplitCondition::Threshold(threshold), non_missing));
         }
+        // All non-missing values are equal, so the only possible split separates them from the missing values.
         let is_partly_missing = non_missing > 0 && non_missing < rows.len();
         is_partly_missing.then_some(Split { feature, condition: SplitCondition::Threshold(f32::MAX), missing_left: false })
     }
 
+    /// Returns a random partition of the categories, or `None` if the feature is constant in `rows`.
     fn split_categorical(&self, rows: &[u32], id: u64, feature: u32) -> Option<Split> {
         let present_categories = || rows.iter().map(|&row| self.value(row, feature)).filter(|&category| category != NO_CATEGORY);
         let (non_missing, categories): (usize, BTreeSet<u32>) = (present_categories().count(), present_categories().collect());
@@ -275,11 +289,11 @@ mod tests {
     use crate::shard::EncodedFeature;
 
     fn schema() -> EncodedSchema {
-        let number = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
-        let slots = FeatureKind::Slots { names: ["a", "b", "c"].map(str::to_owned).to_vec() };
+        let numeric = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
+        let categorical = FeatureKind::Categorical { names: ["a", "b", "c"].map(str::to_owned).to_vec() };
         let feature = |name: &str, kind: &FeatureKind| EncodedFeature { name: name.into(), kind: kind.clone() };
         EncodedSchema {
-            features: vec![feature("x", &number), feature("k", &slots), feature("one", &number)],
+            features: vec![feature("x", &numeric), feature("k", &categorical), feature("one", &numeric)],
             classes: Vec::new(),
         }
     }
@@ -291,7 +305,7 @@ mod tests {
         (0..count).map(row).collect()
     }
 
-    fn rules(schema: &EncodedSchema) -> IsolationTreeParams<'_> {
+    fn tree_params(schema: &EncodedSchema) -> IsolationTreeParams<'_> {
         IsolationTreeParams { schema, seed: 3, max_features: 1.0, max_depth: 6, path_normalizer: 1.0 }
     }
 
@@ -304,17 +318,17 @@ mod tests {
     #[test]
     fn leaf_counts_sum_to_sample_size() {
         let (schema, rows) = (schema(), rows(64));
-        for number in 0..20 {
-            let tree = grow(rules(&schema), number, &rows);
+        for tree_index in 0..20 {
+            let tree = grow(tree_params(&schema), tree_index, &rows);
             assert!(tree.is_valid(3) && tree.leaf_rows.iter().sum::<u64>() == 64, "{tree:?}");
             assert!(
                 tree.leaf_rows.iter().all(|&n| n > 0) && !tree.feature.contains(&2),
                 "a constant feature must not be split on"
             );
             assert!(tree.left_categories.iter().zip(&tree.categorical).all(|(s, c)| *c != s.is_empty()));
-            assert_eq!(grow(rules(&schema), number, &rows), tree);
+            assert_eq!(grow(tree_params(&schema), tree_index, &rows), tree);
         }
-        assert_ne!(grow(rules(&schema), 0, &rows), grow(rules(&schema), 1, &rows));
+        assert_ne!(grow(tree_params(&schema), 0, &rows), grow(tree_params(&schema), 1, &rows));
     }
 
     #[test]
@@ -322,20 +336,23 @@ mod tests {
         let schema = schema();
         let row =
             |i: u32, x: f32| SampledRow { sampling_key: 0, shard: 0, row: i, values: vec![x.to_bits(), 0, 1.5f32.to_bits()] };
-        let tree = grow(rules(&schema), 0, &[row(0, 4.0), row(1, f32::NAN), row(2, 4.0)]);
+        let tree = grow(tree_params(&schema), 0, &[row(0, 4.0), row(1, f32::NAN), row(2, 4.0)]);
         assert_eq!((tree.splits(), tree.leaf_rows, tree.missing_left), (1, vec![2, 1], vec![false]));
         assert_eq!(tree.threshold, [f64::from(f32::MAX)]);
-        let same = grow(rules(&schema), 0, &[row(0, 4.0), row(1, 4.0), row(2, 4.0)]);
-        assert_eq!((same.splits(), same.value), (0, vec![average_path_length(3)]));
+        let constant_tree = grow(tree_params(&schema), 0, &[row(0, 4.0), row(1, 4.0), row(2, 4.0)]);
+        assert_eq!((constant_tree.splits(), constant_tree.value), (0, vec![average_path_length(3)]));
     }
 
     #[test]
     fn max_features_samples_features_per_tree() {
         let schema = schema();
-        let drawn = |number: u64| {
-            sample_features(IsolationTreeParams { max_features: 0.7, ..rules(&schema) }, RandomStream::new(1, "f", number, 0))
+        let features_of_tree = |tree_index: u64| {
+            sample_features(
+                IsolationTreeParams { max_features: 0.7, ..tree_params(&schema) },
+                RandomStream::new(1, "f", tree_index, 0),
+            )
         };
-        assert!((0..20).all(|n| drawn(n).len() == 2));
-        assert!((0..20).any(|n| drawn(n) != drawn(0)));
+        assert!((0..20).all(|n| features_of_tree(n).len() == 2));
+        assert!((0..20).any(|n| features_of_tree(n) != features_of_tree(0)));
     }
 }

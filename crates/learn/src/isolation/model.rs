@@ -29,6 +29,7 @@ pub fn anomaly_score(length: f64) -> f64 {
     math::exp(-std::f64::consts::LN_2 * length)
 }
 
+/// Wraps the scorer of the tree ensemble, converting its path lengths to anomaly scores.
 struct IsolationScorer(Box<dyn ModelScorer>);
 
 impl ModelScorer for IsolationScorer {

@@ -73,14 +73,14 @@ mod tests {
         sorted.sort_by(f64::total_cmp);
         for rank in [0, 1, 400, 995, 996] {
             let mut search = ScoreRadixSelect::new(rank);
-            let found = loop {
+            let selected = loop {
                 let mut counts = ScoreDigitCounts::new();
                 scores.chunks(100).for_each(|part| search.count(part, &mut counts));
-                if let Some(score) = search.advance(&counts).expect("there are so many rows") {
+                if let Some(score) = search.advance(&counts).expect("the rank is less than the number of scores") {
                     break score;
                 }
             };
-            assert_eq!(found, sorted[rank as usize]);
+            assert_eq!(selected, sorted[rank as usize]);
         }
         assert_eq!(ScoreRadixSelect::new(3).advance(&ScoreDigitCounts::from([(7, 3)])), None);
     }

@@ -35,6 +35,7 @@ pub struct SampledRow {
 }
 
 impl SampledRow {
+    /// Returns the sort key. The row's position breaks ties between equal sampling keys.
     fn key(&self) -> (u64, u32, u32) {
         (self.sampling_key, self.shard, self.row)
     }
@@ -116,6 +117,7 @@ fn find_candidates(
     for row in rows {
         let block = stream.block(row as u128);
         for (tree, (tree_candidates, max_key)) in candidates.iter_mut().zip(max_key).enumerate().take(samples.len()) {
+            // A block is four 32-bit words, two for each tree.
             let sampling_key = u64::from(block[2 * tree]) | u64::from(block[2 * tree + 1]) << 32;
             if sampling_key <= max_key {
                 tree_candidates.push((sampling_key, row as u32));
@@ -154,7 +156,7 @@ fn encode_row(schema: &EncodedSchema, shard: &EncodedShard, row: usize) -> Vec<u
     let encode_value = |(column, kind): (&EncodedColumn, &FeatureKind)| match (column, kind) {
         (EncodedColumn::F32(x), _) => canonical_bits(f64::from(x[row])),
         (EncodedColumn::F64(x), _) => canonical_bits(x[row]),
-        (EncodedColumn::Code(x), FeatureKind::Slots { names }) if (x[row] as usize) < names.len() => x[row],
+        (EncodedColumn::Code(x), FeatureKind::Categorical { names }) if (x[row] as usize) < names.len() => x[row],
         _ => NO_CATEGORY,
     };
     shard.columns.iter().zip(schema.features.iter().map(|f| &f.kind)).map(encode_value).collect()
@@ -185,9 +187,9 @@ mod tests {
     #[test]
     fn sample_is_independent_of_merge_order() {
         let shards: Vec<EncodedShard> = (0..7).map(|i| shard(i, 50 + i as usize)).collect();
-        let sample = |order: &[usize]| {
+        let sample = |shard_order: &[usize]| {
             let mut out = IsolationSample::new(20, 3);
-            order.iter().for_each(|&i| out.add_shard(5, 4, &schema(), &shards[i]));
+            shard_order.iter().for_each(|&i| out.add_shard(5, 4, &schema(), &shards[i]));
             out
         };
         let combined = sample(&[0, 1, 2, 3, 4, 5, 6]);
@@ -199,12 +201,12 @@ mod tests {
         assert!(combined.trees.iter().all(|t| t.len() == 20) && combined.trees[0] != combined.trees[1]);
         // Reference implementation: compute the key of every row and sort.
         let stream = |shard: u32| RandomStream::new(5, "isolation rows", 2, u64::from(shard));
-        let mut all: Vec<(u64, u32, u32)> = (0..7u32)
+        let mut sorted_keys: Vec<(u64, u32, u32)> = (0..7u32)
             .flat_map(|s| (0..49 + s).map(move |r| (s, r)))
             .map(|(s, r)| (stream(s).bits(u128::from(r)), s, r))
             .collect();
-        all.sort_unstable();
-        assert!(combined.trees[0].iter().map(SampledRow::key).eq(all[..20].iter().copied()));
+        sorted_keys.sort_unstable();
+        assert!(combined.trees[0].iter().map(SampledRow::key).eq(sorted_keys[..20].iter().copied()));
         let first = &combined.trees[0][0];
         assert_eq!(f32::from_bits(first.values[0]), first.shard as f32 * 1e3 + first.row as f32);
     }

@@ -1,10 +1,10 @@
 //! Accumulators for the transposed matrix-vector product `X'r`: for each feature `j`, the sum over rows of `r_i *
-//! x_ij`.
+//! x_ij`. The gradient kernels use them with `r` as the residuals.
 //!
 //! Numeric columns accumulate in SIMD lanes that persist for a whole shard. Categorical and sparse columns accumulate
 //! in row order.
 
-use super::design::{DesignColumn, DesignMatrix};
+use super::design_matrix::{DesignColumn, DesignMatrix};
 use super::simd::prefetch;
 use super::{LANES, lane_sum};
 use crate::sparse_entry::SparseEntry;
@@ -27,7 +27,7 @@ impl FeatureAccumulators {
         Self { lanes: vec![[0.0; LANES]; design.columns.len()], feature_sums: vec![0.0; design.width] }
     }
 
-    /// Returns empty accumulators, for a sweep that only computes margins.
+    /// Returns empty accumulators, for a pass over the columns that only computes margins (linear predictions).
     pub(super) fn empty() -> Self {
         Self { lanes: Vec::new(), feature_sums: Vec::new() }
     }

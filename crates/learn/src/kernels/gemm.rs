@@ -8,8 +8,9 @@ use super::simd::{F32Vector, SimdKernel, SimdLevel, SimdVector};
 
 /// The block size along `k`, chosen so that a panel of `b` stays in the L1 cache.
 const DEPTH_BLOCK: usize = 256;
-/// The maximum dimensions of a register tile.
+/// The maximum number of rows in a register tile.
 const MAX_TILE_ROWS: usize = 12;
+/// The maximum number of columns in a register tile.
 const MAX_TILE_COLUMNS: usize = 32;
 
 /// A strided view of a matrix. Element (i, k) is at `i * row_stride + k * column_stride`.
@@ -64,6 +65,7 @@ impl PackedMatrix {
     }
 }
 
+/// Copies `b` into the panel layout of [`PackedMatrix`], padding the last panel with zeros.
 struct PackKernel<'a> {
     b: MatrixView<'a>,
     depth: usize,
@@ -106,6 +108,7 @@ pub fn gemm(a: MatrixView<'_>, b: &PackedMatrix, rows: usize, c: &mut [f32]) {
     b.simd.run(GemmKernel { a, b, rows, c });
 }
 
+/// The arguments of [`gemm`].
 struct GemmKernel<'a> {
     a: MatrixView<'a>,
     b: &'a PackedMatrix,
@@ -144,10 +147,10 @@ impl SimdKernel for GemmKernel<'_> {
                     let tile_rows = <V::F32 as F32Vector>::ROWS.min(rows - i);
                     let c_offset = i * b.columns + first_column;
                     // The assertion in `gemm` guarantees that every element accessed here is in bounds.
-                    let block_start = &a.values[i * a.row_stride + block_start * a.column_stride..];
+                    let a_block = &a.values[i * a.row_stride + block_start * a.column_stride..];
                     let tile = Tile {
                         depth,
-                        a: block_start.as_ptr(),
+                        a: a_block.as_ptr(),
                         a_row_stride: a.row_stride,
                         a_column_stride: a.column_stride,
                         b: packed.as_ptr(),
@@ -199,28 +202,28 @@ unsafe fn dispatch_tile<S: F32Vector>(rows: usize, tile: Tile) {
 /// Multiplies one tile, keeping its accumulators in registers for the whole loop over `k`.
 #[inline(always)]
 unsafe fn microkernel<S: F32Vector, const ROWS: usize>(tile: Tile) {
-    let Tile { depth, a, a_row_stride: row, a_column_stride: column, b, c, c_row_stride: stride } = tile;
+    let Tile { depth, a, a_row_stride, a_column_stride, b, c, c_row_stride } = tile;
     // SAFETY: the caller guarantees that all accesses below are in bounds.
     unsafe {
         // Each row of the tile is two registers wide and starts from the current contents of `c`.
         let mut sums = [[S::splat(0.0); 2]; ROWS];
         for (r, sums) in sums.iter_mut().enumerate() {
-            sums[0] = S::load(c.add(r * stride));
-            sums[1] = S::load(c.add(r * stride + S::WIDTH));
+            sums[0] = S::load(c.add(r * c_row_stride));
+            sums[1] = S::load(c.add(r * c_row_stride + S::WIDTH));
         }
         for k in 0..depth {
             let b_low = S::load(b.add(2 * k * S::WIDTH));
             let b_high = S::load(b.add((2 * k + 1) * S::WIDTH));
-            let a = a.add(k * column);
+            let a = a.add(k * a_column_stride);
             for (r, sums) in sums.iter_mut().enumerate() {
-                let x = S::splat(*a.add(r * row));
+                let x = S::splat(*a.add(r * a_row_stride));
                 sums[0] = x.fused_multiply_add(b_low, sums[0]);
                 sums[1] = x.fused_multiply_add(b_high, sums[1]);
             }
         }
         for (r, sums) in sums.iter().enumerate() {
-            sums[0].store(c.add(r * stride));
-            sums[1].store(c.add(r * stride + S::WIDTH));
+            sums[0].store(c.add(r * c_row_stride));
+            sums[1].store(c.add(r * c_row_stride + S::WIDTH));
         }
     }
 }
@@ -229,7 +232,7 @@ unsafe fn microkernel<S: F32Vector, const ROWS: usize>(tile: Tile) {
 mod tests {
     use super::*;
 
-    fn numbers(count: usize, seed: usize) -> Vec<f32> {
+    fn pseudorandom_values(count: usize, seed: usize) -> Vec<f32> {
         (0..count).map(|i| ((i * 7919 + seed * 104_729) % 1_009) as f32 / 504.0 - 1.0).collect()
     }
 
@@ -253,16 +256,16 @@ mod tests {
     fn gemm_matches_reference_on_every_instruction_set() {
         for shape in [[1, 1, 1], [7, 300, 33], [12, 5, 64], [13, 257, 1], [25, 40, 31], [3, 0, 4], [30, 600, 17]] {
             let [m, k, n] = shape;
-            let (a, b, start) = (numbers(m * k, 1), numbers(k * n, 2), numbers(m * n, 3));
+            let (a, b, initial_c) = (pseudorandom_values(m * k, 1), pseudorandom_values(k * n, 2), pseudorandom_values(m * n, 3));
             let plain = (MatrixView::row_major(&a, k), MatrixView::row_major(&b, n));
             let transposed = (MatrixView::row_major(&a, m).transposed(), MatrixView::row_major(&b, k).transposed());
             for (a, b) in [plain, transposed] {
-                let mut expected = start.clone();
+                let mut expected = initial_c.clone();
                 naive_gemm(a, b, shape, &mut expected);
                 for level in SimdLevel::available() {
-                    let mut found = start.clone();
-                    gemm(a, &PackedMatrix::new(level, b, k, n), m, &mut found);
-                    assert!(found.iter().zip(&expected).all(|(x, y)| x.to_bits() == y.to_bits()), "{shape:?} {}", level.name());
+                    let mut actual = initial_c.clone();
+                    gemm(a, &PackedMatrix::new(level, b, k, n), m, &mut actual);
+                    assert!(actual.iter().zip(&expected).all(|(x, y)| x.to_bits() == y.to_bits()), "{shape:?} {}", level.name());
                 }
             }
         }

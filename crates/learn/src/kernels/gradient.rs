@@ -6,7 +6,7 @@
 use std::mem::swap;
 
 use super::accumulate::FeatureAccumulators;
-use super::design::DesignMatrix;
+use super::design_matrix::DesignMatrix;
 use super::loss::{GlmLoss, LossBuffers, evaluate_loss};
 use super::margins::{LinearPredictor, init_margins};
 use super::simd::{SimdKernel, SimdLevel, SimdVector};
@@ -41,6 +41,7 @@ pub fn gradient(
     simd.run(GradientKernel { loss, design, linear, rows })
 }
 
+/// The arguments of [`gradient`].
 struct GradientKernel<'a> {
     loss: GlmLoss,
     design: &'a DesignMatrix<'a>,
@@ -78,6 +79,7 @@ impl SimdKernel for GradientKernel<'_> {
             }
             prefetcher.seek(first_row + chunk_len);
             let buffers = LossBuffers { margin: out, hessian: &mut [], loss: &mut loss_lanes, residual_sum: &mut residual_lanes };
+            // The const flag is `false` because the Hessian is not needed.
             evaluate_loss::<false>(loss, &rows, first_row, &mut prefetcher, buffers);
             swap(&mut margin, &mut residual);
             (first_row, previous_len) = (first_row + chunk_len, chunk_len);

@@ -1,12 +1,15 @@
-//! Loss, gradient and Hessian kernel for linear models.
+//! Loss, gradient and Hessian kernel for linear models, used by the solvers that need second derivatives.
 //!
-//! The Hessian is `T'WT` for the columns `[1, t_1 … t_p]`, where t = (x − shift) · scale. Each chunk of rows is
-//! converted to dense form and multiplied by √W. For the squared loss, this yields the Gram matrix and the right-hand
-//! side of the normal equations.
+//! The Hessian is `T'WT`, where `T` has the columns `[1, t_1 … t_p]` with t = (x − shift) · scale, and `W` holds each
+//! row's weighted second derivative of the loss. Each chunk of rows is converted to dense form and multiplied by √W.
+//! For the squared loss, this yields the Gram matrix and the right-hand side of the normal equations.
+//!
+//! A *block* is [`LANES`] consecutive rows of a column, and a *part* is the portion of a block that fits in one SIMD
+//! register.
 
 #![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
-use super::design::{DesignColumn, DesignMatrix};
+use super::design_matrix::{DesignColumn, DesignMatrix};
 use super::loss::{GlmLoss, LossBuffers, evaluate_loss};
 use super::margins::{LinearPredictor, chunk_margins};
 use super::simd::{SimdKernel, SimdLevel, SimdVector};
@@ -14,12 +17,12 @@ use super::sweep::ColumnPrefetcher;
 use super::{CHUNK, Chunk, ColumnFloat, LANES, MAX_PARTS, RowTargets, lane_sum};
 use crate::sparse_entry::SparseEntry;
 
-/// Sums over the rows of a shard, in the columns `[1, t_1 … t_p]`.
+/// The loss and its first two derivatives, summed over the rows of a shard, for the columns `[1, t_1 … t_p]`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SecondOrder {
     /// Σ weight · loss.
     pub loss: f64,
-    /// Σ r · t, p + 1 values.
+    /// Σ r · t, where r is the weighted first derivative of the loss. It has p + 1 values.
     pub gradient: Vec<f64>,
     /// Σ h · t t', where h is the weighted second derivative of the loss. Stored as a row-major upper triangle of (p +
     /// 1)(p + 2) / 2 values.
@@ -53,6 +56,7 @@ pub fn second_order(
     simd.run(HessianKernel { loss, design, linear, affine, rows })
 }
 
+/// The arguments of [`second_order`].
 struct HessianKernel<'a> {
     loss: GlmLoss,
     design: &'a DesignMatrix<'a>,
@@ -88,6 +92,7 @@ impl SimdKernel for HessianKernel<'_> {
             let (row_hessian, hessian_padding) = sqrt_hessian.as_flattened_mut().split_at_mut(chunk_len);
             chunk_margins::<V>(design, &linear, rows.offset, first_row, margin);
             let buffers = LossBuffers { margin, hessian: row_hessian, loss: &mut loss_lanes, residual_sum: &mut residual_lanes };
+            // The const flag requests each row's Hessian in addition to its residual.
             evaluate_loss::<true>(loss, &rows, first_row, &mut ColumnPrefetcher::disabled(), buffers);
             for value in row_hessian {
                 *value = value.sqrt();
@@ -137,28 +142,28 @@ fn fill_dense_columns<V: SimdVector>(
                     &mut dense[first_dense],
                 )
             }
-            DesignColumn::Code { codes, width: slots } => {
+            DesignColumn::Code { codes, width } => {
                 let (dense, gradient) =
-                    (&mut dense[first_dense..first_dense + slots], &mut gradient[first_dense..first_dense + slots]);
+                    (&mut dense[first_dense..first_dense + width], &mut gradient[first_dense..first_dense + width]);
                 fill_implicit_zeros(shift_and_scale, dense);
                 for (i, &code) in codes[first_row..first_row + chunk_len].iter().enumerate() {
-                    if (code as usize) < slots {
+                    if (code as usize) < width {
                         let (shift, scale) = shift_and_scale(code as usize);
                         dense[code as usize].as_flattened_mut()[i] = (1.0 - shift) * scale;
                     }
                 }
                 weights.weight_columns::<V>(dense, gradient);
             }
-            DesignColumn::Sparse { offsets, entries, width: slots } => {
+            DesignColumn::Sparse { offsets, entries, width } => {
                 let (dense, gradient) =
-                    (&mut dense[first_dense..first_dense + slots], &mut gradient[first_dense..first_dense + slots]);
+                    (&mut dense[first_dense..first_dense + width], &mut gradient[first_dense..first_dense + width]);
                 fill_implicit_zeros(shift_and_scale, dense);
                 scatter_entries(shift_and_scale, &offsets[first_row..=first_row + chunk_len], entries, dense);
                 weights.weight_columns::<V>(dense, gradient);
             }
-            DesignColumn::Packed { offsets, entries, width: slots } => {
+            DesignColumn::Packed { offsets, entries, width } => {
                 let (dense, gradient) =
-                    (&mut dense[first_dense..first_dense + slots], &mut gradient[first_dense..first_dense + slots]);
+                    (&mut dense[first_dense..first_dense + width], &mut gradient[first_dense..first_dense + width]);
                 fill_implicit_zeros(shift_and_scale, dense);
                 scatter_entries(shift_and_scale, &offsets[first_row..=first_row + chunk_len], entries, dense);
                 weights.weight_columns::<V>(dense, gradient);
@@ -256,7 +261,8 @@ fn accumulate_triangle<V: SimdVector>(dense: &[DenseColumn], out: &mut [f64], pr
     let mut first_row = 0;
     while first_row < dense.len() {
         let columns = &dense[first_row..];
-        // Row r of a band begins at its diagonal.
+        // Compute `BAND_ROWS` rows of the triangle at a time, and the last few rows singly. Each row begins at its
+        // diagonal element, so it is one shorter than the previous row.
         let (row0, tail) = remaining.split_at_mut(columns.len());
         remaining = tail;
         if columns.len() < BAND_ROWS {
@@ -283,8 +289,9 @@ fn accumulate_band<V: SimdVector, const R: usize>(
     let mut c = 0;
     while c < columns.len() {
         prefetcher.prefetch_next();
-        // Use fewer rows at the corner, where half of a tile would be below the diagonal. Elsewhere, use as many
-        // columns as there are registers for their accumulators.
+        // Each arm evaluates to the number of columns that it processed. Use fewer rows at the corner, where half of a
+        // tile would be below the diagonal. Elsewhere, use as many columns as there are registers for their
+        // accumulators.
         c += match columns.len() - c {
             2.. if R == BAND_ROWS && c == 0 => {
                 add_tile(multiply_tile::<V, 2, 2>(columns, columns), c, &mut out);
@@ -338,13 +345,13 @@ fn multiply_tile<V: SimdVector, const R: usize, const C: usize>(
     lanes
 }
 
-/// Adds the sums of a tile whose first column is `first` to `out`, skipping elements below the diagonal.
+/// Adds the sums of a tile that starts at `first_column` to `out`, skipping elements below the diagonal.
 #[inline(always)]
-fn add_tile<const R: usize, const C: usize>(lanes: [[[f64; LANES]; C]; R], first: usize, out: &mut [&mut [f64]]) {
+fn add_tile<const R: usize, const C: usize>(lanes: [[[f64; LANES]; C]; R], first_column: usize, out: &mut [&mut [f64]]) {
     for r in 0..R {
         for c in 0..C {
-            if first + c >= r {
-                out[r][first + c - r] += lane_sum(&lanes[r][c]);
+            if first_column + c >= r {
+                out[r][first_column + c - r] += lane_sum(&lanes[r][c]);
             }
         }
     }
@@ -369,7 +376,8 @@ mod tests {
                 _ => EncodedColumn::F32((0..rows).map(|i| value(i, j) as f32).collect()),
             });
         }
-        features.push(EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names: vec!["a".into(), "b".into()] } });
+        features
+            .push(EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names: vec!["a".into(), "b".into()] } });
         columns.push(EncodedColumn::Code((0..rows).map(|i| (i * 5 / 3 % 3) as u32).collect()));
         let shard = EncodedShard { rows, bounds: [0, rows, rows, rows], columns, ..Default::default() };
         (EncodedSchema { features, classes: Vec::new() }, shard)
@@ -384,8 +392,8 @@ mod tests {
         out
     }
 
-    fn assert_close(found: f64, expected: f64, what: &str) {
-        assert!((found - expected).abs() <= 1e-11 * (1.0 + expected.abs()), "{what}: {found}, expected {expected}");
+    fn assert_close(actual: f64, expected: f64, context: &str) {
+        assert!((actual - expected).abs() <= 1e-11 * (1.0 + expected.abs()), "{context}: {actual}, expected {expected}");
     }
 
     /// Computes the loss, gradient and Hessian directly from their definitions, for the columns `[1, t]`.
@@ -397,7 +405,7 @@ mod tests {
     ) -> (f64, Vec<f64>, Vec<f64>) {
         let width = affine.shift.len() + 1;
         let (mut loss, mut gradient, mut hessian) = (0.0, vec![0.0; width], Vec::new());
-        let mut full = vec![0.0; width * width];
+        let mut square_hessian = vec![0.0; width * width];
         for i in 0..shard.rows {
             let x = row(shard, i);
             let (weight, y) = (rows.weight.unwrap()[i], rows.target[i]);
@@ -410,12 +418,12 @@ mod tests {
             for a in 0..width {
                 gradient[a] += weight * (p - y) * t[a];
                 for b in a..width {
-                    full[a * width + b] += weight * p * (1.0 - p) * t[a] * t[b];
+                    square_hessian[a * width + b] += weight * p * (1.0 - p) * t[a] * t[b];
                 }
             }
         }
         for a in 0..width {
-            hessian.extend_from_slice(&full[a * width + a..(a + 1) * width]);
+            hessian.extend_from_slice(&square_hessian[a * width + a..(a + 1) * width]);
         }
         (loss, gradient, hessian)
     }
@@ -435,21 +443,25 @@ mod tests {
             let linear = LinearPredictor { intercept: -0.2, shift: &shift, weight: &beta };
             let affine = AffineTransform { shift: &shift, scale: &scale };
             let (loss, expected_gradient, hessian) = expected(&shard, linear, affine, targets);
-            let first = SimdLevel::available()[0];
+            let baseline = SimdLevel::available()[0];
             for level in SimdLevel::available() {
-                let what = format!("{rows} rows, {}", level.name());
-                let g = gradient(level, GlmLoss::Logistic, &design, linear, targets);
-                let s = second_order(level, GlmLoss::Logistic, &design, linear, affine, targets);
-                assert_close(g.loss, loss, &what);
-                assert_close(g.intercept_gradient, expected_gradient[0], &what);
-                for (j, sum) in g.sums.iter().enumerate() {
-                    assert_close(sum * scale[j], expected_gradient[j + 1], &what);
+                let context = format!("{rows} rows, {}", level.name());
+                let first_order = gradient(level, GlmLoss::Logistic, &design, linear, targets);
+                let with_hessian = second_order(level, GlmLoss::Logistic, &design, linear, affine, targets);
+                assert_close(first_order.loss, loss, &context);
+                assert_close(first_order.intercept_gradient, expected_gradient[0], &context);
+                for (j, sum) in first_order.sums.iter().enumerate() {
+                    assert_close(sum * scale[j], expected_gradient[j + 1], &context);
                 }
-                assert_close(s.loss, loss, &what);
-                let pairs = s.gradient.iter().zip(&expected_gradient).chain(s.hessian.iter().zip(&hessian));
-                pairs.for_each(|(found, expected)| assert_close(*found, *expected, &what));
-                assert_eq!(g, gradient(first, GlmLoss::Logistic, &design, linear, targets), "{what}");
-                assert_eq!(s, second_order(first, GlmLoss::Logistic, &design, linear, affine, targets), "{what}");
+                assert_close(with_hessian.loss, loss, &context);
+                let pairs = with_hessian.gradient.iter().zip(&expected_gradient).chain(with_hessian.hessian.iter().zip(&hessian));
+                pairs.for_each(|(found, expected)| assert_close(*found, *expected, &context));
+                assert_eq!(first_order, gradient(baseline, GlmLoss::Logistic, &design, linear, targets), "{context}");
+                assert_eq!(
+                    with_hessian,
+                    second_order(baseline, GlmLoss::Logistic, &design, linear, affine, targets),
+                    "{context}"
+                );
             }
         }
     }

@@ -44,6 +44,7 @@ pub fn logistic(
     simd.run(LogisticF32Kernel { design, affine, rows, stride: TILE_ROWS * sample_stride.max(1), requests })
 }
 
+/// The arguments of [`logistic`].
 struct LogisticF32Kernel<'a> {
     design: &'a DesignMatrix<'a>,
     affine: AffineTransform<'a>,
@@ -264,30 +265,33 @@ mod tests {
     #[test]
     fn matches_f64_to_six_digits_and_is_identical_across_instruction_sets() {
         let sample = |column| (0..5_001).map(move |row| RandomStream::new(1, "rough", column, 0).uniform(row));
-        let narrow: Vec<f32> = sample(0).map(|u| 1e5 + u as f32).collect();
-        let [wide, weight, offset] = [1, 2, 3].map(|column| sample(column).collect::<Vec<f64>>());
+        let f32_column: Vec<f32> = sample(0).map(|u| 1e5 + u as f32).collect();
+        let [f64_column, weight, offset] = [1, 2, 3].map(|column| sample(column).collect::<Vec<f64>>());
         let target: Vec<f64> = sample(4).map(f64::round).collect();
-        let design =
-            DesignMatrix { columns: vec![(0, DesignColumn::F32(&narrow)), (1, DesignColumn::F64(&wide))], rows: 5_001, width: 2 };
+        let design = DesignMatrix {
+            columns: vec![(0, DesignColumn::F32(&f32_column)), (1, DesignColumn::F64(&f64_column))],
+            rows: 5_001,
+            width: 2,
+        };
         let rows = RowTargets { target: &target, weight: Some(&weight), offset: Some(&offset), class_weight: Some([0.5, 3.0]) };
         let affine = AffineTransform { shift: &[100_000.497, 0.5], scale: &[3.0, 4.0] };
-        for b in [0.0, 1.0, 70.0] {
-            let linear = LinearPredictor { intercept: -0.3, shift: affine.shift, weight: &[3.0 * b, -4.0] };
+        for coefficient in [0.0, 1.0, 70.0] {
+            let linear = LinearPredictor { intercept: -0.3, shift: affine.shift, weight: &[3.0 * coefficient, -4.0] };
             let exact = second_order(SimdLevel::detect(), GlmLoss::Logistic, &design, linear, affine, rows);
             let requests = [Some(1), None]
-                .map(|hessian_of| LogisticRequest { coefficients: vec![-0.3, b, -1.0], hessian_stride: hessian_of });
+                .map(|stride| LogisticRequest { coefficients: vec![-0.3, coefficient, -1.0], hessian_stride: stride });
             let found = logistic(SimdLevel::detect(), &design, affine, rows, 1, &requests);
             assert!(
                 SimdLevel::available().into_iter().all(|level| logistic(level, &design, affine, rows, 1, &requests) == found)
             );
             assert_eq!(found[1], SecondOrder { hessian: Vec::new(), ..found[0].clone() });
-            let flat = |s: &SecondOrder| [&[s.loss][..], &s.gradient, &s.hessian].concat();
-            let is_near = |(a, b): (f64, f64)| (a - b).abs() < 3e-7 * (5_001.0 + b.abs());
-            assert!(flat(&found[0]).into_iter().zip(flat(&exact)).all(is_near), "{found:?}, expected {exact:?}");
-            let part = &logistic(SimdLevel::detect(), &design, affine, rows, 3, &requests)[0];
-            let ratios = [part.loss / exact.loss, part.hessian[0] / exact.hessian[0]];
+            let flatten = |s: &SecondOrder| [&[s.loss][..], &s.gradient, &s.hessian].concat();
+            let is_near = |(a, coefficient): (f64, f64)| (a - coefficient).abs() < 3e-7 * (5_001.0 + coefficient.abs());
+            assert!(flatten(&found[0]).into_iter().zip(flatten(&exact)).all(is_near), "{found:?}, expected {exact:?}");
+            let subsampled = &logistic(SimdLevel::detect(), &design, affine, rows, 3, &requests)[0];
+            let ratios = [subsampled.loss / exact.loss, subsampled.hessian[0] / exact.hessian[0]];
             // For the steepest model, a few rows dominate the Hessian, so the sampling error is larger.
-            let tolerance = if b > 1.0 { 0.6 } else { 0.3 };
+            let tolerance = if coefficient > 1.0 { 0.6 } else { 0.3 };
             assert!(ratios.iter().all(|ratio| (1e-6..tolerance).contains(&(ratio - 1.0).abs())), "{ratios:?}");
         }
     }

@@ -1,5 +1,6 @@
-//! Loss functions for linear models: the value, gradient and Hessian with respect to the margin, computed without
-//! branches.
+//! Loss functions for linear models: the value, gradient and Hessian with respect to the margin (the raw linear
+//! prediction), computed without branches. The gradient and Hessian kernels call [`evaluate_loss`] for each chunk of
+//! rows.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,9 +31,9 @@ pub(super) struct LossBuffers<'a> {
 }
 
 /// Replaces the margins of the rows starting at `first_row` with residuals, while prefetching the next rows. Also
-/// writes the Hessians if `CURVATURE` is set.
+/// writes the Hessians if `HESSIAN` is set.
 #[inline(always)]
-pub(super) fn evaluate_loss<const CURVATURE: bool>(
+pub(super) fn evaluate_loss<const HESSIAN: bool>(
     loss: GlmLoss,
     rows: &RowTargets<'_>,
     first_row: usize,
@@ -40,8 +41,8 @@ pub(super) fn evaluate_loss<const CURVATURE: bool>(
     out: LossBuffers<'_>,
 ) {
     match loss {
-        GlmLoss::Squared => evaluate_chunk::<Squared, CURVATURE>(rows, first_row, prefetcher, out),
-        GlmLoss::Logistic => evaluate_chunk::<Logistic, CURVATURE>(rows, first_row, prefetcher, out),
+        GlmLoss::Squared => evaluate_chunk::<Squared, HESSIAN>(rows, first_row, prefetcher, out),
+        GlmLoss::Logistic => evaluate_chunk::<Logistic, HESSIAN>(rows, first_row, prefetcher, out),
     }
 }
 
@@ -68,7 +69,7 @@ impl PointwiseLoss for Logistic {
     fn evaluate(margin: f64, y: f64) -> (f64, f64, f64) {
         // With s as the margin of the wrong class, loss = ln(1 + e^s) and |gradient| = sigmoid(s), which avoids
         // cancellation. Flipping the sign bit avoids a branch.
-        let sign = if y > 0.5 { math::SIGN } else { 0 };
+        let sign = if y > 0.5 { math::SIGN_BIT } else { 0 };
         let logistic = math::logistic(f64::from_bits(margin.to_bits() ^ sign));
         (f64::from_bits(logistic.sigmoid.to_bits() ^ sign), logistic.derivative, logistic.softplus)
     }
@@ -76,7 +77,7 @@ impl PointwiseLoss for Logistic {
 
 /// Implements [`evaluate_loss`] for the loss function `R`, one block of `LANES` rows at a time.
 #[inline(always)]
-fn evaluate_chunk<R: PointwiseLoss, const CURVATURE: bool>(
+fn evaluate_chunk<R: PointwiseLoss, const HESSIAN: bool>(
     rows: &RowTargets<'_>,
     first_row: usize,
     prefetcher: &mut ColumnPrefetcher,
@@ -91,7 +92,7 @@ fn evaluate_chunk<R: PointwiseLoss, const CURVATURE: bool>(
         let mut weights = weight.map_or([1.0; LANES], |(blocks, _)| blocks[b]);
         apply_class_weights(rows, y, &mut weights);
         let block_hessian = evaluate_block::<R>(y, &weights, margin, out.loss, out.residual_sum);
-        if CURVATURE {
+        if HESSIAN {
             hessian[b] = block_hessian;
         }
         prefetcher.prefetch_next();
@@ -109,12 +110,13 @@ fn evaluate_chunk<R: PointwiseLoss, const CURVATURE: bool>(
         margin[..n].copy_from_slice(margin_tail);
         let block_hessian = evaluate_block::<R>(&y, &weights, &mut margin, out.loss, out.residual_sum);
         margin_tail.copy_from_slice(&margin[..n]);
-        if CURVATURE {
+        if HESSIAN {
             hessian_tail.copy_from_slice(&block_hessian[..n]);
         }
     }
 }
 
+/// Multiplies each row's weight by the weight of its class, if classes are weighted.
 #[inline(always)]
 fn apply_class_weights(rows: &RowTargets<'_>, y: &[f64; LANES], weights: &mut [f64; LANES]) {
     if let Some([negative, positive]) = rows.class_weight {

@@ -5,7 +5,7 @@
 
 use super::CHUNK;
 use super::accumulate::{FeatureAccumulators, prefetch_entry, prefetch_window};
-use super::design::DesignMatrix;
+use super::design_matrix::DesignMatrix;
 use super::simd::{SimdKernel, SimdLevel, SimdVector};
 use super::sweep::ColumnSweep;
 use crate::sparse_entry::SparseEntry;
@@ -34,6 +34,7 @@ pub fn margins(simd: SimdLevel, design: &DesignMatrix<'_>, linear: LinearPredict
     simd.run(MarginKernel { design, linear, offset, out });
 }
 
+/// The arguments of [`margins`].
 struct MarginKernel<'a> {
     design: &'a DesignMatrix<'a>,
     linear: LinearPredictor<'a>,

@@ -1,7 +1,8 @@
 //! SIMD kernels over columnar data. They compute in `f64` and give bit-for-bit identical results on every instruction
 //! set.
 //!
-//! The order of operations is part of the numeric version:
+//! The order of operations determines the rounding, so changing any of the following changes the fitted models and
+//! requires a new numeric version (the version number of Sheaf's numerical results):
 //!
 //! * Sums over rows use [`LANES`] logical lanes. Row `i` of a shard's data split goes to lane `i % LANES`.
 //! * Lanes are added in the fixed order of [`lane_sum`].
@@ -12,7 +13,7 @@
 use std::ops::{Deref, DerefMut};
 
 mod accumulate;
-pub mod design;
+pub mod design_matrix;
 pub(crate) mod elementwise;
 pub mod gemm;
 pub mod gradient;
@@ -26,7 +27,7 @@ pub mod softmax;
 pub mod statistics;
 mod sweep;
 
-pub use design::{DesignColumn, DesignMatrix};
+pub use design_matrix::{DesignColumn, DesignMatrix};
 pub use gradient::{LossGradient, gradient};
 pub use gram::{AffineTransform, SecondOrder, second_order};
 pub use loss::GlmLoss;
@@ -40,7 +41,8 @@ pub use statistics::{DesignStatistics, FeatureMoments, SparseSums, compute_stati
 pub const CHUNK: usize = 512;
 /// The number of logical lanes in a sum over rows.
 pub const LANES: usize = 16;
-/// The maximum number of SIMD registers needed to hold one value per lane.
+/// The maximum number of SIMD registers needed to hold one value per lane. The kernels call each of these registers a
+/// *part*.
 const MAX_PARTS: usize = LANES / 2;
 
 /// One value for each row of a chunk. It is aligned so that no SIMD load straddles two cache lines.

@@ -90,7 +90,7 @@ fn fixed_input() -> (EncodedSchema, EncodedShard) {
         });
     }
     let names = vec!["a".into(), "b".into(), "c".into()];
-    features.push(EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } });
+    features.push(EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } });
     columns.push(EncodedColumn::Code((0..ROWS).map(|i| (pseudorandom(i, 7).abs() * 4.0) as u32).collect()));
     features.push(EncodedFeature { name: "h".into(), kind: FeatureKind::Sparse { width: 4 } });
     let (mut offsets, mut entries) = (vec![0], Vec::new());

@@ -107,6 +107,7 @@ impl SimdLevel {
     }
 }
 
+/// Runs `kernel` with only the instructions that every CPU of the target architecture supports.
 #[inline(never)]
 fn baseline<V: SimdVector, K: SimdKernel>(kernel: K) -> K::Output {
     kernel.run::<V>()

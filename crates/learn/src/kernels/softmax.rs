@@ -1,15 +1,16 @@
 //! Softmax cross-entropy loss and gradient for multiclass linear models, in `f64`.
 //!
-//! A row's loss is −ln(e^f_y / Σ e^f). Each tile of rows is widened and shifted once for all classes, and stays in the
-//! L1 cache between the forward and backward passes.
+//! A row's loss is −ln(e^f_y / Σ e^f), where f_k is the margin (raw prediction) of class k and y is the true class.
+//! Each tile of rows is widened and shifted once for all classes, and stays in the L1 cache between the forward and
+//! backward passes.
 
-use super::design::{DesignColumn, DesignMatrix};
+use super::design_matrix::{DesignColumn, DesignMatrix};
 use super::margins::LinearPredictor;
 use super::simd::{SimdKernel, SimdLevel, SimdVector};
 use super::{ColumnFloat, LANES, accumulate, lane_sum, margins};
 use crate::math;
 
-/// The number of lane blocks per tile.
+/// The number of blocks per tile. A block is [`LANES`] consecutive rows.
 const TILE_BLOCKS: usize = 8;
 /// The maximum number of classes whose accumulators are held in registers at once.
 const MAX_CLASS_GROUP: usize = 4;
@@ -62,6 +63,7 @@ pub fn softmax(
     simd.run(SoftmaxKernel { design, functions, target, weight, class_weight, tile_stride })
 }
 
+/// The arguments of [`softmax`].
 struct SoftmaxKernel<'a> {
     design: &'a DesignMatrix<'a>,
     functions: &'a [LinearPredictor<'a>],
@@ -87,6 +89,7 @@ impl SimdKernel for SoftmaxKernel<'_> {
 }
 
 impl SoftmaxKernel<'_> {
+    /// Runs the kernel, processing the classes in groups of `G`.
     #[inline(always)]
     fn run_grouped<V: SimdVector, const G: usize>(self) -> SoftmaxGradient {
         let Self { design, functions, target, weight, class_weight, tile_stride } = self;
@@ -106,7 +109,7 @@ impl SoftmaxKernel<'_> {
         let mut margin = vec![RowTile::ZERO; groups * G];
         let mut sums = vec![[[0.0; LANES]; G]; groups * numeric_columns.len()];
         // Categorical and sparse columns add directly to these per-class sums; numeric columns use the lane sums above.
-        let mut slots = vec![vec![0.0; design.width]; classes];
+        let mut class_sums = vec![vec![0.0; design.width]; classes];
         let (mut total_weight, mut loss, mut residual_sums) = ([0.0; LANES], [0.0; LANES], vec![[0.0; LANES]; classes]);
         for first_row in (0..design.rows).step_by(tile_stride * TILE_BLOCKS * LANES) {
             let tile_len = (TILE_BLOCKS * LANES).min(design.rows - first_row);
@@ -130,26 +133,26 @@ impl SoftmaxKernel<'_> {
                 let out = &mut margin.0.as_flattened_mut()[..tile_len];
                 for (feature_index, design_column) in &other_columns {
                     match *design_column {
-                        DesignColumn::Code { codes, width: slots } => margins::add_categorical(
+                        DesignColumn::Code { codes, width } => margins::add_categorical(
                             codes,
-                            &function.weight[*feature_index..feature_index + slots],
+                            &function.weight[*feature_index..feature_index + width],
                             first_row,
                             out,
                         ),
-                        DesignColumn::Sparse { offsets, entries, width: slots } => {
+                        DesignColumn::Sparse { offsets, entries, width } => {
                             margins::add_sparse(
                                 offsets,
                                 entries,
-                                &function.weight[*feature_index..feature_index + slots],
+                                &function.weight[*feature_index..feature_index + width],
                                 first_row,
                                 out,
                             );
                         }
-                        DesignColumn::Packed { offsets, entries, width: slots } => {
+                        DesignColumn::Packed { offsets, entries, width } => {
                             margins::add_sparse(
                                 offsets,
                                 entries,
-                                &function.weight[*feature_index..feature_index + slots],
+                                &function.weight[*feature_index..feature_index + width],
                                 first_row,
                                 out,
                             );
@@ -178,32 +181,32 @@ impl SoftmaxKernel<'_> {
                     backward::<V, G>(x, residuals, blocks, sums);
                 }
             }
-            for (margin, sums) in margin.iter().zip(&mut slots) {
+            for (margin, sums) in margin.iter().zip(&mut class_sums) {
                 let residual = &margin.0.as_flattened()[..tile_len];
                 for (feature_index, design_column) in &other_columns {
                     match *design_column {
-                        DesignColumn::Code { codes, width: slots } => accumulate::accumulate_categorical(
+                        DesignColumn::Code { codes, width } => accumulate::accumulate_categorical(
                             codes,
                             first_row,
                             residual,
-                            &mut sums[*feature_index..feature_index + slots],
+                            &mut sums[*feature_index..feature_index + width],
                         ),
-                        DesignColumn::Sparse { offsets, entries, width: slots } => {
+                        DesignColumn::Sparse { offsets, entries, width } => {
                             accumulate::accumulate_sparse(
                                 offsets,
                                 entries,
                                 first_row,
                                 residual,
-                                &mut sums[*feature_index..feature_index + slots],
+                                &mut sums[*feature_index..feature_index + width],
                             );
                         }
-                        DesignColumn::Packed { offsets, entries, width: slots } => {
+                        DesignColumn::Packed { offsets, entries, width } => {
                             accumulate::accumulate_sparse(
                                 offsets,
                                 entries,
                                 first_row,
                                 residual,
-                                &mut sums[*feature_index..feature_index + slots],
+                                &mut sums[*feature_index..feature_index + width],
                             );
                         }
                         _ => {}
@@ -212,20 +215,21 @@ impl SoftmaxKernel<'_> {
             }
         }
         // Reduce the lane sums of the numeric columns, which are stored by class group, into the per-class sums.
-        for (class, slots) in slots.iter_mut().enumerate() {
+        for (class, feature_sums) in class_sums.iter_mut().enumerate() {
             for (numeric_index, (feature_index, _)) in numeric_columns.iter().enumerate() {
-                slots[*feature_index] = lane_sum(&sums[class / G * numeric_columns.len() + numeric_index][class % G]);
+                feature_sums[*feature_index] = lane_sum(&sums[class / G * numeric_columns.len() + numeric_index][class % G]);
             }
         }
         SoftmaxGradient {
             weight: lane_sum(&total_weight),
             loss: lane_sum(&loss),
             residuals: residual_sums.iter().map(lane_sum).collect(),
-            sums: slots.concat(),
+            sums: class_sums.concat(),
         }
     }
 }
 
+/// Converts the values of a column to `f64` and subtracts `shift`.
 #[inline(always)]
 fn widen_and_shift<T: ColumnFloat>(out: &mut [f64], column: &[T], shift: f64) {
     for (x, value) in out.iter_mut().zip(column) {

@@ -1,8 +1,9 @@
-//! Summary statistics of a shard, computed before fitting.
+//! Summary statistics of a shard, computed before a linear model is fitted.
 //!
 //! For each feature and class, this computes the weight, mean and sum of squared deviations. It also counts invalid
 //! values. A two-pass algorithm (mean first, then deviations) avoids cancellation; the passes over numeric columns are
-//! in [`scan_numeric`]. Sparse columns may have millions of features, so only two sums are stored for each of those.
+//! in [`ColumnScanner::scan_numeric`]. Sparse columns may have millions of features, so only two sums are stored for
+//! each of those.
 
 mod columns;
 mod pooled;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use self::columns::ColumnScanner;
 pub use self::pooled::pooled;
-use super::design::{DesignColumn, DesignMatrix};
+use super::design_matrix::{DesignColumn, DesignMatrix};
 use super::simd::{SimdKernel, SimdLevel, SimdVector};
 use super::{ColumnFloat, LANES, RowTargets, lane_sum};
 use crate::partial::MergeablePartial;
@@ -147,6 +148,7 @@ impl MergeablePartial for DesignStatistics {
     }
 }
 
+/// The arguments of [`compute_statistics`].
 struct StatisticsKernel<'a> {
     classes: usize,
     sparse_by_class: bool,
@@ -161,6 +163,7 @@ impl SimdKernel for StatisticsKernel<'_> {
     fn run<V: SimdVector>(self) -> DesignStatistics {
         let Self { classes, sparse_by_class, design, rows } = self;
         let weight: Vec<f64> = rows.weight.map_or_else(|| vec![1.0; design.rows], <[f64]>::to_vec);
+        // The moments of the target are computed after subtracting the offset.
         let net_target: Vec<f64> = match rows.offset {
             Some(offset) => rows.target.iter().zip(offset).map(|(y, o)| y - o).collect(),
             None => rows.target.to_vec(),
@@ -222,16 +225,16 @@ fn feature_statistics<V: SimdVector, const C: usize>(
     net_target: &[f64],
     class_weights: [Vec<f64>; C],
 ) -> FeatureStatistics {
-    let slots = |design_column: &DesignColumn<'_>| match design_column {
+    let feature_count = |design_column: &DesignColumn<'_>| match design_column {
         DesignColumn::F32(_) | DesignColumn::F64(_) => 1,
-        DesignColumn::Code { width: slots, .. }
-        | DesignColumn::Sparse { width: slots, .. }
-        | DesignColumn::Packed { width: slots, .. } => *slots,
+        DesignColumn::Code { width: feature_count, .. }
+        | DesignColumn::Sparse { width: feature_count, .. }
+        | DesignColumn::Packed { width: feature_count, .. } => *feature_count,
     };
     // Count the sparse features first. They get only sums, not moments or ranges.
     let mut sparse_offset = 0;
     for (_, design_column) in &design.columns {
-        sparse_offset += if design_column.is_sparse() { slots(design_column) } else { 0 };
+        sparse_offset += if design_column.is_sparse() { feature_count(design_column) } else { 0 };
     }
     // One entry per non-sparse feature, plus one for the target.
     let width = design.width - sparse_offset + 1;
@@ -269,15 +272,15 @@ fn feature_statistics<V: SimdVector, const C: usize>(
                 numeric_columns.push((dense_offset, invalid_values.len(), design_column));
                 0
             }
-            DesignColumn::Code { codes, width: slots } => {
+            DesignColumn::Code { codes, width: feature_count } => {
                 let entries = codes.iter().enumerate().map(|(i, &code)| (i, code as usize, 1.0));
-                let entries = entries.filter(|&(_, code, _)| code < slots);
-                scanner.scan_entries(entries, dense_offset..dense_offset + slots, (&mut min, &mut max), &mut moments)
+                let entries = entries.filter(|&(_, code, _)| code < feature_count);
+                scanner.scan_entries(entries, dense_offset..dense_offset + feature_count, (&mut min, &mut max), &mut moments)
             }
             DesignColumn::Sparse { offsets, entries, .. } => scanner.sum_sparse(offsets, entries, sparse_offset, &mut sparse),
             DesignColumn::Packed { offsets, entries, .. } => scanner.sum_sparse(offsets, entries, sparse_offset, &mut sparse),
         });
-        *if design_column.is_sparse() { &mut sparse_offset } else { &mut dense_offset } += slots(&design_column);
+        *if design_column.is_sparse() { &mut sparse_offset } else { &mut dense_offset } += feature_count(&design_column);
     }
     // Treat the target as one more numeric column. Only its moments are retained.
     invalid_values.push(0);
@@ -361,7 +364,7 @@ fn sparse_range(entries: impl Iterator<Item = (usize, usize, f64)>, weight: &[f6
     non_finite
 }
 
-/// Σ w.
+/// Returns the sum of the weights, added in lane order.
 #[inline(always)]
 fn lane_total(weight: &[f64]) -> f64 {
     let mut sums = [0.0; LANES];
@@ -408,16 +411,16 @@ mod tests {
     use crate::shard::{EncodedColumn, EncodedFeature, EncodedSchema, EncodedShard, FeatureKind};
 
     /// Builds columns of +0 and −0 in every encoding, in an order that differs between lanes.
-    fn zeros(rows: usize, first: usize, special: &[f64]) -> (EncodedSchema, EncodedShard) {
-        let zero = |i: usize| match special.get((i + first) % 23) {
+    fn signed_zero_shard(rows: usize, pattern_offset: usize, special_values: &[f64]) -> (EncodedSchema, EncodedShard) {
+        let zero = |i: usize| match special_values.get((i + pattern_offset) % 23) {
             Some(x) => *x,
-            None if ((i + first) * 7 + (i + first) / 5).is_multiple_of(3) => -0.0,
+            None if ((i + pattern_offset) * 7 + (i + pattern_offset) / 5).is_multiple_of(3) => -0.0,
             None => 0.0,
         };
         let f64s: Vec<f64> = (0..rows).map(zero).collect();
         let f32s = f64s.iter().map(|x| *x as f32).collect();
-        let some = (0..rows).filter(|i| i % 4 != 1);
-        let entries = some.map(|i| ((i % 3) as u32, zero(i) as f32)).collect();
+        let rows_with_entry = (0..rows).filter(|i| i % 4 != 1);
+        let entries = rows_with_entry.map(|i| ((i % 3) as u32, zero(i) as f32)).collect();
         let offsets = (0..=rows).map(|i| (0..i).filter(|i| i % 4 != 1).count() as u32).collect();
         let numeric = FeatureKind::Numeric { shift: 0.0, scale: 1.0 };
         let kinds = [numeric.clone(), numeric, FeatureKind::Sparse { width: 3 }];
@@ -429,30 +432,30 @@ mod tests {
         (EncodedSchema { features, classes: Vec::new() }, shard)
     }
 
-    fn assert_identical_across_instruction_sets(odd: &[f64]) {
-        for (rows, first) in [(1, 0), (7, 1), (16, 2), (33, 0), (1_111, 4)] {
-            let compute = |level: SimdLevel, first: usize| {
-                let (schema, shard) = zeros(rows, first, odd);
+    fn assert_identical_across_instruction_sets(special_values: &[f64]) {
+        for (rows, pattern_offset) in [(1, 0), (7, 1), (16, 2), (33, 0), (1_111, 4)] {
+            let compute = |level: SimdLevel, pattern_offset: usize| {
+                let (schema, shard) = signed_zero_shard(rows, pattern_offset, special_values);
                 let design = DesignMatrix::new(&schema, &shard, 0..rows).unwrap();
                 let target = shard.target.as_deref().unwrap();
                 compute_statistics(
                     level,
                     1,
-                    false,
+                    /* sparse_by_class */ false,
                     &design,
                     RowTargets { target, weight: None, offset: None, class_weight: None },
                 )
             };
             let merged = |level: SimdLevel| {
-                let mut left = compute(level, first);
-                left.merge(compute(level, first + 1));
+                let mut left = compute(level, pattern_offset);
+                left.merge(compute(level, pattern_offset + 1));
                 left
             };
-            let expected = SimdLevel::available()[0];
+            let baseline = SimdLevel::available()[0];
             for level in SimdLevel::available() {
-                let what = format!("{rows} rows, {odd:?}, {}", level.name());
-                assert_eq!(encode(&compute(level, first)), encode(&compute(expected, first)), "{what}");
-                assert_eq!(encode(&merged(level)), encode(&merged(expected)), "{what}");
+                let context = format!("{rows} rows, {special_values:?}, {}", level.name());
+                assert_eq!(encode(&compute(level, pattern_offset)), encode(&compute(baseline, pattern_offset)), "{context}");
+                assert_eq!(encode(&merged(level)), encode(&merged(baseline)), "{context}");
             }
         }
     }

@@ -1,13 +1,16 @@
-//! Software-pipelined sweep over the columns of a design matrix.
+//! Software-pipelined sweep over the columns of a design matrix: the inner loop of the margin and gradient kernels.
 //!
-//! One loop computes the margins of the next chunk of rows and the gradient sums of the previous chunk, so memory reads
-//! overlap with computation on cached data. Adjacent numeric columns are processed together, but each row's margin
-//! still adds them one at a time in column order.
+//! One loop computes the margins (raw predictions) of the next chunk of rows and the gradient sums of the previous
+//! chunk, so memory reads overlap with computation on cached data. Adjacent numeric columns are processed together, but
+//! each row's margin still adds them one at a time in column order.
+//!
+//! A *block* is [`LANES`] consecutive rows of a column, and a *part* is the portion of a block that fits in one SIMD
+//! register.
 
 #![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
 use super::accumulate::{self, FeatureAccumulators};
-use super::design::{DesignColumn, DesignMatrix};
+use super::design_matrix::{DesignColumn, DesignMatrix};
 use super::margins::{self, LinearPredictor};
 use super::simd::{SimdVector, prefetch_l2};
 use super::{CHUNK, ColumnFloat, LANES, MAX_PARTS};
@@ -62,11 +65,11 @@ impl ColumnSweep<'_, '_> {
             column_index += match column {
                 DesignColumn::F32(_) => self.run_numeric::<V, f32, MARGINS, SUMS>(column_index, out, residual, sums),
                 DesignColumn::F64(_) => self.run_numeric::<V, f64, MARGINS, SUMS>(column_index, out, residual, sums),
-                DesignColumn::Code { codes, width: slots } => {
+                DesignColumn::Code { codes, width } => {
                     if MARGINS {
                         margins::add_categorical(
                             codes,
-                            &self.linear.weight[first_feature..first_feature + slots],
+                            &self.linear.weight[first_feature..first_feature + width],
                             self.margin_start,
                             out,
                         );
@@ -76,17 +79,17 @@ impl ColumnSweep<'_, '_> {
                             codes,
                             self.residual_start,
                             residual,
-                            &mut sums.feature_sums[first_feature..first_feature + slots],
+                            &mut sums.feature_sums[first_feature..first_feature + width],
                         );
                     }
                     1
                 }
-                DesignColumn::Sparse { offsets, entries, width: slots } => {
+                DesignColumn::Sparse { offsets, entries, width } => {
                     if MARGINS {
                         margins::add_sparse(
                             offsets,
                             entries,
-                            &self.linear.weight[first_feature..first_feature + slots],
+                            &self.linear.weight[first_feature..first_feature + width],
                             self.margin_start,
                             out,
                         );
@@ -97,17 +100,17 @@ impl ColumnSweep<'_, '_> {
                             entries,
                             self.residual_start,
                             residual,
-                            &mut sums.feature_sums[first_feature..first_feature + slots],
+                            &mut sums.feature_sums[first_feature..first_feature + width],
                         );
                     }
                     1
                 }
-                DesignColumn::Packed { offsets, entries, width: slots } => {
+                DesignColumn::Packed { offsets, entries, width } => {
                     if MARGINS {
                         margins::add_sparse(
                             offsets,
                             entries,
-                            &self.linear.weight[first_feature..first_feature + slots],
+                            &self.linear.weight[first_feature..first_feature + width],
                             self.margin_start,
                             out,
                         );
@@ -118,7 +121,7 @@ impl ColumnSweep<'_, '_> {
                             entries,
                             self.residual_start,
                             residual,
-                            &mut sums.feature_sums[first_feature..first_feature + slots],
+                            &mut sums.feature_sums[first_feature..first_feature + width],
                         );
                     }
                     1
@@ -295,6 +298,7 @@ impl ColumnPrefetcher {
     pub(super) fn partial_chunks(design: &DesignMatrix<'_>) -> Self {
         let columns = numeric_column_pointers(design);
         let blocks = CHUNK / LANES;
+        // Divide the cache lines that can be prefetched during one chunk evenly among the columns.
         let lines = (blocks * LINES_PER_BLOCK / columns.len().max(1)).clamp(LINES_PER_BLOCK, PREFETCH_DISTANCE / LANES);
         Self::new(columns, lines * LANES)
     }

@@ -24,7 +24,7 @@ impl DoubleDouble {
         Self::new(f64::from_bits(hi), f64::from_bits(lo))
     }
 
-    /// a + b exactly.
+    /// Returns the exact sum a + b.
     #[inline(always)]
     pub(super) fn sum(a: f64, b: f64) -> Self {
         let (hi, lo) = two_sum(a, b);
@@ -38,7 +38,7 @@ impl DoubleDouble {
         Self { hi, lo: b - (hi - a) }
     }
 
-    /// a · b exactly.
+    /// Returns the exact product a · b.
     #[inline(always)]
     pub(super) fn product(a: f64, b: f64) -> Self {
         let (hi, lo) = two_product(a, b);
@@ -130,13 +130,13 @@ mod tests {
 
     #[test]
     fn operations_are_accurate_to_100_bits() {
-        let back = four_thirds() * DoubleDouble::new(3.0, 0.0) - DoubleDouble::new(4.0, 0.0);
-        assert!(back.value().abs() < 1e-30, "{back:?}");
-        let root = (four_thirds() * four_thirds()).sqrt() - four_thirds();
-        assert!(root.value().abs() < 1e-30, "{root:?}");
-        let two = DoubleDouble::new(2.0, 0.0).sqrt();
-        assert_eq!(two.value().to_bits(), std::f64::consts::SQRT_2.to_bits());
-        assert!((two * two - DoubleDouble::new(2.0, 0.0)).value().abs() < 1e-30);
+        let round_trip_error = four_thirds() * DoubleDouble::new(3.0, 0.0) - DoubleDouble::new(4.0, 0.0);
+        assert!(round_trip_error.value().abs() < 1e-30, "{round_trip_error:?}");
+        let sqrt_error = (four_thirds() * four_thirds()).sqrt() - four_thirds();
+        assert!(sqrt_error.value().abs() < 1e-30, "{sqrt_error:?}");
+        let sqrt_two = DoubleDouble::new(2.0, 0.0).sqrt();
+        assert_eq!(sqrt_two.value().to_bits(), std::f64::consts::SQRT_2.to_bits());
+        assert!((sqrt_two * sqrt_two - DoubleDouble::new(2.0, 0.0)).value().abs() < 1e-30);
         assert_eq!((DoubleDouble::sum(1.0, 1e-30) - DoubleDouble::new(1.0, 0.0)).value(), 1e-30);
     }
 

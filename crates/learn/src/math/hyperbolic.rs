@@ -10,20 +10,21 @@ use super::{exp2_int, reduce_ln2};
 /// 2^-28. For smaller arguments, the second series term of sinh and tanh is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
 
-/// The hyperbolic sine: overflows beyond ±710.48.
+/// Returns the hyperbolic sine. It overflows beyond ±710.48.
 pub fn sinh(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY || !x.is_finite() {
         return x;
     }
     let argument = ReducedArgument::new(a);
+    // If n is 0, the argument needed no reduction and the series gives the result directly.
     match argument.n == 0.0 {
         true => argument.sinh_r.value().copysign(x),
         false => argument.rescale(argument.scaled_exp() - argument.scaled_exp_neg()).copysign(x),
     }
 }
 
-/// The hyperbolic cosine: overflows beyond ±710.48.
+/// Returns the hyperbolic cosine. It overflows beyond ±710.48.
 pub fn cosh(x: f64) -> f64 {
     if !x.is_finite() {
         return x.abs();
@@ -35,7 +36,7 @@ pub fn cosh(x: f64) -> f64 {
     }
 }
 
-/// The hyperbolic tangent.
+/// Returns the hyperbolic tangent.
 pub fn tanh(x: f64) -> f64 {
     let a = x.abs();
     if a < TINY || x.is_nan() {

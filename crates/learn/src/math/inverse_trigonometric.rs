@@ -8,6 +8,7 @@ use super::double_double::DoubleDouble;
 use super::range_reduction::HALF_PI;
 use super::{TWO54, exp2_int};
 
+/// π as a double-double.
 const PI: DoubleDouble = DoubleDouble::from_bits(0x4009_21fb_5444_2d18, 0x3ca1_a626_3314_5c07);
 /// atan(i / 16) for i in 0..=16.
 const ATAN_TABLE: [DoubleDouble; 17] = [
@@ -116,7 +117,7 @@ fn normalizing_factor(v: f64) -> f64 {
     exp2_int(-f64::from(exponent.min(1022)))
 }
 
-/// sqrt(1 − a²) for a in [0, 1].
+/// Returns sqrt(1 − a²) for a in [0, 1].
 #[inline(always)]
 fn sqrt_one_minus_square(a: f64) -> DoubleDouble {
     (DoubleDouble::sum(1.0, -a) * DoubleDouble::sum(1.0, a)).sqrt()
@@ -128,13 +129,13 @@ fn reflect_if_negative(angle: DoubleDouble, x: f64) -> DoubleDouble {
     if x < 0.0 { PI - angle } else { angle }
 }
 
-/// atan(a / b) for a, b >= 0, not both zero.
+/// Returns atan(a / b) for a, b >= 0, not both zero.
 #[inline(always)]
 fn atan_ratio(a: DoubleDouble, b: DoubleDouble) -> DoubleDouble {
     if a.hi <= b.hi { atan_first_octant(a, b) } else { HALF_PI - atan_first_octant(b, a) }
 }
 
-/// atan(a / b) for 0 <= a <= b.
+/// Returns atan(a / b) for 0 <= a <= b.
 #[inline(always)]
 fn atan_first_octant(a: DoubleDouble, b: DoubleDouble) -> DoubleDouble {
     let table_index = (a.hi / b.hi * 16.0 + 0.5) as usize;
@@ -145,6 +146,7 @@ fn atan_first_octant(a: DoubleDouble, b: DoubleDouble) -> DoubleDouble {
     };
     let t = (a - times_c(b)) / (b + times_c(a));
     let z = t.hi * t.hi;
+    // The Taylor series is atan t = t − t³ · (1/3 − t²/5 + t⁴/7 − …).
     let series = (1.0 / 3.0 - z * (1.0 / 5.0)) + (z * z) * ((1.0 / 7.0 - z * (1.0 / 9.0)) + (z * z) * (1.0 / 11.0));
     ATAN_TABLE[table_index.min(16)] + DoubleDouble::fast_two_sum(t.hi, t.lo - (t.hi * z) * series)
 }
@@ -177,7 +179,7 @@ mod tests {
     fn atan2_handles_all_quadrants_and_axes() {
         let (pi, inf) = (std::f64::consts::PI, f64::INFINITY);
         let three_quarters = 2.356_194_490_192_345;
-        for (y, x, want) in [
+        for (y, x, expected) in [
             (0.0, 0.0, 0.0),
             (0.0, -0.0, pi),
             (0.0, 7.0, 0.0),
@@ -199,7 +201,7 @@ mod tests {
             (1e-320, 1.0, 1e-320),
             (3e-320, 2e-320, 0.982_793_723_247_329),
         ] {
-            assert_eq!(atan2(y, x).to_bits(), f64::to_bits(want), "atan2({y}, {x}) = {}", atan2(y, x));
+            assert_eq!(atan2(y, x).to_bits(), f64::to_bits(expected), "atan2({y}, {x}) = {}", atan2(y, x));
             assert_eq!(atan2(-y, x).to_bits(), (-atan2(y, x)).to_bits(), "atan2(-{y}, {x})");
         }
     }

@@ -6,8 +6,11 @@
 use super::double_double::DoubleDouble;
 use super::{ln, ln_double, ln_parts};
 
+/// ln 2.
 const LN2: DoubleDouble = DoubleDouble::from_bits(0x3fe6_2e42_fefa_39ef, 0x3c7a_bc9e_3b39_803f);
+/// 1 / ln 2.
 const INV_LN2: DoubleDouble = DoubleDouble::from_bits(0x3ff7_1547_652b_82fe, 0x3c77_77d0_ffda_0d24);
+/// 1 / ln 10.
 const INV_LN10: DoubleDouble = DoubleDouble::from_bits(0x3fdb_cb7b_1526_e50e, 0x3c69_5355_baaa_fad3);
 /// 2^-28. For smaller arguments, the second series term of asinh and atanh is below half an ulp.
 const TINY: f64 = 3.725_290_298_461_914e-9;
@@ -20,7 +23,7 @@ fn is_positive_finite(x: f64) -> bool {
     x > 0.0 && x < f64::INFINITY
 }
 
-/// ln x for a positive finite x.
+/// Returns ln x as a double-double, for a positive finite x.
 #[inline(always)]
 fn ln_extended(x: f64) -> DoubleDouble {
     let (hi, lo) = ln_double(x);
@@ -48,7 +51,7 @@ pub fn log10(x: f64) -> f64 {
     if is_positive_finite(x) { (ln_extended(x) * INV_LN10).value() } else { ln(x) }
 }
 
-/// Logarithm to any base, ln x / ln base.
+/// Returns the logarithm of `x` to any base, ln x / ln base.
 pub fn log(base: f64, x: f64) -> f64 {
     match is_positive_finite(x) && is_positive_finite(base) && base != 1.0 {
         true => (ln_extended(x) / ln_extended(base)).value(),
@@ -97,7 +100,7 @@ pub fn atanh(x: f64) -> f64 {
     }
 }
 
-/// sqrt(a² + b).
+/// Returns sqrt(a² + b).
 #[inline(always)]
 fn sqrt_square_plus(a: f64, b: f64) -> DoubleDouble {
     (DoubleDouble::product(a, a) + DoubleDouble::new(b, 0.0)).sqrt()
@@ -154,7 +157,7 @@ mod tests {
     fn inverse_hyperbolic_functions_round_trip() {
         for i in 1..=2_000 {
             let x = f64::from(i) / 200.0;
-            let close = |back: f64| (back - x).abs() <= 8.0 * f64::EPSILON * x;
+            let close = |round_tripped: f64| (round_tripped - x).abs() <= 8.0 * f64::EPSILON * x;
             assert!(close(asinh(crate::math::sinh(x))), "{x}");
             assert!(close(crate::math::sinh(asinh(x))), "{x}");
             assert!(x < 0.1 || close(acosh(crate::math::cosh(x))) || x < 1.0, "{x}");

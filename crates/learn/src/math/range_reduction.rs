@@ -15,6 +15,7 @@ pub(super) const HALF_PI: DoubleDouble = DoubleDouble::from_bits(0x3ff9_21fb_544
 const HALF_PI_PIECES: [f64; 3] =
     [f64::from_bits(0x3ff9_21fb_5440_0000), f64::from_bits(0x3dd0_b461_1a60_0000), f64::from_bits(0x3ba3_198a_2e00_0000)];
 const HALF_PI_TAIL: f64 = f64::from_bits(0x397b_839a_2520_49c1);
+/// 2^20, the magnitude at which the reduction changes methods.
 const TWO20: f64 = 1_048_576.0;
 /// 64 zero bits, then the binary digits of 2/π after the point.
 const TWO_OVER_PI: [u64; 20] = [
@@ -122,10 +123,10 @@ mod tests {
         // Reduce arguments just below and above 2^20 with both methods.
         for i in 0..2_000 {
             let x = TWO20 + f64::from(i) * 0.618_033_988_75 - 1_000.0;
-            let (turns, rest) = reduce_cody_waite(x);
-            let (same_turns, same) = reduce_payne_hanek(x);
-            assert_eq!(turns, same_turns, "{x}");
-            assert!((rest - same).value().abs() < 1e-30, "{x}: {rest:?} {same:?}");
+            let (quadrant, remainder) = reduce_cody_waite(x);
+            let (other_quadrant, other_remainder) = reduce_payne_hanek(x);
+            assert_eq!(quadrant, other_quadrant, "{x}");
+            assert!((remainder - other_remainder).value().abs() < 1e-30, "{x}: {remainder:?} {other_remainder:?}");
         }
     }
 
@@ -133,11 +134,11 @@ mod tests {
     fn worst_case_argument_has_accurate_remainder() {
         // 6381956970095103 · 2^797 is the `f64` closest to a multiple of π/2 (Muller, Elementary Functions, 2006).
         let x = 6_381_956_970_095_103.0 * exp2_int(797.0);
-        let (turns, rest) = reduce(x);
-        assert_eq!(turns, 1);
-        assert!((rest.hi - 4.687_165_924_254_628e-19).abs() < 1e-33, "{rest:?}");
-        let (turns, rest) = reduce(-x);
-        assert_eq!(turns, 3);
-        assert!(rest.hi < 0.0);
+        let (quadrant, remainder) = reduce(x);
+        assert_eq!(quadrant, 1);
+        assert!((remainder.hi - 4.687_165_924_254_628e-19).abs() < 1e-33, "{remainder:?}");
+        let (quadrant, remainder) = reduce(-x);
+        assert_eq!(quadrant, 3);
+        assert!(remainder.hi < 0.0);
     }
 }

@@ -4,7 +4,7 @@
 use super::double_double::DoubleDouble;
 
 /// The coefficients 1 / (2k + 1)!, starting at 1/5!.
-const ODD: [f64; 8] = [
+const SINE_COEFFICIENTS: [f64; 8] = [
     1.0 / 120.0,
     1.0 / 5_040.0,
     1.0 / 362_880.0,
@@ -15,7 +15,7 @@ const ODD: [f64; 8] = [
     1.0 / 121_645_100_408_832_000.0,
 ];
 /// The coefficients 1 / (2k)!, starting at 1/4!.
-const EVEN: [f64; 8] = [
+const COSINE_COEFFICIENTS: [f64; 8] = [
     1.0 / 24.0,
     1.0 / 720.0,
     1.0 / 40_320.0,
@@ -29,9 +29,9 @@ const EVEN: [f64; 8] = [
 /// Selects the trigonometric or the hyperbolic series.
 #[derive(Clone, Copy)]
 pub(super) enum SeriesFamily {
-    /// sin, cos: signs alternate.
+    /// The series of sin and cos, whose signs alternate.
     Circular,
-    /// sinh, cosh: all terms are added.
+    /// The series of sinh and cosh, whose terms are all added.
     Hyperbolic,
 }
 
@@ -56,7 +56,7 @@ impl SeriesFamily {
         let square_over_six_low = ((square.hi - reconstructed_square.hi) - reconstructed_square.lo + square.lo) * (1.0 / 6.0);
         let cubic = DoubleDouble::product(r.hi, sign * square_over_six);
         let w = sign * square.hi;
-        let tail = r.hi * (w * w) * polynomial(w, ODD);
+        let tail = r.hi * (w * w) * polynomial(w, SINE_COEFFICIENTS);
         // The low part of r contributes in proportion to the derivative, 1 + w/2 + …
         let low = (cubic.lo + sign * (r.hi * square_over_six_low)) + (tail + r.lo * (1.0 + 0.5 * w));
         let leading_terms = DoubleDouble::fast_two_sum(r.hi, cubic.hi);
@@ -72,7 +72,7 @@ impl SeriesFamily {
         let leading_terms = DoubleDouble::fast_two_sum(1.0, 0.5 * w);
         let derivative = sign * r.hi * (1.0 + w * (1.0 / 6.0));
         let low = leading_terms.lo + (0.5 * sign * square.lo + derivative * r.lo);
-        DoubleDouble::fast_two_sum(leading_terms.hi, (w * w) * polynomial(w, EVEN) + low)
+        DoubleDouble::fast_two_sum(leading_terms.hi, (w * w) * polynomial(w, COSINE_COEFFICIENTS) + low)
     }
 }
 

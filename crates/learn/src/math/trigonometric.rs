@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn known_answers() {
-        // Compare exact bits, so that a change that needs a new numeric version is noticed.
+        // Compare exact bits, so that any change to the results is noticed. Such a change requires a new numeric
+        // version (the version number of Sheaf's numerical results).
         assert_eq!(sin(1.0).to_bits(), 0x3fea_ed54_8f09_0cee);
         assert_eq!(cos(1.0).to_bits(), 0x3fe1_4a28_0fb5_068c);
         assert_eq!(tan(1.0).to_bits(), 0x3ff8_eb24_5cbe_e3a6);

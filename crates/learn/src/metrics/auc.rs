@@ -1,8 +1,8 @@
 //! ROC AUC and average precision, computed by scanning the scores in descending order.
 //!
-//! Scores are converted to order-preserving integer keys. Each span (a range of keys, see `ranker`) is reduced to its
-//! distinct keys with the weight of each class, and then scanned. Without row weights all quantities are counts, so the
-//! area is accumulated as an exact integer.
+//! Scores are converted to order-preserving integer keys, and `exact_ranking` divides the keys into ranges called
+//! *spans*. Each span is reduced to its distinct keys with the weight of each class, and then scanned. Without row
+//! weights all quantities are counts, so the area is accumulated as an exact integer.
 
 use std::ops::AddAssign;
 
@@ -57,7 +57,7 @@ impl<T: Default> ClassWeights<T> {
 /// The distinct keys of a span in ascending order, with the count or weight of each class.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum SpanEntries {
-    Unit(ClassCountsByKey),
+    Unweighted(ClassCountsByKey),
     Weighted(SortedRuns<u64, ClassWeights<f64>>),
 }
 
@@ -74,7 +74,7 @@ impl SpanEntries {
             rows.for_each(|(range, key, is_positive, _)| keys[range][usize::from(is_positive)].push(key));
             return keys
                 .into_iter()
-                .map(|[negative, positive]| SpanEntries::Unit(ClassCountsByKey::from_keys(positive, negative)))
+                .map(|[negative, positive]| SpanEntries::Unweighted(ClassCountsByKey::from_keys(positive, negative)))
                 .collect();
         }
         let mut keys = vec![Vec::new(); ranges.len()];
@@ -94,7 +94,7 @@ impl SpanEntries {
     /// Returns true if there are no rows in the span.
     pub fn is_empty(&self) -> bool {
         match self {
-            SpanEntries::Unit(counts) => counts.is_empty(),
+            SpanEntries::Unweighted(counts) => counts.is_empty(),
             SpanEntries::Weighted(runs) => runs.is_empty(),
         }
     }
@@ -103,7 +103,7 @@ impl SpanEntries {
 impl MergeablePartial for SpanEntries {
     fn merge(&mut self, right: Self) {
         match (self, right) {
-            (SpanEntries::Unit(left), SpanEntries::Unit(right)) => left.merge(right),
+            (SpanEntries::Unweighted(left), SpanEntries::Unweighted(right)) => left.merge(right),
             (SpanEntries::Weighted(left), SpanEntries::Weighted(right)) => merge_runs(left, right),
             // The step input fixes the variant for every shard, and callers check it before merging.
             _ => debug_assert!(false, "cannot merge weighted and unweighted entries"),
@@ -118,8 +118,11 @@ pub(super) struct ThresholdScan {
     counts: (u64, u64),
     /// Twice the unnormalized area under the ROC curve, if every weight is 1.
     twice_area: u128,
+    /// The weight of the positive rows above the current threshold, if rows are weighted.
     positive: CompensatedSum,
+    /// The weight of the negative rows above the current threshold, if rows are weighted.
     negative: CompensatedSum,
+    /// The unnormalized area under the ROC curve, if rows are weighted.
     area: CompensatedSum,
     /// Σ over thresholds of (positive weight at the threshold) · (precision at the threshold).
     #[serde(rename = "precision")]
@@ -130,8 +133,8 @@ pub(super) struct ThresholdScan {
 }
 
 impl ThresholdScan {
-    /// Returns the scan of a span that has these weights above it. `self` has no rows yet, and the sums of the result will
-    /// cover that span alone.
+    /// Returns the initial scan of a span, given the weight of each class among the higher scores. `self` must have no
+    /// rows yet. The area and precision sums of the result will cover that span alone.
     pub fn skip(self, positive: CompensatedSum, negative: CompensatedSum, is_unweighted: bool) -> Self {
         let gains = self.gains.map(|gains| gains.skip(positive.value(), negative.value()));
         match is_unweighted {
@@ -154,16 +157,18 @@ impl ThresholdScan {
     /// Adds the entries of this scan's span.
     pub fn add_entries(&mut self, entries: &SpanEntries) {
         match entries {
-            SpanEntries::Unit(counts) => counts.descending().for_each(|(positive, negative)| self.add_counts(positive, negative)),
+            SpanEntries::Unweighted(counts) => {
+                counts.descending().for_each(|(positive, negative)| self.add_counts(positive, negative))
+            }
             SpanEntries::Weighted(runs) => runs.iter().rev().for_each(|(_, weights)| self.add_weights(*weights)),
         }
         match (&mut self.gains, entries) {
             (None, _) => {}
-            (Some(tops), SpanEntries::Unit(counts)) => {
-                counts.descending().for_each(|(positives, negatives)| tops.add_tied_rows(positives as f64, negatives as f64))
+            (Some(gains), SpanEntries::Unweighted(counts)) => {
+                counts.descending().for_each(|(positives, negatives)| gains.add_tied_rows(positives as f64, negatives as f64))
             }
-            (Some(tops), SpanEntries::Weighted(runs)) => {
-                runs.iter().rev().for_each(|(_, weights)| tops.add_tied_rows(weights.positive, weights.negative))
+            (Some(gains), SpanEntries::Weighted(runs)) => {
+                runs.iter().rev().for_each(|(_, weights)| gains.add_tied_rows(weights.positive, weights.negative))
             }
         }
     }
@@ -214,4 +219,5 @@ impl ThresholdScan {
     }
 }
 
+/// The reason that is reported when the AUC is undefined.
 const ONE_CLASS: &str = "the split contains only one class";

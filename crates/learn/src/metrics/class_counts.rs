@@ -1,4 +1,5 @@
-//! Class counts by score key, which is all that exact ranking needs when every row has weight 1.
+//! Class counts by score key (a score converted to an order-preserving integer). These counts are all that rank-based
+//! metrics such as AUC need when every row has weight 1.
 //!
 //! Keys and counts are stored in separate arrays, so that merging is a branch-free loop and the keys are serialized as
 //! raw bytes.
@@ -47,11 +48,11 @@ impl ClassCountsByKey {
     }
 
     /// Counts the keys of one class. `class` selects the array that receives the counts.
-    fn from_one_class(mut rows: Vec<u64>, class: fn(&mut Self) -> &mut Vec<u64>) -> Self {
-        rows.sort_unstable();
-        let mut counts = Vec::with_capacity(rows.len());
-        let mut keys = Vec::with_capacity(rows.len());
-        for key in rows {
+    fn from_one_class(mut row_keys: Vec<u64>, select_counts: fn(&mut Self) -> &mut Vec<u64>) -> Self {
+        row_keys.sort_unstable();
+        let mut counts = Vec::with_capacity(row_keys.len());
+        let mut keys = Vec::with_capacity(row_keys.len());
+        for key in row_keys {
             match (keys.last(), counts.last_mut()) {
                 (Some(last), Some(count)) if *last == key => *count += 1,
                 _ => {
@@ -62,7 +63,7 @@ impl ClassCountsByKey {
         }
         let zeros = vec![0; keys.len()];
         let mut out = Self { positive: zeros.clone(), negative: zeros, keys };
-        *class(&mut out) = counts;
+        *select_counts(&mut out) = counts;
         out
     }
 
@@ -80,6 +81,7 @@ impl ClassCountsByKey {
         Self { keys: Vec::with_capacity(keys), positive: Vec::with_capacity(keys), negative: Vec::with_capacity(keys) }
     }
 
+    /// Appends the keys and counts of `other`, from position `start` on.
     fn extend_from(&mut self, other: &Self, start: usize) {
         self.keys.extend_from_slice(&other.keys[start..]);
         self.positive.extend_from_slice(&other.positive[start..]);
@@ -108,15 +110,17 @@ impl MergeablePartial for ClassCountsByKey {
     }
 }
 
+/// Serializes 64-bit integers as one little-endian byte string.
 fn write_words<S: Serializer>(words: &[u64], serializer: S) -> Result<S::Ok, S::Error> {
     let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
     serializer.serialize_bytes(&bytes)
 }
 
+/// Deserializes the byte string that [`write_words`] produces.
 fn read_words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D::Error> {
-    struct Words;
+    struct U64BytesVisitor;
 
-    impl de::Visitor<'_> for Words {
+    impl de::Visitor<'_> for U64BytesVisitor {
         type Value = Vec<u64>;
 
         fn expecting(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
@@ -132,7 +136,7 @@ fn read_words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u64>, D:
         }
     }
 
-    deserializer.deserialize_bytes(Words)
+    deserializer.deserialize_bytes(U64BytesVisitor)
 }
 
 #[cfg(test)]
@@ -151,20 +155,20 @@ mod tests {
     #[test]
     fn merging_equals_counting_all_rows() {
         let rows = [(0.5, true), (0.25, false), (0.5, false), (0.5, true), (-1.0, true), (0.0, false), (-0.0, true)];
-        for cut in 0..=rows.len() {
-            let mut merged = counted(&rows[..cut]);
-            merged.merge(counted(&rows[cut..]));
-            assert_eq!(merged, counted(&rows), "{cut}");
+        for split_at in 0..=rows.len() {
+            let mut merged = counted(&rows[..split_at]);
+            merged.merge(counted(&rows[split_at..]));
+            assert_eq!(merged, counted(&rows), "{split_at}");
         }
         assert_eq!(counted(&rows).descending().collect::<Vec<_>>(), [(2, 1), (0, 1), (1, 1), (1, 0)]);
     }
 
     #[test]
     fn serialization_round_trips_and_rejects_mismatched_lengths() {
-        let some = counted(&[(0.5, true), (0.25, false)]);
-        let bytes = encode(&some);
-        assert_eq!(decode::<ClassCountsByKey>("counted", &bytes).unwrap(), some);
-        let uneven = ClassCountsByKey { positive: vec![1], ..some };
+        let counts = counted(&[(0.5, true), (0.25, false)]);
+        let bytes = encode(&counts);
+        assert_eq!(decode::<ClassCountsByKey>("counted", &bytes).unwrap(), counts);
+        let uneven = ClassCountsByKey { positive: vec![1], ..counts };
         assert!(decode::<ClassCountsByKey>("counted", &encode(&uneven)).is_err());
     }
 }

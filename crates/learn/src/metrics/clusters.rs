@@ -20,8 +20,10 @@ use crate::statistics::BySplit;
 
 /// The distributed algorithm that evaluates a clustering model.
 pub(super) struct ClusterMetrics {
+    /// The coordinates of the cluster centers, concatenated.
     centers: Vec<f64>,
-    space: FeatureSpace,
+    /// The mapping from encoded columns to coordinates.
+    feature_space: FeatureSpace,
     schema: EncodedSchema,
     simd: SimdLevel,
     splits: SplitSelection,
@@ -44,6 +46,7 @@ pub(super) struct ClusterSums {
     missing: u64,
 }
 
+/// The coordinator's state: the merged results of the two steps.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ClusterMetricsState {
     #[serde(rename = "rows")]
@@ -60,12 +63,15 @@ pub(super) struct ClusterMoments {
     weights: Vec<f64>,
 }
 
+/// The partial result of a step.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum ClusterMetricsPartial {
-    Rows(Box<BySplit<ClusterSums>>),
+    /// The cluster sums of each data split, from the first step.
+    Sums(Box<BySplit<ClusterSums>>),
+    /// Σ weight · silhouette for each data split, from the second step.
     Silhouettes([f64; 3]),
     /// A shard could not be evaluated, for the given reason.
-    Unfit(String),
+    Error(String),
 }
 
 impl MergeablePartial for ClusterSums {
@@ -82,13 +88,13 @@ impl MergeablePartial for ClusterSums {
 impl MergeablePartial for ClusterMetricsPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (ClusterMetricsPartial::Unfit(_), _) => {}
-            (ClusterMetricsPartial::Rows(left), ClusterMetricsPartial::Rows(right)) => left.merge(*right),
+            (ClusterMetricsPartial::Error(_), _) => {}
+            (ClusterMetricsPartial::Sums(left), ClusterMetricsPartial::Sums(right)) => left.merge(*right),
             (ClusterMetricsPartial::Silhouettes(left), ClusterMetricsPartial::Silhouettes(right)) => {
                 left.iter_mut().zip(right).for_each(|(l, r)| *l += r)
             }
-            (_, ClusterMetricsPartial::Unfit(message)) => *self = ClusterMetricsPartial::Unfit(message),
-            _ => *self = ClusterMetricsPartial::Unfit("cannot merge partial results from different steps".into()),
+            (_, ClusterMetricsPartial::Error(message)) => *self = ClusterMetricsPartial::Error(message),
+            _ => *self = ClusterMetricsPartial::Error("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -104,7 +110,7 @@ impl ClusterMetrics {
     ) -> Self {
         Self {
             centers: model.centers.concat(),
-            space: FeatureSpace::from_schema(schema),
+            feature_space: FeatureSpace::from_schema(schema),
             schema: schema.clone(),
             simd,
             splits,
@@ -113,12 +119,12 @@ impl ClusterMetrics {
     }
 
     fn cluster_count(&self) -> usize {
-        self.centers.len() / self.space.width()
+        self.centers.len() / self.feature_space.width()
     }
 
     /// Assigns the rows of a split to their nearest centers and accumulates the sums of each cluster.
     fn sum_by_cluster(&self, shard: &EncodedShard, split: DataSplit) -> Result<ClusterSums, LearnError> {
-        let (range, width, clusters) = (shard.range(split), self.space.width(), self.cluster_count());
+        let (range, width, clusters) = (shard.range(split), self.feature_space.width(), self.cluster_count());
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         let mut out = ClusterSums {
             rows: range.len() as u64,
@@ -128,28 +134,38 @@ impl ClusterMetrics {
             squares: vec![0.0; clusters],
             missing: 0,
         };
-        let origin = self.space.mean_center(&self.centers);
-        self.space.for_each_block(self.simd, &design, (&self.centers, &origin), |first_row, rows, block, squared_distances| {
-            let (assignments, squared_distances) = nearest_centers(squared_distances);
-            for lane in 0..rows {
-                let (cluster, squared_distance) = (assignments[lane] as usize, squared_distances[lane]);
-                if !squared_distance.is_finite() {
-                    out.missing += 1;
-                    continue;
+        let origin = self.feature_space.mean_center(&self.centers);
+        self.feature_space.for_each_block(
+            self.simd,
+            &design,
+            (&self.centers, &origin),
+            |first_row, rows, block, squared_distances| {
+                let (assignments, squared_distances) = nearest_centers(squared_distances);
+                for lane in 0..rows {
+                    let (cluster, squared_distance) = (assignments[lane] as usize, squared_distances[lane]);
+                    if !squared_distance.is_finite() {
+                        out.missing += 1;
+                        continue;
+                    }
+                    let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
+                    out.sse += squared_distance * weight;
+                    out.weights[cluster] += weight;
+                    out.squares[cluster] += squared_distance * weight;
+                    let cluster_range = cluster * width..(cluster + 1) * width;
+                    let PointBlock::Dense(block) = block else {
+                        block.for_each_coordinate(lane, |feature, value| {
+                            out.sums[cluster_range.start + feature] += weight * value
+                        });
+                        continue;
+                    };
+                    let sums =
+                        out.sums[cluster_range.clone()].iter_mut().zip(&self.centers[cluster_range]).zip(block).zip(&origin);
+                    sums.for_each(|(((sum, center), coordinates), origin)| {
+                        *sum += weight * (coordinates[lane] - (center - origin))
+                    });
                 }
-                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
-                out.sse += squared_distance * weight;
-                out.weights[cluster] += weight;
-                out.squares[cluster] += squared_distance * weight;
-                let cluster_range = cluster * width..(cluster + 1) * width;
-                let PointBlock::Dense(block) = block else {
-                    block.for_each_coordinate(lane, |feature, value| out.sums[cluster_range.start + feature] += weight * value);
-                    continue;
-                };
-                let sums = out.sums[cluster_range.clone()].iter_mut().zip(&self.centers[cluster_range]).zip(block).zip(&origin);
-                sums.for_each(|(((sum, center), coordinates), origin)| *sum += weight * (coordinates[lane] - (center - origin)));
-            }
-        });
+            },
+        );
         if design.is_all_sparse() {
             // The sums are relative to the centers. For sparse data, the centers are subtracted once here instead of
             // once per row.
@@ -162,7 +178,7 @@ impl ClusterMetrics {
 
     /// Converts sums relative to the model's centers into the mean and variance of each cluster.
     fn compute_moments(&self, cluster_sums: &ClusterSums) -> ClusterMoments {
-        let (width, mut means) = (self.space.width(), self.centers.clone());
+        let (width, mut means) = (self.feature_space.width(), self.centers.clone());
         let mut variances = Vec::with_capacity(cluster_sums.weights.len());
         for (cluster, weight) in cluster_sums.weights.iter().enumerate() {
             let divisor = if *weight > 0.0 { *weight } else { 1.0 };
@@ -182,28 +198,34 @@ impl ClusterMetrics {
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
         let (clusters, mut sum) = (self.cluster_count(), 0.0);
         let centers_and_means = [&self.centers[..], &moments.means].concat();
-        let origin = self.space.mean_center(&self.centers);
-        self.space.for_each_block(self.simd, &design, (&centers_and_means, &origin), |first_row, rows, _, squared_distances| {
-            let (assignments, min_distances) = nearest_centers(&squared_distances[..clusters]);
-            for lane in 0..rows {
-                let own_cluster = assignments[lane] as usize;
-                let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
-                // A row that is alone in its cluster has a silhouette of 0.
-                if !min_distances[lane].is_finite() || moments.weights[own_cluster] <= weight {
-                    continue;
+        let origin = self.feature_space.mean_center(&self.centers);
+        self.feature_space.for_each_block(
+            self.simd,
+            &design,
+            (&centers_and_means, &origin),
+            |first_row, rows, _, squared_distances| {
+                let (assignments, min_distances) = nearest_centers(&squared_distances[..clusters]);
+                for lane in 0..rows {
+                    let own_cluster = assignments[lane] as usize;
+                    let weight = shard.weight.as_ref().map_or(1.0, |weight| weight[range.start + first_row + lane]);
+                    // A row that is alone in its cluster has a silhouette of 0.
+                    if !min_distances[lane].is_finite() || moments.weights[own_cluster] <= weight {
+                        continue;
+                    }
+                    let distance = |cluster: usize| squared_distances[clusters + cluster][lane] + moments.variances[cluster];
+                    let cluster_weight = moments.weights[own_cluster];
+                    // Exclude the row itself from the mean distance within its cluster.
+                    let within_distance = distance(own_cluster) * cluster_weight / (cluster_weight - weight);
+                    let other_clusters =
+                        (0..clusters).filter(|cluster| *cluster != own_cluster && moments.weights[*cluster] > 0.0);
+                    let nearest_other = other_clusters.map(distance).fold(f64::INFINITY, f64::min);
+                    let denominator = within_distance.max(nearest_other);
+                    if nearest_other.is_finite() && denominator > 0.0 {
+                        sum += weight * (nearest_other - within_distance) / denominator;
+                    }
                 }
-                let distance = |cluster: usize| squared_distances[clusters + cluster][lane] + moments.variances[cluster];
-                let cluster_weight = moments.weights[own_cluster];
-                // Exclude the row itself from the mean distance within its cluster.
-                let within_distance = distance(own_cluster) * cluster_weight / (cluster_weight - weight);
-                let other_clusters = (0..clusters).filter(|cluster| *cluster != own_cluster && moments.weights[*cluster] > 0.0);
-                let nearest_other = other_clusters.map(distance).fold(f64::INFINITY, f64::min);
-                let denominator = within_distance.max(nearest_other);
-                if nearest_other.is_finite() && denominator > 0.0 {
-                    sum += weight * (nearest_other - within_distance) / denominator;
-                }
-            }
-        });
+            },
+        );
         Ok(sum)
     }
 
@@ -219,7 +241,7 @@ impl ClusterMetrics {
             for split in DataSplit::ALL.into_iter().filter(is_evaluated) {
                 sums_by_split[split as usize] = Some(self.sum_by_cluster(shard, split)?);
             }
-            return Ok(ClusterMetricsPartial::Rows(Box::new(sums_by_split)));
+            return Ok(ClusterMetricsPartial::Sums(Box::new(sums_by_split)));
         };
         let mut sums = [0.0; 3];
         for split in DataSplit::ALL.into_iter().filter(is_evaluated) {
@@ -246,12 +268,13 @@ impl DistributedAlgorithm for ClusterMetrics {
 
     fn step_input(&self, state: &ClusterMetricsState) -> Self::StepInput {
         let has_sums = state.sums.iter().any(Option::is_some);
-        has_sums.then(|| std::array::from_fn(|split| state.sums[split].as_ref().map(|rows| self.compute_moments(rows))))
+        has_sums
+            .then(|| std::array::from_fn(|split| state.sums[split].as_ref().map(|split_sums| self.compute_moments(split_sums))))
     }
 
     fn partial(&self, moments: &Self::StepInput, _: &[()], shard: &EncodedShard, (): &()) -> Option<ClusterMetricsPartial> {
         let result = (shard.rows > 0).then(|| self.compute_partial(moments.as_ref(), shard));
-        result.map(|result| result.unwrap_or_else(|e| ClusterMetricsPartial::Unfit(e.to_string())))
+        result.map(|result| result.unwrap_or_else(|e| ClusterMetricsPartial::Error(e.to_string())))
     }
 
     fn update(
@@ -261,11 +284,11 @@ impl DistributedAlgorithm for ClusterMetrics {
     ) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => return Ok(AlgorithmProgress::Done),
-            Some(ClusterMetricsPartial::Unfit(message)) => return Err(LearnError::Data(message)),
+            Some(ClusterMetricsPartial::Error(message)) => return Err(LearnError::Data(message)),
             Some(ClusterMetricsPartial::Silhouettes(sums)) => state.silhouettes = Some(sums),
-            Some(ClusterMetricsPartial::Rows(rows)) => {
-                for (split, rows) in DataSplit::ALL.into_iter().zip(rows.iter()) {
-                    let missing = rows.as_ref().map_or(0, |rows| rows.missing);
+            Some(ClusterMetricsPartial::Sums(total_sums)) => {
+                for (split, total_sums) in DataSplit::ALL.into_iter().zip(total_sums.iter()) {
+                    let missing = total_sums.as_ref().map_or(0, |total_sums| total_sums.missing);
                     if missing > 0 {
                         let (name, remedy) = (split.name(), "impute missing features");
                         return Err(LearnError::Data(format!(
@@ -273,7 +296,7 @@ impl DistributedAlgorithm for ClusterMetrics {
                         )));
                     }
                 }
-                state.sums = *rows;
+                state.sums = *total_sums;
                 // Only the silhouette needs a second step.
                 if state.sums.iter().any(Option::is_some) && self.metric_names.contains(&"silhouette") {
                     return Ok(AlgorithmProgress::Continue);
@@ -285,15 +308,15 @@ impl DistributedAlgorithm for ClusterMetrics {
 
     fn finish(&self, state: ClusterMetricsState) -> Result<MetricsOutput, LearnError> {
         let mut output = MetricsOutput::default();
-        for (split, rows) in DataSplit::ALL.into_iter().zip(&state.sums) {
-            let Some(rows) = rows else { continue };
+        for (split, split_sums) in DataSplit::ALL.into_iter().zip(&state.sums) {
+            let Some(split_sums) = split_sums else { continue };
             let name = split.name().to_owned();
-            output.rows.insert(name.clone(), rows.rows);
-            let has_several_clusters = rows.weights.iter().filter(|weight| **weight > 0.0).count() > 1;
-            let weight = rows.weights.iter().fold(0.0, |sum, weight| sum + weight);
+            output.rows.insert(name.clone(), split_sums.rows);
+            let has_several_clusters = split_sums.weights.iter().filter(|weight| **weight > 0.0).count() > 1;
+            let weight = split_sums.weights.iter().fold(0.0, |sum, weight| sum + weight);
             let silhouette = state.silhouettes.filter(|_| has_several_clusters).map(|sums| sums[split as usize] / weight);
             for metric in &self.metric_names {
-                let value = if *metric == "sse" { Some(rows.sse) } else { silhouette };
+                let value = if *metric == "sse" { Some(split_sums.sse) } else { silhouette };
                 output.splits.entry(name.clone()).or_default().insert((*metric).to_owned(), value);
                 if value.is_none() {
                     let reason = "all rows are in one cluster".to_owned();

@@ -159,10 +159,10 @@ mod tests {
 
     #[test]
     fn bins_are_monotonic_in_the_probability() {
-        let ps = [0.0, 1e-12, 1e-7, 0.001, 0.1, 0.3, 0.499, 0.5, 0.52, 0.9, 0.999, 1.0 - 1e-7, 1.0];
-        let cells: Vec<u32> = ps.iter().map(|p| probability_bin(*p)).collect();
-        assert!(cells.windows(2).all(|pair| pair[0] <= pair[1]), "{cells:?}");
-        assert!(cells[2] < cells[3] && cells[6] < cells[7] && cells[10] < cells[11]);
+        let probabilities = [0.0, 1e-12, 1e-7, 0.001, 0.1, 0.3, 0.499, 0.5, 0.52, 0.9, 0.999, 1.0 - 1e-7, 1.0];
+        let bins: Vec<u32> = probabilities.iter().map(|p| probability_bin(*p)).collect();
+        assert!(bins.windows(2).all(|pair| pair[0] <= pair[1]), "{bins:?}");
+        assert!(bins[2] < bins[3] && bins[6] < bins[7] && bins[10] < bins[11]);
     }
 
     #[test]
@@ -170,20 +170,20 @@ mod tests {
         let scores: Vec<f64> = (0..2_000).map(|i| f64::from(i * 37 % 1_999) / 2_000.0).collect();
         let target: Vec<f64> =
             scores.iter().enumerate().map(|(i, p)| f64::from(*p > f64::from(i as u32 * 7 % 100) / 100.0)).collect();
-        let shape = |task: PredictionTask, rows: std::ops::Range<usize>| {
+        let accumulate = |task: PredictionTask, rows: std::ops::Range<usize>| {
             CurveAccumulator::from_rows(
                 task,
                 &ScoredRows { scores: &scores[rows.clone()], target: &target[rows], positive: 1.0, weight: None },
             )
         };
-        let mut parts = shape(PredictionTask::Binary, 0..700);
-        parts.merge(shape(PredictionTask::Binary, 700..2_000));
-        let curve = parts.curve();
+        let mut merged = accumulate(PredictionTask::Binary, 0..700);
+        merged.merge(accumulate(PredictionTask::Binary, 700..2_000));
+        let curve = merged.curve();
         let rows: f64 = curve.scores.iter().map(|[_, positive, negative]| positive + negative).sum();
         assert!(rows == 2_000.0 && (40..=101).contains(&curve.scores.len()), "{rows} in {}", curve.scores.len());
         assert!(curve.scores.windows(2).all(|pair| pair[0][0] > pair[1][0]));
-        let mut drawn = shape(PredictionTask::Regression, 0..700);
-        drawn.merge(shape(PredictionTask::Regression, 700..2_000));
-        assert_eq!(drawn.curve().rows.len(), SAMPLE_ROWS);
+        let mut regression = accumulate(PredictionTask::Regression, 0..700);
+        regression.merge(accumulate(PredictionTask::Regression, 700..2_000));
+        assert_eq!(regression.curve().rows.len(), SAMPLE_ROWS);
     }
 }

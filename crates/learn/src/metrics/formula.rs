@@ -106,7 +106,7 @@ impl MetricFormula {
                 FUNCTIONS
                     .iter()
                     .find(|(function_name, arity, _)| function_name == name && *arity == values.len())
-                    .map(|(.., of)| of(&values))
+                    .map(|(.., function)| function(&values))
             }
         };
         result.unwrap_or(f64::NAN)

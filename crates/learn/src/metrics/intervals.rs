@@ -24,7 +24,7 @@ pub fn percentile_interval(replicates: &[Option<f64>], confidence_level: f64) ->
 
 /// Returns the mean and standard deviation (ddof 0, like scikit-learn's `std_test_score`), or `None` if any value is
 /// missing.
-pub fn mean_and_deviation(values: &[Option<f64>]) -> Option<(f64, f64)> {
+pub fn mean_and_std_dev(values: &[Option<f64>]) -> Option<(f64, f64)> {
     let values: Vec<f64> = values.iter().copied().collect::<Option<_>>().filter(|values: &Vec<f64>| !values.is_empty())?;
     let mean = values.iter().sum::<f64>() / values.len() as f64;
     let squares = values.iter().map(|value| (value - mean) * (value - mean)).sum::<f64>();

@@ -1,8 +1,8 @@
 //! Learning-to-rank metrics: NDCG, MAP, MRR and recall at k.
 //!
-//! Each metric is a weighted mean over query groups. A query group never spans shards or data splits, so each shard
-//! contributes plain sums. Rows with equal scores keep their canonical order. As in LightGBM, a query without relevant
-//! rows scores 1.
+//! Each metric is a weighted mean over query groups (the rows that are ranked against each other). A query group never
+//! spans shards or data splits, so each shard contributes plain sums. Rows with equal scores keep their order in the
+//! dataset. As in LightGBM, a query without relevant rows scores 1.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +68,8 @@ pub(super) const QUERY_METRICS: [MetricDefinition; 20] = {
     ]
 };
 
+/// Defines one entry of [`QUERY_METRICS`]. `is_default` says whether the metric is reported when a job lists no
+/// metrics.
 const fn define(
     name: &'static str,
     kind: QueryMetricKind,
@@ -129,14 +131,14 @@ impl MergeablePartial for QuerySums {
 pub(super) enum QueryMetricsPartial {
     Sums(Box<BySplit<QuerySums>>),
     /// The shard has no target, no query column, or non-numeric scores.
-    Unfit,
+    InvalidShard,
 }
 
 impl MergeablePartial for QueryMetricsPartial {
     fn merge(&mut self, right: Self) {
         match (self, right) {
             (QueryMetricsPartial::Sums(left), QueryMetricsPartial::Sums(right)) => left.merge(*right),
-            (left, _) => *left = QueryMetricsPartial::Unfit,
+            (left, _) => *left = QueryMetricsPartial::InvalidShard,
         }
     }
 }
@@ -212,11 +214,11 @@ impl DistributedAlgorithm for QueryMetrics {
         if shard.rows == 0 {
             return None;
         }
-        let (Some(target), Some(queries)) = (&shard.target, &shard.query) else { return Some(QueryMetricsPartial::Unfit) };
+        let (Some(target), Some(queries)) = (&shard.target, &shard.query) else { return Some(QueryMetricsPartial::InvalidShard) };
         let scores = (self.scores)(shard);
         let weight_count = shard.weight.as_ref().map_or(shard.rows, |w| w.len());
         if [scores.len(), target.len(), queries.len(), weight_count] != [shard.rows; 4] {
-            return Some(QueryMetricsPartial::Unfit);
+            return Some(QueryMetricsPartial::InvalidShard);
         }
         Some(QueryMetricsPartial::Sums(Box::new(DataSplit::ALL.map(|split| self.sums(shard, &scores, target, queries, split)))))
     }
@@ -224,7 +226,7 @@ impl DistributedAlgorithm for QueryMetrics {
     fn update(&self, state: &mut Self::State, total: Option<QueryMetricsPartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => {}
-            Some(QueryMetricsPartial::Unfit) => {
+            Some(QueryMetricsPartial::InvalidShard) => {
                 let message = "cannot rank the rows: they have no target or query, their scores are not numeric, or their columns \
                      do not match the model";
                 return Err(LearnError::Data(message.into()));

@@ -1,6 +1,8 @@
-//! Cumulative gains, lift and the Kolmogorov-Smirnov statistic.
+//! Cumulative gains, lift and the Kolmogorov-Smirnov (KS) statistic.
 //!
 //! These are computed in one scan from the highest score down. The total weight of each class must be known in advance.
+//! The scores are divided into ranges called *spans* (see [`super::exact_ranking`]), which are scanned independently
+//! and then appended to each other.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,12 +30,13 @@ pub(super) struct GainsScan {
 }
 
 impl GainsScan {
+    /// Creates an empty scan, given the total weight of each class.
     pub fn new(positive: f64, negative: f64) -> Self {
         Self { totals: (positive, negative), ..Self::default() }
     }
 
-    /// Returns the state for a span that has these weights above it. A cutoff that ends above the span gets no weight
-    /// from it.
+    /// Returns the initial state for a span, given the weight of each class among the higher scores. A percentage
+    /// cutoff that ends above the span gets no weight from it.
     pub fn skip(self, positive: f64, negative: f64) -> Self {
         let reaches_span = |percent: u8| (self.totals.0 + self.totals.1) * f64::from(percent) / 100.0 >= positive + negative;
         let top_positives = PERCENTS.map(|percent| if reaches_span(percent) { positive } else { 0.0 });

@@ -33,6 +33,7 @@ pub(super) fn tweedie_deviance(f: f64, y: f64) -> f64 {
     if f > 0.0 { 4.0 * difference * difference / f.sqrt() } else { f64::NAN }
 }
 
+/// Returns the pinball (quantile) loss at the `PERCENT`-th percentile.
 pub(super) fn pinball<const PERCENT: u8>(f: f64, y: f64) -> f64 {
     let quantile = f64::from(PERCENT) / 100.0;
     if y >= f { quantile * (y - f) } else { (1.0 - quantile) * (f - y) }

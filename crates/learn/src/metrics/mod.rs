@@ -3,30 +3,32 @@
 //! * `registry` lists the metrics.
 //! * `sums` has the metrics that follow from sums over rows.
 //! * `multiclass` has those that follow from a confusion matrix.
-//! * `auc` and `lift` have those that need the rows sorted by score. Workers sort the scores together: `cells` cuts
-//!   the scores into ranges, `exchange` shuffles them, and `ranker` computes the ranks.
-//! * `assess` repeats the evaluation for several models, slices, bootstrap replicates and permuted features.
-//! * `scoring` produces the scores, and `program` runs the evaluation over shards.
+//! * `auc` and `lift` have those that need the rows sorted by score. Workers sort the scores together:
+//!   `score_histogram` cuts the scores into ranges, `reduce_scatter` shuffles them, and `exact_ranking` computes the
+//!   ranks.
+//! * `model_assessment` repeats the evaluation for several models, slices, bootstrap replicates and permuted features.
+//! * `scoring` produces the scores, and `program` is the distributed algorithm that runs the evaluation over the
+//!   shards.
 
-pub mod assess;
 mod auc;
 mod binary_confusion;
-mod cells;
 mod class_counts;
 mod clusters;
 mod curves;
-mod exchange;
+mod exact_ranking;
 pub mod fairness;
 pub mod formula;
 pub mod intervals;
 mod learning_to_rank;
 mod lift;
 mod losses;
+pub mod model_assessment;
 mod multiclass;
 mod prediction_profile;
 mod program;
-mod ranker;
+mod reduce_scatter;
 mod registry;
+mod score_histogram;
 mod scoring;
 mod sums;
 

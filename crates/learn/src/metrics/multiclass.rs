@@ -2,7 +2,7 @@
 //!
 //! All metrics except log loss, top-k accuracy and AUC follow from the confusion matrix. The matrix is accumulated
 //! sparsely, so the cost depends on the number of rows even with a thousand classes. Sorting by score for AUC is done
-//! in `ranker`.
+//! in `exact_ranking`.
 
 use std::collections::BTreeMap;
 
@@ -49,10 +49,10 @@ fn write_counts<S: Serializer>(counts: &[Vec<f64>], serializer: S) -> Result<S::
     #[derive(Serialize)]
     #[serde(untagged)]
     enum Count {
-        Whole(u64),
-        Part(f64),
+        Integer(u64),
+        Fractional(f64),
     }
-    let count = |x: &f64| if *x as u64 as f64 == *x { Count::Whole(*x as u64) } else { Count::Part(*x) };
+    let count = |x: &f64| if *x as u64 as f64 == *x { Count::Integer(*x as u64) } else { Count::Fractional(*x) };
     serializer.collect_seq(counts.iter().map(|row| row.iter().map(count).collect::<Vec<_>>()))
 }
 
@@ -122,7 +122,7 @@ impl ConfusionTotals {
     /// Computes the totals from the sums of a split with `classes` classes.
     pub fn new(sums: &MetricSums, classes: usize) -> Self {
         let [mut correct, mut actual, mut predicted] = [(); 3].map(|()| vec![CompensatedSum::default(); classes]);
-        for (true_class, predicted_class, weight) in cells(sums, classes) {
+        for (true_class, predicted_class, weight) in confusion_entries(sums, classes) {
             if true_class == predicted_class {
                 correct[true_class].merge(weight);
             }
@@ -181,15 +181,15 @@ impl ConfusionTotals {
     /// Returns the unweighted mean over the classes that have rows or are predicted. Undefined values count as 0.
     ///
     /// This and the weighted average follow scikit-learn's `precision_recall_fscore_support` with `zero_division=0`.
-    pub fn macro_average(&self, of: PerClassMetric) -> MetricOutcome {
+    pub fn macro_average(&self, metric: PerClassMetric) -> MetricOutcome {
         let present_classes = (0..self.classes()).filter(|&c| self.actual[c] > 0.0 || self.predicted[c] > 0.0);
-        average(present_classes.map(|c| (of(self, c).unwrap_or(0.0), 1.0)))
+        average(present_classes.map(|c| (metric(self, c).unwrap_or(0.0), 1.0)))
     }
 
     /// Returns the mean over the classes that have rows, weighted by support.
-    pub fn weighted_average(&self, of: PerClassMetric) -> MetricOutcome {
+    pub fn weighted_average(&self, metric: PerClassMetric) -> MetricOutcome {
         let present_classes = (0..self.classes()).filter(|&c| self.actual[c] > 0.0);
-        average(present_classes.map(|c| (of(self, c).unwrap_or(0.0), self.actual[c])))
+        average(present_classes.map(|c| (metric(self, c).unwrap_or(0.0), self.actual[c])))
     }
 
     /// Returns the mean one-vs-rest AUC, like scikit-learn's `roc_auc_score(multi_class="ovr")`. `area` returns the AUC
@@ -228,15 +228,15 @@ impl ConfusionTotals {
             return None;
         }
         let mut counts = vec![vec![0.0; classes]; classes];
-        for (true_class, predicted_class, weight) in cells(sums, classes) {
+        for (true_class, predicted_class, weight) in confusion_entries(sums, classes) {
             counts[true_class][predicted_class] = weight.value();
         }
         Some(ConfusionMatrix { classes: names.to_vec(), counts })
     }
 }
 
-/// Returns the non-empty cells as (true class, predicted class, weight).
-fn cells(sums: &MetricSums, classes: usize) -> impl Iterator<Item = (usize, usize, CompensatedSum)> {
+/// Returns the non-empty entries of the confusion matrix as (true class, predicted class, weight).
+fn confusion_entries(sums: &MetricSums, classes: usize) -> impl Iterator<Item = (usize, usize, CompensatedSum)> {
     sums.confusion.iter().map(move |(cell, weight)| (*cell as usize / classes, *cell as usize % classes, *weight))
 }
 
@@ -260,57 +260,57 @@ mod tests {
 
     /// Returns the sums of four classes, the last of which has no rows. The last row has a tie.
     fn sums() -> MetricSums {
-        let mut tally = MulticlassAccumulator::new(4);
+        let mut accumulator = MulticlassAccumulator::new(4);
         for (probabilities, target) in
             [([0.7, 0.2, 0.1, 0.0], 0.0), ([0.3, 0.4, 0.3, 0.0], 0.0), ([0.1, 0.8, 0.1, 0.0], 1.0), ([0.4, 0.2, 0.4, 0.0], 2.0)]
         {
-            tally.add(&probabilities, target, 1.0);
+            accumulator.add(&probabilities, target, 1.0);
         }
-        tally.finish()
+        accumulator.finish()
     }
 
     #[test]
     fn averages_cover_only_classes_that_occur() {
         let sums = sums();
-        let table = ConfusionTotals::new(&sums, 4);
-        assert_eq!(table.accuracy(), Ok(0.5));
-        assert_eq!(table.balanced_accuracy(), Ok(0.5));
+        let totals = ConfusionTotals::new(&sums, 4);
+        assert_eq!(totals.accuracy(), Ok(0.5));
+        assert_eq!(totals.balanced_accuracy(), Ok(0.5));
         // F1: 2/(2 + 2), 2/(1 + 2), 0.
-        assert_eq!(table.macro_average(ConfusionTotals::f1), Ok((0.5 + 2.0 / 3.0) / 3.0));
-        assert_eq!(table.macro_average(ConfusionTotals::precision), Ok((0.5 + 0.5) / 3.0));
-        assert_eq!(table.macro_average(ConfusionTotals::recall), Ok((0.5 + 1.0) / 3.0));
-        assert_eq!(table.weighted_average(ConfusionTotals::recall), Ok(0.5));
-        assert_eq!(table.one_vs_rest_auc(false, |_| Ok(1.0)), Err("a class has no rows in this split"));
-        assert_eq!(table.one_vs_rest_auc(true, |c| Ok([0.5, 1.0, 0.0, 9.0][c])), Ok((0.5 * 2.0 + 1.0) / 4.0));
+        assert_eq!(totals.macro_average(ConfusionTotals::f1), Ok((0.5 + 2.0 / 3.0) / 3.0));
+        assert_eq!(totals.macro_average(ConfusionTotals::precision), Ok((0.5 + 0.5) / 3.0));
+        assert_eq!(totals.macro_average(ConfusionTotals::recall), Ok((0.5 + 1.0) / 3.0));
+        assert_eq!(totals.weighted_average(ConfusionTotals::recall), Ok(0.5));
+        assert_eq!(totals.one_vs_rest_auc(/* weighted */ false, |_| Ok(1.0)), Err("a class has no rows in this split"));
+        assert_eq!(totals.one_vs_rest_auc(/* weighted */ true, |c| Ok([0.5, 1.0, 0.0, 9.0][c])), Ok((0.5 * 2.0 + 1.0) / 4.0));
     }
 
     #[test]
     fn a_class_that_never_occurs_has_undefined_metrics() {
         let names = ["a", "b", "c", "d"].map(str::to_owned);
         let sums = sums();
-        let table = ConfusionTotals::new(&sums, 4);
-        let classes = table.per_class_metrics(&names);
+        let totals = ConfusionTotals::new(&sums, 4);
+        let classes = totals.per_class_metrics(&names);
         let values = |c: &ClassMetrics| (c.precision, c.recall, c.f1, c.support);
         assert_eq!(values(&classes[2]), (None, Some(0.0), Some(0.0), 1.0));
         assert_eq!(values(&classes[3]), (None, None, None, 0.0));
-        let confusion = table.confusion(&sums, &names).expect("four classes are shown");
+        let confusion = totals.confusion(&sums, &names).expect("four classes are shown");
         let text = serde_json::to_string(&confusion).expect("plain data");
         assert_eq!(text, r#"{"classes":["a","b","c","d"],"counts":[[1,1,0,0],[0,1,0,0],[1,0,0,0],[0,0,0,0]]}"#);
         assert_eq!(serde_json::from_str::<ConfusionMatrix>(&text).expect("the JSON round-trips"), confusion);
-        let many = vec![String::new(); MAX_CONFUSION_CLASSES + 1];
-        let empty = MulticlassAccumulator::new(many.len()).finish();
-        assert!(ConfusionTotals::new(&empty, many.len()).confusion(&empty, &many).is_none());
+        let too_many_classes = vec![String::new(); MAX_CONFUSION_CLASSES + 1];
+        let empty = MulticlassAccumulator::new(too_many_classes.len()).finish();
+        assert!(ConfusionTotals::new(&empty, too_many_classes.len()).confusion(&empty, &too_many_classes).is_none());
     }
 
     #[test]
     fn invalid_rows_are_counted() {
-        let mut tally = MulticlassAccumulator::new(2);
+        let mut accumulator = MulticlassAccumulator::new(2);
         for target in [-1.0, 0.5, 2.0, f64::NAN, f64::INFINITY] {
-            tally.add(&[0.5, 0.5], target, 1.0);
+            accumulator.add(&[0.5, 0.5], target, 1.0);
         }
-        tally.add(&[0.5, f64::NAN], 0.0, 1.0);
-        tally.add(&[0.5, 0.5], 1.0, -1.0);
-        let sums = tally.finish();
+        accumulator.add(&[0.5, f64::NAN], 0.0, 1.0);
+        accumulator.add(&[0.5, 0.5], 1.0, -1.0);
+        let sums = accumulator.finish();
         assert_eq!((sums.invalid_rows.target, sums.invalid_rows.score, sums.invalid_rows.weight), (5, 1, 1));
         assert!(sums.confusion.is_empty() && sums.rows == 7);
     }

@@ -1,15 +1,17 @@
-//! Prediction profiling during evaluation: profiles a model's predictions in the first step of computing its metrics,
-//! so that the shards are read only once.
+//! Prediction profiling during evaluation.
+//!
+//! A prediction profile summarizes the distribution of a model's predictions on a sample of the training rows. This
+//! wrapper computes it in the first step of the metrics evaluation, so that the shards are read only once.
 
 use std::any::Any;
 
 use serde::{Deserialize, Serialize};
 
 use super::MetricsOutput;
-use super::exchange::{RankPlan, RankRouting};
 use super::program::MetricsEvaluator;
+use super::reduce_scatter::{RankPlan, RankRouting};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
-use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangeOffer, ReduceScatter};
+use crate::program::reduce_scatter::{ErasedReduceScatter, ExchangeResources, ReduceScatter};
 use crate::program::{DistributedProgram, ErasedAlgorithm};
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
@@ -145,8 +147,8 @@ impl ReduceScatter for WithPredictionProfile<MetricsEvaluator> {
     type OwnerCache = ();
     type Reduced = <MetricsEvaluator as ReduceScatter>::Reduced;
 
-    fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<RankPlan> {
-        self.evaluator.plan(&mut state.evaluation, offer)
+    fn plan(&self, state: &mut Self::State, resources: ExchangeResources) -> Option<RankPlan> {
+        self.evaluator.plan(&mut state.evaluation, resources)
     }
 
     fn split(&self, routing: &RankRouting, partial: Self::Partial) -> Vec<Option<Self::Partial>> {

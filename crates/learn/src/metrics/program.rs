@@ -1,24 +1,25 @@
-//! Distributed model evaluation: the `metrics` program scores each data split and computes its metrics.
+//! Distributed model evaluation: the algorithm, registered as the program `metrics`, that scores each data split and
+//! computes its metrics.
 //!
-//! The first step accumulates sums. If a metric needs ranks, further steps sort the scores ([`super::ranker`]).
-//! Multiclass models are ranked one-vs-rest, a few classes at a time, which bounds the number of scores that workers
-//! cache.
+//! The first step accumulates sums. If a metric needs ranks, further steps sort the scores ([`super::exact_ranking`]).
+//! A *ranking* is the rows of one data split, ordered by the score of one class. Multiclass models are ranked
+//! one-vs-rest, a *group* of a few classes at a time, which bounds the number of scores that workers cache.
 
 use serde::{Deserialize, Serialize};
 
 use super::MetricsOutput;
 use super::auc::ThresholdScan;
-use super::cells::ScoreCell;
 use super::clusters::ClusterMetrics;
 use super::curves::CurveAccumulator;
+use super::exact_ranking::{
+    RankPieces, RankProgress, RankResults, RankTask, RankingHistogram, compute_pieces, create_mismatch_error, reduce_pieces,
+};
 use super::learning_to_rank::QueryMetrics;
 use super::lift::GainsScan;
 use super::multiclass::{ConfusionMatrix, ConfusionTotals, MulticlassAccumulator};
 use super::prediction_profile::with_prediction_profile;
-use super::ranker::{
-    RankPieces, RankProgress, RankResults, RankTask, RankingCells, compute_pieces, create_mismatch_error, reduce_pieces,
-};
 use super::registry::{MetricComputation, MetricDefinition, MetricOutcome, TOO_LARGE, default_metric_names};
+use super::score_histogram::ScoreBucket;
 use super::scoring::{CLASSES_PER_GROUP, CachedScores, EvaluationScorer, ScoreColumnNames, invalid_param, parse_splits};
 use super::sums::{MetricSums, ScoredRows};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
@@ -34,8 +35,9 @@ use crate::statistics::predictions::PredictionProfiler;
 use crate::statistics::profile::ProfileSampler;
 use crate::statistics::{BySplit, merge_runs, parse_params};
 
-/// The default number of scores collected per pass, which keeps a partial at the coordinator below 32 MiB. It determines
-/// the boundaries of the ranking spans, and therefore the rounding of weighted metrics.
+/// The default number of scores collected per pass, which keeps a partial result at the coordinator below 32 MiB. It
+/// determines the boundaries of the score ranges that are sorted separately, and therefore the rounding of weighted
+/// metrics.
 pub const DEFAULT_PER_PASS: u64 = 1 << 20;
 
 /// The parameters of the `metrics` program. See [`build`].
@@ -49,10 +51,12 @@ struct Params {
     scores: Option<ScoreColumnNames>,
     #[serde(default)]
     metrics: Vec<String>,
+    /// The names of the data splits to evaluate. The key is kept for compatibility.
     #[serde(default)]
     segments: Vec<String>,
     #[serde(default = "default_per_pass")]
     per_pass: u64,
+    /// The sample of training rows on which predictions are profiled. The key is kept for compatibility.
     #[serde(default)]
     draw: Option<ProfileSampler>,
 }
@@ -66,6 +70,7 @@ pub(super) struct MetricsEvaluator {
     pub task: PredictionTask,
     pub scorer: EvaluationScorer,
     pub metrics: Vec<&'static MetricDefinition>,
+    /// The maximum number of distinct scores to collect in one pass. See [`DEFAULT_PER_PASS`].
     pub per_pass: u64,
     /// A row is predicted positive if its probability is at least this value.
     pub threshold: f64,
@@ -86,19 +91,22 @@ pub(super) struct EvaluationState {
     scans: Vec<ThresholdScan>,
 }
 
+/// The input of a step.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum EvaluationStep {
+    /// Score the rows and accumulate the sums of each data split.
     Sum,
-    /// The tasks all belong to one group of classes.
+    /// Run these sorting tasks, which all belong to one group of classes.
     Rank(Vec<RankTask>),
 }
 
+/// The partial result of the [`EvaluationStep`] of the same name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum EvaluationPartial {
     Sum(Box<BySplit<MetricSums>>),
     Rank(RankPieces),
     /// The shard has no target, has non-numeric scores, or does not match the schema.
-    Unfit,
+    InvalidShard,
 }
 
 impl MergeablePartial for EvaluationPartial {
@@ -106,7 +114,7 @@ impl MergeablePartial for EvaluationPartial {
         match (self, right) {
             (EvaluationPartial::Sum(left), EvaluationPartial::Sum(right)) => left.merge(*right),
             (EvaluationPartial::Rank(left), EvaluationPartial::Rank(right)) => merge_runs(left, right),
-            (left, _) => *left = EvaluationPartial::Unfit,
+            (left, _) => *left = EvaluationPartial::InvalidShard,
         }
     }
 }
@@ -181,7 +189,7 @@ impl MetricsEvaluator {
             }
             None => match self.scorer.for_each_row(shard, add) {
                 Some(()) => {}
-                None => return EvaluationPartial::Unfit,
+                None => return EvaluationPartial::InvalidShard,
             },
         }
         let sums = accumulators.map(|accumulator| Some(accumulator.finish()).filter(|sums| sums.rows > 0));
@@ -208,8 +216,8 @@ impl MetricsEvaluator {
         let classes = self.scorer.class_group(first_class);
         let create = |ranking: usize| {
             let sums = state.sums[ranking % DataSplit::ALL.len()].as_ref()?;
-            let cells = vec![ScoreCell::cover_all(sums.rows)];
-            Some(RankingCells { ranking, is_unweighted: sums.is_unweighted, initial_scan: state.scans[ranking], cells })
+            let buckets = vec![ScoreBucket::cover_all(sums.rows)];
+            Some(RankingHistogram { ranking, is_unweighted: sums.is_unweighted, initial_scan: state.scans[ranking], buckets })
         };
         let rankings = (classes.start * DataSplit::ALL.len()..classes.end * DataSplit::ALL.len()).filter_map(create);
         let ranks = RankProgress::new(rankings.collect(), self.per_pass);
@@ -230,7 +238,7 @@ impl MetricsEvaluator {
         Ok(self.begin_group(state, next_class))
     }
 
-    /// Computes the metric at `metric_index` for one split.
+    /// Computes the metric at `metric_index` for one split. `scans` starts at that split's scan of the first class.
     fn compute_metric(
         &self,
         metric_index: usize,
@@ -240,6 +248,7 @@ impl MetricsEvaluator {
     ) -> MetricOutcome {
         sums.check_total_weight()?;
         let scan = |class: usize| &scans[class * DataSplit::ALL.len()];
+        // In each arm, `of` is the function from the metric's definition that computes it from the given statistics.
         let value = match (self.metrics[metric_index].computation, confusion_totals) {
             (MetricComputation::Loss, _) => sums.mean_loss(),
             (MetricComputation::Sums(of), _) => of(sums),
@@ -378,6 +387,7 @@ impl DistributedAlgorithm for MetricsEvaluator {
         if shard.rows == 0 {
             return None;
         }
+        // Look up the cached scores that this step reads, and check that all columns have one value per row.
         let cached =
             self.first_cached_class(step).map(|first_class| (self.scorer.class_group(first_class), cache.for_group(first_class)));
         let scores = cached.as_ref().map(|(_, cached)| cached.map_or(&[][..], |cached| &cached.scores));
@@ -385,7 +395,7 @@ impl DistributedAlgorithm for MetricsEvaluator {
         let role_columns = [shard.target.as_deref(), shard.weight.as_deref()].into_iter().flatten();
         let lengths_match =
             scores.is_none_or(|scores| scores.len() == expected_len) && role_columns.into_iter().all(|v| v.len() == shard.rows);
-        let (Some(target), true) = (&shard.target, lengths_match) else { return Some(EvaluationPartial::Unfit) };
+        let (Some(target), true) = (&shard.target, lengths_match) else { return Some(EvaluationPartial::InvalidShard) };
         // Returns the cached scores, targets and weights of one (class, split) pair.
         let scored_rows = |ranking: usize| {
             let (class, split) = (ranking / DataSplit::ALL.len(), ranking % DataSplit::ALL.len());
@@ -411,7 +421,7 @@ impl DistributedAlgorithm for MetricsEvaluator {
     fn update(&self, state: &mut EvaluationState, total: Option<EvaluationPartial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Ok(AlgorithmProgress::Done),
-            Some(EvaluationPartial::Unfit) => Err(LearnError::Data(
+            Some(EvaluationPartial::InvalidShard) => Err(LearnError::Data(
                 "cannot evaluate the rows: they have no target, their scores are not numeric, or their columns do not \
                      match the model"
                     .into(),

@@ -89,7 +89,7 @@ const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "auc", tasks: &[Binary, Anomaly], default_for: &[Binary, Anomaly], doc: "area under the ROC curve; ties count as one half", aliases: &["roc_auc", "roc_auc_score", "area_under_roc", "auroc"], computation: MetricComputation::Ranks(ThresholdScan::auc), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "pr_auc", tasks: &[Binary, Anomaly], default_for: &[Binary, Anomaly], doc: "average precision: Σ (recallₙ − recallₙ₋₁) · precisionₙ over thresholds", aliases: &["average_precision", "average_precision_score", "area_under_pr", "aucpr", "auc_pr", "auprc"], computation: MetricComputation::Ranks(ThresholdScan::average_precision), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "log_loss", tasks: &[Binary, Multiclass], default_for: &[Binary, Multiclass], doc: "mean negative log-likelihood, probabilities clipped to [2⁻⁵², 1 − 2⁻⁵²]", aliases: &["binary_logloss", "multi_logloss", "mlogloss", "cross_entropy"], negated_aliases: &["neg_log_loss"], computation: MetricComputation::Loss, ..LOWER_IS_BETTER },
-    MetricDefinition { name: "brier", tasks: &[Binary], default_for: &[Binary], doc: "mean squared difference between the predicted probability and the label", aliases: &["brier_score", "brier_score_loss"], negated_aliases: &["neg_brier_score"], computation: MetricComputation::Sums(MetricSums::mean_square), ..LOWER_IS_BETTER },
+    MetricDefinition { name: "brier", tasks: &[Binary], default_for: &[Binary], doc: "mean squared difference between the predicted probability and the label", aliases: &["brier_score", "brier_score_loss"], negated_aliases: &["neg_brier_score"], computation: MetricComputation::Sums(MetricSums::mean_squared_error), ..LOWER_IS_BETTER },
     MetricDefinition { name: "accuracy", tasks: &[Binary], default_for: &[Binary], doc: "fraction of rows classified correctly; a row is predicted positive if its probability is at least the model's \
          threshold (default 0.5)", aliases: &["acc", "accuracy_score"], computation: MetricComputation::Confusion(BinaryConfusion::accuracy), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "precision", tasks: &[Binary], doc: "fraction of predicted positives that are true positives", aliases: &["precision_score"], computation: MetricComputation::Confusion(BinaryConfusion::precision), ..HIGHER_IS_BETTER },
@@ -113,10 +113,10 @@ const METRICS: &[MetricDefinition] = &[
     MetricDefinition { name: "lift@20", tasks: &[Binary, Anomaly], doc: "positive rate in the top k percent of rows by score, divided by the overall positive rate", computation: MetricComputation::Gains(GainsScan::lift::<20>), ..HIGHER_IS_BETTER },
     MetricDefinition { name: "lift@50", tasks: &[Binary, Anomaly], doc: "positive rate in the top k percent of rows by score, divided by the overall positive rate", computation: MetricComputation::Gains(GainsScan::lift::<50>), ..HIGHER_IS_BETTER },
 
-    MetricDefinition { name: "rmse", tasks: &[Regression], default_for: &[Regression], doc: "root mean squared error", aliases: &["root_mean_squared_error"], negated_aliases: &["neg_root_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::root_mean_square), ..LOWER_IS_BETTER },
-    MetricDefinition { name: "mae", tasks: &[Regression], default_for: &[Regression], doc: "mean absolute error", aliases: &["mean_absolute_error", "l1"], negated_aliases: &["neg_mean_absolute_error"], computation: MetricComputation::Sums(MetricSums::mean_absolute), ..LOWER_IS_BETTER },
+    MetricDefinition { name: "rmse", tasks: &[Regression], default_for: &[Regression], doc: "root mean squared error", aliases: &["root_mean_squared_error"], negated_aliases: &["neg_root_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::root_mean_squared_error), ..LOWER_IS_BETTER },
+    MetricDefinition { name: "mae", tasks: &[Regression], default_for: &[Regression], doc: "mean absolute error", aliases: &["mean_absolute_error", "l1"], negated_aliases: &["neg_mean_absolute_error"], computation: MetricComputation::Sums(MetricSums::mean_absolute_error), ..LOWER_IS_BETTER },
     MetricDefinition { name: "r2", tasks: &[Regression], default_for: &[Regression], doc: "coefficient of determination: 1 − Σ w·(y − f)² / Σ w·(y − ȳ)²", aliases: &["r2_score", "r_squared"], computation: MetricComputation::Sums(MetricSums::r2), ..HIGHER_IS_BETTER },
-    MetricDefinition { name: "mse", tasks: &[Regression], doc: "mean squared error", aliases: &["mean_squared_error", "l2"], negated_aliases: &["neg_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::mean_square), ..LOWER_IS_BETTER },
+    MetricDefinition { name: "mse", tasks: &[Regression], doc: "mean squared error", aliases: &["mean_squared_error", "l2"], negated_aliases: &["neg_mean_squared_error"], computation: MetricComputation::Sums(MetricSums::mean_squared_error), ..LOWER_IS_BETTER },
     MetricDefinition { name: "wape", tasks: &[Regression], doc: "weighted absolute percentage error: the sum of absolute errors divided by the sum of absolute targets", aliases: &["wmape"], computation: MetricComputation::Term(|_, y| y.abs(), TOO_LARGE, MetricSums::wape), ..LOWER_IS_BETTER },
     MetricDefinition { name: "mape", tasks: &[Regression], doc: "mean absolute percentage error, as a fraction: 0.1 means 10%", aliases: &["mean_absolute_percentage_error"], negated_aliases: &["neg_mean_absolute_percentage_error"], computation: MetricComputation::Term(losses::absolute_percentage_error, "a target is 0; use `wape`, which allows zero targets", mean), ..LOWER_IS_BETTER },
     MetricDefinition { name: "rmsle", tasks: &[Regression], doc: "root mean squared error of ln(1 + y)", aliases: &["root_mean_squared_log_error"], negated_aliases: &["neg_root_mean_squared_log_error"], computation: MetricComputation::Term(losses::squared_log_error, "a target or a prediction is not greater than -1", |_, mean| Ok(mean.sqrt())), ..LOWER_IS_BETTER },
@@ -166,11 +166,11 @@ pub(super) const fn define_query_metric(
     doc: &'static str,
     metric: QueryMetric,
 ) -> MetricDefinition {
-    let is_default: &[PredictionTask] = if is_default { &[PredictionTask::Ranking] } else { &[] };
+    let default_for: &[PredictionTask] = if is_default { &[PredictionTask::Ranking] } else { &[] };
     MetricDefinition {
         name,
         tasks: &[PredictionTask::Ranking],
-        default_for: is_default,
+        default_for,
         doc,
         computation: MetricComputation::Queries(metric),
         ..HIGHER_IS_BETTER
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn metric_names_are_unique_per_task() {
-        for task in TASKS.iter().map(|facts| facts.task) {
+        for task in TASKS.iter().map(|task_info| task_info.task) {
             let names = metric_names(task);
             assert!(names.iter().enumerate().all(|(i, name)| !names[..i].contains(name)), "{names:?}");
             assert!(!default_metric_names(task).is_empty() && default_metric_names(task).iter().all(|name| names.contains(name)));
@@ -281,8 +281,11 @@ mod tests {
                 assert_eq!(canonical_name(name), metric.name, "{name}");
             }
         }
-        let larger = |task, name| MetricDefinition::parse(task, name).map(|metric| metric.higher_is_better);
-        assert_eq!((larger(PredictionTask::Binary, "auc"), larger(PredictionTask::Regression, "RMSE")), (Ok(true), Ok(false)));
+        let higher_is_better = |task, name| MetricDefinition::parse(task, name).map(|metric| metric.higher_is_better);
+        assert_eq!(
+            (higher_is_better(PredictionTask::Binary, "auc"), higher_is_better(PredictionTask::Regression, "RMSE")),
+            (Ok(true), Ok(false))
+        );
         assert_eq!(default_metric_names(PredictionTask::Ranking), ["ndcg", "ndcg@5", "ndcg@10", "map@10", "mrr"]);
     }
 
@@ -293,15 +296,18 @@ mod tests {
         assert_eq!(parse(PredictionTask::Binary, "areaUnderROC"), Ok("auc"));
         let negated = "metrics: `neg_log_loss` is not supported; use `log_loss`, which has the opposite sign";
         assert_eq!(parse(PredictionTask::Binary, "neg_log_loss"), Err(negated.into()));
-        let known = format!("use one of: {}", metric_names(PredictionTask::Regression).join(", "));
-        assert!(known.starts_with("use one of: rmse, mae, r2, mse"));
-        let other = format!("metrics: `auc` is not a metric of task regression; {known}");
-        assert_eq!(parse(PredictionTask::Regression, "auc"), Err(other));
+        let suggestions = format!("use one of: {}", metric_names(PredictionTask::Regression).join(", "));
+        assert!(suggestions.starts_with("use one of: rmse, mae, r2, mse"));
+        let wrong_task = format!("metrics: `auc` is not a metric of task regression; {suggestions}");
+        assert_eq!(parse(PredictionTask::Regression, "auc"), Err(wrong_task));
         assert_eq!(
             parse(PredictionTask::Regression, "map"),
-            Err(format!("metrics: `map` is not a metric of task regression; {known}"))
+            Err(format!("metrics: `map` is not a metric of task regression; {suggestions}"))
         );
-        assert_eq!(parse(PredictionTask::Regression, "gini"), Err(format!("metrics: `gini` is not a known metric; {known}")));
+        assert_eq!(
+            parse(PredictionTask::Regression, "gini"),
+            Err(format!("metrics: `gini` is not a known metric; {suggestions}"))
+        );
         let averages = "is not a metric of task multiclass; use one of: f1_macro, f1_micro, f1_weighted";
         for f1 in ["f1", "f1_score"] {
             assert_eq!(parse(PredictionTask::Multiclass, f1), Err(format!("metrics: `{f1}` {averages}")));

@@ -1,5 +1,5 @@
-//! Score sources for evaluation: obtains a shard's scores from a model or from columns, and selects those that a worker
-//! caches.
+//! Score sources for evaluation. [`EvaluationScorer`] obtains a shard's scores from a model or from columns, and
+//! selects those that a worker caches between the steps of the metrics computation.
 
 use std::ops::Range;
 
@@ -25,6 +25,7 @@ pub(super) enum ScoreColumnNames {
     Many(Vec<String>),
 }
 
+/// The origin of the scores.
 enum ScoreSource {
     Model(Box<dyn ModelScorer>),
     /// Numeric columns of the shards.
@@ -38,6 +39,7 @@ pub(super) type SplitSelection = [bool; DataSplit::ALL.len()];
 pub(super) fn parse_splits(names: &[String]) -> Result<SplitSelection, LearnError> {
     let mut out = [names.is_empty(); DataSplit::ALL.len()];
     for name in names {
+        // `segments` is the external name of the parameter that lists the data splits.
         let unknown_split_error = || invalid_param("segments", format!("unknown split `{name}`; use train, validation or test"));
         out[DataSplit::from_name(name).ok_or_else(unknown_split_error)? as usize] = true;
     }

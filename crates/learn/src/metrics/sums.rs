@@ -289,15 +289,15 @@ impl MetricSums {
         self.mean(self.loss)
     }
 
-    pub fn mean_square(&self) -> MetricOutcome {
+    pub fn mean_squared_error(&self) -> MetricOutcome {
         self.mean(self.squared_error)
     }
 
-    pub fn root_mean_square(&self) -> MetricOutcome {
-        self.mean_square().map(f64::sqrt)
+    pub fn root_mean_squared_error(&self) -> MetricOutcome {
+        self.mean_squared_error().map(f64::sqrt)
     }
 
-    pub fn mean_absolute(&self) -> MetricOutcome {
+    pub fn mean_absolute_error(&self) -> MetricOutcome {
         self.mean(self.absolute_error)
     }
 
@@ -314,7 +314,7 @@ impl MetricSums {
 
     /// Returns the weighted absolute percentage error Σ w·|y − f| / Σ w·|y|, given the mean of |y|.
     pub fn wape(&self, mean_absolute_target: f64) -> MetricOutcome {
-        ratio(self.mean_absolute()?, mean_absolute_target, "the target is 0 in every row")
+        ratio(self.mean_absolute_error()?, mean_absolute_target, "the target is 0 in every row")
     }
 
     /// Returns the expected calibration error with equal-width bins (Naeini, Cooper and Hauskrecht 2015).

@@ -15,7 +15,8 @@ use crate::trees::importance::FeatureImportance;
 /// The decision threshold of a model that has no tuned threshold.
 pub const DEFAULT_THRESHOLD: f64 = 0.5;
 
-/// A binary classifier with the calibration and decision threshold that were chosen after training.
+/// A binary classifier with the calibration and decision threshold that were chosen after training, in the job's
+/// `decide` phase. It is named after its stored model kind, `Model::Decided`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DecidedModel {

@@ -49,6 +49,7 @@ impl PackedNetwork {
         let packed_weights = layout.layers.iter().enumerate().map(pack).collect();
         // The gradients of the first layer's inputs are needed only to train embeddings.
         let first_transposed_layer = usize::from(layout.embeddings.is_empty());
+        // A layer that needs no transposed weights gets an empty placeholder, which keeps the layer indices aligned.
         let pack_transposed =
             |(layer_index, layer): (usize, &super::layout::DenseLayer)| match layer_index < first_transposed_layer {
                 true => PackedMatrix::new(simd, MatrixView::row_major(&[], 0), 0, 0),
@@ -183,45 +184,51 @@ mod tests {
     /// layers.
     #[test]
     fn backpropagation_matches_finite_differences() {
-        let number = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+        let numeric = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
         let names = (0..3).map(|i| i.to_string()).collect();
-        let features = vec![number("a"), EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } }, number("b")];
+        let features =
+            vec![numeric("a"), EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } }, numeric("b")];
         let schema = EncodedSchema { features, classes: Vec::new() };
         for activation in [ActivationFunction::Tanh, ActivationFunction::Gelu, ActivationFunction::Relu] {
-            let shape = NetworkLayout::new(&schema, &[2], &[5, 4], 2, activation);
-            let mut parameters = shape.initial_parameters(7);
+            let layout = NetworkLayout::new(&schema, &[2], &[5, 4], 2, activation);
+            let mut parameters = layout.initial_parameters(7);
             let rows = NetworkInputs {
                 rows: 6,
                 numeric_values: (0..12).map(|i| (i * 5 % 11) as f32 / 4.0 - 1.2).collect(),
                 codes: vec![0, 2, u32::MAX, 1, 1, 0],
                 sparse: None,
             };
-            let (dropout, places) = (DropoutMask { rate: 0.3, seed: 5, epoch: 0, shard: 1 }, [3, 1, 4, 15, 9, 2]);
+            let (dropout, row_indices) = (DropoutMask { rate: 0.3, seed: 5, epoch: 0, shard: 1 }, [3, 1, 4, 15, 9, 2]);
             let level = SimdLevel::detect();
             let loss = |parameters: &[f32]| {
                 let mut trace = ForwardTrace::default();
-                PackedNetwork::new(level, &shape, parameters, false).forward(&rows, Some((&dropout, &places)), &mut trace);
+                PackedNetwork::new(level, &layout, parameters, /* is_training */ false).forward(
+                    &rows,
+                    Some((&dropout, &row_indices)),
+                    &mut trace,
+                );
                 0.5 * trace.outputs().iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>()
             };
-            let (mut trace, mut sums) = (ForwardTrace::default(), vec![0.0; shape.parameter_count]);
-            let network = PackedNetwork::new(level, &shape, &parameters, true);
-            network.forward(&rows, Some((&dropout, &places)), &mut trace);
+            let (mut trace, mut sums) = (ForwardTrace::default(), vec![0.0; layout.parameter_count]);
+            let network = PackedNetwork::new(level, &layout, &parameters, /* is_training */ true);
+            network.forward(&rows, Some((&dropout, &row_indices)), &mut trace);
             let outputs = trace.outputs().to_vec();
-            network.backward(&rows, Some((&dropout, &places)), &trace, outputs, &mut sums);
+            network.backward(&rows, Some((&dropout, &row_indices)), &trace, outputs, &mut sums);
             let mut mismatches = 0;
-            for at in 0..shape.parameter_count {
-                let (own, step) = (parameters[at], 1e-2);
-                let mut moved = |to: f32| {
-                    parameters[at] = to;
+            for index in 0..layout.parameter_count {
+                let (original, step) = (parameters[index], 1e-2);
+                let mut loss_at = |value: f32| {
+                    parameters[index] = value;
                     loss(&parameters)
                 };
-                let found = (moved(own + step) - moved(own - step)) / f64::from(2.0 * step);
-                parameters[at] = own;
-                mismatches += usize::from((found - f64::from(sums[at])).abs() > 2e-2 * (1.0 + found.abs()));
+                let finite_difference = (loss_at(original + step) - loss_at(original - step)) / f64::from(2.0 * step);
+                parameters[index] = original;
+                mismatches +=
+                    usize::from((finite_difference - f64::from(sums[index])).abs() > 2e-2 * (1.0 + finite_difference.abs()));
             }
             // A finite difference across the kink of ReLU does not match the derivative.
-            let allowed = if activation == ActivationFunction::Relu { shape.parameter_count / 10 } else { 0 };
-            assert!(mismatches <= allowed, "{activation:?}: {mismatches} of {}", shape.parameter_count);
+            let allowed = if activation == ActivationFunction::Relu { layout.parameter_count / 10 } else { 0 };
+            assert!(mismatches <= allowed, "{activation:?}: {mismatches} of {}", layout.parameter_count);
         }
     }
 }

@@ -1,5 +1,7 @@
-//! The shuffling of training rows. Each epoch permutes the rows of every shard and cuts them into blocks. Synchronous
-//! training also permutes the blocks of all shards and groups them into batches.
+//! Shuffling and batching of the training rows of a neural network.
+//!
+//! Each epoch permutes the rows of every shard and cuts them into *blocks* of at most [`BLOCK_ROWS`] rows. Synchronous
+//! training also permutes the blocks of all shards and groups them into mini-batches.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,9 +10,11 @@ use crate::philox::RandomStream;
 
 /// The default batch size gives about this many batches per epoch, within the limits below.
 const TARGET_BATCHES_PER_EPOCH: u64 = 256;
+/// The minimum and maximum of the default batch size.
 const DEFAULT_BATCH_LIMITS: [u64; 2] = [32, 4096];
 
-/// Returns the default batch size for `shards`, given as index and number of training rows. `limit` raises the upper limit.
+/// Returns the default batch size for `shards`, given as (shard index, number of training rows). If `limit` exceeds the
+/// default maximum, it is used as the maximum instead.
 pub fn default_batch_size(shards: &[(u32, u32)], limit: u64) -> u64 {
     let rows: u64 = shards.iter().map(|(_, rows)| u64::from(*rows)).sum();
     (rows / TARGET_BATCHES_PER_EPOCH)
@@ -24,7 +28,7 @@ fn shuffled<T>(stream: RandomStream, mut items: Vec<T>) -> Vec<T> {
     #[cfg(test)]
     tests::SHUFFLED_ITEMS.set(tests::SHUFFLED_ITEMS.get() + items.len());
     for last in (1..items.len()).rev() {
-        // The upper half of the product is below last + 1.
+        // Map the 64 random bits to `0..=last` by taking the upper half of a 128-bit product.
         let random_index = (u128::from(stream.bits(last as u128)) * (last as u128 + 1)) >> 64;
         items.swap(last, random_index as usize);
     }
@@ -33,7 +37,7 @@ fn shuffled<T>(stream: RandomStream, mut items: Vec<T>) -> Vec<T> {
 
 /// The division of the training rows into blocks and batches.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct BatchOrder {
+pub struct BatchSchedule {
     seed: u64,
     /// The index and number of training rows of each shard that has any.
     shards: Vec<(u32, u32)>,
@@ -48,6 +52,7 @@ pub struct BatchOrder {
 /// The batches of one epoch. Creating them takes time in proportion to the data, so it must happen once per epoch.
 #[derive(Debug, Clone)]
 pub struct EpochBatches {
+    /// The shuffled blocks, as (shard index, block number within the shard).
     blocks: Vec<(u32, u32)>,
     blocks_per_batch: usize,
 }
@@ -64,7 +69,7 @@ impl EpochBatches {
     }
 }
 
-impl BatchOrder {
+impl BatchSchedule {
     /// Creates batches of about `batch_size` rows, or of the default size.
     pub fn new(seed: u64, batch_size: Option<u32>, shards: Vec<(u32, u32)>) -> Self {
         let batch_size = batch_size.map_or_else(|| default_batch_size(&shards, 0), u64::from) as usize;
@@ -111,24 +116,24 @@ mod tests {
 
     #[test]
     fn an_epoch_visits_every_row_once() {
-        let order = BatchOrder::new(4, Some(600), vec![(2, 1_000), (5, 3), (9, 700)]);
-        let batches = order.batches(1);
-        assert_eq!((order.block_rows, order.blocks_per_batch, batches.count()), (200, 3, 4));
-        let mut all: Vec<_> = (0..4).flat_map(|number| batches.batch(number)).copied().collect();
-        assert_ne!(all, order.batches(2).blocks);
-        all.sort_unstable();
+        let schedule = BatchSchedule::new(4, Some(600), vec![(2, 1_000), (5, 3), (9, 700)]);
+        let batches = schedule.batches(1);
+        assert_eq!((schedule.block_rows, schedule.blocks_per_batch, batches.count()), (200, 3, 4));
+        let mut visited: Vec<_> = (0..4).flat_map(|batch_index| batches.batch(batch_index)).copied().collect();
+        assert_ne!(visited, schedule.batches(2).blocks);
+        visited.sort_unstable();
         let blocks = [(2, 5), (5, 1), (9, 4)].into_iter().flat_map(|(shard, count)| (0..count).map(move |block| (shard, block)));
-        assert_eq!(all, blocks.collect::<Vec<_>>());
-        let mut rows = order.row_permutation(0, 9, 700);
-        assert_ne!(rows, order.row_permutation(1, 9, 700));
+        assert_eq!(visited, blocks.collect::<Vec<_>>());
+        let mut rows = schedule.row_permutation(0, 9, 700);
+        assert_ne!(rows, schedule.row_permutation(1, 9, 700));
         rows.sort_unstable();
         assert_eq!(rows, (0..700).collect::<Vec<_>>());
     }
 
     #[test]
     fn the_default_batch_size_follows_the_number_of_rows() {
-        let order = BatchOrder::new(4, None, vec![(7, 100_000)]);
-        assert_eq!((order.block_rows, order.batches(3).count()), (256, 196));
+        let schedule = BatchSchedule::new(4, None, vec![(7, 100_000)]);
+        assert_eq!((schedule.block_rows, schedule.batches(3).count()), (256, 196));
     }
 
     #[test]

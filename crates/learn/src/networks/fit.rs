@@ -1,16 +1,21 @@
-//! Neural network training, in one of three modes.
+//! Distributed training of a multilayer perceptron (MLP).
 //!
-//! * Synchronous: each step sums the gradients of one batch, whose blocks may lie in any shards.
-//! * Local SGD (`local_steps` above 1): in each step, a fixed number of replicas train independently on one shard each
-//!   (`replicas.rs`), and an outer optimizer combines them (`outer_optimizer.rs`).
-//! * A single shard with all training rows runs a whole epoch per step, with the same result as synchronous training.
+//! A first step computes the statistics of the data, from which the coordinator derives an [`MlpTrainingPlan`].
+//! Training then runs in one of three modes:
+//!
+//! * Synchronous: each step sums the gradients of one mini-batch. A batch consists of blocks (small groups of rows from
+//!   one shard), which may lie in any shards.
+//! * Local SGD (`local_steps` above 1): in each step, called a *round*, a fixed number of replicas train independently
+//!   on one shard each (`replicas.rs`), and an outer optimizer combines them (`outer_optimizer.rs`).
+//! * Single shard: if one shard has all training rows, each step runs a whole epoch, with the same result as
+//!   synchronous training.
 
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
 use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
-use super::batching::{BatchOrder, EpochBatches};
+use super::batching::{BatchSchedule, EpochBatches};
 use super::inputs::InputScales;
 use super::layers::DropoutMask;
 use super::layout::{ActivationFunction, NetworkLayout, embedding_dimensions};
@@ -79,22 +84,24 @@ pub struct MlpTrainingPlan {
     pub class_weight_factors: Vec<f64>,
     /// The division of the rows into batches.
     #[serde(rename = "order")]
-    pub batch_order: BatchOrder,
+    pub batch_schedule: BatchSchedule,
 }
 
+/// The activity of the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum MlpPhase {
     /// The weights are being trained.
-    Learn,
+    Train,
     /// The validation loss is being computed.
     Validate,
     /// The training loss of the final weights is being computed.
-    Measure,
+    FinalLoss,
 }
 
 /// The coordinator's training state.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MlpState {
+    /// `None` until the statistics pass has finished.
     #[serde(rename = "begun")]
     progress: Option<MlpProgress>,
 }
@@ -129,7 +136,7 @@ struct MlpProgress {
 
 impl MlpProgress {
     fn batches(&self) -> &EpochBatches {
-        self.batches.get_or_init(|| self.plan.batch_order.batches(self.epoch))
+        self.batches.get_or_init(|| self.plan.batch_schedule.batches(self.epoch))
     }
 }
 
@@ -183,6 +190,7 @@ impl MlpLearner {
         Err(LearnError::param("hidden", message).hint(hint))
     }
 
+    /// Computes the statistics of a shard's training rows, for the first step.
     fn compute_statistics(&self, shard: &EncodedShard) -> Result<MlpPartial, LearnError> {
         let range = shard.range(DataSplit::Train);
         let design = DesignMatrix::new(&self.schema, shard, range.clone())?;
@@ -191,6 +199,7 @@ impl MlpLearner {
             let message = "offsets are not supported for multiclass targets: leave out `columns.offset`";
             return Err(LearnError::Data(message.into()));
         }
+        // Returns a column only if it has one value per row.
         let if_complete =
             |values: &'_ Option<crate::shard::SharedSlice<f64>>| values.clone().filter(|values| values.len() == shard.rows);
         let target = if_complete(&shard.target);
@@ -203,8 +212,13 @@ impl MlpLearner {
             class_weight: None,
         };
         // Binary targets get statistics per class. The sums of sparse features are not split by class.
-        let statistics =
-            kernels::compute_statistics(self.simd, if self.task == PredictionTask::Binary { 2 } else { 1 }, false, &design, rows);
+        let statistics = kernels::compute_statistics(
+            self.simd,
+            if self.task == PredictionTask::Binary { 2 } else { 1 },
+            /* sparse_by_class */ false,
+            &design,
+            rows,
+        );
         let (mut class_totals, mut invalid_targets) = (vec![0.0; if is_multiclass { self.schema.classes.len() } else { 0 }], 0);
         for row in range.clone().filter(|_| is_multiclass) {
             match scaling::class_index(target[row], class_totals.len()) {
@@ -212,7 +226,7 @@ impl MlpLearner {
                 None => invalid_targets += 1,
             }
         }
-        Ok(MlpPartial::Survey(Box::new(statistics), class_totals, invalid_targets, vec![(shard.index, range.len() as u32)]))
+        Ok(MlpPartial::Statistics(Box::new(statistics), class_totals, invalid_targets, vec![(shard.index, range.len() as u32)]))
     }
 
     /// Validates the dataset statistics, derives the training plan from them, and initializes the weights.
@@ -250,6 +264,7 @@ impl MlpLearner {
         }
         // Normalize the factors so that the mean row weight is 1.
         factors.iter_mut().for_each(|factor| *factor *= rows / total_weight);
+        // Standardize the numeric features. In a sparse schema, every feature counts as numeric.
         let is_numeric =
             if self.schema.is_sparse() { vec![true; self.schema.width()] } else { numeric_feature_mask(&self.schema) };
         let select_numeric =
@@ -267,6 +282,7 @@ impl MlpLearner {
             return Err(LearnError::Data("the sum of the features, targets or weights overflows: scale them down".into()));
         }
         let trainable = TrainableWeights::new(self.layout().initial_parameters(self.seed), self.optimizer.method);
+        // Local SGD needs more than one shard.
         let local_sgd = (self.local_steps > 1 && shards.len() > 1).then(|| {
             let schedule = ReplicaSchedule::new(self.replicas, self.local_steps, self.batch_size, &shards);
             let (method, parameters) = (self.optimizer.method, trainable.weights.len());
@@ -278,11 +294,11 @@ impl MlpLearner {
             scales,
             target_scale,
             class_weight_factors: factors,
-            batch_order: BatchOrder::new(self.seed, self.batch_size, shards),
+            batch_schedule: BatchSchedule::new(self.seed, self.batch_size, shards),
         };
         Ok(MlpProgress {
             plan,
-            phase: MlpPhase::Learn,
+            phase: MlpPhase::Train,
             trainable,
             epoch: 0,
             step: 0,
@@ -296,6 +312,7 @@ impl MlpLearner {
         })
     }
 
+    /// Returns a warning if the job sets `replicas` but training cannot use that many.
     fn unused_replicas_warning(&self, shards: usize) -> Option<String> {
         let replicas = self.replicas;
         if !self.replicas_are_explicit {
@@ -312,7 +329,7 @@ impl MlpLearner {
         }
     }
 
-    /// Returns the loss and the summed gradients of some blocks of a shard's training rows.
+    /// Returns `[Σ weight · loss, Σ weight]` and the summed gradients of some blocks of a shard's training rows.
     fn gradients<'a>(
         &self,
         layout: &NetworkLayout,
@@ -321,7 +338,7 @@ impl MlpLearner {
         rows: &NetworkRows,
         blocks: impl Iterator<Item = &'a [u32]>,
     ) -> ([f64; 2], Vec<f32>) {
-        let network = PackedNetwork::new(self.simd, layout, weights, true);
+        let network = PackedNetwork::new(self.simd, layout, weights, /* is_training */ true);
         let dropout = DropoutMask { rate: self.dropout, seed: self.seed, epoch, shard };
         let (mut trace, mut gradients, mut total_loss) = (ForwardTrace::default(), Vec::new(), [0.0; 2]);
         let mut sums = vec![0.0; layout.parameter_count];
@@ -337,7 +354,7 @@ impl MlpLearner {
         (total_loss, sums)
     }
 
-    /// Trains one replica on its slice of a round.
+    /// Trains one replica for one round of local SGD, on the rows that `slice` assigns to it.
     fn train_replica(
         &self,
         layout: &NetworkLayout,
@@ -351,6 +368,7 @@ impl MlpLearner {
         for step in 0..slice.steps {
             let blocks = shard_state.row_indices(slice.batch(step)).chunks(BLOCK_ROWS);
             let (loss, sums) = self.gradients(layout, &trainable.weights, (round.epoch, slice.shard), rows, blocks);
+            // The learning rate schedule is evaluated at the midpoint of the batch.
             let rounds_done = f64::from(round.round) + (f64::from(step) + 0.5) / f64::from(slice.steps);
             optimizer.step(
                 layout,
@@ -366,7 +384,7 @@ impl MlpLearner {
 
     /// Returns the sums of weighted loss and of weight over some rows, without dropout.
     fn evaluate_loss(&self, weights: &[f32], rows: &NetworkRows) -> [f64; 2] {
-        let network = PackedNetwork::new(self.simd, &self.layout(), weights, false);
+        let network = PackedNetwork::new(self.simd, &self.layout(), weights, /* is_training */ false);
         let (mut trace, mut total_loss) = (ForwardTrace::default(), [0.0; 2]);
         let row_indices: Vec<u32> = (0..rows.targets.len() as u32).collect();
         for row_indices in row_indices.chunks(BLOCK_ROWS) {
@@ -378,6 +396,7 @@ impl MlpLearner {
         total_loss
     }
 
+    /// Computes one shard's partial result for the requested step.
     fn compute_partial(
         &self,
         request: &MlpRequest,
@@ -394,11 +413,11 @@ impl MlpLearner {
             let blocks = batch
                 .iter()
                 .filter(|(block_shard, _)| *block_shard == shard_index)
-                .map(|(_, block)| shard_state.block(plan.batch_order.block_rows, *block));
+                .map(|(_, block)| shard_state.block(plan.batch_schedule.block_rows, *block));
             training_rows().map(|rows| self.gradients(&layout, weights, (epoch, shard_index), rows, blocks))
         };
         match request {
-            MlpRequest::Survey => self.compute_statistics(shard).map(Some),
+            MlpRequest::Statistics => self.compute_statistics(shard).map(Some),
             MlpRequest::Batch(epoch, batch, weights) => {
                 check_length(weights)?;
                 let (loss, sums) = batch_gradients(*epoch, batch, weights)?;
@@ -407,7 +426,7 @@ impl MlpLearner {
             MlpRequest::Epoch(epoch, trainable) => {
                 check_length(&trainable.weights)?;
                 let (mut trainable, mut running_loss) = (trainable.clone(), [0.0; 2]);
-                let batches = plan.batch_order.batches(*epoch);
+                let batches = plan.batch_schedule.batches(*epoch);
                 for step in 0..batches.count() {
                     let (loss, sums) = batch_gradients(*epoch, batches.batch(step), &trainable.weights)?;
                     let epochs_done = f64::from(*epoch) + (f64::from(step) + 0.5) / f64::from(batches.count());
@@ -425,18 +444,18 @@ impl MlpLearner {
                 }
                 Ok(total)
             }
-            MlpRequest::Measure(split, weights) => {
+            MlpRequest::Evaluate(split, weights) => {
                 check_length(weights)?;
                 let rows = shard_state.rows(*split).ok_or_else(schema_mismatch_error)?;
-                Ok(Some(MlpPartial::Measure(self.evaluate_loss(weights, rows))))
+                Ok(Some(MlpPartial::Evaluate(self.evaluate_loss(weights, rows))))
             }
         }
     }
 
-    /// Applies the total of a training, validation or final evaluation step.
+    /// Applies the merged result of a training, validation or final evaluation step.
     fn apply_total(&self, progress: &mut MlpProgress, total: Option<MlpPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (progress.phase, total) {
-            (MlpPhase::Learn, Some(MlpPartial::Batch(step_loss, sums))) => {
+            (MlpPhase::Train, Some(MlpPartial::Batch(step_loss, sums))) => {
                 add_loss(&mut progress.running_loss, step_loss);
                 let batches = progress.batches().count();
                 // The learning rate schedule is evaluated at the midpoint of the batch.
@@ -445,27 +464,27 @@ impl MlpLearner {
                 progress.step += 1;
                 if progress.step < batches { Ok(AlgorithmProgress::Continue) } else { self.end_epoch(progress) }
             }
-            (MlpPhase::Learn, Some(MlpPartial::Epoch(step_loss, trainable))) => {
+            (MlpPhase::Train, Some(MlpPartial::Epoch(step_loss, trainable))) => {
                 (progress.running_loss, progress.trainable) = (step_loss, trainable);
                 self.end_epoch(progress)
             }
-            (MlpPhase::Learn, Some(MlpPartial::Round(step_loss, sum))) => {
+            (MlpPhase::Train, Some(MlpPartial::Round(step_loss, sum))) => {
                 let (schedule, outer) = progress.local_sgd.as_mut().ok_or_else(step_mismatch_error)?;
                 add_loss(&mut progress.running_loss, step_loss);
                 outer.step(&mut progress.trainable, &sum);
                 progress.step += 1;
                 if progress.step < schedule.rounds() { Ok(AlgorithmProgress::Continue) } else { self.end_epoch(progress) }
             }
-            (MlpPhase::Validate, Some(MlpPartial::Measure([loss, weight]))) if weight > 0.0 => {
+            (MlpPhase::Validate, Some(MlpPartial::Evaluate([loss, weight]))) if weight > 0.0 => {
                 progress.losses[1] = self.unscale_loss(progress, loss / weight);
                 Ok(self.select_next_phase(progress))
             }
             // There are no weighted validation rows, so skip validation from now on.
-            (MlpPhase::Validate, None | Some(MlpPartial::Measure(_))) => {
+            (MlpPhase::Validate, None | Some(MlpPartial::Evaluate(_))) => {
                 progress.has_validation_rows = false;
                 Ok(self.select_next_phase(progress))
             }
-            (MlpPhase::Measure, Some(MlpPartial::Measure([loss, weight]))) => {
+            (MlpPhase::FinalLoss, Some(MlpPartial::Evaluate([loss, weight]))) => {
                 progress.losses[0] = self.unscale_loss(progress, loss / weight);
                 Ok(AlgorithmProgress::Done)
             }
@@ -478,6 +497,8 @@ impl MlpLearner {
         loss * progress.plan.target_scale[1] * progress.plan.target_scale[1]
     }
 
+    /// Records the epoch's training loss, checks for divergence, and moves on to validation if there are validation
+    /// rows.
     fn end_epoch(&self, progress: &mut MlpProgress) -> Result<AlgorithmProgress, LearnError> {
         progress.losses[0] = self.unscale_loss(progress, progress.running_loss[0] / progress.running_loss[1]);
         (progress.running_loss, progress.step, progress.epoch) = ([0.0; 2], 0, progress.epoch + 1);
@@ -496,7 +517,7 @@ impl MlpLearner {
 
     /// Decides after an epoch whether to train another one or to stop. Early stopping restores the best weights.
     fn select_next_phase(&self, progress: &mut MlpProgress) -> AlgorithmProgress {
-        progress.phase = MlpPhase::Learn;
+        progress.phase = MlpPhase::Train;
         let mut should_stop = progress.epoch >= self.optimizer.epochs;
         if let Some(patience) = self.early_stopping.filter(|_| progress.has_validation_rows) {
             let loss = progress.losses[1];
@@ -509,7 +530,7 @@ impl MlpLearner {
             if let Some(best) = progress.best.take() {
                 (progress.epoch, progress.trainable.weights, progress.losses[1]) = (best.epoch, best.weights, best.loss);
             }
-            progress.phase = MlpPhase::Measure;
+            progress.phase = MlpPhase::FinalLoss;
         }
         AlgorithmProgress::Continue
     }
@@ -528,10 +549,10 @@ impl DistributedAlgorithm for MlpLearner {
     }
 
     fn step_input(&self, state: &MlpState) -> MlpStepInput {
-        let Some(progress) = &state.progress else { return MlpStepInput::new(MlpRequest::Survey) };
+        let Some(progress) = &state.progress else { return MlpStepInput::new(MlpRequest::Statistics) };
         let weights = || progress.trainable.weights.clone();
         MlpStepInput::new(match (progress.phase, &progress.local_sgd) {
-            (MlpPhase::Learn, Some((schedule, outer))) => MlpRequest::Round(ReplicaRound {
+            (MlpPhase::Train, Some((schedule, outer))) => MlpRequest::Round(ReplicaRound {
                 epoch: progress.epoch,
                 round: progress.step,
                 rounds: schedule.rounds(),
@@ -539,14 +560,14 @@ impl DistributedAlgorithm for MlpLearner {
                 scaling: outer.inner_scaling(self.optimizer.method),
                 initial_state: progress.trainable.clone(),
             }),
-            (MlpPhase::Learn, None) if progress.plan.batch_order.is_single_shard() => {
+            (MlpPhase::Train, None) if progress.plan.batch_schedule.is_single_shard() => {
                 MlpRequest::Epoch(progress.epoch, progress.trainable.clone())
             }
-            (MlpPhase::Learn, None) => {
+            (MlpPhase::Train, None) => {
                 MlpRequest::Batch(progress.epoch, progress.batches().batch(progress.step).to_vec(), weights())
             }
-            (MlpPhase::Validate, _) => MlpRequest::Measure(DataSplit::Validation, weights()),
-            (MlpPhase::Measure, _) => MlpRequest::Measure(DataSplit::Train, weights()),
+            (MlpPhase::Validate, _) => MlpRequest::Evaluate(DataSplit::Validation, weights()),
+            (MlpPhase::FinalLoss, _) => MlpRequest::Evaluate(DataSplit::Train, weights()),
         })
     }
 
@@ -571,10 +592,10 @@ impl DistributedAlgorithm for MlpLearner {
             return;
         };
         let (split, epoch) = match &input.request {
-            MlpRequest::Survey => return,
+            MlpRequest::Statistics => return,
             MlpRequest::Batch(epoch, ..) | MlpRequest::Epoch(epoch, _) => (DataSplit::Train, Some(*epoch)),
             MlpRequest::Round(round) => (DataSplit::Train, Some(round.epoch)),
-            MlpRequest::Measure(split, _) => (*split, None),
+            MlpRequest::Evaluate(split, _) => (*split, None),
         };
         if !input.is_active(shard.index) || shard.range(split).is_empty() {
             return;
@@ -583,15 +604,15 @@ impl DistributedAlgorithm for MlpLearner {
             shard_state.cache_rows(split, NetworkRows::read(self.task, &self.schema, plan, shard, split).ok());
         }
         if let Some(epoch) = epoch {
-            shard_state.set_epoch(epoch, || plan.batch_order.row_permutation(epoch, shard.index, shard.range(split).len()));
+            shard_state.set_epoch(epoch, || plan.batch_schedule.row_permutation(epoch, shard.index, shard.range(split).len()));
         }
     }
 
     fn reads_columns(&self, input: &MlpStepInput, shard_state: &MlpShardState) -> bool {
         match &input.request {
-            MlpRequest::Survey => true,
+            MlpRequest::Statistics => true,
             MlpRequest::Batch(..) | MlpRequest::Epoch(..) | MlpRequest::Round(_) => shard_state.rows(DataSplit::Train).is_none(),
-            MlpRequest::Measure(split, _) => shard_state.rows(*split).is_none(),
+            MlpRequest::Evaluate(split, _) => shard_state.rows(*split).is_none(),
         }
     }
 
@@ -606,19 +627,19 @@ impl DistributedAlgorithm for MlpLearner {
         shard: &EncodedShard,
         shard_state: &MlpShardState,
     ) -> Option<MlpPartial> {
-        let split = if let MlpRequest::Measure(split, _) = &input.request { *split } else { DataSplit::Train };
+        let split = if let MlpRequest::Evaluate(split, _) = &input.request { *split } else { DataSplit::Train };
         if !input.is_active(shard.index) || shard.range(split).is_empty() {
             return None;
         }
         let default_plan = MlpTrainingPlan::default();
         let result = self.compute_partial(&input.request, broadcasts.first().unwrap_or(&default_plan), shard, shard_state);
-        result.unwrap_or_else(|e| Some(MlpPartial::Fault(e.to_string())))
+        result.unwrap_or_else(|e| Some(MlpPartial::Failed(e.to_string())))
     }
 
     fn update(&self, state: &mut MlpState, total: Option<MlpPartial>) -> Result<AlgorithmProgress, LearnError> {
         match (total, &mut state.progress) {
-            (Some(MlpPartial::Fault(message)), _) => Err(LearnError::Data(message)),
-            (Some(MlpPartial::Survey(statistics, class_totals, invalid_targets, shards)), progress) => {
+            (Some(MlpPartial::Failed(message)), _) => Err(LearnError::Data(message)),
+            (Some(MlpPartial::Statistics(statistics, class_totals, invalid_targets, shards)), progress) => {
                 *progress = Some(self.initialize(&statistics, &class_totals, invalid_targets, shards)?);
                 Ok(AlgorithmProgress::Continue)
             }

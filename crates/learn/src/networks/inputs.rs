@@ -1,4 +1,5 @@
-//! Network inputs: standardized numeric features and category indices.
+//! Converts the rows of an encoded shard into the inputs of a neural network: standardized numeric features and
+//! category indices. Training and scoring share this conversion.
 
 use std::ops::Range;
 
@@ -27,7 +28,7 @@ pub struct NetworkInputs {
     pub numeric_values: Vec<f32>,
     /// The category indices. An index beyond the last category means missing or unknown.
     pub codes: Vec<u32>,
-    /// The entries of sparse features. There are no numbers or categories then.
+    /// The entries of the sparse features. If this is set, `numeric_values` and `codes` are empty.
     pub sparse: Option<SparseInputs>,
 }
 
@@ -35,9 +36,9 @@ impl NetworkInputs {
     /// Reads some rows of a shard, which must match the schema.
     pub fn read(schema: &EncodedSchema, scales: &InputScales, shard: &EncodedShard, rows: Range<usize>) -> Self {
         if schema.is_sparse() {
-            let design = DesignMatrix::new(schema, shard, rows)
+            let matrix = DesignMatrix::new(schema, shard, rows)
                 .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
-            return Self { rows: design.rows, sparse: Some(SparseInputs::read(&design, scales)), ..Self::default() };
+            return Self { rows: matrix.rows, sparse: Some(SparseInputs::read(&matrix, scales)), ..Self::default() };
         }
         let numeric_count = scales.center.len();
         let categorical_count = schema.features.len() - numeric_count;
@@ -48,6 +49,7 @@ impl NetworkInputs {
             sparse: None,
         };
         let (mut numeric_index, mut categorical_index) = (0, 0);
+        // Transpose the shard's columns into row-major order, by writing each column with a stride of one row.
         for (feature, column) in schema.features.iter().zip(&shard.columns) {
             match (&feature.kind, column) {
                 (FeatureKind::Numeric { .. }, column) => {
@@ -70,6 +72,7 @@ impl NetworkInputs {
                     destination.zip(&codes[rows.clone()]).for_each(|(destination, code)| *destination = *code);
                     categorical_index += 1;
                 }
+                // A categorical feature without a column of codes keeps `u32::MAX`, which means missing.
                 _ => categorical_index += 1,
             }
         }
@@ -83,11 +86,11 @@ impl NetworkInputs {
             row_indices.iter().for_each(|row| out.extend_from_slice(&values[*row as usize * width..][..width]));
             out
         }
-        let (numeric_width, codes) = (self.values_per_row(self.numeric_values.len()), self.values_per_row(self.codes.len()));
+        let (numeric_width, code_width) = (self.values_per_row(self.numeric_values.len()), self.values_per_row(self.codes.len()));
         Self {
             rows: row_indices.len(),
             numeric_values: gather(&self.numeric_values, numeric_width, row_indices),
-            codes: gather(&self.codes, codes, row_indices),
+            codes: gather(&self.codes, code_width, row_indices),
             sparse: self.sparse.as_ref().map(|sparse| sparse.take_rows(row_indices)),
         }
     }

@@ -1,4 +1,5 @@
-//! The elementwise parts of a layer: biases, activation functions and their derivatives, and dropout.
+//! The elementwise operations of a neural network layer: biases, activation functions and their derivatives, and
+//! dropout.
 
 use super::layout::ActivationFunction;
 use crate::math;
@@ -72,7 +73,8 @@ impl DropoutMask {
             return;
         }
         let stream = RandomStream::new(self.seed, "dropout", u64::from(self.epoch), layer as u64);
-        // A rate of 1 would not fit in a u32, but parameter validation rejects it.
+        // Scale the rate by 2³², to compare it with random `u32` values. A rate of 1 would not fit, but parameter
+        // validation rejects it.
         let threshold = (self.rate * 4_294_967_296.0) as u32;
         let scale = (1.0 / (1.0 - self.rate)) as f32;
         let width = values.len() / row_indices.len().max(1);
@@ -96,16 +98,20 @@ mod tests {
     fn activation_derivatives_match_finite_differences() {
         for activation in [ActivationFunction::Relu, ActivationFunction::Gelu, ActivationFunction::Tanh] {
             for x in [-2.0_f32, -0.3, 0.4, 1.7] {
-                let at = |x: f32| {
-                    let (mut value, mut kept) = ([x], Vec::new());
-                    activate(activation, &mut value, &mut kept);
-                    (value, kept)
+                let evaluate = |x: f32| {
+                    let (mut value, mut saved) = ([x], Vec::new());
+                    activate(activation, &mut value, &mut saved);
+                    (value, saved)
                 };
-                let (after, kept) = at(x);
-                let mut slope = [1.0];
-                backpropagate_activation(activation, &mut slope, &after, &kept);
-                let found = (at(x + 0.01).0[0] - at(x - 0.01).0[0]) / 0.02;
-                assert!((slope[0] - found).abs() < 1e-3, "{activation:?} at {x}: {} {found}", slope[0]);
+                let (outputs, saved) = evaluate(x);
+                let mut derivative = [1.0];
+                backpropagate_activation(activation, &mut derivative, &outputs, &saved);
+                let finite_difference = (evaluate(x + 0.01).0[0] - evaluate(x - 0.01).0[0]) / 0.02;
+                assert!(
+                    (derivative[0] - finite_difference).abs() < 1e-3,
+                    "{activation:?} at {x}: {} {finite_difference}",
+                    derivative[0]
+                );
             }
         }
     }
@@ -113,13 +119,13 @@ mod tests {
     #[test]
     fn dropout_is_deterministic_per_row_and_preserves_the_mean() {
         let dropout = DropoutMask { rate: 0.25, seed: 1, epoch: 2, shard: 3 };
-        let places: Vec<u32> = (0..4_000).collect();
-        let mut all = vec![1.0; 4_000 * 6];
-        dropout.apply(1, &places, &mut all);
-        let mean = all.iter().sum::<f32>() / all.len() as f32;
+        let row_indices: Vec<u32> = (0..4_000).collect();
+        let mut all_outputs = vec![1.0; 4_000 * 6];
+        dropout.apply(1, &row_indices, &mut all_outputs);
+        let mean = all_outputs.iter().sum::<f32>() / all_outputs.len() as f32;
         assert!((mean - 1.0).abs() < 0.02, "{mean}");
-        let mut some = vec![1.0; 2 * 6];
-        dropout.apply(1, &[17, 5], &mut some);
-        assert_eq!((&some[..6], &some[6..]), (&all[17 * 6..18 * 6], &all[5 * 6..6 * 6]));
+        let mut selected_outputs = vec![1.0; 2 * 6];
+        dropout.apply(1, &[17, 5], &mut selected_outputs);
+        assert_eq!((&selected_outputs[..6], &selected_outputs[6..]), (&all_outputs[17 * 6..18 * 6], &all_outputs[5 * 6..6 * 6]));
     }
 }

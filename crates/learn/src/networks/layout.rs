@@ -74,7 +74,7 @@ pub struct NetworkLayout {
 /// categories, and at most 50.
 pub fn embedding_dimensions(schema: &EncodedSchema, configured: Option<u32>) -> Vec<u32> {
     let dimension_of = |feature: &crate::shard::EncodedFeature| match &feature.kind {
-        FeatureKind::Slots { names } => {
+        FeatureKind::Categorical { names } => {
             Some(configured.unwrap_or((names.len().div_ceil(2) as u32).clamp(1, MAX_DEFAULT_DIMENSIONS)))
         }
         _ => None,
@@ -93,9 +93,10 @@ impl NetworkLayout {
     ) -> Self {
         let (mut numeric_features, mut offset, mut embeddings) = (0, 0, Vec::new());
         let mut dimensions = dimensions.iter().map(|dimensions| *dimensions as usize);
+        // The embedding tables of the categorical features come first in the parameter vector.
         for feature in &schema.features {
             match &feature.kind {
-                FeatureKind::Slots { names } => {
+                FeatureKind::Categorical { names } => {
                     let dimensions = dimensions.next().unwrap_or(1);
                     embeddings.push(EmbeddingTable { categories: names.len(), dimensions, offset });
                     offset += names.len() * dimensions;
@@ -103,6 +104,7 @@ impl NetworkLayout {
                 kind => numeric_features += kind.width(),
             }
         }
+        // The layers follow, each with its weights and then its biases.
         let mut inputs = numeric_features + embeddings.iter().map(|table| table.dimensions).sum::<usize>();
         let mut layers = Vec::new();
         for outputs in hidden.iter().map(|size| *size as usize).chain([outputs]) {
@@ -140,6 +142,7 @@ impl NetworkLayout {
         }
         let (first_layer_stream, output_layer) = (self.embeddings.len() as u64, self.layers.len() - 1);
         for (stream_index, layer) in self.layers.iter().enumerate() {
+            // A uniform distribution with the limit √(6 / fan) has the variance 2 / fan.
             let fan = match self.activation {
                 ActivationFunction::Relu | ActivationFunction::Gelu if stream_index < output_layer => layer.inputs,
                 _ => layer.inputs + layer.outputs,
@@ -161,17 +164,19 @@ mod tests {
 
     #[test]
     fn parameter_ranges_are_contiguous_and_initialized() {
-        let number = |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
+        let numeric_feature =
+            |name: &str| EncodedFeature { name: name.into(), kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
         let names = (0..7).map(|i| i.to_string()).collect();
-        let category = EncodedFeature { name: "c".into(), kind: FeatureKind::Slots { names } };
-        let schema = EncodedSchema { features: vec![number("a"), category, number("b")], classes: Vec::new() };
-        let shape = NetworkLayout::new(&schema, &embedding_dimensions(&schema, None), &[5, 3], 2, ActivationFunction::Relu);
-        assert_eq!((shape.numeric_features, shape.inputs(), shape.outputs()), (2, 2 + 4, 2));
-        assert_eq!(shape.parameter_count, 7 * 4 + (6 + 1) * 5 + (5 + 1) * 3 + (3 + 1) * 2);
-        let ranges = shape.layers.iter().flat_map(|layer| [layer.weights.clone(), layer.biases.clone()]);
-        assert_eq!(ranges.fold(28, |at, range| if range.start == at { range.end } else { 0 }), shape.parameter_count);
-        let drawn = shape.initial_parameters(3);
-        assert!(drawn[28..58].iter().all(|x| x.abs() <= 1.0 && *x != 0.0) && drawn[58..63] == [0.0; 5]);
-        assert_ne!(drawn, shape.initial_parameters(4));
+        let category = EncodedFeature { name: "c".into(), kind: FeatureKind::Categorical { names } };
+        let schema = EncodedSchema { features: vec![numeric_feature("a"), category, numeric_feature("b")], classes: Vec::new() };
+        let layout = NetworkLayout::new(&schema, &embedding_dimensions(&schema, None), &[5, 3], 2, ActivationFunction::Relu);
+        assert_eq!((layout.numeric_features, layout.inputs(), layout.outputs()), (2, 2 + 4, 2));
+        assert_eq!(layout.parameter_count, 7 * 4 + (6 + 1) * 5 + (5 + 1) * 3 + (3 + 1) * 2);
+        let ranges = layout.layers.iter().flat_map(|layer| [layer.weights.clone(), layer.biases.clone()]);
+        // The layers follow the 28 embedding parameters without gaps.
+        assert_eq!(ranges.fold(28, |at, range| if range.start == at { range.end } else { 0 }), layout.parameter_count);
+        let parameters = layout.initial_parameters(3);
+        assert!(parameters[28..58].iter().all(|x| x.abs() <= 1.0 && *x != 0.0) && parameters[58..63] == [0.0; 5]);
+        assert_ne!(parameters, layout.initial_parameters(4));
     }
 }

@@ -68,21 +68,25 @@ mod tests {
 
     #[test]
     fn loss_gradients_match_finite_differences() {
-        let aims =
+        let targets =
             [TrainingTarget { target: 1.0, weight: 2.0, offset: 0.5 }, TrainingTarget { target: 0.0, weight: 0.5, offset: 0.0 }];
         for (task, outputs) in [(PredictionTask::Regression, 1), (PredictionTask::Binary, 1), (PredictionTask::Multiclass, 3)] {
-            let mut at: Vec<f32> = (0..2 * outputs).map(|i| (i * 7 % 5) as f32 / 4.0 - 0.5).collect();
+            let mut logits: Vec<f32> = (0..2 * outputs).map(|i| (i * 7 % 5) as f32 / 4.0 - 0.5).collect();
             let mut gradients = Vec::new();
-            assert_eq!(loss_and_gradients(task, &at, &aims, &mut gradients).1, 2.5);
-            for i in 0..at.len() {
-                let own = at[i];
-                let mut moved = |to: f32| {
-                    at[i] = to;
-                    loss_and_gradients(task, &at, &aims, &mut Vec::new()).0
+            assert_eq!(loss_and_gradients(task, &logits, &targets, &mut gradients).1, 2.5);
+            for i in 0..logits.len() {
+                let original = logits[i];
+                let mut loss_with = |value: f32| {
+                    logits[i] = value;
+                    loss_and_gradients(task, &logits, &targets, &mut Vec::new()).0
                 };
-                let slope = (moved(own + 0.01) - moved(own - 0.01)) / 0.02;
-                at[i] = own;
-                assert!((slope - f64::from(gradients[i])).abs() < 1e-3, "{task:?} {i}: {slope} {}", gradients[i]);
+                let finite_difference = (loss_with(original + 0.01) - loss_with(original - 0.01)) / 0.02;
+                logits[i] = original;
+                assert!(
+                    (finite_difference - f64::from(gradients[i])).abs() < 1e-3,
+                    "{task:?} {i}: {finite_difference} {}",
+                    gradients[i]
+                );
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The messages and partials that the coordinator and the workers exchange while they train a network.
+//! The step inputs and partial results that the coordinator and the workers exchange while they train a multilayer
+//! perceptron (MLP).
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ pub struct MlpStepInput {
     /// The shards that take part, in ascending order; `None` means all of them. This field must stay first, so that it can
     /// be decoded without the parameters.
     active_shards: Option<Vec<u32>>,
-    /// The work that these shards do.
+    /// The computation that these shards perform.
     pub request: MlpRequest,
 }
 
@@ -26,7 +27,7 @@ impl MlpStepInput {
         let mut active_shards: Option<Vec<u32>> = match &request {
             MlpRequest::Batch(_, blocks, _) => Some(blocks.iter().map(|(shard, _)| *shard).collect()),
             MlpRequest::Round(round) => Some(round.slices.iter().map(|slice| slice.shard).collect()),
-            MlpRequest::Survey | MlpRequest::Epoch(..) | MlpRequest::Measure(..) => None,
+            MlpRequest::Statistics | MlpRequest::Epoch(..) | MlpRequest::Evaluate(..) => None,
         };
         if let Some(shards) = &mut active_shards {
             shards.sort_unstable();
@@ -46,19 +47,21 @@ impl MlpStepInput {
     }
 }
 
-/// The work of one step.
+/// The computation that the coordinator requests in one step.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum MlpRequest {
     /// The statistics pass before training.
-    Survey,
-    /// The gradient of one batch: the epoch, the blocks by shard and number, and the parameters.
+    Statistics,
+    /// Computes the gradient of one batch. The fields are the epoch, the batch's blocks of rows as (shard index, block
+    /// index), and the network parameters.
     Batch(u32, Vec<(u32, u32)>, Vec<f32>),
-    /// A whole epoch on the only shard that has training rows.
+    /// Trains for a whole epoch, when only one shard has training rows. The fields are the epoch and the starting
+    /// state.
     Epoch(u32, TrainableWeights),
-    /// The inner steps of all replicas between two outer steps.
+    /// Runs one round of local SGD: the inner steps of all model replicas between two outer steps.
     Round(ReplicaRound),
-    /// The loss of a data split with these parameters.
-    Measure(DataSplit, Vec<f32>),
+    /// Evaluates the loss on a data split, with the given network parameters.
+    Evaluate(DataSplit, Vec<f32>),
 }
 
 /// One round of local SGD.
@@ -82,18 +85,19 @@ pub struct ReplicaRound {
 /// The result of one step on some shards. A loss is the pair of Σ weight · loss and Σ weight.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MlpPartial {
-    /// The statistics, the weight of each class, the number of rows without a class, and the training rows by shard.
-    Survey(Box<DesignStatistics>, Vec<f64>, u64, Vec<(u32, u32)>),
+    /// The feature statistics, the weight of each class, the number of rows with an invalid target, and (shard index,
+    /// number of training rows) for each shard.
+    Statistics(Box<DesignStatistics>, Vec<f64>, u64, Vec<(u32, u32)>),
     /// The loss and the sums of the gradients.
     Batch([f64; 2], Vec<f32>),
     /// The loss and the model after the epoch.
     Epoch([f64; 2], TrainableWeights),
     /// The loss and the results of the replicas.
     Round([f64; 2], ReplicaSum),
-    /// The loss.
-    Measure([f64; 2]),
-    /// The shard does not match the schema.
-    Fault(String),
+    /// The loss on the requested data split.
+    Evaluate([f64; 2]),
+    /// An error message, for example because the shard does not match the schema.
+    Failed(String),
 }
 
 /// Adds one loss to another.
@@ -104,11 +108,11 @@ pub fn add_loss(a: &mut [f64; 2], b: [f64; 2]) {
 impl MergeablePartial for MlpPartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (MlpPartial::Fault(_), _) => {}
-            (_, MlpPartial::Fault(message)) => *self = MlpPartial::Fault(message),
+            (MlpPartial::Failed(_), _) => {}
+            (_, MlpPartial::Failed(message)) => *self = MlpPartial::Failed(message),
             (
-                MlpPartial::Survey(a, weights, invalid_targets, shards),
-                MlpPartial::Survey(b, right_weights, right_invalid_targets, right_values),
+                MlpPartial::Statistics(a, weights, invalid_targets, shards),
+                MlpPartial::Statistics(b, right_weights, right_invalid_targets, right_values),
             ) => {
                 a.merge(*b);
                 weights.iter_mut().zip(right_weights).for_each(|(a, b)| *a += b);
@@ -123,8 +127,8 @@ impl MergeablePartial for MlpPartial {
                 add_loss(a, b);
                 sum.add(other);
             }
-            (MlpPartial::Measure(a), MlpPartial::Measure(b)) => add_loss(a, b),
-            _ => *self = MlpPartial::Fault("cannot merge partial results from different steps".into()),
+            (MlpPartial::Evaluate(a), MlpPartial::Evaluate(b)) => add_loss(a, b),
+            _ => *self = MlpPartial::Failed("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -136,8 +140,8 @@ mod tests {
 
     #[test]
     fn active_shards_are_decoded_from_the_start_of_a_message() {
-        let active = |request: MlpRequest| MlpStepInput::decode_active_shards(&encode(&MlpStepInput::new(request)));
-        assert_eq!(active(MlpRequest::Batch(1, vec![(900, 0), (4, 7), (900, 3)], vec![0.5; 10])), Ok(Some(vec![4, 900])));
-        assert_eq!(active(MlpRequest::Measure(DataSplit::Train, vec![0.5; 10])), Ok(None));
+        let decode_shards = |request: MlpRequest| MlpStepInput::decode_active_shards(&encode(&MlpStepInput::new(request)));
+        assert_eq!(decode_shards(MlpRequest::Batch(1, vec![(900, 0), (4, 7), (900, 3)], vec![0.5; 10])), Ok(Some(vec![4, 900])));
+        assert_eq!(decode_shards(MlpRequest::Evaluate(DataSplit::Train, vec![0.5; 10])), Ok(None));
     }
 }

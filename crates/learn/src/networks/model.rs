@@ -26,7 +26,7 @@ pub struct NetworkModel {
     pub hidden: Vec<u32>,
     /// The standardization of the numeric features.
     pub scales: InputScales,
-    /// The mean and scale of the target: a score is `output * scale + mean`.
+    /// The mean and standard deviation of the target, in that order: a score is `output * std + mean`.
     pub target: [f64; 2],
     /// The embedding tables, then the weights and biases of each layer; see [`NetworkLayout`].
     pub parameters: Vec<f32>,
@@ -49,6 +49,7 @@ impl NetworkModel {
     }
 }
 
+/// Scores rows with a forward pass through a [`NetworkModel`].
 struct NetworkScorer {
     schema: EncodedSchema,
     scales: InputScales,
@@ -114,7 +115,7 @@ impl ModelKind for NetworkModel {
             schema: schema.clone(),
             scales: self.scales.clone(),
             target_scale: self.target,
-            network: PackedNetwork::new(simd, &layout, &self.parameters, false),
+            network: PackedNetwork::new(simd, &layout, &self.parameters, /* is_training */ false),
             outputs: layout.outputs(),
             link: self.link(),
         })

@@ -51,7 +51,7 @@ pub struct NetworkOptimizer {
 /// The parameters of a network together with the optimizer's state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TrainableWeights {
-    /// Parameters.
+    /// The network parameters, as laid out by [`NetworkLayout`].
     pub weights: Vec<f32>,
     /// The momentum buffer of SGD, or Adam's first moment estimates.
     #[serde(rename = "first")]
@@ -59,12 +59,13 @@ pub struct TrainableWeights {
     /// Adam's second moment estimates; empty for SGD.
     #[serde(rename = "second")]
     pub second_moments: Vec<f32>,
-    /// Steps taken.
+    /// The number of optimizer steps so far.
     pub steps: u64,
 }
 
-/// Adam's decay rates β1 and β2. `EPSILON` prevents division by zero.
+/// Adam's decay rates β1 and β2.
 pub(super) const ADAM_BETAS: [f64; 2] = [0.9, 0.999];
+/// Adam's ε, which prevents division by zero.
 const EPSILON: f32 = 1e-8;
 
 impl TrainableWeights {
@@ -103,7 +104,8 @@ impl NetworkOptimizer {
         let (rate, inverse_weight) = (self.learning_rate_at(epoch), (1.0 / weight) as f32);
         let decay = self.weight_decay as f32;
         let mut weights_start = 0;
-        // Weights and biases alternate in the parameter vector, and only the weights decay.
+        // Weights and biases alternate in the parameter vector, and only the weights decay. The empty range at the end
+        // covers any weights after the last biases.
         for biases in layout
             .layers
             .iter()
@@ -138,9 +140,10 @@ impl NetworkOptimizer {
             return;
         }
         // Adam's bias corrections, 1 − β^t.
-        let [first_correction, second_correction] = ADAM_BETAS.map(|beta| 1.0 - power(beta, steps));
+        let [first_correction, second_correction] = ADAM_BETAS.map(|beta| 1.0 - integer_power(beta, steps));
         let (step_size, inverse_sqrt_correction) = ((rate / first_correction) as f32, (1.0 / second_correction.sqrt()) as f32);
         let ([b1, b2], [c1, c2]) = (ADAM_BETAS.map(|beta| beta as f32), ADAM_BETAS.map(|beta| (1.0 - beta) as f32));
+        // Adam adds the weight decay to the gradient, and AdamW applies it directly to the weights.
         let (coupled_decay, decoupled_decay) =
             if self.method == OptimizerKind::Adam { (decay, 0.0) } else { (0.0, (rate as f32) * decay) };
         for (((w, m), v), g) in weights.iter_mut().zip(first_moments).zip(&mut trainable.second_moments[range]).zip(sums) {
@@ -153,7 +156,7 @@ impl NetworkOptimizer {
 }
 
 /// Computes x^n by repeated squaring.
-fn power(x: f64, mut n: u64) -> f64 {
+fn integer_power(x: f64, mut n: u64) -> f64 {
     let (mut square, mut out) = (x, 1.0);
     while n > 0 {
         if n % 2 == 1 {
@@ -174,7 +177,7 @@ mod tests {
     #[test]
     fn updates_and_schedules_match_the_published_formulas() {
         // With no features and one output, the only parameter is a bias. Its gradient is 2.
-        let shape = NetworkLayout::new(&EncodedSchema::default(), &[], &[], 1, ActivationFunction::Relu);
+        let layout = NetworkLayout::new(&EncodedSchema::default(), &[], &[], 1, ActivationFunction::Relu);
         let optimizer = NetworkOptimizer {
             method: OptimizerKind::Adam,
             learning_rate: 0.1,
@@ -185,9 +188,9 @@ mod tests {
             epochs: 4,
         };
         let run = |optimizer: NetworkOptimizer| {
-            let mut learner = TrainableWeights::new(vec![1.0], optimizer.method);
-            (0..3).for_each(|_| optimizer.step(&shape, &mut learner, &[20.0], 10.0, 1.0));
-            learner.weights[0]
+            let mut trainable = TrainableWeights::new(vec![1.0], optimizer.method);
+            (0..3).for_each(|_| optimizer.step(&layout, &mut trainable, &[20.0], 10.0, 1.0));
+            trainable.weights[0]
         };
         assert!((run(optimizer) - 0.7).abs() < 1e-6, "with a constant gradient, Adam's step equals the learning rate");
         let sgd = run(NetworkOptimizer { method: OptimizerKind::Sgd, ..optimizer });
@@ -196,6 +199,6 @@ mod tests {
             .map(|s| NetworkOptimizer { schedule: s, ..optimizer }.learning_rate_at(1.0));
         assert!((rates[1] - 0.075).abs() < 1e-15 && (rates[2] - 0.05 * (1.0 + 0.5_f64.sqrt())).abs() < 1e-15, "{rates:?}");
         assert_eq!(NetworkOptimizer { warmup: 2.0, ..optimizer }.learning_rate_at(0.5), 0.025);
-        assert!((power(0.9, 13) - 0.254_186_582_832_9).abs() < 1e-12);
+        assert!((integer_power(0.9, 13) - 0.254_186_582_832_9).abs() < 1e-12);
     }
 }

@@ -1,5 +1,8 @@
-//! The outer optimizer of local SGD: Nesterov momentum on the mean displacement of the replicas, as in A. Douillard et al.,
-//! "DiLoCo: Distributed Low-Communication Training of Language Models" (2023).
+//! The outer optimizer of local SGD: Nesterov momentum on the mean displacement of the replicas, as in A. Douillard et
+//! al., "DiLoCo: Distributed Low-Communication Training of Language Models" (2023).
+//!
+//! In each round, several replicas of the model start from the same weights and take inner optimizer steps on different
+//! rows. The outer optimizer then updates the shared weights from their changes (displacements).
 //!
 //! The hyperparameters are derived so that a job learns about as fast as in synchronous training with the same
 //! `learning_rate` and `batch_size`. `docs/decisions/0019-local-sgd-with-replicas.md` has the measurements.
@@ -112,20 +115,20 @@ impl InnerScaling {
 mod tests {
     use super::*;
 
-    fn learner(weight: f32, moment: f32, steps: u64) -> TrainableWeights {
+    fn trainable_weights(weight: f32, moment: f32, steps: u64) -> TrainableWeights {
         TrainableWeights { weights: vec![weight], first_moments: vec![moment], second_moments: vec![moment], steps }
     }
 
     #[test]
     fn a_round_is_a_nesterov_step_on_the_mean_displacement() {
         let mut outer = OuterOptimizer { replicas: 4, momentum: 0.5, velocity: vec![2.0] };
-        let mut shared = learner(10.0, 1.0, 100);
-        let mut total = ReplicaSum::new(&shared, learner(11.0, 2.0, 108));
-        total.add(ReplicaSum::new(&shared, learner(13.0, 8.0, 104)));
+        let mut shared = trainable_weights(10.0, 1.0, 100);
+        let mut total = ReplicaSum::new(&shared, trainable_weights(11.0, 2.0, 108));
+        total.add(ReplicaSum::new(&shared, trainable_weights(13.0, 8.0, 104)));
         outer.step(&mut shared, &total);
         // Two of four replicas were idle. The mean displacement is 1, so the velocity is 0.5 · 2 + 1.
         assert_eq!(outer.velocity, [2.0]);
-        assert_eq!(shared, learner(10.0 + 1.0 + 0.5 * 2.0, (2.0 + 8.0 + 1.0 + 1.0) / 4.0, 103));
+        assert_eq!(shared, trainable_weights(10.0 + 1.0 + 0.5 * 2.0, (2.0 + 8.0 + 1.0 + 1.0) / 4.0, 103));
     }
 
     #[test]

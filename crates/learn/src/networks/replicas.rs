@@ -1,9 +1,10 @@
-//! The schedule of local SGD: the rows that each model replica trains on in each round.
+//! The schedule of local SGD, in which several replicas of a model train independently and are averaged after each
+//! round. It determines the rows that each replica trains on in each round.
 //!
-//! The training rows of every shard are cut into slices of at most `local_steps` batches. The slices of all shards form one
-//! list in shard order, and each replica owns an equal, contiguous part of it. In round `n` of an epoch, every replica
-//! trains on its `n`-th slice. A slice lies in one shard, so a partial needs no other rows. Workers hold contiguous ranges
-//! of shards, so the replicas of a round are spread evenly over the workers.
+//! The training rows of every shard are cut into slices of at most `local_steps` batches. The slices of all shards form
+//! one list in shard order, and each replica owns an equal, contiguous part of it. In round `n` of an epoch, every
+//! replica trains on its `n`-th slice. A slice lies in one shard, so a worker can train on it without other rows.
+//! Workers hold contiguous ranges of shards, so the replicas of a round are spread evenly over the workers.
 
 use std::ops::Range;
 
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::backpropagation::BLOCK_ROWS;
 use super::batching::default_batch_size;
 
-/// The work of one replica in one round.
+/// The rows that one replica trains on in one round.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaSlice {
     /// The shard that holds the rows.
@@ -32,7 +33,7 @@ impl ReplicaSlice {
     }
 }
 
-/// A shard and its place in the list of all slices.
+/// A shard's index, its number of training rows, and its range in the list of all slices.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct SlicedShard {
     index: u32,
@@ -92,6 +93,7 @@ impl ReplicaSchedule {
         (0..self.replicas).filter_map(slice_of).collect()
     }
 
+    /// Returns a slice by its index in the list of all slices.
     fn slice(&self, slice_index: u64) -> ReplicaSlice {
         let shard = &self.shards[self.shards.partition_point(|shard| shard.slices.end <= slice_index)];
         let rows = equal_part(shard.rows.into(), shard.slices.end - shard.slices.start, slice_index - shard.slices.start);
@@ -122,16 +124,16 @@ mod tests {
         for (replicas, local_steps, batch_size) in [(1, 2, 50), (3, 7, 100), (4, 2, 1), (16, 5, 64), (2, u32::MAX, 1 << 20)] {
             let schedule = ReplicaSchedule::new(replicas, local_steps, Some(batch_size), &shards);
             assert_eq!(schedule.replicas, replicas.min(5));
-            let mut seen = Vec::new();
+            let mut trained_rows = Vec::new();
             for slice in (0..schedule.rounds()).flat_map(|round| schedule.round(round)) {
                 assert!((1..=local_steps).contains(&slice.steps), "{slice:?}");
                 for batch in (0..slice.steps).map(|step| slice.batch(step)) {
                     assert!((1..=batch_size.div_ceil(schedule.replicas) as usize).contains(&batch.len()), "{slice:?}");
-                    seen.extend(batch.map(|row| (slice.shard, row)));
+                    trained_rows.extend(batch.map(|row| (slice.shard, row)));
                 }
             }
-            seen.sort_unstable();
-            assert_eq!(seen, expected);
+            trained_rows.sort_unstable();
+            assert_eq!(trained_rows, expected);
         }
     }
 

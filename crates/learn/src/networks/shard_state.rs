@@ -22,9 +22,11 @@ pub struct NetworkRows {
 /// The cached training and validation rows of a shard, and the current permutation of the training rows.
 #[derive(Debug, Default)]
 pub struct MlpShardState {
+    /// The cached rows, indexed by [`DataSplit`]: training and validation.
     splits: [Option<NetworkRows>; 2],
     /// The epoch that `permutation` belongs to.
     epoch: Option<u32>,
+    /// The indices of the training rows, shuffled for `epoch`.
     permutation: Vec<u32>,
 }
 
@@ -43,6 +45,7 @@ impl NetworkRows {
         let range = shard.range(split);
         // Only check that the shard matches the schema.
         DesignMatrix::new(schema, shard, range.clone())?;
+        // An optional column is used only if it has a value for every row.
         let if_complete =
             |values: &Option<crate::shard::SharedSlice<f64>>| values.clone().filter(|values| values.len() == shard.rows);
         let target = if_complete(&shard.target)
@@ -94,7 +97,7 @@ impl MlpShardState {
         }
     }
 
-    /// Returns the row indices of a block.
+    /// Returns the row indices of a block, which is a run of `block_rows` consecutive entries of the permutation.
     pub fn block(&self, block_rows: usize, block_index: u32) -> &[u32] {
         self.permutation.chunks(block_rows).nth(block_index as usize).unwrap_or_default()
     }
@@ -106,6 +109,7 @@ impl MlpShardState {
 
     /// Returns the size on the heap.
     pub fn bytes(&self) -> usize {
+        // A `u32` row index takes four bytes.
         4 * self.permutation.len() + self.splits.iter().flatten().map(NetworkRows::bytes).sum::<usize>()
     }
 }

@@ -1,7 +1,8 @@
-//! The first layer of a network whose features are all sparse.
+//! The first layer of a neural network whose features are all sparse.
 //!
 //! Inputs are standardized as dense ones are, so an absent entry becomes `-center * factor` instead of 0. That value is
-//! the same in all rows. The layer applies it once per block, and then adds the differences of the stored entries.
+//! the same in all rows. The layer computes its contribution once per block of rows, and then adds the differences of
+//! the stored entries.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,22 +17,23 @@ pub struct SparseInputs {
     zeros: Arc<[f32]>,
     /// The feature index of each entry, and its standardized value minus that of a zero.
     entries: Vec<(u32, f32)>,
-    /// The entries of each row.
+    /// The range of each row in `entries`.
     rows: Vec<Range<usize>>,
 }
 
+/// Adds `factor * values` to `sums`, element by element.
 fn add_scaled(sums: &mut [f32], factor: f32, values: &[f32]) {
     sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += factor * value);
 }
 
 impl SparseInputs {
     /// Standardizes the rows of a design matrix.
-    pub(super) fn read(design: &DesignMatrix<'_>, scales: &InputScales) -> Self {
+    pub(super) fn read(matrix: &DesignMatrix<'_>, scales: &InputScales) -> Self {
         let zeros = scales.center.iter().zip(&scales.factor).map(|(center, factor)| (-center * factor) as f32).collect();
-        let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(design.rows));
-        for row in 0..design.rows {
+        let (mut entries, mut rows) = (Vec::new(), Vec::with_capacity(matrix.rows));
+        for row in 0..matrix.rows {
             let start = entries.len();
-            design.for_each_entry(row, |feature, value| entries.push((feature as u32, (value * scales.factor[feature]) as f32)));
+            matrix.for_each_entry(row, |feature, value| entries.push((feature as u32, (value * scales.factor[feature]) as f32)));
             rows.push(start..entries.len());
         }
         entries.shrink_to_fit();

@@ -36,7 +36,7 @@ pub struct LbfgsOptimizer {
     trial: Vec<f64>,
     direction: Vec<f64>,
     search: Option<ActiveLineSearch>,
-    /// (s, y, 1 / s·y), oldest first.
+    /// The correction pairs (s, y, 1 / s·y), oldest first, where s is a step and y is the change of the gradient.
     #[serde(rename = "pairs")]
     history: Vec<(Vec<f64>, Vec<f64>, f64)>,
     /// An optional positive definite Hessian, used as the initial approximation that the history updates.
@@ -45,6 +45,7 @@ pub struct LbfgsOptimizer {
     iterations: u32,
 }
 
+/// The line search that is in progress along the current direction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum ActiveLineSearch {
     /// A line search for the Wolfe conditions.
@@ -142,7 +143,7 @@ impl LbfgsOptimizer {
             }
             ActiveLineSearch::Orthant { step, halvings, signs } => {
                 let outcome = self.check_orthant_trial(objective, gradient, *halvings);
-                if outcome == LineSearchOutcome::Again {
+                if outcome == LineSearchOutcome::Retry {
                     *step *= 0.5;
                     *halvings += 1;
                     self.trial =
@@ -159,11 +160,11 @@ impl LbfgsOptimizer {
                 self.accept(objective, gradient);
                 self.iterations += 1;
                 if self.iterations >= self.stopping.max_iterations && self.relative_gradient() > self.stopping.tolerance {
-                    return OptimizerStatus::Exhausted;
+                    return OptimizerStatus::IterationLimit;
                 }
                 self.choose_direction()
             }
-            LineSearchOutcome::Again => {
+            LineSearchOutcome::Retry => {
                 self.search = Some(search);
                 OptimizerStatus::Continue
             }
@@ -179,6 +180,7 @@ impl LbfgsOptimizer {
         }
     }
 
+    /// Returns the gradient or, with L1 penalties, the minimum-norm subgradient.
     fn subgradient<'g>(&self, point: &[f64], gradient: &'g [f64]) -> Cow<'g, [f64]> {
         if self.l1.is_empty() { Cow::Borrowed(gradient) } else { Cow::Owned(pseudo_gradient(point, gradient, &self.l1)) }
     }
@@ -200,10 +202,11 @@ impl LbfgsOptimizer {
         } else if halvings >= MAX_HALVINGS {
             LineSearchOutcome::Fail
         } else {
-            LineSearchOutcome::Again
+            LineSearchOutcome::Retry
         }
     }
 
+    /// Makes the trial point the best point.
     fn accept(&mut self, objective: f64, gradient: &[f64]) {
         self.point.clone_from(&self.trial);
         self.objective = objective;
@@ -340,7 +343,7 @@ fn project_onto_orthant(mut x: Vec<f64>, signs: &[f64]) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    const STOP: StoppingCriteria = StoppingCriteria { max_iterations: 2000, tolerance: 1e-10 };
+    const STOPPING: StoppingCriteria = StoppingCriteria { max_iterations: 2000, tolerance: 1e-10 };
 
     fn minimize(mut state: LbfgsOptimizer, f: impl Fn(&[f64]) -> (f64, Vec<f64>)) -> (LbfgsOptimizer, OptimizerStatus, u32) {
         for calls in 1.. {
@@ -362,7 +365,7 @@ mod tests {
     }
 
     /// ½ Σ k (x_k − c_k)² with curvatures from 1 to 1000.
-    fn bowl(x: &[f64]) -> (f64, Vec<f64>) {
+    fn quadratic_bowl(x: &[f64]) -> (f64, Vec<f64>) {
         let c = [3.0, -2.0, 0.5, 0.0001, -7.0];
         let k = [1.0, 10.0, 100.0, 1000.0, 3.0];
         let value = (0..5).map(|i| 0.5 * k[i] * (x[i] - c[i]) * (x[i] - c[i])).sum();
@@ -371,37 +374,41 @@ mod tests {
 
     #[test]
     fn smooth_problems_converge() {
-        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![-1.2, 1.0], vec![], STOP), rosenbrock);
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![-1.2, 1.0], vec![], STOPPING), rosenbrock);
         assert_eq!(status, OptimizerStatus::Converged);
         assert!((state.point()[0] - 1.0).abs() < 1e-8 && calls < 80, "{:?} {calls}", state.point());
-        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOP), bowl);
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOPPING), quadratic_bowl);
         assert_eq!(status, OptimizerStatus::Converged);
         assert!((state.point()[4] + 7.0).abs() < 1e-8 && calls < 40, "{:?} {calls}", state.point());
     }
 
     #[test]
     fn warm_restart_needs_fewer_evaluations() {
-        let (alike, ..) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOP), |x| {
-            let (value, gradient) = bowl(x);
+        let (similar_solution, ..) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOPPING), |x| {
+            let (value, gradient) = quadratic_bowl(x);
             (1.1 * value + x[0] / 10.0, gradient.iter().enumerate().map(|(i, g)| 1.1 * g + f64::from(i == 0) / 10.0).collect())
         });
-        let (_, _, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOP), bowl);
-        let mut curvature = SymmetricMatrix::new(5, vec![0.0; 15]);
-        [1.1, 11.0, 90.0, 1e3, 3.0].into_iter().enumerate().for_each(|(i, k)| curvature.add_diagonal(i, k));
-        for curvature in [None, Some(curvature)] {
-            let (state, status, fewer) = minimize(alike.clone().warm_restart(STOP, curvature), bowl);
+        let (_, _, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], STOPPING), quadratic_bowl);
+        let mut hessian = SymmetricMatrix::new(5, vec![0.0; 15]);
+        [1.1, 11.0, 90.0, 1e3, 3.0].into_iter().enumerate().for_each(|(i, k)| hessian.add_diagonal(i, k));
+        for hessian in [None, Some(hessian)] {
+            let (state, status, warm_calls) = minimize(similar_solution.clone().warm_restart(STOPPING, hessian), quadratic_bowl);
             assert_eq!(status, OptimizerStatus::Converged);
-            assert!((state.point()[4] + 7.0).abs() < 1e-8 && 4 * fewer < 3 * calls, "{:?} {fewer} of {calls}", state.point());
+            assert!(
+                (state.point()[4] + 7.0).abs() < 1e-8 && 4 * warm_calls < 3 * calls,
+                "{:?} {warm_calls} of {calls}",
+                state.point()
+            );
         }
     }
 
     #[test]
     fn l1_gives_the_soft_thresholded_solution() {
         let l1 = vec![1.0, 10.0, 10.0, 5.0, 0.0];
-        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], l1, STOP), bowl);
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], l1, STOPPING), quadratic_bowl);
         assert!(matches!(status, OptimizerStatus::Converged | OptimizerStatus::Stalled), "{status:?}");
-        let want = [2.0, -1.0, 0.4, 0.0, -7.0];
-        assert!(state.point().iter().zip(want).all(|(a, b)| (a - b).abs() < 1e-8), "{:?} {calls}", state.point());
+        let expected = [2.0, -1.0, 0.4, 0.0, -7.0];
+        assert!(state.point().iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-8), "{:?} {calls}", state.point());
         assert_eq!(state.point()[3], 0.0);
         assert!(calls < 100, "{calls}");
     }
@@ -409,34 +416,34 @@ mod tests {
     #[test]
     fn zero_tolerance_terminates_and_iteration_limit_is_enforced() {
         let noisy = |x: &[f64]| {
-            let (v, g) = bowl(x);
+            let (v, g) = quadratic_bowl(x);
             (v + 1e6, g)
         };
-        let stop = StoppingCriteria { tolerance: 0.0, ..STOP };
-        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], stop), noisy);
-        assert!(status != OptimizerStatus::Exhausted && calls < 300, "{status:?} {calls}");
+        let stopping = StoppingCriteria { tolerance: 0.0, ..STOPPING };
+        let (state, status, calls) = minimize(LbfgsOptimizer::new(vec![0.0; 5], vec![], stopping), noisy);
+        assert!(status != OptimizerStatus::IterationLimit && calls < 300, "{status:?} {calls}");
         assert!((state.point()[0] - 3.0).abs() < 1e-6);
-        let stop = StoppingCriteria { max_iterations: 3, ..STOP };
-        let (state, status, _) = minimize(LbfgsOptimizer::new(vec![-1.2, 1.0], vec![], stop), rosenbrock);
-        assert_eq!((status, state.iterations()), (OptimizerStatus::Exhausted, 3));
+        let stopping = StoppingCriteria { max_iterations: 3, ..STOPPING };
+        let (state, status, _) = minimize(LbfgsOptimizer::new(vec![-1.2, 1.0], vec![], stopping), rosenbrock);
+        assert_eq!((status, state.iterations()), (OptimizerStatus::IterationLimit, 3));
     }
 
     #[test]
     fn converges_immediately_at_an_optimum() {
         let flat = |x: &[f64]| (0.0, vec![0.0; x.len()]);
-        let (_, status, calls) = minimize(LbfgsOptimizer::new(vec![1.0], vec![], STOP), flat);
+        let (_, status, calls) = minimize(LbfgsOptimizer::new(vec![1.0], vec![], STOPPING), flat);
         assert_eq!((status, calls), (OptimizerStatus::Converged, 1));
     }
 
     #[test]
     fn backtracks_from_non_finite_trial_points() {
         // 100 (x + 1/x) has its minimum at 1. The first step goes below 0, where the function returns NaN.
-        let bowl = |x: &[f64]| match x[0] {
+        let objective = |x: &[f64]| match x[0] {
             x if x > 0.0 => (100.0 * (x + 1.0 / x), vec![100.0 - 100.0 / (x * x)]),
             _ => (f64::NAN, vec![f64::INFINITY]),
         };
         for l1 in [0.0, 1e-9] {
-            let (state, status, _) = minimize(LbfgsOptimizer::new(vec![5.0], vec![l1], STOP), bowl);
+            let (state, status, _) = minimize(LbfgsOptimizer::new(vec![5.0], vec![l1], STOPPING), objective);
             assert_eq!(status, OptimizerStatus::Converged);
             assert!((state.point()[0] - 1.0).abs() < 1e-6 && state.is_finite(), "{:?}", state.point());
         }

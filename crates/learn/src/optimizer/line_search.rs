@@ -13,7 +13,7 @@ const SIGMA: f64 = 0.9;
 const ROUNDING_TOLERANCE: f64 = 1e-13;
 /// The factor by which a step that is too short is extended.
 const GROWTH: f64 = 4.0;
-/// Trials before giving up.
+/// The maximum number of step lengths that one search evaluates.
 const MAX_TRIALS: u32 = 40;
 
 /// The outcome of evaluating one step length.
@@ -22,7 +22,7 @@ pub(super) enum LineSearchOutcome {
     /// Take this step.
     Accept,
     /// Evaluate the new step length.
-    Again,
+    Retry,
     /// No step was found.
     Fail,
 }
@@ -66,7 +66,7 @@ impl LineSearch {
         self.step = self.next_step_length();
         let width = self.high.map_or(f64::INFINITY, |(h, _)| h - self.low.0);
         let is_exhausted = self.trials >= MAX_TRIALS || self.step == self.low.0 || width <= f64::EPSILON * self.step;
-        if is_exhausted { LineSearchOutcome::Fail } else { LineSearchOutcome::Again }
+        if is_exhausted { LineSearchOutcome::Fail } else { LineSearchOutcome::Retry }
     }
 
     /// Returns whether the current step satisfies the Wolfe conditions or their approximate form.
@@ -77,6 +77,8 @@ impl LineSearch {
         meets_curvature_condition && (has_sufficient_decrease || has_approximate_decrease)
     }
 
+    /// Extends the step until the minimum is bracketed, and then narrows the bracket by the secant method or by
+    /// bisection.
     fn next_step_length(&self) -> f64 {
         let (low, low_slope) = self.low;
         match self.high {

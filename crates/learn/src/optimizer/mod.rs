@@ -17,14 +17,15 @@ pub use newton::NewtonOptimizer;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OptimizerStatus {
-    /// Evaluate the next point.
+    /// The optimizer needs another evaluation.
     Continue,
     /// The gradient is below the tolerance.
     Converged,
     /// No step improves the objective by more than rounding error.
     Stalled,
     /// The iteration limit was reached.
-    Exhausted,
+    #[serde(rename = "exhausted")]
+    IterationLimit,
 }
 
 /// The stopping criteria.
@@ -59,6 +60,7 @@ pub(crate) fn l1_norm(x: &[f64], l1: &[f64]) -> f64 {
 
 /// Returns the minimum-norm subgradient of loss + Σ l1_j · |x_j|, which is 0 exactly at an optimum.
 pub(crate) fn pseudo_gradient(x: &[f64], gradient: &[f64], l1: &[f64]) -> Vec<f64> {
+    // At x = 0 the subgradients form the interval [g − l, g + l]; choose the value closest to 0.
     let component = |((&x, &g), &l): ((&f64, &f64), &f64)| {
         if x > 0.0 {
             g + l

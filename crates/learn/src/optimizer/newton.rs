@@ -44,7 +44,9 @@ pub struct NewtonOptimizer {
     step_fraction: f64,
     halvings: u32,
     iterations: u32,
+    /// Whether each coordinate is linearly dependent on earlier ones.
     dependent: Vec<bool>,
+    /// The smallest relative Cholesky pivot of the first Hessian, which indicates how well it is conditioned.
     smallest_pivot: f64,
 }
 
@@ -77,7 +79,7 @@ impl NewtonOptimizer {
     }
 
     /// Returns whether the next `tell` needs a Hessian.
-    pub fn wants_hessian(&self) -> bool {
+    pub fn needs_hessian(&self) -> bool {
         !self.is_quadratic || self.hessian.is_none()
     }
 
@@ -150,6 +152,7 @@ impl NewtonOptimizer {
         self.choose_step()
     }
 
+    /// Returns the norm of the minimum-norm subgradient, ignoring linearly dependent coordinates.
     fn subgradient_norm(&self, point: &[f64], gradient: &[f64]) -> f64 {
         let mut subgradient = pseudo_gradient(point, gradient, &self.l1);
         for (g, &dependent) in subgradient.iter_mut().zip(&self.dependent) {
@@ -174,6 +177,7 @@ impl NewtonOptimizer {
         }
     }
 
+    /// Moves the trial point halfway back to the best point, or stops.
     fn halve_step(&mut self) -> OptimizerStatus {
         self.halvings += 1;
         // The model of a quadratic objective is exact, so a shorter step would not help.
@@ -197,7 +201,7 @@ impl NewtonOptimizer {
         }
         let limit = if self.is_quadratic { MAX_REFINEMENTS } else { self.stopping.max_iterations };
         if self.iterations >= limit {
-            return if self.is_quadratic { OptimizerStatus::Stalled } else { OptimizerStatus::Exhausted };
+            return if self.is_quadratic { OptimizerStatus::Stalled } else { OptimizerStatus::IterationLimit };
         }
         let Some(hessian) = self.hessian.as_ref().filter(|_| gradient_norm.is_finite()) else { return OptimizerStatus::Stalled };
         let model = QuadraticModel {
@@ -235,7 +239,7 @@ impl NewtonOptimizer {
 mod tests {
     use super::*;
 
-    const STOP: StoppingCriteria = StoppingCriteria { max_iterations: 100, tolerance: 1e-10 };
+    const STOPPING: StoppingCriteria = StoppingCriteria { max_iterations: 100, tolerance: 1e-10 };
 
     /// A sum of convex quartic functions, ½ k (x − c)² + (x − c)⁴.
     fn quartic(x: &[f64]) -> (f64, Vec<f64>, SymmetricMatrix) {
@@ -243,8 +247,8 @@ mod tests {
         let d = [x[0] - c[0], x[1] - c[1]];
         let value = (0..2).map(|i| 0.5 * k[i] * d[i] * d[i] + d[i] * d[i] * d[i] * d[i]).sum();
         let gradient = (0..2).map(|i| k[i] * d[i] + 4.0 * d[i] * d[i] * d[i]).collect();
-        let curvature = |i: usize| k[i] + 12.0 * d[i] * d[i];
-        (value, gradient, SymmetricMatrix::new(2, vec![curvature(0), 0.0, curvature(1)]))
+        let second_derivative = |i: usize| k[i] + 12.0 * d[i] * d[i];
+        (value, gradient, SymmetricMatrix::new(2, vec![second_derivative(0), 0.0, second_derivative(1)]))
     }
 
     fn minimize(
@@ -253,7 +257,7 @@ mod tests {
     ) -> (NewtonOptimizer, OptimizerStatus) {
         loop {
             let (value, gradient, hessian) = f(state.ask());
-            let hessian = state.wants_hessian().then_some(hessian);
+            let hessian = state.needs_hessian().then_some(hessian);
             let status = state.tell(value, &gradient, hessian);
             state = crate::program::decode("state", &crate::program::encode(&state)).expect("round trip");
             if status != OptimizerStatus::Continue {
@@ -264,10 +268,14 @@ mod tests {
 
     #[test]
     fn smooth_and_penalized_problems_converge() {
-        let (state, status) = minimize(NewtonOptimizer::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], false, STOP), quartic);
+        let (state, status) =
+            minimize(NewtonOptimizer::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], /* is_quadratic */ false, STOPPING), quartic);
         assert_eq!(status, OptimizerStatus::Converged);
         assert!((state.point()[0] - 3.0).abs() < 1e-9 && (state.point()[1] + 2.0).abs() < 1e-9, "{:?}", state.point());
-        let (state, status) = minimize(NewtonOptimizer::new(vec![0.0; 2], vec![5.0, 200.0], vec![0.0; 2], false, STOP), quartic);
+        let (state, status) = minimize(
+            NewtonOptimizer::new(vec![0.0; 2], vec![5.0, 200.0], vec![0.0; 2], /* is_quadratic */ false, STOPPING),
+            quartic,
+        );
         assert_eq!((status, state.point()[1]), (OptimizerStatus::Converged, 0.0));
         // 1 d + 4 d³ = −5 has the root d = −1.
         assert!((state.point()[0] - 2.0).abs() < 1e-9, "{:?}", state.point());
@@ -280,7 +288,8 @@ mod tests {
             let hx = h.multiply_vector(x);
             (0.5 * dot(x, &hx) - x[0] - 2.0 * x[1], vec![hx[0] - 1.0, hx[1] - 2.0], h)
         };
-        let (state, status) = minimize(NewtonOptimizer::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], true, STOP), f);
+        let (state, status) =
+            minimize(NewtonOptimizer::new(vec![0.0; 2], vec![0.0; 2], vec![0.0; 2], /* is_quadratic */ true, STOPPING), f);
         assert_eq!((status, state.iterations()), (OptimizerStatus::Converged, 1));
         assert!((state.point()[0] - 0.2).abs() < 1e-15 && (state.point()[1] - 0.6).abs() < 1e-15);
         assert!((state.objective() - f(state.point()).0).abs() < 1e-15);
@@ -289,15 +298,16 @@ mod tests {
     #[test]
     fn backtracks_from_non_finite_trial_points() {
         // 100 (x + 1/x) has its minimum at 1. The first step goes below 0, where the function returns NaN.
-        let bowl = |x: &[f64]| match x[0] {
+        let objective = |x: &[f64]| match x[0] {
             x if x > 0.0 => {
-                let curvature = SymmetricMatrix::new(1, vec![200.0 / (x * x * x)]);
-                (100.0 * (x + 1.0 / x), vec![100.0 - 100.0 / (x * x)], curvature)
+                let hessian = SymmetricMatrix::new(1, vec![200.0 / (x * x * x)]);
+                (100.0 * (x + 1.0 / x), vec![100.0 - 100.0 / (x * x)], hessian)
             }
             _ => (f64::NAN, vec![f64::INFINITY], SymmetricMatrix::new(1, vec![f64::NAN])),
         };
         for l1 in [0.0, 1e-9] {
-            let (state, status) = minimize(NewtonOptimizer::new(vec![5.0], vec![l1], vec![0.0], false, STOP), bowl);
+            let (state, status) =
+                minimize(NewtonOptimizer::new(vec![5.0], vec![l1], vec![0.0], /* is_quadratic */ false, STOPPING), objective);
             assert_eq!(status, OptimizerStatus::Converged);
             assert!((state.point()[0] - 1.0).abs() < 1e-6 && state.is_finite(), "{:?}", state.point());
         }

@@ -6,28 +6,31 @@
 use super::{dot, l1_norm, norm, pseudo_gradient};
 use crate::linalg::{CholeskyFactorization, SymmetricMatrix};
 
-/// The relative pivot below which a column counts as linearly dependent. The next constant applies to columns with an
-/// L2 penalty.
+/// The relative pivot below which a column counts as linearly dependent.
 const RANK_TOLERANCE: f64 = 1e-11;
+/// Replaces [`RANK_TOLERANCE`] for columns with an L2 penalty.
 const PENALIZED_RANK_TOLERANCE: f64 = 1e-15;
-/// Sweeps over the coordinates between two exact solves.
+/// The number of coordinate descent passes between two exact solves.
 const SWEEPS: usize = 8;
+/// The maximum number of exact solves.
 const MAX_ROUNDS: usize = 400;
 /// The subgradient norm, relative to the initial gradient, that counts as zero.
 const ZERO_TOLERANCE: f64 = 1e-14;
 
+/// The quadratic model of an objective around `x`, with its L1 penalty:
+///
 /// q(z) = gradient·(z − x) + ½ (z − x)' H (z − x) + Σ l1_j |z_j|.
 #[derive(Debug, Clone, Copy)]
 pub struct QuadraticModel<'a> {
-    /// H, l2 penalties included.
+    /// The Hessian H, including the L2 penalties.
     pub hessian: &'a SymmetricMatrix,
     /// Gradient of the smooth part at `x`.
     pub gradient: &'a [f64],
     /// The point around which the model is expanded.
     pub x: &'a [f64],
-    /// l1 penalties.
+    /// The L1 penalty of each coordinate.
     pub l1: &'a [f64],
-    /// l2 penalties, for the tolerance of rank detection only.
+    /// The L2 penalty of each coordinate. It only selects the tolerance for rank detection.
     pub l2: &'a [f64],
     /// Coordinates that keep their value.
     pub fixed: &'a [bool],
@@ -35,11 +38,11 @@ pub struct QuadraticModel<'a> {
 
 /// Returns which columns are linearly dependent on earlier ones, and the smallest relative pivot of the others.
 pub fn detect_dependent_columns(hessian: &SymmetricMatrix, l2: &[f64]) -> (Vec<bool>, f64) {
-    let factor = CholeskyFactorization::new(hessian.clone(), |j| tolerance(l2[j]));
+    let factor = CholeskyFactorization::new(hessian.clone(), |j| rank_tolerance(l2[j]));
     (factor.dependent, factor.smallest_pivot)
 }
 
-fn tolerance(l2: f64) -> f64 {
+fn rank_tolerance(l2: f64) -> f64 {
     if l2 > 0.0 { PENALIZED_RANK_TOLERANCE } else { RANK_TOLERANCE }
 }
 
@@ -58,7 +61,7 @@ impl QuadraticModel<'_> {
     /// Adds `fraction` of the Newton step `−H⁻¹ gradient` to the `active` coordinates of `z`. Returns the full step of
     /// those coordinates.
     fn solve_active_set(&self, active: &[usize], gradient: &[f64], z: &mut [f64], fraction: f64) -> Vec<f64> {
-        let factor = CholeskyFactorization::new(self.hessian.select(active), |a| tolerance(self.l2[active[a]]));
+        let factor = CholeskyFactorization::new(self.hessian.select(active), |a| rank_tolerance(self.l2[active[a]]));
         let right_hand_side: Vec<f64> = active.iter().map(|&j| -gradient[j]).collect();
         let step = factor.solve(&right_hand_side);
         for (&j, s) in active.iter().zip(&step) {
@@ -79,6 +82,7 @@ impl QuadraticModel<'_> {
         0.5 * (dot(self.gradient, &displacement) + dot(gradient, &displacement)) + l1_norm(z, self.l1)
     }
 
+    /// Alternates coordinate descent with exact solves on the support, until the subgradient vanishes.
     fn minimize_l1(&self) -> Vec<f64> {
         let mut z = self.x.to_vec();
         let mut gradient = self.gradient.to_vec();
@@ -106,14 +110,14 @@ impl QuadraticModel<'_> {
     /// Runs one pass of coordinate descent, keeping `gradient` up to date.
     fn sweep(&self, z: &mut [f64], gradient: &mut [f64]) {
         for j in 0..z.len() {
-            let curvature = self.hessian.get(j, j);
-            if self.fixed[j] || curvature <= 0.0 {
+            let diagonal = self.hessian.get(j, j);
+            if self.fixed[j] || diagonal <= 0.0 {
                 continue;
             }
             // Minimize over coordinate j by soft thresholding.
-            let unpenalized = curvature * z[j] - gradient[j];
+            let unpenalized = diagonal * z[j] - gradient[j];
             let magnitude = (unpenalized.abs() - self.l1[j]).max(0.0);
-            let next = if unpenalized < 0.0 { -magnitude } else { magnitude } / curvature;
+            let next = if unpenalized < 0.0 { -magnitude } else { magnitude } / diagonal;
             let delta = next - z[j];
             if delta != 0.0 {
                 z[j] = next;
@@ -131,6 +135,7 @@ impl QuadraticModel<'_> {
             (0..z.len()).map(|j| gradient[j] + if z[j] == 0.0 { 0.0 } else { self.l1[j] * z[j].signum() }).collect();
         let mut out = z.to_vec();
         let step = self.solve_active_set(&active, &penalized_gradient, &mut out, 1.0);
+        // Find the largest fraction of the step for which no penalized coordinate changes its sign.
         let mut fraction = 1.0_f64;
         for (&j, s) in active.iter().zip(&step) {
             if self.l1[j] > 0.0 && out[j] * z[j] <= 0.0 {
@@ -165,8 +170,8 @@ mod tests {
         let (l2, fixed) = (vec![0.0; n], vec![false; n]);
         let q = QuadraticModel { hessian: &hessian, gradient: &gradient, x: &x, l1: &l1, l2: &l2, fixed: &fixed };
         let z = q.minimize();
-        let left = pseudo_gradient(&z, &q.gradient_at(&z), &l1);
-        assert!(norm(&left) < 1e-12, "{z:?} {left:?}");
+        let subgradient = pseudo_gradient(&z, &q.gradient_at(&z), &l1);
+        assert!(norm(&subgradient) < 1e-12, "{z:?} {subgradient:?}");
         assert!(z.iter().filter(|&&z| z == 0.0).count() > n / 2, "{z:?}");
     }
 

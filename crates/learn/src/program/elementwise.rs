@@ -1,10 +1,10 @@
-//! Reduce-scatter for partials that are mostly long vectors of floats, such as gradients.
+//! Reduce-scatter for partial results that are mostly long vectors of floats, such as gradients.
 //!
-//! An owner adds up one range of every vector along the fixed reduction tree. Addition is per element, so the
-//! concatenated ranges are bit-for-bit identical to the sums of the whole vectors. The coordinator receives each vector
-//! once, whatever the number of workers.
+//! The vectors are partitioned into ranges. The worker that owns a partition adds up its range of every vector along
+//! the fixed reduction tree. Addition is per element, so the concatenated ranges are bit-for-bit identical to the sums
+//! of the whole vectors. The coordinator receives each vector once, whatever the number of workers.
 
-use super::reduce_scatter::{ExchangeOffer, ExchangePlan, ReduceScatter, repeat_task, slice_evenly};
+use super::reduce_scatter::{ExchangePlan, ExchangeResources, ReduceScatter, repeat_task, slice_evenly};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 
 /// An algorithm whose partial has vectors that are merged element by element. Its `merge` must accept two partials whose
@@ -23,11 +23,11 @@ impl<A: ElementwisePartial> ReduceScatter for A {
     type OwnerCache = ();
     type Reduced = Option<A::Partial>;
 
-    fn plan(&self, state: &mut A::State, offer: ExchangeOffer) -> Option<ExchangePlan<u32, ()>> {
-        let bytes = self.estimate_vector_bytes(state) as u64 * u64::from(offer.workers);
-        offer
+    fn plan(&self, state: &mut A::State, resources: ExchangeResources) -> Option<ExchangePlan<u32, ()>> {
+        let bytes = self.estimate_vector_bytes(state) as u64 * u64::from(resources.workers);
+        resources
             .is_worthwhile(bytes)
-            .then(|| ExchangePlan { routing: offer.workers, tasks: repeat_task(offer.workers as usize, || ()) })
+            .then(|| ExchangePlan { routing: resources.workers, tasks: repeat_task(resources.workers as usize, || ()) })
     }
 
     fn split(&self, partitions: &u32, mut partial: A::Partial) -> Vec<Option<A::Partial>> {
@@ -54,6 +54,7 @@ impl<A: ElementwisePartial> ReduceScatter for A {
     }
 
     fn gather(&self, state: &mut A::State, results: Vec<Option<Self::Reduced>>) -> Result<AlgorithmProgress, LearnError> {
+        // Skip the idle and the empty partitions, and concatenate the vectors of the others in order.
         let total = results.into_iter().flatten().flatten().reduce(|mut total, mut piece| {
             for (full_vector, piece_vector) in A::select_vectors(&mut total).into_iter().zip(A::select_vectors(&mut piece)) {
                 full_vector.append(piece_vector);

@@ -1,8 +1,9 @@
-//! Reduce-scatter: a step whose partials are merged by the workers instead of the coordinator.
+//! Reduce-scatter: a step of a distributed algorithm whose partial results (partials) are merged by the workers instead
+//! of the coordinator.
 //!
-//! Each worker splits its partial into partitions. Every partition has an owner, a worker that fetches this partition
-//! from all others, merges the pieces in the usual order, and reduces the total to a result. Only the results reach the
-//! coordinator.
+//! Each worker splits its partial into one piece per partition. Every partition has an owner, a worker that fetches the
+//! pieces of this partition from all others, merges them in the usual order, and reduces the total to a result. Only
+//! the results reach the coordinator.
 //!
 //! The coordinator calls `plan`, the workers call `partial` and `split`, the owners call `merge` and `reduce`, and the
 //! coordinator finally calls `gather`.
@@ -15,21 +16,21 @@ use std::any::Any;
 use super::{BroadcastVariables, ErasedPartial, ProgramState, decode, encode, program_mismatch_error};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, WireValue};
 
-/// The cluster that is available for the next step.
+/// The cluster resources that are available for a reduce-scatter in the next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExchangeOffer {
+pub struct ExchangeResources {
     /// The maximum number of partitions. With 0, the coordinator must merge the partials.
     pub workers: u32,
     /// The size of all partials together below which the coordinator should merge them.
     pub min_bytes: u64,
     /// Whether the owners may have lost their caches, because the previous attempt at this step failed.
     pub are_caches_lost: bool,
-    /// The workers for a step whose partials hold a value of every row.
+    /// The capacity for a step whose partials hold a value of every row.
     pub shuffle: ShuffleCapacity,
 }
 
-/// The workers that can shuffle row values among themselves. Such a step pays off on a cluster of any size, so they are also
-/// offered when [`ExchangeOffer::workers`] is 0.
+/// The workers that can shuffle row values among themselves. Such a step pays off on a cluster of any size, so they are
+/// available even when [`ExchangeResources::workers`] is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShuffleCapacity {
     /// The number of workers. With 0, the coordinator must merge the partials.
@@ -38,7 +39,7 @@ pub struct ShuffleCapacity {
     pub bytes_per_worker: u64,
 }
 
-impl ExchangeOffer {
+impl ExchangeResources {
     /// Returns whether partials of this total size should be exchanged between workers.
     pub fn is_worthwhile(&self, bytes: u64) -> bool {
         self.workers > 0 && bytes >= self.min_bytes
@@ -54,7 +55,7 @@ pub struct ExchangePlan<Routing = Vec<u8>, Request = Vec<u8>> {
     pub tasks: Vec<Option<OwnerTask<Request>>>,
 }
 
-/// The work of one owner in one step.
+/// The task of a partition's owner in one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerTask<Request = Vec<u8>> {
     /// The arguments of [`ReduceScatter::reduce`].
@@ -76,7 +77,7 @@ pub trait ReduceScatter: DistributedAlgorithm {
 
     /// Plans the next step, or returns `None` if the coordinator merges its partials. It is called before every
     /// [`DistributedAlgorithm::step_input`], and may change only parts of the state that are not checkpointed.
-    fn plan(&self, state: &mut Self::State, offer: ExchangeOffer) -> Option<ExchangePlan<Self::Routing, Self::Request>>;
+    fn plan(&self, state: &mut Self::State, resources: ExchangeResources) -> Option<ExchangePlan<Self::Routing, Self::Request>>;
     /// Splits a partial into one piece per partition. Merging pieces must equal splitting the merged partial.
     fn split(&self, routing: &Self::Routing, partial: Self::Partial) -> Vec<Option<Self::Partial>>;
     /// Reduces the merged pieces of one partition. After an error the step is planned again, without caches.
@@ -88,7 +89,7 @@ pub trait ReduceScatter: DistributedAlgorithm {
         cache: &mut Self::OwnerCache,
     ) -> Result<Self::Reduced, LearnError>;
     /// Returns the approximate heap size of an owner's cache.
-    fn measure_cache(&self, _cache: &Self::OwnerCache) -> usize {
+    fn cache_bytes(&self, _cache: &Self::OwnerCache) -> usize {
         0
     }
     /// Updates the state from the results of all partitions, in place of [`DistributedAlgorithm::update`]. Idle
@@ -113,7 +114,7 @@ impl ErasedOwnerCache {
 /// [`ReduceScatter`] with its types erased. Everything that leaves a process is bytes.
 pub trait ErasedReduceScatter: Send + Sync {
     /// See [`ReduceScatter::plan`].
-    fn plan_step(&self, state: &mut ProgramState, offer: ExchangeOffer) -> Result<Option<ExchangePlan>, LearnError>;
+    fn plan_step(&self, state: &mut ProgramState, resources: ExchangeResources) -> Result<Option<ExchangePlan>, LearnError>;
     /// See [`ReduceScatter::split`].
     fn split_partial(&self, routing: &[u8], partial: ErasedPartial) -> Result<Vec<Option<ErasedPartial>>, LearnError>;
     /// See [`ReduceScatter::reduce`].
@@ -129,11 +130,11 @@ pub trait ErasedReduceScatter: Send + Sync {
 }
 
 impl<A: ReduceScatter> ErasedReduceScatter for A {
-    fn plan_step(&self, state: &mut ProgramState, offer: ExchangeOffer) -> Result<Option<ExchangePlan>, LearnError> {
+    fn plan_step(&self, state: &mut ProgramState, resources: ExchangeResources) -> Result<Option<ExchangePlan>, LearnError> {
         let state = state.0.downcast_mut().ok_or_else(|| program_mismatch_error("state"))?;
         let erase =
             |task: OwnerTask<A::Request>| OwnerTask { request: encode(&task.request), needs_partials: task.needs_partials };
-        Ok(self.plan(state, offer).map(|plan| ExchangePlan {
+        Ok(self.plan(state, resources).map(|plan| ExchangePlan {
             routing: encode(&plan.routing),
             tasks: plan.tasks.into_iter().map(|task| task.map(erase)).collect(),
         }))
@@ -157,7 +158,7 @@ impl<A: ReduceScatter> ErasedReduceScatter for A {
         let total = total.map(ErasedPartial::into_typed).transpose()?;
         let reduced =
             self.reduce(decode("request", request)?, broadcasts.typed_prefix(broadcasts.len())?, total, &mut typed_cache)?;
-        *cache = ErasedOwnerCache { bytes: self.measure_cache(&typed_cache), value: Some(typed_cache) };
+        *cache = ErasedOwnerCache { bytes: self.cache_bytes(&typed_cache), value: Some(typed_cache) };
         Ok(encode(&reduced))
     }
 

@@ -1,13 +1,15 @@
-//! Sizes the steps that shuffle a value of every row to the owner of its key range, such as exact ranks and duplicate checks.
+//! Memory sizing for steps of a distributed algorithm that shuffle one value per row among the workers, such as exact
+//! ranks and duplicate checks. Each value goes to the worker that owns its key range (partition).
 //!
-//! A step takes as many rows as fit into the memory of the workers. If the coordinator must merge the partials, it takes a
-//! fixed number of rows instead.
+//! A step takes as many rows as fit into the memory of the workers. If the coordinator must merge the partial results,
+//! it takes a fixed number of rows instead.
 
 use super::reduce_scatter::ShuffleCapacity;
 
 /// The peak memory for one row on a worker that both holds and owns it: encoded, decoded, and copied during a merge.
 const BYTES_PER_ROW: u64 = 96;
-/// The rows above which a worker owns several partitions. That bounds each transfer and lets its threads share the work.
+/// The number of rows above which a worker owns several partitions. That bounds each transfer and lets its threads
+/// share the work.
 const ROWS_PER_PARTITION: u64 = 1 << 21;
 
 impl ShuffleCapacity {

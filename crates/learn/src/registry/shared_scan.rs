@@ -1,8 +1,8 @@
-//! Shared scan: runs several programs in the same passes over the shards, each on its own columns. It is registered as
-//! `together`.
+//! Shared scan: runs several programs (type-erased distributed algorithms) in the same passes over the shards, each on
+//! its own columns. These programs are the members of the scan.
 //!
-//! It takes as many steps as the longest program needs, and finished programs are skipped. The result is a list of the
-//! results that the programs would give on their own.
+//! It takes as many steps as the longest member needs, and finished members are skipped. The result is a list of the
+//! results that the members would give on their own.
 
 use std::any::Any;
 use std::ops::Range;
@@ -18,31 +18,34 @@ use crate::program::{
 };
 use crate::shard::{EncodedSchema, EncodedShard};
 
-/// The program's name in the registry.
+/// The name of the shared scan in the registry, which is kept for compatibility.
 pub const NAME: &str = "together";
 
 /// Builds the parameters of a shared scan from the name, parameters and column count of each program. The programs read
 /// consecutive ranges of columns.
-pub fn params<'a>(parts: impl Iterator<Item = ((&'a str, Value), usize)>) -> Value {
-    let part = |((name, params), columns)| json!({"name": name, "params": params, "columns": columns});
-    json!({"parts": parts.map(part).collect::<Vec<Value>>()})
+pub fn params<'a>(members: impl Iterator<Item = ((&'a str, Value), usize)>) -> Value {
+    let member_json = |((name, params), columns)| json!({"name": name, "params": params, "columns": columns});
+    json!({"parts": members.map(member_json).collect::<Vec<Value>>()})
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SharedScanParams {
-    parts: Vec<PartParams>,
+    /// The member programs. The JSON key is `parts`.
+    #[serde(rename = "parts")]
+    members: Vec<MemberParams>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PartParams {
+struct MemberParams {
     name: String,
     params: Value,
     /// The number of columns that the program reads; `None` means all.
     columns: Option<usize>,
 }
 
+/// A member program and the range of columns that it reads.
 struct ScanMember {
     program: Box<dyn DistributedProgram>,
     columns: Range<usize>,
@@ -57,14 +60,14 @@ struct SharedScan(Vec<ScanMember>);
 /// # Errors
 /// Returns an error if a program is unknown, its parameters are invalid, or the column counts exceed the schema.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let SharedScanParams { parts } = crate::statistics::parse_params(spec)?;
+    let SharedScanParams { members: member_specs } = crate::statistics::parse_params(spec)?;
     let (mut members, mut first_column) = (Vec::new(), 0);
-    for part in parts {
-        let columns = part.columns.map_or(0..spec.schema.features.len(), |columns| first_column..first_column + columns);
+    for member_params in member_specs {
+        let columns = member_params.columns.map_or(0..spec.schema.features.len(), |columns| first_column..first_column + columns);
         let features = spec.schema.features.get(columns.clone());
         let features = features.ok_or_else(|| LearnError::param(NAME, "the programs need more columns than the shards have"))?;
         let schema = EncodedSchema { features: features.to_vec(), classes: spec.schema.classes.clone() };
-        let program = ProgramSpec { name: part.name, params: part.params, schema }.build_with_simd(simd)?;
+        let program = ProgramSpec { name: member_params.name, params: member_params.params, schema }.build_with_simd(simd)?;
         first_column = columns.end;
         members.push(ScanMember { broadcast_variables: program.new_broadcast_variables(), program, columns });
     }
@@ -76,8 +79,9 @@ type MemberStates = Vec<(ProgramState, bool)>;
 /// The partial of each program, if it has one.
 type MemberPartials = Vec<Option<ErasedPartial>>;
 
+/// Wraps the partial results of the members in one [`ErasedPartial`].
 fn combine_partials(partials: MemberPartials) -> ErasedPartial {
-    const TYPE_INVARIANT: &str = "made with this type";
+    const TYPE_INVARIANT: &str = "the value was created with this type";
     let encode = |value: &dyn Any| {
         let partials = value.downcast_ref::<MemberPartials>().expect(TYPE_INVARIANT);
         encode(&partials.iter().map(|partial| partial.as_ref().map(ErasedPartial::encode)).collect::<Vec<_>>())
@@ -144,7 +148,7 @@ impl DistributedProgram for SharedScan {
         _: usize,
         input: &[u8],
     ) -> Result<Box<dyn ProgramStep + 'a>, LearnError> {
-        let member_inputs: Vec<Option<Vec<u8>>> = decode("message", input)?;
+        let member_inputs: Vec<Option<Vec<u8>>> = decode("step input", input)?;
         let open = |(member, input): (&'a ScanMember, Option<Vec<u8>>)| {
             let step = input.map(|input| member.program.open_step(&member.broadcast_variables, 0, &input)).transpose()?;
             Ok(step.map(|step| (member, step)))

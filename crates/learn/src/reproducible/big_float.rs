@@ -1,4 +1,5 @@
-//! Arbitrary-precision binary floating point with correct rounding to `f64`, used to evaluate exact sums.
+//! Arbitrary-precision binary floating point with correct rounding to `f64`, used to evaluate exact sums. A significand
+//! is stored as limbs: 64-bit digits, least significant first.
 
 use super::limbs::LimbVec;
 
@@ -47,14 +48,14 @@ impl BigFloat {
 
     /// Converts an unsigned integer.
     pub fn from_u64(n: u64) -> Self {
-        Self::new(false, LimbVec::from_iter([n]), 0)
+        Self::new(/* negative */ false, LimbVec::from_iter([n]), 0)
     }
 
     pub fn is_zero(&self) -> bool {
         self.limbs.is_empty()
     }
 
-    pub fn negative(&self) -> bool {
+    pub fn is_negative(&self) -> bool {
         self.negative
     }
 
@@ -120,6 +121,7 @@ impl BigFloat {
         self.truncated().round_to_f64()
     }
 
+    /// Returns the leading 64 bits and a sticky bit.
     fn truncated(&self) -> TruncatedFloat {
         let Some(top) = self.limbs.last() else { return TruncatedFloat::ZERO };
         let zeros = top.leading_zeros();
@@ -146,7 +148,7 @@ impl BigFloat {
         let mut remainder = shifted_left(&self.limbs, dividend_shift + 63, length + 1);
         let divisor_limbs = shifted_left(&divisor.limbs, divisor_shift, length);
         let mut digit = estimate_quotient_digit(&remainder, &divisor_limbs);
-        let mut is_negative = subtract_times(&mut remainder, &divisor_limbs, digit);
+        let mut is_negative = subtract_multiple(&mut remainder, &divisor_limbs, digit);
         // The estimate may be too large. Add the divisor back until the remainder is no longer negative.
         while is_negative {
             digit -= 1;
@@ -166,15 +168,15 @@ fn normalizing_shift(limbs: &[u64], length: usize) -> u32 {
 
 /// Returns `limbs` times 2^shift in `length` limbs, which must be enough to hold it.
 fn shifted_left(limbs: &[u64], shift: u32, length: usize) -> LimbVec {
-    let (words, bits) = (shift as usize / 64, shift % 64);
+    let (limb_shift, bit_shift) = (shift as usize / 64, shift % 64);
     let mut shifted = LimbVec::zeros(length);
     let mut carry = 0;
-    for (destination, limb) in shifted[words..].iter_mut().zip(limbs) {
-        *destination = limb << bits | carry;
-        carry = if bits == 0 { 0 } else { limb >> (64 - bits) };
+    for (destination, limb) in shifted[limb_shift..].iter_mut().zip(limbs) {
+        *destination = limb << bit_shift | carry;
+        carry = if bit_shift == 0 { 0 } else { limb >> (64 - bit_shift) };
     }
     if carry != 0 {
-        shifted[words + limbs.len()] = carry;
+        shifted[limb_shift + limbs.len()] = carry;
     }
     shifted
 }
@@ -191,7 +193,7 @@ fn estimate_quotient_digit(remainder: &[u64], divisor: &[u64]) -> u64 {
 
 /// Subtracts `digit * divisor` from `remainder`, which is one limb longer than `divisor`. Returns `true` if the result
 /// wrapped below zero.
-fn subtract_times(remainder: &mut [u64], divisor: &[u64], digit: u64) -> bool {
+fn subtract_multiple(remainder: &mut [u64], divisor: &[u64], digit: u64) -> bool {
     let mut carry = 0;
     let mut borrow = false;
     for (i, limb) in remainder.iter_mut().enumerate() {
@@ -306,7 +308,7 @@ fn power_of_two(exponent: i32) -> f64 {
 mod tests {
     use super::*;
 
-    fn number(x: i128, exponent: i32) -> BigFloat {
+    fn big_float(x: i128, exponent: i32) -> BigFloat {
         let magnitude = x.unsigned_abs();
         BigFloat::new(x < 0, LimbVec::from_iter([magnitude as u64, (magnitude >> 64) as u64]), exponent)
     }
@@ -332,7 +334,7 @@ mod tests {
             ((1 << 53) - 1, -1075, f64::MIN_POSITIVE),
         ];
         for (x, exponent, expected) in cases {
-            assert_eq!(number(x, exponent).round_to_f64().to_bits(), f64::to_bits(expected), "{x} · 2^{exponent}");
+            assert_eq!(big_float(x, exponent).round_to_f64().to_bits(), f64::to_bits(expected), "{x} · 2^{exponent}");
         }
     }
 
@@ -347,7 +349,7 @@ mod tests {
                     sum.to_big_float()
                 };
                 assert_eq!(exact(a).divided_by(&exact(b)).round_to_f64().to_bits(), (a / b).to_bits(), "{a} / {b}");
-                let root = number(1, 0).times(&exact(a)).divided_by(&number(1, 0)).sqrt();
+                let root = big_float(1, 0).times(&exact(a)).divided_by(&big_float(1, 0)).sqrt();
                 assert!(a < 0.0 && root.is_nan() || root.to_bits() == a.sqrt().to_bits(), "root of {a}: {root}");
             }
         }
@@ -356,18 +358,18 @@ mod tests {
     #[test]
     fn long_division_covers_every_branch_of_the_digit_estimate() {
         // (2^128 − 1) / (2^64 − 1) = 2^64 + 1.
-        let long = BigFloat::new(false, LimbVec::from_iter([u64::MAX, u64::MAX]), 0);
-        let short = BigFloat::new(false, LimbVec::from_iter([u64::MAX]), 0);
+        let long = BigFloat::new(/* negative */ false, LimbVec::from_iter([u64::MAX, u64::MAX]), 0);
+        let short = BigFloat::new(/* negative */ false, LimbVec::from_iter([u64::MAX]), 0);
         assert_eq!(long.divided_by(&short).round_to_f64(), 18_446_744_073_709_551_616.0);
         assert!(!long.divided_by(&short).sticky || long.divided_by(&short).bits == 1 << 63);
         // A divisor with a small second limb: the first estimate is too large.
-        let divisor = BigFloat::new(false, LimbVec::from_iter([u64::MAX, 0, 1 << 63]), 0);
-        let digit = BigFloat::new(false, LimbVec::from_iter([u64::MAX - 4]), 0);
+        let divisor = BigFloat::new(/* negative */ false, LimbVec::from_iter([u64::MAX, 0, 1 << 63]), 0);
+        let digit = BigFloat::new(/* negative */ false, LimbVec::from_iter([u64::MAX - 4]), 0);
         let product = divisor.times(&digit);
         let quotient = product.divided_by(&divisor);
         assert_eq!((quotient.bits, quotient.exponent, quotient.sticky), (u64::MAX - 4, 0, false));
-        let less = product.minus(&BigFloat::from_u64(1)).divided_by(&divisor);
-        assert!(less.sticky && less.round_to_f64() == 18_446_744_073_709_551_616.0);
+        let inexact_quotient = product.minus(&BigFloat::from_u64(1)).divided_by(&divisor);
+        assert!(inexact_quotient.sticky && inexact_quotient.round_to_f64() == 18_446_744_073_709_551_616.0);
         assert_eq!(product.minus(&product), BigFloat::from_u64(0));
     }
 }

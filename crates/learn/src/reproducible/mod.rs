@@ -23,17 +23,17 @@
 //! NaNs and infinities are counted, so they can be removed again. A result that depends on one is `f64::NAN` or the
 //! remaining infinity. A zero sum is +0. A sum overflows only if its true value does.
 
+mod accumulator;
+mod aggregates;
 mod big_float;
-mod bytes;
-mod column;
-mod exact;
+mod column_sum;
 mod limbs;
 mod prefix_sums;
-mod sums;
+mod serialization;
 mod superaccumulator;
 
-pub use bytes::StateError;
-pub use column::{add_column, add_products};
-pub use exact::ExactAccumulator;
+pub use accumulator::ExactAccumulator;
+pub use aggregates::{CovarianceState, ExactAggregate, ProjectedState, RegressionState, SumState, VarianceState};
+pub use column_sum::{add_column, add_products};
 pub use prefix_sums::ExactPrefixSums;
-pub use sums::{CovarianceState, ExactAggregate, ProjectedState, RegressionState, SumState, VarianceState};
+pub use serialization::CorruptStateError;

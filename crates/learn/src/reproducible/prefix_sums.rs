@@ -55,6 +55,7 @@ impl ExactPrefixSums {
             sum += i128::from(significand) * i128::from(scale);
             sum
         }));
+        // 1075 is the exponent bias plus the 52 fraction bits.
         Some(Self { prefix, exponent: min as i32 - 1075 })
     }
 

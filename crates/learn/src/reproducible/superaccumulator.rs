@@ -1,5 +1,6 @@
-//! Superaccumulator: a fixed-point number that covers the full exponent range. It holds sums whose terms do not fit a
-//! sliding window.
+//! Superaccumulator: a fixed-point number that covers the full exponent range.
+//! [`ExactAccumulator`](super::ExactAccumulator) falls back to it for sums that do not fit its narrow fixed-point
+//! window.
 
 /// A two's complement fixed-point number that can hold any sum of 2^64 terms, plus counts of the non-finite terms.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! The search proceeds in rounds. The trials of a round depend only on the seed and on the results of earlier complete
 //! rounds, never on the order in which results arrive.
 
-mod space;
+mod search_space;
 mod tpe;
 
 use std::cmp::Ordering;
@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-pub use space::{SearchCandidate, SearchDimension, SearchDomain, SearchInterval, SearchSpace};
+pub use search_space::{SearchCandidate, SearchDimension, SearchDomain, SearchInterval, SearchSpace};
 
 use crate::philox::RandomStream;
 
@@ -110,6 +110,7 @@ pub struct HyperparameterSearch<'a> {
 impl<'a> HyperparameterSearch<'a> {
     /// Creates a search that has not started.
     pub fn new(config: SearchConfig<'a>) -> Self {
+        // A space with no more points than trials is enumerated, whatever the method.
         let is_exhaustive = config.method == SearchMethod::Grid || config.space.size().is_some_and(|size| size <= config.trials);
         Self {
             config,
@@ -158,6 +159,7 @@ impl<'a> HyperparameterSearch<'a> {
         Some(round).filter(|round| !round.trials.is_empty())
     }
 
+    /// Creates the next batch of trials, and returns their first round.
     fn start_trials(&mut self) -> SearchRound {
         let (SearchConfig { method, trials, trials_per_round: round_limit, folds, prune, .. }, first_trial) =
             (self.config, self.trials.len());

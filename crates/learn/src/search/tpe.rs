@@ -3,7 +3,7 @@
 //!
 //! See Bergstra et al. (2011). The kernels are multivariate, as in Falkner, Klein and Hutter (2018).
 
-use super::space::{SearchCandidate, SearchDomain, SearchSpace};
+use super::search_space::{SearchCandidate, SearchDomain, SearchSpace};
 use crate::distributions::{normal_cdf, normal_quantile};
 use crate::math::{exp, pow};
 
@@ -28,6 +28,7 @@ impl ParzenEstimator<'_> {
         (normal_cdf(-center / self.bandwidth), normal_cdf((1.0 - center) / self.bandwidth))
     }
 
+    /// Samples a candidate from the mixture, using uniform random numbers in [0, 1).
     fn sample(&self, uniform: &mut impl FnMut() -> f64) -> SearchCandidate {
         // Choose one of the trials' kernels, or the uniform prior as one extra component.
         let Some(trial) = self.trials.get((uniform() * (self.trials.len() + 1) as f64) as usize) else {
@@ -47,6 +48,7 @@ impl ParzenEstimator<'_> {
 
     /// Returns the density at a point, relative to the uniform prior.
     fn density(&self, point: &SearchCandidate) -> f64 {
+        // A trial's kernel is the product of one kernel per hyperparameter, each relative to its uniform density.
         let kernel = |trial: &SearchCandidate| {
             self.space.dimensions_of(point.learner).fold(self.space.learners as f64, |product, dimension| {
                 let (point_value, trial_value) = (&point.settings[&dimension.path], &trial.settings[&dimension.path]);
@@ -65,6 +67,7 @@ impl ParzenEstimator<'_> {
                     }
             })
         };
+        // The sum starts at 1, which is the relative density of the prior.
         let same_learner = self.trials.iter().filter(|trial| trial.learner == point.learner);
         same_learner.fold(1.0, |sum, trial| sum + kernel(trial)) / (self.trials.len() + 1) as f64
     }

@@ -131,11 +131,13 @@ struct Params {
     /// The number of folds. Rows are assigned to them by row id.
     folds: u32,
     /// The salt of the fold assignment.
-    purpose: String,
+    #[serde(rename = "purpose")]
+    salt: String,
     seed: u64,
     /// For time-based folds, where row ids are timestamps: the start of each fold except the first.
     #[serde(default)]
-    cuts: Vec<i64>,
+    #[serde(rename = "cuts")]
+    fold_boundaries: Vec<i64>,
 }
 
 struct CategoryTargets {
@@ -163,14 +165,16 @@ impl CategoryTargets {
     /// Returns the fold, target and weight of each training row.
     fn training_rows(&self, shard: &EncodedShard) -> Option<Vec<(usize, f64, f64)>> {
         let (target, ids) = (shard.target.as_ref()?, shard.row_ids.as_ref()?);
-        let folds = FoldAssignment::new(self.params.seed, &self.params.purpose, self.params.folds, &self.params.cuts);
+        let folds = FoldAssignment::new(self.params.seed, &self.params.salt, self.params.folds, &self.params.fold_boundaries);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |weight| weight[row]);
         Some(shard.range(DataSplit::Train).map(|row| (folds.fold_of(ids[row]) as usize, target[row], weight(row))).collect())
     }
 
+    /// Accumulates the target moments of a string column by category and fold. `rows` comes from `training_rows`.
     fn summarize_column(&self, rows: &[(usize, f64, f64)], codes: &[u32], values: &[Box<[u8]>]) -> ColumnPartial {
         let folds = self.params.folds as usize;
         let empty_folds = || vec![WeightedMoments::default(); folds];
+        // `by_category` has `folds` consecutive entries for each dictionary code.
         let (mut overall, mut missing, mut by_category) =
             (empty_folds(), empty_folds(), vec![WeightedMoments::default(); folds * values.len()]);
         let mut is_present = vec![false; values.len()];
@@ -185,6 +189,7 @@ impl CategoryTargets {
                 None => missing[*fold].add_value(*target, *weight),
             }
         }
+        // Keep the categories that occur, sort them, and combine duplicates in the dictionary.
         let category_moments =
             values.iter().zip(by_category.chunks_exact(folds)).zip(is_present).filter(|(_, is_present)| *is_present);
         let mut category_moments: Vec<(&[u8], MomentsByFold)> = category_moments
@@ -241,12 +246,12 @@ impl SinglePass for CategoryTargets {
 
 /// Validates the parameters and builds the `category_targets` pass.
 ///
-/// The parameters are `limit` (the maximum number of distinct values), and `folds`, `purpose`, `seed` and `cuts`, which
-/// define the folds.
+/// The JSON parameters are `limit` (the maximum number of distinct values), and `folds`, `purpose` (a salt), `seed` and
+/// `cuts` (time boundaries), which define the folds.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let params: Params = parse_params(spec)?;
-    // Time-based folds need one cut between each pair of adjacent folds.
-    if params.folds == 0 || (!params.cuts.is_empty() && params.cuts.len() + 1 != params.folds as usize) {
+    // Time-based folds need one boundary between each pair of adjacent folds.
+    if params.folds == 0 || (!params.fold_boundaries.is_empty() && params.fold_boundaries.len() + 1 != params.folds as usize) {
         return Err(LearnError::param("folds", "must be at least 1, and one more than the number of `cuts` if those are given"));
     }
     Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(CategoryTargets { params, names: column_names(spec) }))))
@@ -260,17 +265,20 @@ mod tests {
     fn merged_moments_equal_the_moments_of_all_rows() {
         let rows = [(1e6 + 1.0, 1.0), (1e6 + 4.0, 2.0), (1e6, 0.0), (1e6 - 2.0, 0.5), (1e6 + 4.0, 1.5)];
         let moments_of = |rows: &[(f64, f64)]| {
-            let mut tally = WeightedMoments::default();
-            rows.iter().for_each(|(target, weight)| tally.add_value(*target, *weight));
-            tally
+            let mut moments = WeightedMoments::default();
+            rows.iter().for_each(|(target, weight)| moments.add_value(*target, *weight));
+            moments
         };
         let weight: f64 = rows.iter().map(|(_, w)| w).sum();
         let mean = rows.iter().map(|(y, w)| (y - 1e6) * w).sum::<f64>() / weight;
-        let deviation: f64 = rows.iter().map(|(y, w)| w * (y - 1e6 - mean) * (y - 1e6 - mean)).sum();
+        let squared_deviations: f64 = rows.iter().map(|(y, w)| w * (y - 1e6 - mean) * (y - 1e6 - mean)).sum();
         for cut in 0..=rows.len() {
             let sum: WeightedMoments = [moments_of(&rows[..cut]), moments_of(&rows[cut..])].into_iter().sum();
             assert_eq!(sum.weight, weight);
-            assert!((sum.mean - 1e6 - mean).abs() < 1e-9 && (sum.squared_deviations - deviation).abs() < 1e-9, "{sum:?}");
+            assert!(
+                (sum.mean - 1e6 - mean).abs() < 1e-9 && (sum.squared_deviations - squared_deviations).abs() < 1e-9,
+                "{sum:?}"
+            );
         }
     }
 }

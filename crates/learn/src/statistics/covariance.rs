@@ -40,19 +40,22 @@ struct State {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Partial {
-    Survey(DesignStatistics),
+    /// The column statistics, from the first step.
+    Statistics(DesignStatistics),
+    /// The products of deviations, from the second step.
     Products(Vec<f64>),
-    Fault(String),
+    /// An error message.
+    Failed(String),
 }
 
 impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Partial::Fault(_), _) => {}
-            (Partial::Survey(a), Partial::Survey(b)) => a.merge(b),
+            (Partial::Failed(_), _) => {}
+            (Partial::Statistics(a), Partial::Statistics(b)) => a.merge(b),
             (Partial::Products(a), Partial::Products(b)) => a.iter_mut().zip(b).for_each(|(a, b)| *a += b),
-            (_, Partial::Fault(message)) => *self = Partial::Fault(message),
-            _ => *self = Partial::Fault("cannot merge partial results from different steps".into()),
+            (_, Partial::Failed(message)) => *self = Partial::Failed(message),
+            _ => *self = Partial::Failed("cannot merge partial results from different steps".into()),
         }
     }
 }
@@ -68,21 +71,23 @@ impl Covariance {
     /// second.
     fn compute_partial(&self, means: Option<&Vec<f64>>, shard: &EncodedShard) -> Result<Partial, LearnError> {
         let rows = SplitChoice::Train.range(shard);
-        let design = DesignMatrix::new(&self.schema, shard, rows.clone())?;
+        let matrix = DesignMatrix::new(&self.schema, shard, rows.clone())?;
         // The kernels require a target, but its value affects neither the column statistics nor the Hessian.
         let zeros = vec![0.0; rows.len()];
         let rows = RowTargets { target: &zeros, weight: None, offset: None, class_weight: None };
         let Some(means) = means else {
-            return Ok(Partial::Survey(kernels::compute_statistics(self.simd, 1, false, &design, rows)));
+            return Ok(Partial::Statistics(kernels::compute_statistics(
+                self.simd, 1, /* sparse_by_class */ false, &matrix, rows,
+            )));
         };
-        let (zero_per_feature, ones) = (vec![0.0; design.width], vec![1.0; design.width]);
-        if means.len() != design.width {
+        let (zero_per_feature, ones) = (vec![0.0; matrix.width], vec![1.0; matrix.width]);
+        if means.len() != matrix.width {
             return Err(LearnError::Data("the step input does not match the schema of the shard".into()));
         }
         let linear = LinearPredictor { intercept: 0.0, shift: &zero_per_feature, weight: &zero_per_feature };
         let affine = AffineTransform { shift: means, scale: &ones };
         // The Hessian of the squared loss is the Gram matrix, which holds the products of the centered columns.
-        let sums = kernels::second_order(self.simd, GlmLoss::Squared, &design, linear, affine, rows);
+        let sums = kernels::second_order(self.simd, GlmLoss::Squared, &matrix, linear, affine, rows);
         Ok(Partial::Products(sums.hessian))
     }
 }
@@ -105,14 +110,14 @@ impl DistributedAlgorithm for Covariance {
 
     fn partial(&self, means: &Option<Vec<f64>>, _: &[()], shard: &EncodedShard, (): &()) -> Option<Partial> {
         let has_rows = !SplitChoice::Train.range(shard).is_empty();
-        has_rows.then(|| self.compute_partial(means.as_ref(), shard).unwrap_or_else(|e| Partial::Fault(e.to_string())))
+        has_rows.then(|| self.compute_partial(means.as_ref(), shard).unwrap_or_else(|e| Partial::Failed(e.to_string())))
     }
 
     fn update(&self, state: &mut State, total: Option<Partial>) -> Result<AlgorithmProgress, LearnError> {
         match total {
             None => Ok(AlgorithmProgress::Done),
-            Some(Partial::Fault(message)) => Err(LearnError::Data(message)),
-            Some(Partial::Survey(statistics)) => {
+            Some(Partial::Failed(message)) => Err(LearnError::Data(message)),
+            Some(Partial::Statistics(statistics)) => {
                 let has_invalid = statistics.invalid_values.iter().any(|count| *count > 0);
                 state.statistics = Some(statistics);
                 Ok(if has_invalid { AlgorithmProgress::Done } else { AlgorithmProgress::Continue })

@@ -1,8 +1,8 @@
 //! Duplicate detection: the `duplicates` program counts exactly how many rows repeat the row id of an earlier row.
 //!
 //! The first step counts the rows. Each further step collects the distinct ids of as large a range as fits in memory.
-//! Ids are hashes, so the width of a range determines its size. Workers own parts of the range and send only their
-//! counts to the coordinator.
+//! Ids are hashes, so the width of a range determines its size. With a reduce-scatter, each worker merges one partition
+//! of the range and sends only its counts to the coordinator.
 
 use std::ops::Range;
 
@@ -11,19 +11,20 @@ use serde::{Deserialize, Serialize};
 use super::{SortedRuns, merge_runs, parse_params, runs_from_sorted};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial};
 use crate::program::reduce_scatter::{
-    ErasedReduceScatter, ExchangeOffer, ExchangePlan, ReduceScatter, ShuffleCapacity, repeat_task,
+    ErasedReduceScatter, ExchangePlan, ExchangeResources, ReduceScatter, ShuffleCapacity, repeat_task,
 };
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
 use crate::shard::EncodedShard;
 
 /// The number of leading bits that define a range of ids.
 const PREFIX_BITS: u32 = 32;
-const PREFIXES: u64 = 1 << PREFIX_BITS;
+/// The number of possible prefixes.
+const PREFIX_COUNT: u64 = 1 << PREFIX_BITS;
 /// The encoded size of a distinct id.
 const BYTES_PER_ID: u64 = 20;
 
-/// The default of `per_pass`.
-pub const DEFAULT_PER_PASS: u64 = 1_000_000;
+/// The default number of rows in a step that the coordinator merges (the parameter `per_pass`).
+pub const DEFAULT_ROWS_PER_STEP: u64 = 1_000_000;
 
 /// The maximum number of duplicated ids that are reported.
 const MAX_REPORTED_IDS: usize = 10;
@@ -56,7 +57,7 @@ struct State {
     capacity: ShuffleCapacity,
 }
 
-/// The outcome of a range of ids.
+/// The number of distinct ids in a range, and examples of duplicates.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct IdSummary {
     distinct: u64,
@@ -85,6 +86,7 @@ enum Partial {
 #[derive(Debug, Serialize, Deserialize)]
 struct IsRepeated(bool);
 
+// Values are added only when two equal ids meet, so any addition marks a duplicate.
 impl std::ops::AddAssign for IsRepeated {
     fn add_assign(&mut self, _: Self) {
         self.0 = true;
@@ -104,12 +106,14 @@ impl MergeablePartial for Partial {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Params {
-    per_pass: u64,
+    /// The number of rows in a step that the coordinator merges.
+    #[serde(rename = "per_pass")]
+    rows_per_step: u64,
 }
 
 impl Default for Params {
     fn default() -> Self {
-        Self { per_pass: DEFAULT_PER_PASS }
+        Self { rows_per_step: DEFAULT_ROWS_PER_STEP }
     }
 }
 
@@ -129,9 +133,9 @@ fn summarize_ids(total: Option<Partial>) -> Result<IdSummary, LearnError> {
     match total {
         None => Ok(IdSummary::default()),
         Some(Partial::Ids(ids)) => {
-            let repeated =
+            let duplicated_ids =
                 ids.iter().filter(|(_, is_repeated)| is_repeated.0).map(|(id, _)| *id).take(MAX_REPORTED_IDS).collect();
-            Ok(IdSummary { distinct: ids.len() as u64, duplicated_ids: repeated })
+            Ok(IdSummary { distinct: ids.len() as u64, duplicated_ids })
         }
         Some(Partial::NoIds | Partial::Rows(_)) => Err(create_no_ids_error()),
     }
@@ -140,10 +144,10 @@ fn summarize_ids(total: Option<Partial>) -> Result<IdSummary, LearnError> {
 impl Duplicates {
     /// Returns the prefixes of the next step, or `None` before the rows are counted.
     fn select_prefixes(&self, state: &State) -> Option<Range<u64>> {
-        let max_rows = u128::from(state.capacity.rows_per_step(self.params.per_pass).max(1));
+        let max_rows = u128::from(state.capacity.rows_per_step(self.params.rows_per_step).max(1));
         // Ids are uniformly distributed, so this many prefixes hold about `max_rows` rows.
         let width = (max_rows << PREFIX_BITS).div_ceil(u128::from(state.rows?.max(1)));
-        Some(state.next_prefix..state.next_prefix + width.min(u128::from(PREFIXES - state.next_prefix)) as u64)
+        Some(state.next_prefix..state.next_prefix + width.min(u128::from(PREFIX_COUNT - state.next_prefix)) as u64)
     }
 
     /// Completes a step with the summaries of its ranges, in ascending order.
@@ -153,8 +157,8 @@ impl Duplicates {
             state.summary.duplicated_ids.extend(summary.duplicated_ids);
             state.summary.duplicated_ids.truncate(MAX_REPORTED_IDS);
         }
-        state.next_prefix = self.select_prefixes(state).map_or(PREFIXES, |prefixes| prefixes.end);
-        if state.next_prefix == PREFIXES { AlgorithmProgress::Done } else { AlgorithmProgress::Continue }
+        state.next_prefix = self.select_prefixes(state).map_or(PREFIX_COUNT, |prefixes| prefixes.end);
+        if state.next_prefix == PREFIX_COUNT { AlgorithmProgress::Done } else { AlgorithmProgress::Continue }
     }
 }
 
@@ -189,9 +193,9 @@ impl DistributedAlgorithm for Duplicates {
                 let mut selected_ids: Vec<u128> =
                     ids.iter().copied().filter(|id| prefixes.contains(&extract_prefix(*id))).collect();
                 selected_ids.sort_unstable();
-                Some(selected_ids)
-                    .filter(|w| !w.is_empty())
-                    .map(|w| Partial::Ids(runs_from_sorted(w.into_iter().map(|id| (id, IsRepeated(false))))))
+                Some(selected_ids).filter(|ids_in_range| !ids_in_range.is_empty()).map(|ids_in_range| {
+                    Partial::Ids(runs_from_sorted(ids_in_range.into_iter().map(|id| (id, IsRepeated(false)))))
+                })
             }
         }
     }
@@ -205,9 +209,9 @@ impl DistributedAlgorithm for Duplicates {
     }
 
     fn finish(&self, state: State) -> Result<DuplicatesOutput, LearnError> {
-        let (rows, IdSummary { distinct, duplicated_ids: repeated }) = (state.rows.unwrap_or_default(), state.summary);
-        let repeated = repeated.iter().map(|id| format!("{id:x}")).collect();
-        Ok(DuplicatesOutput { rows, distinct, duplicates: rows - distinct, duplicated_ids: repeated })
+        let (rows, IdSummary { distinct, duplicated_ids }) = (state.rows.unwrap_or_default(), state.summary);
+        let duplicated_ids = duplicated_ids.iter().map(|id| format!("{id:x}")).collect();
+        Ok(DuplicatesOutput { rows, distinct, duplicates: rows - distinct, duplicated_ids })
     }
 }
 
@@ -218,22 +222,23 @@ impl ReduceScatter for Duplicates {
     type OwnerCache = ();
     type Reduced = IdSummary;
 
-    fn plan(&self, state: &mut State, offer: ExchangeOffer) -> Option<ExchangePlan<Vec<u64>, ()>> {
-        state.capacity = offer.shuffle;
+    fn plan(&self, state: &mut State, resources: ExchangeResources) -> Option<ExchangePlan<Vec<u64>, ()>> {
+        state.capacity = resources.shuffle;
         let prefixes = self.select_prefixes(state)?;
         let width = prefixes.end - prefixes.start;
         let rows = ((u128::from(state.rows?) * u128::from(width)) >> PREFIX_BITS) as u64;
         // Decide by the total size of all steps, because workers with little memory take many small steps.
-        if offer.shuffle.workers == 0 || state.rows? * BYTES_PER_ID < offer.min_bytes {
+        if resources.shuffle.workers == 0 || state.rows? * BYTES_PER_ID < resources.min_bytes {
             return None;
         }
-        let partitions = offer.shuffle.count_partitions(rows);
+        let partitions = resources.shuffle.count_partitions(rows);
         let routing = (0..partitions as u64).map(|index| prefixes.start + width * index / partitions as u64).collect();
         Some(ExchangePlan { routing, tasks: repeat_task(partitions, || ()) })
     }
 
     fn split(&self, starts: &Vec<u64>, partial: Partial) -> Vec<Option<Partial>> {
         let Partial::Ids(mut ids) = partial else { return starts.iter().map(|_| Some(Partial::NoIds)).collect() };
+        // Cut the partitions off the end of the sorted ids, last partition first.
         let cut_tail = |start: &u64| {
             let tail = ids.split_off(ids.partition_point(|(id, _)| extract_prefix(*id) < *start));
             ids.shrink_to_fit();

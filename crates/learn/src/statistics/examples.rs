@@ -1,5 +1,5 @@
-//! Example rows for error reports: the `examples` pass returns the first rows, in canonical order, that have a flag set
-//! or one of the given row ids.
+//! Example rows for error reports: the `examples` pass returns the first rows of a dataset that have a flag set or one
+//! of the given row ids. A flag is a leading numeric column, and is set if it is not 0.
 //!
 //! The values of the other columns are returned as strings.
 
@@ -22,6 +22,7 @@ pub struct ExamplesOutput {
 
 #[derive(Serialize, Deserialize)]
 struct ExampleRows {
+    /// The maximum number of rows to keep.
     most: usize,
     rows: Vec<Vec<Option<Vec<u8>>>>,
 }
@@ -37,9 +38,11 @@ impl MergeablePartial for ExampleRows {
 #[serde(deny_unknown_fields)]
 struct Params {
     /// The maximum number of rows to return.
-    most: usize,
+    #[serde(rename = "most")]
+    max_rows: usize,
     /// The number of leading columns that are flags.
-    flags: usize,
+    #[serde(rename = "flags")]
+    flag_columns: usize,
     /// The row ids to select, in hexadecimal.
     #[serde(default)]
     ids: Vec<String>,
@@ -77,18 +80,13 @@ impl SinglePass for Examples {
     }
 }
 
-/// Validates the parameters and builds the `examples` pass. The parameters are `most` (the maximum number of rows),
-/// `flags` (the number of flag columns) and `ids`.
+/// Validates the parameters and builds the `examples` pass. The JSON parameters are `most` (the maximum number of
+/// rows), `flags` (the number of flag columns) and `ids`.
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let Params { most, flags, ids } = parse_params(spec)?;
+    let Params { max_rows, flag_columns: flags, ids } = parse_params(spec)?;
     let id = |text: &String| {
         u128::from_str_radix(text, 16).map_err(|_| LearnError::param("ids", format!("`{text}` is not a hexadecimal number")))
     };
     let ids = ids.iter().map(id).collect::<Result<_, _>>()?;
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Examples {
-        max_rows: most,
-        flag_columns: flags,
-        ids,
-        names: column_names(spec),
-    }))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Examples { max_rows, flag_columns: flags, ids, names: column_names(spec) }))))
 }

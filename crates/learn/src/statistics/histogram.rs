@@ -1,5 +1,8 @@
-//! Column histograms for drift detection: a grid of cells that is fixed at training time, and the row counts of its
-//! cells.
+//! Column histograms for drift detection.
+//!
+//! A *grid* is fixed at training time, and divides the values of a column into *cells* (histogram buckets). A cell
+//! holds one listed value, a gap between two listed numbers, or all unlisted strings. Training rows and scored rows are
+//! counted on the same grid.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +17,8 @@ pub enum HistogramGrid {
     /// The last cell holds the values above all edges.
     Edges(Vec<f64>),
     /// Strings in byte order, with one cell each. The last cell holds all other strings.
-    Texts(Vec<String>),
+    #[serde(rename = "texts")]
+    Strings(Vec<String>),
 }
 
 /// The counts of the non-missing values in each cell of a grid.
@@ -34,7 +38,8 @@ pub struct ColumnDistribution {
     /// The cell boundaries.
     pub grid: HistogramGrid,
     /// The counts of the training rows in each cell.
-    pub cells: CellCounts,
+    #[serde(rename = "cells")]
+    pub counts: CellCounts,
 }
 
 /// Clamps a sum to the finite range, because JSON cannot represent infinity.
@@ -49,15 +54,15 @@ impl HistogramGrid {
             HistogramGrid::Edges(edges) => {
                 CellCounts { rows: vec![0; 2 * edges.len() + 1], sums: vec![0.0; edges.len() + 1], range: None }
             }
-            HistogramGrid::Texts(texts) => CellCounts { rows: vec![0; texts.len() + 1], ..CellCounts::default() },
+            HistogramGrid::Strings(strings) => CellCounts { rows: vec![0; strings.len() + 1], ..CellCounts::default() },
         }
     }
 
     /// Returns the number of rows whose value is not one of the grid's edges or strings.
-    pub fn count_unlisted(&self, cells: &CellCounts) -> u64 {
+    pub fn count_unlisted(&self, counts: &CellCounts) -> u64 {
         match self {
-            HistogramGrid::Edges(_) => cells.rows.iter().step_by(2).sum(),
-            HistogramGrid::Texts(texts) => cells.rows[texts.len()],
+            HistogramGrid::Edges(_) => counts.rows.iter().step_by(2).sum(),
+            HistogramGrid::Strings(strings) => counts.rows[strings.len()],
         }
     }
 }
@@ -108,13 +113,13 @@ impl ColumnDistribution {
     ///
     /// If there are at most `max_edges` distinct values, each becomes an edge. Otherwise the edges are the minimum and
     /// `max_edges` quantiles.
-    pub fn from_numbers(runs: &[(f64, u64)], max_edges: u64) -> Self {
-        let (total, mut cumulative_rows) = (runs.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
+    pub fn from_numbers(value_counts: &[(f64, u64)], max_edges: u64) -> Self {
+        let (total, mut cumulative_rows) = (value_counts.iter().map(|(_, rows)| rows).sum::<u64>(), 0);
         let mut edges = Vec::new();
-        for (value, rows) in runs {
+        for (value, rows) in value_counts {
             // A value becomes an edge if all values fit, if it is the minimum, or if its rows cross a quantile
             // boundary.
-            if runs.len() as u64 <= max_edges
+            if value_counts.len() as u64 <= max_edges
                 || cumulative_rows == 0
                 || (cumulative_rows + rows) * max_edges / total > cumulative_rows * max_edges / total
             {
@@ -123,25 +128,25 @@ impl ColumnDistribution {
             cumulative_rows += rows;
         }
         edges.dedup();
-        Self::from_edges(edges, runs)
+        Self::from_edges(edges, value_counts)
     }
 
     /// Builds a histogram from (string, row count) pairs. The `max_strings` most frequent strings get their own cells.
-    pub fn from_strings(runs: &[(Vec<u8>, u64)], max_strings: u64) -> Self {
-        let mut frequent: Vec<_> = runs.iter().collect();
+    pub fn from_strings(value_counts: &[(Vec<u8>, u64)], max_strings: u64) -> Self {
+        let mut frequent: Vec<_> = value_counts.iter().collect();
         frequent.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
         let mut strings: Vec<String> =
             frequent.iter().take(max_strings as usize).filter_map(|(text, _)| String::from_utf8(text.clone()).ok()).collect();
         strings.sort();
-        let mut cells = HistogramGrid::Texts(strings.clone()).empty_counts();
-        runs.iter().for_each(|(text, rows)| cells.add_string(&strings, text, *rows));
-        Self { grid: HistogramGrid::Texts(strings), cells }
+        let mut cells = HistogramGrid::Strings(strings.clone()).empty_counts();
+        value_counts.iter().for_each(|(text, rows)| cells.add_string(&strings, text, *rows));
+        Self { grid: HistogramGrid::Strings(strings), counts: cells }
     }
 
-    fn from_edges(edges: Vec<f64>, runs: &[(f64, u64)]) -> Self {
+    fn from_edges(edges: Vec<f64>, value_counts: &[(f64, u64)]) -> Self {
         let mut cells = HistogramGrid::Edges(edges.clone()).empty_counts();
-        runs.iter().for_each(|(value, rows)| cells.add_number(&edges, *value, *rows));
-        Self { grid: HistogramGrid::Edges(edges), cells }
+        value_counts.iter().for_each(|(value, rows)| cells.add_number(&edges, *value, *rows));
+        Self { grid: HistogramGrid::Edges(edges), counts: cells }
     }
 
     /// Approximates the histogram from the frequent values and quantiles of a profile that stores no histogram. If the
@@ -157,7 +162,7 @@ impl ColumnDistribution {
         let unlisted = column.sampled.saturating_sub(column.top.iter().map(|frequent| frequent.rows).sum());
         let Some(summary) = &column.numbers else {
             let mut distribution = Self::from_strings(&strings, strings.len() as u64);
-            distribution.cells.rows.last_mut().into_iter().for_each(|other_rows| *other_rows += unlisted);
+            distribution.counts.rows.last_mut().into_iter().for_each(|other_rows| *other_rows += unlisted);
             return distribution;
         };
         if unlisted == 0 {
@@ -172,12 +177,13 @@ impl ColumnDistribution {
         let mut remaining = unlisted;
         for (quantile, probability) in summary.quantiles.iter().zip(PROBABILITIES) {
             let gap = edges.partition_point(|edge| edge < quantile);
-            let cumulative: u64 = distribution.cells.rows[..2 * gap + 2].iter().sum();
+            let cumulative: u64 = distribution.counts.rows[..2 * gap + 2].iter().sum();
             let shortfall = ((probability * column.sampled as f64) as u64).saturating_sub(cumulative).min(remaining);
-            distribution.cells.add_number(&edges, edges[gap.saturating_sub(1)].midpoint(*quantile), shortfall);
+            distribution.counts.add_number(&edges, edges[gap.saturating_sub(1)].midpoint(*quantile), shortfall);
             remaining -= shortfall;
         }
-        edges.last().into_iter().for_each(|last| distribution.cells.add_number(&edges, last.next_up(), remaining));
+        // Any rows that are still unassigned go above the last edge.
+        edges.last().into_iter().for_each(|last| distribution.counts.add_number(&edges, last.next_up(), remaining));
         distribution
     }
 }

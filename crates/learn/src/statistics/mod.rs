@@ -1,7 +1,8 @@
 //! Distributed statistics: profiles, vocabularies, quantiles and data checks over shards.
 //!
-//! Results are exact and do not depend on how shards are assigned to workers. Each program has its own file, and this
-//! module holds the helpers that they share.
+//! Results are exact and do not depend on how shards are assigned to workers. Each statistic is a program (a
+//! distributed algorithm in [`crate::registry`]) with its own file, and this module holds the helpers that they share.
+//! A program that needs only one step is called a pass.
 
 pub mod category_targets;
 pub mod compensated;
@@ -11,18 +12,18 @@ pub mod duplicates;
 pub mod examples;
 pub(crate) mod histogram;
 pub mod moments;
-pub mod power;
+pub mod power_transform;
 pub mod predictions;
 pub mod profile;
 pub mod quantiles;
-pub mod relations;
-mod runs;
 pub mod sort_key;
+mod sorted_runs;
 pub mod strata;
+pub mod target_association;
 pub mod target_summary;
+pub mod term_vocabulary;
 pub mod vocabulary;
 pub mod word_vectors;
-pub mod words;
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -30,13 +31,13 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-pub(crate) use runs::{SortedRuns, merge_runs, runs_from_sorted};
+pub(crate) use sorted_runs::{SortedRuns, merge_runs, runs_from_sorted};
 
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, WireValue};
 use crate::program::ProgramSpec;
 use crate::shard::{DataSplit, EncodedColumn, EncodedShard};
 
-/// The rows that a statistic covers, set by the parameter `segment`: one data split or all rows.
+/// The rows that a statistic covers: one data split or all rows. In JSON parameters, the key for it is `segment`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SplitChoice {
@@ -93,8 +94,8 @@ pub(crate) type PerColumn<T> = Vec<Option<T>>;
 
 /// Calls `compute` for every non-empty data split of a shard. Returns `None` if the shard has no rows.
 pub(crate) fn per_split<T>(shard: &EncodedShard, compute: impl Fn(Range<usize>) -> T) -> Option<BySplit<T>> {
-    let parts = DataSplit::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&compute));
-    parts.iter().any(Option::is_some).then_some(parts)
+    let by_split = DataSplit::ALL.map(|s| Some(shard.range(s)).filter(|rows| !rows.is_empty()).map(&compute));
+    by_split.iter().any(Option::is_some).then_some(by_split)
 }
 
 impl<T: MergeablePartial> MergeablePartial for Option<T> {

@@ -84,27 +84,27 @@ fn counts_and_extremes<T: ColumnFloat>(values: &[T]) -> NumericMoments {
     let (mut lane_min, mut lane_max) = ([f64::INFINITY; LANES], [f64::NEG_INFINITY; LANES]);
     let (mut finite, mut missing) = ([0_u64; LANES], [0_u64; LANES]);
     let (blocks, tail) = values.as_chunks::<LANES>();
-    let mut update_lane = |l: usize, value: f64| {
+    let mut update_lane = |lane: usize, value: f64| {
         let is_finite = value.is_finite();
-        lane_min[l] = if is_finite && value < lane_min[l] { value } else { lane_min[l] };
-        lane_max[l] = if is_finite && value > lane_max[l] { value } else { lane_max[l] };
-        finite[l] += u64::from(is_finite);
-        missing[l] += u64::from(value.is_nan());
+        lane_min[lane] = if is_finite && value < lane_min[lane] { value } else { lane_min[lane] };
+        lane_max[lane] = if is_finite && value > lane_max[lane] { value } else { lane_max[lane] };
+        finite[lane] += u64::from(is_finite);
+        missing[lane] += u64::from(value.is_nan());
     };
     for block in blocks {
-        for (l, value) in block.iter().enumerate() {
-            update_lane(l, value.as_f64());
+        for (lane, value) in block.iter().enumerate() {
+            update_lane(lane, value.as_f64());
         }
     }
-    for (l, value) in tail.iter().enumerate() {
-        update_lane(l, value.as_f64());
+    for (lane, value) in tail.iter().enumerate() {
+        update_lane(lane, value.as_f64());
     }
     let (mut out, mut min, mut max) = (NumericMoments::empty(), f64::INFINITY, f64::NEG_INFINITY);
-    for l in 0..LANES {
-        out.finite += finite[l];
-        out.missing += missing[l];
-        min = if lane_min[l] < min { lane_min[l] } else { min };
-        max = if lane_max[l] > max { lane_max[l] } else { max };
+    for lane in 0..LANES {
+        out.finite += finite[lane];
+        out.missing += missing[lane];
+        min = if lane_min[lane] < min { lane_min[lane] } else { min };
+        max = if lane_max[lane] > max { lane_max[lane] } else { max };
     }
     out.infinite = values.len() as u64 - out.finite - out.missing;
     (out.min, out.max) = (first_equal_value(values, min), first_equal_value(values, max));
@@ -150,18 +150,18 @@ fn sum_in_lanes<T: ColumnFloat>(values: &[T], f: impl Fn(f64) -> [f64; 2]) -> [f
     for block in blocks {
         // Compute the terms before summing them, because the compiler does not vectorize a single combined loop.
         let (mut a, mut b) = ([0.0; LANES], [0.0; LANES]);
-        for l in 0..LANES {
-            [a[l], b[l]] = term(block[l].as_f64());
+        for lane in 0..LANES {
+            [a[lane], b[lane]] = term(block[lane].as_f64());
         }
-        for l in 0..LANES {
-            first[l] += a[l];
-            second[l] += b[l];
+        for lane in 0..LANES {
+            first[lane] += a[lane];
+            second[lane] += b[lane];
         }
     }
-    for (l, value) in tail.iter().enumerate() {
+    for (lane, value) in tail.iter().enumerate() {
         let [a, b] = term(value.as_f64());
-        first[l] += a;
-        second[l] += b;
+        first[lane] += a;
+        second[lane] += b;
     }
     [lane_sum(&first), lane_sum(&second)]
 }
@@ -207,7 +207,7 @@ pub struct ColumnMoments {
     pub infinite: u64,
     /// Mean of the finite values.
     pub mean: Option<f64>,
-    /// Variance of the finite values, ddof 0.
+    /// The population variance of the finite values.
     pub variance: Option<f64>,
     /// Sum of squared deviations from the mean.
     pub m2: Option<f64>,

@@ -95,7 +95,7 @@ impl SinglePass for PredictionProfiler {
 
     fn compute_partial(&self, shard: &EncodedShard) -> Option<SampledPredictions> {
         let rows = self.sampler.sample_rows_with_size(shard, self.sample_size());
-        let offsets_match = shard.offset.as_ref().is_none_or(|offsets_match| offsets_match.len() == shard.rows);
+        let offsets_match = shard.offset.as_ref().is_none_or(|offsets| offsets.len() == shard.rows);
         // Skip a shard that does not match the model's schema. Model evaluation reports that error.
         if rows.is_empty() || !offsets_match || DesignMatrix::new(&self.schema, shard, 0..shard.rows).is_err() {
             return None;
@@ -139,13 +139,15 @@ impl SinglePass for PredictionProfiler {
 #[serde(deny_unknown_fields)]
 struct Params {
     model: Model,
-    draw: ProfileSampler,
+    /// The sampling settings. The JSON key is `draw`.
+    #[serde(rename = "draw")]
+    sampler: ProfileSampler,
 }
 
 /// Validates the parameters and builds the `predictions` pass. The parameters are `model` (as JSON) and `draw` (the
 /// `seed` and the number of `rows` in the dataset).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let Params { model, draw } = parse_params(spec)?;
+    let Params { model, sampler } = parse_params(spec)?;
     model.check(&spec.schema)?;
-    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(PredictionProfiler::new(&model, spec.schema.clone(), draw)))))
+    Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(PredictionProfiler::new(&model, spec.schema.clone(), sampler)))))
 }

@@ -146,8 +146,10 @@ fn build_histogram(values: &[f64], depth: u32, prefixes: &[u64]) -> KeyHistogram
 #[serde(deny_unknown_fields)]
 struct Params {
     probabilities: Vec<f64>,
+    /// The rows to scan. The JSON key is `segment`.
     #[serde(default)]
-    segment: SplitChoice,
+    #[serde(rename = "segment")]
+    split: SplitChoice,
 }
 
 struct Quantiles {
@@ -226,7 +228,7 @@ impl DistributedAlgorithm for Quantiles {
     }
 
     fn partial(&self, step: &QuantilesStep, _: &[()], shard: &EncodedShard, (): &()) -> Option<PerColumn<KeyHistogram>> {
-        let rows = self.params.segment.range(shard);
+        let rows = self.params.split.range(shard);
         if rows.is_empty() {
             return None;
         }
@@ -243,7 +245,10 @@ impl DistributedAlgorithm for Quantiles {
     fn update(&self, state: &mut State, total: Option<PerColumn<KeyHistogram>>) -> Result<AlgorithmProgress, LearnError> {
         let Some(total) = total else { return Ok(AlgorithmProgress::Done) };
         if state.depth == 0 {
-            state.columns = total.iter().map(|histogram| histogram.as_ref().map(|p| self.start_search(p))).collect();
+            state.columns = total
+                .iter()
+                .map(|histogram| histogram.as_ref().map(|first_histogram| self.start_search(first_histogram)))
+                .collect();
         }
         let bits = step_bits(state.depth);
         for (search, histogram) in state.columns.iter_mut().zip(&total) {
@@ -263,8 +268,8 @@ impl DistributedAlgorithm for Quantiles {
     }
 }
 
-/// Validates the parameters and builds the `quantiles` program. The parameters are `probabilities` (each in [0, 1]) and
-/// `segment` (default: all rows).
+/// Validates the parameters and builds the `quantiles` program. The JSON parameters are `probabilities` (each in [0,
+/// 1]) and `segment` (the data split; all rows by default).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let params: Params = parse_params(spec)?;
     if let Some(invalid) = params.probabilities.iter().find(|p| !(0.0..=1.0).contains(*p)) {

@@ -1,4 +1,5 @@
-//! Stratified splitting: the `strata` pass finds the cut points at which every class is split in the same proportions.
+//! Stratified splitting: the `strata` pass finds the cut points at which every class (stratum) is split in the same
+//! proportions.
 //!
 //! Rows are assigned to buckets by a salted hash of their row id. For each class and proportion, the cut is the bucket
 //! boundary at which the number of preceding rows is closest to that proportion.
@@ -85,7 +86,8 @@ impl MergeablePartial for StrataPartial {
 struct Params {
     seed: u64,
     /// The cumulative proportions at which to cut, in ascending order.
-    shares: Vec<f64>,
+    #[serde(rename = "shares")]
+    proportions: Vec<f64>,
     /// The maximum number of classes.
     limit: u64,
 }
@@ -140,7 +142,7 @@ impl SinglePass for Strata {
     }
 
     fn finalize(&self, total: Option<StrataPartial>) -> Result<StrataOutput, LearnError> {
-        let Params { shares, limit, .. } = &self.0;
+        let Params { proportions, limit, .. } = &self.0;
         let StrataPartial { nulls, classes, .. } =
             total.unwrap_or(StrataPartial { nulls: 0, max_classes: 0, classes: Vec::new() });
         if classes.len() as u64 > *limit {
@@ -155,15 +157,15 @@ impl SinglePass for Strata {
             StratumCuts {
                 value: VocabularyValue(value),
                 rows,
-                cuts: shares.iter().map(|fraction| find_cut(&counts, rows, *fraction)).collect(),
+                cuts: proportions.iter().map(|fraction| find_cut(&counts, rows, *fraction)).collect(),
             }
         };
         Ok(StrataOutput { nulls, classes: classes.into_iter().map(stratum).collect() })
     }
 }
 
-/// Validates the parameters and builds the `strata` pass. The parameters are `seed`, `shares` (ascending cumulative
-/// proportions) and `limit` (the maximum number of classes).
+/// Validates the parameters and builds the `strata` pass. The JSON parameters are `seed`, `shares` (ascending
+/// cumulative proportions) and `limit` (the maximum number of classes).
 pub fn build(spec: &ProgramSpec) -> Result<Box<dyn DistributedProgram>, LearnError> {
     Ok(Box::new(ErasedAlgorithm(SinglePassAlgorithm(Strata(parse_params(spec)?)))))
 }
@@ -174,8 +176,8 @@ mod tests {
 
     #[test]
     fn cut_is_the_closest_bucket_boundary() {
-        let one_each: SortedRuns<u32, u64> = [3, 5, 9, 12, 40].map(|cell| (cell, 1)).into();
-        assert_eq!([0.0, 0.2, 0.4, 0.9, 1.0].map(|share| find_cut(&one_each, 5, share)), [0, 4, 6, 13, 41]);
+        let one_each: SortedRuns<u32, u64> = [3, 5, 9, 12, 40].map(|bucket| (bucket, 1)).into();
+        assert_eq!([0.0, 0.2, 0.4, 0.9, 1.0].map(|proportion| find_cut(&one_each, 5, proportion)), [0, 4, 6, 13, 41]);
         assert_eq!(find_cut(&vec![(7, 10)], 10, 0.2), 0, "rows of one bucket stay together");
     }
 }

@@ -38,7 +38,7 @@ pub struct TargetSummary {
     pub max: Option<f64>,
     /// Mean of the finite targets, unweighted.
     pub mean: Option<f64>,
-    /// Variance of the finite targets, ddof 0, unweighted.
+    /// The unweighted population variance of the finite targets.
     pub variance: Option<f64>,
     /// Rows whose target is 0.
     pub zeros: u64,

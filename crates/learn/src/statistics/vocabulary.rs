@@ -136,17 +136,19 @@ impl MergeablePartial for VocabularyPartial {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Params {
-    segment: SplitChoice,
+    #[serde(rename = "segment")]
+    split: SplitChoice,
     limit: u64,
     advice: String,
     /// If true, a column that exceeds `limit` gets an empty vocabulary instead of an error.
-    only_few: bool,
+    #[serde(rename = "only_few")]
+    skip_over_limit: bool,
 }
 
 impl Default for Params {
     fn default() -> Self {
         let advice = "hash it, drop it, or group rare values in SQL".into();
-        Self { segment: SplitChoice::All, limit: DEFAULT_LIMIT, advice, only_few: false }
+        Self { split: SplitChoice::All, limit: DEFAULT_LIMIT, advice, skip_over_limit: false }
     }
 }
 
@@ -157,7 +159,7 @@ struct Vocabulary {
 
 impl Vocabulary {
     fn finish_column(&self, name: &str, partial: VocabularyPartial) -> Result<ColumnVocabulary, LearnError> {
-        if partial.exceeds_limit && !self.params.only_few {
+        if partial.exceeds_limit && !self.params.skip_over_limit {
             let Params { limit, advice, .. } = &self.params;
             return Err(LearnError::Data(format!("column `{name}` has more than {limit} distinct values: {advice}")));
         }
@@ -171,7 +173,7 @@ impl SinglePass for Vocabulary {
     type Output = VocabularyOutput;
 
     fn compute_partial(&self, shard: &EncodedShard) -> Option<PerColumn<VocabularyPartial>> {
-        let rows = self.params.segment.range(shard);
+        let rows = self.params.split.range(shard);
         let column_partial = |column: &EncodedColumn| match column {
             EncodedColumn::Bytes { codes, values } => {
                 Some(VocabularyPartial::from_column(&codes[rows.clone()], values, self.params.limit))
@@ -190,7 +192,7 @@ impl SinglePass for Vocabulary {
     }
 }
 
-/// Validates the parameters and builds the `vocabulary` pass.
+/// Validates the parameters and builds the `vocabulary` pass. The JSON keys, which are kept for compatibility, are:
 ///
 /// * `segment`: the data split to scan. Defaults to all rows.
 /// * `limit`: the maximum number of distinct values. Defaults to 100,000.

@@ -1,4 +1,8 @@
 //! Worker state for the trees that are being grown on a shard: their row partitions and quantized gradients.
+//!
+//! The coordinator chooses the splits and sends them with every step. [`ActiveTrees::advance`] applies the new ones, so
+//! that the worker can build histograms for the requested nodes. The state can be spilled to disk as a header and a
+//! list of arrays, called sections.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,7 +29,7 @@ pub(super) struct ActiveTree {
     /// The tree index.
     pub tree: usize,
     /// The number of splits applied so far.
-    pub splits: usize,
+    pub applied_splits: usize,
     /// The tree's sampled rows, grouped by node.
     pub partition: RowPartition,
     /// The packed, quantized gradients and Hessians of the training rows.
@@ -36,8 +40,8 @@ impl ActiveTree {
     /// Applies the splits that have not been applied yet.
     fn apply(&mut self, simd_level: SimdLevel, bins: &BinMappers, binned: &BinnedShard, splits: &[BinnedSplit]) {
         if let Some(sparse) = binned.sparse() {
-            sparse.apply_splits(simd_level, bins, &splits[self.splits..], &mut self.partition);
-            self.splits = splits.len();
+            sparse.apply_splits(simd_level, bins, &splits[self.applied_splits..], &mut self.partition);
+            self.applied_splits = splits.len();
             return;
         }
         let to_partition_split = |&BinnedSplit { node, feature, rule, .. }: &BinnedSplit| {
@@ -49,8 +53,9 @@ impl ActiveTree {
                 missing_bin: bins.features[feature].missing_bin(),
             }
         };
-        self.partition.apply_splits(simd_level, &splits[self.splits..].iter().map(to_partition_split).collect::<Vec<_>>());
-        self.splits = splits.len();
+        self.partition
+            .apply_splits(simd_level, &splits[self.applied_splits..].iter().map(to_partition_split).collect::<Vec<_>>());
+        self.applied_splits = splits.len();
     }
 }
 
@@ -70,6 +75,7 @@ pub(super) struct ActiveTreesHeader {
     /// Whether each output has shared gradients.
     #[serde(rename = "shared")]
     has_shared_gradients: Vec<bool>,
+    /// The header of each active tree.
     #[serde(rename = "works")]
     trees: Vec<ActiveTreeHeader>,
 }
@@ -77,8 +83,11 @@ pub(super) struct ActiveTreesHeader {
 /// The parts of a spilled [`ActiveTree`] that are not arrays.
 #[derive(Serialize, Deserialize)]
 struct ActiveTreeHeader {
+    /// The tree index.
     tree: usize,
+    /// The number of splits applied so far.
     splits: usize,
+    /// The range of the row partition that belongs to each node.
     spans: Vec<Range<u32>>,
     /// The output whose shared gradients the tree uses, or `None` if it has its own.
     shared_output: Option<usize>,
@@ -90,16 +99,15 @@ impl ActiveTrees {
         sections.extend(self.shared_gradients.iter().flatten().map(|pairs| StateSection::array(pairs.as_slice())));
         let mut tree_headers = Vec::with_capacity(self.trees.len());
         for active_tree in &self.trees {
-            let shared_output = self
-                .shared_gradients
-                .iter()
-                .position(|pairs| pairs.as_ref().is_some_and(|p| Arc::ptr_eq(p, &active_tree.gradient_pairs)));
+            let shared_output = self.shared_gradients.iter().position(|pairs| {
+                pairs.as_ref().is_some_and(|shared_pairs| Arc::ptr_eq(shared_pairs, &active_tree.gradient_pairs))
+            });
             if shared_output.is_none() {
                 sections.push(StateSection::array(active_tree.gradient_pairs.as_slice()));
             }
             tree_headers.push(ActiveTreeHeader {
                 tree: active_tree.tree,
-                splits: active_tree.splits,
+                splits: active_tree.applied_splits,
                 spans: active_tree.partition.spans().to_vec(),
                 shared_output,
             });
@@ -128,7 +136,7 @@ impl ActiveTrees {
         for (ActiveTreeHeader { tree, splits, spans, .. }, pairs) in header.trees.into_iter().zip(gradients) {
             trees.push(ActiveTree {
                 tree,
-                splits,
+                applied_splits: splits,
                 partition: RowPartition::from_parts(sections.array()?, spans),
                 gradient_pairs: pairs,
             });
@@ -193,7 +201,7 @@ impl ActiveTrees {
         let mut last_sample: Option<(usize, Vec<u16>)> = None;
         for partial_tree in partial_trees {
             let tree = partial_tree.tree as usize;
-            if self.get(tree).is_none_or(|active| active.splits > partial_tree.splits.len()) {
+            if self.get(tree).is_none_or(|active| active.applied_splits > partial_tree.splits.len()) {
                 if let Some(active) = self.take(tree) {
                     self.recycle(active);
                 }
@@ -205,7 +213,7 @@ impl ActiveTrees {
                 let pairs = self.quantized_gradients(context, shard, &gradients[tree % outputs * rows..][..rows], partial_tree);
                 self.trees.push(ActiveTree {
                     tree,
-                    splits: 0,
+                    applied_splits: 0,
                     partition: RowPartition::new(sample.clone()),
                     gradient_pairs: pairs,
                 });

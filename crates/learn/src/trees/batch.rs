@@ -1,54 +1,58 @@
 //! Batched tree growth: the trees of one multiclass round, or several trees of a forest, grow in parallel.
 //!
-//! Each step requests histograms for all trees of the batch, so the batch ideally takes as many steps as a single tree.
-//! The limits affect the number of steps but never the resulting trees.
+//! Each step (one distributed pass over the shards) requests histograms for all trees of the batch, so the batch
+//! ideally takes as many steps as a single tree. The limits affect the number of steps but never the resulting trees.
+//!
+//! A [`NodeQuery`] asks for the best splits of a root or of two siblings. It is evaluated by the *owner* of each range
+//! of features ([`FeatureRangeOwner`]), which runs on the coordinator or, in a large cluster, on a worker. Histogram
+//! sizes are counted in *cells*, each of which holds the sums of one bin of one feature.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
-use crate::program::reduce_scatter::ExchangeOffer;
+use crate::program::reduce_scatter::ExchangeResources;
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::binned_tree::BinnedTree;
 use super::boosting::{BoostingStepInput, PartialTree};
-use super::exchange::OwnerSplitResults;
 use super::feature_partitions::{FeatureRangeOwner, NodeQuery, SplitContext, feature_ranges};
 use super::growth::TreeGrower;
 use super::histogram::Histogram;
+use super::owner_routing::RemoteOwners;
 use super::params::TreeSettings;
 use super::partial::LeafSum;
-use super::remote::RemoteOwners;
+use super::reduce_scatter::OwnerSplitResults;
 use super::split::GradientScale;
 
 /// Limits on the memory and message size of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TreeBatchLimits {
     /// The maximum number of trees per batch. A worker stores a row partition for each.
-    pub trees: usize,
+    pub max_trees: usize,
     /// The maximum total number of leaves per batch. Every step resends the trees' splits.
-    pub leaves: u64,
+    pub max_leaves: u64,
     /// The maximum number of histogram cells per step, although one node query is always allowed. A cell takes 8 bytes
     /// in an accumulator, 24 once many rows were added, and at most 16 when serialized.
-    pub cells: usize,
+    pub max_cells: usize,
     /// The maximum number of cells cached for histogram subtraction, at 8 or 16 bytes each.
-    pub cached_cells: usize,
+    pub max_cached_cells: usize,
     /// The number of features per range. Each step builds histograms for one range.
     pub features_per_range: usize,
 }
 
 impl Default for TreeBatchLimits {
     fn default() -> Self {
-        Self { trees: 32, leaves: 1 << 18, cells: 6 << 20, cached_cells: 16 << 20, features_per_range: 1_024 }
+        Self { max_trees: 32, max_leaves: 1 << 18, max_cells: 6 << 20, max_cached_cells: 16 << 20, features_per_range: 1_024 }
     }
 }
 
 impl TreeBatchLimits {
     /// Returns the batch size for trees with `leaves` leaves.
     pub fn trees_per_batch(&self, leaves: u64) -> usize {
-        let max_trees_by_leaves = usize::try_from(self.leaves / leaves.max(1)).unwrap_or(usize::MAX);
-        max_trees_by_leaves.min(self.trees).max(1)
+        let max_trees_by_leaves = usize::try_from(self.max_leaves / leaves.max(1)).unwrap_or(usize::MAX);
+        max_trees_by_leaves.min(self.max_trees).max(1)
     }
 }
 
@@ -62,8 +66,8 @@ pub struct TreeBatch {
     /// The number of node queries in progress for each tree. It is fixed after the first feature range.
     #[serde(rename = "window")]
     query_counts: Vec<u32>,
-    /// One split finder per feature range. They only hold caches, so losing them just means that more histograms are
-    /// requested.
+    /// One owner per feature range. Their only state is a histogram cache, so losing them just means that more
+    /// histograms are requested.
     #[serde(skip)]
     owners: Vec<FeatureRangeOwner>,
     /// Replaces `owners` while workers search the splits.
@@ -118,23 +122,29 @@ impl TreeBatch {
         self.trees.iter().map(TreeGrower::leaf_count).sum()
     }
 
-    /// Decides who searches the splits of the next step: the workers of `offer`, or else the coordinator.
-    pub(super) fn place_owners(
+    /// Assigns the split search of the next step to the workers that `available_workers` describes, or to the
+    /// coordinator if it is `None`.
+    ///
+    /// `has_small_roots` says whether the roots are expected to have few enough rows to be sent as rows instead of
+    /// histograms.
+    pub(super) fn assign_owners(
         &mut self,
         limits: &TreeBatchLimits,
         features: usize,
-        offer: Option<ExchangeOffer>,
+        available_workers: Option<ExchangeResources>,
         has_small_roots: bool,
     ) {
-        let Some(offer) = offer else {
+        let Some(available_workers) = available_workers else {
             self.remote = None;
             return;
         };
         self.owners.clear();
         // Reset the routing table if the workers lost their caches or their number changed.
-        if offer.are_caches_lost || self.remote.as_ref().is_none_or(|remote| remote.partitions() != offer.workers) {
+        if available_workers.are_caches_lost
+            || self.remote.as_ref().is_none_or(|remote| remote.partitions() != available_workers.workers)
+        {
             self.remote = Some(RemoteOwners::new(
-                offer.workers,
+                available_workers.workers,
                 feature_ranges(features, limits.features_per_range).len() == 1,
                 has_small_roots,
             ));
@@ -154,14 +164,14 @@ impl TreeBatch {
 
     /// Returns the input of the next step: a histogram request, or a request for leaf sums once all trees are grown.
     pub fn step_input(&self, limits: &TreeBatchLimits, features: usize) -> BoostingStepInput {
-        let part =
+        let to_partial_tree =
             |tree: &TreeGrower, nodes| PartialTree { tree: tree.tree, scale: tree.scale, splits: tree.splits.clone(), nodes };
         if self.is_grown() {
-            return BoostingStepInput::Leaves(self.trees.iter().map(|tree| part(tree, tree.leaves())).collect());
+            return BoostingStepInput::Leaves(self.trees.iter().map(|tree| to_partial_tree(tree, tree.leaves())).collect());
         }
         let range = self.current_range(limits, features);
-        let parts = self.requested_nodes(limits, features).into_iter().map(|(tree, nodes)| part(tree, nodes));
-        BoostingStepInput::Level { range: [range.start as u32, range.end as u32], partial_trees: parts.collect() }
+        let partial_trees = self.requested_nodes(limits, features).into_iter().map(|(tree, nodes)| to_partial_tree(tree, nodes));
+        BoostingStepInput::Histograms { range: [range.start as u32, range.end as u32], partial_trees: partial_trees.collect() }
     }
 
     /// Returns the trees and nodes whose histograms are needed next.
@@ -194,7 +204,7 @@ impl TreeBatch {
             .owners
             .get(self.range_index as usize)
             .map_or_else(|| query_nodes.collect(), |owner| owner.required_histograms(query));
-        let cells = nodes.len() * (range.len() * CELLS).max(1);
+        let cells = nodes.len() * (range.len() * CELLS_PER_FEATURE).max(1);
         (nodes, cells)
     }
 
@@ -204,8 +214,9 @@ impl TreeBatch {
         if self.range_index > 0 {
             return self.query_counts.clone();
         }
-        let mut remaining_cells = limits.cells;
+        let mut remaining_cells = limits.max_cells;
         let mut is_first_query = true;
+        // Counts the leading queries of a tree that fit into the remaining budget.
         let mut count = |tree: &TreeGrower| {
             let mut count = 0;
             for index in 0..tree.pending_count() {
@@ -262,9 +273,10 @@ impl TreeBatch {
             return Err(LearnError::Data("the feature range of a histogram step is out of bounds".into()));
         };
         let mismatch = || LearnError::Data("the histograms do not match the nodes that the step requested".into());
-        if histograms.iter().any(|h| h.features() != range.len()) {
+        if histograms.iter().any(|histogram| histogram.features() != range.len()) {
             return Err(mismatch());
         }
+        // Pair each query with its histograms, which arrive in query order.
         let mut histograms = histograms.into_iter();
         let (mut queries, mut tree_indices) = (Vec::new(), Vec::new());
         for (index, (tree, &count)) in self.trees.iter().zip(&counts).enumerate() {
@@ -300,11 +312,11 @@ impl TreeBatch {
         let counts = self.queries_per_tree(limits, &range);
         let unexpected = || LearnError::Data("received split results for trees that were not requested".into());
         let remote = self.remote.as_mut().ok_or_else(unexpected)?;
-        for OwnerSplitResults { tree, placement, node_results: answers } in results {
-            answers
+        for OwnerSplitResults { tree, placement, node_results } in results {
+            node_results
                 .iter()
                 .for_each(|result| remote.record(tree, &range, placement, result, context.settings.classes_per_tree == 1));
-            self.trees.iter_mut().find(|grower| grower.tree == tree).ok_or_else(unexpected)?.record_results(answers);
+            self.trees.iter_mut().find(|grower| grower.tree == tree).ok_or_else(unexpected)?.record_results(node_results);
         }
         self.finish_range(limits, context, counts);
         Ok(())
@@ -323,10 +335,10 @@ impl TreeBatch {
             }
         }
         // The owners share one cache budget: each passes what it leaves unused to the next.
-        self.owners.iter_mut().fold(limits.cached_cells, |budget, owner| owner.shrink(budget));
+        self.owners.iter_mut().fold(limits.max_cached_cells, |budget, owner| owner.shrink(budget));
         if let Some(remote) = &mut self.remote {
             let parents = self.trees.iter().flat_map(|tree| tree.list_possible_parents().map(move |node| (tree.tree, node)));
-            remote.retain(&parents.collect(), limits.cached_cells);
+            remote.retain(&parents.collect(), limits.max_cached_cells);
         }
         (self.range_index, self.query_counts) = (0, Vec::new());
     }

@@ -109,7 +109,7 @@ fn choose_speculative_splits(
     let mut next_splits: Vec<ScheduledSplit> = next_candidates
         .map(|candidate| ScheduledSplit { node: candidate.node, can_split_children: count_better(candidate) + 1 < remaining })
         .collect();
-    next_splits.sort_unstable_by_key(|next_splits| next_splits.node);
+    next_splits.sort_unstable_by_key(|split| split.node);
     next_splits
 }
 
@@ -120,22 +120,23 @@ mod tests {
     /// Grows a tree whose gains are all known, and returns the committed gains and the number of steps. Node `i` has
     /// children `2i + 1` and `2i + 2`.
     fn grow(gains: &[f64], max_splits: usize) -> (Vec<f64>, usize) {
-        let (mut nodes, mut places) = (vec![LookaheadNode { gain: Some(gains[0]), split: None }], vec![0]);
-        let (mut splits, mut steps) = (Vec::new(), 0);
+        // `gain_indices` maps each node that has been created to its index in `gains`.
+        let (mut nodes, mut gain_indices) = (vec![LookaheadNode { gain: Some(gains[0]), split: None }], vec![0]);
+        let (mut split_gains, mut steps) = (Vec::new(), 0);
         loop {
-            let (taken, chosen) = plan_splits(&nodes, max_splits);
-            if chosen.is_empty() {
-                return (taken.iter().map(|split| splits[*split as usize]).collect(), steps);
+            let (committed, next_splits) = plan_splits(&nodes, max_splits);
+            if next_splits.is_empty() {
+                return (committed.iter().map(|split| split_gains[*split as usize]).collect(), steps);
             }
             steps += 1;
-            for ScheduledSplit { node, can_split_children: goes_on } in chosen {
-                let place: usize = places[node as usize];
-                nodes[node as usize].split = Some(splits.len() as u32);
-                splits.push(gains[place]);
-                for child in [2 * place + 1, 2 * place + 2] {
-                    let gain = gains.get(child).copied().filter(|gain| goes_on && *gain > 0.0);
+            for ScheduledSplit { node, can_split_children } in next_splits {
+                let gain_index: usize = gain_indices[node as usize];
+                nodes[node as usize].split = Some(split_gains.len() as u32);
+                split_gains.push(gains[gain_index]);
+                for child in [2 * gain_index + 1, 2 * gain_index + 2] {
+                    let gain = gains.get(child).copied().filter(|gain| can_split_children && *gain > 0.0);
                     nodes.push(LookaheadNode { gain, split: None });
-                    places.push(child);
+                    gain_indices.push(child);
                 }
             }
         }
@@ -143,18 +144,21 @@ mod tests {
 
     /// Reference implementation: best-first growth without lookahead.
     fn grow_sequentially(gains: &[f64], max_splits: usize) -> Vec<f64> {
-        let (mut open, mut taken) = (vec![0], Vec::new());
-        while taken.len() < max_splits && !open.is_empty() {
-            let best = (0..open.len()).max_by(|&a, &b| gains[open[a]].total_cmp(&gains[open[b]])).unwrap_or(0);
-            let node = open.swap_remove(best);
-            taken.push(gains[node]);
-            open.extend([2 * node + 1, 2 * node + 2].into_iter().filter(|child| gains.get(*child).is_some_and(|g| *g > 0.0)));
+        let (mut open_leaves, mut committed_gains) = (vec![0], Vec::new());
+        while committed_gains.len() < max_splits && !open_leaves.is_empty() {
+            let best =
+                (0..open_leaves.len()).max_by(|&a, &b| gains[open_leaves[a]].total_cmp(&gains[open_leaves[b]])).unwrap_or(0);
+            let node = open_leaves.swap_remove(best);
+            committed_gains.push(gains[node]);
+            open_leaves
+                .extend([2 * node + 1, 2 * node + 2].into_iter().filter(|child| gains.get(*child).is_some_and(|g| *g > 0.0)));
         }
-        taken
+        committed_gains
     }
 
     #[test]
     fn lookahead_matches_sequential_best_first_order() {
+        // A linear congruential generator with Knuth's MMIX constants.
         let mut state = 1u64;
         let mut uniform = || {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -164,14 +168,14 @@ mod tests {
             let gains: Vec<f64> = (0..511)
                 .map(|i: u32| {
                     let depth = f64::from((i + 1).ilog2());
-                    let own = uniform() / (1.0 + depth) + f64::from(i) * 1e-9;
-                    if uniform() < 0.1 { 0.0 } else { own + 1e-6 }
+                    let node_gain = uniform() / (1.0 + depth) + f64::from(i) * 1e-9;
+                    if uniform() < 0.1 { 0.0 } else { node_gain + 1e-6 }
                 })
                 .collect();
             let gains = [&[1.0], &gains[1..]].concat();
             let max_splits = 1 + case % 60;
-            let (found, steps) = grow(&gains, max_splits);
-            assert_eq!(found, grow_sequentially(&gains, max_splits), "case {case}");
+            let (committed_gains, steps) = grow(&gains, max_splits);
+            assert_eq!(committed_gains, grow_sequentially(&gains, max_splits), "case {case}");
             assert!(steps <= max_splits, "{steps} steps for {max_splits} splits");
         }
     }
@@ -179,8 +183,8 @@ mod tests {
     #[test]
     fn similar_gains_need_one_step_per_level() {
         let gains: Vec<f64> = (0..511u32).map(|i| 1.0 - f64::from(i) * 1e-3).collect();
-        let (found, steps) = grow(&gains, 255);
-        assert_eq!((found.len(), steps), (255, 8));
+        let (committed_gains, steps) = grow(&gains, 255);
+        assert_eq!((committed_gains.len(), steps), (255, 8));
     }
 
     #[test]

@@ -21,7 +21,8 @@ struct ValueRun {
     rows: usize,
 }
 
-/// Computes at most `max_bins` bins from the sorted keys of the non-missing sample values.
+/// Computes at most `max_bins` bins from the non-missing sample values, given as sorted order-preserving integer keys
+/// (see [`value_of`]).
 ///
 /// If there are more distinct values than bins, the bins are sized to hold at least `min_data_in_bin` rows.
 ///
@@ -43,6 +44,7 @@ pub(super) fn bins_with_zeros(sorted: &[f64], zeros: usize, max_bins: usize, min
 /// Computes the bins from the runs of distinct values, which cover `rows` rows in total.
 fn bins_from_runs(mut runs: Vec<ValueRun>, rows: usize, max_bins: usize, min_data_in_bin: usize) -> FeatureBins {
     assert!(max_bins > 0 && min_data_in_bin > 0, "the bin count and the rows per bin must be positive");
+    // A boundary is the index of the first run of a bin. Start with one bin per run.
     let mut boundaries: Vec<usize> = (1..runs.len()).collect();
     // The fraction of a gap by which an edge may move to become representable as `f32`.
     let mut tolerance = EDGE_TOLERANCE;
@@ -111,8 +113,8 @@ fn greedy_boundaries(runs: &[ValueRun], total: usize, max_bins: usize) -> Vec<us
             rows_left -= run.rows;
         }
     }
-    let mean_of = |rows: usize, bins: usize| if bins == 0 { f64::INFINITY } else { rows as f64 / bins as f64 };
-    let mut mean = mean_of(rows_left, bins_left);
+    let mean_bin_size = |rows: usize, bins: usize| if bins == 0 { f64::INFINITY } else { rows as f64 / bins as f64 };
+    let mut target_bin_size = mean_bin_size(rows_left, bins_left);
     let mut boundaries = Vec::with_capacity(max_bins - 1);
     let mut rows = 0;
     for (i, run) in runs.iter().enumerate().take(runs.len() - 1) {
@@ -123,15 +125,15 @@ fn greedy_boundaries(runs: &[ValueRun], total: usize, max_bins: usize) -> Vec<us
             rows_left -= run.rows;
         }
         rows += run.rows;
-        let is_full = rows as f64 >= mean;
+        let is_full = rows as f64 >= target_bin_size;
         // Close a bin that is at least half full if the next value needs a bin of its own.
-        let closes_before_heavy = is_heavy(i + 1) && rows as f64 >= (mean * 0.5).max(1.0);
+        let closes_before_heavy = is_heavy(i + 1) && rows as f64 >= (target_bin_size * 0.5).max(1.0);
         if is_heavy(i) || is_full || closes_before_heavy {
             boundaries.push(i + 1);
             rows = 0;
             if !is_heavy(i) {
                 bins_left = bins_left.saturating_sub(1);
-                mean = mean_of(rows_left, bins_left);
+                target_bin_size = mean_bin_size(rows_left, bins_left);
             }
         }
     }
@@ -162,15 +164,16 @@ mod tests {
         out
     }
 
-    fn bins(sorted: &[u64], most: usize, least_rows: usize) -> (Vec<f64>, Vec<f64>) {
-        match find_bins(sorted, most, least_rows) {
-            FeatureBins::Numeric { edges, centers: places } => (edges, places),
+    /// Returns the edges and the centers of the bins.
+    fn bins(sorted: &[u64], max_bins: usize, min_data_in_bin: usize) -> (Vec<f64>, Vec<f64>) {
+        match find_bins(sorted, max_bins, min_data_in_bin) {
+            FeatureBins::Numeric { edges, centers } => (edges, centers),
             FeatureBins::Categories { .. } => (Vec::new(), Vec::new()),
         }
     }
 
-    fn edges(sorted: &[u64], most: usize, least_rows: usize) -> Vec<f64> {
-        bins(sorted, most, least_rows).0
+    fn edges(sorted: &[u64], max_bins: usize, min_data_in_bin: usize) -> Vec<f64> {
+        bins(sorted, max_bins, min_data_in_bin).0
     }
 
     #[test]
@@ -178,8 +181,8 @@ mod tests {
         assert_eq!(bins(&keys([3.0, 1.0, 1.0, 2.0]), 255, MIN_DATA_IN_BIN), (vec![1.5, 2.5], vec![1.0, 2.0, 3.0]));
         assert_eq!(bins(&keys([7.0; 9]), 255, 1), (vec![], vec![7.0]));
         assert_eq!(bins(&[], 255, 1), (vec![], vec![0.0]));
-        let near = [1.0f32, 1.0f32.next_up()].map(f64::from);
-        assert_eq!(edges(&keys(near), 255, 1), [1.0]);
+        let adjacent_values = [1.0f32, 1.0f32.next_up()].map(f64::from);
+        assert_eq!(edges(&keys(adjacent_values), 255, 1), [1.0]);
         assert_eq!(edges(&keys([0.1 + 0.2, 0.3, 0.5]), 255, 1), [f64::from(0.4f32)]);
         assert_eq!(edges(&keys([f32::MIN, f32::MAX].map(f64::from)), 255, 1), [0.0]);
         // At this magnitude, adjacent `f32` values are 128 apart.
@@ -191,10 +194,10 @@ mod tests {
 
     #[test]
     fn bins_respect_min_data_in_bin() {
-        let many = keys((0..30).map(f64::from));
-        assert_eq!(edges(&many, 20, 3), (0..9).map(|i| f64::from(3 * i + 3) - 0.5).collect::<Vec<_>>());
-        assert_eq!(bins(&many, 20, 3).1[..3], [1.0, 4.0, 7.0]);
-        assert_eq!(edges(&many, 20, 1).len(), 19);
+        let sorted_keys = keys((0..30).map(f64::from));
+        assert_eq!(edges(&sorted_keys, 20, 3), (0..9).map(|i| f64::from(3 * i + 3) - 0.5).collect::<Vec<_>>());
+        assert_eq!(bins(&sorted_keys, 20, 3).1[..3], [1.0, 4.0, 7.0]);
+        assert_eq!(edges(&sorted_keys, 20, 1).len(), 19);
         assert!(edges(&keys([1.0, 2.0]), 1, 3).is_empty());
     }
 
@@ -202,11 +205,15 @@ mod tests {
     fn edges_are_f32_when_its_precision_suffices() {
         let edges_for =
             |origin: f64, step: f64| edges(&keys((0..50_000).map(|i| origin + f64::from(i) * step)), 255, MIN_DATA_IN_BIN);
-        let fine = edges_for(0.3, 1e-5);
-        assert!(fine.len() > 250 && fine.iter().all(|&edge| is_exact_f32(edge)));
+        let fine_edges = edges_for(0.3, 1e-5);
+        assert!(fine_edges.len() > 250 && fine_edges.iter().all(|&edge| is_exact_f32(edge)));
         // Millisecond timestamps within one minute. At this magnitude, adjacent `f32` values are 131,072 apart.
-        let time = edges_for(1.75e12, 1.0);
-        assert!(time.len() > 250 && time.iter().all(|&edge| (1.75e12..1.75e12 + 5e4).contains(&edge)), "{}", time.len());
+        let timestamp_edges = edges_for(1.75e12, 1.0);
+        assert!(
+            timestamp_edges.len() > 250 && timestamp_edges.iter().all(|&edge| (1.75e12..1.75e12 + 5e4).contains(&edge)),
+            "{}",
+            timestamp_edges.len()
+        );
     }
 
     #[test]

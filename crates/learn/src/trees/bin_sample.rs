@@ -32,19 +32,19 @@ pub fn sample_rows(seed: u64, shard: u32, rows: usize, threshold: Option<u64>) -
 }
 
 /// The key of 0.
-const ZERO: u64 = 1 << 63;
+const ZERO_KEY: u64 = 1 << 63;
 
 /// Maps a number to an order-preserving key. +0 and −0 get the same key. A number with few significant bits has a key
 /// with many trailing zeros.
 pub fn key_of(x: f64) -> u64 {
-    // `ZERO` is also the sign bit of an `f64`.
-    let magnitude = x.to_bits() & !ZERO;
-    if x < 0.0 { ZERO - magnitude } else { ZERO + magnitude }
+    // `ZERO_KEY` is also the sign bit of an `f64`.
+    let magnitude = x.to_bits() & !ZERO_KEY;
+    if x < 0.0 { ZERO_KEY - magnitude } else { ZERO_KEY + magnitude }
 }
 
 /// Returns the value of a key; the inverse of [`key_of`].
 pub fn value_of(key: u64) -> f64 {
-    if key < ZERO { -f64::from_bits(ZERO - key) } else { f64::from_bits(key - ZERO) }
+    if key < ZERO_KEY { -f64::from_bits(ZERO_KEY - key) } else { f64::from_bits(key - ZERO_KEY) }
 }
 
 /// The sampled values of one column.
@@ -87,6 +87,7 @@ impl ColumnSample {
 /// Sorted keys, delta-encoded and without their common trailing zeros, so that postcard's varints are short.
 struct DeltaEncodedKeys<'a> {
     keys: &'a [u64],
+    /// The number of trailing zero bits that all keys share.
     zeros: u32,
 }
 
@@ -107,18 +108,18 @@ impl Serialize for ColumnSample {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut sorted = self.keys.clone();
         sorted.sort_unstable();
-        // Starting from `ZERO` limits the shift to 63 bits, even if there are no keys.
-        let zeros = sorted.iter().fold(ZERO, |combined_bits, key| combined_bits | key).trailing_zeros();
-        (zeros, DeltaEncodedKeys { keys: &sorted, zeros }, self.missing).serialize(serializer)
+        // Starting from `ZERO_KEY` limits the shift to 63 bits, even if there are no keys.
+        let shift = sorted.iter().fold(ZERO_KEY, |combined_bits, key| combined_bits | key).trailing_zeros();
+        (shift, DeltaEncodedKeys { keys: &sorted, zeros: shift }, self.missing).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for ColumnSample {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (zeros, mut keys, missing) = <(u32, Vec<u64>, u64)>::deserialize(deserializer)?;
+        let (shift, mut keys, missing) = <(u32, Vec<u64>, u64)>::deserialize(deserializer)?;
         let mut previous_key = 0u64;
         for key in &mut keys {
-            previous_key = previous_key.wrapping_add(key.checked_shl(zeros).unwrap_or(0));
+            previous_key = previous_key.wrapping_add(key.checked_shl(shift).unwrap_or(0));
             *key = previous_key;
         }
         Ok(Self { keys, missing })
@@ -132,20 +133,20 @@ mod tests {
 
     #[test]
     fn sample_encoding_is_independent_of_order() {
-        let keys = |values: &[f64]| {
+        let sample_of = |values: &[f64]| {
             let mut out = ColumnSample::default();
             values.iter().for_each(|&x| out.add(x));
             out
         };
-        let mut a = keys(&[3.0, f64::NAN, -1.0]);
-        a.merge(keys(&[2.0, -1.0]));
-        let mut b = keys(&[2.0, -1.0, -1.0]);
-        b.merge(keys(&[f64::NAN, 3.0]));
+        let mut a = sample_of(&[3.0, f64::NAN, -1.0]);
+        a.merge(sample_of(&[2.0, -1.0]));
+        let mut b = sample_of(&[2.0, -1.0, -1.0]);
+        b.merge(sample_of(&[f64::NAN, 3.0]));
         let bytes = crate::program::encode(&a);
         assert_eq!(bytes, crate::program::encode(&b));
-        let back: ColumnSample = crate::program::decode("keys", &bytes).unwrap();
-        assert_eq!(back.missing, 1);
-        assert_eq!(back.sorted(), b.sorted());
+        let decoded: ColumnSample = crate::program::decode("keys", &bytes).unwrap();
+        assert_eq!(decoded.missing, 1);
+        assert_eq!(decoded.sorted(), b.sorted());
     }
 
     #[test]
@@ -153,14 +154,14 @@ mod tests {
         let values = [f64::from(f32::MIN), -3.5, -0.1, -1e-300, 0.0, 5e-324, 0.1, 1.0, 1.0f64.next_up(), f64::from(f32::MAX)];
         assert!(values.windows(2).all(|pair| key_of(pair[0]) < key_of(pair[1])));
         assert!(values.iter().all(|&x| value_of(key_of(x)) == x) && key_of(-0.0) == key_of(0.0));
-        let size = |step: f64| {
-            let mut keys = ColumnSample::default();
-            (0..1_000).for_each(|i| keys.add(f64::from(i) * step - 30.0));
-            let bytes = crate::program::encode(&keys);
-            assert_eq!(crate::program::decode::<ColumnSample>("keys", &bytes).unwrap().sorted(), keys.sorted());
+        let encoded_size = |step: f64| {
+            let mut sample = ColumnSample::default();
+            (0..1_000).for_each(|i| sample.add(f64::from(i) * step - 30.0));
+            let bytes = crate::program::encode(&sample);
+            assert_eq!(crate::program::decode::<ColumnSample>("keys", &bytes).unwrap().sorted(), sample.sorted());
             bytes.len()
         };
-        assert!(size(0.25) < 4_000 && size(0.1) > 6_000, "{} {}", size(0.25), size(0.1));
+        assert!(encoded_size(0.25) < 4_000 && encoded_size(0.1) > 6_000, "{} {}", encoded_size(0.25), encoded_size(0.1));
     }
 
     #[test]

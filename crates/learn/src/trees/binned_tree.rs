@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::bins::BinMappers;
 use super::layout::BinnedShard;
 
@@ -26,14 +26,16 @@ pub struct BinnedSplit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SplitRule {
     /// A numeric split: all bins up to a threshold.
-    Below {
+    #[serde(rename = "Below")]
+    Threshold {
         /// The last bin that goes left.
         bin: u8,
         /// Whether missing values go left.
         missing_left: bool,
     },
     /// A categorical split: a bitset of bins, which may include the missing-value bin.
-    Among([u64; CELLS / 64]),
+    #[serde(rename = "Among")]
+    Categorical([u64; CELLS_PER_FEATURE / 64]),
 }
 
 impl SplitRule {
@@ -41,16 +43,16 @@ impl SplitRule {
     #[inline(always)]
     pub fn goes_left(self, bin: u8, missing_bin: u8) -> bool {
         match self {
-            SplitRule::Below { missing_left, .. } if bin == missing_bin => missing_left,
-            SplitRule::Below { bin: last, .. } => bin <= last,
-            SplitRule::Among(set) => set[usize::from(bin) / 64] >> (bin % 64) & 1 == 1,
+            SplitRule::Threshold { missing_left, .. } if bin == missing_bin => missing_left,
+            SplitRule::Threshold { bin: last, .. } => bin <= last,
+            SplitRule::Categorical(set) => set[usize::from(bin) / 64] >> (bin % 64) & 1 == 1,
         }
     }
 
     /// Returns the range of bins that go right, or `None` for a categorical split. `missing_bin` is the feature's
     /// missing-value bin, which is its last.
     pub(super) fn right_bins(self, missing_bin: u8) -> Option<BinRange> {
-        let SplitRule::Below { bin, missing_left } = self else { return None };
+        let SplitRule::Threshold { bin, missing_left } = self else { return None };
         Some(BinRange::new(bin + 1, missing_bin - bin - u8::from(missing_left)))
     }
 }
@@ -59,12 +61,14 @@ impl SplitRule {
 /// maps the first bin to `i8::MIN`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BinRange {
+    /// The offset that is added to a bin before the comparison.
     pub shift: i8,
     /// The exclusive end of the range, after shifting.
     pub end: i8,
 }
 
 impl BinRange {
+    /// Creates the range of `count` bins that starts at `first`.
     pub fn new(first: u8, count: u8) -> Self {
         Self { shift: i8::MIN.wrapping_sub_unsigned(first), end: i8::MIN.wrapping_add_unsigned(count) }
     }

@@ -10,7 +10,7 @@ use crate::kernels::simd::SimdKernel;
 use crate::kernels::{SimdLevel, SimdVector};
 use crate::shard::EncodedColumn;
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::sparse::columns::SparseColumns;
 
 /// The number of values binned at a time.
@@ -33,22 +33,22 @@ pub struct BinMappers {
 
 impl BinMappers {
     /// Returns the number of original features, not counting extra columns.
-    pub fn source_count(&self) -> usize {
+    pub fn source_feature_count(&self) -> usize {
         self.features.len() - self.extra_sources.len()
     }
 
     /// Returns the feature that a column belongs to, or its feature index if the features are sparse.
-    pub fn source(&self, column: u32) -> u32 {
+    pub fn source_feature(&self, column: u32) -> u32 {
         if let Some(sparse) = &self.sparse {
             return sparse.feature_indices[column as usize];
         }
-        let extra = (column as usize).checked_sub(self.source_count()).and_then(|index| self.extra_sources.get(index));
+        let extra = (column as usize).checked_sub(self.source_feature_count()).and_then(|index| self.extra_sources.get(index));
         extra.copied().unwrap_or(column)
     }
 
     /// Returns the columns of the given sorted features, including their extra columns, in ascending order.
     pub fn columns_of(&self, features: Vec<u32>) -> Vec<u32> {
-        let first_extra_column = self.source_count() as u32;
+        let first_extra_column = self.source_feature_count() as u32;
         let extra_columns =
             self.extra_sources.iter().zip(first_extra_column..).filter(|(source, _)| features.binary_search(source).is_ok());
         let extra_columns: Vec<u32> = extra_columns.map(|(_, column)| column).collect();
@@ -223,9 +223,11 @@ impl EdgeFloat for f64 {
     }
 }
 
+/// The arguments of [`bin_numeric`], as a kernel that is compiled for each SIMD instruction set.
 struct BinningKernel<'a, E, T, F> {
     edges: &'a [E],
     values: &'a [T],
+    /// Converts a value to the type of the edges.
     convert: F,
     out: &'a mut [u8],
 }
@@ -235,7 +237,7 @@ impl<E: EdgeFloat, T: Copy + Default, F: Fn(T) -> E> SimdKernel for BinningKerne
 
     #[inline(always)]
     fn run<V: SimdVector>(self) {
-        let mut edges = [E::PADDING; CELLS];
+        let mut edges = [E::PADDING; CELLS_PER_FEATURE];
         edges[..self.edges.len()].copy_from_slice(self.edges);
         let missing_bin = self.edges.len() as u8 + 1;
         let (values, tail) = self.values.as_chunks::<LANES>();
@@ -255,7 +257,7 @@ impl<E: EdgeFloat, T: Copy + Default, F: Fn(T) -> E> SimdKernel for BinningKerne
 /// Bins 16 values at once, with a branchless binary search of eight steps.
 #[inline(always)]
 fn bin_block<E: EdgeFloat, T: Copy>(
-    edges: &[E; CELLS],
+    edges: &[E; CELLS_PER_FEATURE],
     missing_bin: u8,
     values: &[T; LANES],
     convert: impl Fn(T) -> E,
@@ -266,11 +268,11 @@ fn bin_block<E: EdgeFloat, T: Copy>(
         x[l] = convert(values[l]);
     }
     let mut positions = [0u32; LANES];
-    let mut half = CELLS as u32 / 2;
+    let mut half = CELLS_PER_FEATURE as u32 / 2;
     while half > 0 {
         for l in 0..LANES {
             // The mask never changes the index, but lets the compiler omit the bounds check.
-            let is_above = x[l] > edges[(positions[l] + half - 1) as usize & (CELLS - 1)];
+            let is_above = x[l] > edges[(positions[l] + half - 1) as usize & (CELLS_PER_FEATURE - 1)];
             positions[l] += if is_above { half } else { 0 };
         }
         half /= 2;
@@ -294,10 +296,10 @@ mod tests {
         assert!(values.iter().all(|&x| value_of(key_of(x)) == x));
         assert_eq!(key_of(-0.0), key_of(0.0));
         for x in [0.1, -0.1, 1e300, -1e300, f64::INFINITY, f64::NEG_INFINITY, 1.0 + 1e-12, 5e-324, -5e-324] {
-            let up = round_up(x);
-            assert!(up.is_finite());
+            let rounded = round_up(x);
+            assert!(rounded.is_finite());
             for t in [-1.0f32, -0.1, 0.0, 0.1, 1.0, 1.5] {
-                assert_eq!(x <= f64::from(t), up <= t, "{x} {t}");
+                assert_eq!(x <= f64::from(t), rounded <= t, "{x} {t}");
             }
         }
         assert!(round_up(f64::NAN).is_nan());
@@ -318,15 +320,15 @@ mod tests {
                     _ => (i * 37 % 1_037) as f64 * 0.13 - 8.0 + 1e-9,
                 })
                 .collect();
-            let narrow: Vec<f32> = values.iter().map(|&x| x as f32).collect();
-            for level in SimdLevel::available() {
-                for column in [EncodedColumn::F64(values.clone().into()), EncodedColumn::F32(narrow.clone().into())] {
+            let f32_values: Vec<f32> = values.iter().map(|&x| x as f32).collect();
+            for simd_level in SimdLevel::available() {
+                for column in [EncodedColumn::F64(values.clone().into()), EncodedColumn::F32(f32_values.clone().into())] {
                     let mut out = vec![0; values.len()];
-                    bin_column(level, &feature, &column, &mut out).unwrap();
+                    bin_column(simd_level, &feature, &column, &mut out).unwrap();
                     for (i, &bin) in out.iter().enumerate() {
                         let x = column.number(i).unwrap();
-                        let want = if x.is_nan() { count + 1 } else { edges.iter().filter(|&&e| x > e).count() };
-                        assert_eq!(usize::from(bin), want, "{x}");
+                        let expected = if x.is_nan() { count + 1 } else { edges.iter().filter(|&&e| x > e).count() };
+                        assert_eq!(usize::from(bin), expected, "{x}");
                     }
                 }
             }

@@ -1,4 +1,8 @@
-//! Distributed gradient boosting.
+//! Distributed gradient boosting and random forests, as a [`DistributedAlgorithm`].
+//!
+//! Training is a sequence of steps. In each, the coordinator sends a [`BoostingStepInput`], the workers compute a
+//! [`TreePartial`] for their shards (fixed ranges of rows), and the coordinator updates the [`BoostingState`] from the
+//! merged result.
 //!
 //! Training starts with a statistics pass and a sample for the bins. Each tree then takes one step to compute the
 //! gradients and their range, one histogram step per level, and one step for the exact leaf sums.
@@ -13,7 +17,7 @@ use crate::scaling::ClassWeight;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::batch::TreeBatch;
 use super::bin_sample::threshold;
 use super::binned_tree::{BinnedSplit, BinnedTree};
@@ -49,7 +53,7 @@ pub struct TreeBoosting {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum BoostingBroadcast {
     /// The bins and base scores.
-    Begin(BoostingInit),
+    Init(BoostingInit),
     /// A finished tree.
     Tree(BinnedTree),
 }
@@ -88,7 +92,7 @@ pub struct RoundLosses {
     pub validation: Option<f64>,
 }
 
-/// The coordinator's training state.
+/// The coordinator's training state. The `serde` names are kept for compatibility with stored checkpoints.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct BoostingState {
     /// The dataset statistics, once the first pass is complete.
@@ -126,7 +130,7 @@ pub struct BoostingState {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum BoostingStepInput {
     /// Compute the dataset statistics.
-    Survey,
+    Statistics,
     /// Sample the values of some columns for binning.
     Sample {
         /// The column indices.
@@ -135,12 +139,12 @@ pub enum BoostingStepInput {
         threshold: Option<u64>,
     },
     /// Compute the gradients and losses of the current ensemble.
-    Slopes {
+    Gradients {
         /// The number of trees in the ensemble.
         trees: u32,
     },
     /// Build histograms for the trees that are being grown.
-    Level {
+    Histograms {
         /// The half-open range of features.
         range: [u32; 2],
         /// The trees, each with the nodes whose histograms are requested.
@@ -209,7 +213,7 @@ impl DistributedAlgorithm for TreeBoosting {
     }
 
     fn step_input(&self, state: &BoostingState) -> BoostingStepInput {
-        let Some(stats) = &state.statistics else { return BoostingStepInput::Survey };
+        let Some(stats) = &state.statistics else { return BoostingStepInput::Statistics };
         if let Some(search) = &state.quantile_search {
             return BoostingStepInput::Targets(search.next_pass().clone());
         }
@@ -218,10 +222,11 @@ impl DistributedAlgorithm for TreeBoosting {
         }
         let columns = state.init.as_ref().map_or(0, |init| init.bins.features.len());
         match &state.active_batch {
-            None => BoostingStepInput::Slopes { trees: state.trees.len() as u32 },
+            None => BoostingStepInput::Gradients { trees: state.trees.len() as u32 },
             Some(batch) => match (batch.step_input(&self.settings.limits, columns), &state.leaf_renewal) {
-                (BoostingStepInput::Leaves(parts), Some(renewal)) => {
-                    BoostingStepInput::Residuals(parts, renewal.next_pass().clone())
+                // Quantile objectives take their leaf values from the residuals instead of the gradient sums.
+                (BoostingStepInput::Leaves(partial_trees), Some(renewal)) => {
+                    BoostingStepInput::Residuals(partial_trees, renewal.next_pass().clone())
                 }
                 (input, _) => input,
             },
@@ -231,7 +236,7 @@ impl DistributedAlgorithm for TreeBoosting {
     fn broadcast_variable(&self, state: &BoostingState, index: usize) -> Option<BoostingBroadcast> {
         // Variable 0 is the initialization, and variable `i + 1` is tree `i`.
         match index.checked_sub(1) {
-            None => state.init.clone().map(BoostingBroadcast::Begin),
+            None => state.init.clone().map(BoostingBroadcast::Init),
             Some(tree) => state.trees.get(tree).cloned().map(BoostingBroadcast::Tree),
         }
     }
@@ -249,17 +254,17 @@ impl DistributedAlgorithm for TreeBoosting {
         }
         let context = self.context(broadcasts);
         let result = match input {
-            BoostingStepInput::Survey | BoostingStepInput::Sample { .. } | BoostingStepInput::Targets(_) => Ok(()),
-            BoostingStepInput::Slopes { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
-            BoostingStepInput::Level { partial_trees: parts, .. }
-            | BoostingStepInput::Leaves(parts)
-            | BoostingStepInput::Residuals(parts, _) => shard_state.advance_to_splits(context, shard, parts),
+            BoostingStepInput::Statistics | BoostingStepInput::Sample { .. } | BoostingStepInput::Targets(_) => Ok(()),
+            BoostingStepInput::Gradients { trees } => shard_state.advance_to_gradients(context, shard, *trees as usize),
+            BoostingStepInput::Histograms { partial_trees, .. }
+            | BoostingStepInput::Leaves(partial_trees)
+            | BoostingStepInput::Residuals(partial_trees, _) => shard_state.advance_to_splits(context, shard, partial_trees),
         };
         shard_state.error = result.err().map(|e| e.to_string());
     }
 
     fn reads_columns(&self, input: &BoostingStepInput, shard_state: &TreeShardState) -> bool {
-        matches!(input, BoostingStepInput::Survey | BoostingStepInput::Sample { .. }) || !shard_state.is_ready()
+        matches!(input, BoostingStepInput::Statistics | BoostingStepInput::Sample { .. }) || !shard_state.is_binned()
     }
 
     fn shard_state_bytes(&self, shard_state: &TreeShardState) -> usize {
@@ -276,11 +281,12 @@ impl DistributedAlgorithm for TreeBoosting {
 
     fn estimate_total_bytes(&self, input: &BoostingStepInput) -> usize {
         match input {
-            BoostingStepInput::Level { range: [first, end], partial_trees: parts } => {
-                let nodes: usize = parts.iter().map(|part| part.nodes.len()).sum();
+            BoostingStepInput::Histograms { range: [first, end], partial_trees } => {
+                let nodes: usize = partial_trees.iter().map(|partial_tree| partial_tree.nodes.len()).sum();
                 let features = (end - first) as usize;
-                // A step for remote owners can have more nodes than the limit allows as cells, because most are kept as rows.
-                let nodes = nodes.min((self.settings.limits.cells / (features * CELLS).max(1)).max(2));
+                // If workers search the splits, a step can request more nodes than would fit into the limit as full
+                // histograms, because most of them are small and are sent as rows.
+                let nodes = nodes.min((self.settings.limits.max_cells / (features * CELLS_PER_FEATURE).max(1)).max(2));
                 nodes * self.settings.classes_per_tree * Histogram::max_bytes(features)
             }
             _ => 0,
@@ -314,7 +320,7 @@ impl DistributedAlgorithm for TreeBoosting {
         match self.add_shard(input, broadcasts, shard, shard_state, total) {
             Ok(None) => {}
             Ok(Some(partial)) => merge_into(total, partial),
-            Err(e) => merge_into(total, TreePartial::Fault(e.to_string())),
+            Err(e) => merge_into(total, TreePartial::Error(e.to_string())),
         }
     }
 
@@ -322,20 +328,24 @@ impl DistributedAlgorithm for TreeBoosting {
         // The guards accept only the kind of partial result that the current phase of training expects.
         match total {
             None => Err(LearnError::Data("there are no training rows".into())),
-            Some(TreePartial::Fault(fault)) => Err(LearnError::Data(fault)),
-            Some(TreePartial::Survey(stats)) if state.statistics.is_none() => self.apply_statistics(state, stats),
-            Some(TreePartial::Sample(keys)) if state.statistics.is_some() && state.init.is_none() => {
-                self.apply_sample(state, keys)
+            Some(TreePartial::Error(message)) => Err(LearnError::Data(message)),
+            Some(TreePartial::Statistics(stats)) if state.statistics.is_none() => self.apply_statistics(state, stats),
+            Some(TreePartial::Sample(samples)) if state.statistics.is_some() && state.init.is_none() => {
+                self.apply_sample(state, samples)
             }
-            Some(TreePartial::Slopes(gradient_stats)) if state.init.is_some() && state.active_batch.is_none() => {
+            Some(TreePartial::Gradients(gradient_stats)) if state.init.is_some() && state.active_batch.is_none() => {
                 self.apply_gradient_statistics(state, &gradient_stats)
             }
-            Some(TreePartial::Level(histograms)) if state.active_batch.is_some() => self.apply_histograms(state, histograms),
+            Some(TreePartial::Histograms(histograms)) if state.active_batch.is_some() => self.apply_histograms(state, histograms),
             Some(TreePartial::Leaves(sums)) if state.active_batch.is_some() && state.leaf_renewal.is_none() => {
                 self.apply_leaf_sums(state, &sums)
             }
-            Some(TreePartial::Counts(counts)) if state.leaf_renewal.is_some() => self.apply_residual_counts(state, &counts),
-            Some(TreePartial::Counts(counts)) if state.quantile_search.is_some() => self.apply_target_counts(state, &counts),
+            Some(TreePartial::ResidualCounts(counts)) if state.leaf_renewal.is_some() => {
+                self.apply_residual_counts(state, &counts)
+            }
+            Some(TreePartial::ResidualCounts(counts)) if state.quantile_search.is_some() => {
+                self.apply_target_counts(state, &counts)
+            }
             Some(_) => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
@@ -363,17 +373,18 @@ impl DistributedAlgorithm for TreeBoosting {
         let iterations = (model.trees.len() / outputs) as u32;
         let warnings = self.warnings(&state, rounds);
         let (model, loss) = (Model::Trees(model), losses.train);
+        // A forest reports only its first and last loss.
         let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
         let losses = || (0..state.losses.len()).filter(is_measured).map(|i| state.losses[i]);
-        let train_loss = losses().map(|l| l.train).collect();
-        let validation_loss = losses().filter_map(|l| l.validation).collect();
+        let train_loss = losses().map(|round_losses| round_losses.train).collect();
+        let validation_loss = losses().filter_map(|round_losses| round_losses.validation).collect();
         Ok(FittedTrees { model, iterations, converged: !self.is_pruned(&state), loss, warnings, train_loss, validation_loss })
     }
 }
 
 /// Returns the number of rounds with the lowest validation loss, preferring fewer rounds on a tie.
 pub(super) fn best_iteration(losses: &[RoundLosses]) -> usize {
-    let validation_loss = |l: &RoundLosses| l.validation.unwrap_or(f64::INFINITY);
+    let validation_loss = |round_losses: &RoundLosses| round_losses.validation.unwrap_or(f64::INFINITY);
     let mut best = 0;
     for (i, loss) in losses.iter().enumerate() {
         if validation_loss(loss) < validation_loss(&losses[best]) {
@@ -384,6 +395,7 @@ pub(super) fn best_iteration(losses: &[RoundLosses]) -> usize {
 }
 
 impl TreeBoosting {
+    /// Bundles the configuration and the broadcast variables for the per-shard code.
     pub(super) fn context<'a>(&'a self, broadcasts: &'a [BoostingBroadcast]) -> TreeStepContext<'a> {
         TreeStepContext {
             settings: &self.settings,
@@ -404,48 +416,51 @@ impl TreeBoosting {
         shard_state: &TreeShardState,
         total: &mut Option<TreePartial>,
     ) -> Result<Option<TreePartial>, LearnError> {
-        if let Some(fault) = &shard_state.error {
-            return Err(LearnError::Data(fault.clone()));
+        if let Some(message) = &shard_state.error {
+            return Err(LearnError::Data(message.clone()));
         }
         match input {
-            BoostingStepInput::Survey => {
-                Ok(Some(TreePartial::Survey(TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?)))
+            BoostingStepInput::Statistics => {
+                Ok(Some(TreePartial::Statistics(TreeDatasetStatistics::from_shard(&self.schema, self.objective, shard)?)))
             }
             BoostingStepInput::Sample { columns, threshold } => Ok(Some(self.sample(shard, columns, *threshold)?)),
-            BoostingStepInput::Slopes { .. } => Ok(shard_state.gradient_statistics().map(TreePartial::Slopes)),
-            BoostingStepInput::Level { range, partial_trees: parts } => {
+            BoostingStepInput::Gradients { .. } => Ok(shard_state.gradient_statistics().map(TreePartial::Gradients)),
+            BoostingStepInput::Histograms { range, partial_trees } => {
                 let range = range[0] as usize..range[1] as usize;
-                let histogram_count = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.classes_per_tree;
-                let empty = || TreePartial::Level((0..histogram_count).map(|_| Histogram::for_range(range.clone())).collect());
-                if let TreePartial::Level(histograms) = total.get_or_insert_with(empty) {
+                let histogram_count = partial_trees.iter().map(|partial_tree| partial_tree.nodes.len()).sum::<usize>()
+                    * self.settings.classes_per_tree;
+                let empty =
+                    || TreePartial::Histograms((0..histogram_count).map(|_| Histogram::for_range(range.clone())).collect());
+                if let TreePartial::Histograms(histograms) = total.get_or_insert_with(empty) {
                     let context = self.context(broadcasts);
                     let bins = &context.init()?.bins;
                     let features = |tree| histogram_features(&self.settings, bins, tree);
                     match self.settings.classes_per_tree {
-                        1 => shard_state.add_histograms(parts, features, histograms),
-                        classes => shard_state.add_class_histograms(classes, shard, parts, features, histograms),
+                        1 => shard_state.add_histograms(partial_trees, features, histograms),
+                        classes => shard_state.add_class_histograms(classes, shard, partial_trees, features, histograms),
                     }
                 }
                 Ok(None)
             }
-            BoostingStepInput::Leaves(parts) => {
-                let leaves = parts.iter().map(|part| part.nodes.len()).sum::<usize>() * self.settings.classes_per_tree;
+            BoostingStepInput::Leaves(partial_trees) => {
+                let leaves = partial_trees.iter().map(|partial_tree| partial_tree.nodes.len()).sum::<usize>()
+                    * self.settings.classes_per_tree;
                 if let TreePartial::Leaves(sums) =
                     total.get_or_insert_with(|| TreePartial::Leaves(vec![LeafSum::default(); leaves]))
                 {
                     let context = self.context(broadcasts);
                     match self.settings.classes_per_tree {
-                        1 => shard_state.add_leaves(self.objective, context.init()?, shard, parts, sums),
-                        classes => shard_state.add_class_weights(classes, context.init()?, shard, parts, sums),
+                        1 => shard_state.add_leaves(self.objective, context.init()?, shard, partial_trees, sums),
+                        classes => shard_state.add_class_weights(classes, context.init()?, shard, partial_trees, sums),
                     }
                 }
                 Ok(None)
             }
             BoostingStepInput::Targets(pass) => Ok(Some(Self::count_targets(shard, pass)?)),
-            BoostingStepInput::Residuals(parts, pass) => {
-                let empty = || TreePartial::Counts(vec![ResidualHistogram::default(); pass.leaves()]);
-                if let TreePartial::Counts(counts) = total.get_or_insert_with(empty) {
-                    shard_state.count_residuals(self.objective.outputs(), shard, parts, pass, counts);
+            BoostingStepInput::Residuals(partial_trees, pass) => {
+                let empty = || TreePartial::ResidualCounts(vec![ResidualHistogram::default(); pass.leaves()]);
+                if let TreePartial::ResidualCounts(counts) = total.get_or_insert_with(empty) {
+                    shard_state.count_residuals(self.objective.outputs(), shard, partial_trees, pass, counts);
                 }
                 Ok(None)
             }

@@ -8,7 +8,7 @@
 //! The order is fitted to the training rows, so it is mostly noise when the categories barely differ. To limit
 //! overfitting, the L2 penalty is estimated from the variance between categories, as in empirical Bayes shrinkage.
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
 use super::histogram::GradientPair;
 use super::params::SplitRegularization;
@@ -24,21 +24,22 @@ type SortedBin = (f64, u8);
 
 /// Returns the best categorical split.
 ///
-/// `occupied` lists the non-empty bins and their sums in ascending order. `count` is the number of bins, excluding the
-/// missing-value bin.
+/// `occupied` lists the non-empty bins and their sums in ascending order. `bin_count` is the number of bins, excluding
+/// the missing-value bin.
 pub fn find_best_split(
     regularization: &SplitRegularization,
     evaluator: &SplitEvaluator,
     occupied: &[(u8, GradientPair)],
-    count: usize,
+    bin_count: usize,
 ) -> Option<FeatureSplit> {
-    if count <= MAX_CAT_TO_ONEHOT {
+    if bin_count <= MAX_CAT_TO_ONEHOT {
         return best_one_vs_rest(evaluator, occupied);
     }
     let sort_key = |(index, (_, sums)): (usize, &(u8, GradientPair))| {
         let [g, h] = dequantize(evaluator, *sums);
         (g / (h + regularization.cat_smooth), index as u8)
     };
+    // Only bins with a positive Hessian and at least `cat_smooth` rows can go left.
     let is_frequent = |(_, (_, sums)): &(usize, &(u8, GradientPair))| {
         sums[1] > 0 && evaluator.estimate_rows(*sums) >= regularization.cat_smooth
     };
@@ -67,27 +68,29 @@ pub fn find_best_split(
 pub fn random_split(
     evaluator: &SplitEvaluator,
     occupied: &[(u8, GradientPair)],
-    count: usize,
-    bits: u64,
+    bin_count: usize,
+    random_bits: u64,
 ) -> Option<FeatureSplit> {
     // A node without occupied bins cannot be split.
     occupied.first()?;
-    let bitset = random_left_bins(occupied, count, bits);
+    let bitset = random_left_bins(occupied, bin_count, random_bits);
     let left_bins = occupied.iter().filter(|(bin, _)| contains_bin(&bitset, *bin));
     let left = left_bins.fold([0; 2], |sum, (_, sums)| [sum[0] + sums[0], sum[1] + sums[1]]);
-    Some(FeatureSplit { gain: evaluator.gain(left, 0)?, rule: SplitRule::Among(bitset), left, extra_l2: 0.0 })
+    Some(FeatureSplit { gain: evaluator.gain(left, 0)?, rule: SplitRule::Categorical(bitset), left, extra_l2: 0.0 })
 }
 
-fn contains_bin(bitset: &[u64; CELLS / 64], bin: u8) -> bool {
+fn contains_bin(bitset: &[u64; CELLS_PER_FEATURE / 64], bin: u8) -> bool {
     bitset[usize::from(bin) / 64] >> (bin % 64) & 1 == 1
 }
 
 /// Returns the bitset of left bins for [`random_split`]. `occupied` must not be empty.
-pub fn random_left_bins(occupied: &[(u8, GradientPair)], count: usize, bits: u64) -> [u64; CELLS / 64] {
-    // The mask of the bins `0..=count` in word `w`. Bin `count` is the missing-value bin.
-    let valid_bits = |w: usize| u64::MAX.checked_shr((64 * w + 63).saturating_sub(count) as u32).unwrap_or(0);
-    let sample = |attempt: usize| std::array::from_fn(|w| splitmix64(bits, (attempt * CELLS / 64 + w) as u64) & valid_bits(w));
-    let separates_rows = |bitset: &[u64; CELLS / 64]| {
+pub fn random_left_bins(occupied: &[(u8, GradientPair)], bin_count: usize, random_bits: u64) -> [u64; CELLS_PER_FEATURE / 64] {
+    // The mask of the bins `0..=bin_count` in word `w` of the bitset. Bin `bin_count` is the missing-value bin.
+    let valid_bits = |w: usize| u64::MAX.checked_shr((64 * w + 63).saturating_sub(bin_count) as u32).unwrap_or(0);
+    let sample = |attempt: usize| {
+        std::array::from_fn(|w| splitmix64(random_bits, (attempt * CELLS_PER_FEATURE / 64 + w) as u64) & valid_bits(w))
+    };
+    let separates_rows = |bitset: &[u64; CELLS_PER_FEATURE / 64]| {
         occupied.len() < 2 || occupied.iter().any(|(bin, _)| contains_bin(bitset, *bin) != contains_bin(bitset, occupied[0].0))
     };
     // Use rejection sampling, so that all valid partitions are equally likely.
@@ -144,6 +147,7 @@ fn sort_ends(bins: &mut [SortedBin], count: usize) {
     rest[end..].sort_unstable_by(compare);
 }
 
+/// Returns the best split that sends a single bin left.
 fn best_one_vs_rest(evaluator: &SplitEvaluator, occupied: &[(u8, GradientPair)]) -> Option<FeatureSplit> {
     let mut best: Option<FeatureSplit> = None;
     for &(bin, sums) in occupied.iter().filter(|(_, sums)| sums[1] > 0) {
@@ -164,16 +168,16 @@ struct PrefixSearch<'a> {
 }
 
 impl PrefixSearch<'_> {
-    /// Returns the best split whose left child is a prefix of `order`.
-    fn best<'a>(&self, order: impl Iterator<Item = &'a SortedBin> + Clone) -> Option<FeatureSplit> {
+    /// Returns the best split whose left child is a prefix of `ordered_bins`.
+    fn best<'a>(&self, ordered_bins: impl Iterator<Item = &'a SortedBin> + Clone) -> Option<FeatureSplit> {
         let Self { evaluator, occupied, min_data_per_group, extra_l2 } = *self;
         let (mut left, mut group_rows) = ([0; 2], 0.0);
         // The gain, length and sums of the best prefix.
         let mut best: Option<(f64, usize, GradientPair)> = None;
-        for (index, &(_, occupied_index)) in order.clone().enumerate() {
-            let cell = occupied[usize::from(occupied_index)].1;
-            left = [left[0] + cell[0], left[1] + cell[1]];
-            group_rows += evaluator.estimate_rows(cell);
+        for (index, &(_, occupied_index)) in ordered_bins.clone().enumerate() {
+            let bin_sums = occupied[usize::from(occupied_index)].1;
+            left = [left[0] + bin_sums[0], left[1] + bin_sums[1]];
+            group_rows += evaluator.estimate_rows(bin_sums);
             let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];
             if !evaluator.is_large_enough(left) {
                 continue;
@@ -192,19 +196,20 @@ impl PrefixSearch<'_> {
         }
         best.map(|(gain, bins, left)| FeatureSplit {
             gain,
-            rule: rule_from_bins(order.take(bins).map(|sorted_bin| occupied[usize::from(sorted_bin.1)].0)),
+            rule: rule_from_bins(ordered_bins.take(bins).map(|sorted_bin| occupied[usize::from(sorted_bin.1)].0)),
             left,
             extra_l2,
         })
     }
 }
 
+/// Returns the categorical rule that sends `bins` left.
 fn rule_from_bins(bins: impl IntoIterator<Item = u8>) -> SplitRule {
-    let mut bitset = [0u64; CELLS / 64];
+    let mut bitset = [0u64; CELLS_PER_FEATURE / 64];
     for bin in bins {
         bitset[usize::from(bin / 64)] |= 1 << (bin % 64);
     }
-    SplitRule::Among(bitset)
+    SplitRule::Categorical(bitset)
 }
 
 #[cfg(test)]
@@ -215,7 +220,7 @@ mod tests {
     const BINS: usize = 200;
     const ROWS: i64 = 400;
 
-    fn rules() -> SplitRegularization {
+    fn regularization() -> SplitRegularization {
         SplitRegularization {
             l1: 0.0,
             l2: 1.0,
@@ -233,40 +238,41 @@ mod tests {
 
     /// Builds bins of `ROWS` rows with gradients of ±1. The bin sums are roughly normal with standard deviation
     /// `spread` · √`ROWS`, so a spread of 1 is pure noise.
-    fn cells(spread: f64) -> [GradientPair; CELLS] {
-        let mut out = [[0; 2]; CELLS];
-        let mut x = 7u64;
+    fn noisy_histogram(spread: f64) -> [GradientPair; CELLS_PER_FEATURE] {
+        let mut out = [[0; 2]; CELLS_PER_FEATURE];
+        let mut rng_state = 7u64;
         for cell in &mut out[..BINS] {
+            // The sum of 12 uniform samples, minus 6, is approximately standard normal.
             let mut normal = -6.0;
             for _ in 0..12 {
-                x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                normal += (x >> 33) as f64 / f64::from(1u32 << 31);
+                rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                normal += (rng_state >> 33) as f64 / f64::from(1u32 << 31);
             }
             *cell = [(normal * spread * 20.0 * 1_000.0) as i64, ROWS * 1_000];
         }
         out
     }
 
-    fn evaluator(cells: &[GradientPair; CELLS], dispersion: f64) -> SplitEvaluator {
-        let total = cells.iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
-        let most = f64::from(crate::trees::histogram::MAX_QUANTIZED) / 1_000.0;
-        let scale = GradientScale { gradient: most, hessian: most, dispersion };
+    fn evaluator(histogram: &[GradientPair; CELLS_PER_FEATURE], dispersion: f64) -> SplitEvaluator {
+        let total = histogram.iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
+        let max_value = f64::from(crate::trees::histogram::MAX_QUANTIZED) / 1_000.0;
+        let scale = GradientScale { gradient: max_value, hessian: max_value, dispersion };
         let bounds = [f64::NEG_INFINITY, f64::INFINITY];
-        SplitEvaluator::new(&rules(), &NodeTotals { rows: BINS as u64 * ROWS as u64, total, scale, bounds })
+        SplitEvaluator::new(&regularization(), &NodeTotals { rows: BINS as u64 * ROWS as u64, total, scale, bounds })
     }
 
-    fn occupied(cells: &[GradientPair; CELLS]) -> Vec<(u8, GradientPair)> {
-        cells.iter().enumerate().filter(|(_, sums)| **sums != [0; 2]).map(|(bin, sums)| (bin as u8, *sums)).collect()
+    fn occupied(histogram: &[GradientPair; CELLS_PER_FEATURE]) -> Vec<(u8, GradientPair)> {
+        histogram.iter().enumerate().filter(|(_, sums)| **sums != [0; 2]).map(|(bin, sums)| (bin as u8, *sums)).collect()
     }
 
     fn search(spread: f64, dispersion: f64) -> Option<FeatureSplit> {
-        let cells = cells(spread);
-        find_best_split(&rules(), &evaluator(&cells, dispersion), &occupied(&cells), BINS)
+        let cells = noisy_histogram(spread);
+        find_best_split(&regularization(), &evaluator(&cells, dispersion), &occupied(&cells), BINS)
     }
 
     #[test]
     fn extra_l2_follows_between_category_variance() {
-        let extra_l2 = |spread, dispersion| search(spread, dispersion).map_or(f64::NAN, |found| found.extra_l2);
+        let extra_l2 = |spread, dispersion| search(spread, dispersion).map_or(f64::NAN, |split| split.extra_l2);
         assert_eq!((extra_l2(1.0, 0.0), extra_l2(5.0, 0.0)), (10.0, 10.0));
         // The sums have a noise variance of 400 and an excess variance of (spread² − 1) · 400, so the between-category
         // variance is (spread² − 1) / 400.
@@ -274,23 +280,23 @@ mod tests {
         assert!((180.0..245.0).contains(&extra_l2(1.7, 1.0)), "{}", extra_l2(1.7, 1.0));
         assert_eq!(extra_l2(0.9, 1.0), 300.0);
         assert!((extra_l2(5.0, 1.0) - extra_l2(10.0, 4.0)).abs() < 1e-2, "the result must not depend on the gradient scale");
-        let gain = |dispersion| search(1.7, dispersion).map_or(0.0, |found| found.gain);
+        let gain = |dispersion| search(1.7, dispersion).map_or(0.0, |split| split.gain);
         assert!(0.0 < gain(1.0) && gain(1.0) < gain(0.0), "{} {}", gain(1.0), gain(0.0));
-        let equal = occupied(&[[0, ROWS * 1_000]; CELLS]);
-        let all = evaluator(&[[0, ROWS * 1_000]; CELLS], 1.0);
-        assert_eq!(estimate_extra_l2(&all, &equal, &[(0.0, 3), (0.0, 9)], 10.0), 300.0);
-        assert_eq!(estimate_extra_l2(&all, &equal, &[(0.0, 3)], 10.0), 300.0);
+        let identical_bins = occupied(&[[0, ROWS * 1_000]; CELLS_PER_FEATURE]);
+        let node_evaluator = evaluator(&[[0, ROWS * 1_000]; CELLS_PER_FEATURE], 1.0);
+        assert_eq!(estimate_extra_l2(&node_evaluator, &identical_bins, &[(0.0, 3), (0.0, 9)], 10.0), 300.0);
+        assert_eq!(estimate_extra_l2(&node_evaluator, &identical_bins, &[(0.0, 3)], 10.0), 300.0);
     }
 
     #[test]
     fn sort_ends_matches_full_sort() {
-        let places: Vec<SortedBin> = (0..=255).map(|bin: u8| (f64::from(bin.wrapping_mul(77) / 3), bin)).collect();
-        for (len, most) in [(256, 32), (256, 1), (256, 128), (97, 32), (96, 32), (5, 3), (0, 0)] {
-            let (mut own, mut want) = (places[..len].to_vec(), places[..len].to_vec());
-            want.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
-            sort_ends(&mut own, most);
-            assert_eq!(own[..most], want[..most], "{len} {most}");
-            assert_eq!(own[len - most..], want[len - most..], "{len} {most}");
+        let bins: Vec<SortedBin> = (0..=255).map(|bin: u8| (f64::from(bin.wrapping_mul(77) / 3), bin)).collect();
+        for (len, count) in [(256, 32), (256, 1), (256, 128), (97, 32), (96, 32), (5, 3), (0, 0)] {
+            let (mut actual, mut expected) = (bins[..len].to_vec(), bins[..len].to_vec());
+            expected.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+            sort_ends(&mut actual, count);
+            assert_eq!(actual[..count], expected[..count], "{len} {count}");
+            assert_eq!(actual[len - count..], expected[len - count..], "{len} {count}");
         }
     }
 
@@ -301,33 +307,37 @@ mod tests {
             let total = [10 * occupied.len() as i64, 4_000 * occupied.len() as i64];
             let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0 };
             let bounds = [f64::NEG_INFINITY, f64::INFINITY];
-            let whole = NodeTotals { rows: occupied.len() as u64, total, scale, bounds };
-            let all = SplitEvaluator::new(&SplitRegularization { min_samples_leaf: 1, ..rules() }, &whole);
-            for draw in 0..50 {
-                let found = random_split(&all, &occupied, 200, splitmix64(draw, 9));
-                let share = found.map(|found| found.left[0] as f64 / total[0] as f64);
-                let most = if bins.len() > 100 { 0.65 } else { 0.9 };
-                assert_eq!(share.is_some(), bins.len() > 1);
-                assert!(share.is_none_or(|share| share > 1.0 - most && share < most), "{bins:?} {share:?}");
+            let totals = NodeTotals { rows: occupied.len() as u64, total, scale, bounds };
+            let node_evaluator = SplitEvaluator::new(&SplitRegularization { min_samples_leaf: 1, ..regularization() }, &totals);
+            for seed in 0..50 {
+                let split = random_split(&node_evaluator, &occupied, 200, splitmix64(seed, 9));
+                let left_fraction = split.map(|split| split.left[0] as f64 / total[0] as f64);
+                let max_fraction = if bins.len() > 100 { 0.65 } else { 0.9 };
+                assert_eq!(left_fraction.is_some(), bins.len() > 1);
+                assert!(
+                    left_fraction.is_none_or(|left_fraction| left_fraction > 1.0 - max_fraction && left_fraction < max_fraction),
+                    "{bins:?} {left_fraction:?}"
+                );
             }
         }
     }
 
     #[test]
     fn low_cardinality_uses_one_vs_rest() {
-        let mut cells = [[0; 2]; CELLS];
-        cells[..3].copy_from_slice(&[[10_000, 400_000], [-60_000, 400_000], [50_000, 400_000]]);
-        let found = find_best_split(&rules(), &evaluator(&cells, 1.0), &occupied(&cells), 3);
-        assert!(found.is_some_and(|f| f.rule == rule_from_bins([1]) && f.extra_l2 == 0.0));
+        let mut histogram = [[0; 2]; CELLS_PER_FEATURE];
+        histogram[..3].copy_from_slice(&[[10_000, 400_000], [-60_000, 400_000], [50_000, 400_000]]);
+        let split = find_best_split(&regularization(), &evaluator(&histogram, 1.0), &occupied(&histogram), 3);
+        assert!(split.is_some_and(|f| f.rule == rule_from_bins([1]) && f.extra_l2 == 0.0));
     }
 
     #[test]
     fn random_partitions_of_three_categories_are_uniform() {
-        let (occupied, mut alone) = ([0, 1, 2].map(|bin| (bin, [1, 1])), [0; 3]);
+        let (occupied, mut singleton_counts) = ([0, 1, 2].map(|bin| (bin, [1, 1])), [0; 3]);
         for bits in 0..3_000 {
             let left = random_left_bins(&occupied, 3, bits)[0] & 7;
-            alone[if left.count_ones() == 1 { left } else { !left }.trailing_zeros() as usize] += 1;
+            // Count the category that is alone on its side of the split.
+            singleton_counts[if left.count_ones() == 1 { left } else { !left }.trailing_zeros() as usize] += 1;
         }
-        assert!(alone.iter().all(|times| (900..1_100).contains(times)), "{alone:?}");
+        assert!(singleton_counts.iter().all(|times| (900..1_100).contains(times)), "{singleton_counts:?}");
     }
 }

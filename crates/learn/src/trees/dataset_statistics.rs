@@ -18,7 +18,8 @@ use super::ranking_gradients::NO_QUERY;
 /// The minimum class frequency used for the base score, as in LightGBM.
 const MIN_CLASS_FRACTION: f64 = 1e-15;
 
-/// Mergeable statistics of the training and validation rows.
+/// Mergeable statistics of the training and validation rows. The `serde` names are kept for compatibility with stored
+/// checkpoints.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TreeDatasetStatistics {
     /// Training rows.
@@ -51,8 +52,8 @@ pub struct TreeDatasetStatistics {
     pub validation_weight: ExactSum,
     /// Validation rows.
     pub validation_rows: u64,
-    /// The row count of each category of each feature. It is empty for a numeric feature, and a single entry count for
-    /// a sparse one.
+    /// The training row count of each category of each feature. The list is empty for a numeric feature. For a sparse
+    /// feature, its only element is the number of stored entries.
     #[serde(rename = "slots")]
     pub category_counts: Vec<Vec<u64>>,
 }
@@ -82,11 +83,12 @@ impl TreeDatasetStatistics {
             stats.invalid_targets += u64::from(!y.is_finite());
             stats.invalid_weights += u64::from(!(w.is_finite() && w >= 0.0));
             stats.invalid_offsets += u64::from(!o.is_finite());
-            stats.out_of_domain_targets += u64::from(y.is_finite() && !is_in_domain(objective.targets(), y));
+            stats.out_of_domain_targets += u64::from(y.is_finite() && !is_in_domain(objective.target_domain(), y));
             let class = if objective.outputs() > 1 { y as usize } else { usize::from(y > 0.5) };
             weights[class.min(objective.outputs().max(2) - 1)] += w;
             total_weight += w;
             target_sum += w * y;
+            // The offsets enter the base score through the link function.
             exposure += match objective.link() {
                 LinkFunction::Identity | LinkFunction::Probability => w * o,
                 LinkFunction::Log => w * math::exp(o),
@@ -99,7 +101,8 @@ impl TreeDatasetStatistics {
         stats.exposure = ExactSum::from_value(exposure);
         let validation = shard.range(DataSplit::Validation);
         stats.validation_rows = validation.len() as u64;
-        stats.validation_weight = ExactSum::from_value(validation.filter(|&r| is_usable(target[r], weight(r))).map(weight).sum());
+        stats.validation_weight =
+            ExactSum::from_value(validation.filter(|&r| is_valid_row(target[r], weight(r))).map(weight).sum());
         if objective.ranking().is_some() {
             stats.use_query_weights(objective, shard, target)?;
         }
@@ -117,7 +120,7 @@ impl TreeDatasetStatistics {
         let validation = shard.range(DataSplit::Validation);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let invalid_rows =
-            |row: &usize| !is_usable(target[*row], weight(*row)) || !is_in_domain(objective.targets(), target[*row]);
+            |row: &usize| !is_valid_row(target[*row], weight(*row)) || !is_in_domain(objective.target_domain(), target[*row]);
         let invalid_rows = validation.clone().filter(invalid_rows).count();
         if invalid_rows > 0 {
             let message = format!(
@@ -126,10 +129,10 @@ impl TreeDatasetStatistics {
             );
             return Err(LearnError::Data(format!("{message}: correct them in `prepare`")));
         }
-        let of =
+        let total_query_weight =
             |rows| query_ranges(query, rows).map(|rows| query_group::query_weight(shard.weight.as_ref().map(|w| &w[rows]))).sum();
-        self.weights = vec![ExactSum::from_value(of(shard.range(DataSplit::Train))), ExactSum::default()];
-        self.validation_weight = ExactSum::from_value(of(validation));
+        self.weights = vec![ExactSum::from_value(total_query_weight(shard.range(DataSplit::Train))), ExactSum::default()];
+        self.validation_weight = ExactSum::from_value(total_query_weight(validation));
         Ok(())
     }
 
@@ -164,7 +167,8 @@ impl TreeDatasetStatistics {
     pub fn check(&self, schema: &EncodedSchema, objective: TreeObjective) -> Result<(), LearnError> {
         let data_error = |message: String| Err(LearnError::Data(message));
         let total = self.rows;
-        let out_of_domain = match objective.targets() {
+        // The problem and the remedy to report for targets outside the objective's domain.
+        let out_of_domain = match objective.target_domain() {
             TargetDomain::Any | TargetDomain::Binary => {
                 ("rows have a target other than 0 and 1", "use regression, or set `columns.positive`")
             }
@@ -199,7 +203,7 @@ impl TreeDatasetStatistics {
             return data_error("the sum of the targets, weights or offsets overflows: scale them down".into());
         }
         let present_classes: Vec<usize> = (0..weights.len()).filter(|&class| weights[class] > 0.0).collect();
-        let required = match objective.targets() {
+        let required = match objective.target_domain() {
             TargetDomain::Binary => Some("both classes"),
             TargetDomain::ClassIndex(_) => Some("at least two classes"),
             TargetDomain::Any | TargetDomain::NonNegative | TargetDomain::Positive | TargetDomain::RelevanceLabels(_) => None,
@@ -214,6 +218,7 @@ impl TreeDatasetStatistics {
         ))
     }
 
+    /// Checks that the mean target is positive if the link function takes its logarithm.
     fn check_mean(&self, objective: TreeObjective) -> Result<(), LearnError> {
         if objective.link() == LinkFunction::Log && self.weighted_target_sum.value() <= 0.0 {
             return Err(LearnError::Data("all targets are 0: there is nothing to learn".into()));
@@ -227,7 +232,7 @@ impl TreeDatasetStatistics {
     }
 
     /// Returns the training weight of each class, multiplied by the class weights `factors`.
-    pub fn weighted(&self, factors: Option<&[f64]>) -> Vec<f64> {
+    pub fn scaled_class_weights(&self, factors: Option<&[f64]>) -> Vec<f64> {
         let mut weights = self.class_weights();
         weights.iter_mut().zip(factors.unwrap_or_default()).for_each(|(w, f)| *w *= f);
         weights
@@ -239,7 +244,7 @@ impl TreeDatasetStatistics {
             return vec![0.0];
         }
         let mean = |weight: f64| (self.weighted_target_sum.value() - self.exposure.value()) / weight;
-        let weights = self.weighted(factors);
+        let weights = self.scaled_class_weights(factors);
         let fractions = || {
             let total_weight: f64 = weights.iter().sum();
             weights.iter().map(move |w| w / total_weight)
@@ -251,7 +256,7 @@ impl TreeDatasetStatistics {
             LinkFunction::Softmax => fractions()
                 .map(|fraction| math::ln(if fraction > MIN_CLASS_FRACTION { fraction } else { MIN_CLASS_FRACTION }))
                 .collect(),
-            LinkFunction::Shares => fractions().collect(),
+            LinkFunction::Normalize => fractions().collect(),
             // Only imported models use these.
             LinkFunction::Square | LinkFunction::LogOnePlus | LinkFunction::Step => vec![0.0],
         }
@@ -259,7 +264,7 @@ impl TreeDatasetStatistics {
 }
 
 /// Returns whether a validation row has a valid target and weight.
-pub fn is_usable(target: f64, weight: f64) -> bool {
+pub fn is_valid_row(target: f64, weight: f64) -> bool {
     target.is_finite() && weight.is_finite() && weight >= 0.0
 }
 
@@ -296,10 +301,10 @@ pub(crate) fn check_shape(schema: &EncodedSchema, shard: &EncodedShard) -> Resul
         }
     }
     for (feature, column) in schema.features.iter().zip(&shard.columns) {
-        let role = match (column, &feature.kind) {
+        let problem = match (column, &feature.kind) {
             (EncodedColumn::F32(x), FeatureKind::Numeric { .. }) if x.len() == shard.rows => continue,
             (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) if x.len() == shard.rows => continue,
-            (EncodedColumn::Code(x), FeatureKind::Slots { .. }) if x.len() == shard.rows => continue,
+            (EncodedColumn::Code(x), FeatureKind::Categorical { .. }) if x.len() == shard.rows => continue,
             (EncodedColumn::Sparse { offsets, .. } | EncodedColumn::Packed { offsets, .. }, kind)
                 if kind.is_sparse() && offsets.len() == shard.rows + 1 =>
             {
@@ -310,16 +315,17 @@ pub(crate) fn check_shape(schema: &EncodedSchema, shard: &EncodedShard) -> Resul
             }
             _ => "the encoding does not match the schema",
         };
-        return Err(LearnError::Data(format!("column `{}` of shard {index}: {role}", feature.name)));
+        return Err(LearnError::Data(format!("column `{}` of shard {index}: {problem}", feature.name)));
     }
     Ok(())
 }
 
+/// Returns the element of [`TreeDatasetStatistics::category_counts`] for one feature.
 fn count_categories(kind: &FeatureKind, column: &EncodedColumn, rows: &std::ops::Range<usize>) -> Vec<u64> {
     if let EncodedColumn::Sparse { offsets, .. } | EncodedColumn::Packed { offsets, .. } = column {
         return vec![u64::from(offsets[rows.end] - offsets[rows.start])];
     }
-    let (FeatureKind::Slots { names }, EncodedColumn::Code(codes)) = (kind, column) else { return Vec::new() };
+    let (FeatureKind::Categorical { names }, EncodedColumn::Code(codes)) = (kind, column) else { return Vec::new() };
     let mut counts = vec![0; names.len()];
     for &code in &codes[rows.clone()] {
         if let Some(count) = counts.get_mut(code as usize) {

@@ -130,8 +130,8 @@ mod tests {
         let (short, long) = (DartSchedule::new(dropout, 3, 40), DartSchedule::new(dropout, 3, 90));
         assert_eq!(short.rounds, long.rounds[..40]);
         assert_ne!(short, DartSchedule::new(dropout, 4, 40));
-        let all = DartSchedule::new(DartParams { rate: 1.0, max_drop: 50, skip_probability: 0.0 }, 3, 4);
-        assert_eq!(all.dropped(1).unwrap().trees, [(0, 1.0)]);
-        assert_eq!(all.weights(2), [0.5, 0.5]);
+        let always_drop = DartSchedule::new(DartParams { rate: 1.0, max_drop: 50, skip_probability: 0.0 }, 3, 4);
+        assert_eq!(always_drop.dropped(1).unwrap().trees, [(0, 1.0)]);
+        assert_eq!(always_drop.weights(2), [0.5, 0.5]);
     }
 }

@@ -1,4 +1,7 @@
-//! Exact, serializable sums of per-shard values. Any merge order and grouping gives the same bytes.
+//! Exact, serializable sums of per-shard floating-point values, such as weights and losses.
+//!
+//! Tree training merges partial results in any order, and ordinary `f64` addition is not associative. An [`ExactSum`]
+//! rounds only when it is read, so any merge order and grouping gives the same bytes.
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -27,7 +30,7 @@ impl ExactSum {
         self.0.sum().unwrap_or(0.0)
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.0.write(&mut out);
         out
@@ -36,13 +39,13 @@ impl ExactSum {
 
 impl PartialEq for ExactSum {
     fn eq(&self, other: &Self) -> bool {
-        self.bytes() == other.bytes()
+        self.to_bytes() == other.to_bytes()
     }
 }
 
 impl Serialize for ExactSum {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.bytes())
+        serializer.serialize_bytes(&self.to_bytes())
     }
 }
 
@@ -85,7 +88,7 @@ mod tests {
         assert_eq!(a, b);
         assert_eq!(a.value(), 4.5);
         let bytes = crate::program::encode(&a);
-        let back: ExactSum = crate::program::decode("sum", &bytes).unwrap();
-        assert_eq!(back, a);
+        let decoded: ExactSum = crate::program::decode("sum", &bytes).unwrap();
+        assert_eq!(decoded, a);
     }
 }

@@ -1,11 +1,14 @@
 //! Feature-parallel split search.
 //!
-//! The features are partitioned into ranges, and each range has an owner. An owner receives the merged histograms of
-//! its range, caches them for histogram subtraction, and returns the best split within the range. The caller picks the
-//! best of these results.
+//! The features are partitioned into ranges, and each range has an owner ([`FeatureRangeOwner`]). An owner receives the
+//! merged histograms of its range, caches them for histogram subtraction, and returns the best split within the range.
+//! The caller picks the best of these results.
 //!
 //! Queries and results are plain data, and owners are independent, so they can run in one process or on different
 //! machines.
+//!
+//! A histogram has one *cell* per feature and bin. A node with few rows is cached as the rows themselves
+//! ([`SmallNodeRows`]), which is cheaper.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -133,6 +136,7 @@ impl FeatureRangeOwner {
         let cached = query.parent.and_then(|parent| Some((parent, self.sums.get(&(query.tree, parent.node))?)));
         let count = match (cached, query.nodes.as_slice()) {
             (Some((parent, NodeSums::Rows(_))), _) if self.range.contains(&(parent.feature as usize)) => 0,
+            // The parent's histogram is cached, and the larger child is too large to be stored as rows.
             (Some((_, NodeSums::Packed(_) | NodeSums::Wide(_))), [_, large])
                 if large.rows > SmallNodeRows::max_rows(self.range.len()) as u64 =>
             {
@@ -151,16 +155,16 @@ impl FeatureRangeOwner {
         }
         let tree = query.tree;
         let parent = query.parent.and_then(|parent| Some((parent, self.sums.remove(&(tree, parent.node))?)));
-        let mut rows = Vec::with_capacity(query.nodes.len());
+        let mut row_counts = Vec::with_capacity(query.nodes.len());
         for (open_node, histogram) in query.nodes.iter().zip(histograms) {
-            rows.push(histogram.rows());
+            row_counts.push(histogram.rows());
             self.sums.insert((tree, open_node.node), histogram.into_sums());
         }
-        match (parent, query.nodes.as_slice(), rows.as_slice()) {
+        match (parent, query.nodes.as_slice(), row_counts.as_slice()) {
             // The parent is cached as rows, so partition them instead of using histograms.
             (Some((parent, NodeSums::Rows(small_rows))), [small, large], []) => {
                 let [small_child, large_child] = self.split_small_parent(context, query, parent, &small_rows);
-                rows.extend([small_child.rows() as u64, large_child.rows() as u64]);
+                row_counts.extend([small_child.rows() as u64, large_child.rows() as u64]);
                 self.sums.insert((tree, small.node), NodeSums::Rows(small_child));
                 self.sums.insert((tree, large.node), NodeSums::Rows(large_child));
             }
@@ -168,12 +172,17 @@ impl FeatureRangeOwner {
             (Some((parent, sums)), [small, large], &[small_count]) => {
                 let large_count = parent.rows - small_count;
                 let sums = sums.subtract(&self.sums[&(tree, small.node)], large_count);
-                rows.push(large_count);
+                row_counts.push(large_count);
                 self.sums.insert((tree, large.node), sums);
             }
             _ => {}
         }
-        query.nodes.iter().zip(rows).map(|(open_node, rows)| self.search(context, query, open_node, rows)).collect()
+        query
+            .nodes
+            .iter()
+            .zip(row_counts)
+            .map(|(open_node, row_counts)| self.search(context, query, open_node, row_counts))
+            .collect()
     }
 
     /// Evaluates the queries of one step in parallel, each with its histograms. They must all have different parents.
@@ -183,8 +192,8 @@ impl FeatureRangeOwner {
         queries: Vec<(NodeQuery, Vec<Histogram>)>,
     ) -> Vec<Vec<NodeSplitResult>> {
         /// The minimum of queries times features for which the thread pool is used.
-        const MIN_FEATURES: usize = 32;
-        let is_large = queries.len() * self.range.len() >= MIN_FEATURES;
+        const MIN_PARALLEL_FEATURE_SEARCHES: usize = 32;
+        let is_large = queries.len() * self.range.len() >= MIN_PARALLEL_FEATURE_SEARCHES;
         // Give each query a temporary owner that holds only its parent's histogram.
         let detach = |(query, histograms): (NodeQuery, Vec<Histogram>)| {
             let parent = query.parent.and_then(|parent| self.sums.remove_entry(&(query.tree, parent.node)));
@@ -233,8 +242,8 @@ impl FeatureRangeOwner {
             let search = gini_split::GiniSplitSearch::new(context.regularization, context.bins, info, &node, classes);
             let random = NodeRandomness::new(context.settings, tree, open_node.node);
             let best = (may_split(context.settings, open_node.depth, rows) && !search.is_pure()).then(|| {
-                let find = |features: &[u32]| search.best(features, |j| random.threshold(j), |j| random.tie_breaker(j));
-                self.search_sampled_features(context, tree, open_node, find, || true)
+                let find_split = |features: &[u32]| search.best(features, |j| random.threshold(j), |j| random.tie_breaker(j));
+                self.search_sampled_features(context, tree, open_node, find_split, || true)
             });
             let result = NodeSplitResult {
                 node: open_node.node,
@@ -290,7 +299,7 @@ impl FeatureRangeOwner {
             let totals = split::NodeTotals { rows, total, scale: query.scale, bounds: open_node.bounds };
             let histogram = split::NodeHistogram { sums, first_feature: self.range.start, totals };
             let random = NodeRandomness::new(settings, tree, open_node.node);
-            let find = |regularization: &SplitRegularization, features: &[u32]| {
+            let find_split = |regularization: &SplitRegularization, features: &[u32]| {
                 split::find_best_split(
                     context.simd_level,
                     regularization,
@@ -309,14 +318,14 @@ impl FeatureRangeOwner {
                 context,
                 tree,
                 open_node,
-                |features| find(context.regularization, features),
+                |features| find_split(context.regularization, features),
                 allows_fallback,
             );
             // Find out whether `min_data_per_group` prevented a root split, so that the warning can name it.
             if open_node.depth == 0 && result.best.is_none() && context.regularization.min_data_per_group > 1 {
                 let regularization = SplitRegularization { min_data_per_group: 1, ..context.regularization.clone() };
                 result.is_blocked_by_group_size = self
-                    .search_sampled_features(context, tree, open_node, |features| find(&regularization, features), || false)
+                    .search_sampled_features(context, tree, open_node, |features| find_split(&regularization, features), || false)
                     .is_some();
             }
         }
@@ -332,7 +341,7 @@ impl FeatureRangeOwner {
         context: SplitContext<'_>,
         tree: u32,
         open_node: &OpenNode,
-        find: impl Fn(&[u32]) -> Option<SplitCandidate>,
+        find_split: impl Fn(&[u32]) -> Option<SplitCandidate>,
         allows_fallback: impl Fn() -> bool,
     ) -> Option<SplitCandidate> {
         let (sampled_features, other_features) = sample_node_features(context, tree, open_node);
@@ -341,13 +350,13 @@ impl FeatureRangeOwner {
             columns.retain(|&j| self.range.contains(&(j as usize)));
             columns
         };
-        let best_split = find(&columns_in_range(sampled_features));
+        let best_split = find_split(&columns_in_range(sampled_features));
         if best_split.is_some() || !context.settings.forest || other_features.is_empty() || !allows_fallback() {
             return best_split;
         }
         let mut fallbacks = other_features.into_iter().zip(1..);
         fallbacks.find_map(|(feature, fallback_rank)| {
-            Some(SplitCandidate { fallback_rank, ..find(&columns_in_range(vec![feature]))? })
+            Some(SplitCandidate { fallback_rank, ..find_split(&columns_in_range(vec![feature]))? })
         })
     }
 
@@ -396,7 +405,7 @@ pub fn may_split(settings: &TreeSettings, depth: u32, rows: u64) -> bool {
 /// Returns the features sampled for a tree, in ascending order.
 fn sample_tree_features(settings: &TreeSettings, bins: &BinMappers, tree: u32) -> Vec<u32> {
     sample_features(
-        (0..bins.source_count() as u32).collect(),
+        (0..bins.source_feature_count() as u32).collect(),
         settings.colsample_bytree,
         RandomStream::new(settings.seed, "columns of a tree", settings.tree_seed_index(tree), 0),
     )
@@ -408,7 +417,7 @@ pub fn histogram_features(settings: &TreeSettings, bins: &BinMappers, tree: u32)
     if columns.len() as f64 >= FULL_HISTOGRAM_RATIO * count as f64 {
         HistogramFeatures::All
     } else {
-        HistogramFeatures::Some(columns)
+        HistogramFeatures::Selected(columns)
     }
 }
 
@@ -444,7 +453,8 @@ fn sample_node_features(context: SplitContext<'_>, tree: u32, open_node: &OpenNo
     let mut features = sample_tree_features(settings, context.bins, tree);
     if !settings.interactions.is_empty() {
         // Only the interaction groups that contain all features on the node's path still apply.
-        let groups = settings.interactions.iter().filter(|g| open_node.path_features.iter().all(|u| g.contains(u)));
+        let groups =
+            settings.interactions.iter().filter(|group| open_node.path_features.iter().all(|feature| group.contains(feature)));
         let allowed_features: Vec<u32> = groups.flatten().copied().collect();
         features.retain(|j| allowed_features.contains(j));
     }
@@ -480,7 +490,7 @@ mod tests {
     use crate::algorithms::gradient_boosting::from_params;
     use crate::program::{decode, encode};
     use crate::shard::EncodedSchema;
-    use crate::trees::CELLS;
+    use crate::trees::CELLS_PER_FEATURE;
     use crate::trees::bins::FeatureBins;
     use crate::trees::split::GradientScale;
 
@@ -494,14 +504,14 @@ mod tests {
     }
 
     /// Builds the histogram of `rows`. The gradient depends weakly on features 9 and 41.
-    fn cells(rows: std::ops::Range<usize>, range: &Range<usize>) -> Histogram {
-        let mut sums = vec![[0; 2]; range.len() * CELLS];
+    fn build_histogram(rows: std::ops::Range<usize>, range: &Range<usize>) -> Histogram {
+        let mut sums = vec![[0; 2]; range.len() * CELLS_PER_FEATURE];
         let count = rows.len() as u64;
         for row in rows {
             let bin = |feature: usize| (pseudorandom(row, feature) % 12) as usize;
             let gradient = pseudorandom(row, 99) % 1_000 - 500 + 40 * (bin(9) as i64) - 30 * (bin(41) as i64);
             for feature in range.clone() {
-                let cell = &mut sums[(feature - range.start) * CELLS + bin(feature)];
+                let cell = &mut sums[(feature - range.start) * CELLS_PER_FEATURE + bin(feature)];
                 *cell = [cell[0] + gradient, cell[1] + 300];
             }
         }
@@ -510,29 +520,29 @@ mod tests {
 
     /// Evaluates a query on every owner. Each histogram is merged from two parts of its rows.
     fn evaluate_on_owners(
-        rules: SplitContext<'_>,
+        context: SplitContext<'_>,
         owners: &mut [FeatureRangeOwner],
         query: &NodeQuery,
         nodes: &[Range<usize>],
     ) -> Vec<Vec<NodeSplitResult>> {
-        let query: NodeQuery = decode("question", &encode(query)).unwrap();
-        let answer = |owner: &mut FeatureRangeOwner| {
+        let query: NodeQuery = decode("node query", &encode(query)).unwrap();
+        let evaluate_owner = |owner: &mut FeatureRangeOwner| {
             let needed = owner.required_histograms(&query);
             let histogram = |rows: &Range<usize>| {
                 let middle = rows.start + rows.len() / 3;
-                let mut out = cells(middle..rows.end, &owner.range);
-                out.merge(cells(rows.start..middle, &owner.range));
+                let mut out = build_histogram(middle..rows.end, &owner.range);
+                out.merge(build_histogram(rows.start..middle, &owner.range));
                 out
             };
             let histograms = nodes.iter().take(needed.len()).map(histogram).collect();
-            owner.evaluate(rules, &query, histograms)
+            owner.evaluate(context, &query, histograms)
         };
-        owners.iter_mut().map(answer).collect()
+        owners.iter_mut().map(evaluate_owner).collect()
     }
 
-    fn best(answers: &[Vec<NodeSplitResult>], node: usize) -> Option<SplitCandidate> {
-        let all = answers.iter().filter_map(|own| own[node].best.clone());
-        all.reduce(|a, b| if b.is_better_than(&a) { b } else { a })
+    fn best(owner_results: &[Vec<NodeSplitResult>], node: usize) -> Option<SplitCandidate> {
+        let candidates = owner_results.iter().filter_map(|results| results[node].best.clone());
+        candidates.reduce(|a, b| if b.is_better_than(&a) { b } else { a })
     }
 
     #[test]
@@ -544,8 +554,8 @@ mod tests {
         for fraction in [1.0, 0.4] {
             settings.colsample_bytree = fraction;
             let regularization = &settings.regularization;
-            let rules = SplitContext { settings: &settings, regularization, bins: &bins, simd_level: SimdLevel::detect() };
-            let open = |node, depth, rows, total| OpenNode {
+            let context = SplitContext { settings: &settings, regularization, bins: &bins, simd_level: SimdLevel::detect() };
+            let open_node = |node, depth, rows, total| OpenNode {
                 node,
                 depth,
                 rows,
@@ -554,36 +564,37 @@ mod tests {
                 path_features: vec![],
             };
             let scale = GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0 };
-            let root = NodeQuery { tree: 3, scale, parent: None, nodes: vec![open(0, 0, 0, None)] };
-            let total = |rows| Some(cells(rows, &(0..8)).into_sums().total());
+            let root = NodeQuery { tree: 3, scale, parent: None, nodes: vec![open_node(0, 0, 0, None)] };
+            let total = |rows| Some(build_histogram(rows, &(0..8)).into_sums().total());
             let children = NodeQuery {
                 parent: Some(ParentNode {
                     node: 0,
                     rows: 3_000,
                     feature: 9,
-                    rule: SplitRule::Below { bin: 5, missing_left: false },
+                    rule: SplitRule::Threshold { bin: 5, missing_left: false },
                 }),
-                nodes: vec![open(1, 1, 900, total(0..900)), open(2, 1, 2_100, total(900..3_000))],
+                nodes: vec![open_node(1, 1, 900, total(0..900)), open_node(2, 1, 2_100, total(900..3_000))],
                 ..root.clone()
             };
-            let mut want = None;
+            let mut expected_splits = None;
             for (width, count) in [(FEATURES, 1), (32, 2), (8, 7)] {
                 let mut owners: Vec<FeatureRangeOwner> =
                     feature_ranges(FEATURES, width).into_iter().map(FeatureRangeOwner::new).collect();
                 assert_eq!(owners.len(), count);
-                let mut first = evaluate_on_owners(rules, &mut owners, &root, std::slice::from_ref(&(0..3_000)));
+                let mut root_results = evaluate_on_owners(context, &mut owners, &root, std::slice::from_ref(&(0..3_000)));
                 // One owner loses its cache, so it needs the histograms of both children.
                 owners.last_mut().unwrap().evict(3, 0);
-                let needs: Vec<usize> = owners.iter().map(|owner| owner.required_histograms(&children).len()).collect();
-                assert_eq!((needs.iter().sum::<usize>(), needs[count - 1]), (count + 1, 2));
-                let mut second = evaluate_on_owners(rules, &mut owners, &children, &[0..900, 900..3_000]);
-                let forward = [best(&first, 0), best(&second, 0), best(&second, 1)];
-                first.reverse();
-                second.reverse();
-                assert_eq!([best(&first, 0), best(&second, 0), best(&second, 1)], forward);
+                let histogram_counts: Vec<usize> =
+                    owners.iter().map(|owner| owner.required_histograms(&children).len()).collect();
+                assert_eq!((histogram_counts.iter().sum::<usize>(), histogram_counts[count - 1]), (count + 1, 2));
+                let mut child_results = evaluate_on_owners(context, &mut owners, &children, &[0..900, 900..3_000]);
+                let forward = [best(&root_results, 0), best(&child_results, 0), best(&child_results, 1)];
+                root_results.reverse();
+                child_results.reverse();
+                assert_eq!([best(&root_results, 0), best(&child_results, 0), best(&child_results, 1)], forward);
                 assert!(forward.iter().all(Option::is_some));
-                assert!(second.iter().flatten().all(|a| a.rows == [900, 2_100][a.node as usize - 1]));
-                assert_eq!(want.get_or_insert_with(|| forward.clone()), &forward, "{count} ranges");
+                assert!(child_results.iter().flatten().all(|result| result.rows == [900, 2_100][result.node as usize - 1]));
+                assert_eq!(expected_splits.get_or_insert_with(|| forward.clone()), &forward, "{count} ranges");
             }
         }
     }
@@ -592,9 +603,9 @@ mod tests {
     fn histogram_cache_respects_its_budget() {
         let mut owner = FeatureRangeOwner::new(0..8);
         for node in 0..5 {
-            owner.sums.insert((1, node), NodeSums::Packed(vec![0; 8 * CELLS]));
+            owner.sums.insert((1, node), NodeSums::Packed(vec![0; 8 * CELLS_PER_FEATURE]));
         }
-        assert_eq!((owner.shrink(3 * 8 * CELLS + 100), owner.sums.len()), (100, 3));
+        assert_eq!((owner.shrink(3 * 8 * CELLS_PER_FEATURE + 100), owner.sums.len()), (100, 3));
         assert!(
             (0..3).all(|node| owner.sums.contains_key(&(1, node))),
             "the earliest nodes, which have the most rows, must stay cached"

@@ -20,8 +20,8 @@ use super::split::{
     random_threshold_bin,
 };
 
-/// The maximum of classes times columns for a multiclass tree, which corresponds to 48 MiB of cells per node. Above
-/// this, each class gets its own trees.
+/// The maximum of classes times columns for a multiclass tree, which corresponds to 48 MiB of histograms per node.
+/// Above this, each class gets its own trees.
 pub const MAX_CLASS_COLUMNS: usize = 1 << 13;
 
 /// The per-class histograms of a node.
@@ -30,7 +30,7 @@ pub enum ClassHistograms<'a> {
     /// The rows of a small node, each with its class in place of the gradient.
     Rows(SmallNodeRows),
     /// One histogram per class.
-    Cells(Vec<NodeSums>),
+    Dense(Vec<NodeSums>),
     /// The sums of all classes over sparse features.
     Sparse(&'a SparseHistogram),
 }
@@ -48,7 +48,7 @@ impl ClassHistograms<'_> {
     pub fn new(histograms: Vec<Histogram>) -> Self {
         let sums: Vec<NodeSums> = histograms.into_iter().map(Histogram::into_sums).collect();
         if !sums.iter().all(|sums| matches!(sums, NodeSums::Rows(_))) {
-            return Self::Cells(sums);
+            return Self::Dense(sums);
         }
         let per_class = sums.into_iter().enumerate().filter_map(|(class, sums)| match sums {
             NodeSums::Rows(per_class) => Some(per_class.with_class(class as i32)),
@@ -64,7 +64,7 @@ impl ClassHistograms<'_> {
     /// Returns the quantized weight of each class.
     fn weights(&self, classes: usize) -> Vec<u64> {
         match self {
-            ClassHistograms::Cells(sums) => sums.iter().map(|sums| sums.total()[1] as u64).collect(),
+            ClassHistograms::Dense(sums) => sums.iter().map(|sums| sums.total()[1] as u64).collect(),
             ClassHistograms::Sparse(histogram) => histogram.totals().iter().map(|total| total[1] as u64).collect(),
             ClassHistograms::Rows(small_rows) => {
                 let mut weights = vec![0; classes];
@@ -91,7 +91,7 @@ impl ClassHistograms<'_> {
                     |(bin, word): (u8, u64)| BinClassWeight { bin, class: class_of(word) as u32, weight: u64::from(word as u32) };
                 out.extend(small_rows.column(feature).map(entry));
             }
-            ClassHistograms::Cells(sums) => {
+            ClassHistograms::Dense(sums) => {
                 let mut occupied = Vec::new();
                 for (class, sums) in sums.iter().enumerate() {
                     sums.reader().occupied_bins(feature, &mut occupied);
@@ -106,7 +106,8 @@ impl ClassHistograms<'_> {
     }
 }
 
-/// Returns the class in the high half of a row word. The low half holds the weight.
+/// Returns the class from the packed gradient pair of a row in [`ClassHistograms::Rows`]. The high 32 bits hold the
+/// class, and the low 32 bits the weight.
 fn class_of(word: u64) -> usize {
     (word >> 32) as usize
 }
@@ -121,6 +122,7 @@ fn u128_to_f64(x: u128) -> f64 {
 struct GiniScan<'a> {
     /// The weight of each class in the node.
     class_weights: &'a [u64],
+    /// The total weight of the node.
     total: u64,
     /// The minimum weight of a child.
     min_weight: f64,
@@ -129,6 +131,7 @@ struct GiniScan<'a> {
     /// The weight of each class in the left child.
     left: Vec<u64>,
     left_weight: u64,
+    /// Σ weight² over the classes of the left child.
     left_squares: u128,
     /// Σ weight² over the classes of the right child.
     right_squares: u128,
@@ -192,8 +195,9 @@ pub struct GiniSplitSearch<'a> {
     regularization: &'a SplitRegularization,
     bins: &'a BinMappers,
     info: GiniNodeInfo,
-    node: &'a ClassHistograms<'a>,
-    weights: Vec<u64>,
+    histograms: &'a ClassHistograms<'a>,
+    /// The quantized weight of each class in the node.
+    class_weights: Vec<u64>,
 }
 
 impl<'a> GiniSplitSearch<'a> {
@@ -202,20 +206,20 @@ impl<'a> GiniSplitSearch<'a> {
         regularization: &'a SplitRegularization,
         bins: &'a BinMappers,
         info: GiniNodeInfo,
-        node: &'a ClassHistograms<'a>,
+        histograms: &'a ClassHistograms<'a>,
         classes: usize,
     ) -> Self {
-        Self { regularization, bins, info, node, weights: node.weights(classes) }
+        Self { regularization, bins, info, histograms, class_weights: histograms.weights(classes) }
     }
 
     /// Returns the node's sums. The gradient is 0, and the Hessian is the total weight.
     pub fn total(&self) -> GradientPair {
-        [0, self.weights.iter().sum::<u64>() as i64]
+        [0, self.class_weights.iter().sum::<u64>() as i64]
     }
 
     /// Returns whether the node contains at most one class.
     pub fn is_pure(&self) -> bool {
-        self.weights.iter().filter(|&&weight| weight > 0).count() < 2
+        self.class_weights.iter().filter(|&&weight| weight > 0).count() < 2
     }
 
     fn evaluator(&self) -> SplitEvaluator {
@@ -237,21 +241,21 @@ impl<'a> GiniSplitSearch<'a> {
         tie_breaker: impl Fn(u32) -> u64,
     ) -> Option<SplitCandidate> {
         let (evaluator, total) = (self.evaluator(), self.total()[1] as u64);
-        let parent_score = u128_to_f64(sum_of_squares(&self.weights)) / total as f64;
-        let left = vec![0; self.weights.len()];
+        let parent_score = u128_to_f64(sum_of_squares(&self.class_weights)) / total as f64;
+        let left_weight = vec![0; self.class_weights.len()];
         let mut scan = GiniScan {
-            class_weights: &self.weights,
+            class_weights: &self.class_weights,
             total,
             min_weight: evaluator.min_hessian,
             parent_score,
-            left,
+            left: left_weight,
             left_weight: 0,
             left_squares: 0,
             right_squares: 0,
         };
         let (mut entries, mut best): (_, Option<SplitCandidate>) = (Vec::new(), None);
         for &feature in features {
-            self.node.entries(self.bins, feature as usize - self.info.first_feature, &mut entries);
+            self.histograms.entries(self.bins, feature as usize - self.info.first_feature, &mut entries);
             let candidate = match (&self.bins.features[feature as usize], random_bits(feature)) {
                 (FeatureBins::Numeric { centers, .. }, Some(random_bits)) => {
                     random_numeric_split(&mut scan, &entries, centers, random_bits)
@@ -265,10 +269,11 @@ impl<'a> GiniSplitSearch<'a> {
                     self.search_categorical(&mut scan, &evaluator, &entries, usize::from(*count), random_bits)
                 }
             };
-            let Some(GiniSplit { gain, rule, left_weight: left }) = candidate else { continue };
+            let Some(GiniSplit { gain, rule, left_weight }) = candidate else { continue };
+            // Convert the gain from quantized Hessian units back to weights.
             let gain = gain * evaluator.units[1];
             let has_enough_gain = self.regularization.min_split_gain == 0.0 || gain > self.regularization.min_split_gain;
-            let sums = [[0, left as i64], [0, (total - left) as i64]];
+            let sums = [[0, left_weight as i64], [0, (total - left_weight) as i64]];
             let gain = if gain > 0.0 { gain } else { 0.0 };
             let candidate = SplitCandidate {
                 gain,
@@ -294,8 +299,9 @@ impl<'a> GiniSplitSearch<'a> {
         evaluator: &SplitEvaluator,
         entries: &[BinClassWeight],
         bin_count: usize,
-        bits: Option<u64>,
+        random_bits: Option<u64>,
     ) -> Option<GiniSplit> {
+        // Sum the weights of all classes in each bin. The entries are sorted by bin.
         let mut occupied: Vec<(u8, GradientPair)> = Vec::new();
         for entry in entries {
             match occupied.last_mut() {
@@ -314,12 +320,12 @@ impl<'a> GiniSplitSearch<'a> {
                 best = Some(GiniSplit { gain, rule, left_weight: scan.left_weight });
             }
         };
-        if let Some(bits) = bits {
-            try_rule(SplitRule::Among(categorical_split::random_left_bins(&occupied, bin_count, bits)));
+        if let Some(random_bits) = random_bits {
+            try_rule(SplitRule::Categorical(categorical_split::random_left_bins(&occupied, bin_count, random_bits)));
             return best;
         }
         let total = evaluator.total[1] as i128;
-        for (class, &class_weight) in self.weights.iter().enumerate().filter(|(_, weight)| **weight > 0) {
+        for (class, &class_weight) in self.class_weights.iter().enumerate().filter(|(_, weight)| **weight > 0) {
             // Use the bin's expected weight of this class minus its actual weight as the gradient.
             for (_, sums) in &mut occupied {
                 sums[0] = (i128::from(sums[1]) * i128::from(class_weight) / total) as i64;
@@ -341,6 +347,7 @@ impl<'a> GiniSplitSearch<'a> {
 /// Returns a split whose threshold and default direction are chosen by the random `bits`.
 fn random_numeric_split(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], centers: &[f64], bits: u64) -> Option<GiniSplit> {
     let value_bins = || entries.iter().map(|entry| usize::from(entry.bin)).filter(|&bin| bin < centers.len());
+    // Find the lowest and highest occupied bin, and count the entries that are not missing.
     let (bin_bounds, count) =
         value_bins().fold(([centers.len(), 0], 0), |([a, b], count), bin| ([a.min(bin), b.max(bin)], count + 1));
     let has_missing = count < entries.len();
@@ -353,10 +360,10 @@ fn random_numeric_split(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], cen
     let goes_left = |entry_bin: usize| if entry_bin == centers.len() { random_default_left } else { entry_bin <= bin };
     scan.clear();
     entries.iter().filter(|entry| goes_left(usize::from(entry.bin))).for_each(|entry| scan.add(entry));
-    let (gain, left) = (scan.gain()?, scan.left_weight);
+    let (gain, left_weight) = (scan.gain()?, scan.left_weight);
     // If the node has no missing values, the default direction is the heavier child.
-    let missing_left = if has_missing { random_default_left } else { 2 * left >= scan.total };
-    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left_weight: left })
+    let missing_left = if has_missing { random_default_left } else { 2 * left_weight >= scan.total };
+    Some(GiniSplit { gain, rule: SplitRule::Threshold { bin: bin as u8, missing_left }, left_weight })
 }
 
 /// Returns the best threshold of a numeric feature, trying missing values on both sides.
@@ -390,11 +397,11 @@ fn search_numeric(scan: &mut GiniScan<'_>, entries: &[BinClassWeight], edges: &[
             }
         }
     }
-    let (gain, bin, next_bin, with_missing, left) = best?;
+    let (gain, bin, next_bin, with_missing, left_weight) = best?;
     let bin = nearest_edge_to_midpoint(edges, centers, [bin, next_bin]);
     // If the node has no missing values, the default direction is the heavier child.
-    let missing_left = if missing.is_empty() { 2 * left >= scan.total } else { with_missing };
-    Some(GiniSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left_weight: left })
+    let missing_left = if missing.is_empty() { 2 * left_weight >= scan.total } else { with_missing };
+    Some(GiniSplit { gain, rule: SplitRule::Threshold { bin: bin as u8, missing_left }, left_weight })
 }
 
 /// Converts a multiclass tree into one tree per class. `sums` holds one sum per leaf and class, in leaf-major order.
@@ -442,6 +449,7 @@ pub fn into_class_trees(
             covers: Vec::new(),
             rows: Vec::new(),
         };
+        // Copy the splits above the collapsed subtrees, renumbering their nodes.
         let mut new_index = vec![0; split_indices.len()];
         let mut add_node = |tree: &mut BinnedTree, node: usize| {
             new_index[node] = tree.values.len() as u32;

@@ -60,6 +60,7 @@ pub fn compute_gradients(
     simd_level.run(GradientKernel { objective, scores, stride, inputs, out })
 }
 
+/// The arguments of [`compute_gradients`], as a kernel that is compiled for each SIMD instruction set.
 struct GradientKernel<'a> {
     objective: TreeObjective,
     scores: &'a [f64],
@@ -84,7 +85,7 @@ impl SimdKernel for GradientKernel<'_> {
             TreeObjective::Gamma(loss) => self.run_pointwise(loss),
             TreeObjective::Lambdarank(_) | TreeObjective::Map(_) => panic!("ranking objectives have no pointwise loss"),
             TreeObjective::Multiclass(classes) => self.run_multiclass(classes),
-            TreeObjective::Shares(classes) => self.run_multiclass(classes),
+            TreeObjective::MulticlassBrier(classes) => self.run_multiclass(classes),
         }
     }
 }
@@ -130,6 +131,7 @@ impl LaneStatistics {
 }
 
 impl GradientKernel<'_> {
+    /// Runs an objective that has one score per row, in blocks of `LANES` rows.
     #[inline(always)]
     fn run_pointwise<R: PointwiseObjective>(self, objective: R) -> GradientSummary {
         let Self { inputs, out, .. } = self;
@@ -214,6 +216,7 @@ fn padded(values: &[f64]) -> [f64; LANES] {
     out
 }
 
+/// Multiplies each weight by the factor of the row's class, for a binary target.
 #[inline(always)]
 fn apply_class_weights(factors: Option<[f64; 2]>, target: &[f64; LANES], weight: &mut [f64; LANES]) {
     if let Some([negative, positive]) = factors {
@@ -223,6 +226,7 @@ fn apply_class_weights(factors: Option<[f64; 2]>, target: &[f64; LANES], weight:
     }
 }
 
+/// Computes the weighted gradients and Hessians of a block of rows, and adds them and the losses to `lanes`.
 #[inline(always)]
 fn pointwise_block<R: PointwiseObjective>(
     objective: R,
@@ -271,7 +275,8 @@ fn interleave(gradient: &[f32; LANES], hessian: &[f32; LANES]) -> [RowGradient; 
     out
 }
 
-/// Quantizes gradients and Hessians into packed words, with stochastic rounding.
+/// Quantizes the gradient and Hessian of each row with stochastic rounding, and packs them into the high and low half
+/// of a `u64`.
 ///
 /// The rounding is unbiased, so small gradients are not lost when the maximum is large. The random bits are a hash of
 /// `key` and the row index.
@@ -283,6 +288,7 @@ pub fn quantize_gradients(simd_level: SimdLevel, gradients: &[RowGradient], scal
     simd_level.run(QuantizeKernel { gradients, scale, key, out });
 }
 
+/// The arguments of [`quantize_gradients`], as a SIMD kernel.
 struct QuantizeKernel<'a> {
     gradients: &'a [RowGradient],
     scale: GradientScale,
@@ -298,7 +304,7 @@ impl SimdKernel for QuantizeKernel<'_> {
         let factor = |max: f64| if max > 0.0 { f64::from(MAX_QUANTIZED) / max } else { 0.0 };
         let (gradient_factor, hessian_factor) = (factor(self.scale.gradient), factor(self.scale.hessian));
         for (row, (out, pair)) in self.out.iter_mut().zip(self.gradients).enumerate() {
-            let bits = mix(row as u32 ^ self.key);
+            let bits = lowbias32(row as u32 ^ self.key);
             // The noise is an odd multiple of 2⁻¹⁷ strictly between −1/2 and 1/2, so integers are not changed.
             let noise = |bits: u32| f64::from((2 * bits + 1) as i32 - 65_536) * (1.0 / 131_072.0);
             let gradient = (f64::from(pair[0]) * gradient_factor + noise(bits & 0xffff)) + ROUNDING_BIAS;
@@ -314,7 +320,7 @@ pub(super) const ROUNDING_BIAS: f64 = 6_755_399_441_055_744.0;
 
 /// A 32-bit integer hash: C. Wellons' `lowbias32`.
 #[inline(always)]
-fn mix(mut x: u32) -> u32 {
+fn lowbias32(mut x: u32) -> u32 {
     x ^= x >> 16;
     x = x.wrapping_mul(0x7feb_352d);
     x ^= x >> 15;
@@ -334,42 +340,42 @@ mod tests {
         let target: Vec<f64> = (0..1_003).map(|i| f64::from(i % 4 == 0)).collect();
         let inputs = GradientInputs { target: &target, weight: None, class_weight: None };
         let scores = vec![-crate::math::ln(3.0); target.len()];
-        let spread_at = |level| {
+        let dispersion_sums_at = |simd_level| {
             let mut out = vec![[0.0; 2]; target.len()];
             let summary =
-                compute_gradients(level, TreeObjective::Binary(BinaryObjective), &scores, target.len(), inputs, &mut out);
+                compute_gradients(simd_level, TreeObjective::Binary(BinaryObjective), &scores, target.len(), inputs, &mut out);
             let sum = |f: fn(&RowGradient) -> f32| out.iter().map(|s| f64::from(f(s))).sum::<f64>();
-            let want = [sum(|s| s[0] * s[0]), sum(|s| s[1])];
+            let expected = [sum(|s| s[0] * s[0]), sum(|s| s[1])];
             assert!(
-                summary.dispersion_sums[0].iter().zip(want).all(|(own, want)| (own - want).abs() < 1e-4),
-                "{summary:?} {want:?}"
+                summary.dispersion_sums[0].iter().zip(expected).all(|(actual, expected)| (actual - expected).abs() < 1e-4),
+                "{summary:?} {expected:?}"
             );
             summary.dispersion_sums
         };
-        let first = spread_at(SimdLevel::detect());
+        let first = dispersion_sums_at(SimdLevel::detect());
         assert!((first[0][0] / first[0][1] - 1.0).abs() < 0.01, "{first:?}");
-        assert!(SimdLevel::available().into_iter().all(|level| spread_at(level) == first));
+        assert!(SimdLevel::available().into_iter().all(|simd_level| dispersion_sums_at(simd_level) == first));
     }
 
     #[test]
     fn stochastic_rounding_is_unbiased() {
         let scale = GradientScale { gradient: 7.3, hessian: 0.37, dispersion: 1.0 };
         let gradients: Vec<RowGradient> = (0..40_000).map(|i| [[7.3, -7.3, 0.0001, -0.0001][i % 4], 0.37]).collect();
-        let mut first = Vec::new();
-        for level in SimdLevel::available() {
+        let mut first_output = Vec::new();
+        for simd_level in SimdLevel::available() {
             let mut out = vec![0; gradients.len()];
-            quantize_gradients(level, &gradients, scale, 99, &mut out);
+            quantize_gradients(simd_level, &gradients, scale, 99, &mut out);
             let pairs: Vec<[i64; 2]> = out.iter().map(|&w| unpack(w)).collect();
             // 7.3 and 0.37 are not exact in `f32`, so allow an error of one unit.
             assert!(pairs.iter().all(|p| (p[1] - i64::from(MAX_QUANTIZED)).abs() <= 1));
             assert!(pairs.iter().step_by(4).all(|p| (p[0] - i64::from(MAX_QUANTIZED)).abs() <= 1));
             let mean = |k: usize| pairs.iter().skip(k).step_by(4).map(|p| p[0] as f64).sum::<f64>() / 10_000.0;
-            let want = 0.0001 / 7.3 * f64::from(MAX_QUANTIZED);
-            assert!((mean(2) - want).abs() < 0.02 && (mean(3) + want).abs() < 0.02, "{} {}", mean(2), mean(3));
-            if first.is_empty() {
-                first.clone_from(&out);
+            let expected = 0.0001 / 7.3 * f64::from(MAX_QUANTIZED);
+            assert!((mean(2) - expected).abs() < 0.02 && (mean(3) + expected).abs() < 0.02, "{} {}", mean(2), mean(3));
+            if first_output.is_empty() {
+                first_output.clone_from(&out);
             }
-            assert_eq!(out, first, "{}", level.name());
+            assert_eq!(out, first_output, "{}", simd_level.name());
         }
     }
 }

@@ -22,7 +22,8 @@ use super::params::{GrowthPolicy, TreeSettings};
 use super::partial::LeafSum;
 use super::split::{self, GradientScale, SplitCandidate, SplitEvaluator, leaf_value};
 
-/// The coordinator's state for a tree that is being grown.
+/// The coordinator's state for a tree that is being grown. The `serde` names are kept for compatibility with stored
+/// checkpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TreeGrower {
     /// The tree index.
@@ -31,6 +32,7 @@ pub struct TreeGrower {
     pub scale: GradientScale,
     /// The splits applied so far, including speculative ones.
     pub splits: Vec<BinnedSplit>,
+    /// The nodes by growth-time index: node 0 is the root, and split `i` creates nodes `2i + 1` and `2i + 2`.
     nodes: Vec<GrowingNode>,
     /// The pending node queries.
     #[serde(rename = "asked")]
@@ -59,7 +61,9 @@ struct GrowingNode {
     /// its parent.
     #[serde(rename = "more_l2")]
     extra_l2: f64,
-    best: Option<SplitCandidate>,
+    /// The best split found so far, until it is applied.
+    #[serde(rename = "best")]
+    best_split: Option<SplitCandidate>,
     /// The index of its split, once applied.
     split: Option<u32>,
 }
@@ -83,7 +87,7 @@ impl TreeGrower {
             bounds: [f64::NEG_INFINITY, f64::INFINITY],
             path_features: Vec::new(),
             extra_l2: 0.0,
-            best: None,
+            best_split: None,
             split: None,
         };
         let is_trivial = scale.gradient == 0.0 || scale.hessian == 0.0;
@@ -129,7 +133,8 @@ impl TreeGrower {
 
     /// Returns the nodes whose children are being evaluated, or may be later.
     pub(super) fn list_possible_parents(&self) -> impl Iterator<Item = u32> {
-        let candidates = self.nodes.iter().zip(0..).filter(|(node, _)| node.best.is_some()).map(|(_, node_index)| node_index);
+        let candidates =
+            self.nodes.iter().zip(0..).filter(|(node, _)| node.best_split.is_some()).map(|(_, node_index)| node_index);
         candidates.chain(self.pending.iter().filter_map(|pending| pending.parent))
     }
 
@@ -141,20 +146,22 @@ impl TreeGrower {
             node.total = node.total.or(result.total);
             self.is_blocked_by_group_size |= result.is_blocked_by_group_size;
             if let Some(candidate) = result.best
-                && node.best.as_ref().is_none_or(|best| candidate.is_better_than(best))
+                && node.best_split.as_ref().is_none_or(|best| candidate.is_better_than(best))
             {
-                node.best = Some(candidate);
+                node.best_split = Some(candidate);
             }
         }
     }
 
     /// Completes the first `count` node queries, once all feature ranges have reported. Applies the next splits when no
     /// query remains.
+    ///
+    /// `owners` cache the histograms of the feature ranges. Those that are no longer needed are evicted.
     pub fn complete_queries(&mut self, context: SplitContext<'_>, owners: &mut [FeatureRangeOwner], count: usize) {
         for pending in self.pending.drain(..count) {
             for node_index in [pending.small, pending.large] {
                 // A node without a split never becomes a parent, so its histogram is not needed.
-                if self.nodes[node_index as usize].best.is_none() {
+                if self.nodes[node_index as usize].best_split.is_none() {
                     owners.iter_mut().for_each(|owner| owner.evict(self.tree, node_index));
                 }
             }
@@ -184,7 +191,7 @@ impl TreeGrower {
             }
         }
         // The tree is fully grown.
-        self.nodes.iter_mut().for_each(|n| n.best = None);
+        self.nodes.iter_mut().for_each(|n| n.best_split = None);
         owners.iter_mut().for_each(|owner| owner.evict_tree(self.tree));
     }
 
@@ -192,14 +199,15 @@ impl TreeGrower {
     /// it takes those with the highest gain.
     fn choose_depth_wise(&mut self, settings: &TreeSettings) -> Vec<ScheduledSplit> {
         let remaining = (settings.max_leaves as usize).saturating_sub(self.splits.len() + 1);
+        // The gain and the index of each node that has a split.
         let mut splittable: Vec<(f64, u32)> =
-            self.nodes.iter().enumerate().filter_map(|(i, n)| n.best.as_ref().map(|b| (b.gain, i as u32))).collect();
+            self.nodes.iter().enumerate().filter_map(|(i, n)| n.best_split.as_ref().map(|b| (b.gain, i as u32))).collect();
         splittable.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
         splittable.truncate(remaining);
         let can_split_children = splittable.len() < remaining;
         let mut next_splits: Vec<ScheduledSplit> =
             splittable.into_iter().map(|(_, node)| ScheduledSplit { node, can_split_children }).collect();
-        next_splits.sort_unstable_by_key(|next_splits| next_splits.node);
+        next_splits.sort_unstable_by_key(|split| split.node);
         let splits = self.splits.len() + next_splits.len();
         self.committed = (0..splits as u32).collect();
         next_splits
@@ -210,7 +218,7 @@ impl TreeGrower {
         let max_splits = (settings.max_leaves as usize).saturating_sub(1);
         let gain = |node: &GrowingNode| match node.split {
             Some(split) => Some(self.splits[split as usize].gain),
-            None => node.best.as_ref().map(|best| best.gain),
+            None => node.best_split.as_ref().map(|best| best.gain),
         };
         let nodes: Vec<best_first_lookahead::LookaheadNode> =
             self.nodes.iter().map(|n| best_first_lookahead::LookaheadNode { gain: gain(n), split: n.split }).collect();
@@ -224,7 +232,7 @@ impl TreeGrower {
     fn apply_split(&mut self, context: SplitContext<'_>, node_index: u32, can_split_children: bool) -> bool {
         let settings = context.settings;
         let node = &mut self.nodes[node_index as usize];
-        let best = node.best.take().expect("chosen for its split");
+        let best = node.best_split.take().expect("only nodes that have a best split are scheduled");
         node.split = Some(self.splits.len() as u32);
         let left_child = 2 * self.splits.len() as u32 + 1;
         self.splits.push(BinnedSplit { node: node_index, feature: best.feature, rule: best.rule, gain: best.gain });
@@ -233,7 +241,7 @@ impl TreeGrower {
         // Estimate a child's rows from its fraction of the Hessian, rounded to the nearest integer.
         let estimate_rows = |sums: GradientPair| (node.rows as f64 * (sums[1] as f64 / total_hessian as f64) + 0.5) as u64;
         let mut path_features = node.path_features.clone();
-        let feature = context.bins.source(best.feature);
+        let feature = context.bins.source_feature(best.feature);
         if !settings.interactions.is_empty() && !path_features.contains(&feature) {
             path_features.push(feature);
         }
@@ -245,7 +253,7 @@ impl TreeGrower {
             bounds,
             path_features: path_features.clone(),
             extra_l2: best.extra_l2,
-            best: None,
+            best_split: None,
             split: None,
         });
         let can_split_children = can_split_children && children.iter().any(|c| may_split(settings, c.depth, c.rows));
@@ -344,7 +352,7 @@ impl TreeGrower {
 /// separates them.
 fn child_bounds(settings: &TreeSettings, node: &GrowingNode, best: &SplitCandidate, scale: GradientScale) -> [[f64; 2]; 2] {
     let monotone = settings.regularization.monotone.get(best.feature as usize).copied().unwrap_or(0);
-    if monotone == 0 || !matches!(best.rule, SplitRule::Below { .. }) {
+    if monotone == 0 || !matches!(best.rule, SplitRule::Threshold { .. }) {
         return [node.bounds; 2];
     }
     let total = [best.left[0] + best.right[0], best.left[1] + best.right[1]];

@@ -1,16 +1,19 @@
 //! Gradient histograms: for each feature and bin, the integer sums of the quantized gradients and Hessians of a node.
 //!
-//! A row's gradient pair is packed into one word, (gradient << 32) + Hessian, so updating a cell takes one load, one
-//! addition and one store. Both magnitudes are at most [`MAX_QUANTIZED`], so neither half can overflow within
-//! [`MAX_PACKED_ROWS`] rows. Beyond that, cells are flushed to pairs of `i64`. Integer sums commute, so the result does
-//! not depend on order, grouping or instruction set.
+//! A *cell* holds the two sums of one bin of one feature. A *word* is a `u64`, which holds either one packed gradient
+//! pair, or the one-byte bins of eight features of a row (a *bin word*).
+//!
+//! A row's gradient pair is packed as (gradient << 32) + Hessian, so updating a cell takes one load, one addition and
+//! one store. Both magnitudes are at most [`MAX_QUANTIZED`], so neither half can overflow within [`MAX_PACKED_ROWS`]
+//! rows. Beyond that, cells are flushed to pairs of `i64`. Integer sums commute, so the result does not depend on
+//! order, grouping or instruction set.
 
 use std::ops::Range;
 
 use super::layout::{BINS_PER_WORD, BinnedShard, HALF_LINE_WORDS, bin_swizzle};
 use super::node_sums::NodeSums;
 use super::small_node_rows::SmallNodeRows;
-use super::{CELLS, MAX_SHARD_ROWS};
+use super::{CELLS_PER_FEATURE, MAX_SHARD_ROWS};
 use crate::kernels::simd::prefetch;
 
 /// The largest magnitude of a quantized gradient or Hessian.
@@ -69,7 +72,7 @@ pub enum HistogramFeatures {
     /// All features.
     All,
     /// The listed features, in ascending order. The cells of all others stay 0.
-    Some(Vec<u32>),
+    Selected(Vec<u32>),
 }
 
 /// An accumulator for the gradient histogram of one node over a range of features.
@@ -79,8 +82,10 @@ pub struct Histogram {
     first_feature: usize,
     features: usize,
     rows: u64,
+    /// The packed sums of the rows that were added since the last flush.
     packed: Vec<u64>,
-    /// Whether `packed` is indexed by swizzled bins, as they are stored in the rows. See [`bin_swizzle`].
+    /// Whether `packed` is indexed by swizzled bins, as they are stored in the rows. Swizzling XORs a bin with a
+    /// per-feature mask to avoid cache conflicts; see [`bin_swizzle`].
     is_swizzled: bool,
     /// The number of rows in `packed`.
     packed_rows: usize,
@@ -89,8 +94,8 @@ pub struct Histogram {
     queue: RowQueue,
     /// All rows, while the node is small. The other buffers are empty in that case.
     small_rows: SmallNodeRows,
-    /// The features of [`HistogramFeatures::Some`]. Rows from `small_rows` are added to the cells of all features, so
-    /// the others are cleared at the end. Otherwise the encoded histogram would depend on the order in which shards
+    /// The features of [`HistogramFeatures::Selected`]. Rows from `small_rows` are added to the cells of all features,
+    /// so the others are cleared at the end. Otherwise the encoded histogram would depend on the order in which shards
     /// were added.
     selected_features: Option<Vec<u32>>,
 }
@@ -98,8 +103,10 @@ pub struct Histogram {
 /// The bins and gradient pairs of rows that are waiting to be added.
 #[derive(Debug, Clone, Default)]
 struct RowQueue {
+    /// The number of bin words per row.
     stride: usize,
-    words: Vec<u64>,
+    bin_words: Vec<u64>,
+    /// The packed gradient pair of each row.
     pairs: Vec<u64>,
 }
 
@@ -108,8 +115,8 @@ impl RowQueue {
     fn copy<const STRIDE: usize>(&mut self, words: &[u64], rows: &[u16]) {
         let (words, _) = words.as_chunks::<STRIDE>();
         rows.iter().for_each(|&row| prefetch(words.as_ptr().wrapping_add(usize::from(row))));
-        self.words.reserve(QUEUE_CAPACITY * STRIDE - self.words.len());
-        self.words.extend(rows.iter().flat_map(|&row| words[usize::from(row)]));
+        self.bin_words.reserve(QUEUE_CAPACITY * STRIDE - self.bin_words.len());
+        self.bin_words.extend(rows.iter().flat_map(|&row| words[usize::from(row)]));
     }
 }
 
@@ -140,7 +147,7 @@ impl Histogram {
 
     /// Returns the maximum size in bytes of a histogram of `features` features, excluding queued rows.
     pub fn max_bytes(features: usize) -> usize {
-        features * CELLS * (size_of::<u64>() + size_of::<GradientPair>())
+        features * CELLS_PER_FEATURE * (size_of::<u64>() + size_of::<GradientPair>())
     }
 
     /// Number of features.
@@ -160,7 +167,7 @@ impl Histogram {
     pub fn add(&mut self, binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &HistogramFeatures) {
         assert!(self.first_feature + self.features <= binned.features(), "the shard has fewer features than the histogram");
         self.rows += rows.len() as u64;
-        if let (HistogramFeatures::Some(feature_list), None) = (features, &self.selected_features) {
+        if let (HistogramFeatures::Selected(feature_list), None) = (features, &self.selected_features) {
             self.selected_features = Some(feature_list.clone());
         }
         if self.is_small(rows.len()) {
@@ -179,7 +186,7 @@ impl Histogram {
         }
         for rows in rows.chunks(MAX_PACKED_ROWS) {
             // The bins of a shard's rows are swizzled.
-            self.reserve_packed(rows.len(), true);
+            self.reserve_packed(rows.len(), /* is_swizzled */ true);
             match features {
                 HistogramFeatures::All => {
                     let bins = RowMajorBins {
@@ -189,7 +196,7 @@ impl Histogram {
                     };
                     add_all(self.features, bins, pairs, rows, &mut self.packed);
                 }
-                HistogramFeatures::Some(feature_list) => {
+                HistogramFeatures::Selected(feature_list) => {
                     let range = self.first_feature..self.first_feature + self.features;
                     add_selected(binned, pairs, rows, feature_list, range, &mut self.packed);
                 }
@@ -209,7 +216,7 @@ impl Histogram {
             return;
         }
         // The bins of small nodes are in natural order, not swizzled.
-        self.reserve_packed(small_rows.rows(), false);
+        self.reserve_packed(small_rows.rows(), /* is_swizzled */ false);
         let pairs: Vec<u64> = small_rows.words().iter().step_by(small_rows.stride()).copied().collect();
         // The first word of each row is its gradient pair, and the bins follow.
         let bins = RowMajorBins { words: small_rows.words(), stride: small_rows.stride(), first_word: 1 };
@@ -241,18 +248,18 @@ impl Histogram {
         if queue.pairs.is_empty() {
             return;
         }
-        self.reserve_packed(queue.pairs.len(), true);
+        self.reserve_packed(queue.pairs.len(), /* is_swizzled */ true);
         let rows = &SEQUENTIAL_ROWS[..queue.pairs.len()];
-        let bins = RowMajorBins { words: &queue.words, stride: queue.stride, first_word: 0 };
+        let bins = RowMajorBins { words: &queue.bin_words, stride: queue.stride, first_word: 0 };
         add_all(self.features, bins, &queue.pairs, rows, &mut self.packed);
-        queue.words.clear();
+        queue.bin_words.clear();
         queue.pairs.clear();
         self.queue = queue;
     }
 
     /// Prepares the packed cells for `rows` more rows in the given bin order, flushing them if they could overflow.
     fn reserve_packed(&mut self, rows: usize, is_swizzled: bool) {
-        let cells = self.features.div_ceil(BINS_PER_WORD) * BINS_PER_WORD * CELLS;
+        let cells = self.features.div_ceil(BINS_PER_WORD) * BINS_PER_WORD * CELLS_PER_FEATURE;
         if self.packed.len() < cells {
             self.packed.resize(cells, 0);
         }
@@ -272,7 +279,7 @@ impl Histogram {
         if self.packed_rows == 0 {
             return;
         }
-        for (j, cells) in self.packed.as_chunks_mut::<CELLS>().0.iter_mut().enumerate() {
+        for (j, cells) in self.packed.as_chunks_mut::<CELLS_PER_FEATURE>().0.iter_mut().enumerate() {
             let lines = cells.as_chunks_mut::<CELLS_PER_LINE>().0;
             let mask = usize::from(bin_swizzle(self.first_feature + j)) / CELLS_PER_LINE;
             // XOR with the mask pairs up the cache lines. Swap each pair once.
@@ -286,7 +293,7 @@ impl Histogram {
         self.set_swizzled(false);
         let Some(selected) = self.selected_features.as_ref().filter(|_| !self.is_small(0)) else { return };
         for feature in (0..self.features).filter(|j| selected.binary_search(&((self.first_feature + j) as u32)).is_err()) {
-            let cells = feature * CELLS..(feature + 1) * CELLS;
+            let cells = feature * CELLS_PER_FEATURE..(feature + 1) * CELLS_PER_FEATURE;
             self.packed.get_mut(cells.clone()).unwrap_or_default().fill(0);
             self.wide_cells.get_mut(cells).unwrap_or_default().fill([0; 2]);
         }
@@ -296,9 +303,11 @@ impl Histogram {
     /// Returns a subrange of the features of a normalized histogram, relative to its first feature.
     pub(super) fn slice(&self, features: Range<usize>) -> Self {
         let count = features.len();
-        let sums = match (self.as_small_rows(), self.words()) {
+        let sums = match (self.as_small_rows(), self.packed_cells()) {
             (Some(small_rows), _) => NodeSums::Rows(small_rows.slice(features)),
-            (None, Some(words)) => NodeSums::Packed(words[features.start * CELLS..features.end * CELLS].to_vec()),
+            (None, Some(words)) => {
+                NodeSums::Packed(words[features.start * CELLS_PER_FEATURE..features.end * CELLS_PER_FEATURE].to_vec())
+            }
             (None, None) => NodeSums::from_pairs(features.flat_map(|j| self.feature(j)).collect(), self.rows),
         };
         let mut histogram = Self::from_sums(count, self.rows, sums);
@@ -380,7 +389,7 @@ impl Histogram {
         }
         self.normalize();
         if self.rows <= MAX_PACKED_ROWS as u64 {
-            self.packed.resize(self.features * CELLS, 0);
+            self.packed.resize(self.features * CELLS_PER_FEATURE, 0);
             return NodeSums::Packed(self.packed);
         }
         self.flush();
@@ -388,15 +397,15 @@ impl Histogram {
     }
 
     /// Returns the packed cells of a normalized histogram, or `None` if its sums are not entirely in packed form.
-    pub(super) fn words(&self) -> Option<&[u64]> {
-        let count = self.features * CELLS;
+    pub(super) fn packed_cells(&self) -> Option<&[u64]> {
+        let count = self.features * CELLS_PER_FEATURE;
         (self.wide_cells.is_empty() && self.packed.len() >= count).then(|| &self.packed[..count])
     }
 
     /// Returns the sums of one feature of a normalized histogram.
-    pub(super) fn feature(&self, feature: usize) -> [GradientPair; CELLS] {
-        let mut cells = [[0; 2]; CELLS];
-        let range = feature * CELLS..(feature + 1) * CELLS;
+    pub(super) fn feature(&self, feature: usize) -> [GradientPair; CELLS_PER_FEATURE] {
+        let mut cells = [[0; 2]; CELLS_PER_FEATURE];
+        let range = feature * CELLS_PER_FEATURE..(feature + 1) * CELLS_PER_FEATURE;
         if let Some(wide) = self.wide_cells.get(range.clone()) {
             cells.copy_from_slice(wide);
         }
@@ -417,7 +426,7 @@ impl Histogram {
         }
         self.set_swizzled(false);
         if self.wide_cells.is_empty() {
-            self.wide_cells = vec![[0; 2]; self.features * CELLS];
+            self.wide_cells = vec![[0; 2]; self.features * CELLS_PER_FEATURE];
         }
         for (wide, cell) in self.wide_cells.iter_mut().zip(&mut self.packed) {
             let [g, h] = unpack(*cell);
@@ -469,12 +478,12 @@ struct FeatureBlock<'a> {
 /// The number of packed cells per cache line.
 const CELLS_PER_LINE: usize = 8;
 /// The number of cells for the eight features of one bin word.
-const WORD_CELLS: usize = BINS_PER_WORD * CELLS;
+const WORD_CELLS: usize = BINS_PER_WORD * CELLS_PER_FEATURE;
 
 impl FeatureBlock<'_> {
     /// Calls the version of `add` whose loop bounds are these constants, so that its loops are unrolled.
     fn dispatch(self, word_count: usize, last_word_features: usize, cells: &mut [u64]) {
-        macro_rules! by_last {
+        macro_rules! add_with_word_count {
             ($words:literal) => {
                 match last_word_features {
                     1 => self.add::<$words, 1>(cells),
@@ -489,8 +498,8 @@ impl FeatureBlock<'_> {
             };
         }
         match word_count {
-            1 => by_last!(1),
-            _ => by_last!(2),
+            1 => add_with_word_count!(1),
+            _ => add_with_word_count!(2),
         }
     }
 
@@ -508,8 +517,8 @@ impl FeatureBlock<'_> {
             let words: [u64; WORDS] = self.bins[offset..offset + WORDS].try_into().expect("the slice has `WORDS` elements");
             for w in 0..WORDS {
                 for k in 0..if w + 1 == WORDS { LAST } else { BINS_PER_WORD } {
-                    let bin = (words[w] >> (8 * k)) as usize & (CELLS - 1);
-                    let cell = &mut cells[w][k * CELLS + bin];
+                    let bin = (words[w] >> (8 * k)) as usize & (CELLS_PER_FEATURE - 1);
+                    let cell = &mut cells[w][k * CELLS_PER_FEATURE + bin];
                     *cell = cell.wrapping_add(pair);
                 }
             }
@@ -521,7 +530,7 @@ impl FeatureBlock<'_> {
 fn add_selected(binned: &BinnedShard, pairs: &[u64], rows: &[u16], features: &[u32], range: Range<usize>, cells: &mut [u64]) {
     for feature in features.iter().map(|&j| j as usize).filter(|j| range.contains(j)) {
         let (column, swizzle_mask) = (binned.column(feature), bin_swizzle(feature));
-        let cells = &mut cells[(feature - range.start) * CELLS..][..CELLS];
+        let cells = &mut cells[(feature - range.start) * CELLS_PER_FEATURE..][..CELLS_PER_FEATURE];
         for &row in rows {
             let cell = &mut cells[usize::from(column[usize::from(row)] ^ swizzle_mask)];
             *cell = cell.wrapping_add(pairs[usize::from(row)]);
@@ -557,11 +566,11 @@ mod tests {
         BinnedShard::new(SimdLevel::detect(), &EncodedSchema::default(), &bins, &shard, rows).unwrap()
     }
 
-    fn naive(binned: &BinnedShard, pairs: &[[i32; 2]], rows: &[u16], features: &[usize]) -> Vec<GradientPair> {
-        let mut out = vec![[0; 2]; binned.features() * CELLS];
+    fn naive_histogram(binned: &BinnedShard, pairs: &[[i32; 2]], rows: &[u16], features: &[usize]) -> Vec<GradientPair> {
+        let mut out = vec![[0; 2]; binned.features() * CELLS_PER_FEATURE];
         for &row in rows {
             for &j in features {
-                let cell = &mut out[j * CELLS + usize::from(binned.column(j)[usize::from(row)])];
+                let cell = &mut out[j * CELLS_PER_FEATURE + usize::from(binned.column(j)[usize::from(row)])];
                 cell[0] += i64::from(pairs[usize::from(row)][0]);
                 cell[1] += i64::from(pairs[usize::from(row)][1]);
             }
@@ -569,7 +578,7 @@ mod tests {
         out
     }
 
-    fn pairs_of(histogram: Histogram) -> Vec<GradientPair> {
+    fn into_pairs(histogram: Histogram) -> Vec<GradientPair> {
         let features = histogram.features();
         let sums = histogram.into_sums();
         let mut cells = sums.reader();
@@ -594,29 +603,34 @@ mod tests {
                 .map(|i| [(pseudorandom(i, 90) % 65_533) as i32 - MAX_QUANTIZED, (pseudorandom(i, 91) % 32_767) as i32])
                 .collect();
             let packed: Vec<u64> = pairs.iter().map(|p| pack(p[0], p[1])).collect();
-            let chosen: Vec<u16> = (0..rows as u16).filter(|&i| !pseudorandom(usize::from(i), 92).is_multiple_of(3)).collect();
-            let all: Vec<usize> = (0..features).collect();
+            let node_rows: Vec<u16> = (0..rows as u16).filter(|&i| !pseudorandom(usize::from(i), 92).is_multiple_of(3)).collect();
+            let all_features: Vec<usize> = (0..features).collect();
             let mut combined = Histogram::new(features);
-            combined.add(&binned, &packed, &chosen, &HistogramFeatures::All);
-            let want = naive(&binned, &pairs, &chosen, &all);
-            assert_eq!(combined.normalized().feature(features - 1), want[(features - 1) * CELLS..]);
-            let (left, right) = chosen.split_at(777);
-            let mut parts = Histogram::new(features);
-            parts.add(&binned, &packed, right, &HistogramFeatures::All);
+            combined.add(&binned, &packed, &node_rows, &HistogramFeatures::All);
+            let expected = naive_histogram(&binned, &pairs, &node_rows, &all_features);
+            assert_eq!(combined.normalized().feature(features - 1), expected[(features - 1) * CELLS_PER_FEATURE..]);
+            let (left, right) = node_rows.split_at(777);
+            let mut merged = Histogram::new(features);
+            merged.add(&binned, &packed, right, &HistogramFeatures::All);
             let mut other = Histogram::new(features);
             other.add(&binned, &packed, left, &HistogramFeatures::All);
-            parts.merge(other);
-            assert_eq!((parts.rows(), combined.rows()), (chosen.len() as u64, chosen.len() as u64));
-            assert_eq!(pairs_of(parts), want);
+            merged.merge(other);
+            assert_eq!((merged.rows(), combined.rows()), (node_rows.len() as u64, node_rows.len() as u64));
+            assert_eq!(into_pairs(merged), expected);
             let mut chunked = Histogram::new(features);
-            chosen.chunks(300).for_each(|rows| chunked.add(&binned, &packed, rows, &HistogramFeatures::All));
+            node_rows.chunks(300).for_each(|rows| chunked.add(&binned, &packed, rows, &HistogramFeatures::All));
             assert_eq!(chunked, combined);
-            assert_eq!(pairs_of(chunked), want);
-            assert_eq!(pairs_of(combined), want);
-            let some: Vec<usize> = (0..features).step_by(3).collect();
+            assert_eq!(into_pairs(chunked), expected);
+            assert_eq!(into_pairs(combined), expected);
+            let feature_subset: Vec<usize> = (0..features).step_by(3).collect();
             let mut selected = Histogram::new(features);
-            selected.add(&binned, &packed, &chosen, &HistogramFeatures::Some(some.iter().map(|&j| j as u32).collect()));
-            assert_eq!(pairs_of(selected), naive(&binned, &pairs, &chosen, &some));
+            selected.add(
+                &binned,
+                &packed,
+                &node_rows,
+                &HistogramFeatures::Selected(feature_subset.iter().map(|&j| j as u32).collect()),
+            );
+            assert_eq!(into_pairs(selected), naive_histogram(&binned, &pairs, &node_rows, &feature_subset));
         }
     }
 
@@ -630,6 +644,6 @@ mod tests {
         }
         let sum = i64::from(MAX_QUANTIZED) * rows.len() as i64;
         let cell = usize::from(binned.column(2)[1]);
-        assert_eq!(pairs_of(histogram)[2 * CELLS + cell], [-sum, sum]);
+        assert_eq!(into_pairs(histogram)[2 * CELLS_PER_FEATURE + cell], [-sum, sum]);
     }
 }

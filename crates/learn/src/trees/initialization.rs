@@ -80,6 +80,7 @@ impl TreeBoosting {
         Ok(AlgorithmProgress::Continue)
     }
 
+    /// Computes and stores the bins of the columns that the step sampled.
     pub(super) fn apply_sample(
         &self,
         state: &mut BoostingState,
@@ -110,6 +111,7 @@ impl TreeBoosting {
             return Err(LearnError::Data("received the bin sample before the dataset statistics".into()));
         };
         let mut numeric_bins = std::mem::take(&mut state.numeric_bins).into_iter();
+        // Each feature keeps its first bin column in schema order. Its extra columns go after those of all features.
         let (min_count, mut bins, mut extra_columns) =
             (self.settings.regularization.cat_smooth, BinMappers::default(), Vec::new());
         for (j, (feature, category_counts)) in self.schema.features.iter().zip(&stats.category_counts).enumerate() {
@@ -139,7 +141,7 @@ impl TreeBoosting {
             return Err(LearnError::Data("the sum of the targets overflows: scale them down".into()));
         }
         let weight_scale = weight_scale_for(match &class_weight {
-            Some(factors) => stats.weighted(Some(factors)).iter().sum(),
+            Some(factors) => stats.scaled_class_weights(Some(factors)).iter().sum(),
             None => stats.train_weight.value(),
         });
         state.init = Some(BoostingInit { bins, base, class_weight, weight_scale });
@@ -150,7 +152,7 @@ impl TreeBoosting {
     fn class_factors(&self, stats: &TreeDatasetStatistics) -> Option<Vec<f64>> {
         match &self.class_weight {
             ClassWeight::None => None,
-            ClassWeight::Given(factors) => Some(factors.clone()),
+            ClassWeight::Explicit(factors) => Some(factors.clone()),
             ClassWeight::Balanced => {
                 let weights = stats.class_weights();
                 let (total, present_classes) = (weights.iter().sum::<f64>(), weights.iter().filter(|&&w| w > 0.0).count() as f64);
@@ -186,10 +188,11 @@ fn category_columns(counts: &[u64], max_bins: usize, min_count: f64) -> Vec<Feat
     };
     let target_rows = counts.iter().sum::<u64>() as f64 * CATEGORY_COVERAGE;
     let mut covered_rows = top_categories.iter().map(|&category| counts[category]).sum::<u64>();
+    // Count the categories that get a bin in an extra column.
     let extra = other_categories.iter().take_while(|&&category| {
-        let extra = (covered_rows as f64) < target_rows && counts[category] as f64 >= min_count;
+        let needs_bin = (covered_rows as f64) < target_rows && counts[category] as f64 >= min_count;
         covered_rows += counts[category];
-        extra
+        needs_bin
     });
     let extra = extra.count().min(MAX_EXTRA_COLUMNS * max_bins);
     let extra_columns =
@@ -218,18 +221,18 @@ mod tests {
     #[test]
     fn high_cardinality_gets_extra_columns() {
         let counts = [20, 900, 30, 800, 25, 9, 700, 40];
-        let first = (vec![2, 0, 2, 1, 2, 2, 2, 2], 3);
+        let first_column = (vec![2, 0, 2, 1, 2, 2, 2, 2], 3);
         // The next three most frequent categories, then the remaining ones with at least ten rows. Category 5 is too
         // rare.
-        let more = [(vec![3, 3, 0, 3, 3, 3, 1, 2], 3), (vec![0, 2, 2, 2, 1, 2, 2, 2], 2)];
-        assert_eq!(columns(&counts, 3), [&[first][..], &more].concat());
+        let extra_columns = [(vec![3, 3, 0, 3, 3, 3, 1, 2], 3), (vec![0, 2, 2, 2, 1, 2, 2, 2], 2)];
+        assert_eq!(columns(&counts, 3), [&[first_column][..], &extra_columns].concat());
     }
 
     #[test]
     fn extra_columns_stop_at_coverage_or_column_limit() {
         let counts: Vec<u64> = (0..1_000).map(|i| if i < 300 { 10_000 } else { 20 }).collect();
-        let found = columns(&counts, 255);
-        assert_eq!(found.iter().map(|(_, count)| *count).collect::<Vec<_>>(), [255, 45]);
+        let bin_columns = columns(&counts, 255);
+        assert_eq!(bin_columns.iter().map(|(_, count)| *count).collect::<Vec<_>>(), [255, 45]);
         assert_eq!(columns(&vec![50; 10_000], 255).len(), 1 + MAX_EXTRA_COLUMNS);
     }
 }

@@ -1,5 +1,7 @@
-//! Memory layout of a binned shard. The bins are stored twice: row-major for building histograms, and column-major for
-//! partitioning rows.
+//! Memory layout of a binned shard, in which every feature value is replaced by its one-byte bin.
+//!
+//! The bins are stored twice: row-major for building histograms, and column-major for partitioning rows. The row-major
+//! layout packs the bins of eight features into each 64-bit word.
 
 use std::ops::Range;
 
@@ -26,8 +28,9 @@ pub(super) const HALF_LINE_WORDS: usize = 4;
 
 /// Returns the mask with which a feature's bins are XORed in the row-major layout, to avoid cache conflict misses.
 ///
-/// If most rows have the same bin in many features (missing values or zeros), those histogram cells would be a power of
-/// two apart and evict each other. The mask permutes whole cache lines of cells, so it is cheap to undo.
+/// If most rows have the same bin in many features (missing values or zeros), the histogram entries of those bins would
+/// be a power of two apart and evict each other. The mask is a multiple of eight, so it permutes whole cache lines of
+/// eight entries and is cheap to undo.
 #[inline(always)]
 pub(super) const fn bin_swizzle(feature: usize) -> u8 {
     (feature / 2 % 16 * 8) as u8
@@ -40,7 +43,9 @@ pub struct BinnedShard {
     features: usize,
     /// The number of words per row.
     stride: usize,
+    /// The row-major bins.
     lines: Vec<CacheLine>,
+    /// The column-major bins.
     columns: Vec<u8>,
     /// The bins of sparse features. If present, there are no dense features.
     sparse: Option<SparseBins>,
@@ -65,7 +70,7 @@ impl BinnedShard {
         let mut columns = vec![0; rows * features];
         for (j, feature) in bins.features.iter().enumerate() {
             let out = &mut columns[j * rows..(j + 1) * rows];
-            let source = bins.source(j as u32) as usize;
+            let source = bins.source_feature(j as u32) as usize;
             let Some(column) = shard.columns.get(source) else {
                 return Err(LearnError::Data(format!("shard {} has only {} columns", shard.index, shard.columns.len())));
             };
@@ -82,8 +87,8 @@ impl BinnedShard {
         let stride = stride(features);
         let mut lines = vec![CacheLine([0; 8]); (rows * stride).div_ceil(8)];
         for first_row in (0..rows).step_by(TILE_ROWS) {
-            for (w, group) in columns.chunks(rows * BINS_PER_WORD).enumerate() {
-                transpose(group, rows, first_row..rows.min(first_row + TILE_ROWS), w, stride, &mut lines);
+            for (word_index, group) in columns.chunks(rows * BINS_PER_WORD).enumerate() {
+                transpose(group, rows, first_row..rows.min(first_row + TILE_ROWS), word_index, stride, &mut lines);
             }
         }
         Self { rows, features, stride, lines, columns, sparse: None }
@@ -148,8 +153,10 @@ fn flatten_lines(lines: &[CacheLine]) -> &[u64] {
     unsafe { std::slice::from_raw_parts(lines.as_ptr().cast(), lines.len() * 8) }
 }
 
-/// Returns the padded number of words per row. Short rows never straddle cache lines, and longer ones rarely do more
-/// than they must, at a small cost in memory.
+/// Returns the number of words per row, including padding.
+///
+/// Rows of up to half a cache line are padded to a power of two, so that they never straddle two lines. Longer rows are
+/// padded to an even number of words, which makes unnecessary straddling rare at a small cost in memory.
 fn stride(features: usize) -> usize {
     let words = features.div_ceil(BINS_PER_WORD).max(1);
     if words <= HALF_LINE_WORDS { words.next_power_of_two() } else { words.next_multiple_of(2) }
@@ -161,6 +168,7 @@ fn transpose(columns: &[u8], rows: usize, tile: Range<usize>, word_index: usize,
     let count = columns.len() / rows;
     let swizzle_mask = (0..count).fold(0, |word, k| word | u64::from(bin_swizzle(word_index * BINS_PER_WORD + k)) << (8 * k));
     let column = |k: usize| if k < count { &columns[k * rows..][tile.clone()] } else { &ZEROS[..tile.len()] };
+    // Split each column into blocks of eight rows and a remainder.
     let columns: [(&[[u8; 8]], &[u8]); BINS_PER_WORD] = std::array::from_fn(|k| column(k).as_chunks());
     let mut store = |row: usize, word: u64| {
         let index = (tile.start + row) * stride + word_index;

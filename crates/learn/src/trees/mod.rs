@@ -12,7 +12,8 @@
 //! * Merged histograms: [`node_sums`], or [`small_node_rows`] for nodes that are cheaper to store as rows.
 //! * Split search: [`split`] and [`categorical_split`], run per range of features ([`feature_partitions`]).
 //! * Tree growth: [`growth`] chooses the splits to apply, for several trees at a time ([`batch`]).
-//! * Split search on the workers of a large cluster: [`exchange`], with the coordinator's routing table in [`remote`].
+//! * Split search on the workers of a large cluster: [`reduce_scatter`], with the coordinator's routing table in
+//!   [`owner_routing`].
 //! * Multiclass forests with the Gini criterion: [`gini_split`].
 //! * Variants: [`quantile_leaves`] (leaf values that are quantiles of residuals) and [`dropout`] (DART).
 //! * Finished trees: [`binned_tree`] (thresholds are bins, applied by workers) and [`tree`] (thresholds are values,
@@ -36,7 +37,6 @@ pub mod categorical_split;
 pub mod dataset_statistics;
 pub mod dropout;
 pub mod exact_sum;
-pub mod exchange;
 pub mod feature_partitions;
 mod gain_prefilter;
 pub mod gini_split;
@@ -50,6 +50,7 @@ pub mod model;
 pub mod node_sums;
 mod numeric_traversal;
 pub mod objective;
+pub mod owner_routing;
 pub mod params;
 pub mod partial;
 pub mod partition;
@@ -57,7 +58,7 @@ pub(crate) mod predict_f32;
 pub mod quantile_leaves;
 mod quantile_steps;
 pub mod ranking_gradients;
-pub mod remote;
+pub mod reduce_scatter;
 mod rounds;
 mod scored_shard;
 pub mod shap;
@@ -71,9 +72,10 @@ pub mod tree;
 pub mod trial_pruning;
 pub mod wire;
 
-/// The number of histogram cells per feature: 255 value bins and one bin for missing values.
-pub const CELLS: usize = 256;
+/// The number of histogram cells per feature: 255 value bins and one bin for missing values. A cell holds the gradient
+/// and Hessian sums of one bin of one feature.
+pub const CELLS_PER_FEATURE: usize = 256;
 /// The maximum number of value bins per feature.
-pub const MAX_BINS: usize = CELLS - 1;
+pub const MAX_BINS: usize = CELLS_PER_FEATURE - 1;
 /// The maximum number of rows per shard, because row indices are 16-bit.
 pub const MAX_SHARD_ROWS: usize = 1 << 16;

@@ -47,15 +47,15 @@ pub struct TreeModel {
 /// names, so it always includes it.
 impl Serialize for TreeModel {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { task, link, base, trees, single_precision: single } = self;
-        let has_single_field = *single || !serializer.is_human_readable();
+        let Self { task, link, base, trees, single_precision } = self;
+        let has_single_field = *single_precision || !serializer.is_human_readable();
         let mut fields = serializer.serialize_struct("TreeModel", 4 + usize::from(has_single_field))?;
         fields.serialize_field("task", task)?;
         fields.serialize_field("link", link)?;
         fields.serialize_field("base", base)?;
         fields.serialize_field("trees", trees)?;
         if has_single_field {
-            fields.serialize_field("single", single)?;
+            fields.serialize_field("single", single_precision)?;
         }
         fields.end()
     }
@@ -143,10 +143,10 @@ impl TreeModel {
         let encoder = SplitInputEncoder::new(self, self.trees.len(), schema.features.len());
         let traversals: Vec<TreeTraversal> = encoder.trees.iter().map(TreeTraversal::new).collect();
         for_each_block(&encoder, schema, shard, rows, |first_row, block| {
-            for (t, traversal) in traversals.iter().enumerate() {
+            for (tree_index, traversal) in traversals.iter().enumerate() {
                 let leaves = traversal.leaves(block);
                 for (row, leaf) in leaves[..block.rows].iter().enumerate() {
-                    leaf_indices[(first_row + row) * tree_count + t] = *leaf;
+                    leaf_indices[(first_row + row) * tree_count + tree_index] = *leaf;
                 }
             }
         });
@@ -222,9 +222,9 @@ impl ModelScorer for TreeScorer {
             return margins;
         }
         for_each_block(&self.encoder, &self.schema, shard, rows, |first_row, block| {
-            for (t, traversal) in self.traversals.iter().enumerate() {
+            for (tree_index, traversal) in self.traversals.iter().enumerate() {
                 let leaves = traversal.leaves(block);
-                let scores = margins[first_row * outputs + t % outputs..].iter_mut().step_by(outputs);
+                let scores = margins[first_row * outputs + tree_index % outputs..].iter_mut().step_by(outputs);
                 for (score, leaf) in scores.zip(&leaves[..block.rows]) {
                     *score = rounded(self.single_precision, *score + traversal.values[*leaf as usize]);
                 }
@@ -302,6 +302,7 @@ struct RowBlock {
 }
 
 impl RowBlock {
+    /// Replaces the contents of the block with the encoded values of `rows`.
     fn fill(&mut self, encoder: &SplitInputEncoder<'_>, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) {
         self.rows = rows.len();
         for j in 0..self.features {
@@ -369,6 +370,7 @@ impl CategoryBitsets {
 
 /// A tree in traversal form, with its splits numbered before its leaves.
 struct TreeTraversal {
+    /// The number of splits.
     splits: u32,
     /// The leaf values.
     values: Vec<f64>,
@@ -394,6 +396,7 @@ impl TreeTraversal {
                 sets: CategoryBitsets(Vec::new()),
             };
         }
+        // Numeric splits look up the empty set at offset 0, and ignore the result.
         let (mut nodes, mut sets) = (Vec::with_capacity(2 * splits + 1), CategoryBitsets(vec![0; 2]));
         for i in 0..splits {
             let mut feature = tree.feature[i] | if tree.missing_left[i] { MISSING_LEFT } else { 0 };
@@ -439,6 +442,8 @@ impl TreeTraversal {
                     | (!is_categorical & Self::numeric_goes_left(current_node, bits));
                 let next = current_node.children[usize::from(goes_left)];
                 current_nodes[row] = next;
+                // Keep the row in the active list only if its next node is a split. The write is unconditional to avoid
+                // a branch.
                 active[remaining] = row as u16;
                 remaining += usize::from(next < splits);
             }

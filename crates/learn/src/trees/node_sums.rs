@@ -1,13 +1,14 @@
 //! The merged histogram of a node, in the form used for split search and histogram subtraction.
 //!
-//! A cell is one packed word, (gradient << 32) + Hessian, if neither half can overflow, and a pair of `i64` otherwise.
-//! Packed words are added and subtracted without unpacking. The representation depends only on the number of rows.
+//! A *cell* holds the quantized gradient and Hessian sums of one bin of one feature. It is one packed 64-bit word,
+//! (gradient << 32) + Hessian, if neither half can overflow, and a pair of `i64` otherwise. Packed words are added and
+//! subtracted without unpacking. The representation depends only on the number of rows.
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::histogram::{GradientPair, MAX_PACKED_ROWS, pack_sums, unpack};
 use super::small_node_rows::{self, SmallNodeRows};
 
-/// The histogram of a range of features, with `CELLS` cells per feature.
+/// The histogram of a range of features, with `CELLS_PER_FEATURE` cells per feature.
 #[derive(Debug, Clone, PartialEq)]
 pub enum NodeSums {
     /// Packed cells, for at most [`MAX_PACKED_ROWS`] rows.
@@ -18,13 +19,13 @@ pub enum NodeSums {
     Rows(SmallNodeRows),
 }
 
-/// The cells of one feature.
+/// The histogram of one feature.
 #[derive(Debug, Clone, Copy)]
-pub enum FeatureCells<'a> {
+pub enum FeatureHistogram<'a> {
     /// One packed word per bin.
-    Packed(&'a [u64; CELLS]),
+    Packed(&'a [u64; CELLS_PER_FEATURE]),
     /// Two `i64` values per bin.
-    Wide(&'a [GradientPair; CELLS]),
+    Wide(&'a [GradientPair; CELLS_PER_FEATURE]),
 }
 
 impl NodeSums {
@@ -118,11 +119,15 @@ impl NodeSumsReader<'_> {
     /// # Panics
     /// Panics if the feature is out of bounds.
     #[inline]
-    pub fn feature(&mut self, feature: usize) -> FeatureCells<'_> {
-        let range = feature * CELLS..(feature + 1) * CELLS;
+    pub fn feature(&mut self, feature: usize) -> FeatureHistogram<'_> {
+        let range = feature * CELLS_PER_FEATURE..(feature + 1) * CELLS_PER_FEATURE;
         match self {
-            NodeSumsReader::Packed(words) => FeatureCells::Packed(words[range].try_into().expect("a feature has `CELLS` cells")),
-            NodeSumsReader::Wide(pairs) => FeatureCells::Wide(pairs[range].try_into().expect("a feature has `CELLS` cells")),
+            NodeSumsReader::Packed(words) => {
+                FeatureHistogram::Packed(words[range].try_into().expect("the range has one cell per bin"))
+            }
+            NodeSumsReader::Wide(pairs) => {
+                FeatureHistogram::Wide(pairs[range].try_into().expect("the range has one cell per bin"))
+            }
             NodeSumsReader::Rows(rows) => rows.feature(feature),
         }
     }
@@ -142,26 +147,26 @@ fn subtract(total: &mut GradientPair, subset: GradientPair) {
     *total = [total[0] - subset[0], total[1] - subset[1]];
 }
 
-impl FeatureCells<'_> {
+impl FeatureHistogram<'_> {
     /// Returns the sums of one bin.
     pub fn bin_sums(&self, bin: usize) -> GradientPair {
         match self {
-            FeatureCells::Packed(words) => unpack(words[bin]),
-            FeatureCells::Wide(pairs) => pairs[bin],
+            FeatureHistogram::Packed(words) => unpack(words[bin]),
+            FeatureHistogram::Wide(pairs) => pairs[bin],
         }
     }
 
     /// Returns all cells, unpacked.
-    pub fn pairs(&self) -> [GradientPair; CELLS] {
+    pub fn pairs(&self) -> [GradientPair; CELLS_PER_FEATURE] {
         match self {
-            FeatureCells::Packed(words) => words.map(unpack),
-            FeatureCells::Wide(pairs) => **pairs,
+            FeatureHistogram::Packed(words) => words.map(unpack),
+            FeatureHistogram::Wide(pairs) => **pairs,
         }
     }
 
     /// The sum of all cells.
     pub fn total(&self) -> GradientPair {
-        self.sum_before(CELLS)
+        self.sum_before(CELLS_PER_FEATURE)
     }
 
     /// Returns the sum of the cells before `bin`.
@@ -170,8 +175,8 @@ impl FeatureCells<'_> {
     /// Panics if `bin` exceeds the number of cells.
     pub fn sum_before(&self, bin: usize) -> GradientPair {
         match self {
-            FeatureCells::Packed(words) => unpack(words[..bin].iter().fold(0, |sum, &word| sum.wrapping_add(word))),
-            FeatureCells::Wide(pairs) => pairs[..bin].iter().fold([0; 2], |sum, pair| [sum[0] + pair[0], sum[1] + pair[1]]),
+            FeatureHistogram::Packed(words) => unpack(words[..bin].iter().fold(0, |sum, &word| sum.wrapping_add(word))),
+            FeatureHistogram::Wide(pairs) => pairs[..bin].iter().fold([0; 2], |sum, pair| [sum[0] + pair[0], sum[1] + pair[1]]),
         }
     }
 }
@@ -183,24 +188,28 @@ mod tests {
     #[test]
     fn subtraction_works_for_packed_and_wide_cells() {
         let limit = MAX_PACKED_ROWS as u64;
-        let pairs =
-            |step: i64| -> Vec<GradientPair> { (0..2 * CELLS as i64).map(|i| [step * (i % 7 - 3), step * (i % 5)]).collect() };
-        let rest = |a: i64, b: i64| -> Vec<GradientPair> {
+        let pairs = |step: i64| -> Vec<GradientPair> {
+            (0..2 * CELLS_PER_FEATURE as i64).map(|i| [step * (i % 7 - 3), step * (i % 5)]).collect()
+        };
+        let difference = |a: i64, b: i64| -> Vec<GradientPair> {
             pairs(a).iter().zip(pairs(b)).map(|(a, b)| [a[0] - b[0], a[1] - b[1]]).collect()
         };
-        for (all, part, left) in [
+        for (parent_rows, subset_rows, remaining_rows) in [
             (3 * limit, limit / 2, limit + 1),
             (limit + 10, limit / 2, limit / 2 + 10),
             (100, 40, 60),
             (3 * limit, 2 * limit, limit),
         ] {
-            let sums = NodeSums::from_pairs(pairs(900), all);
-            assert_eq!(matches!(sums, NodeSums::Packed(_)), all <= limit);
-            let out = sums.subtract(&NodeSums::from_pairs(pairs(400), part), left);
-            assert_eq!(matches!(out, NodeSums::Packed(_)), left <= limit);
-            assert_eq!([0, 1].map(|j| out.reader().feature(j).pairs()).concat(), rest(900, 400));
-            let total = rest(900, 400)[CELLS..].iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
-            assert_eq!((out.reader().feature(1).total(), out.reader().feature(0).bin_sums(9)), (total, rest(900, 400)[9]));
+            let sums = NodeSums::from_pairs(pairs(900), parent_rows);
+            assert_eq!(matches!(sums, NodeSums::Packed(_)), parent_rows <= limit);
+            let remaining_sums = sums.subtract(&NodeSums::from_pairs(pairs(400), subset_rows), remaining_rows);
+            assert_eq!(matches!(remaining_sums, NodeSums::Packed(_)), remaining_rows <= limit);
+            assert_eq!([0, 1].map(|j| remaining_sums.reader().feature(j).pairs()).concat(), difference(900, 400));
+            let total = difference(900, 400)[CELLS_PER_FEATURE..].iter().fold([0; 2], |t, c| [t[0] + c[0], t[1] + c[1]]);
+            assert_eq!(
+                (remaining_sums.reader().feature(1).total(), remaining_sums.reader().feature(0).bin_sums(9)),
+                (total, difference(900, 400)[9])
+            );
         }
     }
 }

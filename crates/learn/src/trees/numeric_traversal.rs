@@ -1,4 +1,6 @@
 //! Branchless traversal of trees that have only numeric splits, for several rows at a time.
+//!
+//! [`super::model`] uses this to score blocks of rows. Feature values are passed as the bit patterns of `f32` values.
 
 use super::model::BLOCK_ROWS;
 use super::tree::DecisionTree;

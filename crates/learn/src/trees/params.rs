@@ -172,7 +172,7 @@ pub fn regularization(params: &ParameterReader<'_>, schema: &EncodedSchema) -> R
         max_cat_threshold: params.integer("max_cat_threshold")?,
         min_data_per_group: params.optional_integer("min_data_per_group")?.unwrap_or(100),
         is_group_size_adaptive: params.get("min_data_per_group").is_none(),
-        monotone: monotone(params, schema)?,
+        monotone: parse_monotone_constraints(params, schema)?,
     })
 }
 
@@ -203,10 +203,10 @@ pub fn settings(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<
         forest: false,
         classes_per_tree: 1,
         bootstrap: false,
-        interactions: interactions(params, schema)?,
+        interactions: parse_interaction_constraints(params, schema)?,
         early_stopping: early_stopping(params)?,
         prune_above: None,
-        dropout: dropout(params, seed, trees)?,
+        dropout: parse_dropout(params, seed, trees)?,
         warm_start: None,
         regularization: regularization(params, schema)?,
         limits: TreeBatchLimits::default(),
@@ -219,7 +219,7 @@ pub fn seed(params: &ParameterReader<'_>) -> Result<u64, LearnError> {
 }
 
 /// Parses `boosting: dart` and its parameters.
-fn dropout(params: &ParameterReader<'_>, seed: u64, trees: u32) -> Result<Option<Arc<DartSchedule>>, LearnError> {
+fn parse_dropout(params: &ParameterReader<'_>, seed: u64, trees: u32) -> Result<Option<Arc<DartSchedule>>, LearnError> {
     const DART_PARAMETERS: [&str; 3] = ["drop_rate", "max_drop", "skip_drop"];
     if !params.choice("boosting", &[("gbdt", false), ("dart", true)])? {
         return match DART_PARAMETERS.iter().find(|name| params.get(name).is_some()) {
@@ -285,7 +285,8 @@ fn find_feature(parameter: &str, schema: &EncodedSchema, name: &str) -> Result<O
     Err(LearnError::param(parameter, format!("there is no feature `{name}`")).hint(hint))
 }
 
-fn monotone(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<i8>, LearnError> {
+/// Parses `monotone`, a map from feature name to direction, into one constraint per feature.
+fn parse_monotone_constraints(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<i8>, LearnError> {
     let map = match params.get("monotone") {
         None | Some(Value::Null) => return Ok(Vec::new()),
         Some(Value::Object(map)) => map,
@@ -309,7 +310,8 @@ fn monotone(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<
     Ok(constraints)
 }
 
-fn interactions(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<Vec<u32>>, LearnError> {
+/// Parses `interactions`, a list of lists of feature names, into lists of feature indices.
+fn parse_interaction_constraints(params: &ParameterReader<'_>, schema: &EncodedSchema) -> Result<Vec<Vec<u32>>, LearnError> {
     let expected = "a list of lists of columns";
     let groups = match params.get("interactions") {
         None | Some(Value::Null) => return Ok(Vec::new()),

@@ -1,5 +1,6 @@
-//! Partial results of tree training. They contain only integers, maxima and exact sums, so merge order and grouping do
-//! not affect the result.
+//! Partial results of tree training: the values that workers compute from their shards in one step.
+//!
+//! They contain only integers, maxima and exact sums, so merge order and grouping do not affect the result.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,19 +18,19 @@ use super::split::GradientScale;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TreePartial {
     /// The dataset statistics.
-    Survey(TreeDatasetStatistics),
+    Statistics(TreeDatasetStatistics),
     /// The sampled values of each requested column.
     Sample(Vec<ColumnSample>),
     /// The gradient statistics and losses.
-    Slopes(GradientStatistics),
+    Gradients(GradientStatistics),
     /// The histograms of the requested nodes, tree by tree.
-    Level(#[serde(with = "super::wire::list")] Vec<Histogram>),
+    Histograms(#[serde(with = "super::wire::list")] Vec<Histogram>),
     /// The exact leaf sums, tree by tree.
     Leaves(Vec<LeafSum>),
     /// The residual histogram of each leaf.
-    Counts(Vec<ResidualHistogram>),
+    ResidualCounts(Vec<ResidualHistogram>),
     /// An error, such as a shard that does not match the schema.
-    Fault(String),
+    Error(String),
 }
 
 /// The range and spread of the gradients of a set of rows, and their losses.
@@ -65,7 +66,7 @@ pub struct LeafSum {
     pub weight: i64,
 }
 
-/// 2⁴⁰.
+/// The number of fixed-point units in the power of two above the largest value: 2⁴⁰.
 const FIXED_POINT_SCALE: f64 = 1_099_511_627_776.0;
 
 /// Returns the smallest power of two that is greater than the positive number `x`.
@@ -117,7 +118,7 @@ impl MergeablePartial for GradientStatistics {
 
 impl MergeablePartial for TreePartial {
     fn prepare_to_send(&mut self) {
-        if let TreePartial::Level(histograms) = self {
+        if let TreePartial::Histograms(histograms) = self {
             let is_large = is_worth_threads(histograms);
             map_in_pool(histograms.iter_mut().collect(), is_large, Histogram::normalize);
         }
@@ -126,15 +127,15 @@ impl MergeablePartial for TreePartial {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
             // Choose between two errors by their text, so that the result does not depend on the merge order.
-            (TreePartial::Fault(a), TreePartial::Fault(b)) => keep_smallest_error(a, b),
-            (TreePartial::Fault(_), _) => {}
-            (_, TreePartial::Fault(fault)) => *self = TreePartial::Fault(fault),
-            (TreePartial::Survey(a), TreePartial::Survey(b)) if a.has_same_shape(&b) => a.merge(b),
+            (TreePartial::Error(a), TreePartial::Error(b)) => keep_smallest_error(a, b),
+            (TreePartial::Error(_), _) => {}
+            (_, TreePartial::Error(message)) => *self = TreePartial::Error(message),
+            (TreePartial::Statistics(a), TreePartial::Statistics(b)) if a.has_same_shape(&b) => a.merge(b),
             (TreePartial::Sample(a), TreePartial::Sample(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
-            (TreePartial::Slopes(a), TreePartial::Slopes(b)) if a.has_same_shape(&b) => a.merge(b),
-            (TreePartial::Level(a), TreePartial::Level(b)) if feature_counts(a) == feature_counts(&b) => {
+            (TreePartial::Gradients(a), TreePartial::Gradients(b)) if a.has_same_shape(&b) => a.merge(b),
+            (TreePartial::Histograms(a), TreePartial::Histograms(b)) if feature_counts(a) == feature_counts(&b) => {
                 let is_large = is_worth_threads(&b);
                 map_in_pool(a.iter_mut().zip(b).collect(), is_large, |(a, b)| a.merge(b));
             }
@@ -146,19 +147,20 @@ impl MergeablePartial for TreePartial {
                     a.weight += b.weight;
                 }
             }
-            (TreePartial::Counts(a), TreePartial::Counts(b)) if a.len() == b.len() => {
+            (TreePartial::ResidualCounts(a), TreePartial::ResidualCounts(b)) if a.len() == b.len() => {
                 a.iter_mut().zip(b).for_each(|(a, b)| a.merge(b));
             }
-            _ => *self = TreePartial::Fault("cannot merge partial results from different steps".into()),
+            _ => *self = TreePartial::Error("cannot merge partial results from different steps".into()),
         }
     }
 }
 
-/// Returns whether one pass over the cells of these histograms takes longer than waking another thread.
+/// Returns whether one pass over the occupied bins of these histograms takes longer than waking another thread.
 pub(super) fn is_worth_threads(histograms: &[Histogram]) -> bool {
-    const MIN_CELLS: u64 = 16 << 10;
-    let cells = |histogram: &Histogram| histogram.features() as u64 * histogram.rows().min(super::CELLS as u64);
-    histograms.iter().map(cells).sum::<u64>() >= MIN_CELLS
+    const MIN_OCCUPIED_BINS: u64 = 16 << 10;
+    let max_occupied_bins =
+        |histogram: &Histogram| histogram.features() as u64 * histogram.rows().min(super::CELLS_PER_FEATURE as u64);
+    histograms.iter().map(max_occupied_bins).sum::<u64>() >= MIN_OCCUPIED_BINS
 }
 
 fn feature_counts(histograms: &[Histogram]) -> Vec<usize> {
@@ -169,10 +171,10 @@ fn feature_counts(histograms: &[Histogram]) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    fn extent(spread: [f64; 2]) -> GradientStatistics {
+    fn gradient_statistics(dispersion_sums: [f64; 2]) -> GradientStatistics {
         GradientStatistics {
             max_abs: vec![[1.0, 1.0]],
-            dispersion_sums: vec![spread.map(ExactSum::from_value)],
+            dispersion_sums: vec![dispersion_sums.map(ExactSum::from_value)],
             ..GradientStatistics::default()
         }
     }
@@ -181,13 +183,16 @@ mod tests {
     fn dispersion_is_independent_of_merge_order() {
         let shards = [[3.0, 0.1], [0.0, 0.0], [1e-9, 0.2], [0.1, 0.3]];
         let merged = |order: [usize; 4]| {
-            let mut out = extent([0.0; 2]);
-            order.into_iter().for_each(|i| out.merge(extent(shards[i])));
+            let mut out = gradient_statistics([0.0; 2]);
+            order.into_iter().for_each(|i| out.merge(gradient_statistics(shards[i])));
             out
         };
-        let all = merged([0, 1, 2, 3]);
-        assert_eq!(all, merged([3, 2, 0, 1]));
-        assert!((all.dispersion(0) - 3.100_000_001 / 0.6).abs() < 1e-12);
-        assert_eq!([extent([1.0, 0.0]).dispersion(0), extent([0.0; 2]).dispersion(0), all.dispersion(1)], [0.0; 3]);
+        let total = merged([0, 1, 2, 3]);
+        assert_eq!(total, merged([3, 2, 0, 1]));
+        assert!((total.dispersion(0) - 3.100_000_001 / 0.6).abs() < 1e-12);
+        assert_eq!(
+            [gradient_statistics([1.0, 0.0]).dispersion(0), gradient_statistics([0.0; 2]).dispersion(0), total.dispersion(1)],
+            [0.0; 3]
+        );
     }
 }

@@ -77,12 +77,12 @@ impl RowPartition {
             let node_count = self.spans.len();
             let count = splits.iter().take_while(|split| split.node < node_count).count();
             assert!(count > 0, "cannot split node {}: the tree has only {node_count} nodes", first.node);
-            let mut order: Vec<usize> = (0..count).collect();
-            order.sort_unstable_by_key(|&i| splits[i].column.as_ptr());
+            let mut split_indices: Vec<usize> = (0..count).collect();
+            split_indices.sort_unstable_by_key(|&i| splits[i].column.as_ptr());
             let max_rows = splits[..count].iter().map(|split| self.spans[split.node].len()).max().unwrap_or(0);
             let (mut bins, mut scratch) = (vec![0; max_rows], vec![0; max_rows]);
             self.spans.resize(node_count + 2 * count, 0..0);
-            for i in order {
+            for i in split_indices {
                 let Range { start, end } = self.spans[splits[i].node];
                 let (rows, bins) = (&mut self.rows[start as usize..end as usize], &mut bins[..(end - start) as usize]);
                 let right_bins = splits[i].gather(rows, bins);
@@ -103,14 +103,14 @@ impl PartitionSplit<'_> {
     /// Gathers one byte per row into `bins`, and returns the range of byte values that go right. The loads are
     /// independent, so their latencies overlap.
     fn gather(&self, rows: &[u16], bins: &mut [u8]) -> BinRange {
-        let ((groups, rest), (out, out_rest)) = (rows.as_chunks::<SIMD_ROWS>(), bins.as_chunks_mut::<SIMD_ROWS>());
+        let ((groups, remaining_rows), (out, out_rest)) = (rows.as_chunks::<SIMD_ROWS>(), bins.as_chunks_mut::<SIMD_ROWS>());
         let column = self.column;
         for (rows, out) in groups.iter().zip(out) {
             for (row, out) in rows.iter().zip(out) {
                 *out = column[usize::from(*row)];
             }
         }
-        rest.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
+        remaining_rows.iter().zip(out_rest).for_each(|(row, out)| *out = column[usize::from(*row)]);
         // A categorical split has no range of bins, so replace each bin with 1 (left) or 0 (right).
         self.rule.right_bins(self.missing_bin).unwrap_or_else(|| {
             bins.iter_mut().for_each(|bin| *bin = u8::from(self.rule.goes_left(*bin, self.missing_bin)));
@@ -148,7 +148,7 @@ fn partition_avx2(rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins
     use std::arch::x86_64::*;
 
     /// For each row mask, the byte shuffle that moves the selected rows to the front.
-    static FRONT: [u128; 256] = {
+    static COMPACTION_SHUFFLES: [u128; 256] = {
         let (mut out, mut mask) = ([0; 256], 1usize);
         while mask < 256 {
             // Prepend the two byte indices of the lowest selected row to the shuffle of the remaining rows.
@@ -168,9 +168,10 @@ fn partition_avx2(rows: &mut [u16], scratch: &mut [u16], bins: &[u8], right_bins
         // SIMD_ROWS` elements.
         unsafe {
             let group = _mm_loadu_si128(rows.as_ptr().add(processed).cast());
-            let front = |mask: u8| _mm_shuffle_epi8(group, _mm_loadu_si128((&raw const FRONT[usize::from(mask)]).cast()));
-            _mm_storeu_si128(rows.as_mut_ptr().add(processed - right_count).cast(), front(!mask));
-            _mm_storeu_si128(scratch.as_mut_ptr().add(right_count).cast(), front(mask));
+            let compact =
+                |mask: u8| _mm_shuffle_epi8(group, _mm_loadu_si128((&raw const COMPACTION_SHUFFLES[usize::from(mask)]).cast()));
+            _mm_storeu_si128(rows.as_mut_ptr().add(processed - right_count).cast(), compact(!mask));
+            _mm_storeu_si128(scratch.as_mut_ptr().add(right_count).cast(), compact(mask));
         }
         processed += SIMD_ROWS;
         right_count += mask.count_ones() as usize;
@@ -186,27 +187,29 @@ mod tests {
     fn partitioning_is_stable() {
         let columns: Vec<Vec<u8>> =
             (0..3u32).map(|j| (0..1_000u32).map(|i| ((i * 7 + j * 91 * (i % 13)) % 256) as u8).collect()).collect();
-        let below = |bin, missing_left| SplitRule::Below { bin, missing_left };
+        let threshold_rule = |bin, missing_left| SplitRule::Threshold { bin, missing_left };
         // These split nodes that earlier splits create, on unordered features. The last one sends all rows left.
-        let cuts = [
-            (0, 2, below(127, true)),
-            (2, 1, SplitRule::Among([0x1234_5678_9abc_def0; 4])),
-            (1, 0, below(254, false)),
-            (4, 1, below(0, false)),
-            (8, 0, below(254, true)),
+        let splits = [
+            (0, 2, threshold_rule(127, true)),
+            (2, 1, SplitRule::Categorical([0x1234_5678_9abc_def0; 4])),
+            (1, 0, threshold_rule(254, false)),
+            (4, 1, threshold_rule(0, false)),
+            (8, 0, threshold_rule(254, true)),
         ];
-        let cuts = cuts.map(|(node, j, rule)| PartitionSplit { node, column: &columns[j], rule, missing_bin: 255 });
-        let mut want: Vec<Vec<u16>> = vec![(0..1_000u16).filter(|i| i % 5 != 0).collect()];
-        for cut in cuts {
-            let (l, r) = want[cut.node].iter().partition(|row| cut.rule.goes_left(cut.column[usize::from(**row)], 255));
-            want.extend([l, r]);
+        let splits = splits.map(|(node, j, rule)| PartitionSplit { node, column: &columns[j], rule, missing_bin: 255 });
+        let mut expected_rows: Vec<Vec<u16>> = vec![(0..1_000u16).filter(|i| i % 5 != 0).collect()];
+        for split in splits {
+            let (left, right) =
+                expected_rows[split.node].iter().partition(|row| split.rule.goes_left(split.column[usize::from(**row)], 255));
+            expected_rows.extend([left, right]);
         }
-        for level in SimdLevel::available() {
-            let (mut partition, mut one_by_one) = (RowPartition::new(want[0].clone()), RowPartition::new(want[0].clone()));
-            partition.apply_splits(level, &cuts);
-            cuts.iter().for_each(|cut| one_by_one.apply_splits(level, &[*cut]));
-            assert_eq!((partition.nodes(), partition.all_rows()), (want.len(), one_by_one.all_rows()));
-            assert!([3, 5, 6, 7, 9, 10].iter().all(|&node| partition.node(node) == want[node]));
+        for simd_level in SimdLevel::available() {
+            let (mut partition, mut one_by_one) =
+                (RowPartition::new(expected_rows[0].clone()), RowPartition::new(expected_rows[0].clone()));
+            partition.apply_splits(simd_level, &splits);
+            splits.iter().for_each(|split| one_by_one.apply_splits(simd_level, &[*split]));
+            assert_eq!((partition.nodes(), partition.all_rows()), (expected_rows.len(), one_by_one.all_rows()));
+            assert!([3, 5, 6, 7, 9, 10].iter().all(|&node| partition.node(node) == expected_rows[node]));
             assert!(partition.node(10).is_empty());
         }
     }

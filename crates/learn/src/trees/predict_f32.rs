@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn predictions_are_f32_and_close_to_f64() {
-        let all = [
+        let links = [
             LinkFunction::Identity,
             LinkFunction::Logistic,
             LinkFunction::Log,
@@ -55,16 +55,16 @@ mod tests {
             LinkFunction::Step,
         ];
         let scores: Vec<f64> = (-60..60).map(|i| round_to_f32(f64::from(i) * 0.37)).collect();
-        for link in all {
-            let (mut steps, mut exact) = (scores.clone(), scores.clone());
-            predict(link, &mut steps, 3);
-            link.predict(&mut exact, 3);
-            for (a, b) in steps.iter().zip(&exact) {
+        for link in links {
+            let (mut f32_predictions, mut f64_predictions) = (scores.clone(), scores.clone());
+            predict(link, &mut f32_predictions, 3);
+            link.predict(&mut f64_predictions, 3);
+            for (a, b) in f32_predictions.iter().zip(&f64_predictions) {
                 assert!(*a == round_to_f32(*a) && (a - b).abs() <= 4e-7 * b.abs(), "{link:?}: {a} {b}");
             }
         }
-        let mut far = [-1e9, 1e9, f64::NAN];
-        predict(LinkFunction::Logistic, &mut far, 1);
-        assert!(far[0] > 0.0 && far[0] < 1e-38 && far[1] == 1.0 && far[2].is_nan());
+        let mut extreme_scores = [-1e9, 1e9, f64::NAN];
+        predict(LinkFunction::Logistic, &mut extreme_scores, 1);
+        assert!(extreme_scores[0] > 0.0 && extreme_scores[0] < 1e-38 && extreme_scores[1] == 1.0 && extreme_scores[2].is_nan());
     }
 }

@@ -20,7 +20,7 @@ const BUCKETS: usize = 1 << 11;
 /// The number of bits in a key.
 const KEY_BITS: u32 = 32;
 
-/// The input of one radix selection pass.
+/// The input of one radix selection pass. The `serde` names are kept for compatibility with stored checkpoints.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct QuantilePass {
     /// The zero-based index of the pass.
@@ -46,12 +46,13 @@ impl QuantilePass {
     }
 
     /// Adds a leaf's (residual, weight) pairs to its histogram, skipping those that do not match the leaf's prefix.
-    pub fn count(&self, leaf: usize, rows: impl Iterator<Item = (f64, f64)>, out: &mut ResidualHistogram) {
+    pub fn add_residuals(&self, leaf: usize, rows: impl Iterator<Item = (f64, f64)>, out: &mut ResidualHistogram) {
         let (prefix_bits, width) = self.bits();
         let Some(&prefix) = self.prefixes.get(leaf) else { return };
         for (residual, weight) in rows {
             let key = key_of(to_finite_f32(residual));
             if key.checked_shr(KEY_BITS - prefix_bits).unwrap_or(0) == prefix {
+                // The bucket is the digit that follows the prefix. The weight is rounded to the nearest integer.
                 out.add(((key << prefix_bits) >> (KEY_BITS - width)) as usize, (weight * self.weight_scale + 0.5) as u64);
             }
         }
@@ -131,9 +132,9 @@ pub struct QuantileSearch {
 
 impl QuantileSearch {
     /// Starts a search for the `probability` quantile of each leaf. `rows` holds the row count of each leaf, and
-    /// `total` is an upper bound on their combined weight.
-    pub fn new(probability: f64, rows: &[u64], total: f64) -> Self {
-        let pass = QuantilePass { pass_index: 0, prefixes: vec![0; rows.len()], weight_scale: weight_scale_for(total) };
+    /// `total_weight` is an upper bound on their combined weight.
+    pub fn new(probability: f64, rows: &[u64], total_weight: f64) -> Self {
+        let pass = QuantilePass { pass_index: 0, prefixes: vec![0; rows.len()], weight_scale: weight_scale_for(total_weight) };
         let fractions = rows.iter().map(|&rows| quantile_fraction(probability, rows)).collect();
         Self { fractions, pass, ranks: vec![0; rows.len()] }
     }
@@ -161,6 +162,7 @@ impl QuantileSearch {
             if is_first_pass {
                 *rank = weighted_rank(*fraction, counts.buckets().map(|(_, weight)| weight).sum());
             }
+            // Append the digit of the bucket that contains the quantile to the prefix.
             *prefix = *prefix << width | if *rank > 0 { find_bucket(counts, rank).ok_or_else(mismatch)? } else { 0 };
         }
         self.pass.pass_index += 1;
@@ -217,29 +219,29 @@ mod tests {
                 for (leaf, rows) in leaves.iter().enumerate() {
                     let mut counts = ResidualHistogram::default();
                     let shard_rows = rows.iter().skip(shard).step_by(shards).copied();
-                    search.next_pass().count(leaf, shard_rows, &mut counts);
+                    search.next_pass().add_residuals(leaf, shard_rows, &mut counts);
                     let bytes = crate::program::encode(&counts);
-                    let back: ResidualHistogram = crate::program::decode("counts", &bytes).unwrap();
-                    assert_eq!(back, counts);
-                    totals[leaf].merge(back);
+                    let decoded: ResidualHistogram = crate::program::decode("counts", &bytes).unwrap();
+                    assert_eq!(decoded, counts);
+                    totals[leaf].merge(decoded);
                 }
             }
-            if let Some(found) = search.advance(&totals).unwrap() {
-                return found;
+            if let Some(quantiles) = search.advance(&totals).unwrap() {
+                return quantiles;
             }
         }
     }
 
     /// Reference implementation: computes the quantile by sorting.
-    fn sorted(probability: f64, rows: &[(f64, f64)]) -> f64 {
+    fn quantile_by_sorting(probability: f64, rows: &[(f64, f64)]) -> f64 {
         let mut rows = rows.to_vec();
         rows.sort_by(|a, b| a.0.total_cmp(&b.0));
         let total: f64 = rows.iter().map(|(_, weight)| weight).sum();
-        let share = (probability + (probability - 0.5) / rows.len() as f64).min(1.0);
+        let fraction = (probability + (probability - 0.5) / rows.len() as f64).min(1.0);
         let mut sum = 0.0;
         for (residual, weight) in rows {
             sum += weight;
-            if sum >= share * total {
+            if sum >= fraction * total {
                 return f64::from(residual as f32);
             }
         }
@@ -255,9 +257,9 @@ mod tests {
     fn radix_selection_matches_sorting() {
         let leaves = [rows(1, |_| 1.0), rows(2, |_| 1.0), rows(1000, |_| 1.0), rows(777, |i| 0.25 * (i % 7) as f64)];
         for probability in [0.1, 0.5, 0.875, 0.999] {
-            let want: Vec<f64> = leaves.iter().map(|rows| sorted(probability, rows)).collect();
+            let expected: Vec<f64> = leaves.iter().map(|rows| quantile_by_sorting(probability, rows)).collect();
             for shards in [1, 3, 64] {
-                assert_eq!(search(probability, &leaves, shards), want, "{probability}");
+                assert_eq!(search(probability, &leaves, shards), expected, "{probability}");
             }
         }
     }
@@ -265,16 +267,16 @@ mod tests {
     #[test]
     fn small_leaves_use_weibull_positions() {
         let leaf = [(1..=20).map(|i| (f64::from(i), 1.0)).collect::<Vec<_>>()];
-        for (probability, want) in [(0.8, 17.0), (0.5, 10.0), (0.1, 2.0), (0.99, 20.0), (0.001, 1.0)] {
-            assert_eq!(search(probability, &leaf, 1), [want], "{probability}");
+        for (probability, expected) in [(0.8, 17.0), (0.5, 10.0), (0.1, 2.0), (0.99, 20.0), (0.001, 1.0)] {
+            assert_eq!(search(probability, &leaf, 1), [expected], "{probability}");
         }
     }
 
     #[test]
     fn zero_weight_leaves_get_zero() {
         assert_eq!(search(0.5, &[Vec::new(), rows(9, |_| 0.0), vec![(-2.5, 3.0)]], 2), [0.0, 0.0, -2.5]);
-        let far = [vec![(1e300, 1.0), (f64::from(f32::MIN) * 8.0, 1.0)]];
-        assert_eq!(search(0.5, &far, 1), [f64::from(f32::MIN)]);
+        let extreme_leaves = [vec![(1e300, 1.0), (f64::from(f32::MIN) * 8.0, 1.0)]];
+        assert_eq!(search(0.5, &extreme_leaves, 1), [f64::from(f32::MIN)]);
     }
 
     #[test]
@@ -282,7 +284,7 @@ mod tests {
         let mut search = QuantileSearch::new(0.5, &[3, 3], 10.0);
         assert!(search.advance(&[ResidualHistogram::default()]).is_err());
         let mut counts = ResidualHistogram::default();
-        search.next_pass().count(0, [(1.0, 1.0)].into_iter(), &mut counts);
+        search.next_pass().add_residuals(0, [(1.0, 1.0)].into_iter(), &mut counts);
         assert!(search.advance(&[counts.clone(), counts]).unwrap().is_none());
         let error = search.advance(&[ResidualHistogram::default(), ResidualHistogram::default()]).unwrap_err().to_string();
         assert!(error.contains("do not match the current step"), "{error}");

@@ -1,4 +1,8 @@
 //! Boosting steps for quantile objectives, which compute the base score and the leaf values as quantiles.
+//!
+//! Each quantile is found by a [`QuantileSearch`], a radix selection that takes several passes over the shards.
+//! Replacing a tree's leaf values with quantiles of the residuals is called *leaf renewal*, after LightGBM's
+//! `RenewTreeOutput`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +18,7 @@ use super::quantile_leaves::{QuantilePass, QuantileSearch, ResidualHistogram};
 /// Fully grown trees whose leaf values are being recomputed as residual quantiles.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LeafRenewal {
+    /// The trees whose leaves are renewed. The serialized name is kept for compatibility with stored checkpoints.
     #[serde(rename = "grown")]
     trees: Vec<BinnedTree>,
     search: QuantileSearch,
@@ -33,7 +38,7 @@ fn leaves(tree: &BinnedTree) -> impl Iterator<Item = usize> + use<> {
 
 /// Returns the total weight of the training rows.
 fn total_weight(stats: &TreeDatasetStatistics) -> f64 {
-    stats.weighted(None).iter().sum()
+    stats.scaled_class_weights(None).iter().sum()
 }
 
 impl TreeBoosting {
@@ -52,8 +57,8 @@ impl TreeBoosting {
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[row]);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let mut histogram = ResidualHistogram::default();
-        pass.count(0, shard.range(DataSplit::Train).map(|row| (target[row] - offset(row), weight(row))), &mut histogram);
-        Ok(TreePartial::Counts(vec![histogram]))
+        pass.add_residuals(0, shard.range(DataSplit::Train).map(|row| (target[row] - offset(row), weight(row))), &mut histogram);
+        Ok(TreePartial::ResidualCounts(vec![histogram]))
     }
 
     /// Advances the search for the base score by one pass.

@@ -57,6 +57,7 @@ pub fn compute_ranking_gradients(
     simd_level.run(LambdaKernel { ranking, rows, out })
 }
 
+/// The arguments of [`compute_ranking_gradients`], as a kernel that is compiled for each SIMD instruction set.
 struct LambdaKernel<'a> {
     ranking: RankingObjective,
     rows: RankingRows<'a>,
@@ -106,7 +107,8 @@ impl LambdaKernel<'_> {
 /// Scratch buffers for one query, indexed by rank.
 #[derive(Default)]
 struct QueryBuffers {
-    order: Vec<u32>,
+    /// The row at each rank, by descending score.
+    rows_by_rank: Vec<u32>,
     scores: Vec<f64>,
     labels: Vec<f64>,
     /// The per-rank terms of the swap delta. See [`QueryLoss`].
@@ -131,11 +133,11 @@ impl QueryBuffers {
     #[inline(always)]
     fn compute_lambdas<L: QueryLoss>(&mut self, loss: L, scores: &[f64], labels: &[f64]) {
         let n = scores.len();
-        argsort_descending(scores, &mut self.order);
+        argsort_descending(scores, &mut self.rows_by_rank);
         self.scores.clear();
-        self.scores.extend(self.order.iter().map(|&row| scores[row as usize]));
+        self.scores.extend(self.rows_by_rank.iter().map(|&row| scores[row as usize]));
         self.labels.clear();
-        self.labels.extend(self.order.iter().map(|&row| labels[row as usize]));
+        self.labels.extend(self.rows_by_rank.iter().map(|&row| labels[row as usize]));
         for values in [&mut self.gradient, &mut self.hessian, &mut self.pair_gradient, &mut self.pair_hessian] {
             values.clear();
             values.resize(n, 0.0);
@@ -153,6 +155,7 @@ impl QueryBuffers {
             self.compute_pairs::<L>(upper, i + 1, params, factor, params.norm && scores_differ);
             total += self.accumulate_pairs(i);
         }
+        // As in LightGBM, damp the gradients of queries with a large sum of lambdas.
         if params.norm && total > 0.0 {
             let norm = math::log2(1.0 + total) / total;
             self.gradient.iter_mut().chain(&mut self.hessian).for_each(|x| *x *= norm);
@@ -206,7 +209,7 @@ impl QueryBuffers {
 
     /// Writes the weighted gradients and Hessians to `out`, in the original row order.
     fn write(&self, weights: Option<&[f64]>, out: &mut [RowGradient]) {
-        for (rank, &row) in self.order.iter().enumerate() {
+        for (rank, &row) in self.rows_by_rank.iter().enumerate() {
             let weight = weights.map_or(1.0, |w| w[row as usize]);
             out[row as usize] = [(self.gradient[rank] * weight) as f32, (self.hessian[rank] * weight) as f32];
         }
@@ -217,7 +220,7 @@ impl QueryBuffers {
 mod tests {
     use super::*;
 
-    fn pairs(truncation_level: u32, norm: bool) -> PairwiseParams {
+    fn pairwise_params(truncation_level: u32, norm: bool) -> PairwiseParams {
         PairwiseParams { truncation_level, sigmoid: 1.0, norm }
     }
 
@@ -235,17 +238,24 @@ mod tests {
 
     #[test]
     fn pair_gradient_is_proportional_to_swap_delta() {
-        let (out, summary) =
-            single_query(RankingObjective::Ndcg(LambdarankObjective { pairs: pairs(30, false) }), &[1.0, 0.5], &[0.0, 2.0], None);
+        let (out, summary) = single_query(
+            RankingObjective::Ndcg(LambdarankObjective { pairs: pairwise_params(30, false) }),
+            &[1.0, 0.5],
+            &[0.0, 2.0],
+            None,
+        );
         // The relevant row has gain 3 at rank 2 instead of rank 1, and the ideal DCG is 3.
-        let change = 1.0 - 1.0 / math::log2(3.0);
-        let wrong = 1.0 / (1.0 + math::exp(-0.5));
-        assert!((f64::from(out[0][0]) - change * wrong).abs() < 1e-7 && out[1][0] == -out[0][0], "{out:?}");
-        assert!((f64::from(out[0][1]) - change * wrong * (1.0 - wrong)).abs() < 1e-7 && out[1][1] == out[0][1]);
-        assert!((summary.loss - change).abs() < 1e-15);
-        let precision = RankingObjective::Map(MapObjective { pairs: pairs(30, false) });
-        let (out, summary) = single_query(precision, &[1.0, 0.5], &[0.0, 1.0], None);
-        assert!((f64::from(out[0][0]) - 0.5 * wrong).abs() < 1e-7 && summary.loss == 0.5);
+        let ndcg_delta = 1.0 - 1.0 / math::log2(3.0);
+        let misorder_probability = 1.0 / (1.0 + math::exp(-0.5));
+        assert!((f64::from(out[0][0]) - ndcg_delta * misorder_probability).abs() < 1e-7 && out[1][0] == -out[0][0], "{out:?}");
+        assert!(
+            (f64::from(out[0][1]) - ndcg_delta * misorder_probability * (1.0 - misorder_probability)).abs() < 1e-7
+                && out[1][1] == out[0][1]
+        );
+        assert!((summary.loss - ndcg_delta).abs() < 1e-15);
+        let map_objective = RankingObjective::Map(MapObjective { pairs: pairwise_params(30, false) });
+        let (out, summary) = single_query(map_objective, &[1.0, 0.5], &[0.0, 1.0], None);
+        assert!((f64::from(out[0][0]) - 0.5 * misorder_probability).abs() < 1e-7 && summary.loss == 0.5);
     }
 
     /// Compares each swap delta with the result of recomputing the metric.
@@ -253,29 +263,29 @@ mod tests {
     fn swap_deltas_match_recomputed_metrics() {
         let labels = [0.0, 1.0, 0.0, 0.0, 1.0, 1.0, 0.0];
         let graded = [0.0, 3.0, 1.0, 0.0, 2.0, 1.0, 4.0];
-        let falling: Vec<f64> = (0..labels.len()).map(|i| -(i as f64)).collect();
-        let check = |labels: &[f64], changed: &dyn Fn(usize, usize) -> f64, metric: &dyn Fn(&RankedQuery) -> f64| {
+        let descending_scores: Vec<f64> = (0..labels.len()).map(|i| -(i as f64)).collect();
+        let check = |labels: &[f64], swap_delta: &dyn Fn(usize, usize) -> f64, metric: &dyn Fn(&RankedQuery) -> f64| {
             let mut ranked = RankedQuery::default();
             for j in 1..labels.len() {
                 for i in (0..j).filter(|&i| labels[i] != labels[j]) {
-                    ranked.rank(&falling, labels);
+                    ranked.rank(&descending_scores, labels);
                     let before = metric(&ranked);
                     let mut swapped = labels.to_vec();
                     swapped.swap(i, j);
-                    ranked.rank(&falling, &swapped);
-                    let want = (metric(&ranked) - before).abs();
-                    assert!((changed(i, j) - want).abs() < 1e-14, "{i} {j}: {} {want}", changed(i, j));
+                    ranked.rank(&descending_scores, &swapped);
+                    let expected = (metric(&ranked) - before).abs();
+                    assert!((swap_delta(i, j) - expected).abs() < 1e-14, "{i} {j}: {} {expected}", swap_delta(i, j));
                 }
             }
         };
         let mut terms = <[Vec<f64>; 2]>::default();
-        let factor = LambdarankObjective { pairs: pairs(30, true) }.rank_terms(&graded, &mut terms);
-        let at = |i: usize| [terms[0][i], terms[1][i]];
-        check(&graded, &|i, j| LambdarankObjective::swap_delta(at(i), at(j)) * factor, &|r| r.ndcg(30));
+        let factor = LambdarankObjective { pairs: pairwise_params(30, true) }.rank_terms(&graded, &mut terms);
+        let terms_at = |i: usize| [terms[0][i], terms[1][i]];
+        check(&graded, &|i, j| LambdarankObjective::swap_delta(terms_at(i), terms_at(j)) * factor, &|r| r.ndcg(30));
         let mut terms = <[Vec<f64>; 2]>::default();
-        let factor = MapObjective { pairs: pairs(30, true) }.rank_terms(&labels, &mut terms);
-        let at = |i: usize| [terms[0][i], terms[1][i]];
-        check(&labels, &|i, j| MapObjective::swap_delta(at(i), at(j)) * factor, &|r| r.average_precision(30));
+        let factor = MapObjective { pairs: pairwise_params(30, true) }.rank_terms(&labels, &mut terms);
+        let terms_at = |i: usize| [terms[0][i], terms[1][i]];
+        check(&labels, &|i, j| MapObjective::swap_delta(terms_at(i), terms_at(j)) * factor, &|r| r.average_precision(30));
     }
 
     #[test]
@@ -286,19 +296,19 @@ mod tests {
         let weight: Vec<f64> = (0..n).map(|i| 1.0 + (i % 3) as f64).collect();
         let query: Vec<u32> = (0..n as u32).map(|i| i / 41).collect();
         let rows = RankingRows { scores: &scores, target: &target, weight: Some(&weight), query: &query };
-        let ranking = RankingObjective::Ndcg(LambdarankObjective { pairs: pairs(10, true) });
-        let at = |level: SimdLevel| {
+        let ranking = RankingObjective::Ndcg(LambdarankObjective { pairs: pairwise_params(10, true) });
+        let compute_with = |simd_level: SimdLevel| {
             let mut out = vec![[0.0; 2]; n];
-            let summary = compute_ranking_gradients(level, ranking, rows, &mut out);
+            let summary = compute_ranking_gradients(simd_level, ranking, rows, &mut out);
             (out, summary)
         };
-        let first = at(SimdLevel::detect());
-        assert!(first.1.max_abs[0][0] > 0.0 && !first.1.overflow && first.0.iter().all(|s| s[1] >= 0.0));
-        for level in SimdLevel::available() {
-            assert_eq!(at(level), first, "{}", level.name());
+        let expected = compute_with(SimdLevel::detect());
+        assert!(expected.1.max_abs[0][0] > 0.0 && !expected.1.overflow && expected.0.iter().all(|s| s[1] >= 0.0));
+        for simd_level in SimdLevel::available() {
+            assert_eq!(compute_with(simd_level), expected, "{}", simd_level.name());
         }
         let loss_only = compute_ranking_gradients(SimdLevel::detect(), ranking, rows, &mut []);
-        assert_eq!(loss_only.loss, first.1.loss);
+        assert_eq!(loss_only.loss, expected.1.loss);
         let (out, summary) = single_query(ranking, &[1.0, 2.0, 3.0], &[0.0; 3], None);
         assert_eq!((out, summary.loss), (vec![[0.0; 2]; 3], 0.0));
         assert_eq!(single_query(ranking, &[1.0], &[1.0], None).0, [[0.0; 2]]);

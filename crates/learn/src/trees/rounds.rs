@@ -1,8 +1,9 @@
 //! The boosting loop on the coordinator: gradient scales, tree batches and stopping criteria.
 //!
-//! A forest runs the same loop without recomputing the gradients between rounds.
+//! A round adds one tree per output. After each round, this module records the losses, decides whether to stop early,
+//! and chooses the next batch of trees to grow.
 //!
-//! Early stopping is decided here, after each round.
+//! A forest runs the same loop without recomputing the gradients between rounds.
 
 use crate::algorithm::{AlgorithmProgress, LearnError};
 
@@ -30,13 +31,13 @@ impl TreeBoosting {
         if self.settings.forest {
             // A forest is only evaluated before the first tree and after the last, so pad the rounds in between.
             let last = state.losses.last().copied();
-            state.losses.extend(last.map(|l| std::iter::repeat_n(l, rounds - 1)).into_iter().flatten());
+            state.losses.extend(last.map(|last_losses| std::iter::repeat_n(last_losses, rounds - 1)).into_iter().flatten());
         }
         if state.losses.len() == rounds {
             state.losses.push(losses);
         }
         state.scales = self.scales(state, gradient_stats);
-        let has_nothing_to_fit = state.scales.iter().all(|s| s.gradient == 0.0 || s.hessian == 0.0);
+        let has_nothing_to_fit = state.scales.iter().all(|scale| scale.gradient == 0.0 || scale.hessian == 0.0);
         if has_nothing_to_fit || rounds >= self.settings.trees as usize || self.should_stop_early(state) || self.is_pruned(state)
         {
             return Ok(AlgorithmProgress::Done);
@@ -45,11 +46,13 @@ impl TreeBoosting {
         Ok(AlgorithmProgress::Continue)
     }
 
+    /// Returns the weighted mean training and validation losses, or an error if they overflow.
     fn losses(&self, state: &BoostingState, gradient_stats: &GradientStatistics) -> Result<RoundLosses, LearnError> {
         let (Some(stats), Some(init)) = (&state.statistics, &state.init) else {
             return Err(LearnError::Data("received gradients before the dataset statistics".into()));
         };
-        let train = gradient_stats.train_loss.value() / stats.weighted(init.class_weight.as_deref()).iter().sum::<f64>();
+        let train =
+            gradient_stats.train_loss.value() / stats.scaled_class_weights(init.class_weight.as_deref()).iter().sum::<f64>();
         let weight = stats.validation_weight.value();
         let validation = (weight > 0.0).then(|| gradient_stats.validation_loss.value() / weight);
         if gradient_stats.overflow || !train.is_finite() || validation.is_some_and(|v| !v.is_finite()) {
@@ -75,22 +78,23 @@ impl TreeBoosting {
     /// Returns the next batch of trees, from one boosting round or from several rounds of a forest.
     fn next_batch(&self, state: &BoostingState) -> TreeBatch {
         let (settings, outputs) = (&self.settings, state.scales.len());
-        let first = state.trees.len();
+        let first_tree = state.trees.len();
         let rows = state.statistics.as_ref().map_or(0, |stats| stats.rows);
+        // An upper bound on the leaves of one tree determines how many trees fit into a batch.
         let max_leaves_at_depth = settings.max_depth.filter(|&depth| depth < 63).map_or(u64::MAX, |depth| 1 << depth);
         let leaves = u64::from(settings.max_leaves).min(max_leaves_at_depth).min(rows);
-        let rounds = if settings.forest { settings.trees as usize } else { first / outputs + 1 };
+        let rounds = if settings.forest { settings.trees as usize } else { first_tree / outputs + 1 };
         if settings.classes_per_tree > 1 {
             // Grow one multiclass tree per round, using the tree index of the first class. Its histograms only sum
             // weights.
             let weight = state.scales.iter().fold(0.0, |max, scale| if scale.hessian > max { scale.hessian } else { max });
             let scale = GradientScale { gradient: weight, hessian: weight, dispersion: 0.0 };
-            let first = first / outputs;
-            let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds);
-            return TreeBatch::new((first..end).map(|round| ((round * outputs) as u32, scale)));
+            let first_tree = first_tree / outputs;
+            let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds);
+            return TreeBatch::new((first_tree..end).map(|round| ((round * outputs) as u32, scale)));
         }
-        let end = (first + settings.limits.trees_per_batch(leaves)).min(rounds * outputs);
-        TreeBatch::new((first..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
+        let end = (first_tree + settings.limits.trees_per_batch(leaves)).min(rounds * outputs);
+        TreeBatch::new((first_tree..end).map(|tree| (tree as u32, state.scales[tree % outputs])))
     }
 
     /// Returns whether `prune_above` prunes the fit.
@@ -101,11 +105,13 @@ impl TreeBoosting {
         })
     }
 
+    /// Returns whether the validation loss has not improved for `early_stopping` rounds.
     fn should_stop_early(&self, state: &BoostingState) -> bool {
         let rounds_since_best = state.losses.len() - 1 - best_iteration(&state.losses);
         self.settings.early_stopping.is_some_and(|rounds| rounds_since_best >= rounds as usize)
     }
 
+    /// Applies the merged histograms of a step, and searches their splits on the coordinator.
     pub(super) fn apply_histograms(
         &self,
         state: &mut BoostingState,
@@ -145,6 +151,8 @@ impl TreeBoosting {
         Ok(AlgorithmProgress::Continue)
     }
 
+    /// Finishes the grown trees from their leaf sums. For a quantile objective, the batch stays active until its leaf
+    /// quantiles are known.
     pub(super) fn apply_leaf_sums(&self, state: &mut BoostingState, sums: &[LeafSum]) -> Result<AlgorithmProgress, LearnError> {
         let (Some(init), Some(batch)) = (&state.init, state.active_batch.take()) else {
             return Err(LearnError::Data("received leaf sums, but no tree is being grown".into()));

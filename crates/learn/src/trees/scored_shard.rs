@@ -1,4 +1,8 @@
 //! Incremental score cache for a binned shard, and the gradients and losses computed from it.
+//!
+//! A worker keeps one [`ScoredShard`] per shard between training steps, and adds each finished tree to the scores once.
+//! Scores and gradients are in output-major order: all rows of the first output (class), then all rows of the next.
+//! Under memory pressure, the state is spilled to disk as a list of arrays, called sections.
 
 use std::ops::Range;
 
@@ -14,7 +18,7 @@ use super::active_trees::{ActiveTrees, ActiveTreesHeader};
 use super::binned_tree::{BinnedTree, find_leaf};
 use super::bins::BinMappers;
 use super::boosting::{BoostingInit, PartialTree};
-use super::dataset_statistics::is_usable;
+use super::dataset_statistics::is_valid_row;
 use super::dropout::DroppedTrees;
 use super::exact_sum::ExactSum;
 use super::gradients::{GradientInputs, GradientSummary, RowGradient, compute_gradients};
@@ -43,10 +47,11 @@ pub(super) struct ScoredShard {
     pub(super) gradients: Vec<RowGradient>,
     /// The number of trees for which `gradients` was computed, and the resulting statistics.
     pub(super) gradient_stats: Option<(usize, GradientStatistics)>,
+    /// The trees that are being grown.
     pub(super) active_trees: ActiveTrees,
 }
 
-/// The parts of a spilled [`ScoredShard`] that are not arrays.
+/// The parts of a spilled [`ScoredShard`] that are not arrays. The `serde` names are the fields' former names.
 #[derive(Serialize, Deserialize)]
 struct ScoredHeader {
     rows: usize,
@@ -177,7 +182,7 @@ impl ScoredShard {
         if !context.settings.forest {
             // Add the finished trees of this round to the scores while their row partitions are still available.
             while self.trees < finished_trees && self.active_trees.get(self.trees).is_some() {
-                self.add_next(context, shard)?;
+                self.add_next_tree(context, shard)?;
             }
         }
         self.active_trees.drop_before(finished_trees);
@@ -199,6 +204,7 @@ impl ScoredShard {
         }
         while self.trees < trees {
             let tree = context.tree(self.trees)?;
+            // A forest averages its trees, so each contributes with a factor of 1 / the number of rounds.
             if context.settings.forest {
                 self.active_trees.clear();
                 let (factor, output) = (1.0 / (trees / outputs) as f64, self.trees % outputs);
@@ -206,7 +212,7 @@ impl ScoredShard {
                 ScoreUpdater::new(context, tree, factor)?.add(&self.binned, 0, &mut self.scores[output * rows..][..rows]);
                 self.trees += 1;
             } else {
-                self.add_next(context, shard)?;
+                self.add_next_tree(context, shard)?;
             }
         }
         Ok(())
@@ -214,7 +220,7 @@ impl ScoredShard {
 
     /// Adds the next finished tree to the scores. At the first tree of a DART round, it also scales down the dropped
     /// trees.
-    fn add_next(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<(), LearnError> {
+    fn add_next_tree(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard) -> Result<(), LearnError> {
         let outputs = context.objective.outputs();
         let dropped = context.dropped(self.trees / outputs);
         if let (Some(dropped), true) = (dropped, self.trees.is_multiple_of(outputs)) {
@@ -224,7 +230,7 @@ impl ScoredShard {
             self.scores.iter_mut().zip(dropped_scores).for_each(|(score, dropped_scores)| *score -= dropped_scores * new_weight);
         }
         let weight = dropped.map_or(1.0, DroppedTrees::new_tree_weight);
-        self.add_tree(context, shard, weight)?;
+        self.add_leaf_values(context, shard, weight)?;
         self.trees += 1;
         Ok(())
     }
@@ -252,9 +258,9 @@ impl ScoredShard {
         Ok(())
     }
 
-    /// Adds the next finished tree to the scores. It uses the tree's row partition if that is available and SIMD
-    /// traversal would not be faster.
-    fn add_tree(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard, weight: f64) -> Result<(), LearnError> {
+    /// Adds the leaf values of the next finished tree, multiplied by `weight`, to the scores. It uses the tree's row
+    /// partition if that is available and SIMD traversal would not be faster.
+    fn add_leaf_values(&mut self, context: TreeStepContext<'_>, shard: &EncodedShard, weight: f64) -> Result<(), LearnError> {
         let (tree, rows) = (context.tree(self.trees)?, self.binned.rows());
         let updater = ScoreUpdater::new(context, tree, weight)?;
         let scores = &mut self.scores[self.trees % context.objective.outputs() * rows..][..rows];
@@ -265,7 +271,7 @@ impl ScoredShard {
         let has_all_rows = active_tree.partition.rows() == shard.range(DataSplit::Train).len();
         // Traverse the tree if the partition lacks some of its splits, or if it covers only a sample and SIMD traversal
         // is available.
-        if active_tree.splits < tree.growth_split_count() || (!has_all_rows && updater.simd_tree.is_some()) {
+        if active_tree.applied_splits < tree.growth_split_count() || (!has_all_rows && updater.simd_tree.is_some()) {
             updater.add(&self.binned, 0, scores);
         } else {
             prefetch_slice(scores);
@@ -341,7 +347,7 @@ impl ScoredShard {
         let rows = shard.range(DataSplit::Validation);
         let weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         // If all rows are usable, evaluate them in place without copying.
-        if !rows.is_empty() && rows.clone().all(|row| is_usable(target[row], weight(row))) {
+        if !rows.is_empty() && rows.clone().all(|row| is_valid_row(target[row], weight(row))) {
             let weight = shard.weight.as_ref().map(|w| &w[rows.clone()]);
             let inputs = GradientInputs { target: &target[rows.clone()], weight, class_weight: None };
             return compute_gradients(
@@ -354,7 +360,7 @@ impl ScoredShard {
             )
             .loss;
         }
-        let usable_rows: Vec<usize> = rows.filter(|&row| is_usable(target[row], weight(row))).collect();
+        let usable_rows: Vec<usize> = rows.filter(|&row| is_valid_row(target[row], weight(row))).collect();
         if usable_rows.is_empty() {
             return 0.0;
         }
@@ -374,7 +380,9 @@ struct ScoreUpdater<'a> {
     bins: &'a BinMappers,
     tree: &'a BinnedTree,
     factor: f64,
+    /// The split index of each node, or `None` for a leaf.
     node_splits: Vec<Option<u32>>,
+    /// The SIMD form of the tree, if it qualifies.
     simd_tree: Option<SimdTree>,
 }
 

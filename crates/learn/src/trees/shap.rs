@@ -42,14 +42,14 @@ const CHUNK_BYTES: usize = 16 << 20;
 /// # Panics
 /// Panics if the shard does not match the schema that the model was checked against.
 pub fn contributions(model: &TreeModel, schema: &EncodedSchema, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
-    contributions_at(SimdLevel::detect(), model, schema, shard, rows)
+    contributions_with_simd_level(SimdLevel::detect(), model, schema, shard, rows)
 }
 
 /// Computes [`contributions`] with the given instruction set.
 ///
 /// # Panics
 /// See [`contributions`].
-pub fn contributions_at(
+pub fn contributions_with_simd_level(
     simd_level: SimdLevel,
     model: &TreeModel,
     schema: &EncodedSchema,
@@ -64,9 +64,9 @@ pub fn contributions_at(
     let encoder = SplitInputEncoder::new(model, model.trees.len(), schema.features.len());
     for (first_row, out) in rows.clone().step_by(chunk_rows).zip(out.chunks_mut(chunk_rows * width.max(1))) {
         let mut chunk = ShapChunk::new(&encoder, schema, shard, first_row..rows.end.min(first_row + chunk_rows), model.outputs());
-        for (t, tree) in encoder.trees.iter().enumerate() {
+        for (tree_index, tree) in encoder.trees.iter().enumerate() {
             let plan = ShapPlan::new(tree);
-            simd_level.run(ShapKernel { plan: &plan, tree, chunk: &mut chunk, output: t % model.outputs() });
+            simd_level.run(ShapKernel { plan: &plan, tree, chunk: &mut chunk, output: tree_index % model.outputs() });
         }
         let offset = |row: usize| shard.offset.as_ref().map_or(0.0, |o| o[first_row + row]);
         chunk.write(&model.base, offset, out);
@@ -112,7 +112,7 @@ impl ShapChunk {
         for row in 0..self.rows {
             let lanes = &self.sums[row / LANES * width..][..width];
             let row_out = &mut out[row * width..][..width];
-            row_out.iter_mut().zip(lanes).for_each(|(o, lanes)| *o = lanes[row % LANES]);
+            row_out.iter_mut().zip(lanes).for_each(|(value, lanes)| *value = lanes[row % LANES]);
             for (score, base) in row_out.chunks_mut(self.features + 1).zip(base) {
                 score[self.features] += base + offset(row);
             }

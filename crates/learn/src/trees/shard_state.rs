@@ -1,6 +1,7 @@
 //! Per-shard training state on a worker: the binned rows, their scores, and the trees that are being grown.
 //!
-//! This state is only a cache. It can always be rebuilt from the shard and the broadcast variables.
+//! This state is only a cache. It can always be rebuilt from the shard and the broadcast variables (the bins, base
+//! scores and finished trees, which each worker fetches once).
 
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
@@ -43,7 +44,7 @@ impl<'a> TreeStepContext<'a> {
     /// Returns an error if they have not been broadcast.
     pub fn init(&self) -> Result<&'a BoostingInit, LearnError> {
         match self.broadcasts.first() {
-            Some(BoostingBroadcast::Begin(init)) => Ok(init),
+            Some(BoostingBroadcast::Init(init)) => Ok(init),
             _ => Err(LearnError::Data("the feature bins are missing from the step's broadcast variables".into())),
         }
     }
@@ -73,6 +74,7 @@ impl<'a> TreeStepContext<'a> {
 /// A worker's training state for one shard.
 #[derive(Debug, Default)]
 pub struct TreeShardState {
+    /// The binned rows and their scores, or `None` until the shard is first used.
     scored: Option<ScoredShard>,
     /// The error that occurred while preparing the shard for this step, if any.
     pub error: Option<String>,
@@ -80,7 +82,7 @@ pub struct TreeShardState {
 
 impl TreeShardState {
     /// Returns whether the shard has been binned, after which its feature columns are no longer needed.
-    pub fn is_ready(&self) -> bool {
+    pub fn is_binned(&self) -> bool {
         self.scored.is_some()
     }
 
@@ -237,8 +239,8 @@ impl TreeShardState {
     ) {
         let Some(scored_shard) = &self.scored else { return };
         let outputs = objective.outputs();
-        // For squared error, recompute the gradient from the target in `f64`. The stored `f32` gradient would cost the
-        // leaf mean precision.
+        // For squared error, recompute the gradient from the target in `f64`. Using the stored `f32` gradient would
+        // make the leaf mean less precise.
         let target = shard.target.as_ref().filter(|_| matches!(objective, TreeObjective::SquaredError(_)));
         let sample_weight = |row: usize| shard.weight.as_ref().map_or(1.0, |w| w[row]);
         let rows = scored_shard.gradients.len() / outputs;
@@ -288,7 +290,7 @@ impl TreeShardState {
             let output = partial_tree.tree as usize % outputs;
             for (&leaf, (leaf_index, out)) in partial_tree.nodes.iter().zip(out.by_ref()) {
                 let rows = active_tree.partition.node(leaf as usize).iter().map(|&row| usize::from(row));
-                pass.count(
+                pass.add_residuals(
                     leaf_index,
                     rows.map(|row| (target[row] - scored_shard.score_after_dropout(output, row), weight(row))),
                     out,
@@ -312,5 +314,6 @@ impl TreeShardState {
 /// Rounds a number with a magnitude below 2⁵¹ to the nearest integer.
 #[inline(always)]
 fn round_to_i64(x: f64) -> i64 {
+    // After adding the bias, the low bits of the significand hold the rounded integer.
     ((x + ROUNDING_BIAS).to_bits() as i64).wrapping_sub(ROUNDING_BIAS.to_bits() as i64)
 }

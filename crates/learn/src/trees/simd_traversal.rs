@@ -40,6 +40,7 @@ pub(super) struct SimdTree {
 }
 
 impl SimdTree {
+    /// Creates an empty tree, or returns `None` if `splits` splits would give too many leaves.
     fn with_capacity(splits: usize) -> Option<Self> {
         (splits < MAX_SIMD_LEAVES).then(|| Self { splits: Vec::with_capacity(splits), values: Box::new([0.0; MAX_SIMD_LEAVES]) })
     }
@@ -69,6 +70,7 @@ impl SimdTree {
             let ((column, right), position) = (rule(split)?, positions[split]);
             simd_tree.splits.push(SimdSplit { column, position, right_bins: right });
             for (child, position) in [(tree.left[split], position), (tree.right[split], split as u8 + 1)] {
+                // A negative child is the leaf `!child`.
                 match usize::try_from(child) {
                     Ok(split) => positions[split] = position,
                     Err(_) => simd_tree.values[usize::from(position)] = tree.value[!child as usize],
@@ -91,6 +93,7 @@ impl SimdTree {
     }
 }
 
+/// Adds the leaf values of one tree to the scores of one chunk of rows.
 struct TraversalKernel<'a> {
     tree: &'a SimdTree,
     bins: &'a [u8],
@@ -159,7 +162,8 @@ impl SimdEnsemble {
         let rule = |tree: &DecisionTree, split: usize| {
             let j = tree.feature[split] as usize;
             let bin = edges[j].partition_point(|edge| *edge < tree.threshold[split]) as u8;
-            let right = SplitRule::Below { bin, missing_left: tree.missing_left[split] }.right_bins(edges[j].len() as u8 + 1)?;
+            let right =
+                SplitRule::Threshold { bin, missing_left: tree.missing_left[split] }.right_bins(edges[j].len() as u8 + 1)?;
             Some((used_features.binary_search(&j).ok()? as u32, right))
         };
         let trees = trees.iter().map(|tree| SimdTree::from_tree(tree, |split| rule(tree, split))).collect::<Option<_>>()?;
@@ -192,11 +196,7 @@ impl SimdEnsemble {
                     .skip(output)
                     .step_by(outputs)
                     .for_each(|tree| tree.add(simd_level, &bins, stride, &mut output_scores));
-                scores[output..]
-                    .iter_mut()
-                    .step_by(outputs)
-                    .zip(output_scores)
-                    .for_each(|(score, output_scores)| *score = output_scores);
+                scores[output..].iter_mut().step_by(outputs).zip(output_scores).for_each(|(score, new_score)| *score = new_score);
             }
         }
     }

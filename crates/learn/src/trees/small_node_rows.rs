@@ -2,12 +2,15 @@
 //!
 //! For a node with few rows, the binned rows are smaller than its histogram. They also suffice to grow the whole
 //! subtree below the node without requesting more histograms.
+//!
+//! A *word* is a `u64` that holds either a packed gradient and Hessian or eight one-byte bins. A histogram *cell* holds
+//! the sums of one bin of one feature.
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
 use super::histogram::{GradientPair, pack, unpack};
 use super::layout::{BINS_PER_WORD, BinnedShard, bin_swizzle};
-use super::node_sums::FeatureCells;
+use super::node_sums::FeatureHistogram;
 use crate::kernels::simd::prefetch;
 
 /// The upper limit on the number of rows in a small node.
@@ -31,7 +34,7 @@ impl SmallNodeRows {
 
     /// Returns the maximum number of rows to store in this form, so that they take no more memory than a histogram.
     pub fn max_rows(features: usize) -> usize {
-        MAX_SMALL_NODE_ROWS.min(features * CELLS / (1 + features.div_ceil(BINS_PER_WORD)))
+        MAX_SMALL_NODE_ROWS.min(features * CELLS_PER_FEATURE / (1 + features.div_ceil(BINS_PER_WORD)))
     }
 
     /// Returns the number of words per row.
@@ -64,13 +67,13 @@ impl SmallNodeRows {
         self.words.resize(start + rows.len() * stride, 0);
         let new_words = &mut self.words[start..];
         new_words.chunks_exact_mut(stride).zip(rows).for_each(|(out, &row)| out[0] = pairs[usize::from(row)]);
-        for (w, feature) in (0..self.features).step_by(BINS_PER_WORD).enumerate() {
+        for (word_index, feature) in (0..self.features).step_by(BINS_PER_WORD).enumerate() {
             // Undo the swizzle that the shard's row-major layout applies to the bins.
             let swizzle_mask = u64::from_le_bytes(std::array::from_fn(|k| bin_swizzle(first_feature + feature + k)));
             // Clear the bytes of the mask that lie beyond the last feature.
             let swizzle_mask = swizzle_mask & u64::MAX >> (8 * (feature + BINS_PER_WORD).saturating_sub(self.features));
             for (out, &row) in new_words.chunks_exact_mut(stride).zip(rows) {
-                out[1 + w] = words[usize::from(row) * binned.stride() + w] ^ swizzle_mask;
+                out[1 + word_index] = words[usize::from(row) * binned.stride() + word_index] ^ swizzle_mask;
             }
         }
     }
@@ -142,7 +145,7 @@ impl SmallNodeRows {
         for row in self.words.chunks_exact(self.stride()) {
             for feature in 0..self.features {
                 let bin = (row[1 + feature / BINS_PER_WORD] >> (feature % BINS_PER_WORD * 8)) as u8;
-                visit(feature * CELLS + usize::from(bin), row[0]);
+                visit(feature * CELLS_PER_FEATURE + usize::from(bin), row[0]);
             }
         }
     }
@@ -206,32 +209,40 @@ pub struct SmallNodeReader<'a> {
     node: &'a SmallNodeRows,
     /// The group of eight features that `cells` currently holds.
     loaded_group: Option<usize>,
-    cells: Vec<[u64; CELLS]>,
+    /// The packed sums of each bin, for each feature of the loaded group.
+    cells: Vec<[u64; CELLS_PER_FEATURE]>,
     /// A bitset of the occupied cells.
-    occupied: Vec<[u64; CELLS / 64]>,
+    occupied: Vec<[u64; CELLS_PER_FEATURE / 64]>,
 }
 
 impl<'a> SmallNodeReader<'a> {
     pub(super) fn new(node: &'a SmallNodeRows) -> Self {
-        Self { node, loaded_group: None, cells: vec![[0; CELLS]; BINS_PER_WORD], occupied: vec![[0; CELLS / 64]; BINS_PER_WORD] }
+        Self {
+            node,
+            loaded_group: None,
+            cells: vec![[0; CELLS_PER_FEATURE]; BINS_PER_WORD],
+            occupied: vec![[0; CELLS_PER_FEATURE / 64]; BINS_PER_WORD],
+        }
     }
 
     /// Returns the cells of a feature. Reading features in ascending order is fastest.
-    pub(super) fn feature(&mut self, feature: usize) -> FeatureCells<'_> {
+    pub(super) fn feature(&mut self, feature: usize) -> FeatureHistogram<'_> {
         self.load_group(feature / BINS_PER_WORD);
-        FeatureCells::Packed(&self.cells[feature % BINS_PER_WORD])
+        FeatureHistogram::Packed(&self.cells[feature % BINS_PER_WORD])
     }
 
     /// Replaces `out` with the occupied bins of a feature and their sums, in ascending order.
     pub(super) fn occupied_bins(&mut self, feature: usize, out: &mut Vec<(u8, GradientPair)>) {
         self.load_group(feature / BINS_PER_WORD);
         out.clear();
+        // Dense nodes do not track their occupied bins while loading, so find them now.
         if self.is_dense() {
             let occupied = &mut self.occupied[feature % BINS_PER_WORD];
-            *occupied = [0; CELLS / 64];
+            *occupied = [0; CELLS_PER_FEATURE / 64];
             self.node.column(feature).for_each(|(bin, _)| occupied[usize::from(bin) / 64] |= 1 << (bin % 64));
         }
         let cells = &self.cells[feature % BINS_PER_WORD];
+        // Visit the set bits in ascending order, clearing the lowest one each time.
         for (w, &word) in self.occupied[feature % BINS_PER_WORD].iter().enumerate() {
             let mut word = word;
             while word != 0 {
@@ -248,17 +259,17 @@ impl<'a> SmallNodeReader<'a> {
         self.node.words.len() > 24 * self.node.stride()
     }
 
-    /// Builds the histograms of feature group `word`, unless they are already loaded.
-    fn load_group(&mut self, word: usize) {
-        if self.loaded_group == Some(word) {
+    /// Builds the histograms of the eight features of `group`, unless they are already loaded.
+    fn load_group(&mut self, group: usize) {
+        if self.loaded_group == Some(group) {
             return;
         }
-        self.loaded_group = Some(word);
+        self.loaded_group = Some(group);
         if self.is_dense() {
             let cells = &mut self.cells[..BINS_PER_WORD];
             cells.as_flattened_mut().fill(0);
             for row in self.node.words.chunks_exact(self.node.stride()) {
-                let (pair, bins) = (row[0], row[1 + word].to_le_bytes());
+                let (pair, bins) = (row[0], row[1 + group].to_le_bytes());
                 for (cells, bin) in cells.iter_mut().zip(bins) {
                     cells[usize::from(bin)] = cells[usize::from(bin)].wrapping_add(pair);
                 }
@@ -275,7 +286,7 @@ impl<'a> SmallNodeReader<'a> {
             }
         }
         for row in self.node.words.chunks_exact(self.node.stride()) {
-            let bins = row[1 + word].to_le_bytes();
+            let bins = row[1 + group].to_le_bytes();
             for ((cells, occupied), bin) in self.cells.iter_mut().zip(&mut self.occupied).zip(bins) {
                 let cell = &mut cells[usize::from(bin)];
                 *cell = cell.wrapping_add(row[0]);
@@ -318,11 +329,13 @@ mod tests {
         let value = |i: usize, j: usize| (pseudorandom(i, 50 + j) % [9, 40, 250][j % 3]) as f32;
         let numbers = |j: usize| (0..count).map(|i| if is_missing(i, j) { f32::NAN } else { value(i, j) }).collect();
         let column = |j: usize| match FEATURES - j {
-            left @ (1 | 2) => EncodedColumn::Code((0..count).map(|i| (pseudorandom(i, j) % (3 * left as u64)) as u32).collect()),
+            from_end @ (1 | 2) => {
+                EncodedColumn::Code((0..count).map(|i| (pseudorandom(i, j) % (3 * from_end as u64)) as u32).collect())
+            }
             _ => EncodedColumn::F32(numbers(j)),
         };
         let feature = |j: usize| match FEATURES - j {
-            left @ (1 | 2) => FeatureBins::Categories { bins: (0..3 * left as u8).collect(), count: 3 * left as u16 },
+            from_end @ (1 | 2) => FeatureBins::Categories { bins: (0..3 * from_end as u8).collect(), count: 3 * from_end as u16 },
             _ => FeatureBins::from_edges((0..254).map(|edge| f64::from(edge) + 0.5).collect()),
         };
         let bins = BinMappers { features: (0..FEATURES).map(feature).collect(), ..BinMappers::default() };
@@ -343,19 +356,19 @@ mod tests {
     #[test]
     fn rows_and_histograms_give_the_same_sums() {
         let (_, binned, pairs) = rows(2_500);
-        let all: Vec<u16> = (0..2_500).collect();
-        let (some, rest) = all.split_at(300);
-        let (few, mut reordered) = (histogram(&binned, &pairs, some), histogram(&binned, &pairs, &some[100..]));
-        reordered.merge(histogram(&binned, &pairs, &some[..100]));
-        assert!(few.as_small_rows().is_some() && few == reordered && encode(&few) == encode(&reordered));
-        assert_eq!(decode::<Histogram>("partial", &encode(&few)).unwrap(), few);
-        let cells = few.to_expanded().into_sums();
-        let few = few.into_sums();
-        assert!(matches!((&few, &cells), (NodeSums::Rows(_), NodeSums::Packed(_))));
-        assert!((0..FEATURES).all(|j| few.reader().feature(j).pairs() == cells.reader().feature(j).pairs()));
-        assert_eq!(few.total(), cells.total());
-        let left = histogram(&binned, &pairs, &all).into_sums().subtract(&few, rest.len() as u64);
-        assert!(left == histogram(&binned, &pairs, rest).into_sums());
+        let all_rows: Vec<u16> = (0..2_500).collect();
+        let (subset, other_rows) = all_rows.split_at(300);
+        let (small_node, mut reordered) = (histogram(&binned, &pairs, subset), histogram(&binned, &pairs, &subset[100..]));
+        reordered.merge(histogram(&binned, &pairs, &subset[..100]));
+        assert!(small_node.as_small_rows().is_some() && small_node == reordered && encode(&small_node) == encode(&reordered));
+        assert_eq!(decode::<Histogram>("partial", &encode(&small_node)).unwrap(), small_node);
+        let expanded = small_node.to_expanded().into_sums();
+        let small_node = small_node.into_sums();
+        assert!(matches!((&small_node, &expanded), (NodeSums::Rows(_), NodeSums::Packed(_))));
+        assert!((0..FEATURES).all(|j| small_node.reader().feature(j).pairs() == expanded.reader().feature(j).pairs()));
+        assert_eq!(small_node.total(), expanded.total());
+        let difference = histogram(&binned, &pairs, &all_rows).into_sums().subtract(&small_node, other_rows.len() as u64);
+        assert!(difference == histogram(&binned, &pairs, other_rows).into_sums());
     }
 
     #[test]
@@ -367,7 +380,7 @@ mod tests {
             let node_rows: Vec<u16> = (0..1_000).filter(|&i| pseudorandom(i.into(), 200 + case) % 1_000 < count).collect();
             let histogram = histogram(&binned, &pairs, &node_rows);
             let sums = [histogram.to_expanded().into_sums(), histogram.into_sums()];
-            let whole = NodeTotals {
+            let totals = NodeTotals {
                 rows: node_rows.len() as u64,
                 total: sums[0].total(),
                 scale: GradientScale { gradient: 1.0, hessian: 1.0, dispersion: 1.0 },
@@ -377,17 +390,26 @@ mod tests {
                 let mut params: BTreeMap<_, _> = serde_json::from_value(params.clone()).unwrap();
                 params.insert("objective".into(), "squared_error".into());
                 params.entry("min_samples_leaf".into()).or_insert(1.into());
-                let mut rules =
+                let mut regularization =
                     from_params(&params, &EncodedSchema::default(), SimdLevel::detect()).unwrap().settings.regularization;
-                rules.monotone = vec![monotone; FEATURES - 2];
+                regularization.monotone = vec![monotone; FEATURES - 2];
                 for random_bits in [None, Some(7), Some(u64::MAX / 3), Some(u64::MAX)] {
-                    let found = sums.each_ref().map(|sums| {
-                        let node = NodeHistogram { sums, first_feature: 0, totals: whole };
-                        let each =
-                            |j| split::find_best_split(SimdLevel::detect(), &rules, &bins, node, &[j], |_| random_bits, |_| 0);
-                        features.iter().map(|&j| each(j)).collect::<Vec<_>>()
+                    let splits = sums.each_ref().map(|sums| {
+                        let node = NodeHistogram { sums, first_feature: 0, totals };
+                        let best_split_of = |j| {
+                            split::find_best_split(
+                                SimdLevel::detect(),
+                                &regularization,
+                                &bins,
+                                node,
+                                &[j],
+                                |_| random_bits,
+                                |_| 0,
+                            )
+                        };
+                        features.iter().map(|&j| best_split_of(j)).collect::<Vec<_>>()
                     });
-                    assert_eq!(found[0], found[1], "{} rows, {rules:?}, {random_bits:?}", node_rows.len());
+                    assert_eq!(splits[0], splits[1], "{} rows, {regularization:?}, {random_bits:?}", node_rows.len());
                 }
             }
         }

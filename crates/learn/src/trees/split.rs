@@ -1,8 +1,14 @@
-//! Histogram-based split search. Sums are integers, and gains are computed in `f64` in a fixed order.
+//! Finds the best split of a tree node from its histogram of quantized (integer) gradient and Hessian sums.
+//!
+//! Sums are exact, and gains are computed in `f64` in a fixed order, so the result is bit-for-bit reproducible.
 //!
 //! Let G and H be the gradient and Hessian sums of a node, and T(G) = sign(G) · max(|G| − l1, 0). The node's score is
 //! T(G)² / (H + l2), and the gain of a split is left + right − parent (Chen and Guestrin, "XGBoost", KDD 2016). As in
 //! LightGBM, the factor 1/2 is omitted, and a bin's row count is estimated from its share of the node's Hessian sum.
+//!
+//! A *cell* holds the sums of one bin of one feature, as a [`GradientPair`] of `[gradient, hessian]` or packed into one
+//! `u64`. The bin after a feature's value bins holds its missing values. A *small node* has so few rows that it stores
+//! the rows instead of a histogram.
 //!
 //! The search also enforces monotone constraints.
 
@@ -11,13 +17,13 @@ use serde::{Deserialize, Serialize};
 use crate::kernels::simd::SimdKernel;
 use crate::kernels::{SimdLevel, SimdVector};
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::binned_tree::SplitRule;
 use super::bins::{BinMappers, FeatureBins};
 use super::categorical_split;
 use super::gain_prefilter::GainPrefilter;
 use super::histogram::{GradientPair, MAX_PACKED_ROWS, MAX_QUANTIZED};
-use super::node_sums::{FeatureCells, NodeSums};
+use super::node_sums::{FeatureHistogram, NodeSums};
 use super::params::SplitRegularization;
 
 /// A small node with at most this many occupied bins is searched with a scalar loop over those bins.
@@ -49,7 +55,7 @@ impl GradientScale {
 pub struct SplitCandidate {
     /// The split gain.
     pub gain: f64,
-    /// The bin column to split on.
+    /// The index of the binned feature to split on.
     pub feature: u32,
     /// The bins that go left.
     pub rule: SplitRule,
@@ -63,8 +69,8 @@ pub struct SplitCandidate {
     /// The tie-breaker key. Among equal gains, the lowest key wins.
     #[serde(rename = "lot")]
     pub tie_breaker: u64,
-    /// 0 if the node sampled this feature. Otherwise, the feature's position in the fallback order, which is used if no
-    /// sampled feature can split the node.
+    /// The feature's position in the fallback order, which is used if no sampled feature can split the node. It is 0 if
+    /// the node sampled this feature.
     #[serde(rename = "turn")]
     pub fallback_rank: u32,
 }
@@ -118,6 +124,7 @@ pub fn find_best_split(
     random_bits: impl Fn(u32) -> Option<u64>,
     tie_breaker: impl Fn(u32) -> u64,
 ) -> Option<SplitCandidate> {
+    // A node whose Hessian sum is zero cannot be split.
     if node.totals.total[1] <= 0 {
         return None;
     }
@@ -130,7 +137,7 @@ pub fn find_best_split(
         let relative_feature = feature as usize - node.first_feature;
         // Skip a numeric feature if the prefilter shows that it cannot match the best split so far.
         if let Some(prefilter) = prefilter.filter(|_| feature_bins.is_numeric())
-            && let FeatureCells::Packed(cells) = reader.feature(relative_feature)
+            && let FeatureHistogram::Packed(cells) = reader.feature(relative_feature)
             && !prefilter.passes(simd_level, cells, feature_bins.count())
         {
             continue;
@@ -138,6 +145,7 @@ pub fn find_best_split(
         if is_small_node || !feature_bins.is_numeric() {
             reader.occupied_bins(relative_feature, &mut occupied);
         }
+        // Find the best split of this feature.
         let candidate = match feature_bins {
             FeatureBins::Numeric { centers, .. } => {
                 let monotone = regularization.monotone.get(feature as usize).copied().unwrap_or(0);
@@ -181,7 +189,7 @@ pub fn find_best_split(
         }
     }
     // Center the threshold if it is followed by empty bins.
-    if let Some(SplitCandidate { feature, rule: SplitRule::Below { bin, .. }, .. }) = &mut best
+    if let Some(SplitCandidate { feature, rule: SplitRule::Threshold { bin, .. }, .. }) = &mut best
         && let FeatureBins::Numeric { edges, centers } = &bins.features[*feature as usize]
         && random_bits(*feature).is_none()
     {
@@ -194,12 +202,12 @@ pub fn find_best_split(
 ///
 /// Returns the edge nearest to the midpoint between the occupied bins on both sides, the lower one on a tie. If no
 /// later bin is occupied, returns the last bin.
-fn center_in_gap(cells: FeatureCells<'_>, edges: &[f64], centers: &[f64], bin: usize) -> usize {
-    if cells.bin_sums(bin) == [0; 2] {
+fn center_in_gap(histogram: FeatureHistogram<'_>, edges: &[f64], centers: &[f64], bin: usize) -> usize {
+    if histogram.bin_sums(bin) == [0; 2] {
         return bin;
     }
-    let next = (bin + 1..centers.len()).find(|&bin| cells.bin_sums(bin) != [0; 2]);
-    nearest_edge_to_midpoint(edges, centers, [bin, next.unwrap_or(centers.len())])
+    let next_occupied = (bin + 1..centers.len()).find(|&bin| histogram.bin_sums(bin) != [0; 2]);
+    nearest_edge_to_midpoint(edges, centers, [bin, next_occupied.unwrap_or(centers.len())])
 }
 
 /// Like `center_in_gap`, given the occupied bins on both sides. `next` is `centers.len()` if there is none on the
@@ -286,12 +294,18 @@ impl SplitEvaluator {
 
     /// Returns a prefilter that rejects features that cannot reach `gain`.
     fn prefilter(&self, gain: f64) -> Option<GainPrefilter> {
-        let [g, h] = self.units;
+        let [gradient_unit, hessian_unit] = self.units;
         // With leaf bounds, the parent's score can be negative, and adding it to the gain would lose precision.
-        GainPrefilter::new(self.total, self.min_hessian, self.l2 / h, (gain + self.parent_score) / g * (h / g))
-            .filter(|_| self.parent_score >= 0.0)
+        GainPrefilter::new(
+            self.total,
+            self.min_hessian,
+            self.l2 / hessian_unit,
+            (gain + self.parent_score) / gradient_unit * (hessian_unit / gradient_unit),
+        )
+        .filter(|_| self.parent_score >= 0.0)
     }
 
+    /// Returns whether monotone constraints limit the node's leaf values.
     fn is_bounded(&self) -> bool {
         self.bounds[0] > f64::NEG_INFINITY || self.bounds[1] < f64::INFINITY
     }
@@ -305,6 +319,7 @@ impl SplitEvaluator {
     pub fn score(&self, sums: GradientPair) -> f64 {
         let (g, h) = (sums[0] as f64 * self.units[0], sums[1] as f64 * self.units[1] + self.l2);
         let g = soft_threshold(g, self.l1);
+        // The value may be clamped, so evaluate the objective at that value instead of using the closed form.
         if self.is_bounded() {
             let value = self.value(sums);
             return -(2.0 * g * value + h * value * value);
@@ -330,8 +345,8 @@ impl SplitEvaluator {
             return None;
         }
         if monotone != 0 {
-            let (l, r) = (self.value(left), self.value(right));
-            if (monotone > 0 && l > r) || (monotone < 0 && l < r) {
+            let (left_value, right_value) = (self.value(left), self.value(right));
+            if (monotone > 0 && left_value > right_value) || (monotone < 0 && left_value < right_value) {
                 return None;
             }
         }
@@ -365,27 +380,28 @@ pub fn leaf_value(g: f64, h: f64, l1: f64, l2: f64, bounds: [f64; 2]) -> f64 {
 fn search_numeric(
     simd_level: SimdLevel,
     evaluator: &SplitEvaluator,
-    cells: FeatureCells<'_>,
+    histogram: FeatureHistogram<'_>,
     centers: &[f64],
     monotone: i8,
     random_bits: Option<u64>,
 ) -> Option<FeatureSplit> {
-    let count = centers.len();
-    let missing = cells.bin_sums(count);
+    let bin_count = centers.len();
+    let missing = histogram.bin_sums(bin_count);
     let has_missing = missing != [0; 2];
     // Putting all value bins on the left is only a split if missing values go right.
-    let threshold_count = if has_missing { count } else { count - 1 };
+    let threshold_count = if has_missing { bin_count } else { bin_count - 1 };
     if threshold_count == 0 {
         return None;
     }
-    let prefix = simd_level.run(PrefixSumKernel { cells, count: threshold_count });
+    let prefix = simd_level.run(PrefixSumKernel { histogram, count: threshold_count });
     // With a random threshold, the direction of missing values is random too.
     let mut random_direction = None;
+    // Select the thresholds to evaluate: one random threshold between the occupied bins, or all of them.
     let range = match random_bits {
         Some(bits) => {
             let (hessian, non_missing_hessian) = (&prefix.hessian[..threshold_count], (evaluator.total[1] - missing[1]) as f64);
             let first = hessian.iter().position(|&h| h > 0.0)?;
-            let end = hessian.iter().position(|&h| h == non_missing_hessian).unwrap_or(count - 1);
+            let end = hessian.iter().position(|&h| h == non_missing_hessian).unwrap_or(bin_count - 1);
             let bin = random_threshold_bin(centers, [first, end], bits);
             random_direction = Some(random_missing_left(first < end, bits));
             bin..bin + 1
@@ -393,21 +409,21 @@ fn search_numeric(
         None => 0..threshold_count,
     };
     let mut best: Option<FeatureSplit> = None;
-    for with_missing in [false, true] {
-        if has_missing && random_direction.is_some_and(|direction| direction != with_missing) {
+    for missing_goes_left in [false, true] {
+        if has_missing && random_direction.is_some_and(|direction| direction != missing_goes_left) {
             continue;
         }
-        if with_missing && !has_missing {
+        if missing_goes_left && !has_missing {
             break;
         }
-        let extra_left = if with_missing { missing } else { [0; 2] };
+        let extra_left = if missing_goes_left { missing } else { [0; 2] };
         let scan = ThresholdScan { evaluator, prefix: &prefix, range: range.clone(), extra_left };
-        let Some((bin, gain)) = scan.best(simd_level, cells, monotone) else { continue };
+        let Some((bin, gain)) = scan.best(simd_level, histogram, monotone) else { continue };
         if best.is_none_or(|b| gain > b.gain) {
-            let left = left_sums(cells, bin + 1, extra_left);
+            let left = left_sums(histogram, bin + 1, extra_left);
             // If the node has no missing values, the default direction is the heavier child.
-            let missing_left = if has_missing { with_missing } else { 2 * left[1] >= evaluator.total[1] };
-            best = Some(FeatureSplit { gain, rule: SplitRule::Below { bin: bin as u8, missing_left }, left, extra_l2: 0.0 });
+            let missing_left = if has_missing { missing_goes_left } else { 2 * left[1] >= evaluator.total[1] };
+            best = Some(FeatureSplit { gain, rule: SplitRule::Threshold { bin: bin as u8, missing_left }, left, extra_l2: 0.0 });
         }
     }
     best
@@ -421,12 +437,14 @@ pub(super) fn search_numeric_sparse(
     monotone: i8,
     random_choice: Option<u64>,
 ) -> Option<FeatureSplit> {
-    let count = centers.len();
+    let bin_count = centers.len();
+    // Separate the bin of missing values, which comes last if it is occupied.
     let (value_bins, missing) = match occupied.split_last() {
-        Some((&(bin, sums), value_bins)) if usize::from(bin) == count => (value_bins, Some(sums)),
+        Some((&(bin, sums), value_bins)) if usize::from(bin) == bin_count => (value_bins, Some(sums)),
         _ => (occupied, None),
     };
     let has_weight = |(_, sums): &&(u8, GradientPair)| sums[1] > 0;
+    // Find the first and last value bins that have a positive Hessian sum.
     let bin_bounds =
         [value_bins.iter().find(has_weight)?, value_bins.iter().rfind(has_weight)?].map(|(bin, _)| usize::from(*bin));
     let random_direction = random_choice.map(|bits| random_missing_left(bin_bounds[0] < bin_bounds[1], bits));
@@ -435,20 +453,20 @@ pub(super) fn search_numeric_sparse(
     let mut try_threshold = |bin: u8, left: GradientPair, missing_left: Option<bool>| {
         if let Some(gain) = evaluator.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.gain)) {
             let missing_left = missing_left.unwrap_or(2 * left[1] >= evaluator.total[1]);
-            best = Some(FeatureSplit { gain, rule: SplitRule::Below { bin, missing_left }, left, extra_l2: 0.0 });
+            best = Some(FeatureSplit { gain, rule: SplitRule::Threshold { bin, missing_left }, left, extra_l2: 0.0 });
         }
     };
-    for with_missing in [false, true] {
-        if missing.is_some() && random_direction.is_some_and(|direction| direction != with_missing) {
+    for missing_goes_left in [false, true] {
+        if missing.is_some() && random_direction.is_some_and(|direction| direction != missing_goes_left) {
             continue;
         }
-        if with_missing && missing.is_none() {
+        if missing_goes_left && missing.is_none() {
             break;
         }
-        let mut left = missing.filter(|_| with_missing).unwrap_or_default();
-        let missing_left = missing.map(|_| with_missing);
+        let mut left = missing.filter(|_| missing_goes_left).unwrap_or_default();
+        let missing_left = missing.map(|_| missing_goes_left);
         // If bin 0 is empty, a threshold there puts only the missing values on the left.
-        if random_choice.is_none() && with_missing && value_bins[0].0 > 0 {
+        if random_choice.is_none() && missing_goes_left && value_bins[0].0 > 0 {
             try_threshold(0, left, missing_left);
         }
         for (i, &(bin, sums)) in value_bins.iter().enumerate() {
@@ -456,6 +474,7 @@ pub(super) fn search_numeric_sparse(
             let next = value_bins.get(i + 1).map_or(usize::MAX, |next| usize::from(next.0));
             match random_choice {
                 None => try_threshold(bin, left, missing_left),
+                // All thresholds from this bin up to the next occupied bin partition the rows in the same way.
                 Some(random_choice) if (usize::from(bin)..next).contains(&random_choice) => {
                     try_threshold(random_choice as u8, left, missing_left)
                 }
@@ -467,20 +486,21 @@ pub(super) fn search_numeric_sparse(
 }
 
 /// Returns the sums of the bins before `bin`, plus `extra`.
-fn left_sums(cells: FeatureCells<'_>, bin: usize, extra: GradientPair) -> GradientPair {
-    let prefix = cells.sum_before(bin);
+fn left_sums(histogram: FeatureHistogram<'_>, bin: usize, extra: GradientPair) -> GradientPair {
+    let prefix = histogram.sum_before(bin);
     [prefix[0] + extra[0], prefix[1] + extra[1]]
 }
 
 /// The inclusive prefix sums of a feature's bins, as `f64`. Integers below 2⁵³ are exact, and so are their sums and
 /// differences.
 struct PrefixSums {
-    gradient: [f64; CELLS],
-    hessian: [f64; CELLS],
+    gradient: [f64; CELLS_PER_FEATURE],
+    hessian: [f64; CELLS_PER_FEATURE],
 }
 
+/// A SIMD kernel that computes the [`PrefixSums`] of one feature.
 struct PrefixSumKernel<'a> {
-    cells: FeatureCells<'a>,
+    histogram: FeatureHistogram<'a>,
     /// The number of bins to sum.
     count: usize,
 }
@@ -490,20 +510,21 @@ impl SimdKernel for PrefixSumKernel<'_> {
 
     #[inline(always)]
     fn run<V: SimdVector>(self) -> PrefixSums {
-        let mut out = PrefixSums { gradient: [0.0; CELLS], hessian: [0.0; CELLS] };
-        match self.cells {
-            FeatureCells::Packed(words) => {
-                let (mut sums, mut sum) = ([0u64; CELLS], 0u64);
-                for (out, word) in sums.iter_mut().zip(words).take(self.count) {
-                    sum = sum.wrapping_add(*word);
+        let mut out = PrefixSums { gradient: [0.0; CELLS_PER_FEATURE], hessian: [0.0; CELLS_PER_FEATURE] };
+        match self.histogram {
+            FeatureHistogram::Packed(packed_cells) => {
+                let (mut sums, mut sum) = ([0u64; CELLS_PER_FEATURE], 0u64);
+                for (out, packed_cell) in sums.iter_mut().zip(packed_cells).take(self.count) {
+                    sum = sum.wrapping_add(*packed_cell);
                     *out = sum;
                 }
+                // Unpack the sums: the gradient is in the high 32 bits, and the Hessian in the low 32 bits.
                 for (i, sum) in sums.into_iter().enumerate() {
                     out.gradient[i] = f64::from((sum >> 32) as i32);
                     out.hessian[i] = f64::from(sum as u32);
                 }
             }
-            FeatureCells::Wide(pairs) => {
+            FeatureHistogram::Wide(pairs) => {
                 let mut sum = [0i64; 2];
                 for (i, pair) in pairs.iter().enumerate().take(self.count) {
                     sum = [sum[0] + pair[0], sum[1] + pair[1]];
@@ -545,17 +566,17 @@ struct ThresholdScan<'a> {
 
 impl ThresholdScan<'_> {
     /// Returns the best threshold and its gain, preferring the first on a tie.
-    fn best(self, simd_level: SimdLevel, cells: FeatureCells<'_>, monotone: i8) -> Option<(usize, f64)> {
+    fn best(self, simd_level: SimdLevel, histogram: FeatureHistogram<'_>, monotone: i8) -> Option<(usize, f64)> {
         let evaluator = self.evaluator;
         // The vectorized scan does not support monotone constraints, leaf bounds or an L1 penalty.
         if monotone == 0 && !evaluator.is_bounded() && evaluator.l1 == 0.0 {
             return simd_level.run(self);
         }
         let mut best: Option<(usize, f64)> = None;
-        let mut left = left_sums(cells, self.range.start, self.extra_left);
+        let mut left = left_sums(histogram, self.range.start, self.extra_left);
         for bin in self.range {
-            let cell = cells.bin_sums(bin);
-            left = [left[0] + cell[0], left[1] + cell[1]];
+            let sums = histogram.bin_sums(bin);
+            left = [left[0] + sums[0], left[1] + sums[1]];
             if let Some(gain) = evaluator.gain(left, monotone).filter(|&g| best.is_none_or(|b| g > b.1)) {
                 best = Some((bin, gain));
             }
@@ -577,26 +598,29 @@ impl SimdKernel for ThresholdScan<'_> {
             (evaluator.units, evaluator.l2, evaluator.min_hessian, evaluator.parent_score);
         let ([total_gradient, total_hessian], [extra_gradient, extra_hessian]) =
             (evaluator.total.map(|x| x as f64), extra_left.map(|x| x as f64));
-        let mut gains = [f64::NEG_INFINITY; CELLS];
-        let blocks = range.end.div_ceil(LANES);
+        // Compute the gain of every threshold. A threshold that leaves a child too small gets −∞.
+        let mut gains = [f64::NEG_INFINITY; CELLS_PER_FEATURE];
+        let chunk_count = range.end.div_ceil(LANES);
         let sums = prefix.gradient.as_chunks::<LANES>().0.iter().zip(prefix.hessian.as_chunks::<LANES>().0);
-        for (gains, (gradient, hessian)) in gains.as_chunks_mut::<LANES>().0.iter_mut().zip(sums).take(blocks) {
-            for l in 0..LANES {
-                let (left_gradient, left_hessian) = (gradient[l] + extra_gradient, hessian[l] + extra_hessian);
+        for (gains, (gradient, hessian)) in gains.as_chunks_mut::<LANES>().0.iter_mut().zip(sums).take(chunk_count) {
+            for lane in 0..LANES {
+                let (left_gradient, left_hessian) = (gradient[lane] + extra_gradient, hessian[lane] + extra_hessian);
                 let (right_gradient, right_hessian) = (total_gradient - left_gradient, total_hessian - left_hessian);
                 let (left, right) = (left_gradient * gradient_unit, right_gradient * gradient_unit);
                 let gain = left * left / (left_hessian * hessian_unit + l2) + right * right / (right_hessian * hessian_unit + l2)
                     - parent_score;
-                gains[l] = if left_hessian >= min_hessian && right_hessian >= min_hessian { gain } else { f64::NEG_INFINITY };
+                gains[lane] = if left_hessian >= min_hessian && right_hessian >= min_hessian { gain } else { f64::NEG_INFINITY };
             }
         }
-        let gains = &mut gains[..blocks * LANES];
+        // Exclude the thresholds outside `range`.
+        let gains = &mut gains[..chunk_count * LANES];
         gains[..range.start].fill(f64::NEG_INFINITY);
         gains[range.end..].fill(f64::NEG_INFINITY);
+        // Find the maximum gain, and then the first threshold that has it.
         let mut max_gain = [f64::NEG_INFINITY; LANES];
         for gains in gains.as_chunks::<LANES>().0 {
-            for l in 0..LANES {
-                max_gain[l] = if gains[l] > max_gain[l] { gains[l] } else { max_gain[l] };
+            for lane in 0..LANES {
+                max_gain[lane] = if gains[lane] > max_gain[lane] { gains[lane] } else { max_gain[lane] };
             }
         }
         let best = max_gain.into_iter().fold(f64::NEG_INFINITY, |a, b| if b > a { b } else { a });

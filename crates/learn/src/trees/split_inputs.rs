@@ -21,12 +21,13 @@ pub(super) struct SplitInputEncoder<'a> {
     pub trees: Cow<'a, [DecisionTree]>,
     /// For each rank-encoded feature, its sorted thresholds. Empty for features that are compared directly.
     rank_thresholds: Vec<Vec<f64>>,
-    /// See [`TreeModel::single_precision`].
+    /// Whether the model compares values in single precision; see [`TreeModel::single_precision`].
     single: bool,
 }
 
 impl<'a> SplitInputEncoder<'a> {
-    /// Creates an encoder for the first `trees` trees of a validated model with `features` features.
+    /// Creates an encoder for the first `trees` trees of a validated model. `features` is the model's number of
+    /// features.
     pub fn new(model: &'a TreeModel, trees: usize, features: usize) -> Self {
         let (trees, single_precision) = (&model.trees[..trees.min(model.trees.len())], model.single_precision);
         let mut rank_thresholds = vec![Vec::new(); features];
@@ -34,11 +35,13 @@ impl<'a> SplitInputEncoder<'a> {
             let splits = (0..tree.splits()).filter(|&i| !tree.categorical[i]);
             splits.map(|i| (tree.feature[i] as usize, tree.threshold[i]))
         };
+        // Find the features that have a threshold that `f32` cannot represent.
         let mut needs_f64 = vec![false; features];
         trees.iter().flat_map(numeric_splits).for_each(|(j, threshold)| needs_f64[j] |= !is_exact_f32(threshold));
         if !needs_f64.contains(&true) {
             return Self { trees: Cow::Borrowed(trees), rank_thresholds, single: single_precision };
         }
+        // Collect the distinct thresholds of those features, in ascending order.
         trees
             .iter()
             .flat_map(numeric_splits)
@@ -48,6 +51,7 @@ impl<'a> SplitInputEncoder<'a> {
             thresholds.sort_by(f64::total_cmp);
             thresholds.dedup();
         }
+        // Replace each such threshold with its rank.
         let mut trees = trees.to_vec();
         for tree in &mut trees {
             for i in 0..tree.splits() {
@@ -65,7 +69,7 @@ impl<'a> SplitInputEncoder<'a> {
         SplitInputEncoder { trees: Cow::Owned(Vec::new()), ..self }
     }
 
-    /// Writes feature `j` of `rows` in the form that splits compare: `f32` bits, or a category index.
+    /// Writes one feature of `rows` in the form that splits compare: `f32` bits, or a category index.
     ///
     /// # Panics
     /// Panics if the shard does not match the schema.
@@ -73,12 +77,12 @@ impl<'a> SplitInputEncoder<'a> {
         &self,
         schema: &EncodedSchema,
         shard: &EncodedShard,
-        j: usize,
+        feature_index: usize,
         rows: Range<usize>,
         out: impl Iterator<Item = &'b mut u32>,
     ) {
-        let (feature, rank_thresholds) = (&schema.features[j], &self.rank_thresholds[j]);
-        match (&shard.columns[j], &feature.kind) {
+        let (feature, rank_thresholds) = (&schema.features[feature_index], &self.rank_thresholds[feature_index]);
+        match (&shard.columns[feature_index], &feature.kind) {
             (column @ (EncodedColumn::F32(_) | EncodedColumn::F64(_)), FeatureKind::Numeric { .. })
                 if !rank_thresholds.is_empty() =>
             {
@@ -97,7 +101,8 @@ impl<'a> SplitInputEncoder<'a> {
             (EncodedColumn::F64(x), FeatureKind::Numeric { .. }) => {
                 out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = round_up(x).to_bits());
             }
-            (EncodedColumn::Code(x), FeatureKind::Slots { names }) => {
+            // A categorical feature stores the index of each row's category in `names`.
+            (EncodedColumn::Code(x), FeatureKind::Categorical { names }) => {
                 let category = |x: u32| if (x as usize) < names.len() { x } else { NO_CATEGORY };
                 out.zip(&x[rows]).for_each(|(encoded, &x)| *encoded = category(x));
             }

@@ -44,6 +44,7 @@ impl DecisionTree {
     pub fn new(binned: &BinnedTree, bins: &BinMappers) -> Self {
         let split_indices = binned.node_splits();
         let mut tree = Self::default();
+        // Compute how a parent refers to each node: by its split index, or by the complement of its leaf index.
         let mut child_ids = vec![0; split_indices.len()];
         for (node, split) in split_indices.iter().enumerate() {
             child_ids[node] = match split {
@@ -56,8 +57,9 @@ impl DecisionTree {
                 }
             };
         }
+        // In a binned tree, the children of split `i` are the nodes `2 * i + 1` and `2 * i + 2`.
         for (i, split) in binned.splits.iter().enumerate() {
-            tree.feature.push(bins.source(split.feature));
+            tree.feature.push(bins.source_feature(split.feature));
             tree.left.push(child_ids[2 * i + 1]);
             tree.right.push(child_ids[2 * i + 2]);
             tree.gain.push(split.gain);
@@ -67,12 +69,13 @@ impl DecisionTree {
         tree
     }
 
+    /// Appends the threshold or categories of a split, and its direction for missing values.
     fn push_rule(&mut self, rule: SplitRule, feature: &FeatureBins) {
         let missing_bin = feature.missing_bin();
         self.missing_left.push(rule.goes_left(missing_bin, missing_bin));
         let (mut threshold, mut left_categories) = (0.0, Vec::new());
         match (feature, rule) {
-            (FeatureBins::Numeric { edges, .. }, SplitRule::Below { bin, .. }) => {
+            (FeatureBins::Numeric { edges, .. }, SplitRule::Threshold { bin, .. }) => {
                 // A bin past the last edge sends every non-missing value left.
                 threshold = edges.get(usize::from(bin)).copied().unwrap_or(f64::from(f32::MAX));
             }
@@ -80,19 +83,20 @@ impl DecisionTree {
                 let left = (0..bins.len() as u32).filter(|&category| rule.goes_left(bins[category as usize], missing_bin));
                 left_categories = left.collect();
             }
-            (FeatureBins::Numeric { .. }, SplitRule::Among(_)) => {}
+            // The split search never produces a categorical rule for a numeric feature.
+            (FeatureBins::Numeric { .. }, SplitRule::Categorical(_)) => {}
         }
         self.threshold.push(threshold);
         self.left_categories.push(left_categories);
         self.categorical.push(!feature.is_numeric());
     }
 
-    /// Number of splits.
+    /// Returns the number of splits.
     pub fn splits(&self) -> usize {
         self.feature.len()
     }
 
-    /// Number of leaves.
+    /// Returns the number of leaves.
     pub fn leaves(&self) -> usize {
         self.value.len()
     }
@@ -100,7 +104,7 @@ impl DecisionTree {
     /// Returns whether the tree is well formed: the array lengths agree, all feature indices are below `features`, and
     /// every child exists, follows its parent and has only one parent.
     pub fn is_valid(&self, features: usize) -> bool {
-        let n = self.splits();
+        let split_count = self.splits();
         let lengths = [
             self.threshold.len(),
             self.missing_left.len(),
@@ -112,10 +116,12 @@ impl DecisionTree {
             self.cover.len(),
         ];
         let leaves = [self.value.len(), self.leaf_cover.len(), self.leaf_rows.len()];
-        let is_valid_child = |i: usize, c: i32| if c < 0 { !c as usize <= n } else { c as usize > i && (c as usize) < n };
-        lengths.iter().all(|&l| l == n)
-            && leaves.iter().all(|&l| l == n + 1)
-            && (0..n).all(|i| {
+        let is_valid_child = |i: usize, child: i32| {
+            if child < 0 { !child as usize <= split_count } else { child as usize > i && (child as usize) < split_count }
+        };
+        lengths.iter().all(|&l| l == split_count)
+            && leaves.iter().all(|&l| l == split_count + 1)
+            && (0..split_count).all(|i| {
                 (self.feature[i] as usize) < features && is_valid_child(i, self.left[i]) && is_valid_child(i, self.right[i])
             })
             && self.has_one_parent_each()
@@ -123,9 +129,10 @@ impl DecisionTree {
 
     /// Returns whether no node has two parents.
     fn has_one_parent_each(&self) -> bool {
-        let n = self.splits();
-        let mut visited = vec![false; 2 * n + 1];
-        let node_index = |child: i32| if child < 0 { n + !child as usize } else { child as usize };
+        let split_count = self.splits();
+        let mut visited = vec![false; 2 * split_count + 1];
+        // Number the splits first, and the leaves after them.
+        let node_index = |child: i32| if child < 0 { split_count + !child as usize } else { child as usize };
         self.left.iter().chain(&self.right).all(|child| !std::mem::replace(&mut visited[node_index(*child)], true))
     }
 }

@@ -1,7 +1,10 @@
-//! Canonical, compact wire format for histograms.
+//! Canonical, compact wire format for the gradient histograms that tree training sends over the network.
+//!
+//! A *cell* holds the gradient and Hessian sums of one bin of one feature. In memory it is either *packed* into one
+//! `u64`, or *wide* (two `i64`s) if the node has too many rows for that.
 //!
 //! After a header comes a bitmap of the non-empty cells, then the gradient and Hessian of each such cell, using the
-//! smallest byte widths that fit all of them. A small node is serialized as its rows instead.
+//! smallest byte widths that fit all of them. A node with very few rows is serialized as its rows instead.
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,12 +12,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::kernels::simd::SimdKernel;
 use crate::kernels::{SimdLevel, SimdVector};
 
-use super::CELLS;
+use super::CELLS_PER_FEATURE;
 use super::histogram::{GradientPair, Histogram, MAX_PACKED_ROWS, pack_sums, unpack};
 use super::node_sums::NodeSums;
 use super::small_node_rows::SmallNodeRows;
 
-/// The number of cells per bitmap word.
+/// The number of cells per 64-bit word of the bitmap.
 const CELLS_PER_WORD: usize = 64;
 /// The size of the header: the row count, the feature count and the two byte widths.
 const HEADER_BYTES: usize = 14;
@@ -38,25 +41,28 @@ impl Serialize for Histogram {
     }
 }
 
+/// Serializes a histogram in the wire format.
 fn encode_histogram(histogram: &Histogram) -> Vec<u8> {
     if let Some(small_rows) = histogram.as_small_rows() {
-        let mut out = header(histogram, [0; 2]);
+        let mut out = encode_header(histogram, [0; 2]);
         small_rows.write(&mut out);
         return out;
     }
     let normalized = histogram.normalized();
-    match normalized.words() {
-        Some(words) => write(&normalized, words),
-        None => {
-            write(&normalized, &(0..normalized.features()).flat_map(|j| normalized.feature(j)).collect::<Vec<GradientPair>>())
-        }
+    match normalized.packed_cells() {
+        Some(packed_cells) => encode_cells(&normalized, packed_cells),
+        None => encode_cells(
+            &normalized,
+            &(0..normalized.features()).flat_map(|j| normalized.feature(j)).collect::<Vec<GradientPair>>(),
+        ),
     }
 }
 
 /// Encodes and decodes a list of histograms in parallel. The bytes are those of a sequence of single histograms.
 pub(super) mod list {
     use super::{
-        CORRUPT_HISTOGRAM, Deserialize, Deserializer, Error as _, Histogram, Serialize, Serializer, encode_histogram, read,
+        CORRUPT_HISTOGRAM, Deserialize, Deserializer, Error as _, Histogram, Serialize, Serializer, decode_histogram,
+        encode_histogram,
     };
     use crate::parallel::map_in_pool;
     use crate::trees::partial::is_worth_threads;
@@ -80,14 +86,17 @@ pub(super) mod list {
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Histogram>, D::Error> {
         let encoded = Vec::<&'de [u8]>::deserialize(deserializer)?;
         let is_large = encoded.iter().map(|bytes| bytes.len()).sum::<usize>() >= MIN_BYTES;
-        map_in_pool(encoded, is_large, read).into_iter().collect::<Option<_>>().ok_or_else(|| D::Error::custom(CORRUPT_HISTOGRAM))
+        map_in_pool(encoded, is_large, decode_histogram)
+            .into_iter()
+            .collect::<Option<_>>()
+            .ok_or_else(|| D::Error::custom(CORRUPT_HISTOGRAM))
     }
 }
 
 impl<'de> Deserialize<'de> for Histogram {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Bytes;
-        impl Visitor<'_> for Bytes {
+        struct HistogramVisitor;
+        impl Visitor<'_> for HistogramVisitor {
             type Value = Histogram;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -95,22 +104,22 @@ impl<'de> Deserialize<'de> for Histogram {
             }
 
             fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Histogram, E> {
-                read(bytes).ok_or_else(|| E::custom(CORRUPT_HISTOGRAM))
+                decode_histogram(bytes).ok_or_else(|| E::custom(CORRUPT_HISTOGRAM))
             }
         }
-        deserializer.deserialize_bytes(Bytes)
+        deserializer.deserialize_bytes(HistogramVisitor)
     }
 }
 
 /// A histogram cell in packed or wide form.
 trait Cell: Copy + Default {
-    fn pair(self) -> GradientPair;
+    fn to_pair(self) -> GradientPair;
     fn from_pair(pair: GradientPair) -> Self;
 }
 
 impl Cell for u64 {
     #[inline(always)]
-    fn pair(self) -> GradientPair {
+    fn to_pair(self) -> GradientPair {
         unpack(self)
     }
 
@@ -122,7 +131,7 @@ impl Cell for u64 {
 
 impl Cell for GradientPair {
     #[inline(always)]
-    fn pair(self) -> GradientPair {
+    fn to_pair(self) -> GradientPair {
         self
     }
 
@@ -148,7 +157,7 @@ impl<C: Cell> SimdKernel for OccupancyKernel<'_, C> {
         for group in self.cells.as_chunks::<CELLS_PER_WORD>().0 {
             let mut word = 0u64;
             for (i, cell) in group.iter().enumerate() {
-                let [g, h] = cell.pair();
+                let [g, h] = cell.to_pair();
                 // Flip the bits of a negative gradient, so that only its significant bits are set.
                 gradient |= (g ^ (g >> 63)) as u64;
                 hessian |= h as u64;
@@ -161,27 +170,28 @@ impl<C: Cell> SimdKernel for OccupancyKernel<'_, C> {
 }
 
 /// Returns the byte widths, at least 1, that fit signed gradients and unsigned Hessians with these significant bits.
-fn widths([signed, unsigned]: [u64; 2]) -> [usize; 2] {
+fn byte_widths([signed, unsigned]: [u64; 2]) -> [usize; 2] {
     let bits = |x: u64| (u64::BITS - x.leading_zeros()) as usize;
     [bits(signed) / 8 + 1, bits(unsigned).div_ceil(8).max(1)]
 }
 
 /// Returns the header. Widths of 0 indicate that rows follow instead of cells.
-fn header(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
+fn encode_header(histogram: &Histogram, widths: [usize; 2]) -> Vec<u8> {
     let features = (histogram.features() as u32).to_le_bytes();
     [&histogram.rows().to_le_bytes()[..], &features, &widths.map(|w| w as u8)].concat()
 }
 
-fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
+/// Serializes the header, the bitmap and the non-empty `cells` of a histogram.
+fn encode_cells<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
     let mut bitmap = Vec::with_capacity(cells.len() / CELLS_PER_WORD);
-    let widths = widths(SimdLevel::detect().run(OccupancyKernel { cells, bitmap: &mut bitmap }));
+    let widths = byte_widths(SimdLevel::detect().run(OccupancyKernel { cells, bitmap: &mut bitmap }));
     let count: usize = bitmap.iter().map(|w| w.count_ones() as usize).sum();
     let start = HEADER_BYTES + bitmap.len() * 8;
     let end = start + count * (widths[0] + widths[1]);
     // Cells are written with fixed-size stores. The next cell overwrites the excess bytes, and those of the last cell
     // are truncated.
     let mut out = vec![0; end + MAX_CELL_BYTES];
-    out[..HEADER_BYTES].copy_from_slice(&header(histogram, widths));
+    out[..HEADER_BYTES].copy_from_slice(&encode_header(histogram, widths));
     let (bitmap_bytes, cell_bytes) = out[HEADER_BYTES..].split_at_mut(bitmap.len() * 8);
     for (bitmap_bytes, word) in bitmap_bytes.as_chunks_mut::<8>().0.iter_mut().zip(&bitmap) {
         *bitmap_bytes = word.to_le_bytes();
@@ -198,13 +208,14 @@ fn write<C: Cell>(histogram: &Histogram, cells: &[C]) -> Vec<u8> {
     out
 }
 
-/// Writes the non-empty cells consecutively, using stores of `WRITTEN` bytes.
+/// Writes the non-empty cells consecutively, using stores of `WRITTEN` bytes. `widths` holds the byte widths of the
+/// gradient and the Hessian.
 #[inline(always)]
 fn write_cells<C: Cell, const WRITTEN: usize>(cells: &[C], bitmap: &[u64], widths: [usize; 2], out: &mut [u8]) {
     let (size, shift) = (widths[0] + widths[1], 8 * widths[0] as u32);
     let mut offset = 0;
     let mut write_cell = |cell: C| {
-        let [g, h] = cell.pair();
+        let [g, h] = cell.to_pair();
         let bytes: &mut [u8] = &mut out[offset..offset + WRITTEN];
         if WRITTEN == 8 {
             let low = g as u64 & ((1u64 << shift) - 1);
@@ -225,21 +236,24 @@ fn write_cells<C: Cell, const WRITTEN: usize>(cells: &[C], bitmap: &[u64], width
 fn for_each_set_bit(mut word: u64, mut visit: impl FnMut(usize)) {
     while word != 0 {
         visit(word.trailing_zeros() as usize);
+        // Clear the lowest set bit.
         word &= word - 1;
     }
 }
 
-fn read(bytes: &[u8]) -> Option<Histogram> {
+/// Deserializes a histogram. Returns `None` if the bytes are truncated or corrupt.
+fn decode_histogram(bytes: &[u8]) -> Option<Histogram> {
     let (rows, bytes) = bytes.split_first_chunk::<8>()?;
     let (features, bytes) = bytes.split_first_chunk::<4>()?;
     let (widths, bytes) = bytes.split_first_chunk::<2>()?;
     let (rows, features) = (u64::from_le_bytes(*rows), u32::from_le_bytes(*features) as usize);
+    // Widths of 0 indicate that rows follow instead of cells.
     if widths == &[0; 2] {
         let small_rows = SmallNodeRows::read(features, usize::try_from(rows).ok()?, bytes)?;
         return Some(Histogram::from_sums(features, rows, NodeSums::Rows(small_rows)));
     }
     let widths = widths.map(usize::from);
-    let (bitmap_bytes, cells) = bytes.split_at_checked(features.checked_mul(CELLS / 8)?)?;
+    let (bitmap_bytes, cells) = bytes.split_at_checked(features.checked_mul(CELLS_PER_FEATURE / 8)?)?;
     let bitmap: Vec<u64> = bitmap_bytes.as_chunks::<8>().0.iter().map(|b| u64::from_le_bytes(*b)).collect();
     let count: usize = bitmap.iter().map(|w| w.count_ones() as usize).sum();
     // Packed cells have 32 bits for each sum, and wide cells have 64.
@@ -272,6 +286,7 @@ fn read_cells<C: Cell>(bitmap: &[u64], widths: [usize; 2], bytes: &[u8]) -> Vec<
             // Shift out the bytes of neighboring values, sign-extending the gradient and zero-extending the Hessian.
             group[word.trailing_zeros() as usize] =
                 C::from_pair([(g << unused_bits[0]) as i64 >> unused_bits[0], (h << unused_bits[1] >> unused_bits[1]) as i64]);
+            // Advance to the next cell, and clear the lowest set bit.
             (offset, word) = (offset + size, word & (word - 1));
         }
     }
@@ -298,20 +313,21 @@ mod tests {
 
     #[test]
     fn byte_widths_are_minimal() {
-        let of = |g: i64, h: i64| widths([(g ^ (g >> 63)) as u64, h as u64]);
-        for (g, h, want) in
+        let widths_of = |g: i64, h: i64| byte_widths([(g ^ (g >> 63)) as u64, h as u64]);
+        for (g, h, expected) in
             [(0, 0, [1, 1]), (-128, 255, [1, 1]), (-129, 256, [2, 2]), (128, 0xffff, [2, 2]), (-0x8001, 1, [3, 1])]
         {
-            assert_eq!(of(g, h), want, "{g} {h}");
+            assert_eq!(widths_of(g, h), expected, "{g} {h}");
         }
         for size in 1..=8 {
             let max = i64::MAX >> (64 - 8 * size);
-            assert_eq!((of(max, max)[0], of(!max, 1)[0]), (size, size));
+            assert_eq!((widths_of(max, max)[0], widths_of(!max, 1)[0]), (size, size));
         }
     }
 
-    fn histogram(rows: u64, size: i64, step: usize) -> Histogram {
-        let mut pairs = vec![[0; 2]; 3 * CELLS];
+    /// Returns a histogram of three features in which every `step`-th cell has sums of about `size`.
+    fn test_histogram(rows: u64, size: i64, step: usize) -> Histogram {
+        let mut pairs = vec![[0; 2]; 3 * CELLS_PER_FEATURE];
         for i in (0..pairs.len()).step_by(step) {
             pairs[i] = [size * (i as i64 % 5 - 2), size / 2 * (i as i64 % 3) + 1];
         }
@@ -324,23 +340,23 @@ mod tests {
         let sizes = [1i64, 100, 30_000, 1 << 20, 1 << 28, 1 << 40, 1 << 50, 1 << 60];
         for (rows, size) in sizes.iter().flat_map(|&size| [(packed_limit, size.min(1 << 28)), (packed_limit + 1, size)]) {
             for step in [1, 7] {
-                let histogram = histogram(rows, size, step);
+                let histogram = test_histogram(rows, size, step);
                 let bytes = encode(&histogram);
-                let back = decode::<Histogram>("partial", &bytes).unwrap();
-                assert_eq!(back, histogram);
-                assert_eq!(back.into_sums(), histogram.clone().into_sums(), "{rows} {size}");
+                let decoded = decode::<Histogram>("partial", &bytes).unwrap();
+                assert_eq!(decoded, histogram);
+                assert_eq!(decoded.into_sums(), histogram.clone().into_sums(), "{rows} {size}");
                 for cut in [1, 10, 40, bytes.len() / 2] {
-                    let mut short = bytes.clone();
-                    short.truncate(bytes.len() - cut);
-                    assert!(decode::<Histogram>("partial", &short).is_err());
+                    let mut truncated = bytes.clone();
+                    truncated.truncate(bytes.len() - cut);
+                    assert!(decode::<Histogram>("partial", &truncated).is_err());
                 }
-                assert!(read(&bytes[2..bytes.len() - 1]).is_none());
+                assert!(decode_histogram(&bytes[2..bytes.len() - 1]).is_none());
             }
         }
         // A row count within the packed limit is invalid with sums that do not fit a packed word.
-        let mut bytes = encode(&histogram(packed_limit + 1, 1 << 40, 1));
-        let at = bytes.windows(8).position(|w| w == (packed_limit + 1).to_le_bytes()).unwrap();
-        bytes[at..at + 8].copy_from_slice(&packed_limit.to_le_bytes());
+        let mut bytes = encode(&test_histogram(packed_limit + 1, 1 << 40, 1));
+        let row_count_offset = bytes.windows(8).position(|w| w == (packed_limit + 1).to_le_bytes()).unwrap();
+        bytes[row_count_offset..row_count_offset + 8].copy_from_slice(&packed_limit.to_le_bytes());
         assert!(decode::<Histogram>("partial", &bytes).is_err());
     }
 }

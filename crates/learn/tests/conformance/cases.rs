@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde_json::{Value, json};
 use sheaf_learn::kernels::SimdLevel;
-use sheaf_learn::metrics::assess::AssessmentSpec;
+use sheaf_learn::metrics::model_assessment::AssessmentSpec;
 use sheaf_learn::model::PredictionTask;
 use sheaf_learn::program::{DistributedProgram, ProgramSpec, run};
 use sheaf_learn::registry::{ALGORITHMS, ProgramKind, RegistryEntry, shared_scan};
@@ -220,7 +220,7 @@ pub fn schema() -> EncodedSchema {
             numeric("d", 0.0, 1.0),
             numeric("e", -1.0, 0.1),
             numeric("constant", 0.0, 1.0),
-            EncodedFeature { name: "kind".into(), kind: FeatureKind::Slots { names } },
+            EncodedFeature { name: "kind".into(), kind: FeatureKind::Categorical { names } },
             numeric("wide", 1e6, 1e-3),
             EncodedFeature { name: "hashed".into(), kind: FeatureKind::Sparse { width: 8 } },
         ],

@@ -57,7 +57,7 @@ fn non_finite_values_dominate_and_can_be_retracted() {
     assert_eq!((sums.variance(false), sums.std_dev(true)), (Some(1.0), Some(std::f64::consts::SQRT_2)));
     assert_eq!((sums.count(), SumState::default().sum(), VarianceState::default().variance(false)), (2, None, None));
     let one: VarianceState = accumulate(&column([7.0]));
-    assert_eq!((one.variance(false), one.variance(true), one.squares()), (Some(0.0), None, Some(0.0)));
+    assert_eq!((one.variance(false), one.variance(true), one.sum_of_squared_deviations()), (Some(0.0), None, Some(0.0)));
 }
 
 /// NIST's NumAcc3 and NumAcc4 have 1001 numbers each, with certified means of 1000000.2 and 10000000.2 and a standard

@@ -37,6 +37,7 @@ pub(super) fn describe_plan(plan: &dyn ExecutionPlan) -> Vec<String> {
     labels
 }
 
+/// Returns the label of one operator, or `None` if it is not worth showing to users.
 fn describe_operator(plan: &dyn ExecutionPlan) -> Option<String> {
     let source = plan.downcast_ref::<ShuffleReaderExec>().map(|reader| reader.stage_id);
     if let Some(stage) = source.or(plan.downcast_ref::<UnresolvedShuffleExec>().map(|reader| reader.stage_id)) {
@@ -58,6 +59,7 @@ fn describe_operator(plan: &dyn ExecutionPlan) -> Option<String> {
     OPERATOR_LABELS.iter().find(|(pattern, _)| plan.name().contains(pattern)).map(|(_, label)| (*label).to_owned())
 }
 
+/// Returns the key pairs of a hash or sort-merge join, or `None` for other operators.
 fn join_keys(plan: &dyn ExecutionPlan) -> Option<JoinOnRef<'_>> {
     let hash_join_keys = plan.downcast_ref::<HashJoinExec>().map(HashJoinExec::on);
     hash_join_keys.or(plan.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::on))

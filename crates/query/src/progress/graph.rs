@@ -17,7 +17,8 @@ pub(crate) fn collect_stage_progress(graph: &ExecutionGraphBox) -> Vec<QueryStag
     stages
 }
 
-fn stage_progress(number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryStageProgress {
+/// Summarizes the tasks of one stage. `now_ms` is the current Unix time in milliseconds.
+fn stage_progress(stage_number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryStageProgress {
     let (state, tasks) = match stage {
         ExecutionStage::UnResolved(_) => (StageState::Waiting, 0),
         ExecutionStage::Resolved(stage) => (StageState::Running, stage.partitions),
@@ -28,25 +29,26 @@ fn stage_progress(number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryS
     let labels = describe::describe_plan(stage.plan());
     // The shard writer outputs one row per bucket, so report its input rows instead.
     let writes_shards = labels.iter().any(|label| label == describe::WRITE_LABEL);
-    let (mut rows, mut times, mut running_executors, mut elapsed_times) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut rows, mut durations_ms, mut running_executors, mut running_durations_ms) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for task in stage.task_infos().unwrap_or_default() {
         match &task.task_status {
             Status::Successful(_) => {
                 rows.push(if writes_shards { task_input_rows(stage, task) } else { task_rows(&task.task_status) });
-                times.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
+                durations_ms.push(task.end_exec_time.saturating_sub(task.start_exec_time) as u64);
             }
             Status::Running(running_task) => {
                 running_executors.push(running_task.executor_id.clone());
-                elapsed_times.push(now_ms.saturating_sub(task.scheduled_time) as u64);
+                running_durations_ms.push(now_ms.saturating_sub(task.scheduled_time) as u64);
             }
             Status::Failed(_) => {}
         }
     }
-    let (busy_ms, max_finished_ms) = (times.iter().sum(), times.iter().copied().max());
+    let (busy_ms, max_finished_ms) = (durations_ms.iter().sum(), durations_ms.iter().copied().max());
     // A running task counts only once it has taken longer than all finished ones.
-    times.extend(elapsed_times.into_iter().filter(|age| Some(*age) > max_finished_ms));
+    durations_ms.extend(running_durations_ms.into_iter().filter(|elapsed_ms| Some(*elapsed_ms) > max_finished_ms));
     QueryStageProgress {
-        stage: number as u32,
+        stage: stage_number as u32,
         description: labels.join("; "),
         state,
         tasks: tasks as u32,
@@ -56,7 +58,7 @@ fn stage_progress(number: usize, stage: &ExecutionStage, now_ms: u128) -> QueryS
         rows: rows.iter().sum(),
         busy_ms,
         task_rows: TaskMetricSummary::from_values(rows),
-        task_ms: TaskMetricSummary::from_values(times),
+        task_ms: TaskMetricSummary::from_values(durations_ms),
     }
 }
 

@@ -94,6 +94,7 @@ where
     Arc::new(ChannelPeer(client))
 }
 
+/// A [`ShufflePeer`] over a gRPC channel.
 struct ChannelPeer<C>(FlightServiceClient<C>);
 
 #[async_trait]
@@ -126,14 +127,17 @@ struct PoolState {
     socket_dir: Arc<ScratchDir>,
     /// The runtime on which proxies run, because they may outlive a task's own runtime.
     runtime: Handle,
+    /// The proxies by worker address.
     proxies: Mutex<HashMap<String, PoolEntry>>,
 }
 
+/// A lazily started proxy, with the time of its last use.
 struct PoolEntry {
     proxy: Arc<OnceCell<FetchProxy>>,
     last_used: Instant,
 }
 
+/// A running proxy server and the Ballista client that is connected to its socket.
 struct FetchProxy {
     client: BallistaClient,
     _server: AbortOnDropHandle<()>,
@@ -168,9 +172,11 @@ impl FetchProxyPool {
         Self { inner: Arc::new(PoolState { peers, replicas: replicas.clone(), socket_dir, runtime, proxies: Mutex::default() }) }
     }
 
+    /// Returns the client for a worker, starting its proxy on first use.
     async fn client(&self, host: &str, port: u16, now: Instant) -> EngineResult<BallistaClient> {
+        // An IPv6 address needs brackets.
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let cell = {
+        let proxy_cell = {
             let mut proxies = self.inner.proxies.lock().unwrap_or_else(PoisonError::into_inner);
             // Evict idle proxies, because replacement workers have new addresses.
             proxies.retain(|_, entry| now.duration_since(entry.last_used) < IDLE_TIMEOUT);
@@ -183,9 +189,10 @@ impl FetchProxyPool {
             let task = self.inner.runtime.spawn(Self::open(Arc::clone(&self.inner), port, address));
             task.await.map_err(|e| BallistaError::Internal(format!("failed to start a shuffle fetch proxy: {e}")))?
         };
-        Ok(cell.get_or_try_init(open).await?.client.clone())
+        Ok(proxy_cell.get_or_try_init(open).await?.client.clone())
     }
 
+    /// Starts a proxy for the worker at `address`, and connects a client to it.
     async fn open(inner: Arc<PoolState>, port: u16, address: String) -> EngineResult<FetchProxy> {
         let connection_error =
             |e: std::io::Error| BallistaError::GrpcConnectionError(format!("shuffle fetch proxy for {address}: {e}"));
@@ -215,6 +222,7 @@ fn short_socket_parent(temp_dir: &Path) -> Option<&'static Path> {
     (temp_dir.as_os_str().len() > MAX_TEMP_DIR_PATH_BYTES).then_some(Path::new("/tmp"))
 }
 
+/// Connects a Ballista client to the Unix socket of a proxy.
 async fn connect(port: u16, socket: &Path) -> EngineResult<BallistaClient> {
     let uri = format!("unix://{}", socket.display());
     let configure_endpoint = move |_: Endpoint| -> Result<Endpoint, StdError> {
@@ -224,7 +232,7 @@ async fn connect(port: u16, socket: &Path) -> EngineResult<BallistaClient> {
     let endpoint = Arc::new(BallistaConfigGrpcEndpoint::new(Arc::new(configure_endpoint)));
     // The host name is only a placeholder for the URL. The connection goes to the socket.
     // The other arguments disable TLS, allow 2 retries 200 ms apart, and leave the window sizes to `endpoint`.
-    BallistaClient::try_new("worker", port, MAX_MESSAGE_BYTES, false, Some(endpoint), 2, 200, 0, 0).await
+    BallistaClient::try_new("worker", port, MAX_MESSAGE_BYTES, /* use_tls */ false, Some(endpoint), 2, 200, 0, 0).await
 }
 
 #[async_trait]
@@ -248,10 +256,12 @@ struct ProxyHandler {
     peers: Arc<dyn ShufflePeerConnector>,
     replicas: ShuffleReplicas,
     address: String,
+    /// The connection to the worker, which is opened on first use.
     peer: Arc<tokio::sync::Mutex<Option<Arc<dyn ShufflePeer>>>>,
 }
 
 impl ProxyHandler {
+    /// Returns the connection to the worker, opening it if necessary.
     async fn peer(&self) -> Result<Arc<dyn ShufflePeer>, Status> {
         let mut peer = self.peer.lock().await;
         match &*peer {
@@ -268,6 +278,7 @@ impl ProxyHandler {
         for (file, is_required) in files {
             match self.replicas.download(&job, stage, &file).await {
                 Ok(true) => {}
+                // The query is not replicated.
                 Ok(false) => return Err(cause),
                 Err(sheaf_storage::error::DataError::NotFound { .. }) if !is_required => {}
                 Err(error) => {
@@ -282,6 +293,7 @@ impl ProxyHandler {
 
 /// The shuffle files that a Ballista `FetchPartition` action requests.
 pub(crate) struct ShuffleFetchRequest {
+    /// The query ID, which Ballista calls the job ID.
     pub(crate) job: String,
     pub(crate) stage: usize,
     /// Paths relative to the stage's directory, each with whether the file must exist.
@@ -430,13 +442,13 @@ mod tests {
             let files = std::fs::read_dir(pool.inner.socket_dir.path()).unwrap();
             files.filter(|file| std::os::unix::fs::FileTypeExt::is_socket(&file.as_ref().unwrap().file_type().unwrap())).count()
         };
-        let began = Instant::now();
+        let start = Instant::now();
         for port in 1..=6 {
-            pool.client("worker", port, began).await.unwrap();
+            pool.client("worker", port, start).await.unwrap();
         }
-        pool.client("worker", 1, began + IDLE_TIMEOUT / 2).await.unwrap();
+        pool.client("worker", 1, start + IDLE_TIMEOUT / 2).await.unwrap();
         assert_eq!(sockets(), 6);
-        pool.client("worker", 7, began + IDLE_TIMEOUT).await.unwrap();
+        pool.client("worker", 7, start + IDLE_TIMEOUT).await.unwrap();
         assert_eq!(sockets(), 2);
     }
 }

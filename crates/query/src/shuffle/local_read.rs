@@ -86,6 +86,7 @@ impl LocalShuffleLinker {
         Ok(())
     }
 
+    /// Links one shuffle file, if it is on this machine and not linked yet. A failure to link is only logged.
     fn link_file(&self, registry: &Path, location: &PartitionLocation) -> Result<()> {
         let target = location.path(&self.work_dir.display().to_string())?;
         let source = location.path(&registry.join(&location.executor_meta.id).display().to_string())?;
@@ -119,7 +120,7 @@ fn create_hard_link(source: &Path, target: &Path) -> io::Result<()> {
 fn remove_entry(entry: &Path) {
     match fs::remove_file(entry) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::debug!(%error, line = %entry.display(), "failed to remove an entry from the local shuffle registry");
+            tracing::debug!(%error, entry = %entry.display(), "failed to remove an entry from the local shuffle registry");
         }
         _ => {}
     }
@@ -136,6 +137,7 @@ fn open_registry(work_dir: &Path, temp_dir: &Path) -> io::Result<PathBuf> {
         _ => {}
     }
     let metadata = fs::symlink_metadata(&registry)?;
+    // The mask selects the permission bits of the group and of other users.
     match metadata.is_dir() && metadata.uid() == uid && metadata.mode() & 0o077 == 0 {
         true => Ok(registry),
         false => Err(io::Error::other(format!("{} is accessible to other users", registry.display()))),

@@ -13,7 +13,7 @@ use crate::shuffle::cleanup;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
-/// The largest file, in bytes, that is uploaded in one request. A multipart upload takes at least three.
+/// The largest file, in bytes, that is uploaded in one request. A multipart upload takes at least three requests.
 const SINGLE_PUT_BYTES: u64 = 8 << 20;
 
 /// Uploads and downloads replicas of shuffle files for this process.
@@ -25,6 +25,7 @@ pub(crate) struct ShuffleReplicas {
     inner: Arc<Mutex<ReplicaState>>,
 }
 
+/// The mutable state that all clones of a [`ShuffleReplicas`] share.
 #[derive(Debug, Default)]
 struct ReplicaState {
     /// The store directory of each query's replicas, by query ID.
@@ -45,20 +46,20 @@ impl ShuffleReplicas {
     }
 
     /// Registers the store directory that holds a query's replicas.
-    pub(crate) fn register_query(&self, job: &str, directory: &str) {
+    pub(crate) fn register_query(&self, query_id: &str, directory: &str) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        inner.directories.entry(job.to_owned()).or_insert_with(|| directory.trim_end_matches('/').to_owned());
+        inner.directories.entry(query_id.to_owned()).or_insert_with(|| directory.trim_end_matches('/').to_owned());
     }
 
     /// Returns whether the query is registered as replicated.
-    pub(crate) fn is_replicated(&self, job: &str) -> bool {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).directories.contains_key(job)
+    pub(crate) fn is_replicated(&self, query_id: &str) -> bool {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).directories.contains_key(query_id)
     }
 
     /// Uploads a shuffle file from under the stage's local `directory`. Does nothing if the query is not replicated.
-    pub(crate) async fn upload(&self, job: &str, stage: usize, directory: &Path, file: &Path) -> Result<(), DataError> {
+    pub(crate) async fn upload(&self, query_id: &str, stage: usize, directory: &Path, file: &Path) -> Result<(), DataError> {
         let relative = file.strip_prefix(directory).map_err(|e| DataError::internal("replicate shuffle data", e))?;
-        let Some(location) = self.location(job, stage, relative) else { return Ok(()) };
+        let Some(location) = self.location(query_id, stage, relative) else { return Ok(()) };
         let read_error = |source| DataError::Spill { action: "read shuffle data", source };
         if tokio::fs::metadata(file).await.map_err(read_error)?.len() > SINGLE_PUT_BYTES {
             return self.stores.put_file(&location, file).await;
@@ -67,33 +68,34 @@ impl ShuffleReplicas {
     }
 
     /// Downloads the replica of a shuffle file, at most once. Returns false if the query is not replicated.
-    pub(crate) async fn download(&self, job: &str, stage: usize, relative: &Path) -> Result<bool, DataError> {
-        let Some(location) = self.location(job, stage, relative) else { return Ok(false) };
-        let file = self.local_dir.join(job).join(stage.to_string()).join(relative);
-        let cell = {
+    pub(crate) async fn download(&self, query_id: &str, stage: usize, relative: &Path) -> Result<bool, DataError> {
+        let Some(location) = self.location(query_id, stage, relative) else { return Ok(false) };
+        let file = self.local_dir.join(query_id).join(stage.to_string()).join(relative);
+        let download_once = {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(inner.files.entry(file.clone()).or_default())
         };
-        cell.get_or_try_init(|| self.stores.get_file(&location, &file)).await?;
+        download_once.get_or_try_init(|| self.stores.get_file(&location, &file)).await?;
         Ok(true)
     }
 
     /// Unregisters a query and removes its downloaded files.
-    pub(crate) async fn remove_query(&self, job: &str) {
-        let directory = self.local_dir.join(job);
+    pub(crate) async fn remove_query(&self, query_id: &str) {
+        let directory = self.local_dir.join(query_id);
         {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-            inner.directories.remove(job);
+            inner.directories.remove(query_id);
             inner.files.retain(|file, _| !file.starts_with(&directory));
         }
         if let Err(error) = cleanup::remove_directory(&directory).await {
-            tracing::warn!(%error, folder = %directory.display(), "failed to remove the downloaded shuffle data of a finished query");
+            tracing::warn!(%error, directory = %directory.display(), "failed to remove the downloaded shuffle data of a finished query");
         }
     }
 
-    fn location(&self, job: &str, stage: usize, relative: &Path) -> Option<String> {
+    /// Returns the store location of a file's replica, or `None` if the query is not replicated.
+    fn location(&self, query_id: &str, stage: usize, relative: &Path) -> Option<String> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let directory = inner.directories.get(job)?;
-        Some(format!("{directory}/{job}/{stage}/{}", relative.display()))
+        let directory = inner.directories.get(query_id)?;
+        Some(format!("{directory}/{query_id}/{stage}/{}", relative.display()))
     }
 }

@@ -117,14 +117,14 @@ mod tests {
         let counter = ShuffleReaderCounter::default();
         counter.drain().await;
         let readers = [counter.register_reader(), counter.register_reader()];
-        let settling = counter.clone();
-        let mut settled = tokio::spawn(async move { settling.drain().await });
+        let draining_counter = counter.clone();
+        let mut drain_task = tokio::spawn(async move { draining_counter.drain().await });
         for reader in readers {
             tokio::task::yield_now().await;
-            assert!(!settled.is_finished());
+            assert!(!drain_task.is_finished());
             drop(reader);
         }
-        tokio::time::timeout(std::time::Duration::from_secs(10), &mut settled)
+        tokio::time::timeout(std::time::Duration::from_secs(10), &mut drain_task)
             .await
             .expect("no reader is left")
             .expect("no panic");

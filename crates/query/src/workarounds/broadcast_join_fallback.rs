@@ -29,7 +29,7 @@ use datafusion::common::JoinType;
 type PlanRef = Arc<dyn ExecutionPlan>;
 
 /// The largest size in bytes that Ballista's scheduler assumes for one value.
-const VALUE_BYTES: usize = 32;
+const MAX_VALUE_BYTES: usize = 32;
 
 /// Runs all wrapped rules, and runs them again without hash joins if Ballista could invalidate the result.
 #[derive(Debug)]
@@ -39,9 +39,9 @@ impl PhysicalOptimizerRule for BroadcastJoinFallback {
     fn optimize(&self, plan: PlanRef, config: &ConfigOptions) -> Result<PlanRef> {
         let run_rules =
             |config: &ConfigOptions| self.0.iter().try_fold(Arc::clone(&plan), |plan, rule| rule.optimize(plan, config));
-        let optimized = isolate_union_branches(protect_merge_limits(run_rules(config)?, false)?)?;
+        let optimized = isolate_union_branches(protect_merge_limits(run_rules(config)?, /* is_below_shuffle */ false)?)?;
         // Keep this plan unless it relies on properties that Ballista may invalidate.
-        if !may_lose_ordering(&optimized, true)
+        if !may_lose_ordering(&optimized, /* is_order_required */ true)
             && !optimized.exists(|node| Ok(may_lose_partitioning(node, config) || may_lose_constants(node)?))?
         {
             return Ok(optimized);
@@ -51,7 +51,7 @@ impl PhysicalOptimizerRule for BroadcastJoinFallback {
         if let Some(settings) = fallback_config.extensions.get_mut::<QuerySettings>() {
             settings.build_bytes = 0;
         }
-        isolate_union_branches(protect_merge_limits(run_rules(&fallback_config)?, false)?)
+        isolate_union_branches(protect_merge_limits(run_rules(&fallback_config)?, /* is_below_shuffle */ false)?)
     }
 
     fn name(&self) -> &str {
@@ -71,15 +71,15 @@ fn protect_merge_limits(node: PlanRef, is_below_shuffle: bool) -> Result<PlanRef
     let inputs_are_below_shuffle = is_below_shuffle || node.is::<RepartitionExec>() || node.is::<CoalescePartitionsExec>();
     let node = node.map_children(|input| protect_merge_limits(input, inputs_are_below_shuffle).map(Transformed::yes))?.data;
     let merge = node.downcast_ref::<SortPreservingMergeExec>().filter(|_| is_below_shuffle);
-    let Some((order, limit)) = merge.map(|merge| merge.expr().clone()).zip(node.fetch()) else { return Ok(node) };
-    Ok(Arc::new(GlobalLimitExec::new(Arc::new(RequireSinglePartitionExec::new(node, Some(order))), 0, Some(limit))))
+    let Some((ordering, limit)) = merge.map(|merge| merge.expr().clone()).zip(node.fetch()) else { return Ok(node) };
+    Ok(Arc::new(GlobalLimitExec::new(Arc::new(RequireSinglePartitionExec::new(node, Some(ordering))), 0, Some(limit))))
 }
 
 /// Puts a union branch in its own stage if it has one partition and contains a cross join or nested loop join.
 ///
 /// Ballista may later swap the sides of such a join, after which every task of the union would run the branch.
 fn isolate_union_branches(plan: PlanRef) -> Result<PlanRef> {
-    let branch = |branch: PlanRef| {
+    let isolate = |branch: PlanRef| {
         let may_swap = branch.output_partitioning().partition_count() == 1
             && branch.exists(|node| Ok(node.is::<NestedLoopJoinExec>() || node.is::<CrossJoinExec>()))?;
         Ok(if may_swap {
@@ -88,7 +88,9 @@ fn isolate_union_branches(plan: PlanRef) -> Result<PlanRef> {
             Transformed::no(branch)
         })
     };
-    Ok(plan.transform_up(|node| if node.is::<UnionExec>() { node.map_children(branch) } else { Ok(Transformed::no(node)) })?.data)
+    Ok(plan
+        .transform_up(|node| if node.is::<UnionExec>() { node.map_children(isolate) } else { Ok(Transformed::no(node)) })?
+        .data)
 }
 
 /// Returns the join if it broadcasts its build side and is not null-aware.
@@ -134,7 +136,7 @@ fn may_lose_constants(node: &PlanRef) -> Result<bool> {
 fn scheduler_size_estimate(side: &PlanRef) -> Option<usize> {
     let statistics = StatisticsContext::new().compute(side.as_ref(), &StatisticsArgs::new()).ok()?;
     let [bytes, rows] = [&statistics.total_byte_size, &statistics.num_rows].map(|n| n.get_value().copied().filter(|n| *n > 0));
-    bytes.or(rows.map(|rows| rows.saturating_mul(VALUE_BYTES * side.schema().fields().len().max(1))))
+    bytes.or(rows.map(|rows| rows.saturating_mul(MAX_VALUE_BYTES * side.schema().fields().len().max(1))))
 }
 
 /// Returns whether the join's output can be computed per probe row, so that the build side can be broadcast.

@@ -28,10 +28,12 @@ use sheaf_sql::unary;
 /// Time for which a stream may run before it yields to other tasks.
 const YIELD_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A plan gets a wrapper at least every so many operators. Starting and polling a plan recurse through all of them, on
-/// threads of Ballista's whose stack size is fixed, so each wrapper makes sure that enough stack is left.
+/// The maximum number of operators between two wrappers.
+///
+/// Starting and polling a plan recurse through all of its operators, on Ballista's threads, whose stack size is fixed.
+/// Each wrapper therefore ensures that enough stack is left.
 const OPERATORS_PER_WRAPPER: usize = 16;
-/// The stack that the operators down to the next wrapper can count on, in bytes.
+/// The stack space, in bytes, that a wrapper guarantees to the operators between it and the next wrapper.
 const STACK_RESERVE: usize = 1 << 20;
 /// The size of an additional stack segment, in bytes.
 const STACK_SEGMENT: usize = 8 << 20;
@@ -39,11 +41,11 @@ const STACK_SEGMENT: usize = 8 << 20;
 /// Makes a shuffle writer's plan cancellable by wrapping its leaves, its joins and the writer's direct inputs.
 pub(crate) fn make_cancellable(writer: Arc<dyn ExecutionPlan>, token: &CancellationToken) -> Result<Arc<dyn ExecutionPlan>> {
     let wrap_input = |input| Arc::new(CancellableExec { input, token: token.clone() }) as Arc<dyn ExecutionPlan>;
-    let mut operators = 0_usize;
+    let mut operator_count = 0_usize;
     let mut wrap = |node: Arc<dyn ExecutionPlan>| {
-        operators += 1;
+        operator_count += 1;
         let needs_wrapper = node.children().is_empty()
-            || operators.is_multiple_of(OPERATORS_PER_WRAPPER)
+            || operator_count.is_multiple_of(OPERATORS_PER_WRAPPER)
             || node.is::<CrossJoinExec>()
             || node.is::<NestedLoopJoinExec>()
             || node.is::<HashJoinExec>()
@@ -96,6 +98,7 @@ impl ExecutionPlan for CancellableExec {
     }
 }
 
+/// The output stream of [`CancellableExec`].
 struct CancellableStream {
     input: SendableRecordBatchStream,
     token: CancellationToken,
@@ -117,6 +120,7 @@ impl Stream for CancellableStream {
             return Poll::Pending;
         }
         let poll = stacker::maybe_grow(STACK_RESERVE, STACK_SEGMENT, || this.input.poll_next_unpin(context));
+        // A pending stream yields anyway, so restart the interval.
         if poll.is_pending() {
             this.last_yield = Instant::now();
         }

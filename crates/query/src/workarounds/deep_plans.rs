@@ -27,9 +27,10 @@ use prost::Message;
 use prost::bytes::BufMut;
 use sheaf_sql::blocking::run_blocking;
 
-/// Starts the payload of an extension node that holds a piece. No protobuf message starts like this.
+/// The magic prefix of an extension node's payload that holds a piece. No protobuf message starts with these bytes.
 const PIECE_PREFIX: &[u8] = b"\xff\xffpiece:";
-/// Operators and expressions per piece. Each takes two or three of prost's levels, and nested types need the rest.
+/// The nesting depth of operators and expressions per piece. Each takes two or three of prost's levels, and nested
+/// types need the rest.
 const PIECE_DEPTH: usize = 12;
 /// Maximum nesting depth of operators and expressions in one stage.
 const MAX_DEPTH: usize = 2_000;
@@ -41,8 +42,9 @@ const STACK_SEGMENT: usize = 8 << 20;
 /// Converts between plans and protobuf messages in pieces. It also reads messages that are not cut.
 #[derive(Debug, Default)]
 pub(crate) struct PieceConverter {
+    /// The current nesting depth of the conversion.
     depth: Cell<usize>,
-    /// Whether anything has been deep enough to start a piece.
+    /// Whether the plan was deep enough to need at least one piece.
     has_pieces: Cell<bool>,
 }
 
@@ -121,15 +123,17 @@ impl PhysicalProtoConverterExtension for PieceConverter {
     }
 }
 
+/// Creates an extension node with the payload `node`.
 fn extension(node: Vec<u8>, inputs: Vec<PhysicalPlanNode>) -> PhysicalPlanNode {
     PhysicalPlanNode { physical_plan_type: Some(PhysicalPlanType::Extension(PhysicalExtensionNode { node, inputs })) }
 }
 
+/// Encodes a message as the payload of a piece.
 fn encode_piece(message: &impl Message) -> Vec<u8> {
     [PIECE_PREFIX, &message.encode_to_vec()].concat()
 }
 
-/// Returns `None` for the payload of any other extension node.
+/// Decodes the payload of a piece. Returns `None` for the payload of any other extension node.
 fn decode_piece<M: Message + Default>(payload: &[u8]) -> Result<Option<M>> {
     payload.strip_prefix(PIECE_PREFIX).map(M::decode).transpose().map_err(|error| DataFusionError::External(Box::new(error)))
 }
@@ -141,6 +145,8 @@ struct StageRoot {
     extension: Option<RootPayload>,
 }
 
+/// The payload of the root's extension node. It has the field number of `PhysicalExtensionNode::node`, but skips the
+/// inputs.
 #[derive(Clone, PartialEq, Message)]
 struct RootPayload {
     #[prost(bytes = "vec", tag = "1")]
@@ -165,7 +171,7 @@ impl AsExecutionPlan for StageMessage {
     }
 
     fn try_into_physical_plan(&self, ctx: &TaskContext, codec: &dyn PhysicalExtensionCodec) -> Result<Arc<dyn ExecutionPlan>> {
-        // A worker decodes its tasks on the thread that sends its heartbeats.
+        // A worker decodes its tasks on the thread that sends its heartbeats, which a slow decode must not block.
         run_blocking(|| PieceConverter::default().proto_to_execution_plan(&self.0, &PhysicalPlanDecodeContext::new(ctx, codec)))
     }
 

@@ -1,8 +1,8 @@
-//! Streams large shuffle blocks from other machines.
+//! Streams large shuffle blocks from other machines. A block is the shuffle output of one task for one partition.
 //!
-//! Ballista 55 buffers each remote block completely, outside the task's memory pool. The number of partitions keeps blocks small
-//! as far as the planner can tell, but an expanding join or a skewed key can make a block of any size. Such blocks are taken out
-//! of Ballista's reader and read batch by batch.
+//! Ballista 55 buffers each remote block completely, outside the task's memory pool. The number of partitions keeps
+//! blocks small as far as the planner can tell, but an expanding join or a skewed key can make a block of any size.
+//! Such blocks are taken out of Ballista's reader and read batch by batch.
 
 use std::fmt;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub(crate) fn stream_large_blocks(
     Ok(rewritten.data)
 }
 
-/// Returns the estimated size of a block in memory. The reported bytes may be compressed ones.
+/// Returns the estimated size of a block in memory. The reported size may be that of compressed data.
 fn decoded_bytes(block: &PartitionLocation, row_bytes: usize) -> usize {
     let statistics: protobuf::PartitionStats = block.partition_stats.into();
     let count = |value: i64| usize::try_from(value).unwrap_or(0);
@@ -103,6 +103,7 @@ impl ExecutionPlan for LargeBlocksExec {
     }
 }
 
+/// Starts fetching one block from the worker that holds it.
 async fn open_block(fetch_proxies: FetchProxyPool, block: PartitionLocation) -> Result<BoxStream<'static, Result<RecordBatch>>> {
     let worker = &block.executor_meta;
     tracing::debug!(worker = worker.id, partition = block.partition_id.partition_id, "streaming a large shuffle block");

@@ -26,17 +26,17 @@ use sheaf_sql::workarounds::window_ignore_nulls::FlaggedWindowFunc;
 pub(crate) fn check_roundtrip(planned: &Arc<dyn ExecutionPlan>, decoded: &Arc<dyn ExecutionPlan>) -> Result<()> {
     let (planned, decoded) = (skip_noop_operators(planned), skip_noop_operators(decoded));
     let operator = planned.name().to_owned();
-    let mismatch = |what: &str, planned: &str, decoded: &str| {
-        tracing::error!(operator, what, planned, came = decoded, "a plan changed during serialization");
+    let mismatch = |property: &str, planned: &str, decoded: &str| {
+        tracing::error!(operator, property, planned, decoded, "a plan changed during serialization");
         DataFusionError::NotImplemented(format!(
-            "{operator} in a distributed query: plan serialization does not preserve its {what}"
+            "{operator} in a distributed query: plan serialization does not preserve its {property}"
         ))
     };
-    for ((what, planned), (_, decoded)) in
+    for ((property, planned), (_, decoded)) in
         operator_properties(planned.as_ref())?.into_iter().zip(operator_properties(decoded.as_ref())?)
     {
         if planned != decoded {
-            return Err(mismatch(what, &planned, &decoded));
+            return Err(mismatch(property, &planned, &decoded));
         }
     }
     let (planned, decoded) = (planned.children(), decoded.children());
@@ -57,6 +57,7 @@ fn skip_noop_operators(mut node: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionP
     node
 }
 
+/// Returns whether a projection outputs its input columns unchanged, apart from casts to the same type.
 fn is_identity_projection(projection: &ProjectionExec) -> bool {
     let input = projection.input().schema();
     let is_identity = |(index, (output, field)): (usize, (&ProjectionExpr, &Arc<Field>))| {
@@ -80,12 +81,12 @@ fn operator_summary(node: &dyn ExecutionPlan) -> String {
 /// Returns the named properties that define an operator, excluding its inputs.
 fn operator_properties(node: &dyn ExecutionPlan) -> Result<Vec<(&'static str, String)>> {
     let columns: Vec<String> = node.schema().fields().iter().map(|f| format!("{} {}", f.name(), f.data_type())).collect();
-    let order = node.output_ordering().map(ToString::to_string).unwrap_or_default();
+    let ordering = node.output_ordering().map(ToString::to_string).unwrap_or_default();
     let mut properties = vec![
         ("kind", operator_summary(node)),
         ("columns", columns.join(", ")),
         ("partitions", node.output_partitioning().partition_count().to_string()),
-        ("order", order),
+        ("order", ordering),
         ("expressions", describe_expressions(node)?),
     ];
     if let Some(node) = node.downcast_ref::<WindowAggExec>() {
@@ -140,16 +141,16 @@ fn describe_window_functions(functions: &[Arc<dyn WindowExpr>]) -> String {
 /// its `Debug` output.
 fn describe_window_function(function: &Arc<dyn WindowExpr>) -> String {
     let (frame, order) = (function.get_window_frame(), function.order_by());
-    let any = function.as_any();
-    let aggregate = any.downcast_ref::<PlainAggregateWindowExpr>().map(PlainAggregateWindowExpr::get_aggregate_expr);
+    let window_expr = function.as_any();
+    let aggregate = window_expr.downcast_ref::<PlainAggregateWindowExpr>().map(PlainAggregateWindowExpr::get_aggregate_expr);
     let aggregate = aggregate
-        .or_else(|| any.downcast_ref::<SlidingAggregateWindowExpr>().map(SlidingAggregateWindowExpr::get_aggregate_expr));
+        .or_else(|| window_expr.downcast_ref::<SlidingAggregateWindowExpr>().map(SlidingAggregateWindowExpr::get_aggregate_expr));
     if let Some(call) = aggregate {
         let has_filter = !format!("{function:?}").ends_with("filter: None }");
         let flags = (call.is_distinct(), call.ignore_nulls(), call.is_reversed(), has_filter);
         return format!("{} {flags:?} {order:?} {frame:?}", call.fun().name());
     }
-    let standard = any.downcast_ref::<StandardWindowExpr>().map(StandardWindowExpr::get_standard_func_expr);
+    let standard = window_expr.downcast_ref::<StandardWindowExpr>().map(StandardWindowExpr::get_standard_func_expr);
     match standard.and_then(|f| f.as_any().downcast_ref::<WindowUDFExpr>()).filter(|f| f.fun().inner().is::<FlaggedWindowFunc>())
     {
         Some(custom) => format!("{:?} {:?} {order:?} {frame:?}", custom.fun(), custom.args()),
@@ -157,6 +158,8 @@ fn describe_window_function(function: &Arc<dyn WindowExpr>) -> String {
     }
 }
 
+/// Formats the mode and the aggregate functions of an operator for comparison, including the options that its display
+/// omits.
 fn describe_aggregates(node: &AggregateExec) -> String {
     let mut text = format!("{:?}", node.mode());
     for (function, filter) in node.aggr_expr().iter().zip(node.filter_expr()) {

@@ -90,6 +90,7 @@ fn insert_missing_sorts(node: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Executio
     let mut changed = false;
     let mut inputs = Vec::new();
     for (input, requirement) in node.children().into_iter().zip(node.required_input_ordering()) {
+        // Find the ordering that `node` strictly requires of this input, and that the input does not provide.
         let order = requirement.and_then(|requirement| match requirement {
             hard @ OrderingRequirements::Hard(_) => Some(hard.into_single()),
             OrderingRequirements::Soft(_) => None,
@@ -206,8 +207,8 @@ mod tests {
 
     #[tokio::test]
     async fn offset_keeps_the_sort_order_of_its_input() {
-        let skipped = format!("(SELECT a FROM {ROWS} ORDER BY a DESC OFFSET 2)");
-        for plan in plans(&format!("SELECT x.a FROM {skipped} AS x JOIN {ROWS} AS y ON x.a = y.a")).await {
+        let offset_subquery = format!("(SELECT a FROM {ROWS} ORDER BY a DESC OFFSET 2)");
+        for plan in plans(&format!("SELECT x.a FROM {offset_subquery} AS x JOIN {ROWS} AS y ON x.a = y.a")).await {
             let input = lines_after(&plan, "GlobalLimitExec: skip=2");
             assert!(input.len() == 1 && input[0].starts_with("RequireSinglePartitionExec: order=[a@0 DESC]"), "{plan}");
         }

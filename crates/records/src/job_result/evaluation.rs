@@ -1,4 +1,7 @@
 //! The evaluation sections of a job result: limits, slices, confidence intervals, baselines and feature importance.
+//!
+//! A *limit* is a threshold that the job file sets on a metric. Field names are stable JSON keys, which is why a data
+//! split (train, validation or test) is called `segment` here.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +12,7 @@ use sheaf_learn::metrics::intervals;
 use sheaf_learn::shard::DataSplit;
 
 use super::PerSplit;
-use super::declare::result_structs;
+use super::macros::result_structs;
 
 /// Metric values by name. A metric that is undefined for the rows has no value.
 pub type MetricValues = BTreeMap<String, Option<f64>>;

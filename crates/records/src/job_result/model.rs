@@ -1,10 +1,14 @@
-//! The model sections of a job result: identity, training recipe, loss curves, top features and promotion.
+//! The model sections of a job result: the model's identity, its training inputs and feature steps, loss curves, top
+//! features and promotion.
+//!
+//! Field names are stable JSON keys, and doc comments are the descriptions in the published schema. The key `recipe`
+//! means the training configuration, and `rival` the incumbent version that a new model is compared with.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::target_transform::TargetTransform;
 
-use super::declare::result_structs;
+use super::macros::result_structs;
 use super::{MetricDifference, NullableField};
 
 /// The quantity by which features are ranked.

@@ -1,7 +1,8 @@
 //! Generates the JSON Schema of the job result. It is compiled for tests only.
 //!
-//! `result_structs!` describes the structs of this module. This file describes the types that they contain. The
-//! patterns below are exhaustive, so a new field or variant of such a type is a compile error until it is listed here.
+//! `result_structs!` derives the schemas of the structs in `job_result`. This file describes the other types that those
+//! structs contain. The patterns below are exhaustive, so a new field or variant of such a type is a compile error
+//! until it is listed here.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ pub(super) type SchemaDefinitions = Map<String, Value>;
 
 /// A type whose JSON form has a schema.
 pub(super) trait JsonSchema {
-    /// Returns the schema, and adds the objects that it refers to to `definitions`.
+    /// Returns the schema, and adds any objects that it references to `definitions`.
     fn describe(definitions: &mut SchemaDefinitions) -> Value;
 }
 
@@ -86,7 +87,7 @@ fn describe_field<S, T: JsonSchema>(_accessor: fn(&S) -> &T, definitions: &mut S
     T::describe(definitions)
 }
 
-/// Describes a type by an expression.
+/// Implements [`JsonSchema`] for types whose schema is a fixed JSON expression.
 macro_rules! describe_as {
     ($($name:ty => $schema:expr;)+) => {$(
         impl JsonSchema for $name {
@@ -110,7 +111,8 @@ macro_rules! describe_enum {
     };
 }
 
-/// Describes a struct that is declared elsewhere, under a name of the schema's own.
+/// Describes a struct that is declared elsewhere. `$title` is its name in the schema, and `$optional` lists the keys
+/// that may be absent.
 macro_rules! describe_struct {
     ($name:ident as $title:literal, $doc:literal, optional $optional:expr, { $($field:ident: $field_doc:literal,)+ }) => {
         impl JsonSchema for $name {
@@ -198,6 +200,7 @@ impl JsonSchema for JobParam {
                            | JobParam::Date(_)
                            | JobParam::Timestamp(_)
                            | JobParam::Text(_)): JobParam| ();
+        // Each variant's name, with the JSON type of its value.
         let kinds = [
             ("bool", "boolean"),
             ("int", "integer"),

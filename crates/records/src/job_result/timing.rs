@@ -1,12 +1,16 @@
 //! The timing sections of a job result: phase durations, and the time spent by each worker and step.
 //!
-//! Keys that end in `_s` are in seconds. Maps of workers are keyed by the worker's number.
+//! A job runs in *phases*, such as prepare, train and evaluate. A *step* is one round of a distributed algorithm: the
+//! workers compute partial results over their *shards* (fixed ranges of rows), and the results are merged.
+//!
+//! Field names are stable JSON keys. Keys that end in `_s` are in seconds, and `blocks` counts partial results. Maps of
+//! workers are keyed by the worker's number.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::declare::result_structs;
+use super::macros::result_structs;
 
 result_structs! {
     /// The duration of one phase of a job.

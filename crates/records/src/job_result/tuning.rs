@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sheaf_learn::search::SearchMethod;
 
-use super::declare::result_structs;
+use super::macros::result_structs;
 
-/// How a trial of a hyperparameter search ended.
+/// The final state of a trial of a hyperparameter search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialState {

@@ -1,20 +1,25 @@
-//! The categories of a column, and the mapping from a library's category codes to the category indices of a feature.
+//! The categories of an imported model's column, and the mapping from a library's category codes to the category
+//! indices of a feature.
+//!
+//! A *code* is the integer by which the library identifies a category. A *category index* is a position in
+//! [`CategoryList::names`]. The two are equal unless the list is sparse.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 use sheaf_job::features::{FeatureType, canonical_float};
 
-use super::columns::{ImportedFeature, PreprocessingStep};
+use super::features::{ImportedFeature, PreprocessingStep};
 
-/// The number of unnamed codes that one model may list without gaps. Beyond it, only the codes in splits are listed,
-/// so that one large code does not make a small model large. Five-digit postal codes are below it.
-pub const DENSE_CODES: usize = 1 << 17;
+/// The total number of unnamed codes that one model may list densely, from 0 to the largest code of a column. Beyond
+/// it, only the codes that occur in splits are listed, so that one large code does not make a small model large.
+/// Five-digit postal codes are below the limit.
+pub const MAX_DENSE_CODES: usize = 1 << 17;
 
 /// The categories of a column in the order of their codes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CategoryList {
-    /// The canonical text of each category.
+    /// Each category as a string, in the form that [`canonical_text`] returns.
     pub names: Vec<String>,
     /// The type that the column is read as.
     pub data_type: FeatureType,
@@ -23,7 +28,7 @@ pub struct CategoryList {
 }
 
 impl CategoryList {
-    /// Creates a list from the canonical texts of values of one type.
+    /// Creates a list from the canonical strings of values of one type.
     pub fn new(names: Vec<String>, data_type: FeatureType) -> Self {
         Self { names, data_type, sparse_codes: None }
     }
@@ -48,7 +53,7 @@ impl CategoryList {
 
     /// Creates the list of a column that holds the codes themselves.
     ///
-    /// `dense_code_budget` is what remains of [`DENSE_CODES`] for this model.
+    /// `dense_code_budget` is what remains of [`MAX_DENSE_CODES`] for this model.
     pub fn from_codes(used_codes: &BTreeSet<u32>, dense_code_budget: &mut usize) -> Self {
         let count = used_codes.last().map_or(0, |last| *last as usize + 1);
         if count <= *dense_code_budget {
@@ -69,13 +74,13 @@ impl CategoryList {
 
     /// Returns a categorical feature with one index for each category.
     pub fn categorical_feature(&self, input: String) -> ImportedFeature {
-        ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::CategoryIndex(self.names.clone()))
+        ImportedFeature::from_column(input, self.data_type).with_step(PreprocessingStep::CategoryIndex(self.names.clone()))
     }
 
     /// Returns a numeric feature that holds the code of each category. Other categories become missing values.
     pub fn code_feature(&self, input: String) -> ImportedFeature {
         let numbers = self.names.iter().enumerate().map(|(code, name)| (name.clone(), code as f64)).collect();
-        ImportedFeature::plain(input, self.data_type).then(PreprocessingStep::Table {
+        ImportedFeature::from_column(input, self.data_type).with_step(PreprocessingStep::Lookup {
             numbers,
             unseen: None,
             missing: None,
@@ -84,7 +89,7 @@ impl CategoryList {
     }
 }
 
-/// Returns the text that scoring compares a value by.
+/// Returns the canonical string of a category: the form in which values are compared during scoring.
 pub fn canonical_text(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

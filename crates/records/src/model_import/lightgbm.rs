@@ -15,12 +15,13 @@ use sheaf_learn::trees::objective::LinkFunction;
 use sheaf_learn::trees::tree::DecisionTree;
 
 use self::pandas::ColumnStatistics;
-use super::categories::{CategoryList, DENSE_CODES};
-use super::columns::{ImportedFeature, PreprocessingStep};
-use super::nodes::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
+use super::categories::{CategoryList, MAX_DENSE_CODES};
+use super::features::{ImportedFeature, PreprocessingStep};
+use super::tree_builder::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
 use super::validation::{check_feature_count, check_output_count};
 use super::{ImportError, ImportOptions, ModelFormat, ParsedModel};
 
+/// LightGBM's text format, whose first line is `tree`.
 pub const TEXT: ModelFormat =
     ModelFormat { name: "LightGBM `.txt`", detect: |bytes| bytes.trim_ascii_start().starts_with(b"tree"), read };
 
@@ -31,13 +32,14 @@ const DEFAULT_LEFT: u8 = 2;
 const MISSING_ZERO: u8 = 1;
 const MISSING_NAN: u8 = 2;
 /// The number of 32-bit words that hold a bit for every possible category code.
-const MAX_WORDS: usize = 1 << 26;
+const MAX_BITSET_WORDS: usize = 1 << 26;
 
 /// The `key=value` lines of one block.
 #[derive(Default)]
 struct KeyValues<'a>(BTreeMap<&'a str, &'a str>);
 
 impl<'a> KeyValues<'a> {
+    /// Returns the value of a required key.
     fn text(&self, key: &str) -> Result<&'a str, ImportError> {
         self.0.get(key).copied().ok_or_else(|| ImportError::corrupt(format!("missing key `{key}`")))
     }
@@ -48,6 +50,7 @@ impl<'a> KeyValues<'a> {
         self.0.get(key).copied().unwrap_or_default().split_whitespace().map(read).collect()
     }
 
+    /// Parses the value of a required key as a number.
     fn number<T: std::str::FromStr + Copy>(&self, key: &str) -> Result<T, ImportError> {
         self.parse_list(key)?.first().copied().ok_or_else(|| ImportError::corrupt(format!("missing key `{key}`")))
     }
@@ -73,6 +76,7 @@ struct TreeBlock {
 }
 
 impl TreeBlock {
+    /// Parses and validates the block of one tree.
     fn read(lines: &KeyValues<'_>) -> Result<Self, ImportError> {
         if lines.0.get("is_linear").is_some_and(|flag| *flag != "0") {
             let hint = "retrain without `linear_tree`, or score the model with LightGBM";
@@ -113,7 +117,7 @@ impl TreeBlock {
         let are_bounds_valid =
             block.set_offsets.is_sorted() && block.set_offsets.last().is_none_or(|end| *end <= block.bitset_words.len());
         if !are_bounds_valid
-            || block.bitset_words.len() > MAX_WORDS
+            || block.bitset_words.len() > MAX_BITSET_WORDS
             || !(0..splits).filter(|i| block.is_categorical_split(*i)).all(has_own_set)
         {
             return Err(ImportError::corrupt("the category sets of a tree are invalid"));
@@ -143,6 +147,7 @@ impl TreeBlock {
 
     /// Returns the missing type of a numeric split.
     fn missing_type(&self, split: usize) -> u8 {
+        // The missing type is in bits 2 and 3.
         self.decision_type[split] >> 2 & 3
     }
 
@@ -152,7 +157,7 @@ impl TreeBlock {
         // Number the splits first and then the leaves. A negative child refers to the leaf `!child`.
         let node_index = |child: i64| if child < 0 { splits + !child as usize } else { child as usize };
         let mut is_visited = vec![false; splits];
-        nodes::build_tree(0, 2 * splits + 1, |id| {
+        tree_builder::build_tree(0, 2 * splits + 1, |id| {
             if let Some(leaf) = id.checked_sub(splits) {
                 let value =
                     self.leaf_value.get(leaf).ok_or_else(|| ImportError::corrupt(format!("a tree has no leaf {leaf}")))?;
@@ -162,6 +167,7 @@ impl TreeBlock {
             if std::mem::replace(&mut is_visited[id], true) {
                 return Err(ImportError::corrupt(format!("node {id} of a tree has two parents")));
             }
+            // Convert the split, and determine whether missing values go left.
             let (rule, missing_left) = match (self.is_categorical_split(id), self.missing_type(id)) {
                 (true, _) => {
                     let list = categories.get(self.feature[id] as usize).and_then(Option::as_ref);
@@ -209,12 +215,14 @@ fn parse_objective(text: &str) -> Option<(PredictionTask, LinkFunction, f64)> {
     })
 }
 
+/// Parses a LightGBM text model.
 fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportError> {
     let text = std::str::from_utf8(bytes).map_err(|_| ImportError::corrupt("invalid UTF-8"))?;
     let (mut header, mut blocks, mut parameters) = (KeyValues::default(), Vec::new(), KeyValues::default());
     let mut is_average = false;
     let (body, trailer) =
         text.split_once("end of trees").ok_or_else(|| ImportError::corrupt("the `end of trees` marker is missing"))?;
+    // Split the body into the header and one block per tree.
     for line in body.lines().map(str::trim) {
         match line.split_once('=') {
             Some(("Tree", _)) => blocks.push(KeyValues::default()),
@@ -242,15 +250,15 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
     let inputs = options.feature_names(names)?;
     let listed_trees = header.parse_list::<usize>("tree_sizes")?.len();
     if !blocks.len().is_multiple_of(outputs) || (listed_trees != 0 && listed_trees != blocks.len()) {
-        return Err(ImportError::corrupt(format!("it has {} trees, which does not match its header", blocks.len())));
+        return Err(ImportError::corrupt(format!("the model has {} trees, which does not match its header", blocks.len())));
     }
     let blocks = blocks.iter().map(TreeBlock::read).collect::<Result<Vec<_>, _>>()?;
     let usage = collect_usage(&inputs, &blocks)?;
     let (mut pandas_lists, warnings) = read_pandas_lists(&inputs, &usage, &header, &parameters, options)?;
-    let (mut columns, mut categories, mut dense_code_budget) = (Vec::new(), Vec::new(), DENSE_CODES);
+    let (mut columns, mut categories, mut dense_code_budget) = (Vec::new(), Vec::new(), MAX_DENSE_CODES);
     // Take each column's categories from the user, else from the pandas lists, else from the codes in its splits.
-    for (j, (name, usage)) in inputs.iter().cloned().zip(&usage).enumerate() {
-        let pandas_list = pandas_lists.remove(&j);
+    for (column_index, (name, usage)) in inputs.iter().cloned().zip(&usage).enumerate() {
+        let pandas_list = pandas_lists.remove(&column_index);
         let is_pandas_category = pandas_list.is_some();
         let list = match (options.category_list(&name), pandas_list) {
             // Prefer the stored list, because it has the data type of the categories and the command line does not.
@@ -261,10 +269,10 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
         let mut column = match &list {
             Some(list) if usage.has_numeric_split => list.code_feature(name),
             Some(list) => list.categorical_feature(name),
-            None => ImportedFeature::plain(name, FeatureType::Float64),
+            None => ImportedFeature::from_column(name, FeatureType::Float64),
         };
         if usage.zero_is_missing {
-            column = column.then(PreprocessingStep::ZeroIsMissing);
+            column = column.with_step(PreprocessingStep::ZeroIsMissing);
         }
         columns.push(ImportedFeature { is_pandas_category, ..column });
         categories.push(list);
@@ -278,7 +286,7 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
         Some(version) => format!("LightGBM (format {version})"),
         None => "LightGBM".to_owned(),
     };
-    Ok(ParsedModel { library, inputs, columns, model: Model::Trees(model), classes: Vec::new(), warnings })
+    Ok(ParsedModel { library, inputs, features: columns, model: Model::Trees(model), classes: Vec::new(), warnings })
 }
 
 /// The ways in which the trees split one column.
@@ -294,13 +302,14 @@ struct ColumnUsage {
     has_fractions: bool,
 }
 
+/// Returns how the trees split each column. Fails if a column has both categorical and numeric splits.
 fn collect_usage(names: &[String], blocks: &[TreeBlock]) -> Result<Vec<ColumnUsage>, ImportError> {
     let mut usages = vec![ColumnUsage::default(); names.len()];
     for (block, split) in blocks.iter().flat_map(|block| (0..block.feature.len()).map(move |split| (block, split))) {
-        let j = block.feature[split] as usize;
-        let Some(usage) = usages.get_mut(j) else {
+        let column_index = block.feature[split] as usize;
+        let Some(usage) = usages.get_mut(column_index) else {
             return Err(ImportError::corrupt(format!(
-                "a tree splits on feature {j}, but the model has {} features",
+                "a tree splits on feature {column_index}, but the model has {} features",
                 names.len()
             )));
         };
@@ -314,7 +323,10 @@ fn collect_usage(names: &[String], blocks: &[TreeBlock]) -> Result<Vec<ColumnUsa
             usage.has_fractions |= (doubled - doubled.round()).abs() > 1e-6;
         }
         if usage.has_numeric_split && usage.codes.is_some() {
-            return Err(ImportError::corrupt(format!("column `{}` has both categorical and numeric splits", names[j])));
+            return Err(ImportError::corrupt(format!(
+                "column `{}` has both categorical and numeric splits",
+                names[column_index]
+            )));
         }
     }
     Ok(usages)
@@ -335,12 +347,12 @@ fn read_pandas_lists(
     let declared_categorical = parameters.0.get("categorical_feature").copied().unwrap_or_default().split(',');
     let declared_categorical: BTreeSet<usize> = declared_categorical.filter_map(|number| number.trim().parse().ok()).collect();
     let mut infos = header.0.get("feature_infos").copied().unwrap_or_default().split(' ');
-    let facts = usage
+    let column_statistics = usage
         .iter()
         .enumerate()
         .map(|(j, usage)| parse_feature_info(infos.next().unwrap_or("none"), declared_categorical.contains(&j), usage));
     let user_lists: Vec<Option<CategoryList>> = names.iter().map(|name| options.category_list(name)).collect();
-    let assignment = pandas::assign_lists(&lists, &facts.collect::<Vec<_>>(), &user_lists)?;
+    let assignment = pandas::assign_lists(&lists, &column_statistics.collect::<Vec<_>>(), &user_lists)?;
     let format_warning = |list: &usize| {
         let (column, first_category) = (&names[assignment.columns[*list]], lists[*list].names.first().map_or("", String::as_str));
         format!(

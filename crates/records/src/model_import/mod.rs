@@ -4,15 +4,15 @@
 //! module and one entry in `FORMATS`. [`ImportOptions`] supplies what a file may not contain, such as column and class
 //! names.
 
-mod budget;
 mod categories;
-mod columns;
+mod features;
 mod lightgbm;
-mod nodes;
+mod memory_budget;
 mod onnx;
-mod probes;
+mod probe_values;
 mod scaling;
 mod sklearn;
+mod tree_builder;
 mod ubjson;
 mod validation;
 mod xgboost;
@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
+use sheaf_dataflow::encoding::EncodingSpec;
 use sheaf_dataflow::pipeline::FeaturePipeline;
 use sheaf_dataflow::score::IMPORT_STEP;
 use sheaf_dataflow::target::{TargetKind, TargetSpec};
-use sheaf_dataflow::view::EncodingSpec;
 use sheaf_job::features::{FeatureType, FittedStep};
 use sheaf_job::{ColumnRoles, Job, TableSpec};
 use sheaf_learn::decision::with_calibration_and_threshold;
@@ -33,8 +33,8 @@ use sheaf_learn::shard::{EncodedFeature, EncodedSchema, FeatureKind};
 use sheaf_learn::trees::objective::LinkFunction;
 
 use self::categories::CategoryList;
-use self::columns::{ImportedFeature, LoweredFeatures};
-pub use self::probes::ProbeValues;
+use self::features::{ImportedFeature, LoweredFeatures};
+pub use self::probe_values::ProbeValues;
 use crate::artifact::ModelArtifact;
 use crate::error::ExecutionError;
 use crate::job_result::JobResult;
@@ -42,7 +42,7 @@ pub use crate::model_origin::ImportOrigin;
 use crate::registry::ModelRecord;
 
 /// The name of an imported model's only input table.
-pub const TABLE: &str = "rows";
+pub const INPUT_TABLE: &str = "rows";
 /// The default name of the target column.
 const DEFAULT_TARGET: &str = "target";
 /// The probability from which a forest predicts the positive class. scikit-learn gives a tied vote to the negative class, and
@@ -88,6 +88,7 @@ impl ImportError {
         Self { message: message.into(), hint: hint.into() }
     }
 
+    /// Creates the error for a file that is corrupt or truncated.
     fn corrupt(detail: impl std::fmt::Display) -> Self {
         Self::new(
             format!("the file is corrupt or truncated: {detail}"),
@@ -113,7 +114,7 @@ pub struct ImportOptions {
     pub missing: Option<f64>,
 }
 
-/// The JSON file that `--metadata` names.
+/// The contents of the JSON file that is passed with `--metadata`.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
 struct MetadataFile {
@@ -146,11 +147,12 @@ impl ImportOptions {
         Some(CategoryList::new(self.categories.get(column)?.clone(), data_type))
     }
 
-    /// Returns an input of a model. If the model takes numbers and categories were given, it gets their codes.
+    /// Returns the feature for an input column. If the model expects a number and the user gave categories for the
+    /// column, the feature maps each category to its code.
     fn input_column(&self, name: String, data_type: FeatureType) -> ImportedFeature {
         match self.category_list(&name).filter(|_| data_type.is_number()) {
             Some(list) => list.code_feature(name),
-            None => ImportedFeature::plain(name, data_type),
+            None => ImportedFeature::from_column(name, data_type),
         }
     }
 
@@ -177,6 +179,7 @@ impl ImportOptions {
     }
 }
 
+/// Returns the first name that occurs for a second time.
 fn find_duplicate(names: &[String]) -> Option<&String> {
     let mut unique_names = BTreeSet::new();
     names.iter().find(|name| !unique_names.insert(*name))
@@ -189,7 +192,7 @@ struct ParsedModel {
     /// The input columns in the order that the library takes them, including those that no feature reads.
     inputs: Vec<String>,
     /// The source column and transformations of each feature, in feature order.
-    columns: Vec<ImportedFeature>,
+    features: Vec<ImportedFeature>,
     model: Model,
     /// The class labels, if the file has them.
     classes: Vec<String>,
@@ -208,7 +211,7 @@ pub struct ImportedModel {
     pub job: Job,
     /// The input columns in the order that the library takes them.
     pub inputs: Vec<String>,
-    /// The values of each input column that are worth testing.
+    /// For each input column, the values to use in test rows when comparing predictions with the original library's.
     pub probe_values: BTreeMap<String, ProbeValues>,
     /// Warnings for the user.
     pub warnings: Vec<String>,
@@ -227,8 +230,8 @@ impl ImportedModel {
             version: None,
             sha256: self.artifact.sha256()?,
             artifact: artifact_hash,
-            // The registry gives an equal model its existing version. The file alone does not identify the model, which
-            // also depends on the options and on the release that read it.
+            // The ID is random, because the file alone does not identify the model, which also depends on the options
+            // and on the release that read it. The registry still gives an equal model its existing version.
             job_id: format!("import-{}", ulid::Ulid::new()),
             created: now,
             job: self.job.clone(),
@@ -239,7 +242,7 @@ impl ImportedModel {
             intercept: intercept.flatten(),
             coefficients,
             importances: model.kind().importances(&pipeline.schema),
-            centres: None,
+            centers: None,
             warm_start: None,
             imported: Some(origin),
             exports: BTreeMap::new(),
@@ -258,19 +261,19 @@ pub fn import(bytes: &[u8], name: &str, options: &ImportOptions) -> Result<Impor
     let Some(format) = FORMATS.iter().find(|format| (format.detect)(bytes)) else { return Err(unsupported_format_error(bytes)) };
     let mut parsed = (format.read)(bytes, options)?;
     check_options(&parsed, options)?;
-    validation::check_feature_count(parsed.columns.len())?;
-    parsed.columns.iter().try_for_each(ImportedFeature::validate)?;
+    validation::check_feature_count(parsed.features.len())?;
+    parsed.features.iter().try_for_each(ImportedFeature::validate)?;
     if let Model::Trees(trees) = &mut parsed.model {
-        validation::check_trees(trees, &parsed.columns)?;
-        scaling::fold_into_thresholds(&mut parsed.columns, trees);
+        validation::check_trees(trees, &parsed.features)?;
+        scaling::fold_into_thresholds(&mut parsed.features, trees);
         // Classifiers may be trained with `reg:logistic` or `cross_entropy`.
         if (trees.task, trees.link, options.classes.len()) == (PredictionTask::Regression, LinkFunction::Logistic, 2) {
             trees.task = PredictionTask::Binary;
         }
     }
-    let probe_values = probes::collect(&parsed.columns, &parsed.model);
+    let probe_values = probe_values::collect(&parsed.features, &parsed.model);
     let target = resolve_target(&parsed, options)?;
-    let LoweredFeatures { inputs, ops, names } = columns::lower(&parsed.columns)?;
+    let LoweredFeatures { inputs, ops, names } = features::lower(&parsed.features)?;
     // Start with plain numeric features. They are replaced below by those that the finished pipeline encodes.
     let numeric_feature = |name| EncodedFeature { name, kind: FeatureKind::Numeric { shift: 0.0, scale: 1.0 } };
     let classes = target.as_ref().map(TargetSpec::classes).unwrap_or_default();
@@ -285,13 +288,13 @@ pub fn import(bytes: &[u8], name: &str, options: &ImportOptions) -> Result<Impor
     parsed.model.check(&pipeline.schema).map_err(ImportError::corrupt)?;
     validation::check_coefficients(&parsed.model, &pipeline.schema)?;
     let columns = ColumnRoles { target: pipeline.target.as_ref().map(|target| target.column.clone()), ..ColumnRoles::default() };
-    let job = Job { columns, tables: vec![TableSpec::from_path(TABLE, "")], ..Job::named(name) };
-    let ParsedModel { library, inputs, mut model, warnings: notes, .. } = parsed;
+    let job = Job { columns, tables: vec![TableSpec::from_path(INPUT_TABLE, "")], ..Job::named(name) };
+    let ParsedModel { library, inputs, mut model, warnings, .. } = parsed;
     // A binary forest predicts by majority vote, so a tie must go to the negative class.
     if matches!(&model, Model::Trees(trees) if (trees.task, trees.link) == (PredictionTask::Binary, LinkFunction::Probability)) {
         model = with_calibration_and_threshold(&model, None, MAJORITY_THRESHOLD);
     }
-    Ok(ImportedModel { library, artifact: ModelArtifact::new(pipeline, model), job, inputs, probe_values, warnings: notes })
+    Ok(ImportedModel { library, artifact: ModelArtifact::new(pipeline, model), job, inputs, probe_values, warnings })
 }
 
 /// Rejects options that do not apply to the model.
@@ -313,6 +316,7 @@ fn check_options(parsed: &ParsedModel, options: &ImportOptions) -> Result<(), Im
     Ok(())
 }
 
+/// Returns the error for a file in none of the supported formats, naming the format if it is recognized.
 fn unsupported_format_error(bytes: &[u8]) -> ImportError {
     match UNSUPPORTED_FORMATS.iter().find(|(magic, ..)| bytes.starts_with(magic)) {
         Some((_, description, hint)) => ImportError::new(format!("cannot import the file: it is {description}"), *hint),

@@ -1,12 +1,12 @@
-//! Feature scalers that precede a model, and their folding into the split thresholds of trees.
+//! Feature scalers that precede an imported model, and their folding into the split thresholds of trees.
 //!
-//! Trees compare stored values and never apply the shift and scale of a schema. A scaler is monotonic even with its
-//! rounding errors, so a split on a scaled value is a split on the raw value. Bisection finds the raw threshold, and
-//! every row then takes exactly the branch that it takes in the original library.
+//! Sheaf's trees compare raw feature values and never apply the shift and scale of a schema. A scaler is monotonic even
+//! with its rounding errors, so a split on a scaled value is a split on the raw value. Bisection finds the raw
+//! threshold, and every row then takes exactly the branch that it takes in the original library.
 
 use sheaf_learn::trees::model::TreeModel;
 
-use super::columns::{ImportedFeature, PreprocessingStep};
+use super::features::{ImportedFeature, PreprocessingStep};
 
 /// `(x − shift) · factor` or `(x − shift) / factor`, with the rounding of the library that applies it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -103,6 +103,7 @@ fn take_trailing_scalers(column: &mut ImportedFeature) -> Vec<AffineOrFill> {
         _ => None,
     };
     let mut steps: Vec<AffineOrFill> = column.steps.iter().rev().map_while(to_foldable).collect();
+    // The steps are in reverse order here, so this drops the imputers that come before the first scaler.
     while matches!(steps.last(), Some(AffineOrFill::Fill(_))) {
         steps.pop();
     }

@@ -16,11 +16,11 @@ use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::LinkFunction;
 use sheaf_learn::trees::tree::DecisionTree;
 
-use super::budget::MemoryBudget;
 use super::categories::canonical_text;
-use super::columns::{ImportedFeature, PreprocessingStep};
-use super::nodes::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
+use super::features::{ImportedFeature, PreprocessingStep};
+use super::memory_budget::MemoryBudget;
 use super::scaling::AffineScaling;
+use super::tree_builder::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
 use super::validation::{check_feature_count, check_output_count};
 use super::{ImportError, ImportOptions, ModelFormat, ParsedModel, lightgbm, xgboost};
 
@@ -33,12 +33,14 @@ pub const JSON: ModelFormat = ModelFormat {
 /// The version of the format that this release reads.
 const VERSION: u32 = 1;
 
+/// The part of the file that is read first, to check the version.
 #[derive(Deserialize)]
 struct FileHeader {
     /// The format version.
     sheaf_sklearn: u32,
 }
 
+/// A fitted scikit-learn pipeline: its input columns, the features derived from them, and the final estimator.
 #[derive(Deserialize)]
 struct PipelineFile {
     library: String,
@@ -48,6 +50,7 @@ struct PipelineFile {
     model: ModelSpec,
 }
 
+/// One feature of the model, which is computed from one input column.
 #[derive(Deserialize)]
 struct FeatureSpec {
     /// The index of the input column.
@@ -56,17 +59,30 @@ struct FeatureSpec {
     steps: Vec<StepSpec>,
 }
 
+/// A preprocessing step as the Python package writes it. [`StepSpec::into_step`] converts it to a
+/// [`PreprocessingStep`].
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum StepSpec {
     Fill(Value),
     MissingValue(f64),
     MissingIndicator,
-    Scale { shift: f64, factor: f64, divides: bool },
-    Table { numbers: Vec<(Value, f64)>, unseen: Option<f64>, missing: Option<f64>, strict: bool },
+    Scale {
+        shift: f64,
+        factor: f64,
+        divides: bool,
+    },
+    Table {
+        numbers: Vec<(Value, f64)>,
+        unseen: Option<f64>,
+        missing: Option<f64>,
+        strict: bool,
+    },
+    /// Maps each category to its index in this list.
     Slots(Vec<Value>),
 }
 
+/// The final estimator of the pipeline.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum ModelSpec {
@@ -114,7 +130,7 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
         budget.reserve(1, base_feature.estimate_bytes())?;
         columns.push(ImportedFeature {
             suffix,
-            ..steps.into_iter().map(StepSpec::into_step).fold(base_feature, ImportedFeature::then)
+            ..steps.into_iter().map(StepSpec::into_step).fold(base_feature, ImportedFeature::with_step)
         });
     }
     let (model, warnings) = match file.model {
@@ -134,22 +150,23 @@ fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportErro
             // JSON has no infinity, which XGBoost allows as `missing`.
             let missing = missing.map(|text| text.parse()).transpose().map_err(ImportError::corrupt)?;
             let embedded = (xgboost::JSON.read)(text.as_bytes(), &ImportOptions { missing, ..ImportOptions::default() })?;
-            append_preprocessing(&mut columns, embedded.columns)?;
+            append_preprocessing(&mut columns, embedded.features)?;
             (embedded.model, embedded.warnings)
         }
         ModelSpec::Lightgbm { text } => {
             let embedded = (lightgbm::TEXT.read)(text.as_bytes(), &ImportOptions::default())?;
-            append_preprocessing(&mut columns, embedded.columns)?;
+            append_preprocessing(&mut columns, embedded.features)?;
             (embedded.model, embedded.warnings)
         }
     };
-    Ok(ParsedModel { library: file.library, inputs, columns, model, classes: Vec::new(), warnings })
+    Ok(ParsedModel { library: file.library, inputs, features: columns, model, classes: Vec::new(), warnings })
 }
 
 impl StepSpec {
     fn into_step(self) -> PreprocessingStep {
         match self {
             Self::Fill(value) => PreprocessingStep::Fill(canonical_text(&value)),
+            // Both signed zeros compare equal to 0, so both count as missing.
             Self::MissingValue(0.0) => PreprocessingStep::MissingBetween(-0.0, 0.0),
             Self::MissingValue(value) => PreprocessingStep::MissingBetween(value, value),
             Self::MissingIndicator => PreprocessingStep::MissingIndicator,
@@ -158,7 +175,7 @@ impl StepSpec {
             }
             Self::Table { numbers, unseen, missing, strict } => {
                 let numbers = numbers.iter().map(|(category, number)| (canonical_text(category), *number)).collect();
-                PreprocessingStep::Table { numbers, unseen, missing, strict }
+                PreprocessingStep::Lookup { numbers, unseen, missing, strict }
             }
             Self::Slots(categories) => PreprocessingStep::CategoryIndex(categories.iter().map(canonical_text).collect()),
         }
@@ -194,6 +211,7 @@ fn build_linear(task: PredictionTask, intercepts: Vec<f64>, mut coefficients: Ve
     }
 }
 
+/// Builds one tree for each output of each entry of `specs`.
 fn build_trees(specs: &[TreeSpec], outputs: usize, budget: &mut MemoryBudget) -> Result<Vec<DecisionTree>, ImportError> {
     let mut trees = Vec::new();
     for spec in specs {
@@ -201,17 +219,18 @@ fn build_trees(specs: &[TreeSpec], outputs: usize, budget: &mut MemoryBudget) ->
             trees.push((*output, spec.build(values, budget)?));
         }
     }
-    nodes::interleave_outputs(trees, outputs)
+    tree_builder::interleave_outputs(trees, outputs)
 }
 
 impl TreeSpec {
+    /// Builds the tree for one output, whose node values are `values`.
     fn build(&self, values: &[f64], budget: &mut MemoryBudget) -> Result<DecisionTree, ImportError> {
-        let count = values.len();
+        let node_count = values.len();
         let lengths = [self.left.len(), self.right.len(), self.feature.len(), self.threshold.len(), self.missing_left.len()];
-        if lengths != [count; 5] || [self.gain.len(), self.cover.len(), self.rows.len()] != [count; 3] {
+        if lengths != [node_count; 5] || [self.gain.len(), self.cover.len(), self.rows.len()] != [node_count; 3] {
             return Err(ImportError::corrupt("the arrays of a tree have different lengths"));
         }
-        nodes::build_tree(0, count, |id| {
+        tree_builder::build_tree(0, node_count, |id| {
             let cover = *self.cover.get(id).ok_or_else(|| ImportError::corrupt(format!("a tree has no node {id}")))?;
             let Ok(left) = usize::try_from(self.left[id]) else {
                 return Ok(ImportedNode::Leaf { value: values[id], cover, rows: self.rows[id] });

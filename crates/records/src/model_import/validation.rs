@@ -5,7 +5,7 @@ use sheaf_learn::shard::EncodedSchema;
 use sheaf_learn::trees::model::TreeModel;
 
 use super::ImportError;
-use super::columns::{ImportedFeature, PreprocessingStep};
+use super::features::{ImportedFeature, PreprocessingStep};
 
 /// The largest number of features or input columns.
 const MAX_FEATURES: usize = 100_000;
@@ -61,7 +61,7 @@ pub fn check_trees(model: &TreeModel, columns: &[ImportedFeature]) -> Result<(),
         if !tree.is_valid(columns.len()) {
             return corrupt("is not a binary tree".to_owned());
         }
-        if !tree.threshold.iter().chain(&tree.value).all(|tree_index| tree_index.is_finite()) {
+        if !tree.threshold.iter().chain(&tree.value).all(|value| value.is_finite()) {
             return corrupt("has a threshold or leaf value that is not finite".to_owned());
         }
     }

@@ -1,7 +1,7 @@
 //! Imports XGBoost models in the JSON and UBJSON formats of `save_model`.
 //!
 //! XGBoost compares f32 values (`x < t` goes left) and accumulates f32 leaf values tree by tree. A [`TreeModel`] with
-//! `single` set does the same.
+//! `single_precision` set does the same.
 //!
 //! In a categorical split, the categories in the set go right and all others go left. A missing value follows the
 //! split's default direction, so it is encoded as an additional category.
@@ -18,10 +18,10 @@ use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::LinkFunction;
 use sheaf_learn::trees::tree::DecisionTree;
 
-use super::categories::{CategoryList, DENSE_CODES};
-use super::columns::{ImportedFeature, PreprocessingStep};
-use super::nodes::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
+use super::categories::{CategoryList, MAX_DENSE_CODES};
+use super::features::{ImportedFeature, PreprocessingStep};
 use super::scaling::{round_to_f32, rounding_interval};
+use super::tree_builder::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
 use super::validation::{check_feature_count, check_output_count};
 use super::{ImportError, ImportOptions, ModelFormat, ParsedModel, ubjson};
 
@@ -82,6 +82,7 @@ fn read_ubjson(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, Imp
     file.into_parsed_model(options)
 }
 
+/// The top level of a model file. The field names of this struct and of those below are XGBoost's JSON keys.
 #[derive(Deserialize)]
 struct XgboostFile {
     learner: Learner,
@@ -162,6 +163,7 @@ struct CategoryEncoding {
     values: Vec<i64>,
 }
 
+/// One tree, stored as parallel arrays with one entry per node. A leaf has a negative left child.
 #[derive(Deserialize)]
 struct TreeArrays {
     left_children: Vec<i64>,
@@ -239,6 +241,7 @@ fn parse_objective(name: &str, version: &[u32]) -> Option<(PredictionTask, LinkF
 fn base_margin(link: LinkFunction, base: f64) -> f64 {
     match link {
         LinkFunction::Log => round_to_f32(math::ln(base)),
+        // The logit, which inverts the logistic link.
         _ => -round_to_f32(math::ln(round_to_f32(round_to_f32(1.0 / base) - 1.0))),
     }
 }
@@ -253,7 +256,7 @@ impl XgboostFile {
             learner_model_param: params,
             objective: objective_spec,
         } = self.learner;
-        let Some((task, link, is_prediction)) = parse_objective(&objective_spec.name, &self.version) else {
+        let Some((task, link, base_is_prediction)) = parse_objective(&objective_spec.name, &self.version) else {
             let hint = "only XGBoost's built-in objectives can be imported, because the file does not contain the link function \
                  of a custom one";
             return Err(ImportError::new(format!("unsupported objective `{}`", objective_spec.name), hint));
@@ -271,12 +274,12 @@ impl XgboostFile {
         if base.len() != outputs {
             base = vec![base.first().copied().unwrap_or(0.5); outputs];
         }
-        if is_prediction {
+        if base_is_prediction {
             base.iter_mut().for_each(|b| *b = base_margin(link, *b));
         }
         let tree_weights = gradient_booster.weight_drop;
         let booster = gradient_booster.gbtree.and_then(|inner| inner.model).or(gradient_booster.model);
-        let Some(mut booster) = booster else { return Err(ImportError::corrupt("it has no trees and no weights")) };
+        let Some(mut booster) = booster else { return Err(ImportError::corrupt("the model has no trees and no weights")) };
         let names_from_file = match feature_names.len() == feature_count {
             true => feature_names,
             false => (0..feature_count).map(|i| format!("f{i}")).collect(),
@@ -288,20 +291,22 @@ impl XgboostFile {
         let estimator = attributes.get("scikit_learn").map(|text| serde_json::from_slice(&replace_non_finite(text.as_bytes())));
         let estimator: Option<Value> = estimator.transpose().map_err(|e| ImportError::corrupt(format!("`scikit_learn`: {e}")))?;
         let missing = options.missing.or_else(|| estimator.as_ref()?["missing"].as_f64()).filter(|missing| !missing.is_nan());
+        // XGBoost compares `missing` in f32, so every f64 that rounds to it is a missing value.
         let numeric_column = |name: &String| {
             let column = options.input_column(name.clone(), FeatureType::Float64);
             missing
                 .map(rounding_interval)
                 .into_iter()
-                .fold(column, |column, (low, high)| column.then(PreprocessingStep::MissingBetween(low, high)))
+                .fold(column, |column, (low, high)| column.with_step(PreprocessingStep::MissingBetween(low, high)))
         };
         let mut warnings = Vec::new();
         // Only a `gblinear` booster has weights. A missing value contributes nothing to its score.
         if !booster.weights.is_empty() {
-            let columns = inputs.iter().map(|name| numeric_column(name).then(PreprocessingStep::Fill("0".to_owned()))).collect();
+            let columns =
+                inputs.iter().map(|name| numeric_column(name).with_step(PreprocessingStep::Fill("0".to_owned()))).collect();
             // `gblinear` adds the first class's base score to every class, even if the file has one for each.
             let model = build_linear(task, link, &vec![base[0]; outputs], &booster.weights, feature_count)?;
-            return Ok(ParsedModel { library, inputs, columns, model, classes: Vec::new(), warnings });
+            return Ok(ParsedModel { library, inputs, features: columns, model, classes: Vec::new(), warnings });
         }
         booster.check_tree_count()?;
         // A scikit-learn estimator predicts with the trees up to its best iteration only.
@@ -327,7 +332,8 @@ impl XgboostFile {
             }
         }
         let encodings = booster.cats.as_ref().map_or(&[][..], |cats| cats.enc.as_slice());
-        let (mut columns, mut categories, mut dense_code_budget) = (Vec::new(), Vec::new(), DENSE_CODES);
+        // Describe each input column. `categories[j]` is `None` for a numeric feature.
+        let (mut columns, mut categories, mut dense_code_budget) = (Vec::new(), Vec::new(), MAX_DENSE_CODES);
         for (j, name) in inputs.iter().enumerate() {
             // XGBoost marks categorical features with the type `c`.
             if feature_types.get(j).is_none_or(|ty| ty != "c") {
@@ -344,6 +350,7 @@ impl XgboostFile {
             columns.push(ImportedFeature { is_pandas_category: stored_encoding.is_some(), ..categorical_column(name, &list) });
             categories.push(Some(list));
         }
+        // Convert the trees. The leaf values of a `dart` booster are multiplied by the weight of their tree.
         let trees = booster.trees.iter().zip(&category_sets).enumerate().map(|(i, (nodes, category_sets))| {
             let factor = match &tree_weights {
                 Some(tree_weights) => {
@@ -354,9 +361,9 @@ impl XgboostFile {
             let output = if outputs == 1 { 0 } else { booster.tree_info.get(i).copied().unwrap_or(i % outputs) };
             Ok((output, nodes.build_tree(factor, category_sets, &categories, missing_code)?))
         });
-        let trees = nodes::interleave_outputs(trees.collect::<Result<_, ImportError>>()?, outputs)?;
+        let trees = tree_builder::interleave_outputs(trees.collect::<Result<_, ImportError>>()?, outputs)?;
         let model = Model::Trees(TreeModel { task, link, base, trees, single_precision: true });
-        Ok(ParsedModel { library, inputs, columns, model, classes: Vec::new(), warnings })
+        Ok(ParsedModel { library, inputs, features: columns, model, classes: Vec::new(), warnings })
     }
 }
 
@@ -367,9 +374,10 @@ impl BoosterModel {
 
     fn check_tree_count(&self) -> Result<(), ImportError> {
         match self.parameter("num_trees").filter(|count| *count != self.trees.len()) {
-            Some(count) => {
-                Err(ImportError::corrupt(format!("it contains {} trees, but its header specifies {count}", self.trees.len())))
-            }
+            Some(count) => Err(ImportError::corrupt(format!(
+                "the model contains {} trees, but its header specifies {count}",
+                self.trees.len()
+            ))),
             None => Ok(()),
         }
     }
@@ -453,9 +461,9 @@ fn categorical_column(name: &str, list: &CategoryList) -> ImportedFeature {
         data_type => (data_type, list.names.clone()),
     };
     names.push(missing_placeholder.clone());
-    ImportedFeature::plain(name, data_type)
-        .then(PreprocessingStep::Fill(missing_placeholder))
-        .then(PreprocessingStep::CategoryIndex(names))
+    ImportedFeature::from_column(name, data_type)
+        .with_step(PreprocessingStep::Fill(missing_placeholder))
+        .with_step(PreprocessingStep::CategoryIndex(names))
 }
 
 impl CategoryEncoding {
@@ -495,10 +503,14 @@ impl TreeArrays {
         sets.ok_or_else(|| ImportError::corrupt("the category sets of a tree are invalid"))
     }
 
+    /// Converts the tree, multiplying its leaf values by `leaf_scale`.
+    ///
+    /// `category_sets` is the result of [`Self::category_sets`]. `categories` has one entry per feature, which is
+    /// `None` for a numeric feature. `missing_code` is the category code, if any, that XGBoost treats as missing.
     fn build_tree(
         &self,
-        factor: f32,
-        sets: &BTreeMap<usize, &[u32]>,
+        leaf_scale: f32,
+        category_sets: &BTreeMap<usize, &[u32]>,
         categories: &[Option<CategoryList>],
         missing_code: Option<u32>,
     ) -> Result<DecisionTree, ImportError> {
@@ -508,13 +520,13 @@ impl TreeArrays {
                 "train with `multi_strategy=\"one_output_per_tree\"`, which is the default",
             ));
         }
-        let count = self.left_children.len();
+        let node_count = self.left_children.len();
         let lengths = [self.right_children.len(), self.split_indices.len(), self.split_conditions.len(), self.default_left.len()];
-        if lengths.iter().any(|length| *length != count) {
+        if lengths.iter().any(|length| *length != node_count) {
             return Err(ImportError::corrupt("the arrays of a tree have different lengths"));
         }
-        let mut is_visited = vec![false; count];
-        nodes::build_tree(0, count, |id| {
+        let mut is_visited = vec![false; node_count];
+        tree_builder::build_tree(0, node_count, |id| {
             if is_visited.get_mut(id).is_none_or(|is_visited| std::mem::replace(is_visited, true)) {
                 return Err(ImportError::corrupt(format!("node {id} of a tree is missing or has two parents")));
             }
@@ -522,7 +534,7 @@ impl TreeArrays {
             let condition = self.split_conditions[id].unwrap_or(f32::NAN);
             let Ok(left) = usize::try_from(self.left_children[id]) else {
                 // In a leaf, the split condition holds the leaf's value.
-                return Ok(ImportedNode::Leaf { value: f64::from(condition * factor), cover, rows: 0 });
+                return Ok(ImportedNode::Leaf { value: f64::from(condition * leaf_scale), cover, rows: 0 });
             };
             let (feature, right) = (self.split_indices[id], self.right_children[id] as usize);
             let missing_left = self.default_left[id].is_set();
@@ -530,7 +542,8 @@ impl TreeArrays {
             // Split type 1 is a categorical split.
             let split = match (self.split_type.get(id) == Some(&1), categories.get(feature as usize)) {
                 (true, Some(Some(list))) => {
-                    let codes = sets.get(&id).copied().unwrap_or_default().iter().filter(|code| Some(**code) != missing_code);
+                    let codes =
+                        category_sets.get(&id).copied().unwrap_or_default().iter().filter(|code| Some(**code) != missing_code);
                     let mut category_indices: BTreeSet<u32> = codes.filter_map(|code| list.category_index(*code)).collect();
                     // Missing values have the index after the last category. They join the set if they go right.
                     if !missing_left {

@@ -39,15 +39,22 @@ impl OnnxGraphBuilder {
 
     /// Adds a node with a single output called `name`.
     pub fn node(&mut self, op: &str, inputs: &[&TensorName], attributes: Vec<AttributeProto>, name: &str) -> TensorName {
-        self.push(op, "", inputs, attributes, name)
+        self.push_node(op, "", inputs, attributes, name)
     }
 
     /// Adds a node from the `ai.onnx.ml` domain.
     pub fn ml_node(&mut self, op: &str, inputs: &[&TensorName], attributes: Vec<AttributeProto>, name: &str) -> TensorName {
-        self.push(op, ML_DOMAIN, inputs, attributes, name)
+        self.push_node(op, ML_DOMAIN, inputs, attributes, name)
     }
 
-    fn push(&mut self, op: &str, domain: &str, inputs: &[&TensorName], attribute: Vec<AttributeProto>, name: &str) -> TensorName {
+    fn push_node(
+        &mut self,
+        op: &str,
+        domain: &str,
+        inputs: &[&TensorName],
+        attribute: Vec<AttributeProto>,
+        name: &str,
+    ) -> TensorName {
         self.proto.node.push(NodeProto {
             input: inputs.iter().map(|input| (*input).clone()).collect(),
             output: vec![name.to_owned()],
@@ -65,8 +72,8 @@ impl OnnxGraphBuilder {
     }
 
     /// Adds a constant tensor of f32 or f64 values.
-    pub fn numbers(&mut self, name: &str, element_type: i32, dims: &[usize], values: &[f64]) -> TensorName {
-        let mut tensor = TensorProto { dims: dims_of(dims), data_type: element_type, ..TensorProto::default() };
+    pub fn float_constant(&mut self, name: &str, element_type: i32, dims: &[usize], values: &[f64]) -> TensorName {
+        let mut tensor = TensorProto { dims: to_i64_dims(dims), data_type: element_type, ..TensorProto::default() };
         match element_type {
             element::DOUBLE => tensor.double_data = values.to_vec(),
             _ => tensor.float_data = values.iter().map(|&x| x as f32).collect(),
@@ -75,16 +82,17 @@ impl OnnxGraphBuilder {
     }
 
     /// Adds a constant tensor of integers.
-    pub fn integers(&mut self, name: &str, dims: &[usize], values: Vec<i64>) -> TensorName {
-        let tensor = TensorProto { dims: dims_of(dims), data_type: element::INT64, int64_data: values, ..TensorProto::default() };
+    pub fn integer_constant(&mut self, name: &str, dims: &[usize], values: Vec<i64>) -> TensorName {
+        let tensor =
+            TensorProto { dims: to_i64_dims(dims), data_type: element::INT64, int64_data: values, ..TensorProto::default() };
         self.constant(name, tensor)
     }
 
     /// Adds a constant tensor of strings.
-    pub fn strings(&mut self, name: &str, values: &[String]) -> TensorName {
+    pub fn string_constant(&mut self, name: &str, values: &[String]) -> TensorName {
         let string_data = values.iter().map(|text| text.clone().into_bytes()).collect();
         let tensor =
-            TensorProto { dims: dims_of(&[values.len()]), data_type: element::STRING, string_data, ..TensorProto::default() };
+            TensorProto { dims: to_i64_dims(&[values.len()]), data_type: element::STRING, string_data, ..TensorProto::default() };
         self.constant(name, tensor)
     }
 
@@ -98,10 +106,10 @@ impl OnnxGraphBuilder {
         column: usize,
         category_count: usize,
     ) -> TensorName {
-        let column_index = self.integers(&format!("column_{column}"), &[1], vec![column as i64]);
+        let column_index = self.integer_constant(&format!("column_{column}"), &[1], vec![column as i64]);
         let raw = self.node("Gather", &[features, &column_index], vec![int("axis", 1)], &format!("raw_{column}"));
-        let zero = self.numbers(&format!("zero_{column}"), element_type, &[1], &[0.0]);
-        let end = self.numbers(&format!("end_{column}"), element_type, &[1], &[category_count as f64]);
+        let zero = self.float_constant(&format!("zero_{column}"), element_type, &[1], &[0.0]);
+        let end = self.float_constant(&format!("end_{column}"), element_type, &[1], &[category_count as f64]);
         let is_non_negative = self.node("GreaterOrEqual", &[&raw, &zero], Vec::new(), &format!("from_{column}"));
         let is_below_end = self.node("Less", &[&raw, &end], Vec::new(), &format!("below_{column}"));
         let is_valid_code = self.node("And", &[&is_non_negative, &is_below_end], Vec::new(), &format!("known_{column}"));
@@ -110,10 +118,11 @@ impl OnnxGraphBuilder {
     }
 }
 
-fn dims_of(dims: &[usize]) -> Vec<i64> {
+fn to_i64_dims(dims: &[usize]) -> Vec<i64> {
     dims.iter().map(|&d| d as i64).collect()
 }
 
+/// Declares a tensor of shape `[rows, columns]`, or `[rows]` if `columns` is `None`.
 fn value_info(name: &str, element_type: i32, columns: Option<usize>, doc: &str) -> ValueInfoProto {
     let rows = DimensionProto { size: Some(DimensionSize::Name(BATCH_DIMENSION.to_owned())) };
     let columns = columns.map(|c| DimensionProto { size: Some(DimensionSize::Value(c as i64)) });
@@ -128,7 +137,7 @@ pub fn int(name: &str, i: i64) -> AttributeProto {
 }
 
 /// Creates a string attribute.
-pub fn text(name: &str, s: &str) -> AttributeProto {
+pub fn string(name: &str, s: &str) -> AttributeProto {
     let s = Some(s.as_bytes().to_vec());
     AttributeProto { name: name.to_owned(), s, r#type: attribute::STRING, ..AttributeProto::default() }
 }
@@ -144,7 +153,7 @@ pub fn floats(name: &str, floats: Vec<f32>) -> AttributeProto {
 }
 
 /// Creates an attribute that is a list of strings.
-pub fn texts(name: &str, texts: Vec<&str>) -> AttributeProto {
+pub fn strings(name: &str, texts: Vec<&str>) -> AttributeProto {
     let strings = texts.into_iter().map(|t| t.as_bytes().to_vec()).collect();
     AttributeProto { name: name.to_owned(), strings, r#type: attribute::STRINGS, ..AttributeProto::default() }
 }

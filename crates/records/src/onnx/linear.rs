@@ -21,7 +21,7 @@ impl OnnxExport for LinearModel {
         schema: &EncodedSchema,
         features: &TensorName,
     ) -> Result<TensorName, ExportError> {
-        margins(graph, &[(self.intercept, &self.coefficients)], schema, features)
+        add_margins(graph, &[(self.intercept, &self.coefficients)], schema, features)
     }
 
     fn score_kind(&self) -> ScoreKind {
@@ -42,7 +42,7 @@ impl OnnxExport for SoftmaxModel {
     ) -> Result<TensorName, ExportError> {
         let functions =
             self.intercepts.iter().zip(&self.coefficients).map(|(intercept, coefficients)| (*intercept, &coefficients[..]));
-        margins(graph, &functions.collect::<Vec<_>>(), schema, features)
+        add_margins(graph, &functions.collect::<Vec<_>>(), schema, features)
     }
 
     fn score_kind(&self) -> ScoreKind {
@@ -54,7 +54,7 @@ impl OnnxExport for SoftmaxModel {
 ///
 /// # Errors
 /// Returns an error if a feature is sparse or there are no features.
-fn margins(
+fn add_margins(
     graph: &mut OnnxGraphBuilder,
     functions: &[(f64, &[f64])],
     schema: &EncodedSchema,
@@ -62,22 +62,25 @@ fn margins(
 ) -> Result<TensorName, ExportError> {
     let (shift, scale) = feature_shifts_and_scales(schema);
     let outputs = functions.len();
-    // The weights are laid out by encoded feature index, and then by function.
+    // Fold each feature's scale into its coefficients. The weights are laid out by encoded feature index, and then by
+    // function.
     let scaled_weights: Vec<f64> =
         scale.iter().enumerate().flat_map(|(j, s)| functions.iter().map(move |(_, c)| c[j] * s)).collect();
+    // Each categorical column contributes one term, which is looked up in a table. The numeric columns share one term.
     let mut terms = Vec::new();
     let (mut numeric_columns, mut feature_offset) = (Vec::new(), 0);
     for (column, feature) in schema.features.iter().enumerate() {
         let width = feature.kind.width();
         match &feature.kind {
             FeatureKind::Numeric { .. } => numeric_columns.push((column, feature_offset)),
-            FeatureKind::Slots { names } => {
+            FeatureKind::Categorical { names } => {
                 let index = graph.category_index(features, DOUBLE, column, names.len());
                 let mut table = scaled_weights[feature_offset * outputs..(feature_offset + width) * outputs].to_vec();
                 // Append a row of zeros for missing values and invalid codes.
                 table.resize(table.len() + outputs, 0.0);
                 let shape = [width + 1, outputs];
-                let table = graph.numbers(&format!("weights_{column}"), DOUBLE, &shape[..outputs.min(2)], &table);
+                // With one output the table is one-dimensional, so that `Gather` already yields the shape `[rows, 1]`.
+                let table = graph.float_constant(&format!("weights_{column}"), DOUBLE, &shape[..outputs.min(2)], &table);
                 let name = format!("term_{column}");
                 terms.push(match outputs {
                     1 => graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &name),
@@ -85,22 +88,25 @@ fn margins(
                         // The indices have shape `[rows, 1]`, so `Gather` adds an axis that has to be removed.
                         let gathered =
                             graph.node("Gather", &[&table, &index], vec![int("axis", 0)], &format!("weighed_{column}"));
-                        let axis = graph.integers(&format!("row_{column}"), &[1], vec![1]);
+                        let axis = graph.integer_constant(&format!("row_{column}"), &[1], vec![1]);
                         graph.node("Squeeze", &[&gathered, &axis], Vec::new(), &name)
                     }
                 });
             }
-            FeatureKind::Sparse { .. } | FeatureKind::Words { .. } => return Err(ExportError::hashed(&feature.name)),
+            FeatureKind::Sparse { .. } | FeatureKind::BagOfWords { .. } => {
+                return Err(ExportError::sparse_feature(&feature.name));
+            }
         }
         feature_offset += width;
     }
-    terms.extend(numeric_term(graph, &numeric_columns, &shift, (&scaled_weights, outputs), features));
+    terms.extend(add_numeric_term(graph, &numeric_columns, &shift, (&scaled_weights, outputs), features));
     let mut terms = terms.into_iter();
     let Some(first_term) = terms.next() else {
-        return Err(ExportError::empty());
+        return Err(ExportError::no_features());
     };
+    // Sum the intercepts and all terms.
     let intercepts: Vec<f64> = functions.iter().map(|(intercept, _)| *intercept).collect();
-    let intercept = graph.numbers("intercept", DOUBLE, &[outputs], &intercepts);
+    let intercept = graph.float_constant("intercept", DOUBLE, &[outputs], &intercepts);
     let initial_sum = graph.node("Add", &[&first_term, &intercept], Vec::new(), "sum_0");
     Ok(terms
         .enumerate()
@@ -110,7 +116,7 @@ fn margins(
 /// Adds the nodes for the sum of `weight * (x - shift)` over the numeric columns.
 ///
 /// `numeric_columns` holds pairs of input column and encoded feature index.
-fn numeric_term(
+fn add_numeric_term(
     graph: &mut OnnxGraphBuilder,
     numeric_columns: &[(usize, usize)],
     shift: &[f64],
@@ -126,11 +132,14 @@ fn numeric_term(
         .flat_map(|&(_, feature_index)| &weight[feature_index * outputs..(feature_index + 1) * outputs])
         .copied()
         .collect();
-    let column_indices =
-        graph.integers("numeric", &[numeric_columns.len()], numeric_columns.iter().map(|&(column, _)| column as i64).collect());
+    let column_indices = graph.integer_constant(
+        "numeric",
+        &[numeric_columns.len()],
+        numeric_columns.iter().map(|&(column, _)| column as i64).collect(),
+    );
     let raw = graph.node("Gather", &[features, &column_indices], vec![int("axis", 1)], "numbers");
-    let shift = graph.numbers("shift", DOUBLE, &[1, numeric_columns.len()], &shifts);
+    let shift = graph.float_constant("shift", DOUBLE, &[1, numeric_columns.len()], &shifts);
     let shifted = graph.node("Sub", &[&raw, &shift], Vec::new(), "shifted");
-    let weight = graph.numbers("weights", DOUBLE, &[numeric_columns.len(), outputs], &weights);
+    let weight = graph.float_constant("weights", DOUBLE, &[numeric_columns.len(), outputs], &weights);
     Some(graph.node("MatMul", &[&shifted, &weight], Vec::new(), "product"))
 }

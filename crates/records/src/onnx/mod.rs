@@ -45,7 +45,7 @@ pub struct ExportError(String);
 
 impl ExportError {
     /// Returns the error for a hashed or sparse feature, which does not fit in a dense input matrix.
-    pub fn hashed(column: &str) -> Self {
+    pub fn sparse_feature(column: &str) -> Self {
         Self(format!(
             "feature `{column}` is hashed or a sparse vector, but exports support only dense inputs; train on dense \
              columns, such as those of one_hot"
@@ -53,7 +53,7 @@ impl ExportError {
     }
 
     /// Returns the error for a model without features.
-    pub fn empty() -> Self {
+    pub fn no_features() -> Self {
         Self("it has no features".to_owned())
     }
 }
@@ -118,7 +118,7 @@ pub fn export(artifact: &ModelArtifact) -> Result<Vec<u8>, ExportError> {
         return Err(ExportError(format!("{kind} models are not supported; use `sheaf predict` to score rows with them")));
     };
     if let Some(feature) = schema.features.iter().find(|feature| feature.kind.is_sparse()) {
-        return Err(ExportError::hashed(&feature.name));
+        return Err(ExportError::sparse_feature(&feature.name));
     }
     let (mut graph, element_type) = (OnnxGraphBuilder::default(), exporter.score_type());
     let doc = "numbers as they are, categories as their code, NaN where missing; columns in the order of `sheaf.features`";
@@ -168,8 +168,9 @@ fn add_outputs(
         }
         PredictionTask::Multiclass => {
             apply_link(graph, link, element_type, scores, schema.classes.len(), "probabilities");
-            let class_index = "probabilities".to_owned();
-            let class_index = graph.node("ArgMax", &[&class_index], vec![int("axis", 1), int("keepdims", 0)], "best");
+            let probabilities = "probabilities".to_owned();
+            let class_index =
+                graph.node("ArgMax", &[&probabilities], vec![int("axis", 1), int("keepdims", 0)], "best_class_index");
             add_class_outputs(graph, schema, element_type, &class_index);
             Ok(())
         }
@@ -191,7 +192,7 @@ fn invert_transform(graph: &mut OnnxGraphBuilder, transform: TargetTransform, el
     match transform {
         TargetTransform::Log => graph.node("Exp", &[transformed], Vec::new(), "prediction"),
         TargetTransform::Log1p => {
-            let one = graph.numbers("target_shift", element_type, &[1], &[1.0]);
+            let one = graph.float_constant("target_shift", element_type, &[1], &[1.0]);
             let shifted = graph.node("Exp", &[transformed], Vec::new(), "shifted_prediction");
             graph.node("Sub", &[&shifted, &one], Vec::new(), "prediction")
         }
@@ -204,12 +205,12 @@ fn invert_transform(graph: &mut OnnxGraphBuilder, transform: TargetTransform, el
 
 /// Adds the anomaly score `prediction`, which is 2^−length, and the output `anomaly` if there is a threshold.
 fn add_anomaly_outputs(graph: &mut OnnxGraphBuilder, threshold: Option<f64>, element_type: i32, lengths: &TensorName) {
-    let factor = graph.numbers("minus_ln_2", element_type, &[1], &[-std::f64::consts::LN_2]);
+    let factor = graph.float_constant("minus_ln_2", element_type, &[1], &[-std::f64::consts::LN_2]);
     let exponent = graph.node("Mul", &[lengths, &factor], Vec::new(), "exponent");
     let score = graph.node("Exp", &[&exponent], Vec::new(), "prediction");
     graph.output("prediction", element_type, Some(1), "between 0 and 1, higher is more anomalous");
     if let Some(threshold) = threshold {
-        let threshold = graph.numbers("threshold", element_type, &[1], &[threshold]);
+        let threshold = graph.float_constant("threshold", element_type, &[1], &[threshold]);
         graph.node("Greater", &[&score, &threshold], Vec::new(), "anomaly");
         graph.output("anomaly", element::BOOL, Some(1), "whether the score is above the threshold");
     }
@@ -230,29 +231,30 @@ fn apply_link(
         LinkFunction::Log => graph.node("Exp", &[scores], Vec::new(), name),
         LinkFunction::Softmax => graph.node("Softmax", &[scores], vec![int("axis", 1)], name),
         LinkFunction::LogOnePlus => graph.node("Softplus", &[scores], Vec::new(), name),
+        // The signed square `x * |x|` inverts the signed square root of the target.
         LinkFunction::Square => {
-            let magnitude = graph.node("Abs", &[scores], Vec::new(), "size");
+            let magnitude = graph.node("Abs", &[scores], Vec::new(), "absolute_scores");
             graph.node("Mul", &[scores, &magnitude], Vec::new(), name)
         }
         LinkFunction::Step => {
-            let zero = graph.numbers("nothing", element_type, &[1], &[0.0]);
+            let zero = graph.float_constant("link_zero", element_type, &[1], &[0.0]);
             let is_positive = graph.node("Greater", &[scores, &zero], Vec::new(), "above");
             graph.node("Cast", &[&is_positive], vec![int("to", i64::from(element_type))], name)
         }
         LinkFunction::Probability => {
-            let low = graph.numbers("least", element_type, &[], &[0.0]);
-            let high = graph.numbers("most", element_type, &[], &[1.0]);
+            let low = graph.float_constant("min_probability", element_type, &[], &[0.0]);
+            let high = graph.float_constant("max_probability", element_type, &[], &[1.0]);
             graph.node("Clip", &[scores, &low, &high], Vec::new(), name)
         }
         // Normalize the non-negative scores to sum to 1. If their sum is 0, all classes are equally likely.
-        LinkFunction::Shares => {
+        LinkFunction::Normalize => {
             let positive = graph.node("Relu", &[scores], Vec::new(), "positive");
-            let axes = graph.integers("classes_axis", &[1], vec![1]);
-            let sum = graph.node("ReduceSum", &[&positive, &axes], vec![int("keepdims", 1)], "sum_of_shares");
-            let share = graph.node("Div", &[&positive, &sum], Vec::new(), "share");
-            let zero = graph.numbers("nothing", element_type, &[1], &[0.0]);
-            let uniform = graph.numbers("even", element_type, &[1], &[1.0 / outputs as f64]);
-            let has_positive_sum = graph.node("Greater", &[&sum, &zero], Vec::new(), "some");
+            let axes = graph.integer_constant("classes_axis", &[1], vec![1]);
+            let sum = graph.node("ReduceSum", &[&positive, &axes], vec![int("keepdims", 1)], "score_sum");
+            let share = graph.node("Div", &[&positive, &sum], Vec::new(), "normalized_scores");
+            let zero = graph.float_constant("link_zero", element_type, &[1], &[0.0]);
+            let uniform = graph.float_constant("uniform_probability", element_type, &[1], &[1.0 / outputs as f64]);
+            let has_positive_sum = graph.node("Greater", &[&sum, &zero], Vec::new(), "has_positive_sum");
             graph.node("Where", &[&has_positive_sum, &share, &uniform], Vec::new(), name)
         }
     }
@@ -270,13 +272,13 @@ fn add_binary_outputs(
     if schema.classes.len() != 2 {
         return Err(ExportError(format!("it is a binary classifier, but its schema has {} classes", schema.classes.len())));
     }
-    let one = graph.numbers("one", element_type, &[1], &[1.0]);
+    let one = graph.float_constant("one", element_type, &[1], &[1.0]);
     let negative_probability = graph.node("Sub", &[&one, probability], Vec::new(), "other_probability");
     graph.node("Concat", &[&negative_probability, probability], vec![int("axis", 1)], "probabilities");
-    let threshold_value = graph.numbers("half", element_type, &[1], &[threshold]);
+    let threshold_value = graph.float_constant("decision_threshold", element_type, &[1], &[threshold]);
     let positive = graph.node("GreaterOrEqual", &[probability, &threshold_value], Vec::new(), "positive");
-    let class_index = graph.node("Cast", &[&positive], vec![int("to", i64::from(element::INT64))], "number");
-    let axes = graph.integers("label_axis", &[1], vec![1]);
+    let class_index = graph.node("Cast", &[&positive], vec![int("to", i64::from(element::INT64))], "class_index");
+    let axes = graph.integer_constant("label_axis", &[1], vec![1]);
     let class_index = graph.node("Squeeze", &[&class_index, &axes], Vec::new(), "class_number");
     add_class_outputs(graph, schema, element_type, &class_index);
     Ok(())
@@ -284,9 +286,9 @@ fn add_binary_outputs(
 
 /// Declares `label` and `probabilities`, given the index of the predicted class.
 fn add_class_outputs(graph: &mut OnnxGraphBuilder, schema: &EncodedSchema, element_type: i32, class_index: &TensorName) {
-    let names = graph.strings("classes", &schema.classes);
+    let names = graph.string_constant("classes", &schema.classes);
     graph.node("Gather", &[&names, class_index], vec![int("axis", 0)], "label");
-    graph.output("label", element::STRING, None, "the likeliest class");
+    graph.output("label", element::STRING, None, "the predicted class");
     graph.output("probabilities", element_type, Some(schema.classes.len()), "a column for each of `sheaf.classes`");
 }
 
@@ -294,9 +296,9 @@ fn add_class_outputs(graph: &mut OnnxGraphBuilder, schema: &EncodedSchema, eleme
 fn metadata(artifact: &ModelArtifact) -> Result<Vec<StringStringEntryProto>, ExportError> {
     let schema = &artifact.pipeline.schema;
     let sha256 = artifact.sha256().map_err(|e| ExportError(e.to_string()))?;
-    let describe_feature = |describe_feature: &sheaf_learn::shard::EncodedFeature| match &describe_feature.kind {
-        FeatureKind::Slots { names } => json!({"name": describe_feature.name, "kind": "category", "values": names}),
-        _ => json!({"name": describe_feature.name, "kind": "number"}),
+    let describe_feature = |feature: &sheaf_learn::shard::EncodedFeature| match &feature.kind {
+        FeatureKind::Categorical { names } => json!({"name": feature.name, "kind": "category", "values": names}),
+        _ => json!({"name": feature.name, "kind": "number"}),
     };
     let model = json!({
         "sha256": sha256,

@@ -16,7 +16,7 @@ use sheaf_learn::trees::bins::is_exact_f32;
 use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::tree::DecisionTree;
 
-use super::graph::{OnnxGraphBuilder, TensorName, floats, int, ints, text, texts};
+use super::graph::{OnnxGraphBuilder, TensorName, floats, int, ints, string, strings};
 use super::proto::{AttributeProto, element};
 use super::{ExportError, OnnxExport, ScoreKind};
 
@@ -91,8 +91,8 @@ fn add_tree_ensemble(
     let thresholds = if needs_f64_input(model) { collect_thresholds(model) } else { Thresholds::new() };
     let (columns, derived_offsets) = add_derived_columns(graph, &sets, &thresholds, schema, features);
     let mut arrays = EnsembleArrays { thresholds, ..EnsembleArrays::default() };
-    for (t, tree) in model.trees.iter().enumerate() {
-        arrays.add_tree(t, tree, t % model.outputs(), &sets, &derived_offsets);
+    for (tree_index, tree) in model.trees.iter().enumerate() {
+        arrays.add_tree(tree_index, tree, tree_index % model.outputs(), &sets, &derived_offsets);
     }
     // A model without trees gets one tree that predicts 0, so that the attribute arrays are not empty.
     if model.trees.is_empty() {
@@ -103,7 +103,7 @@ fn add_tree_ensemble(
     if arrays.leaf_weights.iter().chain(&base).any(|w| !w.is_finite()) {
         return Err(ExportError("a leaf value exceeds the range of a 32-bit float; scale the target and retrain".to_owned()));
     }
-    Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], arrays.attributes(model.outputs(), base), "scores"))
+    Ok(graph.ml_node("TreeEnsembleRegressor", &[&columns], arrays.into_attributes(model.outputs(), base), "scores"))
 }
 
 /// Collects the category sets of all categorical splits.
@@ -137,15 +137,15 @@ fn collect_thresholds(model: &TreeModel) -> Thresholds {
 /// Adds the nodes that count the thresholds below a feature's value. NaN stays NaN.
 fn add_rank_column(graph: &mut OnnxGraphBuilder, features: &TensorName, feature: u32, thresholds: &[f64]) -> TensorName {
     let name = |label: &str| format!("{label}_{feature}");
-    let column_index = graph.integers(&name("number"), &[1], vec![feature.into()]);
+    let column_index = graph.integer_constant(&name("number"), &[1], vec![feature.into()]);
     let value = graph.node("Gather", &[features, &column_index], vec![int("axis", 1)], &name("value"));
-    let thresholds = graph.numbers(&name("thresholds"), element::DOUBLE, &[thresholds.len()], thresholds);
+    let thresholds = graph.float_constant(&name("thresholds"), element::DOUBLE, &[thresholds.len()], thresholds);
     let is_above = graph.node("Greater", &[&value, &thresholds], Vec::new(), &name("above"));
     let ones = graph.node("Cast", &[&is_above], vec![int("to", element::FLOAT.into())], &name("ones"));
-    let axes = graph.integers(&name("along"), &[1], vec![1]);
+    let axes = graph.integer_constant(&name("reduction_axis"), &[1], vec![1]);
     let count = graph.node("ReduceSum", &[&ones, &axes], vec![int("keepdims", 1)], &name("count"));
     let is_missing = graph.node("IsNaN", &[&value], Vec::new(), &name("is_missing"));
-    let missing = graph.numbers(&name("missing"), element::FLOAT, &[1], &[f64::NAN]);
+    let missing = graph.float_constant(&name("missing"), element::FLOAT, &[1], &[f64::NAN]);
     graph.node("Where", &[&is_missing, &missing, &count], Vec::new(), &name("place"))
 }
 
@@ -167,13 +167,14 @@ fn add_derived_columns(
     let mut column_count = schema.features.len();
     for (&feature, entries) in sets {
         let category_count = match &schema.features[feature as usize].kind {
-            FeatureKind::Slots { names: column_blocks } => column_blocks.len(),
+            FeatureKind::Categorical { names } => names.len(),
             _ => 0,
         };
         column_blocks.push(add_category_set_columns(graph, &features_f32, feature as usize, category_count, entries));
         derived_offsets.insert(feature, column_count);
         column_count += entries.len();
     }
+    // A numeric feature has no category sets, so its offset does not overwrite one from the loop above.
     for (&feature, entries) in thresholds {
         column_blocks.push(add_rank_column(graph, features, feature, entries));
         derived_offsets.insert(feature, column_count);
@@ -196,6 +197,7 @@ fn add_category_set_columns(
     category_count: usize,
     feature_sets: &BTreeMap<&[u32], usize>,
 ) -> TensorName {
+    // `goes_right[category][set]` is the side of a category in a split on that set.
     let mut goes_right = vec![vec![true; feature_sets.len()]; category_count];
     for (set, &set_index) in feature_sets {
         set.iter()
@@ -203,24 +205,25 @@ fn add_category_set_columns(
             .for_each(|&category| goes_right[category as usize][set_index] = false);
     }
     let mut groups: BTreeMap<&[bool], usize> = BTreeMap::new();
-    let mut group_of = Vec::with_capacity(category_count + 1);
+    let mut group_by_code = Vec::with_capacity(category_count + 1);
     for row in &goes_right {
         let next_group = groups.len();
-        group_of.push(*groups.entry(row).or_insert(next_group) as i64);
+        group_by_code.push(*groups.entry(row).or_insert(next_group) as i64);
     }
     // Missing values form a last group, whose row in the table stays NaN.
-    group_of.push(groups.len() as i64);
+    group_by_code.push(groups.len() as i64);
     let mut table = vec![f64::NAN; (groups.len() + 1) * feature_sets.len()];
     for (row, group) in &groups {
         let table_row = &mut table[group * feature_sets.len()..(group + 1) * feature_sets.len()];
-        table_row.iter_mut().zip(*row).for_each(|(o, &goes_right)| *o = f64::from(u8::from(goes_right)));
+        table_row.iter_mut().zip(*row).for_each(|(entry, &goes_right)| *entry = f64::from(u8::from(goes_right)));
     }
     let index = graph.category_index(features, element::FLOAT, feature, category_count);
-    let group_of = graph.integers(&format!("groups_{feature}"), &[category_count + 1], group_of);
-    let group = graph.node("Gather", &[&group_of, &index], vec![int("axis", 0)], &format!("group_{feature}"));
-    let table = graph.numbers(&format!("table_{feature}"), element::FLOAT, &[groups.len() + 1, feature_sets.len()], &table);
+    let group_by_code = graph.integer_constant(&format!("groups_{feature}"), &[category_count + 1], group_by_code);
+    let group = graph.node("Gather", &[&group_by_code, &index], vec![int("axis", 0)], &format!("group_{feature}"));
+    let table =
+        graph.float_constant(&format!("table_{feature}"), element::FLOAT, &[groups.len() + 1, feature_sets.len()], &table);
     let rows = graph.node("Gather", &[&table, &group], vec![int("axis", 0)], &format!("rows_{feature}"));
-    let axes = graph.integers(&format!("axes_{feature}"), &[1], vec![1]);
+    let axes = graph.integer_constant(&format!("axes_{feature}"), &[1], vec![1]);
     graph.node("Squeeze", &[&rows, &axes], Vec::new(), &format!("sides_{feature}"))
 }
 
@@ -244,7 +247,7 @@ struct EnsembleArrays {
 }
 
 impl EnsembleArrays {
-    /// Appends a tree. Its splits are numbered from 0, followed by its leaves.
+    /// Appends a tree that adds to output `target`. Its splits are numbered from 0, followed by its leaves.
     fn add_tree(
         &mut self,
         tree_id: usize,
@@ -269,12 +272,12 @@ impl EnsembleArrays {
                     None => (feature as usize, unclamped_threshold(tree.threshold[i] as f32)),
                 },
             };
-            self.push(tree_id, i, column, threshold, [node_id(tree.left[i]), node_id(tree.right[i])], tree.missing_left[i]);
+            self.push_node(tree_id, i, column, threshold, [node_id(tree.left[i]), node_id(tree.right[i])], tree.missing_left[i]);
             self.is_leaf.push(false);
         }
         for (leaf, &value) in tree.value.iter().enumerate() {
             // A leaf also needs an entry in the node arrays, where its column, threshold and children are unused.
-            self.push(tree_id, splits + leaf, 0, 0.0, [0, 0], false);
+            self.push_node(tree_id, splits + leaf, 0, 0.0, [0, 0], /* missing_left */ false);
             self.is_leaf.push(true);
             self.leaf_tree_ids.push(tree_id as i64);
             self.leaf_node_ids.push((splits + leaf) as i64);
@@ -283,7 +286,8 @@ impl EnsembleArrays {
         }
     }
 
-    fn push(&mut self, tree: usize, node: usize, column: usize, threshold: f32, children: [i64; 2], missing_left: bool) {
+    /// Appends one entry to each of the node arrays, except `is_leaf`. `children` is `[left, right]`.
+    fn push_node(&mut self, tree: usize, node: usize, column: usize, threshold: f32, children: [i64; 2], missing_left: bool) {
         self.tree_ids.push(tree as i64);
         self.node_ids.push(node as i64);
         self.feature_ids.push(column as i64);
@@ -293,18 +297,18 @@ impl EnsembleArrays {
         self.missing_tracks_true.push(missing_left.into());
     }
 
-    fn attributes(self, outputs: usize, base: Vec<f32>) -> Vec<AttributeProto> {
+    fn into_attributes(self, outputs: usize, base: Vec<f32>) -> Vec<AttributeProto> {
         let modes = self.is_leaf.iter().map(|&leaf| if leaf { "LEAF" } else { "BRANCH_LEQ" }).collect();
         vec![
             int("n_targets", outputs as i64),
-            text("aggregate_function", "SUM"),
-            text("post_transform", "NONE"),
+            string("aggregate_function", "SUM"),
+            string("post_transform", "NONE"),
             floats("base_values", base),
             ints("nodes_treeids", self.tree_ids),
             ints("nodes_nodeids", self.node_ids),
             ints("nodes_featureids", self.feature_ids),
             floats("nodes_values", self.split_values),
-            texts("nodes_modes", modes),
+            strings("nodes_modes", modes),
             ints("nodes_truenodeids", self.true_children),
             ints("nodes_falsenodeids", self.false_children),
             ints("nodes_missing_value_tracks_true", self.missing_tracks_true),

@@ -25,7 +25,7 @@ pub struct DeltaCommitter {
     layout: Option<Box<DeltaLayout>>,
 }
 
-/// The prefix of the name of a run's directory.
+/// The prefix of the subdirectory of the table to which one run (one execution of a job) writes its files.
 const RUN_PREFIX: &str = "run-";
 
 fn write_options(target: &OutputTarget) -> DeltaWriteOptions {
@@ -47,6 +47,7 @@ pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Resu
     }
 }
 
+/// Checks that the table can store `columns`. If `is_complete` is false, the rows will have further columns.
 pub(super) async fn check_columns(
     stores: &StoreRegistry,
     target: &OutputTarget,
@@ -60,6 +61,7 @@ pub(super) async fn check_columns(
     }
 }
 
+/// Returns the location and row count of the output if this run has already committed it.
 pub(super) async fn find_committed(
     stores: &StoreRegistry,
     target: &OutputTarget,
@@ -87,13 +89,13 @@ impl DeltaCommitter {
         format!("{RUN_PREFIX}{}", self.target.token)
     }
 
-    pub(super) fn staging(&self) -> String {
+    pub(super) fn staging_directory(&self) -> String {
         format!("{}/{}", self.location, self.run_directory())
     }
 
     /// Returns the log entries of the files, after checking with one listing that they exist in the run's directory.
     async fn describe_staged_files(&self, files: Vec<StagedFile>) -> Result<Vec<NewDataFile>, ExecutionError> {
-        let (run_directory, staging) = (self.run_directory(), self.staging());
+        let (run_directory, staging) = (self.run_directory(), self.staging_directory());
         let listing = retry::with_store_retries(|| self.stores.list(&staging)).await?;
         let names: HashSet<&str> = listing.iter().filter_map(|location| location.rsplit('/').next()).collect();
         let convert = |StagedFile { name, rows, delta }| {
@@ -111,12 +113,13 @@ impl DeltaCommitter {
         files.into_iter().map(convert).collect()
     }
 
+    /// Commits the files as a new table version and returns the table's location.
     pub(super) async fn commit(mut self, files: Vec<StagedFile>) -> Result<String, ExecutionError> {
         let files = match self.describe_staged_files(files).await {
             Ok(files) => files,
-            Err(locate_error) => {
+            Err(staging_error) => {
                 self.discard().await;
-                return Err(locate_error);
+                return Err(staging_error);
             }
         };
         let layout = self
@@ -126,7 +129,8 @@ impl DeltaCommitter {
         match write::commit_files(&self.stores, &self.location, write_options(&self.target), *layout, files).await {
             Ok(()) => Ok(self.location),
             Err(error) => {
-                // After any other error the commit may have succeeded, and then the table needs the files.
+                // A job error means that the commit was rejected. After any other error the commit may have succeeded,
+                // and then the table needs the files.
                 if error.is_job_error() {
                     self.discard().await;
                 }
@@ -138,17 +142,17 @@ impl DeltaCommitter {
     /// Removes the run's files, unless they are or may be part of the table: a coordinator that has lost its leadership can
     /// get here after its successor has committed the same run.
     pub(super) async fn discard(self) {
-        let staging = self.staging();
+        let staging = self.staging_directory();
         match write::find_committed_rows(&self.stores, &self.location, &self.target.token).await {
             Ok(None) => {}
             Ok(Some(_)) => return,
             Err(error) => {
-                tracing::warn!(folder = staging, %error, "the files of a failed run are kept, because the Delta log cannot be read");
+                tracing::warn!(directory = staging, %error, "the files of a failed run are kept, because the Delta log cannot be read");
                 return;
             }
         }
         if let Err(error) = self.stores.delete_directory(&staging).await {
-            tracing::warn!(folder = staging, %error, "failed to remove the files of an uncommitted Delta version");
+            tracing::warn!(directory = staging, %error, "failed to remove the files of an uncommitted Delta version");
         }
         remove_empty_directories(&self.stores, &staging);
     }

@@ -15,10 +15,13 @@ use crate::error::{ExecutionError, ExecutionErrorKind};
 pub struct DirectoryCommitter {
     target: PathBuf,
     staging: PathBuf,
+    /// The owner of the output. Only the same owner may replace it.
     writer: String,
+    /// The ID of the run that is writing.
     token: String,
 }
 
+/// Checks that the destination is allowed and may be replaced, without creating anything.
 pub(super) fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
     let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
     // Only the validation of the path matters here, so the token is a placeholder.
@@ -26,6 +29,7 @@ pub(super) fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(),
     check_replaceable(&directory, &target.writer)
 }
 
+/// Returns the location and row count of the output if this run has already committed it.
 pub(super) fn find_committed(stores: &StoreRegistry, target: &OutputTarget) -> Result<Option<(String, u64)>, ExecutionError> {
     let directory = stores.resolve_local_path(&target.location).map_err(denied_to_job_error)?;
     let marker =
@@ -44,7 +48,7 @@ impl DirectoryCommitter {
     }
 
     /// Returns the staging directory.
-    pub fn staging(&self) -> &Path {
+    pub fn staging_directory(&self) -> &Path {
         &self.staging
     }
 
@@ -97,7 +101,7 @@ impl Drop for DirectoryCommitter {
         if self.staging.exists()
             && let Err(error) = std::fs::remove_dir_all(&self.staging)
         {
-            tracing::warn!(folder = %self.staging.display(), %error, "failed to remove the staging directory");
+            tracing::warn!(directory = %self.staging.display(), %error, "failed to remove the staging directory");
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Commits output file by file, for object stores, which cannot rename a directory, and for appends.
 //!
-//! Workers write to `_temporary/RUN/` under the destination, which readers ignore. When every file is staged, the run
-//! writes a commit plan. From then on the commit will complete: if the run is killed, the next run finishes it. A run
-//! always uses the same file names, so replaying a plan is idempotent.
+//! Workers write to `_temporary/TOKEN/` under the destination, which readers ignore. The token identifies the run,
+//! which is one execution of a job. When every file is staged, the run writes a commit plan. From then on the commit
+//! will complete: if the run is killed, the next run finishes it. A run always uses the same file names, so replaying a
+//! plan is idempotent.
 
 use std::collections::BTreeSet;
 
@@ -48,6 +49,7 @@ pub struct ObjectCommitter {
     target: OutputTarget,
 }
 
+/// Checks that the destination is allowed and, unless rows are appended, may be replaced.
 pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Result<(), ExecutionError> {
     let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     if target.mode == WriteMode::Append {
@@ -56,13 +58,14 @@ pub(super) async fn check(stores: &StoreRegistry, target: &OutputTarget) -> Resu
     replaceable_files(stores, &location, &target.writer).await.map(drop)
 }
 
+/// Completes interrupted commits, and returns the location and row count of the output if this run committed it.
 pub(super) async fn find_committed(
     stores: &StoreRegistry,
     target: &OutputTarget,
 ) -> Result<Option<(String, u64)>, ExecutionError> {
     let location = stores.canonical(&target.location).map_err(denied_to_job_error)?;
     recover_commits(stores, &location).await?;
-    let marker: Option<OutputMarker> = read(stores, &join(&location, &marker_name(target))).await?;
+    let marker: Option<OutputMarker> = read_json(stores, &join(&location, &marker_name(target))).await?;
     let marker = marker.filter(|marker| marker.writer == target.writer && marker.token == target.token);
     Ok(marker.map(|marker| (location, marker.rows)))
 }
@@ -74,10 +77,11 @@ impl ObjectCommitter {
         Ok(Self { stores: stores.clone(), location, target: target.clone() })
     }
 
-    pub(super) fn staging(&self) -> String {
+    pub(super) fn staging_directory(&self) -> String {
         format!("{}/{TEMPORARY}/{}", self.location, self.target.token)
     }
 
+    /// Writes the commit plan, applies it, and returns the location of the output.
     pub(super) async fn commit(self, rows: u64, files: Vec<String>) -> Result<String, ExecutionError> {
         recover_commits(&self.stores, &self.location).await?;
         let final_name = |file: &String| match self.target.mode {
@@ -95,15 +99,15 @@ impl ObjectCommitter {
         let replaced = replaced.into_iter().filter(|old| !files.contains(old)).collect();
         let marker_content = OutputMarker { writer: self.target.writer.clone(), token: self.target.token.clone(), rows, files };
         let plan = CommitPlan { marker: marker_name(&self.target), marker_content, moves, replaced };
-        write(&self.stores, &format!("{}/{PLAN_FILE}", self.staging()), &plan).await?;
+        write_json(&self.stores, &format!("{}/{PLAN_FILE}", self.staging_directory()), &plan).await?;
         apply_plan(&self.stores, &self.location, &self.target.token, &plan).await?;
         Ok(self.location)
     }
 
     pub(super) async fn discard(self) {
-        let staging = self.staging();
+        let staging = self.staging_directory();
         if let Err(error) = self.stores.delete_directory(&staging).await {
-            tracing::warn!(folder = staging, %error, "failed to remove the staging directory");
+            tracing::warn!(directory = staging, %error, "failed to remove the staging directory");
         }
         remove_empty_directories(&self.stores, &staging);
     }
@@ -125,13 +129,13 @@ async fn replaceable_files(stores: &StoreRegistry, location: &str, writer: &str)
     let (markers, data_files): (Vec<_>, Vec<_>) = names.into_iter().partition(|name| is_marker(name));
     let (mut owned_files, mut marker_contents) = (BTreeSet::new(), Vec::new());
     for name in markers {
-        marker_contents.extend(read::<OutputMarker>(stores, &join(location, &name)).await?);
+        marker_contents.extend(read_json::<OutputMarker>(stores, &join(location, &name)).await?);
         // The markers of appends are deleted with their files. The main marker is overwritten instead.
         owned_files.extend((name != MARKER).then_some(name));
     }
     // A run that was killed during its commit has a plan but no marker yet.
     for name in staged.iter().filter(|name| name.ends_with(&format!("/{PLAN_FILE}"))) {
-        let Some(plan) = read::<CommitPlan>(stores, &join(location, name)).await? else { continue };
+        let Some(plan) = read_json::<CommitPlan>(stores, &join(location, name)).await? else { continue };
         owned_files.extend(plan.replaced);
         marker_contents.push(plan.marker_content);
     }
@@ -156,7 +160,7 @@ async fn recover_commits(stores: &StoreRegistry, location: &str) -> Result<(), E
         let token =
             file.strip_prefix(&temporary).and_then(|rest| rest.trim_start_matches('/').strip_suffix(&format!("/{PLAN_FILE}")));
         if let Some(token) = token
-            && let Some(plan) = read::<CommitPlan>(stores, &file).await?
+            && let Some(plan) = read_json::<CommitPlan>(stores, &file).await?
         {
             apply_plan(stores, location, token, &plan).await?;
         }
@@ -174,7 +178,7 @@ async fn apply_plan(stores: &StoreRegistry, location: &str, token: &str, plan: &
         let old = join(location, old);
         retry::with_store_retries(|| stores.delete(&old)).await?;
     }
-    write(stores, &join(location, &plan.marker), &plan.marker_content).await?;
+    write_json(stores, &join(location, &plan.marker), &plan.marker_content).await?;
     // Delete the plan last, so that an interrupted cleanup is resumed by the next run.
     let mut remaining = retry::with_store_retries(|| stores.list(&staging)).await?;
     remaining.sort_by_key(|file| file.ends_with(&format!("/{PLAN_FILE}")));
@@ -202,7 +206,8 @@ pub(super) fn remove_empty_directories(stores: &StoreRegistry, staging: &str) {
     }
 }
 
-async fn read<T: serde::de::DeserializeOwned>(stores: &StoreRegistry, location: &str) -> Result<Option<T>, ExecutionError> {
+/// Reads a JSON file. Returns `None` if it does not exist.
+async fn read_json<T: serde::de::DeserializeOwned>(stores: &StoreRegistry, location: &str) -> Result<Option<T>, ExecutionError> {
     match retry::with_store_retries(|| stores.get(location)).await {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map(Some)
@@ -212,7 +217,7 @@ async fn read<T: serde::de::DeserializeOwned>(stores: &StoreRegistry, location: 
     }
 }
 
-async fn write<T: Serialize>(stores: &StoreRegistry, location: &str, value: &T) -> Result<(), ExecutionError> {
+async fn write_json<T: Serialize>(stores: &StoreRegistry, location: &str, value: &T) -> Result<(), ExecutionError> {
     let bytes = bytes::Bytes::from(serde_json::to_vec_pretty(value).map_err(ExecutionError::internal)?);
     Ok(retry::with_store_retries(|| stores.put_atomic(location, bytes.clone())).await?)
 }

@@ -20,7 +20,7 @@ fn target(to: &Path, mode: WriteMode, writer: &str, token: &str) -> OutputTarget
 /// Stages and commits files that contain `text`, as the workers and the driver do.
 async fn write(target: &OutputTarget, output: OutputCommitter, text: &str, files: usize) -> Result<String, ExecutionError> {
     let names: Vec<String> = (0..files).map(|i| format!("part-{i:05}.parquet")).collect();
-    let staging = output.staging();
+    let staging = output.staging_directory();
     std::fs::create_dir_all(&staging).unwrap();
     for name in &names {
         std::fs::write(Path::new(&staging).join(name), text).unwrap();
@@ -193,8 +193,8 @@ async fn a_former_leader_does_not_remove_the_files_that_its_successor_committed(
     let (former, mut successor) = (table.open(&stores).await.unwrap(), table.open(&stores).await.unwrap());
     let rows = RecordBatch::try_from_iter([("id", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
     let layout = successor.plan_layout(rows.schema()).await.unwrap().unwrap();
-    std::fs::create_dir_all(successor.staging()).unwrap();
-    let file = Path::new(&successor.staging()).join("part-00000.parquet");
+    std::fs::create_dir_all(successor.staging_directory()).unwrap();
+    let file = Path::new(&successor.staging_directory()).join("part-00000.parquet");
     let mut writer = ArrowWriter::try_new(std::fs::File::create(&file).unwrap(), rows.schema(), None).unwrap();
     writer.write(&rows).unwrap();
     let (footer, size) = (writer.close().unwrap(), file.metadata().unwrap().len());

@@ -50,6 +50,7 @@ pub struct AliasChange {
     pub reason: AliasChangeReason,
 }
 
+/// The content of one alias file: all aliases of a model after one change.
 #[derive(Default, Serialize, Deserialize)]
 struct AliasFile {
     /// The change that produced this file. Its key is not a valid alias name. Files from older releases do not have it.
@@ -64,6 +65,7 @@ struct AliasFile {
 pub fn rollback_stack(history: &[AliasChange], alias: &str) -> Vec<u32> {
     let mut stack = Vec::new();
     for change in history.iter().filter(|change| change.alias == alias) {
+        // A rollback pops the stack down to the restored version. Any other change pushes the version that it replaces.
         match stack.iter().rposition(|version| *version == change.version).filter(|_| change.reason.rollback) {
             Some(position) => stack.truncate(position),
             None => stack.extend(change.previous_version),
@@ -85,15 +87,15 @@ impl ModelRegistry {
     ) -> Result<bool, RegistryError> {
         // Retry if a concurrent writer takes the next file number first.
         loop {
-            let number = self.last_change(name).await?;
-            let mut versions = self.aliases_at(name, number).await?.versions;
+            let number = self.latest_change_number(name).await?;
+            let mut versions = self.read_alias_file(name, number).await?.versions;
             let previous_version = versions.insert(alias.to_owned(), version);
             let is_from_this_job =
                 |change: &AliasChange| reason.job.is_some() && change.reason.job == reason.job && change.alias == alias;
             // There is nothing to do if the alias already points to the version, or if this job changed it before a
             // crash.
             if previous_version == Some(version)
-                || self.changes(name, number.saturating_sub(LOOKBACK), number).await?.iter().any(is_from_this_job)
+                || self.read_changes(name, number.saturating_sub(LOOKBACK), number).await?.iter().any(is_from_this_job)
             {
                 return Ok(true);
             }
@@ -115,29 +117,30 @@ impl ModelRegistry {
 
     /// Returns the current aliases of a model.
     pub async fn aliases(&self, name: &str) -> Result<BTreeMap<String, u32>, RegistryError> {
-        Ok(self.aliases_at(name, self.last_change(name).await?).await?.versions)
+        Ok(self.read_alias_file(name, self.latest_change_number(name).await?).await?.versions)
     }
 
     /// Returns the alias changes of a model, oldest first.
     pub async fn history(&self, name: &str) -> Result<Vec<AliasChange>, RegistryError> {
-        self.changes(name, 0, self.last_change(name).await?).await
+        self.read_changes(name, 0, self.latest_change_number(name).await?).await
     }
 
     /// Returns the changes with numbers in `after + 1..=last`.
-    async fn changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<AliasChange>, RegistryError> {
+    async fn read_changes(&self, name: &str, after: u32, last: u32) -> Result<Vec<AliasChange>, RegistryError> {
         let mut changes = Vec::new();
         for number in after + 1..=last {
-            changes.extend(self.aliases_at(name, number).await?.change.map(|change| change.record));
+            changes.extend(self.read_alias_file(name, number).await?.change.map(|change| change.record));
         }
         Ok(changes)
     }
 
-    async fn last_change(&self, name: &str) -> Result<u32, RegistryError> {
+    /// Returns the number of the newest alias file, or 0 if there is no numbered file.
+    async fn latest_change_number(&self, name: &str) -> Result<u32, RegistryError> {
         Ok(self.store.list_numbers(&format!("models/{name}"), "aliases-").await?.pop().unwrap_or(0))
     }
 
-    async fn aliases_at(&self, name: &str, number: u32) -> Result<AliasFile, RegistryError> {
-        // The first release's file has no version, and any of its keys may be an alias.
+    async fn read_alias_file(&self, name: &str, number: u32) -> Result<AliasFile, RegistryError> {
+        // The first release's file has no format version, and any of its keys may be an alias.
         let file = alias_file(name, number);
         let aliases = if number == 0 { self.store.read(&file).await? } else { self.store.read_versioned(&file).await? };
         Ok(aliases.unwrap_or_default())

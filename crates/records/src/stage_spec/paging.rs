@@ -1,8 +1,9 @@
 //! Stores stage specifications, with paging of large file lists.
 //!
-//! The file list of a large table is stored once per job, in pages that all of its stages share. Pages are ordinary
-//! documents. Like stage specifications, they are retained while the job that wrote them runs, and are garbage
-//! collected afterward.
+//! A stage specification tells the workers what to compute, and includes the list of input files. The file list of a
+//! large table is stored once per job, in pages that all of its stages share. Pages are ordinary documents in the
+//! content-addressed [`DocumentStore`]. Like stage specifications, they are retained while the job that wrote them
+//! runs, and are garbage collected afterward.
 
 use std::collections::HashSet;
 
@@ -10,11 +11,11 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use sheaf_dataflow::dataset::Dataset;
-use sheaf_dataflow::pages::PageIndex;
+use sheaf_dataflow::paged_file_list::PageIndex;
 use tokio::sync::Mutex;
 
 use super::StageSpecification;
-use crate::canonical::hash_bytes;
+use crate::canonical_json::hash_bytes;
 use crate::documents::DocumentStore;
 use crate::error::ExecutionError;
 
@@ -25,6 +26,7 @@ const CONCURRENT_PAGES: usize = 16;
 #[derive(Default)]
 pub struct StageSpecWriter(Mutex<WrittenPages>);
 
+/// The state that lets a job skip the pages that it has already written.
 #[derive(Default)]
 struct WrittenPages {
     /// The pages and indexes that this job has written.
@@ -33,11 +35,12 @@ struct WrittenPages {
     latest: Option<PagedDataset>,
 }
 
+/// A dataset whose file list has been written as pages.
 struct PagedDataset {
     dataset: Dataset,
     fingerprint: String,
-    /// The hash of its [`PageIndex`].
-    index: String,
+    /// The hash of the dataset's [`PageIndex`].
+    index_hash: String,
 }
 
 impl StageSpecWriter {
@@ -51,9 +54,10 @@ impl StageSpecWriter {
             Some(latest) => latest,
             None => written_pages.write(documents, dataset, index).await?,
         };
-        // A worker cannot compute the fingerprint without the files.
+        // Remove the file list from the specification. Store the fingerprint instead, because a worker cannot compute
+        // it without the files.
         (dataset.files, dataset.units, dataset.origin) = (Vec::new(), Vec::new(), Some(paged.fingerprint.clone()));
-        let index = paged.index.clone();
+        let index = paged.index_hash.clone();
         written_pages.latest = Some(paged);
         drop(written_pages);
         documents.put(&StageSpecification::Paged { spec: Box::new(spec), index }).await
@@ -68,14 +72,15 @@ impl WrittenPages {
         dataset: &Dataset,
         mut index: PageIndex,
     ) -> Result<PagedDataset, ExecutionError> {
-        let pages = dataset.files.chunks(index.page_files).map(encode).collect::<Result<Vec<_>, _>>()?;
+        let pages = dataset.files.chunks(index.files_per_page).map(encode).collect::<Result<Vec<_>, _>>()?;
         index.pages = pages.iter().map(|(hash, _)| hash.clone()).collect();
         let (hash, bytes) = encode(&index)?;
         self.put_new(documents, pages).await?;
         self.put_new(documents, vec![(hash.clone(), bytes)]).await?;
-        Ok(PagedDataset { dataset: dataset.clone(), fingerprint: dataset.fingerprint(), index: hash })
+        Ok(PagedDataset { dataset: dataset.clone(), fingerprint: dataset.fingerprint(), index_hash: hash })
     }
 
+    /// Stores those of the `(hash, bytes)` documents that this job has not written yet.
     async fn put_new(&mut self, documents: &DocumentStore, encoded: Vec<(String, Bytes)>) -> Result<(), ExecutionError> {
         let mut puts = Vec::new();
         for (hash, bytes) in encoded.into_iter().filter(|(hash, _)| !self.hashes.contains(hash)) {
@@ -101,9 +106,9 @@ impl StageSpecification {
     fn dataset_mut(&mut self) -> Option<&mut Dataset> {
         match self {
             StageSpecification::Count { dataset }
-            | StageSpecification::Materialise { dataset, .. }
-            | StageSpecification::Steps { dataset, .. }
-            | StageSpecification::Times { dataset, .. }
+            | StageSpecification::Materialize { dataset, .. }
+            | StageSpecification::Algorithm { dataset, .. }
+            | StageSpecification::CheckTimestamps { dataset, .. }
             | StageSpecification::Write { dataset, .. } => Some(dataset),
             _ => None,
         }

@@ -136,7 +136,7 @@ where
                 Box::pin(self.inner.call(request))
             }
             Err(status) => {
-                let from = request.extensions().get::<ConnectionOrigin>().map_or("unknown", |o| o.address.as_str());
+                let from = request.extensions().get::<ConnectionOrigin>().map_or("unknown", |origin| origin.address.as_str());
                 let (method, reason) = (request.uri().path(), status.message());
                 match self.layer.log_limiter.record_event() {
                     LogDecision::Log => warn!(method, from, reason, "call rejected"),
@@ -188,9 +188,9 @@ fn authenticate(auth: &AuthMethod, request: &http::Request<Body>) -> Option<Auth
             let credential = request.headers().get(http::header::AUTHORIZATION)?.as_bytes();
             // Compare against every secret, so that the timing does not reveal which one matched.
             let all_roles = secrets.cluster.matches(credential).then_some(PeerRole::ALL);
-            let role = secrets.roles.iter().fold(None, |found, (role, secret)| {
+            let role = secrets.roles.iter().fold(None, |matched_role, (role, secret)| {
                 let matches = secret.matches(credential);
-                found.or(matches.then(|| role.as_slice()))
+                matched_role.or(matches.then(|| role.as_slice()))
             });
             Some(AuthenticatedPeer { name: "local".to_owned(), roles: all_roles.or(role)? })
         }

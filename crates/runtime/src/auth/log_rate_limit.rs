@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of lines in one window.
 const MAX_LINES: u32 = 20;
+/// The length of one rate-limiting window.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// The rate limiter's decision about one event.

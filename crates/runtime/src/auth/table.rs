@@ -28,8 +28,11 @@ const TABLE: &[(&str, MethodAccess)] = &[
     ("/sheaf.v1.TriggerService/RemoveTrigger", MethodAccess::Roles(&[Client])),
     ("/sheaf.v1.WorkerService/JoinCluster", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FetchDocument", MethodAccess::Roles(&[Worker])),
+    // This method fetches the input of one step of a distributed algorithm.
     ("/sheaf.v1.WorkerService/FetchMessage", MethodAccess::Roles(&[Worker])),
+    // This method fetches broadcast variables. Its name is kept for wire compatibility.
     ("/sheaf.v1.WorkerService/FetchChapters", MethodAccess::Roles(&[Worker])),
+    // This method sends a worker's partial results to the coordinator.
     ("/sheaf.v1.WorkerService/PushBlocks", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/FollowQueries", MethodAccess::Roles(&[Worker])),
     ("/sheaf.v1.WorkerService/LeaveQueries", MethodAccess::Roles(&[Worker])),
@@ -74,11 +77,12 @@ mod tests {
 
     #[test]
     fn the_table_has_every_method_once_and_no_other() {
-        let mut ours: Vec<&str> = sheaf_proto::METHODS.iter().chain(HEALTH_METHODS).chain(BALLISTA_METHODS).copied().collect();
+        let mut defined_methods: Vec<&str> =
+            sheaf_proto::METHODS.iter().chain(HEALTH_METHODS).chain(BALLISTA_METHODS).copied().collect();
         let mut table: Vec<&str> = listed_methods().collect();
-        ours.sort_unstable();
+        defined_methods.sort_unstable();
         table.sort_unstable();
-        assert_eq!(table, ours, "every method needs one entry in the table, and every entry a method");
+        assert_eq!(table, defined_methods, "every method needs one entry in the table, and every entry a method");
     }
 
     #[test]

@@ -31,6 +31,7 @@ pub struct TransportDialer {
     mode: DialMode,
 }
 
+/// The transport security of a connection, and the kind of server that it expects.
 enum DialMode {
     /// No encryption. Only allowed on loopback.
     Plain,
@@ -92,7 +93,7 @@ impl TransportDialer {
         let transport = handshake.await.map_err(|_| {
             let hint = if matches!(self.mode, DialMode::Plain) { "; check whether it requires TLS" } else { "" };
             let seconds = HANDSHAKE_TIMEOUT.as_secs();
-            self.unreachable(format!("it accepted the connection but sent nothing for {seconds} s{hint}"))
+            self.unreachable(format!("the server accepted the connection but sent nothing for {seconds} s{hint}"))
         })?;
         Ok(TokioIo::new(transport?))
     }
@@ -128,7 +129,7 @@ impl TransportDialer {
         let name = ServerName::try_from(self.host().to_owned()).map_err(|_| ConnectError::Address(self.address().to_owned()))?;
         let stream = TlsConnector::from(config).connect(name, stream).await.map_err(|e| self.classify_handshake_error(&e))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        let leaf = certificate.map(CertificateInfo::read).transpose().map_err(|reason| self.untrusted(reason))?;
+        let leaf = certificate.map(CertificateInfo::parse).transpose().map_err(|reason| self.untrusted(reason))?;
         let expected_role = if matches!(self.mode, DialMode::Peer(_)) { PeerRole::Worker } else { PeerRole::Coordinator };
         if leaf.as_ref().and_then(|leaf| leaf.role) != Some(expected_role) {
             let name = leaf.map_or_else(|| "none".to_owned(), |leaf| format!("`{}`", leaf.name));
@@ -147,7 +148,7 @@ impl TransportDialer {
         let Some(tls_error) = error.get_ref().and_then(|e| e.downcast_ref::<Error>()) else {
             return self.unreachable(match error.kind() {
                 std::io::ErrorKind::UnexpectedEof => {
-                    "it closed the connection immediately; check that both sides use TLS or that neither does".to_owned()
+                    "the server closed the connection immediately; check that both sides use TLS or that neither does".to_owned()
                 }
                 _ => error.to_string(),
             });
@@ -155,7 +156,7 @@ impl TransportDialer {
         match tls_error {
             Error::InvalidCertificate(reason) => self.untrusted(format!("its certificate is invalid ({reason})")),
             Error::AlertReceived(alert) => self.refused(describe_alert(*alert)),
-            Error::InvalidMessage(_) => self.unreachable(format!("it does not use TLS ({tls_error})")),
+            Error::InvalidMessage(_) => self.unreachable(format!("the server does not use TLS ({tls_error})")),
             other => self.unreachable(other.to_string()),
         }
     }

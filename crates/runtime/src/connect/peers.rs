@@ -1,4 +1,5 @@
-//! Connections to workers, for shuffle data and partials. They use the same credentials as all other cluster traffic.
+//! Connections to workers, for shuffle data and the partial results of training steps. They use the same credentials as
+//! all other cluster traffic.
 
 use tonic::Status;
 

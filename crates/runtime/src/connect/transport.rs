@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
 /// The buffer size for the first bytes, which is enough for an HTTP/2 settings frame. Further bytes are read later.
-const FIRST_BYTES: usize = 512;
+const FIRST_BYTES_BUFFER_SIZE: usize = 512;
 
 /// A connected TCP or TLS stream.
 pub struct TransportStream {
@@ -36,7 +36,7 @@ impl TransportStream {
 
     /// Waits for the peer's first bytes, and buffers them for the next read.
     pub async fn wait_for_first_bytes(&mut self) -> io::Result<()> {
-        let mut first_bytes = vec![0; FIRST_BYTES];
+        let mut first_bytes = vec![0; FIRST_BYTES_BUFFER_SIZE];
         let byte_count = self.stream.read(&mut first_bytes).await?;
         if byte_count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -75,9 +75,9 @@ impl AsyncWrite for TransportStream {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
+        buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+        Pin::new(&mut self.stream).poll_write_vectored(context, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -119,11 +119,11 @@ impl AsyncWrite for Stream {
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        parts: &[io::IoSlice<'_>],
+        buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
-            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, buffers),
+            Self::Tls(stream) => Pin::new(stream).poll_write_vectored(context, buffers),
         }
     }
 

@@ -60,7 +60,7 @@ impl MetricsRegistry {
         help: &str,
         labels: [&'static str; N],
     ) -> DynamicLabelFamily<M, N> {
-        DynamicLabelFamily { family: self.add(name, help, Family::default()), labels }
+        DynamicLabelFamily { family: self.register(name, help, Family::default()), labels }
     }
 }
 
@@ -73,6 +73,7 @@ pub struct ModelMonitorGauges {
     values: DynamicLabelFamily<Gauge<f64, AtomicU64>, 3>,
     violations: DynamicLabelFamily<GaugeMetric, 1>,
     timestamp: DynamicLabelFamily<GaugeMetric, 1>,
+    /// The series that are currently exported, by model name.
     exported: Mutex<BTreeMap<String, ExportedSeries>>,
 }
 
@@ -100,11 +101,13 @@ impl ModelMonitorGauges {
     pub fn export(&self, model: &str, observation: &MonitoringObservation) {
         let mut exported_by_model = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
         let (version, exported) = exported_by_model.entry(model.to_owned()).or_default();
+        // Remove the earlier series if the model version changed or there are too many.
         if std::mem::replace(version, observation.model.clone()) != observation.model || exported.len() > MAX_SERIES_PER_MODEL {
             for (column, name) in std::mem::take(exported) {
                 self.values.family.remove(&self.values.label_pairs([model, &column, &name]));
             }
         }
+        // `figures` holds the observation's metrics by column, and `standing` holds its active violations.
         let metrics = observation.figures.iter().flat_map(|(column, metrics)| metrics.iter().map(move |metric| (column, metric)));
         for (column, (name, value)) in metrics.take(MAX_SERIES_PER_MODEL) {
             self.values.with_labels([model, column, name]).set(*value);
@@ -130,7 +133,7 @@ mod tests {
         for (value, label) in (1..).zip(["12\"", "12_", "12\\", "12\n"]) {
             sizes.with_labels([label]).set(value);
         }
-        let text = registry.text().unwrap();
+        let text = registry.encode_text().unwrap();
         for sample in [r#"{slice="12\""} 1"#, r#"{slice="12_"} 2"#, r#"{slice="12\\"} 3"#, r#"{slice="12\n"} 4"#] {
             assert!(text.lines().any(|line| line.strip_prefix("sheaf_size") == Some(sample)), "{sample}\n{text}");
         }

@@ -17,8 +17,8 @@ use x509_parser::time::ASN1Time;
 use super::store::{create_private_dir, write_new};
 use super::{PkiError, unix_now};
 use crate::role::PeerRole;
-use crate::secret::{hex, random};
-use crate::tls::{CertificateInfo, ROLE_URI, fingerprint, read_pem_certificates, read_private_key};
+use crate::secret::{hex, random_bytes};
+use crate::tls::{CertificateInfo, ROLE_URI_PREFIX, fingerprint, read_pem_certificates, read_private_key};
 
 /// The file name of the CA certificate.
 pub const CA_CERTIFICATE: &str = "ca.pem";
@@ -58,6 +58,7 @@ pub struct CertificateAuthority {
     certificate: CertificateDer<'static>,
     info: CertificateInfo,
     issuer: Issuer<'static, KeyPair>,
+    /// The CA certificate in PEM format.
     pem: String,
 }
 
@@ -71,9 +72,9 @@ impl CertificateAuthority {
     /// Creates a CA in `dir`. Fails if one already exists there.
     pub fn init(dir: &Path, name: &str, lifetime: Duration) -> Result<Self, PkiError> {
         check_name(name)?;
-        let (key_path, path) = (dir.join(CA_KEY), dir.join(CA_CERTIFICATE));
-        if let Some(path) = [&key_path, &path].into_iter().find(|p| p.exists()) {
-            return Err(PkiError::Exists { path: path.clone() });
+        let (key_path, certificate_path) = (dir.join(CA_KEY), dir.join(CA_CERTIFICATE));
+        if let Some(certificate_path) = [&key_path, &certificate_path].into_iter().find(|p| p.exists()) {
+            return Err(PkiError::Exists { path: certificate_path.clone() });
         }
         create_private_dir(dir)?;
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
@@ -83,7 +84,7 @@ impl CertificateAuthority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
         write_new(&key_path, 0o600, &key.serialize_pem())?;
-        write_new(&path, 0o644, &certificate.pem())?;
+        write_new(&certificate_path, 0o644, &certificate.pem())?;
         Self::open(dir)
     }
 
@@ -95,12 +96,12 @@ impl CertificateAuthority {
             return Err(invalid(format!("{CA_CERTIFICATE} holds {} certificates instead of one", certificates.len())));
         }
         let certificate = certificates.remove(0);
-        let info = CertificateInfo::read(&certificate).map_err(&invalid)?;
+        let info = CertificateInfo::parse(&certificate).map_err(&invalid)?;
         let der = read_private_key(&dir.join(CA_KEY))?;
         let key_pair = KeyPair::from_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256).map_err(|_| {
             invalid(format!("{CA_KEY} is not an ECDSA P-256 key; create a certificate authority with `sheaf pki init`"))
         })?;
-        if public_key(&certificate).map_err(&invalid)? != key_pair.der_bytes() {
+        if extract_public_key(&certificate).map_err(&invalid)? != key_pair.der_bytes() {
             return Err(invalid(format!("{CA_KEY} does not belong to {CA_CERTIFICATE}")));
         }
         let now = unix_now();
@@ -108,12 +109,12 @@ impl CertificateAuthority {
             return Err(invalid("its certificate has expired or is not valid yet; check this machine's clock".to_owned()));
         }
         let issuer = Issuer::from_ca_cert_der(&certificate, key_pair)?;
-        let pem = pem(&certificate);
+        let pem = encode_pem(&certificate);
         Ok(Self { certificate, info, issuer, pem })
     }
 
     /// Returns the parsed CA certificate.
-    pub fn leaf(&self) -> &CertificateInfo {
+    pub fn certificate_info(&self) -> &CertificateInfo {
         &self.info
     }
 
@@ -130,13 +131,13 @@ impl CertificateAuthority {
     /// Generates a key and issues a certificate for it.
     pub fn issue(&self, spec: &CertificateSpec) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = self.params(spec, unix_now())?.signed_by(&key, &self.issuer)?;
+        let certificate = self.certificate_params(spec, unix_now())?.signed_by(&key, &self.issuer)?;
         Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
     /// Issues a certificate for the public key in `request`. All other fields of the request are ignored.
-    pub fn sign(&self, request: &NodeRequest, spec: &CertificateSpec) -> Result<String, PkiError> {
-        Ok(self.params(spec, unix_now())?.signed_by(&request.0.public_key, &self.issuer)?.pem())
+    pub fn sign(&self, request: &NodeSigningRequest, spec: &CertificateSpec) -> Result<String, PkiError> {
+        Ok(self.certificate_params(spec, unix_now())?.signed_by(&request.0.public_key, &self.issuer)?.pem())
     }
 
     /// Signs bytes with the CA key. The caller must prefix them with a domain separator.
@@ -149,7 +150,8 @@ impl CertificateAuthority {
         self.issuer.key().der_bytes()
     }
 
-    fn params(&self, spec: &CertificateSpec, now: i64) -> Result<CertificateParams, PkiError> {
+    /// Validates `spec` and converts it to the parameters of a certificate that is issued at the Unix time `now`.
+    fn certificate_params(&self, spec: &CertificateSpec, now: i64) -> Result<CertificateParams, PkiError> {
         check_name(&spec.name)?;
         if spec.lifetime > MAX_LIFETIME || spec.lifetime.is_zero() {
             return Err(PkiError::InvalidRequest(format!(
@@ -165,12 +167,12 @@ impl CertificateAuthority {
         // A certificate must not outlive the CA.
         let remaining = Duration::from_secs((self.info.not_after - now).max(0) as u64);
         let mut params = base_params(&spec.name, now, spec.lifetime.min(remaining))?;
-        let role = format!("{ROLE_URI}{}", spec.role);
-        params.subject_alt_names = spec.hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
+        let role = format!("{ROLE_URI_PREFIX}{}", spec.role);
+        params.subject_alt_names = spec.hosts.iter().map(|host| subject_alt_name(host)).collect::<Result<_, _>>()?;
         params.subject_alt_names.push(SanType::URI(role.try_into()?));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        // Workers also act as servers, for shuffle data and partials.
+        // Workers also act as servers, for shuffle data and partial results.
         if spec.role != PeerRole::Client {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
@@ -181,11 +183,11 @@ impl CertificateAuthority {
 
 /// A certificate signing request whose signature is verified, which proves that its sender has the private key.
 #[derive(Debug)]
-pub struct NodeRequest(CertificateSigningRequestParams);
+pub struct NodeSigningRequest(CertificateSigningRequestParams);
 
-impl NodeRequest {
+impl NodeSigningRequest {
     /// Parses a DER-encoded request and verifies its signature.
-    pub fn read(bytes: &[u8]) -> Result<Self, PkiError> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, PkiError> {
         if bytes.len() > MAX_REQUEST_BYTES {
             return Err(PkiError::InvalidRequest(format!(
                 "a signing request has at most {MAX_REQUEST_BYTES} bytes, not {}",
@@ -214,7 +216,7 @@ fn base_params(name: &str, now: i64, lifetime: Duration) -> Result<CertificatePa
     params.distinguished_name = subject;
     params.not_before = to_asn1_time(now - BACKDATE_SECONDS)?.to_datetime();
     params.not_after = to_asn1_time(now.saturating_add(i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX)))?.to_datetime();
-    let mut serial: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a serial number: {e}")))?;
+    let mut serial: [u8; 16] = random_bytes().map_err(|e| PkiError::Library(format!("generate a serial number: {e}")))?;
     // Make the serial number positive and exactly 16 bytes long.
     serial[0] = serial[0] & 0x7f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
@@ -226,7 +228,7 @@ fn to_asn1_time(seconds: i64) -> Result<ASN1Time, PkiError> {
 }
 
 /// Converts an IP address or a DNS name, which may be a wildcard, to a subject alternative name.
-fn host_name(host: &str) -> Result<SanType, PkiError> {
+fn subject_alt_name(host: &str) -> Result<SanType, PkiError> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(ip));
     }
@@ -255,12 +257,12 @@ fn check_name(name: &str) -> Result<(), PkiError> {
     )))
 }
 
-fn public_key(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, String> {
+fn extract_public_key(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|e| e.to_string())?;
     Ok(parsed.public_key().subject_public_key.data.to_vec())
 }
 
-fn pem(certificate: &CertificateDer<'_>) -> String {
+fn encode_pem(certificate: &CertificateDer<'_>) -> String {
     use base64::Engine as _;
     let body = base64::engine::general_purpose::STANDARD.encode(certificate);
     let lines: Vec<&str> = body.as_bytes().chunks(64).map(|line| std::str::from_utf8(line).expect("base64 is ASCII")).collect();

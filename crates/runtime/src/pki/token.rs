@@ -14,8 +14,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::{CertificateAuthority, PkiError, unix_now};
 use crate::role::PeerRole;
-use crate::secret::{hex, random};
-use crate::tls::provider;
+use crate::secret::{hex, random_bytes};
+use crate::tls::crypto_provider;
 
 /// The prefix of every token.
 const PREFIX: &str = "sheaf1";
@@ -27,7 +27,7 @@ const MAX_TOKEN_BYTES: usize = 1024;
 /// The maximum lifetime of a token.
 pub const MAX_TTL: Duration = Duration::from_secs(7 * 86_400);
 /// The tolerated clock skew, in seconds.
-const CLOCK_SKEW: i64 = 300;
+const CLOCK_SKEW_SECONDS: i64 = 300;
 
 /// The signed content of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ pub enum TokenError {
     },
     /// The token's issue time is in the future.
     #[error("the join token was issued {ahead} in the future; check the clocks of this machine and of the one that issued it")]
-    Clock {
+    IssuedInFuture {
         /// The time until the issue time, formatted for display.
         ahead: String,
     },
@@ -93,7 +93,7 @@ pub enum TokenError {
 
 impl JoinToken {
     /// Parses a token without verifying it.
-    pub fn read(text: &str) -> Result<Self, TokenError> {
+    pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         let (payload_bytes, _) = decode_parts(text).ok_or(TokenError::Malformed)?;
         let payload: Payload = serde_json::from_slice(&payload_bytes).map_err(|_| TokenError::Malformed)?;
@@ -116,12 +116,12 @@ impl JoinToken {
     }
 
     /// Returns the expiry as a Unix time in seconds.
-    pub fn expires(&self) -> i64 {
+    pub fn expires_at(&self) -> i64 {
         self.payload.expires
     }
 
     /// Returns the fingerprint of the CA that issued the token.
-    pub fn authority(&self) -> &str {
+    pub fn ca_fingerprint(&self) -> &str {
         &self.payload.ca
     }
 
@@ -133,7 +133,7 @@ impl JoinToken {
 
 impl CertificateAuthority {
     /// Creates a join token for the given role, which must be the worker role.
-    pub fn token(&self, role: PeerRole, ttl: Duration) -> Result<JoinToken, PkiError> {
+    pub fn issue_token(&self, role: PeerRole, ttl: Duration) -> Result<JoinToken, PkiError> {
         if role != PeerRole::Worker {
             return Err(PkiError::InvalidRequest(format!(
                 "join tokens are for workers; for a {role} run `sheaf pki issue --role {role}`"
@@ -149,7 +149,7 @@ impl CertificateAuthority {
     }
 
     fn issue_token_at(&self, role: PeerRole, issued_at: i64, ttl: Duration) -> Result<JoinToken, PkiError> {
-        let id: [u8; 16] = random().map_err(|e| PkiError::Library(format!("generate a token id: {e}")))?;
+        let id: [u8; 16] = random_bytes().map_err(|e| PkiError::Library(format!("generate a token id: {e}")))?;
         let expires = issued_at.saturating_add(ttl.as_secs() as i64);
         let payload = Payload { id: hex(&id), role: role.name().to_owned(), issued: issued_at, expires, ca: self.fingerprint() };
         let bytes = serde_json::to_vec(&payload).map_err(|e| PkiError::Library(e.to_string()))?;
@@ -165,7 +165,7 @@ impl CertificateAuthority {
     }
 
     fn verify_token_at(&self, text: &str, now: i64) -> Result<JoinToken, TokenError> {
-        let token = JoinToken::read(text)?;
+        let token = JoinToken::parse(text)?;
         if token.payload.ca != self.fingerprint() {
             return Err(TokenError::OtherCluster { given: token.payload.ca, expected: self.fingerprint() });
         }
@@ -176,14 +176,15 @@ impl CertificateAuthority {
         if now >= token.payload.expires {
             return Err(TokenError::Expired { ago: crate::tls::format_duration(now - token.payload.expires) });
         }
-        if token.payload.issued > now + CLOCK_SKEW {
-            return Err(TokenError::Clock { ahead: crate::tls::format_duration(token.payload.issued - now) });
+        if token.payload.issued > now + CLOCK_SKEW_SECONDS {
+            return Err(TokenError::IssuedInFuture { ahead: crate::tls::format_duration(token.payload.issued - now) });
         }
         Ok(token)
     }
 
+    /// Returns whether `signature` is the CA's ECDSA P-256 signature of `message`.
     fn verify_signature(&self, message: &[u8], signature: &[u8]) -> bool {
-        let provider = provider();
+        let provider = crypto_provider();
         let schemes = provider.signature_verification_algorithms.mapping.iter();
         let mut p256_schemes = schemes.filter(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
         let algorithm = p256_schemes.next().and_then(|(_, algorithms)| algorithms.first());
@@ -218,11 +219,11 @@ mod tests {
         let now = unix_now();
         let token = authority.issue_token_at(PeerRole::Worker, now, Duration::from_secs(60)).unwrap();
         let verified = authority.verify_token(&format!(" {}\n", token.expose())).unwrap();
-        assert_eq!((verified.digest(), verified.role(), verified.expires()), (token.digest(), PeerRole::Worker, now + 60));
+        assert_eq!((verified.digest(), verified.role(), verified.expires_at()), (token.digest(), PeerRole::Worker, now + 60));
         let expired_error = authority.verify_token_at(token.expose(), now + 60 + 3 * 60).unwrap_err();
         assert_eq!(expired_error.to_string(), "the join token expired 3 min ago; make a new one with `sheaf pki token`");
         let future_error = authority.verify_token_at(token.expose(), now - 7200).unwrap_err();
-        assert!(matches!(&future_error, TokenError::Clock { ahead } if ahead == "2 h"), "{future_error}");
+        assert!(matches!(&future_error, TokenError::IssuedInFuture { ahead } if ahead == "2 h"), "{future_error}");
         for bad in ["", "sheaf1", "sheaf1.a.b", "sheaf2.e30.e30", &"x".repeat(9999)] {
             assert_eq!(authority.verify_token(bad).unwrap_err(), TokenError::Malformed, "{bad}");
         }
@@ -231,7 +232,7 @@ mod tests {
     #[test]
     fn tampered_token_and_token_of_another_cluster_are_rejected() {
         let ((_a, ours), (_b, other)) = (authority(), authority());
-        let token = ours.token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
+        let token = ours.issue_token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
         assert!(matches!(other.verify_token(token.expose()), Err(TokenError::OtherCluster { .. })));
         let mut extended_payload = token.payload.clone();
         extended_payload.expires += 3600;
@@ -243,16 +244,16 @@ mod tests {
     #[test]
     fn debug_output_hides_the_token_and_bad_requests_are_rejected() {
         let (_dir, authority) = authority();
-        let token = authority.token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
+        let token = authority.issue_token(PeerRole::Worker, Duration::from_secs(60)).unwrap();
         let signature = token.expose().rsplit('.').next().unwrap();
         assert!(!format!("{token:?}").contains(signature));
         assert!(
             authority
-                .token(PeerRole::Client, Duration::from_secs(60))
+                .issue_token(PeerRole::Client, Duration::from_secs(60))
                 .unwrap_err()
                 .to_string()
                 .contains("sheaf pki issue --role client")
         );
-        assert!(authority.token(PeerRole::Worker, MAX_TTL * 2).is_err());
+        assert!(authority.issue_token(PeerRole::Worker, MAX_TTL * 2).is_err());
     }
 }

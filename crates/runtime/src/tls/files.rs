@@ -14,7 +14,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
 
-use super::{CertificateInfo, TlsError, provider};
+use super::{CertificateInfo, TlsError, crypto_provider};
 use crate::role::PeerRole;
 
 /// The maximum size of a certificate or key file.
@@ -48,7 +48,7 @@ pub struct TlsMaterial {
 
 impl TlsFiles {
     /// Loads and validates the files, and checks that the certificate is for `role`.
-    pub fn check(&self, role: PeerRole) -> Result<TlsMaterial, TlsError> {
+    pub fn load_for_role(&self, role: PeerRole) -> Result<TlsMaterial, TlsError> {
         let material = self.load()?;
         if material.leaf.role == Some(role) {
             return Ok(material);
@@ -66,19 +66,20 @@ impl TlsFiles {
         let authorities = read_pem_certificates("CA certificate", &self.ca)?;
         let chain = read_pem_certificates("certificate", &self.certificate)?;
         let key = read_private_key(&self.key)?;
-        let content_error = |reason| TlsError::Content { what: "certificate", path: self.certificate.clone(), reason };
-        let leaf = CertificateInfo::read(&chain[0]).map_err(content_error)?;
+        let content_error = |reason| TlsError::Content { subject: "certificate", path: self.certificate.clone(), reason };
+        let leaf = CertificateInfo::parse(&chain[0]).map_err(content_error)?;
         let roots = Arc::new(build_root_store(&self.ca, &authorities)?);
         self.verify(&chain, &roots, &leaf, now)?;
-        match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
+        match CertifiedKey::from_der(chain.clone(), key.clone_key(), &crypto_provider()) {
             Ok(_) => Ok(TlsMaterial { roots, authorities, chain, key, leaf }),
             Err(Error::InconsistentKeys(_)) => {
                 Err(TlsError::KeyMismatch { certificate: self.certificate.clone(), key: self.key.clone() })
             }
-            Err(error) => Err(TlsError::Content { what: "private key", path: self.key.clone(), reason: error.to_string() }),
+            Err(error) => Err(TlsError::Content { subject: "private key", path: self.key.clone(), reason: error.to_string() }),
         }
     }
 
+    /// Checks that the certificate is valid at `now` and chains to one of `roots`.
     fn verify(
         &self,
         chain: &[CertificateDer<'static>],
@@ -86,15 +87,15 @@ impl TlsFiles {
         leaf: &CertificateInfo,
         now: UnixTime,
     ) -> Result<(), TlsError> {
-        let seconds = now.as_secs() as i64;
+        let now_seconds = now.as_secs() as i64;
         let (path, name) = (self.certificate.clone(), leaf.name.clone());
-        if seconds > leaf.not_after {
-            return Err(TlsError::Expired { path, name, ago: format_duration(seconds - leaf.not_after) });
+        if now_seconds > leaf.not_after {
+            return Err(TlsError::Expired { path, name, ago: format_duration(now_seconds - leaf.not_after) });
         }
-        if seconds < leaf.not_before {
-            return Err(TlsError::NotYetValid { path, name, until: format_duration(leaf.not_before - seconds) });
+        if now_seconds < leaf.not_before {
+            return Err(TlsError::NotYetValid { path, name, until: format_duration(leaf.not_before - now_seconds) });
         }
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider())
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider())
             .build()
             .map_err(|e| TlsError::Library(e.to_string()))?;
         verifier.verify_client_cert(&chain[0], &chain[1..], now).map(|_| ()).map_err(|error| TlsError::WrongAuthority {
@@ -113,7 +114,7 @@ impl TlsFiles {
     }
 }
 
-/// Formats a duration for display.
+/// Formats a duration for display, in the largest unit of which it has at least two.
 pub(crate) fn format_duration(seconds: i64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
@@ -127,7 +128,7 @@ fn build_root_store(path: &Path, authorities: &[CertificateDer<'static>]) -> Res
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority.clone()).map_err(|e| TlsError::Content {
-            what: "CA certificate",
+            subject: "CA certificate",
             path: path.to_owned(),
             reason: e.to_string(),
         })?;
@@ -142,8 +143,8 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 
 /// Reads all certificates in a PEM file. Fails if there are none. `file_kind` describes the file in errors.
 pub(crate) fn read_pem_certificates(file_kind: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let bytes = read(file_kind, path)?;
-    let content_error = |reason: String| TlsError::Content { what: file_kind, path: path.to_owned(), reason };
+    let bytes = read_limited(file_kind, path)?;
+    let content_error = |reason: String| TlsError::Content { subject: file_kind, path: path.to_owned(), reason };
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let certificates = certificates.map_err(|e| content_error(e.to_string()))?;
     if certificates.is_empty() {
@@ -162,9 +163,9 @@ pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Tl
     if mode & forbidden_bits != 0 {
         return Err(TlsError::InsecurePermissions { path: path.to_owned(), mode });
     }
-    let bytes = read(file_kind, path)?;
+    let bytes = read_limited(file_kind, path)?;
     PrivateKeyDer::from_pem_slice(&bytes).map_err(|e| TlsError::Content {
-        what: file_kind,
+        subject: file_kind,
         path: path.to_owned(),
         reason: match e {
             rustls::pki_types::pem::Error::NoItemsFound => "no section named PRIVATE KEY".to_owned(),
@@ -173,18 +174,23 @@ pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Tl
     })
 }
 
-fn read(file_kind: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
+/// Reads a file of at most [`MAX_FILE_BYTES`].
+fn read_limited(file_kind: &'static str, path: &Path) -> Result<Vec<u8>, TlsError> {
     let file = std::fs::File::open(path).map_err(|e| read_error(file_kind, path, &e))?;
     let mut bytes = Vec::new();
     file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|e| read_error(file_kind, path, &e))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(TlsError::Content { what: file_kind, path: path.to_owned(), reason: "it is larger than 1 MiB".to_owned() });
+        return Err(TlsError::Content {
+            subject: file_kind,
+            path: path.to_owned(),
+            reason: "the file is larger than 1 MiB".to_owned(),
+        });
     }
     Ok(bytes)
 }
 
 fn read_error(file_kind: &'static str, path: &Path, error: &std::io::Error) -> TlsError {
-    TlsError::Read { what: file_kind, path: path.to_owned(), reason: error.to_string() }
+    TlsError::Read { subject: file_kind, path: path.to_owned(), reason: error.to_string() }
 }
 
 #[cfg(test)]
@@ -198,7 +204,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
 
     /// Creates a new CA and the TLS files of a worker.
-    fn files(dir: &Path) -> (CertificateAuthority, TlsFiles) {
+    fn create_files(dir: &Path) -> (CertificateAuthority, TlsFiles) {
         let authority = CertificateAuthority::init(&dir.join("pki"), "test", DAY * 3).unwrap();
         let spec = CertificateSpec { role: PeerRole::Worker, name: "w1".to_owned(), hosts: Vec::new(), lifetime: DAY };
         let issued = authority.issue(&spec).unwrap();
@@ -215,10 +221,10 @@ mod tests {
     #[test]
     fn valid_files_load_and_the_role_is_checked() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, files) = files(dir.path());
-        let leaf = files.check(PeerRole::Worker).unwrap().leaf;
+        let (_, files) = create_files(dir.path());
+        let leaf = files.load_for_role(PeerRole::Worker).unwrap().leaf;
         assert_eq!((leaf.name.as_str(), leaf.role), ("w1", Some(PeerRole::Worker)));
-        let text = error_text(files.check(PeerRole::Coordinator));
+        let text = error_text(files.load_for_role(PeerRole::Coordinator));
         assert!(
             text.contains("`w1` is for the role worker, not coordinator; issue one with `sheaf pki issue --role coord"),
             "{text}"
@@ -228,7 +234,7 @@ mod tests {
     #[test]
     fn validity_period_is_checked() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, files) = files(dir.path());
+        let (_, files) = create_files(dir.path());
         let load_at = |seconds| files.load_at(UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
         let now = UnixTime::now().as_secs();
         let text = error_text(load_at(now + 2 * 86_400));
@@ -240,7 +246,7 @@ mod tests {
     #[test]
     fn world_readable_key_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let (_, files) = files(dir.path());
+        let (_, files) = create_files(dir.path());
         std::fs::set_permissions(&files.key, std::fs::Permissions::from_mode(0o644)).unwrap();
         let text = error_text(files.load());
         assert!(text.contains("can be read by others (mode 644); run `chmod 600 "), "{text}");
@@ -249,7 +255,7 @@ mod tests {
     #[test]
     fn errors_identify_the_mismatched_file() {
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let ((_, ours), (_, theirs)) = (files(dir.path()), files(other.path()));
+        let ((_, ours), (_, theirs)) = (create_files(dir.path()), create_files(other.path()));
         let text = error_text(TlsFiles { ca: theirs.ca.clone(), ..ours.clone() }.load());
         assert!(text.contains("was not issued by the authority in") && text.contains("another authority signed it"), "{text}");
         let text = error_text(TlsFiles { key: theirs.key, ..ours.clone() }.load());
@@ -265,7 +271,7 @@ mod tests {
     #[test]
     fn an_authority_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
-        let (authority, _) = files(dir.path());
+        let (authority, _) = create_files(dir.path());
         let message = CertificateAuthority::init(&dir.path().join("pki"), "test", DAY).unwrap_err().to_string();
         assert!(message.contains("ca.key already exists; a certificate authority is never overwritten"), "{message}");
         assert_eq!(CertificateAuthority::open(&dir.path().join("pki")).unwrap().fingerprint(), authority.fingerprint());

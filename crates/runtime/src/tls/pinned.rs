@@ -1,8 +1,8 @@
-//! Certificate pinning for enrollment.
+//! Certificate pinning for enrollment, in which a new node exchanges a join token for its first certificate.
 //!
-//! An enrolling node only knows the fingerprint of the CA certificate, which is part of its join token. The server
-//! sends the CA certificate in its chain. If the fingerprint matches, the chain is verified as usual with that
-//! certificate as the root. There is no trust on first use.
+//! An enrolling node only knows the fingerprint of the cluster's certificate authority (CA), which is part of its join
+//! token. The server sends the CA certificate in its chain. If the fingerprint matches, the chain is verified as usual
+//! with that certificate as the root. There is no trust on first use.
 
 use std::sync::Arc;
 

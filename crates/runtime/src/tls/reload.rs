@@ -41,6 +41,7 @@ impl ServerFiles {
 #[derive(Debug)]
 pub struct ServerTls {
     files: ServerFiles,
+    /// The file stamps at the last check, and the last valid configuration.
     current: Mutex<(FileStamps, Arc<ServerConfig>)>,
 }
 
@@ -56,9 +57,9 @@ impl ServerTls {
     }
 
     fn from_files(files: ServerFiles) -> Result<Self, TlsError> {
-        let stamp = read_stamps(&files);
+        let stamps = read_stamps(&files);
         let config = Arc::new(files.config()?);
-        Ok(Self { files, current: Mutex::new((stamp, config)) })
+        Ok(Self { files, current: Mutex::new((stamps, config)) })
     }
 
     /// Returns the configuration for the next handshake.

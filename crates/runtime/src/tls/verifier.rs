@@ -9,7 +9,7 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-use super::provider;
+use super::crypto_provider;
 
 /// A policy for accepting server certificates.
 pub trait CertificatePolicy: Debug + Send + Sync {
@@ -35,7 +35,7 @@ pub struct PolicyVerifier<T> {
 impl<T: CertificatePolicy> PolicyVerifier<T> {
     /// Creates a verifier with the given policy.
     pub fn new(policy: T) -> Self {
-        Self { policy, provider: provider() }
+        Self { policy, provider: crypto_provider() }
     }
 }
 

@@ -1,4 +1,7 @@
-//! Writes a chunk of shards into a partitioned Delta table: one file per partition whenever the buffer is full, and at the end.
+//! Writes one task's output into a partitioned Delta table.
+//!
+//! The task covers a *chunk*, which is a range of consecutive shards (fixed ranges of input rows). Its output rows are
+//! buffered by partition. Whenever the buffer is full, and at the end, one file is written per partition.
 
 use std::ops::Range;
 
@@ -21,24 +24,24 @@ const CONCURRENT_UPLOADS: usize = 8;
 /// Writes the files of a chunk and returns them in the order of their names.
 pub(super) async fn write(
     reader: &ShardReader,
-    rows: &CompiledRows,
+    transform: &CompiledRows,
     shards: Range<u32>,
     destination: &ChunkDestination,
-    chunk: u32,
+    chunk_index: u32,
     mut buffer: PartitionBuffer<'_>,
 ) -> Result<(Vec<StagedFile>, ChunkSummary), ExecutionError> {
-    let (mut files, mut drift_counts) = (Vec::new(), rows.empty_drift_counts());
+    let (mut files, mut drift_counts) = (Vec::new(), transform.empty_drift_counts());
     let mut stream = reader.shards(shards);
     while let Some(shard) = stream.next().await {
         let shard = shard?;
-        for slice in split_shard(&shard, rows.batch_rows()) {
-            buffer.push(&rows.transform_and_count(&slice, &mut drift_counts)?).map_err(encoding_error)?;
+        for slice in split_shard(&shard, transform.batch_rows()) {
+            buffer.push(&transform.transform_and_count(&slice, &mut drift_counts)?).map_err(encoding_error)?;
             if buffer.is_full() {
-                flush(&mut buffer, destination, chunk, &mut files).await?;
+                flush(&mut buffer, destination, chunk_index, &mut files).await?;
             }
         }
     }
-    flush(&mut buffer, destination, chunk, &mut files).await?;
+    flush(&mut buffer, destination, chunk_index, &mut files).await?;
     let row_count = files.iter().map(|file| file.rows).sum();
     Ok((files, (row_count, drift_counts)))
 }
@@ -47,12 +50,12 @@ pub(super) async fn write(
 async fn flush(
     buffer: &mut PartitionBuffer<'_>,
     destination: &ChunkDestination,
-    chunk: u32,
+    chunk_index: u32,
     files: &mut Vec<StagedFile>,
 ) -> Result<(), ExecutionError> {
     let mut uploads = FuturesUnordered::new();
     while let Some(file) = buffer.pop_file().map_err(encoding_error)? {
-        let name = format!("part-{chunk:05}-{:05}.parquet", files.len());
+        let name = format!("part-{chunk_index:05}-{:05}.parquet", files.len());
         files.push(StagedFile { name: name.clone(), rows: file.rows, delta: Some(file.description.clone()) });
         uploads.push(store_file(destination, name, file));
         if uploads.len() >= CONCURRENT_UPLOADS {

@@ -15,6 +15,7 @@ use sheaf_score::columns::RequestRows;
 use super::{ARROW, check_request_size};
 use crate::http_error::{HttpError, bad_request};
 
+/// Returns a response that holds `scored` as an Arrow IPC stream.
 pub fn arrow_response(scored: &RecordBatch) -> Result<Response, ExecutionError> {
     let write = || {
         let mut writer = StreamWriter::try_new(Vec::new(), &scored.schema())?;
@@ -49,7 +50,7 @@ pub fn from_arrow(bytes: &[u8], max_bytes: usize) -> Result<RequestRows, HttpErr
     let mut names = std::collections::BTreeSet::new();
     match batch.schema_ref().fields().iter().find(|field| !names.insert(field.name())) {
         Some(field) => Err(bad_request(format!("duplicate column `{}`", field.name()))),
-        None => Ok(RequestRows::Batch(batch)),
+        None => Ok(RequestRows::Arrow(batch)),
     }
 }
 

@@ -10,12 +10,12 @@ use axum::http::HeaderMap;
 use serde_json::Value;
 use sheaf_records::error::ExecutionError;
 
-use crate::body::{HEADER_LENGTH, check_request_size};
+use crate::body::{JSON_LENGTH_HEADER, check_request_size};
 use crate::http_error::{HttpError, bad_request};
 
 /// Splits a request body into its JSON and its raw tensors.
 pub fn split_body<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<(&'a [u8], &'a [u8]), HttpError> {
-    let Some(length) = headers.get(HEADER_LENGTH) else { return Ok((body, &[])) };
+    let Some(length) = headers.get(JSON_LENGTH_HEADER) else { return Ok((body, &[])) };
     let parts = length.to_str().ok().and_then(|length| body.split_at_checked(length.trim().parse().ok()?));
     parts.ok_or_else(|| {
         bad_request(format!(
@@ -46,8 +46,8 @@ pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, Ht
         "UINT16" => decode_fixed_width(bytes, |raw| u16::from_le_bytes(raw).into())?,
         "UINT32" => decode_fixed_width(bytes, |raw| u32::from_le_bytes(raw).into())?,
         "UINT64" => decode_fixed_width(bytes, |raw| u64::from_le_bytes(raw).into())?,
-        "FP32" => decode_fixed_width(bytes, |raw| float_value(f32::from_le_bytes(raw).into()))?,
-        "FP64" => decode_fixed_width(bytes, |raw| float_value(f64::from_le_bytes(raw)))?,
+        "FP32" => decode_fixed_width(bytes, |raw| float_to_json(f32::from_le_bytes(raw).into()))?,
+        "FP64" => decode_fixed_width(bytes, |raw| float_to_json(f64::from_le_bytes(raw)))?,
         "BYTES" => decode_strings(bytes),
         other => {
             return Err(bad_request(format!(
@@ -63,11 +63,12 @@ pub fn decode(name: &str, datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, Ht
     })
 }
 
-/// NaN becomes null and infinities become strings, as in a JSON request.
-fn float_value(value: f64) -> Value {
+/// Converts a float to JSON. NaN becomes null and infinities become strings, as in a JSON request.
+fn float_to_json(value: f64) -> Value {
     if value.is_infinite() { value.to_string().into() } else { value.into() }
 }
 
+/// Decodes the elements of a `BYTES` tensor. Returns `None` if one is truncated or is not valid UTF-8.
 fn decode_strings(mut bytes: &[u8]) -> Option<Vec<Value>> {
     let mut values = Vec::new();
     while !bytes.is_empty() {

@@ -21,6 +21,7 @@ use datafusion::logical_expr::{
 };
 use sheaf_formats::batches::cast_strict;
 
+/// An Arrow kernel for a binary arithmetic operation.
 type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
 
 /// The symbol, operator and overflow-checking Arrow kernel of each supported operation.
@@ -69,7 +70,8 @@ fn parse_operators(argument: Option<&ScalarValue>, operand_count: usize) -> Resu
     let Some(ScalarValue::Utf8(Some(symbols))) = argument else {
         return plan_err!("calculate expects a string of operators, such as '+', followed by numbers");
     };
-    let operators: Option<Vec<_>> = symbols.chars().map(|sign| OPERATORS.iter().find(|(symbol, _, _)| *symbol == sign)).collect();
+    let operators: Option<Vec<_>> =
+        symbols.chars().map(|requested_symbol| OPERATORS.iter().find(|(symbol, _, _)| *symbol == requested_symbol)).collect();
     match operators {
         Some(operators) if operators.len() + 1 == operand_count => Ok(operators),
         _ => plan_err!("calculate cannot apply the operators `{symbols}` to {operand_count} numbers"),
@@ -118,6 +120,7 @@ impl ScalarUDFImpl for CalculateFunc {
     }
 }
 
+/// Casts both operands to the result type and applies one operator. An overflow error suggests a wider type.
 fn apply_operator(
     left: &ColumnarValue,
     (_, operator, kernel): &(char, Operator, Kernel),
@@ -209,8 +212,8 @@ mod tests {
     #[test]
     fn nans_are_canonicalized() {
         let nan = -f64::NAN;
-        let found = canonicalize_nans(Arc::new(Float64Array::from(vec![nan, -0.0, 1.5])));
-        let bits: Vec<u64> = found.as_primitive::<Float64Type>().values().iter().map(|x| x.to_bits()).collect();
+        let canonicalized = canonicalize_nans(Arc::new(Float64Array::from(vec![nan, -0.0, 1.5])));
+        let bits: Vec<u64> = canonicalized.as_primitive::<Float64Type>().values().iter().map(|x| x.to_bits()).collect();
         assert_eq!(bits, [f64::NAN.to_bits(), (-0.0f64).to_bits(), 1.5f64.to_bits()]);
         assert_eq!(canonicalize_nans(Arc::new(Int32Array::from(vec![3]))).len(), 1);
     }
@@ -218,13 +221,15 @@ mod tests {
     #[test]
     fn operator_chains_become_one_call_and_other_types_are_unchanged() {
         use DataType as T;
-        let of =
+        let rewrite =
             |operator, left: &T, right: &T| calculate(operator, (&col("a"), left), (&col("b"), right)).map(|e| e.to_string());
-        assert_eq!(of(Operator::Plus, &T::Int32, &T::Int64).unwrap(), "calculate(Utf8(\"+\"), a, b)");
-        assert!(of(Operator::Divide, &T::Int64, &T::Int32).is_none() && of(Operator::Eq, &T::Int64, &T::Int64).is_none());
+        assert_eq!(rewrite(Operator::Plus, &T::Int32, &T::Int64).unwrap(), "calculate(Utf8(\"+\"), a, b)");
         assert!(
-            of(Operator::Plus, &T::Decimal128(10, 2), &T::Int64).is_none()
-                && of(Operator::Minus, &T::Date32, &T::Date32).is_none()
+            rewrite(Operator::Divide, &T::Int64, &T::Int32).is_none() && rewrite(Operator::Eq, &T::Int64, &T::Int64).is_none()
+        );
+        assert!(
+            rewrite(Operator::Plus, &T::Decimal128(10, 2), &T::Int64).is_none()
+                && rewrite(Operator::Minus, &T::Date32, &T::Date32).is_none()
         );
         let sum = calculate(Operator::Plus, (&col("a"), &T::Int64), (&col("b"), &T::Int64)).unwrap();
         let longer = calculate(Operator::Multiply, (&sum, &T::Int64), (&sum, &T::Int64)).unwrap();

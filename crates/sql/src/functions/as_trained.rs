@@ -26,10 +26,11 @@ pub(crate) fn call(value: &str, column: &str, type_name: &str, csv_options: &Csv
     format!("{NAME}({value}, '{}')", serde_json::json!(spec).to_string().replace('\'', "''"))
 }
 
+/// Parses the JSON `spec` argument, and returns it with the type to convert to.
 fn parse_conversion_spec(argument: Option<&ScalarValue>) -> Result<(ConversionSpec, DataType)> {
     let text = argument.and_then(|argument| argument.try_as_str().flatten());
     let parsed = text.and_then(|text| serde_json::from_str::<ConversionSpec>(text).ok());
-    let typed = parsed.and_then(|spec| types::parse(&spec.kind).map(|kind| (spec, kind)));
+    let typed = parsed.and_then(|spec| types::parse(&spec.kind).map(|data_type| (spec, data_type)));
     typed.ok_or_else(|| plan_datafusion_err!("{NAME} is an internal function; use CAST"))
 }
 

@@ -15,10 +15,10 @@ pub struct SqlFunctionInfo {
     pub kind: &'static str,
     /// The call syntax.
     pub usage: String,
-    /// A one-sentence description.
+    /// A one-sentence description. The JSON key `about` is kept for compatibility.
     #[serde(rename = "about")]
     pub description: String,
-    /// The function's aliases.
+    /// The function's aliases. The JSON key `also` is kept for compatibility.
     #[serde(rename = "also")]
     pub aliases: Vec<String>,
 }
@@ -86,14 +86,16 @@ pub(crate) fn describe_functions(state: &SessionState) -> Vec<SqlFunctionInfo> {
     let describe = |name: &str, kind, aliases: &[String], doc: Option<&Documentation>| {
         let sheaf_doc = SHEAF_FUNCTION_DOCS.iter().find(|(doc_name, ..)| *doc_name == name);
         let usage = sheaf_doc.map(|(_, usage, _)| (*usage).to_owned()).or_else(|| doc.map(|doc| doc.syntax_example.clone()));
-        let about = sheaf_doc.map(|(.., about)| (*about).to_owned()).or_else(|| doc.map(|doc| first_sentence(&doc.description)));
-        let (name, also) = (name.to_owned(), aliases.to_vec());
+        let description = sheaf_doc
+            .map(|(.., description)| (*description).to_owned())
+            .or_else(|| doc.map(|doc| first_sentence(&doc.description)));
+        let (name, alias_names) = (name.to_owned(), aliases.to_vec());
         SqlFunctionInfo {
             usage: usage.unwrap_or_else(|| format!("{name}(…)")),
-            description: about.unwrap_or_default(),
+            description: description.unwrap_or_default(),
             name,
             kind,
-            aliases: also,
+            aliases: alias_names,
         }
     };
     let scalar = state.scalar_functions().values().map(|f| describe(f.name(), "scalar", f.aliases(), f.documentation()));
@@ -121,12 +123,14 @@ mod tests {
 
     #[test]
     fn every_function_has_a_usage_string() {
-        let all = list_functions();
-        assert!(all.len() > 200, "{}", all.len());
-        assert!(all.iter().any(|f| f.name == "date_diff" && f.kind == "scalar") && all.iter().any(|f| f.name == "stddev"));
+        let functions = list_functions();
+        assert!(functions.len() > 200, "{}", functions.len());
+        assert!(
+            functions.iter().any(|f| f.name == "date_diff" && f.kind == "scalar") && functions.iter().any(|f| f.name == "stddev")
+        );
         for (name, ..) in SHEAF_FUNCTION_DOCS {
-            assert!(all.iter().any(|function| function.name == *name), "{name}");
+            assert!(functions.iter().any(|function| function.name == *name), "{name}");
         }
-        assert!(all.iter().all(|function| function.name != "random" && function.usage.contains('(')), "{all:?}");
+        assert!(functions.iter().all(|function| function.name != "random" && function.usage.contains('(')), "{functions:?}");
     }
 }

@@ -104,12 +104,13 @@ impl ScalarUDFImpl for DateFunc {
 }
 
 impl DateFunc {
+    /// Evaluates the function on arrays of equal length.
     fn compute(self, args: &[ArrayRef]) -> Result<ArrayRef> {
         if self == DateFunc::Diff {
             let (units, from, to) =
                 (cast_strict(&args[0], &DataType::Utf8)?, to_epoch_micros(&args[1])?, to_epoch_micros(&args[2])?);
             let units = units.as_string::<i32>();
-            let count = |row: usize| -> Result<Option<i64>> {
+            let count_boundaries = |row: usize| -> Result<Option<i64>> {
                 match (units.is_valid(row), from[row], to[row]) {
                     (true, Some(from), Some(to)) => {
                         Ok(Some(period_index(units.value(row), to)? - period_index(units.value(row), from)?))
@@ -117,7 +118,7 @@ impl DateFunc {
                     _ => Ok(None),
                 }
             };
-            return Ok(Arc::new((0..units.len()).map(count).collect::<Result<Int64Array>>()?));
+            return Ok(Arc::new((0..units.len()).map(count_boundaries).collect::<Result<Int64Array>>()?));
         }
         let timestamps = to_epoch_micros(&args[0])?;
         if self == DateFunc::MonthsBetween {
@@ -126,22 +127,27 @@ impl DateFunc {
                 pairs.map(|(to, from)| months_between(to_datetime(to?)?, to_datetime(from?)?)).collect::<Float64Array>(),
             ));
         }
+        // The remaining functions shift a date. `last_day` has no count argument and ignores the zeros.
         let counts: Vec<Option<i64>> = match args.get(1) {
             Some(counts) => cast_strict(counts, &DataType::Int64)?.as_primitive::<Int64Type>().iter().collect(),
             None => vec![Some(0); timestamps.len()],
         };
-        let shift_row = |(time, count): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
-            let (Some(day), Some(count)) = (time.and_then(to_datetime).map(|datetime| datetime.date()), count) else {
+        let shift_row = |(time, count_boundaries): (Option<i64>, Option<i64>)| -> Result<Option<i32>> {
+            let (Some(day), Some(count_boundaries)) =
+                (time.and_then(to_datetime).map(|datetime| datetime.date()), count_boundaries)
+            else {
                 return Ok(None);
             };
-            match self.shift_date(day, count) {
+            match self.shift_date(day, count_boundaries) {
                 Some(day) => Ok(Some(Date32Type::from_naive_date(day))),
-                None => exec_err!("{}({day}, {count}) is outside the supported date range", self.name()),
+                None => exec_err!("{}({day}, {count_boundaries}) is outside the supported date range", self.name()),
             }
         };
         Ok(Arc::new(timestamps.into_iter().zip(counts).map(shift_row).collect::<Result<Date32Array>>()?))
     }
 
+    /// Applies `date_add`, `date_sub`, `add_months` or `last_day` to one date. Returns `None` if the result is out of
+    /// range.
     fn shift_date(self, day: NaiveDate, count: i64) -> Option<NaiveDate> {
         match self {
             DateFunc::AddDays => day.checked_add_signed(chrono::Duration::try_days(count)?),

@@ -38,6 +38,7 @@ pub(crate) struct ConversionSpec {
 }
 
 impl ConversionSpec {
+    /// Parses the JSON `spec` argument, and returns it with the target type.
     fn parse(argument: Option<&ScalarValue>) -> Result<(ConversionSpec, DataType)> {
         let Some(ScalarValue::Utf8(Some(spec))) = argument else {
             return plan_err!("from_text expects a string and a JSON conversion specification");
@@ -75,6 +76,7 @@ impl ScalarUDFImpl for FromTextFunc {
         };
         let (spec, data_type) = ConversionSpec::parse(Some(spec))?;
         let convert_array = |input: &ArrayRef| {
+            // Parquet files store machine learning vectors as structs.
             if let Some(vectors) = input.as_struct_opt() {
                 return vectors::to_dense(vectors).map_err(|message| exec_datafusion_err!("column `{}`: {message}", spec.column));
             }

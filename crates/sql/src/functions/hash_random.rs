@@ -1,7 +1,8 @@
 //! `hash_random(seed, key, …)`: a deterministic pseudorandom number in [0, 1).
 //!
 //! The result depends only on the seed and the key values, so every worker computes the same number for the same row.
-//! The key is hashed like a row ID, and the hash is the counter of the Philox stream for `(seed, "hash_random")`.
+//! The key columns are hashed in the same way as the key of a dataset row. The hash is the counter of a counter-based
+//! random number generator (Philox), whose stream is selected by `(seed, "hash_random")`.
 
 use std::sync::Arc;
 
@@ -59,7 +60,8 @@ impl ScalarUDFImpl for HashRandomFunc {
     }
 }
 
-/// Casts a key column to the type in which prepared columns are hashed. A column of type `Null` is cast to `Int64`.
+/// Casts a key column to its canonical type, so that equal values hash equally whatever their width. A column of type
+/// `Null` is cast to `Int64`.
 fn cast_key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
     let array = value.to_array(rows)?;
     let data_type = if array.data_type().is_null() { Some(DataType::Int64) } else { types::prepared_type(array.data_type()) };
@@ -69,20 +71,21 @@ fn cast_key(value: &ColumnarValue, rows: usize) -> Result<ArrayRef> {
     }
 }
 
+/// Returns one uniform sample per row, or null where the seed is null.
 fn sample_uniform(seeds: &ArrayRef, keys: &[ArrayRef], rows: usize) -> Result<Float64Array> {
     let values = RowValues::new(keys).map_err(|e| DataFusionError::External(Box::new(e)))?;
     let seeds = seeds.as_primitive::<Int64Type>();
     // Cache the stream with its seed, which is usually the same in every row.
-    let (mut hasher, mut stream) = (ValueHasher::new(), (0, RandomStream::new(0, PURPOSE, 0, 0)));
+    let (mut hasher, mut cached_stream) = (ValueHasher::new(), (0, RandomStream::new(0, PURPOSE, 0, 0)));
     let sample_row = |row: usize| {
         if seeds.is_null(row) {
             return None;
         }
         let seed = seeds.value(row) as u64;
-        if seed != stream.0 {
-            stream = (seed, RandomStream::new(seed, PURPOSE, 0, 0));
+        if seed != cached_stream.0 {
+            cached_stream = (seed, RandomStream::new(seed, PURPOSE, 0, 0));
         }
-        Some(stream.1.uniform(values.hash(&mut hasher, row)))
+        Some(cached_stream.1.uniform(values.hash(&mut hasher, row)))
     };
     Ok((0..rows).map(sample_row).collect())
 }

@@ -1,7 +1,9 @@
-//! Internal scalar functions for point-in-time features (the `history` section of a job file).
+//! Internal scalar functions for point-in-time features (the `history` section of a job file). These features
+//! aggregate, for each *row* of the job, the *events* of another table that precede the row's timestamp.
 //!
-//! They provide range checks whose errors name the column, and calendar arithmetic in a time zone. The `no_look_ahead`
-//! check also uses `history_seconds`. Times are nanosecond timestamps in UTC, without a time zone annotation.
+//! The functions provide range checks whose errors name the column (the `label` argument), and calendar arithmetic in a
+//! time zone. The `no_look_ahead` check also uses `history_seconds`. Times are nanosecond timestamps in UTC, without a
+//! time zone annotation.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,7 +14,7 @@ use arrow::util::display::array_value_to_string;
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, Volatility};
 use sheaf_formats::batches::saturating_to_nanos;
-use sheaf_job::features::zone::TimeZoneSpec;
+use sheaf_job::features::time_zone::TimeZoneSpec;
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_SECONDS: i64 = 86_400;
@@ -36,7 +38,7 @@ pub(super) const HISTORY_FUNCTIONS: [HistoryFunction; 6] = [
 /// A history function. All arguments except the first must be constants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum HistoryFunction {
-    /// `history_time(time, label, is_event)` converts a date or timestamp.
+    /// `history_time(time, label, is_event)` converts a date or timestamp to nanoseconds and checks its range.
     Time,
     /// `history_seconds(time, label)` fails if a number is implausible as seconds since 1970, and turns NaN into null.
     /// Other types are returned unchanged.
@@ -131,6 +133,7 @@ fn convert_times(values: &ArrayRef, label: &str, is_event: bool) -> Result<Times
     if times.values().iter().all(|time| (RANGE_START..RANGE_END).contains(time)) {
         return Ok(times);
     }
+    // Times before the range are an error. Times after it are an error for rows, but not for events.
     match times.iter().position(|time| time.is_some_and(|time| time < RANGE_START || (time >= RANGE_END && !is_event))) {
         None => Ok(times.unary(|time| if time >= RANGE_END { NEVER } else { time.max(RANGE_START) })),
         Some(row) => {

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Reve
 use sheaf_formats::batches::cast_strict;
 use sheaf_learn::association;
 use sheaf_learn::distributions::normal_cdf;
-use sheaf_learn::statistics::relations::HypothesisTestResult;
+use sheaf_learn::statistics::target_association::HypothesisTestResult;
 
 /// The statistic that a test computes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -90,12 +90,12 @@ mod tests {
     #[test]
     fn lengths_add_up_and_do_not_overflow() {
         let day = 86_400_000_000_000;
-        let most = IntervalMonthDayNano::new(i32::MAX, i32::MAX, i64::MAX);
-        let intervals = [Some(IntervalMonthDayNano::new(1, -2, 5)), None, Some(most)];
-        let longest = (i128::from(i32::MAX) * 31) * day + i128::from(i64::MAX);
+        let max_interval = IntervalMonthDayNano::new(i32::MAX, i32::MAX, i64::MAX);
+        let intervals = [Some(IntervalMonthDayNano::new(1, -2, 5)), None, Some(max_interval)];
+        let max_length = (i128::from(i32::MAX) * 31) * day + i128::from(i64::MAX);
         assert_eq!(
             lengths_of(Arc::new(IntervalMonthDayNanoArray::from_iter(intervals))),
-            [Some(28 * day + 5), None, Some(longest)]
+            [Some(28 * day + 5), None, Some(max_length)]
         );
         assert_eq!(lengths_of(Arc::new(IntervalYearMonthArray::from(vec![12]))), [Some(360 * day)]);
         assert_eq!(lengths_of(Arc::new(DurationSecondArray::from(vec![i64::MAX]))), [Some(i128::from(i64::MAX) * 1_000_000_000)]);

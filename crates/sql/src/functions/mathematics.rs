@@ -100,6 +100,7 @@ impl ScalarUDFImpl for MathFunc {
     }
 
     fn aliases(&self) -> &[String] {
+        // `pow` is the only alias in the table.
         static POW: LazyLock<Vec<String>> =
             LazyLock::new(|| MATH_FUNCTIONS.iter().filter_map(|f| f.alias).map(str::to_owned).collect());
         if self.alias.is_some() { &POW } else { &[] }

@@ -199,12 +199,12 @@ mod tests {
     use super::*;
 
     fn aggregate_partitions(parts: &[&[Option<i64>]]) -> ArrayRef {
-        let new = || OnlyRowAccumulator { value_type: DataType::Int64, rows_seen: RowsSeen::None };
-        let mut total = new();
+        let new_accumulator = || OnlyRowAccumulator { value_type: DataType::Int64, rows_seen: RowsSeen::None };
+        let mut total = new_accumulator();
         for part in parts {
-            let mut rows = new();
-            rows.update_batch(&[Arc::new(Int64Array::from(part.to_vec()))]).unwrap();
-            total.merge_batch(&[rows.state().unwrap()[0].to_array().unwrap()]).unwrap();
+            let mut partial = new_accumulator();
+            partial.update_batch(&[Arc::new(Int64Array::from(part.to_vec()))]).unwrap();
+            total.merge_batch(&[partial.state().unwrap()[0].to_array().unwrap()]).unwrap();
         }
         total.evaluate().unwrap().to_array().unwrap()
     }

@@ -14,6 +14,7 @@ use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
 use datafusion::physical_expr::PhysicalSortExpr;
 
+/// Wraps a DataFusion aggregate and orders its distinct inputs by value.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct SortedDistinctAgg {
     name: &'static str,

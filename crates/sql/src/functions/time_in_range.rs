@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn out_of_range_values_saturate() {
-        let of =
+        let to_nanos =
             |values: ArrayRef| saturating_to_nanos(&values).unwrap().as_primitive::<TimestampNanosecondType>().values().to_vec();
-        assert_eq!(of(Arc::new(Date32Array::from(vec![1, 2_932_896, -700_000]))), [DAY_NS, i64::MAX, i64::MIN]);
+        assert_eq!(to_nanos(Arc::new(Date32Array::from(vec![1, 2_932_896, -700_000]))), [DAY_NS, i64::MAX, i64::MIN]);
         let times = TimestampMicrosecondArray::from(vec![-5, 253_402_214_400_000_000]).with_timezone("UTC");
-        assert_eq!(of(Arc::new(times)), [-5000, i64::MAX]);
+        assert_eq!(to_nanos(Arc::new(times)), [-5000, i64::MAX]);
     }
 }

@@ -1,5 +1,5 @@
-//! Text functions on lists of words: `tokenize`, `ngrams` and `remove_stop_words`. They use the same tokenizer as the
-//! feature steps.
+//! Text functions on lists of words: `tokenize`, `ngrams` and `remove_stop_words`. They use the same tokenizer as
+//! Sheaf's text feature transformers.
 
 use std::borrow::Cow;
 use std::collections::hash_map::Entry;
@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, Field, Int64Type};
 use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, plan_err};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDFImpl, Signature, TypeSignature, Volatility};
 use sheaf_formats::batches::cast_strict;
-use sheaf_job::features::words::language_stop_words;
+use sheaf_job::features::tokenization::language_stop_words;
 use sheaf_learn::text::{AnalyzerConfig, MAX_NGRAM_WORDS, TextAnalyzer, to_nfc};
 
 /// All text functions.
@@ -42,10 +42,10 @@ impl ScalarUDFImpl for TokenFunc {
     }
 
     fn signature(&self) -> &Signature {
-        static SOME: LazyLock<Signature> =
+        static ONE_OR_TWO: LazyLock<Signature> =
             LazyLock::new(|| Signature::one_of(vec![TypeSignature::Any(1), TypeSignature::Any(2)], Volatility::Immutable));
         static TWO: LazyLock<Signature> = LazyLock::new(|| Signature::any(2, Volatility::Immutable));
-        if *self == TokenFunc::Tokenize { &SOME } else { &TWO }
+        if *self == TokenFunc::Tokenize { &ONE_OR_TWO } else { &TWO }
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {
@@ -89,11 +89,11 @@ impl ScalarUDFImpl for TokenFunc {
 type WordListBuilder = ListBuilder<StringBuilder>;
 
 fn tokenize(args: &[ArrayRef]) -> Result<ArrayRef> {
-    let texts = cast_strict(&args[0], &DataType::Utf8)?;
+    let documents = cast_strict(&args[0], &DataType::Utf8)?;
     let patterns = args.get(1).map(|patterns| cast_strict(patterns, &DataType::Utf8)).transpose()?;
     let patterns = patterns.as_ref().map(|patterns| patterns.as_string::<i32>());
     let (mut analyzers, mut builder) = (HashMap::<Option<&str>, TextAnalyzer>::new(), WordListBuilder::new(StringBuilder::new()));
-    for (row, text) in texts.as_string::<i32>().iter().enumerate() {
+    for (row, text) in documents.as_string::<i32>().iter().enumerate() {
         let pattern = patterns.filter(|patterns| patterns.is_valid(row)).map(|patterns| patterns.value(row));
         // The result is null if the text is null, or if a pattern argument is given and is null.
         let Some(text) = text.filter(|_| pattern.is_some() == patterns.is_some()) else {
@@ -158,10 +158,12 @@ fn remove_stop_words(args: &[ArrayRef]) -> Result<ArrayRef> {
         &args[0],
         |row| languages.is_valid(row),
         |row, words, builder| {
-            let name = languages.value(row);
-            let Some(stop_words) = language_stop_words(name) else { return exec_err!("no stop word list for language `{name}`") };
+            let language = languages.value(row);
+            let Some(stop_words) = language_stop_words(language) else {
+                return exec_err!("no stop word list for language `{language}`");
+            };
             let stop_words =
-                stop_words_by_language.entry(name).or_insert_with(|| stop_words.iter().copied().map(to_nfc).collect());
+                stop_words_by_language.entry(language).or_insert_with(|| stop_words.iter().copied().map(to_nfc).collect());
             let remaining = words.iter().flatten().filter(|word| !stop_words.contains(&*to_nfc(&word.to_lowercase())));
             remaining.for_each(|word| builder.values().append_value(word));
             Ok(())

@@ -15,9 +15,9 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::MAX_SQL_DEPTH;
 
-/// The number of expressions that the parser may start in any text.
+/// The number of expressions that the parser may start, whatever the length of the SQL.
 const BASE_BUDGET: usize = 20_000;
-/// The additional number for each token. Without backtracking, the parser starts at most one.
+/// The additional budget for each token. Without backtracking, the parser starts at most one expression per token.
 const BUDGET_PER_TOKEN: usize = 10;
 
 /// Returns whether parsing the tokens, as statements or as one expression, exceeds the budget.

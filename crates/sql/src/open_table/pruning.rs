@@ -1,8 +1,9 @@
 //! Partition pruning: skips the files that a query excludes by their partition values, so that they are never opened.
 //!
-//! The predicates stay in the query. DataFusion also evaluates them here, over a table of the partition values. The
-//! schema is then inferred from the remaining files; if those leave any doubt about it, all files are opened. Files of
-//! a Delta table are also skipped by the statistics in its log, and the log alone determines its schema.
+//! The predicates stay in the query. Each is also turned into a *probe*: a small query that DataFusion runs over a
+//! table of the partition values, and that returns the indexes of the matching files. The schema is then inferred from
+//! the remaining files; if those leave any doubt about it, all files are opened. Files of a Delta table are also
+//! skipped by the statistics in its log, and the log alone determines its schema.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -97,14 +98,14 @@ impl PruningQuery<'_> {
 ///
 /// That requires that there are no warnings, no column is entirely null, no column is also a partition column, and
 /// every column from the model's training is present with the same type.
-pub(super) fn determines_schema(open: &OpenTable, table: &TableSpec, partition_columns: &[ColumnSpec]) -> bool {
-    let has = |name: &str, kind: &str| {
-        open.columns.iter().chain(partition_columns).any(|candidate| candidate.name == name && candidate.kind == kind)
+pub(super) fn determines_schema(opened_table: &OpenTable, table: &TableSpec, partition_columns: &[ColumnSpec]) -> bool {
+    let has_column = |name: &str, kind: &str| {
+        opened_table.columns.iter().chain(partition_columns).any(|candidate| candidate.name == name && candidate.kind == kind)
     };
-    open.warnings.is_empty()
-        && !open.stats.null_counts(open.columns.len()).contains(&Some(open.rows()))
-        && partition_columns.iter().all(|column| open.column(&column.name).is_none())
-        && table.types.iter().all(|(name, kind)| has(name, kind))
+    opened_table.warnings.is_empty()
+        && !opened_table.stats.null_counts(opened_table.columns.len()).contains(&Some(opened_table.rows()))
+        && partition_columns.iter().all(|column| opened_table.column(&column.name).is_none())
+        && table.types.iter().all(|(name, kind)| has_column(name, kind))
 }
 
 /// Returns the files whose indexes are in `selected`.
@@ -160,7 +161,7 @@ impl<'q> FilePruner<'q> {
             self.query.views,
             self.query.sql,
         )?;
-        let files = self.partition_table(partitions).map(|files| [files]);
+        let partition_tables = self.partition_table(partitions).map(|partition_tables| [partition_tables]);
         let mut needed_files = BTreeSet::new();
         // A reference needs the files that satisfy all of its predicates. The table needs the union over its
         // references.
@@ -168,8 +169,8 @@ impl<'q> FilePruner<'q> {
             let mut candidates: BTreeSet<u64> = (0..file_count as u64).collect();
             for probe in probes {
                 // A predicate that needs another column, or that fails, excludes nothing.
-                let mut matching_files = match &files {
-                    Some(files) => self.run_probe(stores, files, &probe).await,
+                let mut matching_files = match &partition_tables {
+                    Some(partition_tables) => self.run_probe(stores, partition_tables, &probe).await,
                     None => None,
                 };
                 if let (None, Some(statistics)) = (&matching_files, statistics) {
@@ -202,10 +203,11 @@ impl<'q> FilePruner<'q> {
 
     /// Runs a probe query over the partition table, and returns the indexes of the matching files, or `None` if it
     /// fails.
-    async fn run_probe(&self, stores: &StoreRegistry, files: &[SqlTable], probe: &str) -> Option<BTreeSet<u64>> {
+    async fn run_probe(&self, stores: &StoreRegistry, partition_tables: &[SqlTable], probe: &str) -> Option<BTreeSet<u64>> {
         let session = create_session(stores, self.query.now_ns);
-        let query =
-            sql::plan_without_bundles(&session, files, &[], probe, self.query.params, self.query.now_ns, "").await.ok()?;
+        let query = sql::plan_without_bundles(&session, partition_tables, &[], probe, self.query.params, self.query.now_ns, "")
+            .await
+            .ok()?;
         let plan = session.state().create_physical_plan(&query.plan).await.ok()?;
         let mut matching_files = BTreeSet::new();
         for batch in collect(plan, session.task_ctx()).await.ok()? {

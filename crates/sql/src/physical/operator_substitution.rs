@@ -63,8 +63,8 @@ mod tests {
             let rows = Int64Array::from_iter_values(0..rows);
             session.register_batch(name, RecordBatch::try_from_iter([("n", Arc::new(rows) as _)]).unwrap()).unwrap();
         }
-        let frame = session.sql("SELECT a.n, b.n AS m FROM a CROSS JOIN b").await.unwrap();
-        let original = frame.create_physical_plan().await.unwrap();
+        let dataframe = session.sql("SELECT a.n, b.n AS m FROM a CROSS JOIN b").await.unwrap();
+        let original = dataframe.create_physical_plan().await.unwrap();
         let substituted = substitute_operators(Arc::clone(&original)).unwrap();
         let schema = substituted.schema();
         let [original, substituted] = [original, substituted].map(|plan| collect(plan, session.task_ctx()));

@@ -33,13 +33,14 @@ pub(super) fn substitute_string_view_filter(node: &Arc<dyn ExecutionPlan>) -> Re
     let Some(filter) = node.downcast_ref::<FilterExec>() else { return Ok(None) };
     let Some((config, source)) = plain_scan(filter.input().as_ref()) else { return Ok(None) };
     let (table, predicates) = (source.table_schema(), [Some(Arc::clone(filter.predicate())), source.filter()]);
-    let mut names = columns_only_compared_with_literals(predicates.iter().flatten())?;
-    names.retain(|name| table.file_schema().field_with_name(name).is_ok_and(|field| *field.data_type() == DataType::Utf8));
-    if names.is_empty() {
+    let mut string_columns = columns_only_compared_with_literals(predicates.iter().flatten())?;
+    string_columns
+        .retain(|name| table.file_schema().field_with_name(name).is_ok_and(|field| *field.data_type() == DataType::Utf8));
+    if string_columns.is_empty() {
         return Ok(None);
     }
-    let Some(scan) = scan_with_string_views(config, source, &names)? else { return Ok(None) };
-    let input = FilterExecBuilder::new(rewrite_for_string_views(filter.predicate(), &names, &scan.schema())?, scan)
+    let Some(scan) = scan_with_string_views(config, source, &string_columns)? else { return Ok(None) };
+    let input = FilterExecBuilder::new(rewrite_for_string_views(filter.predicate(), &string_columns, &scan.schema())?, scan)
         .apply_projection_by_ref(filter.projection().as_ref())?
         .with_batch_size(filter.batch_size())
         .with_fetch(filter.fetch())
@@ -64,11 +65,11 @@ fn scan_with_string_views(
     source: &ParquetSource,
     names: &BTreeSet<String>,
 ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
-    let view = |field: &FieldRef| match names.contains(field.name()) {
+    let to_view_field = |field: &FieldRef| match names.contains(field.name()) {
         true => Field::clone(field).with_data_type(DataType::Utf8View),
         false => Field::clone(field),
     };
-    let fields: Vec<Field> = source.table_schema().file_schema().fields().iter().map(view).collect();
+    let fields: Vec<Field> = source.table_schema().file_schema().fields().iter().map(to_view_field).collect();
     let partition_columns = source.table_schema().table_partition_cols().clone();
     let table = TableSchema::builder(Arc::new(Schema::new(fields))).with_table_partition_cols(partition_columns).build();
     let schema = Arc::clone(table.table_schema());
@@ -97,11 +98,11 @@ fn compared_column(expr: &Expr) -> Option<&str> {
     let children = expr.children();
     let (column, others) = children.split_first()?;
     let column = column.downcast_ref::<Column>()?;
-    others.iter().all(|other| as_view(other).is_some()).then(|| column.name())
+    others.iter().all(|other| to_view_literal(other).is_some()).then(|| column.name())
 }
 
 /// Converts a string literal to a `Utf8View` literal.
-fn as_view(expr: &Expr) -> Option<Expr> {
+fn to_view_literal(expr: &Expr) -> Option<Expr> {
     let ScalarValue::Utf8(text) = expr.downcast_ref::<Literal>()?.value() else { return None };
     Some(Arc::new(Literal::new(ScalarValue::Utf8View(text.clone()))))
 }
@@ -129,7 +130,7 @@ fn rewrite_for_string_views(predicate: &Expr, names: &BTreeSet<String>, schema: 
             return Ok(Transformed::no(expr));
         }
         let mut children: Vec<Expr> =
-            expr.children().into_iter().map(|child| as_view(child).unwrap_or_else(|| Arc::clone(child))).collect();
+            expr.children().into_iter().map(|child| to_view_literal(child).unwrap_or_else(|| Arc::clone(child))).collect();
         Ok(Transformed::yes(match expr.downcast_ref::<InListExpr>() {
             // Rebuild the IN list, because `with_new_children` would keep the hash set of the old literals.
             Some(list) => Arc::new(InListExpr::try_new(children.remove(0), children, list.negated(), schema)?),
@@ -198,18 +199,18 @@ mod tests {
 
     /// Writes three files with prunable row groups: one with dictionary encoding, one without, and one that lacks the
     /// string column.
-    fn write_test_files(folder: &std::path::Path) {
+    fn write_test_files(dir: &std::path::Path) {
         let words = [Some(""), Some("air"), None, Some("deliver in person"), Some("deliver in peace"), Some("Übung")];
-        let texts = || (0..60).map(|row| words[row / 10]);
-        let kinds: [Option<ArrayRef>; 3] =
-            [Some(Arc::new(texts().collect::<StringArray>())), Some(Arc::new(texts().collect::<LargeStringArray>())), None];
-        for (number, text) in kinds.into_iter().enumerate() {
+        let strings = || (0..60).map(|row| words[row / 10]);
+        let string_columns: [Option<ArrayRef>; 3] =
+            [Some(Arc::new(strings().collect::<StringArray>())), Some(Arc::new(strings().collect::<LargeStringArray>())), None];
+        for (file_index, text) in string_columns.into_iter().enumerate() {
             let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..60));
             let columns = std::iter::once(("n", numbers)).chain(text.map(|text| ("t", text)));
             let rows = RecordBatch::try_from_iter(columns).unwrap();
             let properties =
-                WriterProperties::builder().set_dictionary_enabled(number == 0).set_max_row_group_row_count(Some(15));
-            let file = std::fs::File::create(folder.join(format!("{number}.parquet"))).unwrap();
+                WriterProperties::builder().set_dictionary_enabled(file_index == 0).set_max_row_group_row_count(Some(15));
+            let file = std::fs::File::create(dir.join(format!("{file_index}.parquet"))).unwrap();
             let mut writer = ArrowWriter::try_new(file, rows.schema(), Some(properties.build())).unwrap();
             writer.write(&rows).unwrap();
             writer.close().unwrap();
@@ -218,15 +219,15 @@ mod tests {
 
     #[tokio::test]
     async fn string_view_filters_match_the_original_plan() {
-        let folder = tempfile::tempdir().unwrap();
-        write_test_files(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        write_test_files(dir.path());
         let config = SessionConfig::new().with_target_partitions(1);
         let session =
             SessionContext::new_with_config(config.set_bool("datafusion.execution.parquet.schema_force_view_types", false));
         let schema = Schema::new(vec![Field::new("n", DataType::Int64, true), Field::new("t", DataType::Utf8, true)]);
         let options = ParquetReadOptions::default().schema(&schema);
-        session.register_parquet("f", folder.path().to_str().unwrap(), options).await.unwrap();
-        for (condition, is_viewed, count) in [
+        session.register_parquet("f", dir.path().to_str().unwrap(), options).await.unwrap();
+        for (condition, uses_string_views, expected_rows) in [
             ("t = 'deliver in person'", true, 20),
             ("t <> 'air' AND n > 4", true, 70),
             ("t >= 'deliver in pe' OR n = 0", true, 63),
@@ -238,19 +239,19 @@ mod tests {
             ("n < 3", false, 9),
         ] {
             for columns in ["*", "n", "1 AS one"] {
-                let frame = session.sql(&format!("SELECT {columns} FROM f WHERE {condition}")).await.unwrap();
-                let original = frame.clone().create_physical_plan().await.unwrap();
-                let substituted = substitute_operators(frame.create_physical_plan().await.unwrap()).unwrap();
+                let dataframe = session.sql(&format!("SELECT {columns} FROM f WHERE {condition}")).await.unwrap();
+                let original = dataframe.clone().create_physical_plan().await.unwrap();
+                let substituted = substitute_operators(dataframe.create_physical_plan().await.unwrap()).unwrap();
                 assert_eq!(
                     displayable(substituted.as_ref()).indent(false).to_string().contains("StringViewFilterExec"),
-                    is_viewed,
+                    uses_string_views,
                     "{condition}"
                 );
                 let schema = original.schema();
                 let [original, substituted] = [original, substituted].map(|plan| collect(plan, session.task_ctx()));
                 let [original, substituted] =
                     [original.await, substituted.await].map(|rows| concat_batches(&schema, &rows.unwrap()).unwrap());
-                assert_eq!((&substituted, substituted.num_rows()), (&original, count), "{columns} where {condition}");
+                assert_eq!((&substituted, substituted.num_rows()), (&original, expected_rows), "{columns} where {condition}");
             }
         }
     }

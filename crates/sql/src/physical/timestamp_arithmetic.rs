@@ -77,6 +77,7 @@ impl<'e> LinearTimestampExpr<'e> {
         is_fixed.then_some(Self { time, factor, offset, result_type: (TimeUnit::Nanosecond, None) })
     }
 
+    /// Matches a lossless cast between timestamp types. The cast may be wrapped in `keep_cast`.
     fn from_cast(expr: &'e Arc<dyn PhysicalExpr>, schema: &Schema) -> Option<Self> {
         let keep_cast_call = expr.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == keep_cast::NAME);
         let cast = keep_cast_call.and_then(|call| call.args().first()).unwrap_or(expr).downcast_ref::<CastExpr>()?;
@@ -114,6 +115,7 @@ impl<'e> LinearTimestampExpr<'e> {
     }
 }
 
+/// Evaluates one projection expression, with integer arithmetic if possible.
 fn evaluate_column(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
     let fast_result = LinearTimestampExpr::from_expr(expr, rows.schema_ref())
         .map(|linear_expr| linear_expr.evaluate(rows))
@@ -181,11 +183,13 @@ mod tests {
     #[test]
     fn casts_and_their_errors_match_datafusion() {
         let units = [TimeUnit::Second, TimeUnit::Microsecond, TimeUnit::Nanosecond];
-        let kinds =
+        let timestamp_types =
             || units.into_iter().flat_map(|unit| [None, Some(UTC), Some("+02:00")].map(|zone| (unit, zone.map(Arc::from))));
-        let (mut fast_path_count, shown) =
+        let (mut fast_path_count, comparable) =
             (0, |times: Result<ArrayRef>| times.map(|times| times.into_data()).map_err(|e| e.to_string()));
-        for ((from, from_zone), (to, zone)) in kinds().flat_map(|from| kinds().map(move |to| (from.clone(), to))) {
+        for ((from, from_zone), (to, zone)) in
+            timestamp_types().flat_map(|from| timestamp_types().map(move |to| (from.clone(), to)))
+        {
             for last in [7, i64::MAX / 1000, i64::MAX / 1000 + 1, 9_000_000_000_000, i64::MIN, i64::MAX] {
                 let times = Int64Array::from(vec![Some(-1), None, Some(1_800_000_000), Some(last)]).into_data().into_builder();
                 let times = make_array(times.data_type(DataType::Timestamp(from, from_zone.clone())).build().unwrap());
@@ -194,10 +198,13 @@ mod tests {
                     Arc::new(CastExpr::new(Arc::new(Column::new("t", 0)), DataType::Timestamp(to, zone.clone()), None));
                 fast_path_count += usize::from(
                     LinearTimestampExpr::from_expr(&cast, rows.schema_ref())
-                        .is_some_and(|shift| shift.evaluate(&rows).unwrap().is_some()),
+                        .is_some_and(|linear_expr| linear_expr.evaluate(&rows).unwrap().is_some()),
                 );
                 let expected = cast.evaluate(&rows).and_then(|times| times.into_array(rows.num_rows()));
-                assert!(shown(evaluate_column(&cast, &rows)) == shown(expected), "{cast} of {from:?} {from_zone:?} {last}");
+                assert!(
+                    comparable(evaluate_column(&cast, &rows)) == comparable(expected),
+                    "{cast} of {from:?} {from_zone:?} {last}"
+                );
             }
         }
         assert!(fast_path_count > 18, "{fast_path_count}");
@@ -209,8 +216,9 @@ mod tests {
             let times = TimestampNanosecondArray::from(vec![Some(-1), None, Some(20_000 * DAY_NS - 1), Some(last)]);
             let rows = RecordBatch::try_from_iter([("t", Arc::new(times.with_timezone_opt(zone)) as ArrayRef)]).unwrap();
             for (months, days, nanoseconds) in [(0, 0, 1), (0, -400, 5), (0, 31, -1), (1, 0, 0)] {
-                let by = Arc::new(Literal::new(ScalarValue::new_interval_mdn(months, days, nanoseconds)));
-                let sum: Arc<dyn PhysicalExpr> = Arc::new(BinaryExpr::new(Arc::new(Column::new("t", 0)), Operator::Plus, by));
+                let interval = Arc::new(Literal::new(ScalarValue::new_interval_mdn(months, days, nanoseconds)));
+                let sum: Arc<dyn PhysicalExpr> =
+                    Arc::new(BinaryExpr::new(Arc::new(Column::new("t", 0)), Operator::Plus, interval));
                 assert_eq!(LinearTimestampExpr::from_expr(&sum, rows.schema_ref()).is_some(), months == 0 && zone.is_none());
                 let expected = sum.evaluate(&rows).and_then(|later| later.into_array(rows.num_rows()));
                 assert_eq!(evaluate_column(&sum, &rows).map_err(|e| e.to_string()), expected.map_err(|e| e.to_string()));

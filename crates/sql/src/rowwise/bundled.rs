@@ -1,7 +1,9 @@
-//! Compiles a row-wise query over a table with [`bundles`].
+//! Compiles a row-wise query over a table with [`bundles`]: struct columns that each stand for many columns of a wide
+//! table, to keep planning fast.
 //!
-//! Only the columns outside bundles are compiled by DataFusion. The wanted columns of the bundles are then appended to the input
-//! and to each step, so a reader that needs three columns of a bundle reads only those.
+//! Only the columns outside bundles are compiled by DataFusion. The requested columns of the bundles are then appended
+//! to the input and passed unchanged through each step, so a reader that needs three columns of a bundle reads only
+//! those.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -29,7 +31,7 @@ pub(super) fn find_table(mut plan: &LogicalPlan) -> Option<BundledTable> {
     source_as_provider(&scan.source).ok()?.downcast_ref::<BundledTable>().cloned()
 }
 
-/// Compiles the wanted columns of a plan over `table`, or all of them.
+/// Compiles the requested `columns` of a plan over `table`, or all of them if it is `None`.
 pub(super) fn compile(
     session: &SessionContext,
     plan: &LogicalPlan,
@@ -42,7 +44,8 @@ pub(super) fn compile(
         Some(names) => names.to_vec(),
         None => prepared_schema(&bundles::flat_schema(output), path)?.fields().iter().map(|f| f.name().clone()).collect(),
     };
-    let members = output.fields().iter().filter_map(|field| bundle_schema::members(field)).flat_map(|fields| fields.iter());
+    let members =
+        output.fields().iter().filter_map(|field| bundle_schema::bundle_members(field)).flat_map(|fields| fields.iter());
     let bundled_names: HashSet<&String> = members.map(|field| field.name()).collect();
     let (pass_through_names, computed_names): (Vec<String>, Vec<String>) =
         requested_names.iter().cloned().partition(|name| bundled_names.contains(name));
@@ -69,11 +72,12 @@ pub(super) fn compile(
     let pass_through_start = final_schema.fields().len() - pass_through_names.len();
     let output_positions: HashMap<&String, usize> =
         computed_names.iter().zip(0..).chain(pass_through_names.iter().zip(pass_through_start..)).collect();
-    let order: Vec<usize> = requested_names.iter().map(|name| output_positions[name]).collect();
-    let ordered_schema = Schema::new(order.iter().map(|index| Arc::clone(&final_schema.fields()[*index])).collect::<Fields>());
+    let output_indices: Vec<usize> = requested_names.iter().map(|name| output_positions[name]).collect();
+    let ordered_schema =
+        Schema::new(output_indices.iter().map(|index| Arc::clone(&final_schema.fields()[*index])).collect::<Fields>());
     compiled.schema = prepared_schema(&ordered_schema, path)?;
     compiled.steps.push(RowwiseStep::Project(
-        order.iter().map(|index| column(final_schema.field(*index).name(), *index)).collect(),
+        output_indices.iter().map(|index| column(final_schema.field(*index).name(), *index)).collect(),
         Arc::new(ordered_schema),
     ));
     Ok(compiled)

@@ -96,6 +96,7 @@ impl FileSource for RowSource {
     }
 }
 
+/// Opens each file of a [`RowSource`] as a stream of batches.
 struct RowFileOpener {
     reader: &'static dyn RowFormat,
     url: ObjectStoreUrl,
@@ -143,6 +144,7 @@ pub(crate) fn file_scan_config(node: &dyn ExecutionPlan) -> Option<&FileScanConf
     source.downcast_ref()
 }
 
+/// Returns a scan with the same configuration and projection, but another file source.
 fn replace_source(
     config: &FileScanConfig,
     source: &dyn FileSource,

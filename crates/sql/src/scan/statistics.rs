@@ -35,8 +35,10 @@ pub(super) fn scan_properties(
     let schema = types::schema(columns);
     match file_stats {
         TableFileStats::Parquet(footers) if partition_columns == 0 => parquet_scan_properties(footers, &schema),
-        TableFileStats::Parquet(footers) => Ok(ScanProperties::from_row_count(footers.rows(), &schema, true)),
-        TableFileStats::Rows { rows } => Ok(ScanProperties::from_row_count(*rows, &schema, true)),
+        TableFileStats::Parquet(footers) => {
+            Ok(ScanProperties::from_row_count(footers.rows(), &schema, /* splittable */ true))
+        }
+        TableFileStats::Rows { rows } => Ok(ScanProperties::from_row_count(*rows, &schema, /* splittable */ true)),
         TableFileStats::Text { rows, splittable, .. } => Ok(ScanProperties::from_row_count(*rows, &schema, *splittable)),
     }
 }
@@ -50,6 +52,7 @@ impl ScanProperties {
     }
 }
 
+/// Merges the statistics of the Parquet footers, and determines which columns can be used for pruning.
 fn parquet_scan_properties(footers: &FooterSummary, schema: &SchemaRef) -> Result<ScanProperties, DataError> {
     let per_file = footers.iter().map(|file| file_statistics(file, schema)).collect::<Result<Vec<_>, _>>();
     let merged = per_file.and_then(|per_file| match per_file.is_empty() {

@@ -24,9 +24,9 @@ use crate::workarounds::functional_dependencies::TrueDependencyPlanner;
 pub(crate) struct QueryScope {
     /// The state used for planning.
     pub(crate) state: SessionState,
-    /// The name and schema of each table and view, without bundles.
+    /// The name and schema of each table and view, with any bundles expanded to their columns.
     pub(crate) table_schemas: Vec<(String, SchemaRef)>,
-    /// The bundles that the tables have in place of some columns.
+    /// The struct columns (bundles) that stand for many columns of the wide tables during planning.
     pub(super) bundles: Option<ColumnBundles>,
     schema: Arc<MemorySchemaProvider>,
 }
@@ -76,6 +76,7 @@ impl QueryScope {
     }
 }
 
+/// Returns a copy of the session's state whose catalog contains only `schema`.
 fn state_with_catalog(session: &SessionContext, schema: Arc<MemorySchemaProvider>) -> QueryResult<SessionState> {
     let state = session.state();
     let catalog_options = state.config_options().catalog.clone();

@@ -8,7 +8,7 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator};
 
 /// Returns one warning for each distinct integer division in the plan as written.
-pub(super) fn warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
+pub(super) fn integer_division_warnings(plan: &LogicalPlan, path: &str) -> Vec<String> {
     let mut divisions = BTreeSet::new();
     // Expressions whose type cannot be determined are reported elsewhere.
     let _ = plan.apply_with_subqueries(|node| {

@@ -15,7 +15,7 @@ use crate::functions::catalog::describe_functions;
 use crate::nesting_limit::MAX_SQL_DEPTH;
 use crate::workarounds::aggregate_name_collisions;
 
-/// The path that errors use to refer to an ad-hoc statement.
+/// The path that errors use in place of a job file key to refer to an ad-hoc statement.
 pub const JOB_PATH: &str = "sql";
 
 /// Converts an error from planning `sql` into a [`JobError`] with a location and a hint.
@@ -66,17 +66,17 @@ fn path_with_position(path: &str, sql: &str, table: Option<&str>, name: &str) ->
     }
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap_or_default();
     let word_at = |index: usize| match &tokens.get(index)?.token {
-        Token::Word(word_at) => Some(word_at.value.as_str()),
+        Token::Word(word) => Some(word.value.as_str()),
         _ => None,
     };
-    let of_table = |index: usize| {
+    let has_table_qualifier = |index: usize| {
         table.is_none_or(|table| index >= 2 && word_at(index - 2) == Some(table) && tokens[index - 1].token == Token::Period)
     };
     let find_name = |require_qualifier: bool| {
-        (0..tokens.len()).find(|index| word_at(*index) == Some(name) && (!require_qualifier || of_table(*index)))
+        (0..tokens.len()).find(|index| word_at(*index) == Some(name) && (!require_qualifier || has_table_qualifier(*index)))
     };
     // Prefer an occurrence that has the table qualifier.
-    match find_name(true).or_else(|| find_name(false)) {
+    match find_name(/* require_qualifier */ true).or_else(|| find_name(/* require_qualifier */ false)) {
         Some(index) => format!("{path}[{}:{}]", tokens[index].span.start.line, tokens[index].span.start.column),
         None => path.to_owned(),
     }
@@ -119,6 +119,7 @@ fn string_argument_error(function: &str, scope: &QueryScope, path: &str) -> JobE
     )
 }
 
+/// Returns the hint for an unknown column: a scope or case problem, a similar name, or the list of columns.
 fn column_hint(name: &str, columns: &[&str]) -> String {
     if columns.contains(&name) {
         return format!(

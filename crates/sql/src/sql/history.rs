@@ -1,5 +1,7 @@
-//! Point-in-time features: specializes the view of a `history` section for the column types of its tables. See
-//! [`sheaf_job::history`].
+//! Adapts the SQL of point-in-time features to the column types of their tables, and warns about time zones.
+//!
+//! The `history` section of a job file defines aggregates over the events that precede each row. It is compiled to a
+//! view, which is specialized here when the types are known. See [`sheaf_job::history`].
 
 use std::borrow::Cow;
 

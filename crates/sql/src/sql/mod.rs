@@ -2,6 +2,9 @@
 //!
 //! Every user query goes through [`plan`] or one of its variants, which use DataFusion's SQL planner. Views are
 //! inlined, parameters are replaced by their values, and the current time is fixed. Planning never reads a row.
+//!
+//! To keep planning fast for wide tables, columns that a query only passes through are grouped into struct columns
+//! called [`bundles`].
 
 pub mod bundles;
 pub(crate) mod catalog;
@@ -69,7 +72,7 @@ pub struct SqlView {
     pub replaces_existing: bool,
 }
 
-/// Converts the views of a dataset document to the form that the planner takes.
+/// Converts the views stored with a dataset to the form that the planner takes.
 pub fn to_sql_views(views: &[sheaf_formats::source::StoredView]) -> Vec<SqlView> {
     let to_sql_view = |view: &sheaf_formats::source::StoredView| SqlView {
         name: view.name.clone(),
@@ -141,8 +144,11 @@ pub(crate) async fn plan_without_bundles(
     now_ns: i64,
     path: &str,
 ) -> Result<PlannedQuery, JobError> {
-    plan_request(&PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false }, false)
-        .await
+    plan_request(
+        &PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: false },
+        /* may_bundle */ false,
+    )
+    .await
 }
 
 /// Plans an ad-hoc query like [`plan`]. Its result is only displayed, so a top-level LIMIT does not require an ORDER
@@ -193,21 +199,20 @@ fn plan_request<'a>(request: &'a PlanRequest<'a>, may_bundle: bool) -> BoxFuture
 
 /// Plans the views and then the query. Returns `None` if one of them cannot be planned with the bundles.
 async fn plan_in_scope(request: &PlanRequest<'_>, bundles: Option<ColumnBundles>) -> Result<Option<PlannedQuery>, JobError> {
-    let &PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit: allow_top_level_limit } =
-        request;
+    let &PlanRequest { session, tables, views, sql, job_params, now_ns, path, allow_unordered_limit } = request;
     let mut scope = QueryScope::new(session, tables, bundles)?;
     let mut view_registry = ViewRegistry::default();
     for view in views {
         let (view_sql, warnings) = history::specialize_view(&view.sql, &scope)?;
         // The `false` is `allow_unordered_limit`: in a view, LIMIT always requires ORDER BY.
         let planned = plan_statement(&scope, &view_registry, &view_sql, job_params, now_ns, (&view.path, false)).await?;
-        let Some(PlannedStatement { mut query, table_reference_count: relations }) = planned else { return Ok(None) };
+        let Some(PlannedStatement { mut query, table_reference_count }) = planned else { return Ok(None) };
         query.warnings.extend(warnings);
-        let planned = PlannedStatement { query: query.without_ordering(&view.path), table_reference_count: relations };
+        let planned = PlannedStatement { query: query.without_ordering(&view.path), table_reference_count };
         view_registry.add(view, &planned);
         scope.add_view(view, planned.query.plan)?;
     }
-    let planned = plan_statement(&scope, &view_registry, sql, job_params, now_ns, (path, allow_top_level_limit)).await?;
+    let planned = plan_statement(&scope, &view_registry, sql, job_params, now_ns, (path, allow_unordered_limit)).await?;
     let Some(PlannedStatement { mut query, .. }) = planned else { return Ok(None) };
     if scope.bundles.is_some() {
         query.plan = bundles::normalize_compared_bundles(query.plan).map_err(|e| JobError::at(path, message(&e)))?;
@@ -222,7 +227,7 @@ struct PlannedStatement {
     table_reference_count: u64,
 }
 
-/// Parses, binds and plans one statement, without applying Sheaf's rules.
+/// Parses, binds and plans one statement, without applying the determinism rewrites of [`rules`].
 async fn plan_as_written(
     scope: &QueryScope,
     view_registry: &ViewRegistry,
@@ -281,11 +286,12 @@ async fn plan_without_size_check(
 fn is_unknown_everywhere(error: &JobError, scope: &QueryScope) -> bool {
     let ErrorKind::UnknownColumn(name) = &error.kind else { return false };
     // DataFusion renames a repeated column `a` of a subquery to `a:1`.
-    let is_generated = name.starts_with(crate::bundle_schema::PREFIX) || name.contains(':');
+    let is_generated = name.starts_with(crate::bundle_schema::BUNDLE_PREFIX) || name.contains(':');
     !is_generated && scope.table_schemas.iter().all(|(_, schema)| schema.column_with_name(name).is_none())
 }
 
-/// Plans one statement and applies Sheaf's rules. Returns `None` if the scope has bundles and the statement needs their columns.
+/// Plans one statement and applies the determinism rewrites. Returns `None` if the scope has bundles and the statement
+/// needs their columns.
 async fn plan_statement(
     scope: &QueryScope,
     view_registry: &ViewRegistry,
@@ -307,7 +313,7 @@ async fn plan_statement(
     if needs_columns(&plan) {
         return Ok(None);
     }
-    let division_warnings = division::warnings(&plan, path);
+    let division_warnings = division::integer_division_warnings(&plan, path);
     syntax::check(&plan, path)?;
     let plan = rules::enforce_sql_semantics(plan, path)?;
     // The rewrite can enlarge the plan, so check the limits again.
@@ -331,8 +337,8 @@ async fn plan_statement(
 }
 
 impl PlannedQuery {
-    /// Removes a top-level ORDER BY without LIMIT, and adds a warning. Stored rows use the canonical order, and views
-    /// are unordered.
+    /// Removes a top-level ORDER BY without LIMIT, and adds a warning. Stored rows are written in Sheaf's own
+    /// deterministic order, and views are unordered.
     pub fn without_ordering(mut self, path: &str) -> Self {
         if let Some(plan) = shape::without_order(&self.plan) {
             self.shape = shape::classify_plan(&plan);
@@ -360,6 +366,7 @@ impl PlannedQuery {
     }
 }
 
+/// Returns the names of the tables that the plan and its subqueries scan.
 fn base_tables(plan: &LogicalPlan) -> Result<BTreeSet<String>, datafusion::common::DataFusionError> {
     let mut tables = BTreeSet::new();
     plan.apply_with_subqueries(|node| {

@@ -64,7 +64,7 @@ fn replacement(
         }
         None if name == NOW => {
             used_params.uses_now = true;
-            let now = DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(SecondsFormat::Nanos, true);
+            let now = DateTime::from_timestamp_nanos(now_ns).to_rfc3339_opts(SecondsFormat::Nanos, /* use_z */ true);
             Ok(Some(cast(now, DataType::Timestamp(None, TimezoneInfo::None))))
         }
         None => Err((format!("unknown parameter `{id}`"), known_params_hint(params))),

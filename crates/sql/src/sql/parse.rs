@@ -23,7 +23,7 @@ use crate::workarounds::{distinct_from_precedence, ignore_nulls_placement};
 use crate::{functions, nesting_limit};
 
 /// The maximum number of table references in a query, counting every use in its views and CTEs.
-pub(super) const MAX_RELATIONS: u64 = 100;
+pub(super) const MAX_TABLE_REFERENCES: u64 = 100;
 
 /// Parses `sql`, which must be exactly one SELECT statement.
 pub(super) fn parse(sql: &str, path: &str) -> Result<ast::Statement, JobError> {
@@ -92,30 +92,32 @@ pub(super) fn inspect(
         view_registry,
         uses_clock: false,
         views: BTreeSet::new(),
-        cte_relations: BTreeMap::new(),
+        cte_reference_counts: BTreeMap::new(),
         cte_definitions: Vec::new(),
         reference_count_stack: vec![0],
     };
     if let ControlFlow::Break(feature) = walk(statement, &mut inspector) {
         return Err(unsupported(path, feature).hint(unsupported::hint(feature)));
     }
-    let relations = inspector.reference_count_stack.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
-    if relations > MAX_RELATIONS {
-        let error = JobError::at(path, format!("the query reads {relations} tables, at most {MAX_RELATIONS} are allowed"));
+    let table_references = inspector.reference_count_stack.iter().fold(0, |sum: u64, n| sum.saturating_add(*n));
+    if table_references > MAX_TABLE_REFERENCES {
+        let error =
+            JobError::at(path, format!("the query reads {table_references} tables, at most {MAX_TABLE_REFERENCES} are allowed"));
         return Err(error.hint(
             "views and WITH queries count each time they are referenced; split the job, or write one of them to files first",
         ));
     }
-    Ok(StatementReferences { uses_clock: inspector.uses_clock, views: inspector.views, table_reference_count: relations })
+    Ok(StatementReferences { uses_clock: inspector.uses_clock, views: inspector.views, table_reference_count: table_references })
 }
 
+/// The visitor behind [`inspect`]. It breaks with the name of the first unsupported feature.
 struct StatementInspector<'a> {
     view_registry: &'a ViewRegistry,
     uses_clock: bool,
     views: BTreeSet<String>,
     /// The number of table references of each CTE seen so far, by name. If several CTEs share a name, this is the
     /// maximum.
-    cte_relations: BTreeMap<String, u64>,
+    cte_reference_counts: BTreeMap<String, u64>,
     /// The address of each query that defines a CTE, with the CTE's name.
     cte_definitions: Vec<(*const ast::Query, String)>,
     /// The number of table references counted in each query that is being visited.
@@ -167,7 +169,7 @@ impl VisitorMut for StatementInspector<'_> {
         match self.cte_definitions.iter().rposition(|(cte_query, _)| std::ptr::eq(*cte_query, address)) {
             Some(i) => {
                 let (_, name) = self.cte_definitions.swap_remove(i);
-                let max_count = self.cte_relations.entry(name).or_default();
+                let max_count = self.cte_reference_counts.entry(name).or_default();
                 *max_count = count.max(*max_count);
             }
             None => self.add_references(count),
@@ -176,11 +178,11 @@ impl VisitorMut for StatementInspector<'_> {
     }
 
     fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<Self::Break> {
-        let Some(name) = relation.0.last().and_then(|cte_count| cte_count.as_ident()) else { return ControlFlow::Continue(()) };
+        let Some(name) = relation.0.last().and_then(|part| part.as_ident()) else { return ControlFlow::Continue(()) };
         if self.view_registry.contains(&name.value) {
             self.views.insert(name.value.clone());
         }
-        let cte_count = self.cte_relations.get(&name.value).copied().unwrap_or_default();
+        let cte_count = self.cte_reference_counts.get(&name.value).copied().unwrap_or_default();
         self.add_references(cte_count.max(self.view_registry.table_reference_count(&name.value)));
         ControlFlow::Continue(())
     }
@@ -204,9 +206,9 @@ impl VisitorMut for StatementInspector<'_> {
 }
 
 impl StatementInspector<'_> {
-    fn add_references(&mut self, relations: u64) {
+    fn add_references(&mut self, count: u64) {
         if let Some(current_count) = self.reference_count_stack.last_mut() {
-            *current_count = current_count.saturating_add(relations);
+            *current_count = current_count.saturating_add(count);
         }
     }
 }
@@ -255,7 +257,7 @@ fn fetch_as_limit(query: &mut ast::Query) -> ControlFlow<&'static str> {
     if fetch.with_ties || fetch.percent {
         return ControlFlow::Break("FETCH with PERCENT or WITH TIES");
     }
-    let rows = fetch.quantity.unwrap_or_else(|| ast::Expr::value(ast::Value::Number("1".to_owned(), false)));
+    let rows = fetch.quantity.unwrap_or_else(|| ast::Expr::value(ast::Value::Number("1".to_owned(), /* long */ false)));
     let offset = match query.limit_clause.take() {
         None => None,
         Some(LimitClause::LimitOffset { limit: None, offset, limit_by }) if limit_by.is_empty() => offset,

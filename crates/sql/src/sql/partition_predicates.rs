@@ -1,6 +1,8 @@
 //! Extracts predicates for partition pruning from the syntax of a query, before any file is opened.
 //!
-//! The analysis is conservative: a construct that it does not recognize disables pruning.
+//! Each predicate becomes a *probe*: a small query over a table with one row of partition values per file, which
+//! returns the files that may match. The analysis is conservative: a construct that it does not recognize disables
+//! pruning.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +15,8 @@ use sheaf_formats::types::ColumnSpec;
 use super::{SqlView, parse};
 use crate::walk::walk;
 
-/// The name of the file index column that a probe query selects.
+/// The name of the file index column that a probe query selects. The slashes make a collision with a real column
+/// unlikely.
 pub(crate) const FILE_INDEX_COLUMN: &str = "number/of/file";
 
 /// One reference to a table in a FROM clause.
@@ -45,6 +48,7 @@ pub(crate) fn find_table_mentions(
     (finder.reference_count > 0 && finder.reference_count == finder.mentions.len()).then_some(finder.mentions)
 }
 
+/// A visitor that counts the references to a table, and collects those that a WHERE clause filters directly.
 struct MentionFinder<'l> {
     table: &'l str,
     columns: &'l [ColumnSpec],
@@ -129,6 +133,7 @@ fn directly_filtered_tables(from: &TableWithJoins) -> Vec<&TableFactor> {
     tables
 }
 
+/// Splits a predicate at its top-level ANDs.
 fn conjuncts(predicate: &Expr) -> Vec<&Expr> {
     match predicate {
         Expr::BinaryOp { left, op: BinaryOperator::And, right } => [conjuncts(left), conjuncts(right)].concat(),

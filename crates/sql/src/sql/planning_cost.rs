@@ -1,7 +1,8 @@
 //! Rejects queries that would take many minutes to plan, before the optimizer starts.
 //!
 //! DataFusion 55 takes time quadratic in the columns of a plan node and in the number of subqueries. Each branch of a
-//! union is a task that receives the plan of all branches, which is quadratic too. A bundle counts as one column here.
+//! union is a task that receives the plan of all branches, which is quadratic too. A [bundle](super::bundles), which is
+//! a struct that stands for many columns, counts as one column here.
 
 use std::ops::ControlFlow;
 
@@ -55,6 +56,7 @@ pub(super) fn check_plan(plan: &LogicalPlan, path: &str) -> Result<(), JobError>
     widths.check(path)
 }
 
+/// Accumulates the column counts of SELECT lists or plan nodes.
 #[derive(Default)]
 struct NodeWidths {
     max_width: usize,

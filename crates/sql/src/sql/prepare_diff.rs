@@ -1,4 +1,5 @@
-//! Compares the `prepare` SQL of two jobs, to detect columns that are computed differently.
+//! Compares the `prepare` SQL of two jobs, to detect columns that are computed differently. `prepare` is the query that
+//! produces a job's rows from its input tables.
 
 use datafusion::sql::sqlparser::ast::{Expr, Query, Select, SelectItem, SetExpr, Statement};
 use sheaf_job::Job;
@@ -27,11 +28,11 @@ fn is_column(expr: &Expr, name: &str) -> bool {
 ///
 /// Differences in the outermost WHERE clause, in other columns, in paths and in parameter values are ignored.
 pub fn first_changed_column<'a>(old: &Job, new: &Job, mut columns: impl Iterator<Item = &'a String>) -> Option<&'a String> {
-    let view = |job: &Job, name: &String| {
+    let view_sql = |job: &Job, name: &String| {
         let sql = job.tables.iter().find(|table| table.name == *name)?.sql.as_ref()?;
         Some(parse_query(sql).map_or_else(|| sql.clone(), |query| query.to_string()))
     };
-    let same_views = old.tables.iter().all(|table| view(old, &table.name) == view(new, &table.name));
+    let same_views = old.tables.iter().all(|table| view_sql(old, &table.name) == view_sql(new, &table.name));
     // An imported model has no SQL to compare.
     let (old, new) = (PrepareQueryParts::from_job(old)?, PrepareQueryParts::from_job(new)?);
     columns.find(|column| {
@@ -97,10 +98,10 @@ mod tests {
     #[test]
     fn extra_columns_and_filters_do_not_change_a_column() {
         let (old, columns) = (job("SELECT *, ln(a) AS b FROM t"), ["a", "b"].map(String::from));
-        let other = |sql| first_changed_column(&old, &job(sql), columns.iter()).map(String::as_str);
-        assert_eq!(other("select a, ln(a) b, a * a AS c from t where a > 0"), None);
-        assert_eq!(other("SELECT *, ln(a + 1) AS b FROM t"), Some("b"));
-        assert_eq!(other("SELECT * REPLACE (a * 2 AS a), ln(a) AS b FROM t"), Some("a"));
-        assert_eq!(other("SELECT *, ln(a) AS b FROM (SELECT 2 * a AS a FROM t) t"), Some("a"));
+        let changed_column = |sql| first_changed_column(&old, &job(sql), columns.iter()).map(String::as_str);
+        assert_eq!(changed_column("select a, ln(a) b, a * a AS c from t where a > 0"), None);
+        assert_eq!(changed_column("SELECT *, ln(a + 1) AS b FROM t"), Some("b"));
+        assert_eq!(changed_column("SELECT * REPLACE (a * 2 AS a), ln(a) AS b FROM t"), Some("a"));
+        assert_eq!(changed_column("SELECT *, ln(a) AS b FROM (SELECT 2 * a AS a FROM t) t"), Some("a"));
     }
 }

@@ -1,4 +1,7 @@
-//! Classifies a plan as row-wise over one table or general, and reports the first operation that is not row-wise.
+//! Classifies a plan as row-wise or general, and reports the first operation that is not row-wise.
+//!
+//! A row-wise plan only projects and filters one table, so workers can evaluate it as they read the files. A general
+//! plan needs the distributed query engine.
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, LogicalPlan};
@@ -33,9 +36,12 @@ pub(super) fn without_order(plan: &LogicalPlan) -> Option<LogicalPlan> {
     }
 }
 
+/// Walks a plan, and fails with the name of the first operation that is not row-wise.
 #[derive(Default)]
 struct RowWiseChecker {
+    /// The name of the scanned table.
     table: Option<String>,
+    /// Whether the plan has a filter.
     filtered: bool,
 }
 
@@ -60,6 +66,7 @@ impl RowWiseChecker {
     }
 }
 
+/// Returns the SQL name of a node's operation, for error messages.
 fn operation_name(plan: &LogicalPlan) -> &'static str {
     match plan {
         LogicalPlan::Join(_) => "joins",

@@ -1,4 +1,4 @@
-//! View dependencies: finds the views that a query reads, directly or indirectly. They must be stored with the query.
+//! Finds the views that a query reads, directly or indirectly. These views must be stored with the query.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -24,8 +24,8 @@ pub fn view_dependencies(views: &[SqlView], sql: &str) -> Vec<SqlView> {
     dependencies
 }
 
-/// Returns the table and view names in `sql`, with their case preserved as sessions do. Returns no names if the SQL
-/// does not parse.
+/// Returns the table and view names in `sql`. Their case is preserved, because Sheaf's DataFusion sessions treat names
+/// as case-sensitive. Returns no names if the SQL does not parse.
 fn referenced_names(sql: &str) -> BTreeSet<String> {
     let mut names = RelationNames::default();
     if let Ok(mut statement) = parse::parse(sql, "") {
@@ -34,6 +34,7 @@ fn referenced_names(sql: &str) -> BTreeSet<String> {
     names.0
 }
 
+/// A visitor that collects the names of the tables and views that a statement reads.
 #[derive(Default)]
 struct RelationNames(BTreeSet<String>);
 

@@ -63,7 +63,7 @@ fn collision_key(call: &Function) -> String {
 
 /// Adds the always-true condition `index = index` to the FILTER of a call.
 fn add_unique_filter(call: &mut Function, index: usize) {
-    let number = || Box::new(Expr::value(Value::Number(index.to_string(), false)));
+    let number = || Box::new(Expr::value(Value::Number(index.to_string(), /* long */ false)));
     let always_true = Box::new(Expr::BinaryOp { left: number(), op: BinaryOperator::Eq, right: number() });
     call.filter = Some(match call.filter.take() {
         Some(left) => Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right: always_true }),

@@ -75,6 +75,7 @@ fn rewrite_casts(
     })
 }
 
+/// Wraps each inexact cast in a call of [`keep_cast`], unless it is already wrapped.
 fn hide_inexact_casts(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     // The argument of a call is visited right after the call.
     let mut is_hidden = false;
@@ -115,6 +116,7 @@ fn shifts_time(from: &DataType, to: &DataType) -> bool {
     ![types::UTC, "+00:00"].contains(&zone.as_ref())
 }
 
+/// Removes hidden casts to a finer time unit from comparisons and IN lists, by converting the literals instead.
 fn unwrap_timestamp_casts(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| {
         let unwrapped = match &expr {

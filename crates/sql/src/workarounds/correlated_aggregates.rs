@@ -38,7 +38,8 @@ struct SingleRow<'a> {
     condition: Option<Expr>,
 }
 
-/// Prepares the correlated subquery that `expr` consists of, if any. `outer` is the schema that `expr` reads.
+/// Rewrites `expr` if it is a correlated subquery that DataFusion would decorrelate incorrectly. `outer` is the schema
+/// that `expr` reads.
 pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<Expr>> {
     let (subquery, duplicates) = match &expr {
         Expr::ScalarSubquery(subquery) => (subquery, DuplicateRows::Matter),
@@ -53,6 +54,7 @@ pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<E
     if !has_valid_width || !is_correlated(&plan) || is_plain_aggregate(&plan, outer) {
         return Ok(Transformed::no(expr));
     }
+    // A subquery that is not a single aggregate row only needs its correlated predicates moved to the top.
     let Some(row) = SingleRow::from_plan(&plan)? else {
         let subquery = subquery_of(lift_predicates(plan.as_ref().clone(), duplicates, outer)?);
         return Ok(Transformed::yes(match expr {
@@ -62,6 +64,7 @@ pub(crate) fn rewrite_expr(expr: Expr, outer: &DFSchema) -> Result<Transformed<E
             _ => Expr::ScalarSubquery(subquery),
         }));
     };
+    // Turn each aggregate into a scalar subquery, and evaluate the rest of the subquery in the outer query.
     let input = row.lifted_input(outer)?;
     let aggregate_result = |index: usize| {
         let function = row.aggregate.aggr_expr[index].clone().unalias().alias(result_column(index).name);
@@ -126,9 +129,9 @@ fn join_single_row(join: &Join, row: &SingleRow<'_>, rewrite_subqueries: Subquer
         Join::try_new(Arc::clone(&join.left), right, Vec::new(), None, JoinType::Inner, constraint, null_equality, false)?;
     let mut plan = LogicalPlan::Join(aggregate_join);
 
-    let result = |index: usize| Ok(Expr::Column(result_column(index).with_relation(LATERAL.into())));
-    let values = row.columns.iter().map(|column| row.resolve(column, outer, &result)).collect::<Result<Vec<_>>>()?;
-    let mut condition = row.condition.as_ref().map(|condition| row.resolve(condition, outer, &result)).transpose()?;
+    let aggregate_result = |index: usize| Ok(Expr::Column(result_column(index).with_relation(LATERAL.into())));
+    let values = row.columns.iter().map(|column| row.resolve(column, outer, &aggregate_result)).collect::<Result<Vec<_>>>()?;
+    let mut condition = row.condition.as_ref().map(|condition| row.resolve(condition, outer, &aggregate_result)).transpose()?;
     for term in join.on.iter().map(|(left, right)| left.clone().eq(right.clone())).chain(join.filter.clone()) {
         condition = and_optional(condition, substitute(&term, join.right.schema(), &values)?);
     }
@@ -205,11 +208,12 @@ impl<'a> SingleRow<'a> {
         lift_predicates(self.aggregate.input.as_ref().clone(), DuplicateRows::Matter, outer).map(Arc::new)
     }
 
-    /// Turns one of this row's expressions into an expression of the outer query. `result` supplies the aggregates.
-    fn resolve(&self, expr: &Expr, outer: &DFSchema, result: &dyn Fn(usize) -> Result<Expr>) -> Result<Expr> {
+    /// Turns one of this row's expressions into an expression of the outer query. `aggregate_result` returns the
+    /// expression for the aggregate with a given index.
+    fn resolve(&self, expr: &Expr, outer: &DFSchema, aggregate_result: &dyn Fn(usize) -> Result<Expr>) -> Result<Expr> {
         let resolved = expr.clone().transform_up(|expr| match expr {
             Expr::Column(column) => match (0..self.aggregate.aggr_expr.len()).find(|index| result_column(*index) == column) {
-                Some(index) => result(index).map(Transformed::yes),
+                Some(index) => aggregate_result(index).map(Transformed::yes),
                 None => Ok(Transformed::no(Expr::Column(column))),
             },
             Expr::OuterReferenceColumn(_, column) if outer.has_column(&column) => Ok(Transformed::yes(Expr::Column(column))),
@@ -256,6 +260,7 @@ fn substitute(expr: &Expr, schema: &DFSchema, values: &[Expr]) -> Result<Expr> {
     Ok(replaced.data)
 }
 
+/// Returns the placeholder column for the result of the aggregate with this index.
 fn result_column(index: usize) -> Column {
     Column::new_unqualified(format!("__aggregate_{index}"))
 }
@@ -268,6 +273,7 @@ fn and_optional(first: Option<Expr>, second: Expr) -> Option<Expr> {
     first.into_iter().chain([second]).reduce(Expr::and)
 }
 
+/// Returns an expression that is `value` where the condition holds or is absent, and null elsewhere.
 fn null_unless(condition: Option<&Expr>, value: Expr) -> Result<Expr> {
     match condition {
         Some(condition) => when(condition.clone(), value).end(),

@@ -49,6 +49,8 @@ pub(crate) fn is_simple(plan: &LogicalPlan, ancestors: &[&LogicalPlan], outer: &
     let mut correlated_conjuncts = split_conjunction(&filter.predicate);
     correlated_conjuncts.retain(|term| term.contains_outer());
     let keys: Vec<&Column> = correlated_conjuncts.iter().flat_map(|term| term.column_refs()).collect();
+    // DataFusion mishandles three cases: an inner operand that is not a plain column, an outer column that an inner one
+    // shadows, and a key whose name is also used for something else.
     let is_computed = |term: &&Expr| inner_operand(term).is_some_and(|operand| !matches!(operand, Expr::Column(_)));
     let is_shadowed =
         |expr: &Expr| matches!(expr, Expr::OuterReferenceColumn(_, column) if filter.input.schema().has_column(column));
@@ -75,7 +77,7 @@ pub(crate) fn lift_predicates(plan: LogicalPlan, duplicates: DuplicateRows, oute
         node_count += 1;
         Ok(TreeNodeRecursion::Continue)
     })?;
-    let lifted = KeyNamer { node_count, key_count: 0 }.lift(&plan, duplicates)?;
+    let lifted = PredicateLifter { node_count, key_count: 0 }.lift(&plan, duplicates)?;
     let Some(predicate) = conjunction(lifted.predicates) else { return Ok(plan) };
     let filter = LogicalPlan::Filter(Filter::try_new(predicate, Arc::new(lifted.plan))?);
     project(filter, columns(&plan))
@@ -103,23 +105,25 @@ fn inner_operand(term: &Expr) -> Option<&Expr> {
 
 /// A plan without its correlated predicates.
 struct LiftedPlan {
-    /// Has the columns of the original plan and the keys.
+    /// The rewritten plan, which returns the original columns and the key columns.
     plan: LogicalPlan,
     /// The predicates, in terms of the keys and the outer query.
     predicates: Vec<Expr>,
+    /// References to the key columns, which hold the inner operands of the predicates.
     keys: Vec<Expr>,
     /// Whether each outer row selects at most one combination of key values.
     selects_one_group: bool,
 }
 
-/// Names the key columns of one subquery.
-struct KeyNamer {
+/// Moves the correlated predicates of one subquery to its top, and gives their key columns unique names.
+struct PredicateLifter {
     /// The number of plan nodes in the subquery, which distinguishes its key names from those of nested subqueries.
     node_count: usize,
     key_count: usize,
 }
 
-impl KeyNamer {
+impl PredicateLifter {
+    /// Removes the correlated predicates from a plan, bottom-up, and returns them with the remaining plan.
     fn lift(&mut self, plan: &LogicalPlan, duplicates: DuplicateRows) -> Result<LiftedPlan> {
         let mut lifted = LiftedPlan { plan: plan.clone(), predicates: Vec::new(), keys: Vec::new(), selects_one_group: true };
         if !is_correlated(plan) {
@@ -169,7 +173,7 @@ impl KeyNamer {
                 exprs.push(expr.alias(&name));
                 let key = Expr::Column(Column::new_unqualified(name));
                 lifted.keys.push(key.clone());
-                Ok(Transformed::new(key, true, TreeNodeRecursion::Jump))
+                Ok(Transformed::new(key, /* transformed */ true, TreeNodeRecursion::Jump))
             })?;
             lifted.predicates.push(keyed_predicate.data);
         }

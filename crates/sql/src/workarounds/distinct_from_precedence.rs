@@ -22,6 +22,7 @@ use crate::walk;
 const DISTINCT: &str = "IS DISTINCT FROM";
 const NOT_DISTINCT: &str = "IS NOT DISTINCT FROM";
 
+/// The name of each custom operator, and the keywords that it replaces.
 const OPERATORS: [(&str, &[Keyword]); 2] = [
     (DISTINCT, &[Keyword::IS, Keyword::DISTINCT, Keyword::FROM]),
     (NOT_DISTINCT, &[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM]),
@@ -45,9 +46,9 @@ pub(crate) fn parser(sql: &str) -> Result<DFParser<'static>> {
 
 /// Returns how many tokens the keywords take at the start of `tokens`, with the spaces and comments between them.
 fn matched_length(tokens: &[TokenWithSpan], keywords: &[Keyword]) -> Option<usize> {
-    let mut words =
+    let mut significant_tokens =
         tokens.iter().enumerate().filter(|(index, token)| *index == 0 || !matches!(token.token, Token::Whitespace(_)));
-    keywords.iter().try_fold(0, |_, keyword| match words.next()? {
+    keywords.iter().try_fold(0, |_, keyword| match significant_tokens.next()? {
         (index, TokenWithSpan { token: Token::Word(word), .. }) if word.keyword == *keyword => Some(index + 1),
         _ => None,
     })

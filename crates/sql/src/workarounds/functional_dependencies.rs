@@ -22,7 +22,7 @@ use datafusion::sql::sqlparser::ast::{Ident, TableAlias, TableFactor};
 pub(crate) const CONSUMERS: [&str; 4] =
     ["eliminate_duplicated_expr", "eliminate_join", "optimize_projections", "replace_distinct_aggregate"];
 
-/// Runs one of the [`CONSUMERS`] on a plan with true dependencies only.
+/// Runs one of the [`CONSUMERS`] on a plan from which the false dependencies have been removed.
 #[derive(Debug)]
 pub(crate) struct WithTrueDependencies(pub(crate) crate::logical_rule::Rule);
 

@@ -1,4 +1,6 @@
-//! `keep_cast(x)` returns its argument. The optimizer calls it on the casts that DataFusion must not remove from comparisons.
+//! The identity function `keep_cast(x)`, which hides a cast from DataFusion's simplifier.
+//!
+//! The `cast_unwrapping` workaround wraps it around casts that DataFusion must not remove from comparisons.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,6 +14,7 @@ use datafusion::logical_expr::{
 /// The name of the function.
 pub(crate) const NAME: &str = "keep_cast";
 
+/// The implementation of `keep_cast`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct KeepCast;
 
@@ -42,8 +45,8 @@ impl ScalarUDFImpl for KeepCast {
     }
 
     fn signature(&self) -> &Signature {
-        static ONE: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
-        &ONE
+        static SIGNATURE: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
+        &SIGNATURE
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {

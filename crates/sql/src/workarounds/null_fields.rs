@@ -1,5 +1,7 @@
-//! `null_fields(x)` returns a struct or map unchanged, except that its null rows hold no values. The SQL rules call it
-//! before every field access.
+//! The function `null_fields(x)`, which returns a struct or map with the children of its null rows cleared.
+//!
+//! Arrow lets the children of a null value hold anything. The `null_struct_fields` workaround therefore inserts this
+//! function before every field access.
 
 use std::sync::{Arc, LazyLock};
 
@@ -12,6 +14,7 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+/// The implementation of `null_fields`.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct NullFields;
 
@@ -33,8 +36,8 @@ impl ScalarUDFImpl for NullFields {
     }
 
     fn signature(&self) -> &Signature {
-        static ONE: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
-        &ONE
+        static SIGNATURE: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
+        &SIGNATURE
     }
 
     fn return_type(&self, args: &[DataType]) -> Result<DataType> {

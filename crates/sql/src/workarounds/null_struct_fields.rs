@@ -16,8 +16,8 @@ pub(crate) fn guard_accesses(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_up(|expr| match expr {
         Expr::ScalarFunction(call) if call.name() == "get_field" && call.args.len() >= 2 => {
             // One call can follow a whole path, and any struct on it can be null.
-            let step = |parent: Expr, field: Expr| call.func.call(vec![null_fields().call(vec![parent]), field]);
-            Ok(Transformed::yes(call.args[1..].iter().cloned().fold(call.args[0].clone(), step)))
+            let access_field = |parent: Expr, field: Expr| call.func.call(vec![null_fields().call(vec![parent]), field]);
+            Ok(Transformed::yes(call.args[1..].iter().cloned().fold(call.args[0].clone(), access_field)))
         }
         other => Ok(Transformed::no(other)),
     })

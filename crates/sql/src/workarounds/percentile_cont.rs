@@ -77,6 +77,7 @@ impl AggregateUDFImpl for PercentileCont {
 /// The constant parts of one call.
 #[derive(Debug)]
 struct PercentileCall {
+    /// The requested percentile, between 0 and 1.
     fraction: f64,
     descending: bool,
     distinct: bool,
@@ -100,11 +101,11 @@ impl PercentileCall {
 
     /// Interpolates linearly between the two values around the percentile's rank. Reorders `values`.
     fn interpolate(&self, values: &mut [f64]) -> Option<f64> {
-        let order = |a: &f64, b: &f64| if self.descending { b.total_cmp(a) } else { a.total_cmp(b) };
+        let compare = |a: &f64, b: &f64| if self.descending { b.total_cmp(a) } else { a.total_cmp(b) };
         let rank = self.fraction * values.len().checked_sub(1)? as f64;
         let weight = rank.fract();
-        let (_, &mut lower, remaining_values) = values.select_nth_unstable_by(rank as usize, order);
-        let Some(upper) = remaining_values.iter().copied().min_by(order).filter(|upper| weight > 0.0 && *upper != lower) else {
+        let (_, &mut lower, remaining_values) = values.select_nth_unstable_by(rank as usize, compare);
+        let Some(upper) = remaining_values.iter().copied().min_by(compare).filter(|upper| weight > 0.0 && *upper != lower) else {
             return Some(lower);
         };
         // The difference is not finite if it overflows or an end is infinite.

@@ -38,6 +38,7 @@ pub(crate) fn with_property_resets(rule: Rule) -> Rule {
     if rule.name() == ENSURE_REQUIREMENTS_RULE { Arc::new(ResetPropertiesRule(rule)) } else { rule }
 }
 
+/// Inserts a [`ResetEquivalencesExec`] above each affected operator, and then runs the wrapped rule.
 #[derive(Debug)]
 struct ResetPropertiesRule(Rule);
 
@@ -78,6 +79,8 @@ fn is_union_or_grouping_sets(node: &dyn ExecutionPlan) -> bool {
     has_sets || node.is::<UnionExec>() || node.is::<InterleaveExec>()
 }
 
+/// Returns whether the node is a window operator with an aggregate function, as opposed to only functions such as
+/// `rank`.
 fn is_window_aggregate(node: &dyn ExecutionPlan) -> bool {
     let unbounded = node.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr);
     let calls = unbounded.or_else(|| node.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr));
@@ -93,11 +96,13 @@ pub(crate) fn corrected_window_properties(window: &Arc<dyn ExecutionPlan>) -> Re
     })
 }
 
+/// Returns the equivalence properties of a window operator's input, with the operator's own schema.
 fn input_equivalences(window: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProperties> {
     let empty = EquivalenceProperties::new(window.schema());
     window.children().into_iter().try_fold(empty, |properties, input| properties.extend(input.equivalence_properties().clone()))
 }
 
+/// Returns the ordering and the equal columns of `input`, without its constants.
 fn without_constants(input: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProperties> {
     let mut properties = EquivalenceProperties::new_with_orderings(input.schema(), input.output_ordering().cloned());
     for class in input.equivalence_properties().eq_group().iter() {
@@ -110,6 +115,7 @@ fn without_constants(input: &Arc<dyn ExecutionPlan>) -> Result<EquivalenceProper
     Ok(properties)
 }
 
+/// Returns the plan properties of `node` with its equivalence properties replaced.
 fn with_equivalences(node: &Arc<dyn ExecutionPlan>, equivalences: EquivalenceProperties) -> Arc<PlanProperties> {
     let current = node.properties();
     Arc::new(PlanProperties::new(equivalences, current.partitioning.clone(), current.emission_type, current.boundedness))

@@ -32,7 +32,7 @@ static BUILTINS: LazyLock<[ScalarUDF; 5]> = LazyLock::new(|| {
 pub(crate) struct ToTimestamp(usize);
 
 /// Returns the wrappers of all `to_timestamp*` functions.
-pub(crate) fn all() -> [ToTimestamp; 5] {
+pub(crate) fn wrappers() -> [ToTimestamp; 5] {
     [0, 1, 2, 3, 4].map(ToTimestamp)
 }
 

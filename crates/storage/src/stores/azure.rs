@@ -123,8 +123,8 @@ mod tests {
     /// Builds a store and returns its display name. No request is made.
     fn open_store(settings: Value) -> Result<String, String> {
         let environment = |name: &str| (name == "AZURE_STORAGE_ACCOUNT").then(|| "theirs".to_owned());
-        let access: StoreSettings = serde_json::from_value(settings).unwrap();
-        open("box", &access, &environment).map(|store| store.to_string())
+        let store_settings: StoreSettings = serde_json::from_value(settings).unwrap();
+        open("box", &store_settings, &environment).map(|store| store.to_string())
     }
 
     #[test]

@@ -16,13 +16,13 @@ use super::{azure, gcs, s3, web};
 pub(super) struct StoreBackend {
     /// The scheme of canonical locations.
     pub(super) scheme: &'static str,
-    /// Other URL schemes that are accepted for it.
+    /// Other URL schemes that are accepted for this backend.
     pub(super) scheme_aliases: &'static [&'static str],
-    /// Whether it is a plain web server: locations are percent-encoded URLs, and files can be read but not listed or
-    /// written.
+    /// Whether the backend is a plain web server: locations are percent-encoded URLs, and files can be read but not
+    /// listed or written.
     pub(super) is_web: bool,
     /// Opens a bucket, container or server by its name.
-    pub(super) open: fn(place: &str, access: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult,
+    pub(super) open: fn(bucket: &str, settings: &StoreSettings, environment: EnvLookup<'_>) -> OpenStoreResult,
 }
 
 /// A store, or a message that explains why its settings are invalid.

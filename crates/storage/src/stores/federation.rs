@@ -16,6 +16,7 @@ use tokio::sync::Mutex;
 
 use super::idle_timeout::IDLE_TIMEOUT;
 
+/// The OAuth scope that is requested for access tokens.
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 
 /// The lifetime that is requested for the token of an impersonated service account. It is also Google's default.
@@ -54,6 +55,7 @@ struct TokenFormat {
 pub(super) struct FederatedCredentials {
     account: ExternalAccount,
     client: reqwest::Client,
+    /// The time at which the token must be renewed, and the token.
     cached: Mutex<Option<(Instant, Arc<GcpCredential>)>>,
 }
 
@@ -97,7 +99,7 @@ impl FederatedCredentials {
             }
         };
         match source.format.as_ref().and_then(|format| format.subject_token_field_name.as_deref()) {
-            Some(field) => string_field(&parse(&text)?, field),
+            Some(field) => string_field(&parse_json(&text)?, field),
             None => Ok(text.trim().to_owned()),
         }
     }
@@ -116,14 +118,14 @@ impl FederatedCredentials {
         if let Some(project) = &account.workforce_pool_user_project {
             form.push(("options", json!({"userProject": project}).to_string()));
         }
-        let exchange_response = parse(&send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
+        let exchange_response = parse_json(&send(self.client.post(&account.token_url).form(&form), "the token service").await?)?;
         let token = string_field(&exchange_response, "access_token")?;
         let Some(url) = &account.service_account_impersonation_url else {
             return Ok((token, exchange_response["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS)));
         };
         let body = json!({"scope": [SCOPE], "lifetime": format!("{LIFETIME_SECONDS}s")}).to_string();
         let request = self.client.post(url).bearer_auth(token).header("content-type", "application/json").body(body);
-        let impersonation_response = parse(&send(request, "service account impersonation").await?)?;
+        let impersonation_response = parse_json(&send(request, "service account impersonation").await?)?;
         Ok((string_field(&impersonation_response, "accessToken")?, LIFETIME_SECONDS))
     }
 }
@@ -137,7 +139,7 @@ async fn send(request: RequestBuilder, service: &str) -> Result<String, String> 
     if status.is_success() { Ok(body) } else { Err(format!("{service} returned {status}: {body}")) }
 }
 
-fn parse(text: &str) -> Result<Value, String> {
+fn parse_json(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).map_err(|e| format!("a token response is not valid JSON: {e}"))
 }
 

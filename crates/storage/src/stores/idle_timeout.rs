@@ -125,6 +125,7 @@ mod tests {
         pause: Duration,
     }
 
+    /// A response body: the server's remaining chunks, and the timer for the next one.
     struct SlowBody(SlowServer, Pin<Box<Sleep>>);
 
     impl Body for SlowBody {

@@ -1,8 +1,8 @@
 //! A size-limited cache of metadata of remote files, such as Parquet footers, which saves requests to object stores.
 //!
-//! Keys are digests of the pinned files, including their ETags, so a changed file never finds an outdated entry. Callers
-//! read the same files in the same order again and again. LRU eviction would then miss every time once the cache is full,
-//! so the cache evicts a pseudorandom entry instead.
+//! Keys are digests of the files' locations and versions, including their ETags, so a changed file never finds an
+//! outdated entry. Callers read the same files in the same order again and again. LRU eviction would then miss every
+//! time once the cache is full, so the cache evicts a pseudorandom entry instead.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 /// The approximate memory of an entry in addition to its value.
-const ENTRY_BYTES: usize = 256;
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
 /// Identifies the contents of a list of files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +20,7 @@ pub struct ContentKey(pub(crate) [u8; 32]);
 
 /// A size-limited cache with pseudorandom eviction, keyed by file contents.
 pub struct MetadataCache<T: ?Sized> {
+    /// The maximum total size of the entries, in bytes.
     limit: usize,
     entries: Mutex<CacheEntries<T>>,
 }
@@ -43,12 +44,13 @@ impl<T: ?Sized> MetadataCache<T> {
 
     /// Stores a value of `bytes` bytes, unless it is larger than the whole cache.
     pub fn insert(&self, key: ContentKey, value: Arc<T>, bytes: usize) {
-        let (bytes, mut entries) = (bytes.saturating_add(ENTRY_BYTES), self.entries());
+        let (bytes, mut entries) = (bytes.saturating_add(ENTRY_OVERHEAD_BYTES), self.entries());
         if bytes > self.limit || entries.values.contains_key(&key) {
             return;
         }
         while entries.bytes + bytes > self.limit {
-            // Keys are digests, so the next key is unrelated to the order of use.
+            // Evict the entry that follows the new key, wrapping around. Keys are digests, so this choice is unrelated
+            // to the order of use.
             let next = entries.values.range(key..).chain(&entries.values).next().map(|(key, _)| *key);
             let Some((_, freed_bytes)) = next.and_then(|key| entries.values.remove(&key)) else { break };
             entries.bytes -= freed_bytes;
@@ -101,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_cache_keeps_its_limit_and_serves_part_of_a_larger_scan() {
-        let cache = MetadataCache::new(100 * (ENTRY_BYTES + 10));
+        let cache = MetadataCache::new(100 * (ENTRY_OVERHEAD_BYTES + 10));
         let keys: Vec<_> = (0..120).map(|i| create_key(&format!("s3://lake/{i}"), Some("1")).unwrap()).collect();
         keys.iter().for_each(|key| cache.insert(*key, Arc::new(()), 10));
         cache.insert(create_key("s3://lake/huge", Some("1")).unwrap(), Arc::new(()), 1 << 20);

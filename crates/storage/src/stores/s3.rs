@@ -7,9 +7,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{Certificate, ClientOptions};
 use serde::Deserialize;
 
+use super::aws_profile;
 use super::backends::{CredentialSource, EnvLookup, OpenStoreResult, StoreBackend, StoreSettings, client_options, retry_config};
 use super::idle_timeout::IdleTimeoutConnector;
-use super::profile;
 use super::unsigned::UnsignedConnector;
 
 pub(super) static BACKEND: StoreBackend = StoreBackend { scheme: "s3", scheme_aliases: &["s3a", "s3n"], is_web: false, open };
@@ -53,6 +53,7 @@ fn open(bucket: &str, store_settings: &StoreSettings, environment: EnvLookup<'_>
     Ok(Arc::new(store))
 }
 
+/// Returns a client builder with the credentials, region and endpoint that the settings select.
 fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<'_>) -> Result<AmazonS3Builder, String> {
     let mut builder =
         AmazonS3Builder::new().with_bucket_name(bucket).with_retry(retry_config()).with_http_connector(IdleTimeoutConnector);
@@ -86,10 +87,10 @@ fn configure_builder(bucket: &str, settings: S3Settings, environment: EnvLookup<
             region = region.or_else(|| region_from_env(environment));
             endpoint = endpoint.or_else(|| endpoint_from_env(environment));
             allow_http |= is_truthy(environment("AWS_ALLOW_HTTP"));
-            let aws_profile = profile::load_profile(name.as_deref(), environment)?;
-            region = region.or(aws_profile.region);
-            endpoint = endpoint.or(aws_profile.endpoint);
-            match aws_profile.keys {
+            let loaded_profile = aws_profile::load_profile(name.as_deref(), environment)?;
+            region = region.or(loaded_profile.region);
+            endpoint = endpoint.or(loaded_profile.endpoint);
+            match loaded_profile.keys {
                 Ok(Some(keys)) => builder.with_credentials(Arc::new(keys)),
                 _ if name.is_none() && has_role_variables(environment) => use_role(builder, environment),
                 Ok(None) => use_no_credentials(builder),
@@ -124,6 +125,7 @@ fn has_role_variables(environment: EnvLookup<'_>) -> bool {
     combinations.iter().any(|names| names.iter().all(|name| environment(name).is_some()))
 }
 
+/// Configures role credentials from the [`ROLE_ENV_VARS`] that are set.
 fn use_role(mut builder: AmazonS3Builder, environment: EnvLookup<'_>) -> AmazonS3Builder {
     for name in ROLE_ENV_VARS {
         if let (Some(value), Ok(key)) = (environment(name), name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>()) {
@@ -133,6 +135,7 @@ fn use_role(mut builder: AmazonS3Builder, environment: EnvLookup<'_>) -> AmazonS
     builder
 }
 
+/// Configures anonymous access with unsigned requests.
 fn use_no_credentials(builder: AmazonS3Builder) -> AmazonS3Builder {
     let remedy = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY or AWS_PROFILE, or give the bucket `credentials: role` in \
                   SHEAF_STORES to use the machine's role";
@@ -208,33 +211,36 @@ mod tests {
     fn settings_select_the_credential_source() {
         // Ignore the AWS profiles of the user who runs the tests.
         let no_profiles = [("AWS_SHARED_CREDENTIALS_FILE", "/nowhere"), ("AWS_CONFIG_FILE", "/nowhere")];
-        let shell =
+        let shell_variables =
             [("AWS_ACCESS_KEY_ID", "env"), ("AWS_SECRET_ACCESS_KEY", "s"), ("AWS_SESSION_TOKEN", "t"), ("AWS_REGION", "r")];
         let static_keys = json!({"access_key": "k", "secret_key": "s", "session_token": "t", "endpoint": "https://h"});
-        assert_eq!(resolved_config(static_keys, &shell), expected_config(["k", "t", "us-east-1", "https://h", "false", ""]));
         assert_eq!(
-            resolved_config(json!({}), &shell),
+            resolved_config(static_keys, &shell_variables),
+            expected_config(["k", "t", "us-east-1", "https://h", "false", ""])
+        );
+        assert_eq!(
+            resolved_config(json!({}), &shell_variables),
             expected_config(["", "", "us-east-1", "", "true", ""]),
             "the environment is ignored by default"
         );
         assert_eq!(
-            resolved_config(json!({"credentials": "environment"}), &shell),
+            resolved_config(json!({"credentials": "environment"}), &shell_variables),
             expected_config(["env", "t", "r", "", "false", ""])
         );
         assert_eq!(
             resolved_config(json!({"credentials": "environment"}), &no_profiles),
             expected_config(["", "", "us-east-1", "", "true", ""])
         );
-        let pod = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn"), ("AWS_ACCESS_KEY_ID", "env")];
+        let pod_variables = [("AWS_WEB_IDENTITY_TOKEN_FILE", "/token"), ("AWS_ROLE_ARN", "arn"), ("AWS_ACCESS_KEY_ID", "env")];
         assert_eq!(
-            resolved_config(json!({"credentials": "role"}), &pod),
+            resolved_config(json!({"credentials": "role"}), &pod_variables),
             expected_config(["", "", "us-east-1", "", "false", "/token"])
         );
         // A web identity is used without `credentials: role`, but only if both of its variables are set.
         let from_environment =
             |variables| resolved_config(json!({"credentials": "environment"}), &[&no_profiles[..], variables].concat());
-        assert_eq!(from_environment(&pod[..2]), expected_config(["", "", "us-east-1", "", "false", "/token"]));
-        assert_eq!(from_environment(&pod[..1]), expected_config(["", "", "us-east-1", "", "true", ""]));
+        assert_eq!(from_environment(&pod_variables[..2]), expected_config(["", "", "us-east-1", "", "false", "/token"]));
+        assert_eq!(from_environment(&pod_variables[..1]), expected_config(["", "", "us-east-1", "", "true", ""]));
     }
 
     #[test]

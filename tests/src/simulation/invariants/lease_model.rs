@@ -198,7 +198,7 @@ impl LeaseModel {
                 self.running.insert(job.clone());
             }
             SchedulerCommand::FailJob { job, .. } | SchedulerCommand::CancelJob { job } => self.end_job(job),
-            SchedulerCommand::OpenStage { worker, stage, token, prepare } => {
+            SchedulerCommand::OpenStage { worker, stage, token, preload: prepare } => {
                 if let Some(open) = self.stages.get_mut(stage) {
                     let late = open.pending_opens.get(worker).map_or(open.step.is_some(), |earlier| earlier.late);
                     open.pending_opens.insert(*worker, PendingOpen { token: *token, is_loading: !prepare.is_empty(), late });

@@ -27,7 +27,7 @@ impl InputColumns {
     /// Returns the converted columns of a batch.
     ///
     /// # Errors
-    /// A value does not fit the type of its column.
+    /// Returns an error if a value cannot be converted to the type of its column.
     pub fn read(&self, rows: &RecordBatch) -> Result<RecordBatch, FitError> {
         let rows = flatten_structs(rows)?;
         let column = |(index, field): (&usize, &Arc<Field>)| {
@@ -40,7 +40,7 @@ impl InputColumns {
 }
 
 /// Returns the type that SQL would see if the column came from a file, or `None` if it is not supported. A column of
-/// the type null, as pandas gives for a column of `None`, gets `training_type`.
+/// the null type, which pandas produces for a column of `None`, gets `training_type`, or `Float64` by default.
 pub(super) fn sql_type(field: &Field, training_type: Option<DataType>) -> Option<DataType> {
     match field.data_type() {
         DataType::Null => training_type.or(Some(DataType::Float64)),
@@ -54,12 +54,13 @@ pub(super) fn flat_schema(rows: &Schema) -> Result<SchemaRef, FitError> {
     Ok(flatten_structs(&RecordBatch::new_empty(Arc::new(rows.clone())))?.schema())
 }
 
-/// Replaces each struct column by its fields, named as the JSON reader names them: `user.age` becomes `user_age`.
-/// Spark ML vectors stay as they are.
+/// Replaces each struct column by its fields, named as the JSON reader names them: `user.age` becomes `user_age`. Spark
+/// ML vectors are not flattened.
 ///
 /// # Errors
-/// Arrow cannot build the batch.
+/// Returns an error if Arrow cannot build the batch.
 pub fn flatten_structs(rows: &RecordBatch) -> Result<RecordBatch, FitError> {
+    // Appends a column to the `(fields, arrays)` of `flat`, recursing into structs.
     fn push(field: Field, array: ArrayRef, flat: &mut (Vec<Field>, Vec<ArrayRef>)) -> Result<(), ArrowError> {
         let Some(records) = array.as_struct_opt().filter(|_| types::field_type_name(&field) != types::VECTOR) else {
             flat.0.push(field);

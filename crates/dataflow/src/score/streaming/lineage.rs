@@ -43,8 +43,10 @@ pub(super) fn run_traced<'a>(
     input: &'a RecordBatch,
 ) -> BoxFuture<'a, Result<TracedRows>> {
     Box::pin(async move {
+        // For a very wide table, the plan reads columns that are bundled together, so bundle the input in the same way.
         let bundled_input = bundles::bundle_rows(&plan, input)?;
-        // Scans in subquery expressions only need the rows. The others are then replaced again, with row numbers.
+        // Point every scan at the input, including those in subquery expressions. The tracer then replaces the scans
+        // outside subquery expressions again, to add row numbers.
         let plan = plan.transform_up_with_subqueries(|node| match node {
             LogicalPlan::TableScan(scan) => scan_batch(&scan, bundled_input.clone()).map(Transformed::yes),
             other => Ok(Transformed::no(other)),
@@ -70,7 +72,7 @@ pub(super) fn run_traced<'a>(
 /// Adds row number columns to the nodes of a plan, from the leaves up.
 struct RowTracer<'a> {
     input: &'a RecordBatch,
-    /// Number of column names that have been given out.
+    /// Number of row number columns that have been named so far.
     name_count: usize,
 }
 
@@ -80,6 +82,7 @@ impl RowTracer<'_> {
         format!("{ROW_NUMBER_PREFIX}{}", self.name_count)
     }
 
+    /// Rewrites one node so that it produces or passes on the row number columns.
     fn rewrite(&mut self, node: LogicalPlan) -> Result<LogicalPlan> {
         match node {
             LogicalPlan::TableScan(scan) => {
@@ -144,6 +147,7 @@ impl RowTracer<'_> {
     }
 }
 
+/// Returns a scan of the in-memory `rows`, under the table name of `scan`.
 fn scan_batch(scan: &TableScan, rows: RecordBatch) -> Result<LogicalPlan> {
     let table = MemTable::try_new(rows.schema(), vec![vec![rows]])?;
     LogicalPlanBuilder::scan(scan.table_name.clone(), provider_as_source(Arc::new(table)), None)?.build()

@@ -1,4 +1,5 @@
-//! Scores an in-memory table whose query needs all rows at once, for example for a window function, and keeps the row order.
+//! Scoring of an in-memory table whose query needs all rows at once, for example for a window function. The predictions
+//! are returned in the order of the input rows.
 
 use arrow::array::{RecordBatch, UInt64Array};
 use arrow::datatypes::Schema;
@@ -28,17 +29,21 @@ impl WholeTable {
     /// Runs the query of a job over all rows of its one table.
     ///
     /// # Errors
-    /// The query fails, or it merges or repeats rows, so that its rows cannot be matched with those of the table.
+    /// Returns an error if the query fails, or if it merges or repeats rows so that its output cannot be matched with
+    /// the input rows.
     pub async fn prepare(job: &Job, rows: &RecordBatch, session: &SessionContext, now_ns: i64) -> Result<Self, FitError> {
         // Columns of unsupported types are left out. The planner reports them as missing if the query reads them.
         let rows = flatten_structs(rows)?;
         let is_readable = |index: &usize| sql_type(rows.schema_ref().field(*index), None).is_some();
         let readable_columns: Vec<usize> = (0..rows.num_columns()).filter(is_readable).collect();
         let rows = rows.project(&readable_columns).map_err(|e| read_error(&e.into()))?;
-        let PlannedTable { table_schema: all, query, path } = plan_table(job, rows.schema_ref(), session, now_ns).await?;
-        let input =
-            InputColumns { positions: (0..rows.num_columns()).collect(), schema: all, parse_options: default_parse_options() }
-                .read(&rows)?;
+        let PlannedTable { table_schema, query, path } = plan_table(job, rows.schema_ref(), session, now_ns).await?;
+        let input = InputColumns {
+            positions: (0..rows.num_columns()).collect(),
+            schema: table_schema,
+            parse_options: default_parse_options(),
+        }
+        .read(&rows)?;
         let traced = run_traced(session, query.plan, &input).await.map_err(|e| JobError::at(&path, sql::message(&e)))?;
         let Some(positions) = traced.positions else {
             let message = format!(

@@ -1,4 +1,7 @@
-//! Detects an Avro file that ends within a block. arrow-avro 59 drops such a block without an error (unreported).
+//! Detects an Avro file that ends within a block of records, by tracking the block framing of the bytes that the
+//! decoder consumes.
+//!
+//! arrow-avro 59 drops such a block without an error. This has not been reported upstream.
 
 use std::cell::Cell;
 use std::io::{self, BufRead, Read};
@@ -6,7 +9,7 @@ use std::rc::Rc;
 
 use crate::formats::FileInput;
 
-/// The length of the marker that ends the header and every block.
+/// The length of the sync marker that ends the header and every block.
 pub(in crate::formats) const SYNC_MARKER_BYTES: u64 = 16;
 
 /// The part of a block that the next byte belongs to. Counts and sizes are variable-length zigzag integers.
@@ -18,13 +21,14 @@ pub(super) enum BlockPosition {
     Start,
     /// A later byte of the record count.
     Count,
-    /// The size, with the bits that have been read and their number.
+    /// The block's size in bytes: `bits` holds the bits read so far, and `shift` is their number.
     Size { bits: u64, shift: u32 },
     /// The data or the marker, with the number of bytes that remain.
     Body(u64),
 }
 
 impl BlockPosition {
+    /// Returns the position after `bytes` have been consumed.
     fn advance(mut self, mut bytes: &[u8]) -> Self {
         while let Some(&byte) = bytes.first() {
             // The high bit of a varint byte is set if more bytes follow.
@@ -50,7 +54,7 @@ impl BlockPosition {
     }
 }
 
-/// A file whose end is an error unless it is the end of a block.
+/// A reader that fails if the file ends anywhere but at the end of a block.
 pub(super) struct FramedInput {
     pub(super) file: FileInput,
     /// Shared with the caller, which sets it to [`BlockPosition::Start`] once the decoder has read the header.

@@ -9,15 +9,16 @@ use serde_json::value::RawValue;
 
 use super::{JsonObject, JsonString, MAX_RECORD_BYTES};
 
+/// A key of a JSON object with its unparsed value.
 type Field<'a> = (JsonString<'a>, &'a RawValue);
 
 /// The column for a non-default pandas index. pandas uses the same name in Parquet files.
 const INDEX_COLUMN: &str = "\"__index_level_0__\"";
 
-/// Why a record was not rewritten as a table.
+/// The reason why a record was not rewritten as a table.
 enum RewriteFailure {
-    /// It is an ordinary record.
-    Record,
+    /// The object is an ordinary record.
+    NotATable,
     /// Repeating the column names in every row would take too much memory.
     TooLarge,
 }
@@ -30,7 +31,7 @@ enum RewriteFailure {
 pub(super) fn table_to_records(record: &JsonObject<'_>) -> Result<Option<String>, String> {
     match rewrite(record) {
         Ok(table) => Ok(Some(table)),
-        Err(RewriteFailure::Record) => Ok(None),
+        Err(RewriteFailure::NotATable) => Ok(None),
         Err(RewriteFailure::TooLarge) => {
             Err("the table is too large to be read from a single JSON object; write one record per line, \
             in pandas with `to_json(path, orient=\"records\", lines=True)`"
@@ -45,6 +46,7 @@ fn check_size<'a>(names: impl Iterator<Item = &'a String>, rows: usize) -> Resul
     if bytes > MAX_RECORD_BYTES { Err(RewriteFailure::TooLarge) } else { Ok(()) }
 }
 
+/// Detects the layout of the object and converts it to JSON records.
 fn rewrite(record: &JsonObject<'_>) -> Result<String, RewriteFailure> {
     let fields = &record.0;
     let field_value = |name: &str| fields.iter().find(|(JsonString(key), _)| key == name).map(|(_, value)| value.get());
@@ -54,11 +56,11 @@ fn rewrite(record: &JsonObject<'_>) -> Result<String, RewriteFailure> {
         [(_, list)] if is_record_array(list.get()) => return Ok(list.get().to_owned()),
         // GeoJSON.
         _ if field_value("type") == Some("\"FeatureCollection\"") => {
-            return field_value("features").map(str::to_owned).ok_or(RewriteFailure::Record);
+            return field_value("features").map(str::to_owned).ok_or(RewriteFailure::NotATable);
         }
         // pandas' `orient="table"`.
         _ if field_value("schema").is_some_and(|text| text.starts_with('{')) && fields.len() == 2 => {
-            return field_value("data").map(str::to_owned).ok_or(RewriteFailure::Record);
+            return field_value("data").map(str::to_owned).ok_or(RewriteFailure::NotATable);
         }
         _ => {}
     }
@@ -70,10 +72,10 @@ fn rewrite(record: &JsonObject<'_>) -> Result<String, RewriteFailure> {
     }
     // In the remaining pandas layouts, every value is an object.
     if fields.is_empty() || !fields.iter().all(|(_, value)| value.get().starts_with('{')) {
-        return Err(RewriteFailure::Record);
+        return Err(RewriteFailure::NotATable);
     }
     if has_integer_keys(fields) {
-        return from_index_orient(fields).ok_or(RewriteFailure::Record);
+        return from_index_orient(fields).ok_or(RewriteFailure::NotATable);
     }
     from_columns_orient(fields)
 }
@@ -108,12 +110,12 @@ fn from_index_orient(fields: &[Field<'_>]) -> Option<String> {
 fn from_columns_orient(fields: &[Field<'_>]) -> Result<String, RewriteFailure> {
     let columns =
         fields.iter().map(|(name, value)| Some((quoted(&name.0)?, serde_json::from_str::<JsonObject<'_>>(value.get()).ok()?)));
-    let columns: Vec<(String, JsonObject<'_>)> = columns.collect::<Option<_>>().ok_or(RewriteFailure::Record)?;
-    let rows = &columns.first().ok_or(RewriteFailure::Record)?.1.0;
+    let columns: Vec<(String, JsonObject<'_>)> = columns.collect::<Option<_>>().ok_or(RewriteFailure::NotATable)?;
+    let rows = &columns.first().ok_or(RewriteFailure::NotATable)?.1.0;
     let has_same_index =
         |column: &JsonObject<'_>| rows.iter().map(|(name, _)| &name.0).eq(column.0.iter().map(|(name, _)| &name.0));
     if !has_integer_keys(rows) || !columns.iter().all(|(_, column)| has_same_index(column)) {
-        return Err(RewriteFailure::Record);
+        return Err(RewriteFailure::NotATable);
     }
     check_size(columns.iter().map(|(name, _)| name), rows.len())?;
     let row = |(position, label): (usize, Option<&str>)| {
@@ -124,14 +126,14 @@ fn from_columns_orient(fields: &[Field<'_>]) -> Result<String, RewriteFailure> {
 
 /// Rewrites pandas' `orient="split"`: `{"columns": ["a"], "data": [[1], [2]]}`.
 fn from_split_orient(columns: &str, data: &str) -> Result<String, RewriteFailure> {
-    let names: Vec<&RawValue> = serde_json::from_str(columns).map_err(|_| RewriteFailure::Record)?;
+    let names: Vec<&RawValue> = serde_json::from_str(columns).map_err(|_| RewriteFailure::NotATable)?;
     let names: Vec<String> = names
         .iter()
         .map(|name| if name.get().starts_with('"') { name.get().to_owned() } else { format!("{:?}", name.get()) })
         .collect();
-    let rows: Vec<Vec<&RawValue>> = serde_json::from_str(data).map_err(|_| RewriteFailure::Record)?;
+    let rows: Vec<Vec<&RawValue>> = serde_json::from_str(data).map_err(|_| RewriteFailure::NotATable)?;
     if rows.iter().any(|row| row.len() != names.len()) {
-        return Err(RewriteFailure::Record);
+        return Err(RewriteFailure::NotATable);
     }
     check_size(names.iter(), rows.len())?;
     Ok(rows
@@ -140,6 +142,7 @@ fn from_split_orient(columns: &str, data: &str) -> Result<String, RewriteFailure
         .collect())
 }
 
+/// Formats a name as a JSON string.
 fn quoted(name: &str) -> Option<String> {
     serde_json::to_string(name).ok()
 }
@@ -186,7 +189,7 @@ pub(super) fn replace_non_finite_literals(text: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns whether the buffer ends with an incomplete `NaN`, `Infinity` or `-Infinity`.
 pub(super) fn ends_with_partial_literal(text: &[u8]) -> bool {
-    ["NaN", "-Infinity"].iter().any(|word| (1..word.len()).any(|length| text.ends_with(&word.as_bytes()[..length])))
+    ["NaN", "-Infinity"].iter().any(|literal| (1..literal.len()).any(|length| text.ends_with(&literal.as_bytes()[..length])))
         || (1..8).any(|length| text.ends_with(&b"Infinity"[..length]))
 }
 

@@ -21,6 +21,7 @@ impl FormattedAmounts {
         let value = trim_currency(value);
         let negated = value.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')).or_else(|| value.strip_suffix('-'));
         let digits = trim_currency(negated.unwrap_or(value));
+        // An amount consists of digits and separators, ends with a digit, and is short enough to quote in the warning.
         let is_amount = digits.len() <= super::MAX_EXAMPLE_CHARS
             && digits.ends_with(|c: char| c.is_ascii_digit())
             && digits.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b','));
@@ -50,6 +51,7 @@ impl FormattedAmounts {
             true => ("comma", format!("replace(regexp_replace(\"{column}\", '[. {currencies}]', '', 'g'), ',', '.')")),
             false => ("point", format!("regexp_replace(\"{column}\", '[, {currencies}]', '', 'g')")),
         };
+        // Rewrite `(x)` and `x-` as `-x` before casting.
         let cast_sql = format!(r"CAST(regexp_replace({cleanup_sql}, '^[(](.*)[)]$|^(.*)-$', '-\1\2') AS DOUBLE)");
         Some(format!(
             "column `{column}` is text: `{example}` looks like a negative number in accounting notation; if it is one, with a \

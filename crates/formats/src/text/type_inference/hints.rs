@@ -6,15 +6,16 @@ use super::literals::is_plain_float;
 /// Returns whether a value is a label that spreadsheets put in a totals row.
 pub(super) fn is_totals_label(value: &str) -> bool {
     const LABELS: [&str; 8] = ["total", "totals", "grand total", "sum", "summe", "gesamt", "totale", "totaal"];
-    LABELS.iter().any(|word| word.eq_ignore_ascii_case(value.trim().trim_end_matches(':')))
+    LABELS.iter().any(|label| label.eq_ignore_ascii_case(value.trim().trim_end_matches(':')))
 }
 
 /// Returns whether a value is a number with a space as its thousands separator, as in `2 944`, or with a unit, as in
 /// `39.1 mm`.
 fn is_spaced_number(value: &str) -> bool {
     let Some((number, rest)) = value.split_once(' ').filter(|(number, _)| is_plain_float(number)) else { return false };
-    let is_group = number.len() <= 4 && rest.len() == 3 && rest.bytes().all(|b| b.is_ascii_digit());
-    is_group || (rest.len() <= 3 && rest.starts_with(char::is_lowercase) && rest.chars().all(char::is_alphabetic))
+    let is_thousands_group = number.len() <= 4 && rest.len() == 3 && rest.bytes().all(|b| b.is_ascii_digit());
+    // Otherwise the suffix must look like a unit: a short word that starts with a lower-case letter.
+    is_thousands_group || (rest.len() <= 3 && rest.starts_with(char::is_lowercase) && rest.chars().all(char::is_alphabetic))
 }
 
 /// Returns a hint with the SQL expression that converts a string to the number, date or timestamp that it looks like.
@@ -35,15 +36,14 @@ pub(super) fn conversion_hint(value: &str, column: &str) -> Option<String> {
         return Some(format!("if it is meant as a number, use CAST({cleanup_sql} AS DOUBLE) in the query"));
     }
     let lower = value.to_ascii_lowercase();
-    let words: Vec<&str> = lower.split(|c: char| !c.is_ascii_alphabetic()).filter(|word| !word.is_empty()).collect();
+    let tokens: Vec<&str> = lower.split(|c: char| !c.is_ascii_alphabetic()).filter(|word| !word.is_empty()).collect();
     // The longest month name has 9 letters.
-    let has_month_name =
-        words.iter().any(|word| MONTHS.iter().any(|has_month_name| word.starts_with(has_month_name) && word.len() <= 9));
-    let is_date = has_month_name && words.len() <= 3 && lower.bytes().filter(u8::is_ascii_digit).count() >= 3;
+    let has_month_name = tokens.iter().any(|word| MONTHS.iter().any(|month| word.starts_with(month) && word.len() <= 9));
+    let is_date = has_month_name && tokens.len() <= 3 && lower.bytes().filter(u8::is_ascii_digit).count() >= 3;
     // `%b` also accepts full month names.
     let formats = ["%d %b %Y", "%d-%b-%Y", "%d/%b/%Y", "%d. %b %Y", "%d%b%Y", "%b %d, %Y", "%b %d %Y", "%Y-%b-%d", "%d %b, %Y"];
-    let fits = |format: &&&str| chrono::NaiveDate::parse_from_str(value.trim(), format).is_ok();
-    is_date.then(|| match formats.iter().find(fits) {
+    let parses_with = |format: &&&str| chrono::NaiveDate::parse_from_str(value.trim(), format).is_ok();
+    is_date.then(|| match formats.iter().find(parses_with) {
         Some(format) => format!("if it is meant as a date, use to_date(\"{column}\", '{format}') in the query"),
         None => format!(
             "if it is meant as a timestamp, use to_timestamp(\"{column}\", FORMAT) in the query, with a format such as \

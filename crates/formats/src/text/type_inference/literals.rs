@@ -13,6 +13,7 @@ pub(super) fn is_code(value: &str) -> bool {
         [b'+', digits @ ..] if digits.len() >= MIN_PHONE_DIGITS && digits.iter().all(u8::is_ascii_digit) => true,
         [b'-' | b'+', digits @ ..] if is_padded(digits) => true,
         _ if is_padded(bytes) => true,
+        // A hexadecimal hash such as `3e123456` parses as a float with an exponent that overflows.
         [b'0'..=b'9', ..] if memchr::memchr2(b'e', b'E', bytes).is_some() => value.parse::<f64>().is_ok_and(f64::is_infinite),
         _ => false,
     }
@@ -43,8 +44,8 @@ pub(super) fn is_plain_float(value: &str) -> bool {
     let digits = value.strip_prefix(['-', '+']).unwrap_or(value);
     let is_zero_padded = digits.len() > 1 && digits.starts_with('0') && digits.bytes().all(|b| b.is_ascii_digit());
     let starts_like_number = digits.starts_with(|c: char| c.is_ascii_digit() || c == '.');
-    let word = || ["nan", "inf", "infinity"].iter().any(|word| word.eq_ignore_ascii_case(digits));
-    !is_zero_padded && (starts_like_number || word()) && value.parse::<f64>().is_ok()
+    let is_non_finite = || ["nan", "inf", "infinity"].iter().any(|is_non_finite| is_non_finite.eq_ignore_ascii_case(digits));
+    !is_zero_padded && (starts_like_number || is_non_finite()) && value.parse::<f64>().is_ok()
 }
 
 pub(super) fn is_iso_date(value: &str) -> bool {

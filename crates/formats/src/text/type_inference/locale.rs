@@ -1,4 +1,6 @@
-//! Locale inference from all columns of a table: the decimal separator, the thousands separator and the date order.
+//! Locale inference from all columns of a CSV table: the decimal separator, the thousands separator and the date order.
+//!
+//! It combines the per-column evidence in [`TypeInference`] and applies only to lenient parsing.
 
 use sheaf_job::{CsvOptions, DateOrder};
 
@@ -14,6 +16,7 @@ pub(in crate::text) fn infer_locale(options: &CsvOptions, names: &[String], infe
     }
     let may_be_list = options.delimiter == Some(',');
     let non_empty = || inferences.iter().filter(|inference| inference.has_values);
+    // A column is conclusive if all its values are valid with the separator and one rules out the other readings.
     let is_conclusive =
         |commas: CommaEvidence| commas.all_valid && if may_be_list { commas.is_not_list } else { commas.is_unambiguous };
     let any_column_proves = |evidence: fn(&TypeInference) -> CommaEvidence| {
@@ -39,10 +42,11 @@ pub(in crate::text) fn infer_locale(options: &CsvOptions, names: &[String], infe
         resolved.points.extend(columns);
     }
     if options.dates.is_none() {
-        let only = |evidence: fn(DateEvidence) -> bool| {
+        let any_date_column = |evidence: fn(DateEvidence) -> bool| {
             non_empty().any(|inference| inference.dates.has_year_last && evidence(inference.dates))
         };
-        resolved.dates = match (only(|d| d.dmy && !d.mdy), only(|d| d.mdy && !d.dmy)) {
+        // Choose an order only if some column requires it and no column requires the opposite one.
+        resolved.dates = match (any_date_column(|d| d.dmy && !d.mdy), any_date_column(|d| d.mdy && !d.dmy)) {
             (true, false) => Some(DateOrder::Dmy),
             (false, true) => Some(DateOrder::Mdy),
             _ => None,
@@ -58,6 +62,7 @@ pub(in crate::text) fn thousands_point_warnings(
     names: &[String],
     inferences: &[TypeInference],
 ) -> Vec<String> {
+    // No warning is needed if a value such as `1.234,5` proves that points separate thousands.
     if !options.lenient
         || options.decimal != Some(',')
         || inferences.iter().any(|inference| inference.decimal_commas.all_valid && inference.has_point_and_comma)
@@ -93,7 +98,7 @@ mod tests {
     /// In a comma-delimited file, a comma inside a field may separate the items of a list.
     #[test]
     fn ambiguous_lists_in_comma_delimited_files_stay_strings() {
-        let commas = CsvOptions { lenient: true, delimiter: Some(','), ..CsvOptions::default() };
+        let comma_delimited = CsvOptions { lenient: true, delimiter: Some(','), ..CsvOptions::default() };
         for (values, expected) in [
             (["3,7", "1,2"], DataType::Utf8),
             (["101,202,303", "404"], DataType::Utf8),
@@ -101,22 +106,23 @@ mod tests {
             (["1,234.50", "4"], DataType::Float64),
             (["1.234,50", "4"], DataType::Float64),
         ] {
-            let mut guess = TypeInference::default();
-            guess.observe_batch(&StringArray::from(values.to_vec()), &commas);
-            let options = infer_locale(&commas, &names(), std::slice::from_ref(&guess));
-            assert_eq!(guess.data_type(&options), expected, "{values:?}");
+            let mut inference = TypeInference::default();
+            inference.observe_batch(&StringArray::from(values.to_vec()), &comma_delimited);
+            let options = infer_locale(&comma_delimited, &names(), std::slice::from_ref(&inference));
+            assert_eq!(inference.data_type(&options), expected, "{values:?}");
         }
     }
 
     #[test]
     fn unambiguous_points_stay_decimal_with_decimal_commas() {
-        let given = CsvOptions { lenient: true, decimal: Some(','), ..CsvOptions::default() };
+        let decimal_comma = CsvOptions { lenient: true, decimal: Some(','), ..CsvOptions::default() };
         let count_points_and_warnings = |value: &str| {
-            let mut guess = TypeInference::default();
-            guess.observe_batch(&StringArray::from(vec![value]), &given);
-            let options = infer_locale(&given, &names(), std::slice::from_ref(&guess));
-            (options.points.len(), thousands_point_warnings(&options, &names(), &[guess]).len())
+            let mut inference = TypeInference::default();
+            inference.observe_batch(&StringArray::from(vec![value]), &decimal_comma);
+            let options = infer_locale(&decimal_comma, &names(), std::slice::from_ref(&inference));
+            (options.points.len(), thousands_point_warnings(&options, &names(), &[inference]).len())
         };
+        // Each pair counts the columns that are recorded as using decimal points, and the warnings.
         assert_eq!(
             [
                 count_points_and_warnings("48.13"),

@@ -1,7 +1,7 @@
 //! The `binarize` step: maps values above a threshold to 1 and others to 0, like `Binarizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::bucketize;
 use crate::features::plan::FeaturePlanner;
@@ -12,10 +12,10 @@ const ANY_NUMBER: ParameterRange = ParameterRange::Number(std::ops::Bound::Unbou
 pub const STEP: StepDefinition = StepDefinition {
     name: "binarize",
     doc: "maps values above a threshold to 1 and all other values to 0",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row("threshold", ANY_NUMBER, ParameterDefault::Fixed("0"), "values at or below this threshold become 0"),
+            define_parameter("threshold", ANY_NUMBER, ParameterDefault::Fixed("0"), "values at or below this threshold become 0"),
         ],
         store_unchanged,
     ),

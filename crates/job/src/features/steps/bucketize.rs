@@ -2,11 +2,11 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{BinningOp, FeatureOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
@@ -18,10 +18,10 @@ const EDGES: ParameterRange =
 pub const STEP: StepDefinition = StepDefinition {
     name: "bucketize",
     doc: "replaces each value with its bin index, which is the number of edges at or below the value",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row("edges", EDGES, ParameterDefault::Required, "the boundaries between the bins")
+            define_parameter("edges", EDGES, ParameterDefault::Required, "the boundaries between the bins")
                 .with_aliases(&["boundaries", "bins"]),
         ],
         validate_edges,

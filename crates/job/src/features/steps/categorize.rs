@@ -2,28 +2,28 @@
 //! Spark's `VectorIndexer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::one_hot::MAX_CATEGORIES;
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{AffineOp, FeatureOp, OneHotOp, UnknownCategoryPolicy};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "categorize",
     doc: "one-hot encodes numeric columns that have few distinct values in the training rows; the others stay numeric",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "max_categories",
                 ParameterRange::Integer(2, MAX_CATEGORIES),
                 ParameterDefault::Fixed("20"),
                 "maximum number of distinct values in a categorical column",
             ),
-            parameter_row(
+            define_parameter(
                 "unknown",
                 ParameterRange::OneOf(&["zero", "error"]),
                 ParameterDefault::Fixed("zero"),
@@ -50,10 +50,10 @@ impl StepArguments for Categorize {
         let names = planner.select_numeric(&columns);
         // Which columns stay numeric depends on the data, so later steps must treat all of them as encoded.
         for name in &names {
-            planner.encode(name, FeatureColumnKind::Slots);
+            planner.encode(name, FeatureColumnKind::OneHot);
         }
         let unfitted_op =
-            |column: &String| FeatureOp::Slots(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
+            |column: &String| FeatureOp::OneHot(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
         let ops = names.iter().map(unfitted_op).collect();
         vec![StepAction::fit_constants(
             "categorize",
@@ -61,7 +61,7 @@ impl StepArguments for Categorize {
             names,
             ops,
             |op, statistics| {
-                let FeatureOp::Slots(one_hot) = op else { return Ok(()) };
+                let FeatureOp::OneHot(one_hot) = op else { return Ok(()) };
                 one_hot.names = statistics.low_cardinality_values(&one_hot.column)?;
                 // The column has too many distinct values, so pass it through unchanged.
                 if one_hot.names.is_empty() {

@@ -2,12 +2,12 @@
 //! category_encoders.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::one_hot::MAX_CATEGORIES;
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{CategoryLookupOp, FeatureOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::types::FeatureType;
@@ -15,10 +15,10 @@ use crate::features::types::FeatureType;
 pub const STEP: StepDefinition = StepDefinition {
     name: "count_encode",
     doc: "replaces each category with its count in the training rows, or 0 if unseen; missing values count as a category",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "share",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("false"),
@@ -36,28 +36,28 @@ pub const STEP: StepDefinition = StepDefinition {
 #[serde(deny_unknown_fields)]
 struct CountEncode {
     columns: Vec<String>,
-    /// Whether to divide the counts by the number of training rows.
+    /// Whether to divide the counts by the number of training rows. `share` is the job-file key.
     #[serde(default)]
     share: bool,
 }
 
 impl StepArguments for CountEncode {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let (names, share) = (planner.select_categorical(&self.columns, false), self.share);
+        let (names, share) = (planner.select_categorical(&self.columns, /* allow_roles */ false), self.share);
         for name in &names {
             planner.encode(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
         let unfitted =
             |column: &String| CategoryLookupOp { unseen: Some(0.0), missing: Some(0.0), ..CategoryLookupOp::unfitted(column) };
-        let ops = names.iter().map(|column| FeatureOp::Table(unfitted(column))).collect();
-        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, hint: None };
+        let ops = names.iter().map(|column| FeatureOp::CategoryLookup(unfitted(column))).collect();
+        let statistic = FeatureStatistic::DistinctValues { limit: MAX_CATEGORIES, hint: None };
         vec![StepAction::fit_constants("count_encode", statistic, names, ops, move |op, statistics| {
-            if let FeatureOp::Table(table) = op {
-                let value_counts = statistics.values(&table.column)?;
+            if let FeatureOp::CategoryLookup(lookup) = op {
+                let value_counts = statistics.distinct_values(&lookup.column)?;
                 let encode_count = |rows: u64| if share { rows as f64 / value_counts.rows as f64 } else { rows as f64 };
-                (table.names, table.numbers) =
+                (lookup.names, lookup.encoded_values) =
                     value_counts.values.iter().map(|(value, rows)| (value.clone(), encode_count(*rows))).unzip();
-                table.missing = Some(encode_count(value_counts.nulls));
+                lookup.missing = Some(encode_count(value_counts.nulls));
             }
             Ok(())
         })]

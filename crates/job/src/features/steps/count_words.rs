@@ -1,35 +1,37 @@
 //! The `count_words` step: bag-of-words term counts over a fitted vocabulary, like scikit-learn's `CountVectorizer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
-use sheaf_learn::statistics::words::TermSelection;
+use sheaf_learn::parameter::{POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
+use sheaf_learn::statistics::term_vocabulary::TermSelection;
 use sheaf_learn::text::AnalyzerConfig;
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{FeatureOp, TermIndex};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::words::{LOWERCASE, NGRAMS, PATTERN, STOP_WORDS, TextStepArgs};
+use crate::features::tokenization::{LOWERCASE, NGRAMS, PATTERN, STOP_WORDS, TextStepArgs};
 
 /// Default maximum vocabulary size.
 const DEFAULT_MAX_TERMS: u64 = 100_000;
 
-pub(super) const MIN_TEXTS: ParameterSpec = parameter_row(
+/// The `min_texts` parameter: the minimum document frequency of a term. A text is the value of the column in one row.
+pub(super) const MIN_TEXTS: ParameterSpec = define_parameter(
     "min_texts",
     ParameterRange::Integer(1, u64::MAX),
     ParameterDefault::Fixed("1"),
     "minimum number of training texts that must contain a term",
 )
 .with_aliases(&["min_df", "min_count"]);
-pub(super) const MAX_SHARE: ParameterSpec = parameter_row(
+/// The `max_share` parameter: the maximum document frequency of a term, as a fraction of the training rows.
+pub(super) const MAX_SHARE: ParameterSpec = define_parameter(
     "max_share",
     POSITIVE_FRACTION,
     ParameterDefault::Fixed("1"),
     "maximum fraction of training texts that may contain a term",
 )
 .with_aliases(&["max_df"]);
-pub(super) const MAX_TERMS: ParameterSpec = parameter_row(
+pub(super) const MAX_TERMS: ParameterSpec = define_parameter(
     "max_terms",
     ParameterRange::Integer(1, 1 << 24),
     ParameterDefault::Fixed("100000"),
@@ -40,7 +42,7 @@ pub(super) const MAX_TERMS: ParameterSpec = parameter_row(
 pub const STEP: StepDefinition = StepDefinition {
     name: "count_words",
     doc: "bag of words: counts how often each term of the training vocabulary occurs in a text",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
             LOWERCASE,
@@ -50,7 +52,7 @@ pub const STEP: StepDefinition = StepDefinition {
             MIN_TEXTS,
             MAX_SHARE,
             MAX_TERMS,
-            parameter_row(
+            define_parameter(
                 "binary",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("false"),
@@ -82,25 +84,25 @@ pub(super) fn plan_vocabulary(
     label: &str,
     weight: impl Fn(f64, f64) -> Option<f64> + Send + Sync + 'static,
 ) -> Vec<StepAction> {
-    let (columns, ops, analysis) = args.operations(planner, &TermIndex::Known(Vec::new()));
+    let (columns, ops, analyzer_config) = args.operations(planner, &TermIndex::Vocabulary(Vec::new()));
     for name in &columns {
-        planner.encode(name, FeatureColumnKind::Words);
+        planner.encode(name, FeatureColumnKind::BagOfWords);
     }
     vec![StepAction::fit_constants(
         label,
-        FeatureStatistic::Words(term_selection(args, analysis)),
+        FeatureStatistic::TextVocabulary(term_selection(args, analyzer_config)),
         columns,
         ops,
         move |op, statistics| {
-            if let FeatureOp::Words(bag_of_words) = op {
-                let vocabulary = statistics.words(&bag_of_words.column)?;
+            if let FeatureOp::BagOfWords(bag_of_words) = op {
+                let vocabulary = statistics.text_vocabulary(&bag_of_words.column)?;
                 let weights: Option<Vec<f64>> = vocabulary
                     .terms
                     .iter()
                     .map(|(_, document_frequency)| weight(vocabulary.documents as f64, *document_frequency as f64))
                     .collect();
                 bag_of_words.weights = weights.unwrap_or_default();
-                bag_of_words.terms = TermIndex::Known(vocabulary.terms.iter().map(|(term, _)| term.clone()).collect());
+                bag_of_words.terms = TermIndex::Vocabulary(vocabulary.terms.iter().map(|(term, _)| term.clone()).collect());
             }
             Ok(())
         },
@@ -108,9 +110,9 @@ pub(super) fn plan_vocabulary(
 }
 
 /// Returns the criteria for including a term in the vocabulary.
-fn term_selection(args: &TextStepArgs, analysis: AnalyzerConfig) -> TermSelection {
+fn term_selection(args: &TextStepArgs, analyzer_config: AnalyzerConfig) -> TermSelection {
     TermSelection {
-        analysis,
+        analysis: analyzer_config,
         min_df: args.min_texts.unwrap_or(1),
         max_df: args.max_share.unwrap_or(1.0),
         max_features: args.max_terms.unwrap_or(DEFAULT_MAX_TERMS),

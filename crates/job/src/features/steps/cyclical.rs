@@ -5,24 +5,29 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumn;
 use crate::features::op::{DatePart, FeatureOp, SqlColumn};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumn;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::time_zone::{ZONE, validate_zone};
 use crate::features::types::FeatureType;
-use crate::features::zone::{ZONE, validate_zone};
 
 const PARTS: &[&str] = &["month", "week", "day_of_year", "day", "day_of_week", "hour", "minute"];
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "cyclical",
     doc: "encodes date and time parts as `<column>_<part>_sin` and `<column>_<part>_cos`",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row("parts", ParameterRange::AnyOf(PARTS), ParameterDefault::Required, "the periodic date parts to encode"),
+            define_parameter(
+                "parts",
+                ParameterRange::AnyOf(PARTS),
+                ParameterDefault::Required,
+                "the periodic date parts to encode",
+            ),
             ZONE,
         ],
         store_unchanged,
@@ -56,8 +61,8 @@ fn first_value_and_period(part: DatePart) -> Option<(u32, u32)> {
 impl StepArguments for Cyclical {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let is_time = |c: &FeatureColumn| matches!(c.ty(), Some(FeatureType::Date | FeatureType::Timestamp));
-        // Role columns are allowed (the last argument), because the step only reads its input.
-        let names = planner.select(&self.columns, is_time, is_time, "date and timestamp columns", true);
+        // Role columns, such as the event time, are allowed because the step only reads its input.
+        let names = planner.select(&self.columns, is_time, is_time, "date and timestamp columns", /* allow_roles */ true);
         let (mut ops, zone) = (Vec::new(), validate_zone(self.zone, planner));
         for name in &names {
             for part in &self.parts {
@@ -69,7 +74,12 @@ impl StepArguments for Cyclical {
                 let Some((first, period)) = first_value_and_period(*part) else { continue };
                 // The extracted part is an intermediate column, not a feature.
                 let part_column = format!("{name}_{}_on_circle", part.name());
-                ops.push(FeatureOp::Part { column: name.clone(), part: *part, zone: zone.clone(), output: part_column.clone() });
+                ops.push(FeatureOp::ExtractDatePart {
+                    column: name.clone(),
+                    part: *part,
+                    zone: zone.clone(),
+                    output: part_column.clone(),
+                });
                 planner.add(FeatureColumn::plain(&part_column, FeatureType::Int(32)));
                 for function in ["sin", "cos"] {
                     let column = format!("{name}_{}_{function}", part.name());

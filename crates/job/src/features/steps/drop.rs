@@ -8,7 +8,7 @@ use crate::features::step::{
 pub const STEP: StepDefinition = StepDefinition {
     name: "drop",
     doc: "removes columns",
-    syntax: StepSyntax::Keys(&[COLUMNS], store_unchanged),
+    syntax: StepSyntax::Parameters(&[COLUMNS], store_unchanged),
     aliases: &["remove"],
     plan: plan_arguments::<DropArgs>,
 };
@@ -20,7 +20,7 @@ struct DropArgs(ColumnsArgs);
 impl StepArguments for DropArgs {
     /// Accepts features, and columns that an earlier step has consumed.
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let names = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
+        let names = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", /* allow_roles */ false);
         remove(planner, &names)
     }
 }
@@ -29,7 +29,7 @@ impl StepArguments for DropArgs {
 pub fn remove(planner: &mut FeaturePlanner<'_>, columns: &[String]) -> Vec<StepAction> {
     for name in columns {
         let step_path = planner.step_path.clone();
-        planner.note(name, format!("removed by {step_path}"));
+        planner.record_change(name, format!("removed by {step_path}"));
         if let Some(col) = planner.schema.get_mut(name) {
             col.removed_by = Some(step_path);
         }

@@ -5,11 +5,11 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::{FeatureColumn, FeatureColumnKind};
 use crate::features::op::{FeatureOp, HashOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
 };
@@ -18,17 +18,17 @@ use crate::features::types::FeatureType;
 pub const STEP: StepDefinition = StepDefinition {
     name: "hash",
     doc: "feature hashing: maps `column=value` strings to the buckets of one sparse column with signed MurmurHash3",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "size",
                 ParameterRange::Integer(1, 1 << 24),
                 ParameterDefault::Required,
                 "number of hash buckets; more buckets cause fewer collisions",
             )
             .with_aliases(&["n_features", "num_features", "buckets", "num_buckets"]),
-            parameter_row("as", NAME, ParameterDefault::Fixed("hash"), "name of the new column").with_aliases(&[
+            define_parameter("as", NAME, ParameterDefault::Fixed("hash"), "name of the new column").with_aliases(&[
                 "output",
                 "output_col",
                 "name",
@@ -56,8 +56,8 @@ fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
 impl StepArguments for HashArgs {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let HashArgs { columns, size, output } = self;
-        // Role columns are allowed (the last argument), because the step only reads its input.
-        let columns = planner.select_categorical(&columns, true);
+        // Role columns, such as the key, are allowed because the step only reads its input.
+        let columns = planner.select_categorical(&columns, /* allow_roles */ true);
         if size == 0 || size > 1 << 24 {
             planner.error(
                 "size",
@@ -74,9 +74,10 @@ impl StepArguments for HashArgs {
             let message = format!("output column `{output}` already exists, or the name is empty");
             planner.error("output", message, "choose another name");
         } else {
-            planner
-                .schema
-                .put(FeatureColumn { kind: FeatureColumnKind::Sparse(size), ..FeatureColumn::plain(&output, FeatureType::Text) });
+            planner.schema.insert(FeatureColumn {
+                kind: FeatureColumnKind::Sparse(size),
+                ..FeatureColumn::plain(&output, FeatureType::Text)
+            });
         }
         vec![StepAction::Ready(vec![FeatureOp::Hash(HashOp { columns, size, output })])]
     }

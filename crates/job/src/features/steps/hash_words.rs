@@ -2,13 +2,13 @@
 //! fitting.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::TermIndex;
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::words::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, TextStepArgs};
+use crate::features::tokenization::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, TextStepArgs};
 
 /// Default number of hash buckets.
 const DEFAULT_SIZE: u32 = 1 << 18;
@@ -16,34 +16,34 @@ const DEFAULT_SIZE: u32 = 1 << 18;
 pub const STEP: StepDefinition = StepDefinition {
     name: "hash_words",
     doc: "counts the terms of a text in buckets chosen by MurmurHash3; needs no vocabulary and handles any number of terms",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
             LOWERCASE,
             PATTERN,
             STOP_WORDS,
             NGRAMS,
-            parameter_row(
+            define_parameter(
                 "size",
                 ParameterRange::Integer(1, 1 << 24),
                 ParameterDefault::Fixed("262144"),
                 "number of hash buckets; more buckets cause fewer collisions",
             )
             .with_aliases(&["n_features", "num_features", "buckets"]),
-            parameter_row(
+            define_parameter(
                 "signed",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("true"),
                 "give half of the terms a negative sign, so that collisions cancel out on average",
             )
             .with_aliases(&["alternate_sign"]),
-            parameter_row(
+            define_parameter(
                 "binary",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("false"),
                 "use 1 instead of the count for every non-empty bucket",
             ),
-            parameter_row("norm", NORM, ParameterDefault::Fixed("none"), "the norm used to normalize each text's vector"),
+            define_parameter("norm", NORM, ParameterDefault::Fixed("none"), "the norm used to normalize each text's vector"),
         ],
         store_unchanged,
     ),

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::{FeatureColumn, FeatureColumnKind};
 use crate::features::op::{FeatureOp, FillOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::{DistinctValueCounts, FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
@@ -20,24 +20,24 @@ const MAX_DISTINCT_VALUES: u64 = 1_000_000;
 pub const STEP: StepDefinition = StepDefinition {
     name: "impute",
     doc: "replaces missing values (null and NaN)",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "strategy",
                 ParameterRange::OneOf(&["mean", "median", "most_frequent", "constant"]),
                 ParameterDefault::Fixed("mean"),
                 "how to choose the fill value; statistics are computed on the training rows",
             )
             .with_aliases(&["method"]),
-            parameter_row(
+            define_parameter(
                 "fill_value",
                 ParameterRange::Scalar,
                 ParameterDefault::Depends("none"),
                 "the fill value for `strategy: constant`",
             )
             .with_aliases(&["value"]),
-            parameter_row(
+            define_parameter(
                 "indicator",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("false"),
@@ -102,8 +102,13 @@ impl StepArguments for Impute {
         // For the mean and median, wildcards skip categorical and boolean columns. They can still be listed by name.
         let matches_wildcard =
             |c: &FeatureColumn| is_supported(c) && !(is_average && (c.categorical || c.ty() == Some(FeatureType::Bool)));
-        let names =
-            planner.select(&self.columns, matches_wildcard, is_supported, describe_supported_types(strategy, value), false);
+        let names = planner.select(
+            &self.columns,
+            matches_wildcard,
+            is_supported,
+            describe_supported_types(strategy, value),
+            /* allow_roles */ false,
+        );
         let mut ops = Vec::new();
         for column in &names {
             let Some(ty) = planner.schema.get(column).and_then(FeatureColumn::ty) else { continue };
@@ -112,7 +117,7 @@ impl StepArguments for Impute {
             if self.indicator {
                 let output = format!("{column}_missing");
                 planner.add(FeatureColumn { indicator: true, ..FeatureColumn::plain(&output, FeatureType::Int(64)) });
-                ops.push(FeatureOp::Indicate { column: column.clone(), output });
+                ops.push(FeatureOp::MissingIndicator { column: column.clone(), output });
             }
             ops.push(FeatureOp::Fill(FillOp { column: column.clone(), value: constant.clone().unwrap_or_default(), data_type }));
         }
@@ -121,12 +126,12 @@ impl StepArguments for Impute {
             ImputeStrategy::Mean => ("mean", FeatureStatistic::Moments),
             ImputeStrategy::Median => ("median", FeatureStatistic::Quantiles(vec![0.5])),
             ImputeStrategy::MostFrequent => {
-                ("most_frequent", FeatureStatistic::Values { limit: MAX_DISTINCT_VALUES, hint: None })
+                ("most_frequent", FeatureStatistic::DistinctValues { limit: MAX_DISTINCT_VALUES, hint: None })
             }
         };
-        vec![StepAction::fit_constants(format!("impute ({strategy_name})"), statistic, names, ops, move |op, facts| {
+        vec![StepAction::fit_constants(format!("impute ({strategy_name})"), statistic, names, ops, move |op, statistics| {
             if let FeatureOp::Fill(fill) = op {
-                fill.value = fit_fill_value(strategy, fill, facts)?;
+                fill.value = fit_fill_value(strategy, fill, statistics)?;
             }
             Ok(())
         })]
@@ -192,7 +197,7 @@ fn fit_fill_value(strategy: ImputeStrategy, fill: &FillOp, statistics: &StepStat
         ImputeStrategy::Mean => Ok(canonical_float(statistics.moments(&fill.column)?.mean)),
         ImputeStrategy::Median => Ok(canonical_float(statistics.quantiles(&fill.column)?[0])),
         ImputeStrategy::MostFrequent | ImputeStrategy::Constant => {
-            Ok(most_frequent(statistics.values(&fill.column)?, fill.data_type))
+            Ok(most_frequent(statistics.distinct_values(&fill.column)?, fill.data_type))
         }
     }
 }

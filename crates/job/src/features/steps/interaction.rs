@@ -2,7 +2,7 @@
 //! `PolynomialFeatures(interaction_only=True)`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::polynomial;
 use crate::features::plan::FeaturePlanner;
@@ -11,10 +11,10 @@ use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, 
 pub const STEP: StepDefinition = StepDefinition {
     name: "interaction",
     doc: "adds interaction features: products of distinct columns, named `<one>_x_<other>`",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "degree",
                 ParameterRange::Integer(2, 5),
                 ParameterDefault::Fixed("2"),

@@ -9,7 +9,7 @@ use crate::features::step::{
 pub const STEP: StepDefinition = StepDefinition {
     name: "keep",
     doc: "keeps these features and removes all others",
-    syntax: StepSyntax::Keys(&[COLUMNS], store_unchanged),
+    syntax: StepSyntax::Parameters(&[COLUMNS], store_unchanged),
     aliases: &["VectorSlicer", "select_columns"],
     plan: plan_arguments::<Keep>,
 };
@@ -20,7 +20,8 @@ struct Keep(ColumnsArgs);
 
 impl StepArguments for Keep {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let selected_columns = planner.select(&self.0.columns, |_| true, |_| true, "feature columns", false);
+        let selected_columns =
+            planner.select(&self.0.columns, |_| true, |_| true, "feature columns", /* allow_roles */ false);
         let other_columns: Vec<String> =
             planner.schema.features().filter(|c| !selected_columns.contains(&c.name)).map(|c| c.name.clone()).collect();
         remove(planner, &other_columns)

@@ -11,7 +11,7 @@ use crate::features::step::{
 pub const STEP: StepDefinition = StepDefinition {
     name: "max_abs",
     doc: "divides by the maximum absolute value in the training rows; zeros are preserved",
-    syntax: StepSyntax::Keys(&[COLUMNS], store_unchanged),
+    syntax: StepSyntax::Parameters(&[COLUMNS], store_unchanged),
     aliases: &["MaxAbsScaler"],
     plan: plan_arguments::<MaxAbs>,
 };

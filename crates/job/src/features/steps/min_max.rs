@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;
@@ -16,10 +16,10 @@ const OUTPUT_RANGE: ParameterRange =
 pub const STEP: StepDefinition = StepDefinition {
     name: "min_max",
     doc: "scales to a range, by default as (x − min) / (max − min) with the minimum and maximum of the training rows",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "range",
                 OUTPUT_RANGE,
                 ParameterDefault::Fixed("[0, 1]"),
@@ -37,12 +37,12 @@ pub const STEP: StepDefinition = StepDefinition {
 #[serde(deny_unknown_fields)]
 struct MinMax {
     columns: Vec<String>,
-    #[serde(default = "unit")]
+    #[serde(default = "default_range")]
     range: [f64; 2],
 }
 
 /// Returns the default output range.
-fn unit() -> [f64; 2] {
+fn default_range() -> [f64; 2] {
     [0.0, 1.0]
 }
 

@@ -1,21 +1,26 @@
 //! The `normalize` step: scales each row to unit norm, like `Normalizer` in scikit-learn and Spark.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{FeatureOp, NormalizeOp, VectorNorm};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::types::FeatureType;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "normalize",
     doc: "treats the columns of each row as a vector and scales it to unit norm",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row("norm", ParameterRange::OneOf(&["l1", "l2", "max"]), ParameterDefault::Fixed("l2"), "the norm to use"),
+            define_parameter(
+                "norm",
+                ParameterRange::OneOf(&["l1", "l2", "max"]),
+                ParameterDefault::Fixed("l2"),
+                "the norm to use",
+            ),
         ],
         store_unchanged,
     ),
@@ -36,6 +41,6 @@ impl StepArguments for Normalize {
         for name in &columns {
             planner.replace(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
-        vec![StepAction::Ready(vec![FeatureOp::Unit(NormalizeOp { columns, norm: self.norm })])]
+        vec![StepAction::Ready(vec![FeatureOp::Normalize(NormalizeOp { columns, norm: self.norm })])]
     }
 }

@@ -2,11 +2,11 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{FeatureOp, OneHotOp, UnknownCategoryPolicy};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
@@ -22,16 +22,16 @@ const TOO_MANY_CATEGORIES_HINT: &str = "drop it (columns.ignore), or merge rare 
 pub const STEP: StepDefinition = StepDefinition {
     name: "one_hot",
     doc: "creates one indicator feature for each category seen in training",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "drop",
                 ParameterRange::OneOf(&["first"]),
                 ParameterDefault::Depends("none"),
                 "drop the first category",
             ),
-            parameter_row(
+            define_parameter(
                 "unknown",
                 ParameterRange::OneOf(&["zero", "error"]),
                 ParameterDefault::Fixed("zero"),
@@ -62,9 +62,9 @@ fn normalize_arguments(args: ParsedArguments) -> Result<Value, ArgumentError> {
 
 impl StepArguments for OneHot {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let names = planner.select_categorical(&self.columns, false);
+        let names = planner.select_categorical(&self.columns, /* allow_roles */ false);
         for name in &names {
-            planner.encode(name, FeatureColumnKind::Slots);
+            planner.encode(name, FeatureColumnKind::OneHot);
         }
         vec![plan_one_hot("one_hot", names, None, self.drop_first, self.unknown)]
     }
@@ -72,7 +72,7 @@ impl StepArguments for OneHot {
 
 /// Plans the encoding of native categorical features. A category not seen in training is treated as a missing value.
 pub fn plan_native_categories(label: &str, columns: Vec<String>) -> StepAction {
-    plan_one_hot(label, columns, Some(TOO_MANY_CATEGORIES_HINT), false, UnknownCategoryPolicy::Zero)
+    plan_one_hot(label, columns, Some(TOO_MANY_CATEGORIES_HINT), /* drop_first */ false, UnknownCategoryPolicy::Zero)
 }
 
 /// Plans a one-hot encoding. `limit_hint` is the hint to show if a column has too many categories.
@@ -84,12 +84,12 @@ fn plan_one_hot(
     unknown: UnknownCategoryPolicy,
 ) -> StepAction {
     let unfitted_op =
-        |column: &String| FeatureOp::Slots(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
+        |column: &String| FeatureOp::OneHot(OneHotOp { column: column.clone(), names: Vec::new(), dropped: None, unknown });
     let ops = columns.iter().map(unfitted_op).collect();
-    let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, hint: limit_hint };
+    let statistic = FeatureStatistic::DistinctValues { limit: MAX_CATEGORIES, hint: limit_hint };
     StepAction::fit_constants(label, statistic, columns, ops, move |op, statistics| {
-        if let FeatureOp::Slots(one_hot) = op {
-            one_hot.names = statistics.values(&one_hot.column)?.values.iter().map(|(value, _)| value.clone()).collect();
+        if let FeatureOp::OneHot(one_hot) = op {
+            one_hot.names = statistics.distinct_values(&one_hot.column)?.values.iter().map(|(value, _)| value.clone()).collect();
             one_hot.names.sort_unstable();
             one_hot.dropped = drop_first.then(|| one_hot.names.remove(0));
         }

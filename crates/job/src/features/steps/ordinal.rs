@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::one_hot::MAX_CATEGORIES;
-use crate::features::frame::{FeatureColumn, FeatureColumnKind};
 use crate::features::op::{CategoryLookupOp, FeatureOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{
     ArgumentError, COLUMNS, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments,
@@ -24,17 +24,17 @@ const CATEGORY_ORDER: ParameterRange = ParameterRange::Other(
 pub const STEP: StepDefinition = StepDefinition {
     name: "ordinal",
     doc: "encodes categories as 0, 1, 2 and so on, in a given order or in sorted order",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "order",
                 CATEGORY_ORDER,
                 ParameterDefault::Depends("numeric order for integers, byte order otherwise"),
                 "the categories in order, starting with the one encoded as 0; `frequency` puts the most frequent first",
             )
             .with_aliases(&["categories"]),
-            parameter_row(
+            define_parameter(
                 "unknown",
                 ParameterRange::OneOf(&["missing", "error"]),
                 ParameterDefault::Fixed("missing"),
@@ -61,17 +61,18 @@ struct Ordinal {
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum CategoryOrder {
-    Given(Vec<String>),
-    Learnt(FittedOrder),
+    Explicit(Vec<String>),
+    Fitted(FittedOrder),
 }
 
+/// A category order that is computed from the training rows.
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum FittedOrder {
     Frequency,
 }
 
-/// How to encode a category that was not seen in training.
+/// The handling of a category that was not seen in training.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum UnseenPolicy {
@@ -105,30 +106,30 @@ fn normalize_order(mut args: ParsedArguments) -> Result<Value, ArgumentError> {
 
 impl StepArguments for Ordinal {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
-        let names = planner.select_categorical(&self.columns, false);
+        let names = planner.select_categorical(&self.columns, /* allow_roles */ false);
         let types: Vec<(String, Option<FeatureType>)> =
             names.iter().map(|name| (name.clone(), planner.schema.get(name).and_then(FeatureColumn::ty))).collect();
         for name in &names {
             planner.encode(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
-        let by_frequency = matches!(self.order, Some(CategoryOrder::Learnt(FittedOrder::Frequency)));
-        let order = if let Some(CategoryOrder::Given(order)) = &self.order { order.clone() } else { Vec::new() };
+        let by_frequency = matches!(self.order, Some(CategoryOrder::Fitted(FittedOrder::Frequency)));
+        let order = if let Some(CategoryOrder::Explicit(order)) = &self.order { order.clone() } else { Vec::new() };
         let strict = self.unknown == UnseenPolicy::Error;
         let lookup_op = |column: &String| CategoryLookupOp {
-            numbers: ordinal_codes(&order),
+            encoded_values: ordinal_codes(&order),
             names: order.clone(),
             strict,
             ..CategoryLookupOp::unfitted(column)
         };
-        let ops = names.iter().map(|column| FeatureOp::Table(lookup_op(column))).collect();
+        let ops = names.iter().map(|column| FeatureOp::CategoryLookup(lookup_op(column))).collect();
         // An explicit category order needs no fitting.
         if self.order.is_some() && !by_frequency {
             return vec![StepAction::Ready(ops)];
         }
-        let statistic = FeatureStatistic::Values { limit: MAX_CATEGORIES, hint: None };
+        let statistic = FeatureStatistic::DistinctValues { limit: MAX_CATEGORIES, hint: None };
         vec![StepAction::fit_constants("ordinal", statistic, names, ops, move |op, statistics| {
-            if let FeatureOp::Table(lookup_op) = op {
-                let mut categories = statistics.values(&lookup_op.column)?.values.clone();
+            if let FeatureOp::CategoryLookup(lookup_op) = op {
+                let mut categories = statistics.distinct_values(&lookup_op.column)?.values.clone();
                 let is_integer =
                     types.iter().any(|(name, ty)| *name == lookup_op.column && ty.is_some_and(FeatureType::is_integer));
                 match is_integer {
@@ -140,13 +141,14 @@ impl StepArguments for Ordinal {
                     categories.sort_by_key(|(_, rows)| Reverse(*rows));
                 }
                 lookup_op.names = categories.into_iter().map(|(name, _)| name).collect();
-                lookup_op.numbers = ordinal_codes(&lookup_op.names);
+                lookup_op.encoded_values = ordinal_codes(&lookup_op.names);
             }
             Ok(())
         })]
     }
 }
 
+/// Returns the codes 0, 1, 2 and so on, one for each category.
 fn ordinal_codes(names: &[String]) -> Vec<f64> {
     (0..names.len()).map(|index| index as f64).collect()
 }

@@ -1,12 +1,12 @@
 //! The `pca` step: principal component analysis, like scikit-learn's `PCA`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{NAME, ParameterDefault, ParameterRange, define_parameter};
 use sheaf_learn::statistics::covariance::MAX_COVARIANCE_COLUMNS;
 
-use crate::features::frame::FeatureColumn;
 use crate::features::op::{FeatureOp, ProjectionOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumn;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::types::FeatureType;
@@ -14,23 +14,23 @@ use crate::features::types::FeatureType;
 pub const STEP: StepDefinition = StepDefinition {
     name: "pca",
     doc: "principal component analysis: replaces the columns with their projections onto the directions of greatest variance",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "components",
                 ParameterRange::Integer(1, MAX_COVARIANCE_COLUMNS as u64),
                 ParameterDefault::Required,
                 "number of components",
             )
             .with_aliases(&["k", "n_components"]),
-            parameter_row(
+            define_parameter(
                 "whiten",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("false"),
                 "scale each component to unit variance",
             ),
-            parameter_row(
+            define_parameter(
                 "as",
                 NAME,
                 ParameterDefault::Fixed("pca"),
@@ -82,6 +82,7 @@ impl StepArguments for Pca {
                 let (means, components) = statistics.components(&projection.columns)?;
                 projection.means = means;
                 for ((_, coefficients), (variance, eigenvector)) in projection.outputs.iter_mut().zip(components) {
+                    // Whitening divides each component by its standard deviation.
                     let scale = if whiten && variance > 0.0 { 1.0 / variance.sqrt() } else { 1.0 };
                     *coefficients = eigenvector.into_iter().map(|x| x * scale).collect();
                 }

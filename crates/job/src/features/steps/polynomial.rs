@@ -2,11 +2,11 @@
 //! `PolynomialFeatures(include_bias=False)`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumn;
 use crate::features::op::{FeatureOp, ProductOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumn;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::types::FeatureType;
 
@@ -16,10 +16,10 @@ const MAX_PRODUCTS: usize = 20_000;
 pub const STEP: StepDefinition = StepDefinition {
     name: "polynomial",
     doc: "adds powers and products of the columns, named `<one>_pow2` and `<one>_x_<other>`",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "degree",
                 ParameterRange::Integer(2, 5),
                 ParameterDefault::Fixed("2"),
@@ -77,6 +77,7 @@ pub fn plan(planner: &mut FeaturePlanner<'_>, columns: &[String], degree: u32, m
     vec![StepAction::Ready(ops.collect())]
 }
 
+/// Returns a factor's part of the output column name, such as `age` or `age_pow2`.
 fn factor_name((column, exponent): &(String, u32)) -> String {
     if *exponent == 1 { column.clone() } else { format!("{column}_pow{exponent}") }
 }

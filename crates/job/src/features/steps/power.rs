@@ -2,12 +2,12 @@
 //! `PowerTransformer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
-use sheaf_learn::statistics::power::PowerTransformFamily;
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
+use sheaf_learn::statistics::power_transform::PowerTransformFamily;
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{AffineOp, FeatureOp, PowerTransformOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::types::FeatureType;
@@ -15,16 +15,16 @@ use crate::features::types::FeatureType;
 pub const STEP: StepDefinition = StepDefinition {
     name: "power",
     doc: "applies a power transform that makes the data more Gaussian, then standardizes it by default",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "method",
                 ParameterRange::OneOf(&["yeo-johnson", "box-cox"]),
                 ParameterDefault::Fixed("yeo-johnson"),
                 "yeo-johnson accepts any value; box-cox requires positive values",
             ),
-            parameter_row(
+            define_parameter(
                 "standardize",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("true"),
@@ -52,18 +52,19 @@ impl StepArguments for PowerStep {
         for name in &names {
             planner.replace(name, FeatureColumnKind::Plain(FeatureType::Float64));
         }
-        let ops = |name: &String| {
+        let ops_for_column = |name: &String| {
             let power = FeatureOp::Power(PowerTransformOp { column: name.clone(), family: method, lambda: 1.0, origin: None });
             let standardize_op =
                 standardize.then(|| FeatureOp::Affine(AffineOp { column: name.clone(), shift: 0.0, scale: 1.0 }));
             std::iter::once(power).chain(standardize_op)
         };
-        let ops = names.iter().flat_map(ops).collect();
+        let ops = names.iter().flat_map(ops_for_column).collect();
         vec![StepAction::fit_constants("power", FeatureStatistic::Power(method), names, ops, move |op, statistics| {
             match op {
                 FeatureOp::Power(power) => {
                     let power_fit = statistics.power(&power.column)?;
-                    // Standardizing cancels the origin. Otherwise the origin affects the output, so it is used only if
+                    // The transform is computed relative to an origin in order to preserve precision. Standardizing
+                    // cancels the origin. Without standardizing, the origin affects the output, so it is used only if
                     // needed.
                     let needs_origin = !standardize && power_fit.loses_precision(method);
                     (power.lambda, power.origin) = (power_fit.lambda, power_fit.origin.filter(|_| standardize || needs_origin));

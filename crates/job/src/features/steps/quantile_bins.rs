@@ -2,7 +2,7 @@
 //! `strategy='quantile'`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::bucketize;
 use crate::features::op::{BinningOp, FeatureOp};
@@ -17,10 +17,10 @@ pub const STEP: StepDefinition = StepDefinition {
     name: "quantile_bins",
     doc: "replaces each value with the index of its quantile bin. Edges are interpolated as in pandas `qcut`; Spark's \
          `QuantileDiscretizer` uses observed values, so bins can differ",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "bins",
                 ParameterRange::Integer(2, 1000),
                 ParameterDefault::Fixed("5"),
@@ -54,6 +54,7 @@ impl StepArguments for QuantileBins {
             |op, statistics| {
                 if let FeatureOp::Bins(bins) = op {
                     let quantiles = statistics.quantiles(&bins.column)?;
+                    // Take the upper edge of each bin that is wide enough.
                     let mut edges: Vec<f64> =
                         quantiles.windows(2).filter(|pair| pair[1] - pair[0] > MIN_BIN_WIDTH).map(|pair| pair[1]).collect();
                     // The last edge is the maximum, which belongs in the last bin.

@@ -2,11 +2,11 @@
 //! `QuantileTransformer`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::{FeatureOp, QuantileTransformOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::types::FeatureType;
@@ -15,17 +15,17 @@ pub const STEP: StepDefinition = StepDefinition {
     name: "quantile_transform",
     doc: "maps values to a uniform or normal distribution using quantiles of the training rows, which reduces the effect \
          of outliers",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "quantiles",
                 ParameterRange::Integer(2, 10_000),
                 ParameterDefault::Fixed("1000"),
                 "number of quantiles to compute",
             )
             .with_aliases(&["n_quantiles"]),
-            parameter_row(
+            define_parameter(
                 "output",
                 ParameterRange::OneOf(&["uniform", "normal"]),
                 ParameterDefault::Fixed("uniform"),

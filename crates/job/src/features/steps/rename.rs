@@ -32,7 +32,7 @@ impl StepArguments for Rename {
         let mut new_names = BTreeSet::new();
         for (old, new) in &names {
             let key_path = format!("{}.{old}", planner.step_path);
-            if !planner.validate_column(&key_path, old, |_| true, "feature columns", false) {
+            if !planner.validate_column(&key_path, old, |_| true, "feature columns", /* allow_roles */ false) {
                 continue;
             }
             if new.is_empty() || !new_names.insert(new.as_str()) {
@@ -40,7 +40,7 @@ impl StepArguments for Rename {
                     &key_path,
                     format!("invalid new name `{new}`: it must not be empty or be used for two columns"),
                 ));
-            } else if planner.schema.get(new).is_some() && !names.iter().any(|(o, _)| o == new) {
+            } else if planner.schema.get(new).is_some() && !names.iter().any(|(renamed, _)| renamed == new) {
                 // The new name belongs to a column that is not itself being renamed.
                 let error = JobError::at(&key_path, format!("column `{new}` already exists"));
                 planner.errors.push(error.hint("drop it first, or choose another name"));
@@ -51,7 +51,7 @@ impl StepArguments for Rename {
         for (position, new) in renames {
             let description = format!("renamed to `{new}` by {}", planner.step_path);
             let old = std::mem::replace(&mut planner.schema.cols[position].name, new);
-            planner.note(&old, description);
+            planner.record_change(&old, description);
         }
         vec![StepAction::Ready(vec![FeatureOp::Rename(names)])]
     }

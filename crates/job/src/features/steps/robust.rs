@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;
@@ -19,18 +19,18 @@ const QUANTILE_PAIR: ParameterRange = ParameterRange::Other(
 pub const STEP: StepDefinition = StepDefinition {
     name: "robust",
     doc: "(x − median) / quantile range of the training rows, which is robust to outliers",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "quantiles",
                 QUANTILE_PAIR,
                 ParameterDefault::Fixed("[0.25, 0.75]"),
                 "the lower and upper quantile of the range",
             ),
-            parameter_row("center", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "subtract the median")
+            define_parameter("center", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "subtract the median")
                 .with_aliases(&["with_centering", "centre"]),
-            parameter_row("scale", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "divide by the quantile range")
+            define_parameter("scale", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "divide by the quantile range")
                 .with_aliases(&["with_scaling"]),
         ],
         validate_quantiles,

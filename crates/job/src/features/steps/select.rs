@@ -3,10 +3,12 @@
 
 use serde::Deserialize;
 use serde_json::Value;
-use sheaf_learn::parameter::{NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, parameter_row};
+use sheaf_learn::parameter::{
+    NON_NEGATIVE, POSITIVE_FRACTION, ParameterDefault, ParameterRange, ParameterSpec, define_parameter,
+};
 
-use crate::features::frame::FeatureColumn;
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumn;
 use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{
     ArgumentError, COLUMNS, FeatureSetChange, ParsedArguments, StepAction, StepArguments, StepDefinition, StepSyntax,
@@ -23,10 +25,10 @@ const MAX_NAMES_IN_WARNING: usize = 10;
 pub const STEP: StepDefinition = StepDefinition {
     name: "select",
     doc: "univariate feature selection: keeps the columns most associated with the target and drops the others",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "by",
                 ParameterRange::OneOf(&["test", "mutual_information", "variance"]),
                 ParameterDefault::Fixed("test"),
@@ -36,29 +38,29 @@ pub const STEP: StepDefinition = StepDefinition {
             )
             .with_aliases(&["score_func"]),
             TOP,
-            parameter_row("share", POSITIVE_FRACTION, ParameterDefault::Depends("none"), "fraction of the columns to keep")
+            define_parameter("share", POSITIVE_FRACTION, ParameterDefault::Depends("none"), "fraction of the columns to keep")
                 .with_aliases(&["percentile"]),
-            parameter_row(
+            define_parameter(
                 "fpr",
                 POSITIVE_FRACTION,
                 ParameterDefault::Depends("none"),
                 "false positive rate: keep columns with a p-value below this",
             ),
-            parameter_row(
+            define_parameter(
                 "fdr",
                 POSITIVE_FRACTION,
                 ParameterDefault::Depends("none"),
                 "false discovery rate to control with the Benjamini-Hochberg procedure",
             ),
-            parameter_row(
+            define_parameter(
                 "fwe",
                 POSITIVE_FRACTION,
                 ParameterDefault::Depends("none"),
                 "family-wise error rate to control with the Bonferroni correction",
             ),
-            parameter_row("above", NON_NEGATIVE, ParameterDefault::Depends("none"), "keep columns with a score above this")
+            define_parameter("above", NON_NEGATIVE, ParameterDefault::Depends("none"), "keep columns with a score above this")
                 .with_aliases(&["threshold"]),
-            parameter_row(
+            define_parameter(
                 "target_type",
                 ParameterRange::OneOf(&["categorical", "continuous"]),
                 ParameterDefault::Depends("from the task, or else from the column's type"),
@@ -83,7 +85,7 @@ pub const STEP: StepDefinition = StepDefinition {
 };
 
 const TOP: ParameterSpec =
-    parameter_row("top", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("none"), "number of columns to keep")
+    define_parameter("top", ParameterRange::Integer(1, 1 << 20), ParameterDefault::Depends("none"), "number of columns to keep")
         .with_aliases(&["k", "num_top_features"]);
 
 /// Checks that exactly one selection criterion is set, and that it is compatible with `by`.
@@ -105,6 +107,7 @@ fn validate_criterion(args: ParsedArguments) -> Result<Value, ArgumentError> {
     }
 }
 
+/// Arguments of the `select` step. The field names are its keys in job files.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Select {
@@ -123,6 +126,7 @@ struct Select {
     fwe: Option<f64>,
     /// Score that a column must exceed to be kept.
     above: Option<f64>,
+    /// The type of the target: `categorical` or `continuous`.
     target_type: Option<String>,
 }
 
@@ -134,7 +138,7 @@ impl StepArguments for Select {
         let is_supported_type = |ty: FeatureType| ty.is_numeric_feature() || ty.is_category();
         let expected = "numeric or categorical columns that are not encoded yet";
         let is_supported = |column: &FeatureColumn| column.ty().is_some_and(is_supported_type);
-        let names = planner.select(&self.columns, is_supported, is_supported, expected, false);
+        let names = planner.select(&self.columns, is_supported, is_supported, expected, /* allow_roles */ false);
         let target_warning = if self.by == "variance" { None } else { self.check_target(planner) };
         let is_categorical = |name: &&String| {
             let column = planner.schema.get(name);
@@ -155,7 +159,7 @@ impl StepArguments for Select {
         let statistic = if self.by == "variance" {
             FeatureStatistic::Moments
         } else {
-            FeatureStatistic::Relations { limit: MAX_CATEGORIES, categorical_columns }
+            FeatureStatistic::TargetAssociations { limit: MAX_CATEGORIES, categorical_columns }
         };
         let (label, columns) = (format!("select ({})", self.by), names.clone());
         let change = move |statistics: &mut StepStatistics<'_>| {
@@ -173,8 +177,8 @@ impl Select {
     fn check_target(&self, planner: &mut FeaturePlanner<'_>) -> Option<String> {
         let categorical = self.target_type.as_deref().map(|target_type| target_type == "categorical");
         let needs_classes = self.by == "mutual_information";
-        let preferred = if categorical.unwrap_or(needs_classes) { TargetType::Multiclass } else { TargetType::Numbers };
-        let continuous = planner.resolve_target("by", preferred)? == TargetType::Numbers;
+        let preferred = if categorical.unwrap_or(needs_classes) { TargetType::Multiclass } else { TargetType::Continuous };
+        let continuous = planner.resolve_target("by", preferred)? == TargetType::Continuous;
         let name = planner.job.columns.target.clone()?;
         // The explicit `target_type` contradicts the resolved type.
         if categorical == Some(continuous) {
@@ -196,9 +200,11 @@ impl Select {
         for name in names {
             scored.push(match self.by.as_str() {
                 "variance" => (name.clone(), statistics.moments(name)?.variance, 0.0),
-                "mutual_information" => (name.clone(), statistics.relation(name)?.mutual_information().unwrap_or(0.0), 0.0),
+                "mutual_information" => {
+                    (name.clone(), statistics.target_association(name)?.mutual_information().unwrap_or(0.0), 0.0)
+                }
                 _ => {
-                    let test_result = statistics.relation(name)?.test();
+                    let test_result = statistics.target_association(name)?.test();
                     (name.clone(), test_result.statistic, if test_result.p_value.is_nan() { 1.0 } else { test_result.p_value })
                 }
             });
@@ -241,8 +247,8 @@ impl Select {
         }
         if let Some(fdr) = self.fdr {
             // Benjamini-Hochberg: keep all columns up to the largest rank k whose p-value is at most `fdr * k / n`.
-            let passes = |i: &usize| scored[*i].2 <= fdr * (*i + 1) as f64 / column_count as f64;
-            return (0..column_count).rev().find(passes).map_or(0, |last| last + 1);
+            let is_significant = |i: &usize| scored[*i].2 <= fdr * (*i + 1) as f64 / column_count as f64;
+            return (0..column_count).rev().find(is_significant).map_or(0, |last| last + 1);
         }
         if let Some(above) = self.above {
             return scored.iter().filter(|(_, score, _)| *score > above).count();

@@ -1,21 +1,22 @@
-//! `sparse_vector`: parses strings of `index:value` pairs into a sparse feature, without expanding them to dense columns.
+//! The `sparse_vector` step: parses strings of `index:value` pairs into a sparse feature, without expanding them to
+//! dense columns.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
-use crate::features::frame::FeatureColumnKind;
 use crate::features::op::FeatureOp;
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumnKind;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::words::select_text_columns;
+use crate::features::tokenization::select_text_columns;
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "sparse_vector",
     doc: "parses strings of `index:value` pairs, such as `0:1.5 7:2`, into a sparse vector; indices start at 0",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row("size", ParameterRange::Integer(1, 1 << 24), ParameterDefault::Required, "length of the vector"),
+            define_parameter("size", ParameterRange::Integer(1, 1 << 24), ParameterDefault::Required, "length of the vector"),
         ],
         store_unchanged,
     ),

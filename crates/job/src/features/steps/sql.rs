@@ -3,9 +3,9 @@
 
 use serde::Deserialize;
 
-use crate::features::frame::{FeatureColumn, FeatureColumnKind};
 use crate::features::op::{FeatureOp, SqlColumn};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::step::{StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments};
 use crate::features::types::FeatureType;
 use crate::{ErrorKind, JobError};
@@ -73,6 +73,7 @@ fn refine_unknown_column_error(planner: &FeaturePlanner<'_>, path: &str, error: 
     }
 }
 
+/// Records an error if the expression reads the target column.
 fn reject_target_reads(planner: &mut FeaturePlanner<'_>, path: &str, reads: &[String]) {
     for name in reads {
         if planner.schema.get(name).and_then(|c| c.role.as_deref()) == Some("target") {
@@ -92,5 +93,5 @@ fn put_output_column(planner: &mut FeaturePlanner<'_>, path: &str, column: &str,
     }
     // A replaced column stays categorical only if its new values are integers.
     let categorical = existing_column.is_some_and(|c| c.categorical) && ty.is_integer();
-    planner.schema.put(FeatureColumn { categorical, ..FeatureColumn::plain(column, ty) });
+    planner.schema.insert(FeatureColumn { categorical, ..FeatureColumn::plain(column, ty) });
 }

@@ -1,7 +1,7 @@
 //! The `standardize` step: scales to mean 0 and standard deviation 1, like scikit-learn's `StandardScaler`.
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use crate::features::plan::FeaturePlanner;
 use crate::features::scaling;
@@ -10,13 +10,18 @@ use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, 
 pub const STEP: StepDefinition = StepDefinition {
     name: "standardize",
     doc: "(x − mean) / standard deviation of the training rows, ddof 0",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row("center", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "subtract the mean")
+            define_parameter("center", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "subtract the mean")
                 .with_aliases(&["with_mean", "centre"]),
-            parameter_row("scale", ParameterRange::Boolean, ParameterDefault::Fixed("true"), "divide by the standard deviation")
-                .with_aliases(&["with_std"]),
+            define_parameter(
+                "scale",
+                ParameterRange::Boolean,
+                ParameterDefault::Fixed("true"),
+                "divide by the standard deviation",
+            )
+            .with_aliases(&["with_std"]),
         ],
         store_unchanged,
     ),
@@ -28,14 +33,14 @@ pub const STEP: StepDefinition = StepDefinition {
 #[serde(deny_unknown_fields)]
 struct Standardize {
     columns: Vec<String>,
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     center: bool,
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     scale: bool,
 }
 
 /// Returns the default of `center` and `scale`.
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 

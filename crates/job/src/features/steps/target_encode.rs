@@ -5,14 +5,14 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
 use sheaf_learn::statistics::category_targets::{ColumnTargets, MomentsByFold, WeightedMoments};
 
 use super::one_hot::MAX_CATEGORIES;
 use crate::SplitSpec;
-use crate::features::frame::{FeatureColumn, FeatureColumnKind};
 use crate::features::op::{CategoryLookupOp, CrossFitting, FeatureOp, FoldEncoding};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::{FeatureColumn, FeatureColumnKind};
 use crate::features::statistics::FeatureStatistic;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
 use crate::features::supervised::TargetType;
@@ -21,17 +21,17 @@ use crate::features::types::FeatureType;
 pub const STEP: StepDefinition = StepDefinition {
     name: "target_encode",
     doc: "replaces each category with its smoothed mean target; training rows are cross-fitted to prevent leakage",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "smoothing",
                 NON_NEGATIVE,
                 ParameterDefault::Depends("estimated from the variance within the category"),
                 "weight of the global mean, as a number of rows added to each category",
             )
             .with_aliases(&["smooth", "m"]),
-            parameter_row(
+            define_parameter(
                 "folds",
                 ParameterRange::Integer(2, 20),
                 ParameterDefault::Fixed("5"),
@@ -39,7 +39,7 @@ pub const STEP: StepDefinition = StepDefinition {
                  in a time-based split",
             )
             .with_aliases(&["cv"]),
-            parameter_row(
+            define_parameter(
                 "suffix",
                 NAME,
                 ParameterDefault::Depends("none: the column is replaced"),
@@ -58,22 +58,24 @@ struct TargetEncode {
     columns: Vec<String>,
     #[serde(default)]
     smoothing: Option<f64>,
-    #[serde(default = "five")]
+    #[serde(default = "default_folds")]
     folds: u32,
     #[serde(default)]
     suffix: Option<String>,
 }
 
 /// Returns the default number of folds.
-fn five() -> u32 {
+fn default_folds() -> u32 {
     5
 }
 
 impl StepArguments for TargetEncode {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         validate_target(planner);
-        let (columns, smoothing) = ((self.columns.as_slice(), self.suffix.as_deref()), self.smoothing);
-        plan(planner, "target_encode", columns, self.folds, move |category, overall| smoothed_mean(category, overall, smoothing))
+        let (columns_and_suffix, smoothing) = ((self.columns.as_slice(), self.suffix.as_deref()), self.smoothing);
+        plan(planner, "target_encode", columns_and_suffix, self.folds, move |category, overall| {
+            smoothed_mean(category, overall, smoothing)
+        })
     }
 }
 
@@ -86,7 +88,7 @@ pub(super) fn plan(
     folds: u32,
     encode: impl Fn(WeightedMoments, WeightedMoments) -> f64 + Send + Sync + 'static,
 ) -> Vec<StepAction> {
-    let names = planner.select_categorical(columns, false);
+    let names = planner.select_categorical(columns, /* allow_roles */ false);
     let mut ops = Vec::new();
     for name in &names {
         let output = suffix.map(|suffix| format!("{name}{suffix}"));
@@ -94,28 +96,32 @@ pub(super) fn plan(
             Some(output) => planner.add(FeatureColumn::plain(output, FeatureType::Float64)),
             None => planner.encode(name, FeatureColumnKind::Plain(FeatureType::Float64)),
         }
-        ops.push(FeatureOp::Table(CategoryLookupOp { output, ..CategoryLookupOp::unfitted(name) }));
+        ops.push(FeatureOp::CategoryLookup(CategoryLookupOp { output, ..CategoryLookupOp::unfitted(name) }));
     }
     let seed = planner.job.seed;
     // In a time-based split, a row is encoded from the earlier folds. Otherwise it is encoded from all other folds.
     let time_boundaries = match &planner.job.split {
-        Some(SplitSpec::Time(split)) => split.cuts(folds),
+        Some(SplitSpec::Time(split)) => split.training_period_boundaries(folds),
         _ => Vec::new(),
     };
     let folds = if time_boundaries.is_empty() { folds.max(2) } else { time_boundaries.len() as u32 + 1 };
     // Rows of the same group share a fold, unless the folds are time-based.
     let group_column = planner.job.columns.split_group().filter(|_| time_boundaries.is_empty()).map(str::to_owned);
-    let statistic = FeatureStatistic::Targets { limit: MAX_CATEGORIES, folds, seed, cuts: time_boundaries.clone() };
+    let statistic = FeatureStatistic::CategoryTargets { limit: MAX_CATEGORIES, folds, seed, cuts: time_boundaries.clone() };
     vec![StepAction::fit_constants(label, statistic, names, ops, move |op, statistics| {
-        if let FeatureOp::Table(table) = op {
-            let (targets, is_time_based) = (statistics.targets(&table.column)?, !time_boundaries.is_empty());
+        if let FeatureOp::CategoryLookup(lookup) = op {
+            let (targets, is_time_based) = (statistics.category_targets(&lookup.column)?, !time_boundaries.is_empty());
+            // Rows outside the training split use the encoding from all folds.
             let full_encoding = encode_from_folds(targets, &|_| true, &encode);
-            table.names = targets.values.iter().map(|(value, _)| String::from_utf8_lossy(&value.0).into_owned()).collect();
-            (table.numbers, table.unseen, table.missing) = (full_encoding.values, full_encoding.unseen, full_encoding.missing);
+            lookup.names = targets.values.iter().map(|(value, _)| String::from_utf8_lossy(&value.0).into_owned()).collect();
+            (lookup.encoded_values, lookup.unseen, lookup.missing) =
+                (full_encoding.values, full_encoding.unseen, full_encoding.missing);
+            // `source_folds(fold)` selects the folds from which the rows of `fold` are encoded.
             let source_folds = |fold: usize| move |other: usize| if is_time_based { other < fold } else { other != fold };
             let folds =
                 (0..targets.overall.0.len()).map(|fold| encode_from_folds(targets, &source_folds(fold), &encode)).collect();
-            table.cross_fitting = Some(CrossFitting { seed, folds, cuts: time_boundaries.clone(), group: group_column.clone() });
+            lookup.cross_fitting =
+                Some(CrossFitting { seed, folds, fold_start_times: time_boundaries.clone(), group: group_column.clone() });
             // Cross-fitting needs at least two non-empty folds.
             if let Some(group_column) =
                 group_column.as_ref().filter(|_| targets.overall.0.iter().filter(|fold| fold.weight > 0.0).count() < 2)
@@ -124,7 +130,7 @@ pub(super) fn plan(
                     "is encoded as a constant in the training rows, because all groups of `{group_column}` lie in one fold; raise \
                      `folds`, or group by a column with more distinct values"
                 );
-                statistics.warn(&table.column, &warning);
+                statistics.warn(&lookup.column, &warning);
             }
         }
         Ok(())
@@ -137,7 +143,7 @@ fn validate_target(planner: &mut FeaturePlanner<'_>) {
     if reject_unsupervised(planner) {
         return;
     }
-    if planner.resolve_target("columns", TargetType::Numbers) == Some(TargetType::Multiclass) {
+    if planner.resolve_target("columns", TargetType::Continuous) == Some(TargetType::Multiclass) {
         if job.train.is_none() {
             // Class labels have a mean only if they are binary, which is checked when they are read.
             planner.resolve_target("columns", TargetType::Binary);
@@ -203,6 +209,6 @@ fn smoothed_mean(category: WeightedMoments, overall: WeightedMoments, smoothing:
 }
 
 /// Returns the parameters of the distributed algorithm that computes the target statistics.
-pub(crate) fn params(limit: u64, folds: u32, seed: u64, cuts: &[i64]) -> serde_json::Value {
-    json!({"limit": limit, "folds": folds, "seed": seed, "cuts": cuts, "purpose": crate::features::op::CROSS_FITTING_PURPOSE})
+pub(crate) fn params(limit: u64, folds: u32, seed: u64, fold_start_times: &[i64]) -> serde_json::Value {
+    json!({"limit": limit, "folds": folds, "seed": seed, "cuts": fold_start_times, "purpose": crate::features::op::CROSS_FITTING_PURPOSE})
 }

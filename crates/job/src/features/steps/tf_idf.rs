@@ -2,18 +2,18 @@
 
 use serde::Deserialize;
 use sheaf_learn::math;
-use sheaf_learn::parameter::{ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{ParameterDefault, ParameterRange, define_parameter};
 
 use super::count_words::{MAX_SHARE, MAX_TERMS, MIN_TEXTS, plan_vocabulary};
 use crate::features::plan::FeaturePlanner;
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
-use crate::features::words::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, TextStepArgs};
+use crate::features::tokenization::{LOWERCASE, NGRAMS, NORM, PATTERN, STOP_WORDS, TextStepArgs};
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "tf_idf",
     doc: "TF-IDF: one feature for each term of the training vocabulary, weighted up by its count in the text and down by \
          the number of texts that contain it",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
             LOWERCASE,
@@ -23,21 +23,21 @@ pub const STEP: StepDefinition = StepDefinition {
             MIN_TEXTS,
             MAX_SHARE,
             MAX_TERMS,
-            parameter_row(
+            define_parameter(
                 "idf",
                 ParameterRange::OneOf(&["smooth", "plain", "spark"]),
                 ParameterDefault::Fixed("smooth"),
                 "IDF formula for a term that occurs in d of n texts. smooth: ln((1+n)/(1+d)) + 1; plain: ln(n/d) + 1; \
                  spark: ln((1+n)/(1+d))",
             ),
-            parameter_row(
+            define_parameter(
                 "sublinear",
                 ParameterRange::Boolean,
                 ParameterDefault::Fixed("false"),
                 "use 1 + ln(count) instead of the count",
             )
             .with_aliases(&["sublinear_tf"]),
-            parameter_row("norm", NORM, ParameterDefault::Fixed("l2"), "the norm used to normalize each text's vector"),
+            define_parameter("norm", NORM, ParameterDefault::Fixed("l2"), "the norm used to normalize each text's vector"),
         ],
         store_unchanged,
     ),

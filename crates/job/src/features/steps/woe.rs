@@ -3,7 +3,7 @@
 
 use serde::Deserialize;
 use sheaf_learn::math;
-use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{NAME, NON_NEGATIVE, ParameterDefault, ParameterRange, define_parameter};
 use sheaf_learn::statistics::category_targets::WeightedMoments;
 
 use super::target_encode;
@@ -14,24 +14,24 @@ use crate::features::supervised::TargetType;
 pub const STEP: StepDefinition = StepDefinition {
     name: "woe",
     doc: "replaces each category with its weight of evidence; training rows are cross-fitted to prevent leakage",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
-            parameter_row(
+            define_parameter(
                 "regularization",
                 NON_NEGATIVE,
                 ParameterDefault::Fixed("1"),
                 "pseudo-count of positives and of negatives added to each category",
             )
             .with_aliases(&["smoothing"]),
-            parameter_row(
+            define_parameter(
                 "folds",
                 ParameterRange::Integer(2, 20),
                 ParameterDefault::Fixed("5"),
                 "number of cross-fitting folds, as in `target_encode`",
             )
             .with_aliases(&["cv"]),
-            parameter_row(
+            define_parameter(
                 "suffix",
                 NAME,
                 ParameterDefault::Depends("none: the column is replaced"),
@@ -67,8 +67,8 @@ impl StepArguments for Woe {
             );
         }
         let regularization = self.regularization;
-        let columns = (self.columns.as_slice(), self.suffix.as_deref());
-        target_encode::plan(planner, "woe", columns, self.folds, move |category, overall| {
+        let columns_and_suffix = (self.columns.as_slice(), self.suffix.as_deref());
+        target_encode::plan(planner, "woe", columns_and_suffix, self.folds, move |category, overall| {
             weight_of_evidence(category, overall, regularization)
         })
     }

@@ -4,74 +4,74 @@
 use std::sync::Arc;
 
 use serde::Deserialize;
-use sheaf_learn::parameter::{FRACTION, POSITIVE_FRACTION, ParameterDefault, ParameterRange, parameter_row};
+use sheaf_learn::parameter::{FRACTION, POSITIVE_FRACTION, ParameterDefault, ParameterRange, define_parameter};
 use sheaf_learn::statistics::word_vectors::{MAX_VECTOR_COMPONENTS, MAX_VOCABULARY_WORDS, Word2VecParams};
 
-use crate::features::frame::FeatureColumn;
 use crate::features::op::{EmbeddingOp, FeatureOp};
 use crate::features::plan::FeaturePlanner;
+use crate::features::schema::FeatureColumn;
 use crate::features::statistics::{FeatureFitError, FeatureStatistic, StepStatistics};
 use crate::features::step::{COLUMNS, StepAction, StepArguments, StepDefinition, StepSyntax, plan_arguments, store_unchanged};
+use crate::features::tokenization::{LOWERCASE, OneOrMany, PATTERN, STOP_WORDS, build_analyzer_config, select_text_columns};
 use crate::features::types::FeatureType;
-use crate::features::words::{LOWERCASE, OneOrMany, PATTERN, STOP_WORDS, build_analysis, select_text_columns};
 
 pub const STEP: StepDefinition = StepDefinition {
     name: "word2vec",
     doc: "trains skip-gram word embeddings and encodes each text as the mean of its word vectors: `<column>_1`, \
          `<column>_2` and so on",
-    syntax: StepSyntax::Keys(
+    syntax: StepSyntax::Parameters(
         &[
             COLUMNS,
             LOWERCASE,
             PATTERN,
             STOP_WORDS,
-            parameter_row(
+            define_parameter(
                 "vector_size",
                 ParameterRange::Integer(1, 1024),
                 ParameterDefault::Fixed("100"),
                 "number of embedding dimensions",
             )
             .with_aliases(&["size", "dim"]),
-            parameter_row(
+            define_parameter(
                 "window",
                 ParameterRange::Integer(1, 100),
                 ParameterDefault::Fixed("5"),
                 "maximum number of context words on each side of a word",
             )
             .with_aliases(&["window_size"]),
-            parameter_row(
+            define_parameter(
                 "min_count",
                 ParameterRange::Integer(0, u64::MAX),
                 ParameterDefault::Fixed("5"),
                 "minimum number of occurrences of a word in the training texts",
             ),
-            parameter_row(
+            define_parameter(
                 "max_terms",
                 ParameterRange::Integer(1, MAX_VOCABULARY_WORDS as u64),
                 ParameterDefault::Depends("as many as fit in 4,000,000 embedding values"),
                 "maximum vocabulary size; the most frequent words are kept",
             )
             .with_aliases(&["max_final_vocab"]),
-            parameter_row(
+            define_parameter(
                 "negative",
                 ParameterRange::Integer(1, 100),
                 ParameterDefault::Fixed("5"),
                 "number of negative samples per context word",
             ),
-            parameter_row(
+            define_parameter(
                 "sample",
                 FRACTION,
                 ParameterDefault::Fixed("0.001"),
                 "words with a higher relative frequency are downsampled during training; 0 disables this",
             ),
-            parameter_row(
+            define_parameter(
                 "epochs",
                 ParameterRange::Integer(1, 1000),
                 ParameterDefault::Fixed("5"),
                 "number of passes over the training texts",
             )
             .with_aliases(&["max_iter"]),
-            parameter_row(
+            define_parameter(
                 "learning_rate",
                 POSITIVE_FRACTION,
                 ParameterDefault::Fixed("0.025"),
@@ -109,7 +109,7 @@ impl StepArguments for Word2Vec {
     fn plan(self, planner: &mut FeaturePlanner<'_>) -> Vec<StepAction> {
         let columns = select_text_columns(planner, &self.columns);
         // Embeddings are trained on single words, so the n-gram range is (1, 1).
-        let analysis = build_analysis(planner, self.lowercase, self.pattern, self.stop_words, (1, 1));
+        let analyzer_config = build_analyzer_config(planner, self.lowercase, self.pattern, self.stop_words, (1, 1));
         // All columns of the step share the budget of `MAX_VECTOR_COMPONENTS` embedding values.
         let max_vocabulary_size =
             MAX_VOCABULARY_WORDS.min(MAX_VECTOR_COMPONENTS / self.vector_size.saturating_mul(columns.len()).max(1));
@@ -129,7 +129,7 @@ impl StepArguments for Word2Vec {
             }
             let statistic = FeatureStatistic::WordVectors(Box::new(Word2VecParams {
                 column: column.clone(),
-                analysis: analysis.clone(),
+                analysis: analyzer_config.clone(),
                 size: self.vector_size,
                 window: self.window,
                 negative: self.negative,
@@ -142,7 +142,7 @@ impl StepArguments for Word2Vec {
             }));
             let op = FeatureOp::Embed(EmbeddingOp {
                 column: column.clone(),
-                analysis: analysis.clone(),
+                analysis: analyzer_config.clone(),
                 vectors: Arc::default(),
                 outputs,
             });

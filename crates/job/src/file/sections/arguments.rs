@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use sheaf_learn::parameter::{ParameterDefault, ParameterRange, ParameterSpec, schema_properties};
 
 use crate::features::step::ParsedArguments;
-use crate::file::read::{JobFileReader, join};
+use crate::file::reader::{JobFileReader, join};
 use crate::file::suggest::{did_you_mean, normalize_name};
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
@@ -42,6 +42,7 @@ pub fn read_arguments(
                 reader.error(entry.span, &canonical_path, message).set_hint("keep one of them");
             }
         }
+    // A bare value is the short form for the first parameter, unless that parameter's default is `Depends`.
     } else if matches!(params[0].default, ParameterDefault::Depends(_)) {
         let keys: Vec<&str> = params.iter().map(|parameter| parameter.name).collect();
         reader.report_expected(node, key_path, "a map").set_hint(format!("valid keys: {}", keys.join(", ")));
@@ -97,7 +98,7 @@ fn find_parameter(
         return Some(parameter);
     }
     if let Some((_, hint)) =
-        owner.migration_hints.iter().find(|(foreign_key, _)| normalize_name(foreign_key) == normalize_name(&entry.key))
+        owner.migration_hints.iter().find(|(other_tool_key, _)| normalize_name(other_tool_key) == normalize_name(&entry.key))
     {
         reader.error(entry.span, &key_path, format!("`{}` has no key `{name}`", owner.name)).set_hint(*hint);
     } else if owner.reserved.contains(&entry.key.as_str()) {

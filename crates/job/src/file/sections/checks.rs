@@ -11,7 +11,7 @@ use sheaf_learn::parameter::ParameterDefault;
 use super::arguments::{ArgumentOwner, arguments_schema, read_arguments};
 use crate::checks::{CheckDefinition, KINDS, find_check, no_look_ahead};
 use crate::file::SourceSpan;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 use crate::{CheckRule, CheckSeverity, CheckSpec, Job};
 
@@ -21,6 +21,7 @@ const COMMON_KEYS: &[&str] = &["name", "severity", "table", "where"];
 /// Reserved kinds of check, which are not supported yet.
 const RESERVED_KINDS: &[&str] = &[];
 
+/// Key names from other tools, each with the hint to show.
 const MIGRATION_HINTS: &[(&str, &str)] = &[
     ("filter", "write `where`"),
     ("level", "write `severity`"),
@@ -35,8 +36,9 @@ static KEYS: LazyLock<Vec<&str>> =
 /// Keys that are accepted but not suggested: aliases of the kinds, and their parameters, which may be written next to
 /// the kind as in `{sql: SELECT …, max: 0}`.
 static HIDDEN_KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| {
-    let of = |kind: &'static CheckDefinition| kind.aliases.iter().copied().chain(kind.keys.iter().map(|key| key.name));
-    KINDS.iter().flat_map(of).collect()
+    let hidden_keys_of =
+        |kind: &'static CheckDefinition| kind.aliases.iter().copied().chain(kind.keys.iter().map(|key| key.name));
+    KINDS.iter().flat_map(hidden_keys_of).collect()
 });
 
 fn grammar() -> MapGrammar {
@@ -61,7 +63,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<CheckSpec> {
     for (key_path, item) in reader.items(node, "checks") {
         let Some((check, name)) = read_check(reader, item, &key_path) else { continue };
         match name {
-            Some(place) => register_explicit_name(reader, &check.name, place, &key_path, &mut used_names),
+            Some(name_span) => register_explicit_name(reader, &check.name, name_span, &key_path, &mut used_names),
             None => unnamed_indices.push(checks.len()),
         }
         checks.push(check);
@@ -72,7 +74,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<CheckSpec> {
         let candidates = (1..).map(|n| if n == 1 { base.clone() } else { format!("{base} #{n}") });
         let name = candidates
             .into_iter()
-            .find(|n| used_names.iter().all(|(t, _)| t != n))
+            .find(|n| used_names.iter().all(|(used_name, _)| used_name != n))
             .expect("the sequence of candidate names is infinite");
         used_names.push((name.clone(), SourceSpan::default()));
         checks[index].name = name;
@@ -80,6 +82,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<CheckSpec> {
     checks
 }
 
+/// Adds a name to `used_names`, and records an error if another check already has it.
 fn register_explicit_name(
     reader: &mut JobFileReader<'_>,
     name: &str,
@@ -87,7 +90,7 @@ fn register_explicit_name(
     key_path: &str,
     used_names: &mut Vec<(String, SourceSpan)>,
 ) {
-    if let Some((_, first_span)) = used_names.iter().find(|(t, _)| t == name) {
+    if let Some((_, first_span)) = used_names.iter().find(|(used_name, _)| used_name == name) {
         let message = format!("duplicate check name `{}`; it is first used on line {}", shorten(name), first_span.line);
         reader.error(span, &format!("{key_path}.name"), message).set_hint("give each check a unique name");
     }
@@ -108,7 +111,7 @@ fn read_check(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -
     let name = fields.get("name").map(|n| (reader.name(n, &fields.path_of("name")), reader.span_of(&fields.path_of("name"), n)));
     let rule = read_rule(reader, &fields)?;
     let (name, name_span) = match name {
-        Some((name, place)) => (name?, Some(place)),
+        Some((name, span)) => (name?, Some(span)),
         None => (default_name(&rule), None),
     };
     let (filter, table) = (valid_or_absent(filter)?, valid_or_absent(table)?);
@@ -160,7 +163,8 @@ pub fn add_implicit_checks(reader: &mut JobFileReader<'_>, job: &mut Job) {
     job.checks.push(CheckSpec { name: kind.name.to_owned(), severity: CheckSeverity::Fail, filter: None, table: None, rule });
 }
 
-/// Returns `None` if an optional value was given but is invalid.
+/// Converts the result of reading an optional key. Returns `Some(None)` if the key is absent, `Some(Some(_))` if its
+/// value is valid, and `None` if it is invalid.
 fn valid_or_absent(value: Option<Option<String>>) -> Option<Option<String>> {
     match value {
         Some(value) => value.map(Some),
@@ -168,6 +172,7 @@ fn valid_or_absent(value: Option<Option<String>>) -> Option<Option<String>> {
     }
 }
 
+/// Parses the kind of a check and its arguments. Exactly one key must name a kind.
 fn read_rule(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<CheckRule> {
     let kinds: Vec<(&YamlEntry, &'static CheckDefinition)> = KINDS
         .iter()
@@ -235,6 +240,7 @@ fn merge_sibling_keys(
     if !siblings.is_empty() {
         let mut entries = match node.value {
             YamlValue::Map(entries) => entries,
+            // Expand the short form, whose value is that of the first parameter.
             _ => vec![YamlEntry { key: kind.keys[0].name.to_owned(), span: entry.span, value: entry.value.clone() }],
         };
         entries.append(&mut siblings);
@@ -254,7 +260,7 @@ fn default_name(rule: &CheckRule) -> String {
     columns.map_or_else(|| rule.kind.clone(), |columns| format!("{}({})", rule.kind, columns.join(", ")))
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let kinds: Vec<Value> = KINDS.iter().map(|kind| json!({"required": [kind.name]})).collect();
     let mut properties = Map::new();

@@ -1,4 +1,5 @@
-//! Parser for the `columns` section, which assigns roles to prepared columns.
+//! Parser for the `columns` section, which assigns roles such as target, key or weight to the prepared columns (the
+//! result of the job's `prepare` query).
 
 use serde_json::{Value, json};
 use sheaf_learn::target_transform::TargetTransform;
@@ -6,7 +7,7 @@ use sheaf_learn::target_transform::TargetTransform;
 use crate::ColumnRoles;
 
 use super::columns_schema;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::YamlNode;
 
 const COLUMNS: MapGrammar = MapGrammar {
@@ -110,9 +111,13 @@ pub fn validate_role_conflicts(reader: &mut JobFileReader<'_>, roles: &ColumnRol
     let list_roles = [("key", &roles.key), ("ignore", &roles.ignore), ("categorical", &roles.categorical)];
     for (i, (role, column)) in exclusive_roles.iter().enumerate() {
         let Some(column) = column else { continue };
-        let single_conflicts =
-            exclusive_roles[i + 1..].iter().chain(&other_roles).filter(|(_, c)| c.as_ref() == Some(column)).map(|(r, _)| *r);
-        let list_conflicts = list_roles.iter().filter(|(_, l)| l.contains(column)).map(|(r, _)| *r);
+        let single_conflicts = exclusive_roles[i + 1..]
+            .iter()
+            .chain(&other_roles)
+            .filter(|(_, other_column)| other_column.as_ref() == Some(column))
+            .map(|(role_name, _)| *role_name);
+        let list_conflicts =
+            list_roles.iter().filter(|(_, role_columns)| role_columns.contains(column)).map(|(role_name, _)| *role_name);
         for other in single_conflicts.chain(list_conflicts) {
             let path = format!("columns.{other}");
             let span = reader.spans.get(&path).unwrap_or_default();
@@ -121,7 +126,7 @@ pub fn validate_role_conflicts(reader: &mut JobFileReader<'_>, roles: &ColumnRol
     }
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let column_name = json!({"type": "string", "minLength": 1});
     json!({

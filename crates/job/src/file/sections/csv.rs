@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::csv::{CsvOptions, DateOrder};
-use crate::file::read::{JobFileReader, MapFields, MapGrammar};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlValue, shorten};
 
 /// Valid values of `dates`, the order of day and month.
@@ -130,6 +130,7 @@ fn read_character(
     None
 }
 
+/// Returns whether `character` is allowed as the value of the option `key`.
 fn is_valid_character(key: &str, character: char) -> bool {
     let is_inline_ascii = character.is_ascii() && !matches!(character, '\n' | '\r');
     match key {
@@ -140,7 +141,7 @@ fn is_valid_character(key: &str, character: char) -> bool {
     }
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let character = || json!({"type": "string", "minLength": 1, "maxLength": 1});
     let scalar = || json!({"type": ["string", "number", "boolean"]});

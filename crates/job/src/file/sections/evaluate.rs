@@ -1,17 +1,19 @@
-//! Parser for the `evaluate` section and its built-in and custom metrics. The other keys are parsed in `decisions`,
-//! `model_analysis` and `limits`.
+//! Parser for the `evaluate` section and its built-in and custom metrics. The other keys are parsed in
+//! `calibration_and_threshold`, `model_analysis` and `metric_thresholds`.
+//!
+//! In a job file, `segments` lists the data splits to evaluate, and `limits` holds the metric thresholds.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics::{self, MetricDefinition};
-use sheaf_learn::registry::RegistryEntry as Learner;
+use sheaf_learn::registry::RegistryEntry;
 use sheaf_learn::task::PredictionTask;
 
-use super::{decisions, limits, model_analysis};
+use super::{calibration_and_threshold, metric_thresholds, model_analysis};
 use crate::EvaluateSpec;
 
-use crate::file::read::{JobFileReader, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
@@ -55,13 +57,14 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
         read_metrics(reader, node, &mut evaluate);
     }
     evaluate.splits = fields.get("segments").map(|n| read_split_names(reader, n)).unwrap_or_default();
-    evaluate.calibrate = fields.get("calibrate").and_then(|n| decisions::read_calibration(reader, n));
-    evaluate.threshold = fields.get("threshold").and_then(|n| decisions::read_threshold(reader, n, &evaluate));
+    evaluate.calibrate = fields.get("calibrate").and_then(|n| calibration_and_threshold::read_calibration(reader, n));
+    evaluate.threshold = fields.get("threshold").and_then(|n| calibration_and_threshold::read_threshold(reader, n, &evaluate));
     evaluate.slices = fields.get("slices").map(|n| model_analysis::read_slices(reader, n, "evaluate.slices")).unwrap_or_default();
     evaluate.fairness = fields.get("fairness").and_then(|n| model_analysis::read_fairness(reader, n));
     evaluate.confidence = fields.get("confidence").and_then(|n| model_analysis::read_confidence(reader, n));
     evaluate.explain = fields.get("explain").and_then(|n| model_analysis::read_explain(reader, n));
-    evaluate.metric_thresholds = fields.get("limits").map(|n| limits::read(reader, n, &evaluate)).unwrap_or_default();
+    evaluate.metric_thresholds = fields.get("limits").map(|n| metric_thresholds::read(reader, n, &evaluate)).unwrap_or_default();
+    // A metric threshold can be checked only on a split that is evaluated.
     for (i, threshold) in
         evaluate.metric_thresholds.iter().enumerate().filter(|(_, threshold)| !evaluate.evaluates_split(&threshold.split))
     {
@@ -114,6 +117,7 @@ fn read_metrics(reader: &mut JobFileReader<'_>, node: &YamlNode, evaluate: &mut 
     }
 }
 
+/// Reads a `name: SQL` entry and adds it to the custom metrics, unless its name is invalid or taken.
 fn read_custom_metric(reader: &mut JobFileReader<'_>, entry: &YamlEntry, evaluate: &mut EvaluateSpec) {
     let (name, key_path) = (&entry.key, join("evaluate.metrics", &entry.key));
     if name.is_empty() || !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
@@ -144,7 +148,7 @@ pub(super) fn read_metric_name(
 pub(super) fn resolve_metric(
     reader: &mut JobFileReader<'_>,
     name: &str,
-    place: crate::file::SourceSpan,
+    span: crate::file::SourceSpan,
     key_path: &str,
 ) -> Option<String> {
     let known_metrics = all_metrics();
@@ -153,25 +157,24 @@ pub(super) fn resolve_metric(
     }
     let canonical = metrics::canonical_name(name);
     if known_metrics.contains(&canonical) {
-        reader.note(place, key_path, format!("`{}` is treated as `{canonical}`", shorten(name)));
+        reader.note(span, key_path, format!("`{}` is treated as `{canonical}`", shorten(name)));
         return Some(canonical.to_owned());
     }
     if metrics::UNIMPLEMENTED_METRICS.contains(&name) {
-        reader.not_supported_yet(place, key_path, &format!("`{name}`"));
+        reader.not_supported_yet(span, key_path, &format!("`{name}`"));
         return None;
     }
     // Strip the arguments from a scikit-learn call such as `f1_score(average="macro")`.
     let function_name = name.split('(').next().unwrap_or(name).trim();
     let canonical = metrics::canonical_name(function_name);
-    let variants: Vec<&str> =
-        known_metrics.iter().copied().filter(|known_metrics| is_variant_of(known_metrics, function_name)).collect();
+    let variants: Vec<&str> = known_metrics.iter().copied().filter(|candidate| is_variant_of(candidate, function_name)).collect();
     let hint = match metrics::find_negated_metric(function_name) {
         Some(metric) => format!("write `{}`: it is not negated here, so bound it with `max` instead of `min`", metric.name),
         None if known_metrics.contains(&canonical) => metric_name_hint(canonical),
         None if !variants.is_empty() => format!("write one of: {}", variants.join(", ")),
         None => did_you_mean(name, &known_metrics),
     };
-    reader.error(place, key_path, format!("unknown metric `{}`", shorten(name))).set_hint(hint);
+    reader.error(span, key_path, format!("unknown metric `{}`", shorten(name))).set_hint(hint);
     None
 }
 
@@ -204,13 +207,13 @@ fn metric_name_hint(metric: &str) -> String {
 pub fn validate_metrics_for_task(
     reader: &mut JobFileReader<'_>,
     evaluate: &EvaluateSpec,
-    learner: &Learner,
+    learner: &RegistryEntry,
     params: &BTreeMap<String, Value>,
 ) {
     let Some(task) = (learner.task)(params) else { return };
     let requested_metrics = evaluate.metrics.iter().enumerate().map(|(i, m)| (format!("evaluate.metrics[{i}]"), m));
     let threshold_metrics =
-        evaluate.metric_thresholds.iter().enumerate().map(|(i, l)| (format!("evaluate.limits[{i}]"), &l.metric));
+        evaluate.metric_thresholds.iter().enumerate().map(|(i, threshold)| (format!("evaluate.limits[{i}]"), &threshold.metric));
     for (key_path, metric) in requested_metrics.chain(threshold_metrics).filter(|(_, metric)| evaluate.is_built_in(metric)) {
         if MetricDefinition::parse(task, metric).is_err() {
             let span = reader.spans.nearest(&key_path).unwrap_or_default();
@@ -221,7 +224,7 @@ pub fn validate_metrics_for_task(
     }
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let custom = json!({"type": "object", "additionalProperties": {"type": "string"}, "description": "Custom metrics, defined as SQL over the predictions"});
     json!({
@@ -237,13 +240,13 @@ pub fn schema() -> Value {
                 {"enum": DATA_SPLITS},
                 {"type": "array", "items": {"enum": DATA_SPLITS}, "minItems": 1, "uniqueItems": true}
             ]},
-            "calibrate": {"enum": decisions::CALIBRATIONS},
-            "threshold": decisions::schema(),
+            "calibrate": {"enum": calibration_and_threshold::CALIBRATIONS},
+            "threshold": calibration_and_threshold::schema(),
             "slices": model_analysis::slices_schema(),
             "fairness": model_analysis::fairness_schema(),
             "confidence": model_analysis::confidence_schema(),
             "explain": model_analysis::explain_schema(),
-            "limits": limits::schema()
+            "limits": metric_thresholds::schema()
         }
     })
 }

@@ -10,7 +10,7 @@ use crate::features::{STEPS, StepDefinition};
 
 use super::steps;
 use crate::file::SourceSpan;
-use crate::file::read::{JobFileReader, join};
+use crate::file::reader::{JobFileReader, join};
 use crate::file::suggest::{did_you_mean, normalize_name};
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
@@ -53,12 +53,13 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<FeatureStep>
     for (key_path, item) in reader.items(node, "features") {
         let Some((name, args, id)) = read_step(reader, item, &key_path) else { continue };
         match &id {
-            Some((id, place)) => register_explicit_id(reader, id, *place, &key_path, &mut used_ids),
+            Some((id, id_span)) => register_explicit_id(reader, id, *id_span, &key_path, &mut used_ids),
             None => unnamed_indices.push(feature_steps.len()),
         }
         feature_steps.push(FeatureStep { id: id.map_or_else(|| name.to_owned(), |(id, _)| id), name: name.to_owned(), args });
     }
-    // Each kind of step continues from its last number, so that thousands of steps take linear time.
+    // Make the default IDs unique by appending a number. Each kind of step continues from its last number, so that
+    // thousands of steps take linear time.
     let mut last_numbers: BTreeMap<String, usize> = BTreeMap::new();
     for index in unnamed_indices {
         let base = feature_steps[index].id.clone();
@@ -75,6 +76,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<FeatureStep>
     feature_steps
 }
 
+/// Adds an ID to `used_ids`, or records an error if another step already has it.
 fn register_explicit_id(
     reader: &mut JobFileReader<'_>,
     id: &str,
@@ -93,6 +95,7 @@ fn register_explicit_id(
 /// A step's name, its arguments, and its explicit ID with the ID's location.
 type ParsedStep = (&'static str, Value, Option<(String, SourceSpan)>);
 
+/// Parses one item of the list: a map with exactly one step and an optional `id`.
 fn read_step(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<ParsedStep> {
     if let YamlValue::Scalar { text, .. } = &node.value {
         let hint = format!("write `- {}: \"*\"`, or name the columns", shorten(text));
@@ -175,7 +178,7 @@ fn read_step_id(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str)
     None
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let kinds: Vec<Value> = STEPS.iter().map(|step| json!({"required": [step.name]})).collect();
     let mut properties = steps::schema();

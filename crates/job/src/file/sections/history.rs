@@ -6,16 +6,20 @@
 use serde_json::{Value, json};
 
 use crate::TableSpec;
-use crate::features::zone::{TimeZoneSpec, suggest_zone};
+use crate::features::time_zone::{TimeZoneSpec, suggest_zone};
 use crate::file::SourceSpan;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 use crate::history::{EventFeature, EventSource, HistorySpec, LookbackWindow, NAME, TimedTable};
 
+/// The key that names the table to compute features for.
 const ROWS: &str = "rows";
+/// The key that lists the columns that identify an entity, such as a customer.
 const BY: &str = "by";
+/// The key that lists the lookback windows.
 const WINDOWS: &str = "windows";
+/// The key that names the time zone of days and weeks.
 const ZONE: &str = "zone";
 
 /// A function that computes a feature from the events of an entity.
@@ -28,26 +32,26 @@ struct EventFunction {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FunctionArgument {
     /// Takes `true`, and counts the events in each window.
-    Events,
+    EventCount,
     /// Takes columns, and aggregates each over each window.
     Columns,
-    /// Takes columns, and uses no window.
-    Latest,
-    /// Takes `true`, and uses no window.
-    Since,
+    /// Takes columns, and gives the latest non-null value of each. It uses no window.
+    LatestValue,
+    /// Takes `true`, and gives the days since the latest event. It uses no window.
+    TimeSinceLastEvent,
     /// Takes a map from columns to lag durations.
     Lags,
 }
 
 const FUNCTIONS: &[EventFunction] = &[
-    EventFunction { name: "count", argument: FunctionArgument::Events },
+    EventFunction { name: "count", argument: FunctionArgument::EventCount },
     EventFunction { name: "distinct", argument: FunctionArgument::Columns },
     EventFunction { name: "sum", argument: FunctionArgument::Columns },
     EventFunction { name: "mean", argument: FunctionArgument::Columns },
     EventFunction { name: "min", argument: FunctionArgument::Columns },
     EventFunction { name: "max", argument: FunctionArgument::Columns },
-    EventFunction { name: "last", argument: FunctionArgument::Latest },
-    EventFunction { name: "since", argument: FunctionArgument::Since },
+    EventFunction { name: "last", argument: FunctionArgument::LatestValue },
+    EventFunction { name: "since", argument: FunctionArgument::TimeSinceLastEvent },
     EventFunction { name: "lag", argument: FunctionArgument::Lags },
 ];
 
@@ -86,9 +90,9 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
             .set_hint("rename the table: this section creates a view with that name");
         return None;
     }
-    let find = |key: &str| entries.iter().find(|entry| entry.key == key && !entry.value.is_null());
+    let find_entry = |key: &str| entries.iter().find(|entry| entry.key == key && !entry.value.is_null());
     let mut require_key = |key: &str, example: &str| {
-        let key_entry = find(key);
+        let key_entry = find_entry(key);
         if key_entry.is_none() {
             reader.error(span, &join(NAME, key), format!("`history.{key}` is missing")).set_hint(example);
         }
@@ -102,17 +106,18 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
     let name = reader.name(&rows.value, &join(NAME, ROWS))?;
     let (rows, time) = find_timed_table(reader, rows.span, &join(NAME, ROWS), &name, tables)?;
     let entity_key = reader.names(&entity_key.value, &join(NAME, BY))?;
-    let windows = match find(WINDOWS) {
-        Some(entry) => read_windows(reader, &entry.value, &join(NAME, WINDOWS), true)?,
-        None => vec![LookbackWindow::all()],
+    let windows = match find_entry(WINDOWS) {
+        Some(entry) => read_windows(reader, &entry.value, &join(NAME, WINDOWS), /* allow_unbounded */ true)?,
+        None => vec![LookbackWindow::unbounded()],
     };
     let defaults = SectionDefaults { entity_columns: entity_key, windows };
     // An event table may also be named `zone`. In that case the value is a map.
     let is_zone = |entry: &YamlEntry| entry.key == ZONE && !matches!(entry.value.value, YamlValue::Map(_));
-    let zone = match find(ZONE).filter(|entry| is_zone(entry)) {
+    let zone = match find_entry(ZONE).filter(|entry| is_zone(entry)) {
         Some(entry) => Some(read_zone(reader, &entry.value)?),
         None => None,
     };
+    // Every other key names an event table.
     let is_source =
         |entry: &&YamlEntry| ![ROWS, BY, WINDOWS].contains(&entry.key.as_str()) && !is_zone(entry) && !entry.value.is_null();
     let sources: Vec<_> =
@@ -124,8 +129,8 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
         return None;
     }
     reader.spans.insert(join("tables", NAME), span);
-    let rows = TimedTable { name: rows.name.clone(), time: time.to_owned(), by: defaults.entity_columns };
-    let spec = HistorySpec { rows, zone, sources: sources.into_iter().collect::<Option<_>>()? };
+    let rows = TimedTable { name: rows.name.clone(), time: time.to_owned(), entity_keys: defaults.entity_columns };
+    let spec = HistorySpec { rows, time_zone: zone, sources: sources.into_iter().collect::<Option<_>>()? };
     match spec.to_view() {
         Ok(view) => Some(view),
         Err(error) => {
@@ -180,7 +185,7 @@ fn read_windows(
     let names = reader.names(node, key_path)?;
     let mut windows = Vec::new();
     for name in names {
-        let unbounded = (allow_unbounded && name == "all").then(LookbackWindow::all);
+        let unbounded = (allow_unbounded && name == "all").then(LookbackWindow::unbounded);
         let Some(window) = unbounded.or_else(|| LookbackWindow::parse(&name)) else {
             let span = reader.span_of(key_path, node);
             let examples = if allow_unbounded {
@@ -191,7 +196,7 @@ fn read_windows(
             reader.error(span, key_path, format!("`{}` is not a valid duration", shorten(&name))).set_hint(examples);
             return None;
         };
-        super::split::note_minutes(reader, node, key_path, &name);
+        super::split::note_ambiguous_minutes(reader, node, key_path, &name);
         windows.push(window);
     }
     Some(windows)
@@ -226,7 +231,7 @@ fn read_event_source(
         return None;
     }
     let windows = match fields.get(WINDOWS) {
-        Some(node) => read_windows(reader, node, &fields.path_of(WINDOWS), true)?,
+        Some(node) => read_windows(reader, node, &fields.path_of(WINDOWS), /* allow_unbounded */ true)?,
         None => defaults.windows.clone(),
     };
     let filter = match fields.get("where") {
@@ -247,7 +252,7 @@ fn read_event_source(
         return None;
     }
     Some(EventSource {
-        table: TimedTable { name: table.name.clone(), time: time.to_owned(), by: entity_columns },
+        table: TimedTable { name: table.name.clone(), time: time.to_owned(), entity_keys: entity_columns },
         filter,
         features,
     })
@@ -264,11 +269,11 @@ fn read_function(
 ) -> Option<()> {
     let key_path = fields.path_of(function.name);
     match function.argument {
-        FunctionArgument::Events if reader.boolean(node, &key_path)? => {
+        FunctionArgument::EventCount if reader.boolean(node, &key_path)? => {
             features.extend(windows.iter().cloned().map(EventFeature::Count))
         }
-        FunctionArgument::Since if reader.boolean(node, &key_path)? => features.push(EventFeature::Since),
-        FunctionArgument::Events | FunctionArgument::Since => {}
+        FunctionArgument::TimeSinceLastEvent if reader.boolean(node, &key_path)? => features.push(EventFeature::DaysSince),
+        FunctionArgument::EventCount | FunctionArgument::TimeSinceLastEvent => {}
         FunctionArgument::Columns => {
             for column in reader.names(node, &key_path)? {
                 features.extend(windows.iter().map(|window| EventFeature::Aggregate {
@@ -278,7 +283,7 @@ fn read_function(
                 }));
             }
         }
-        FunctionArgument::Latest => features.extend(reader.names(node, &key_path)?.into_iter().map(EventFeature::Last)),
+        FunctionArgument::LatestValue => features.extend(reader.names(node, &key_path)?.into_iter().map(EventFeature::Last)),
         FunctionArgument::Lags => {
             if !matches!(node.value, YamlValue::Map(_)) {
                 reader
@@ -288,7 +293,8 @@ fn read_function(
             }
             for column in reader.entries(node, &key_path)? {
                 // A lag cannot be the unbounded window `all`.
-                let lags = self::read_windows(reader, &column.value, &join(&key_path, &column.key), false)?;
+                let lags =
+                    self::read_windows(reader, &column.value, &join(&key_path, &column.key), /* allow_unbounded */ false)?;
                 features.extend(lags.into_iter().map(|lag| EventFeature::Lag { column: column.key.clone(), by: lag }));
             }
         }
@@ -296,7 +302,7 @@ fn read_function(
     Some(())
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let columns = super::columns_schema();
     let windows = json!({
@@ -304,8 +310,8 @@ pub fn schema() -> Value {
         "oneOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "minItems": 1}]
     });
     let argument = |function: &EventFunction| match function.argument {
-        FunctionArgument::Events | FunctionArgument::Since => json!({"type": "boolean"}),
-        FunctionArgument::Columns | FunctionArgument::Latest => columns.clone(),
+        FunctionArgument::EventCount | FunctionArgument::TimeSinceLastEvent => json!({"type": "boolean"}),
+        FunctionArgument::Columns | FunctionArgument::LatestValue => columns.clone(),
         FunctionArgument::Lags => json!({
             "type": "object",
             "description": "Lag durations by column",

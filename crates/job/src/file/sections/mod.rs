@@ -1,14 +1,14 @@
 //! Parsing of the top level of a job file, and validation across sections. Each section has its own submodule.
 
 mod arguments;
+mod calibration_and_threshold;
 pub mod checks;
 pub mod columns;
 pub mod csv;
-mod decisions;
 pub mod evaluate;
 pub mod features;
 pub mod history;
-mod limits;
+mod metric_thresholds;
 mod model_analysis;
 mod monitor;
 pub mod predict;
@@ -27,9 +27,10 @@ use sheaf_learn::registry;
 use crate::{FOLDS, Job, SplitSpec, TimeSplit};
 
 use super::params;
-use super::read::{JobFileReader, MapFields, MapGrammar};
+use super::reader::{JobFileReader, MapFields, MapGrammar};
 use super::yaml::YamlNode;
 
+/// The hint for a key that names a command-line flag.
 const CLI_FLAG_HINT: &str = "this is a command-line flag, not a job file key: see `sheaf run --help`";
 
 /// The keys of a job.
@@ -93,7 +94,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     // Parameters first: every other section may use them.
     params::read(reader, fields.get("params"));
     let version = read_version(reader, &fields);
-    let name = required_name(reader, &fields);
+    let name = read_required_name(reader, &fields);
     let seed = fields.get("seed").and_then(|n| reader.integer(n, "seed", 0, i128::from(u64::MAX)));
     let model = fields.get("model").and_then(|n| predict::read_model(reader, n));
     let mut tables = match fields.get("tables") {
@@ -112,6 +113,8 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
     let checks = fields.get("checks").map(|n| checks::read(reader, n)).unwrap_or_default();
     let split = fields.get("split").and_then(|n| split::read(reader, n, &mut columns, &mut tables));
     let features = fields.get("features").map(|n| features::read(reader, n)).unwrap_or_default();
+    // `train` may list several candidates for model selection. The job stores the first, and `tune` receives all of
+    // them.
     let learners = fields.get("train").map(|n| train::read(reader, n, &mut columns)).unwrap_or_default();
     let evaluate = fields.get("evaluate").map(|n| evaluate::read(reader, n)).unwrap_or_default();
     let predict = fields.get("predict").and_then(|n| predict::read(reader, n));
@@ -139,6 +142,7 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
         shard_rows: shard_rows.and_then(|r| u32::try_from(r).ok()),
         scoring: None,
     };
+    // The remaining sections depend on the rest of the job.
     tune::read(reader, fields.get("tune"), learners, &mut job);
     job.monitor = fields.get("monitor").and_then(|n| monitor::read(reader, n, &job)).map(Box::new);
     job.publish = fields.get("publish").and_then(|n| publish::read(reader, n, &mut job));
@@ -166,7 +170,7 @@ fn read_version(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Optio
     Some(1)
 }
 
-fn required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<String> {
+fn read_required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<String> {
     match fields.get("name") {
         Some(node) => publish::read_registry_name(reader, node, "name"),
         None => {
@@ -180,8 +184,9 @@ fn required_name(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Opti
 fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Job) {
     let key_span = |key: &str| fields.entry(key).map(|e| e.span).unwrap_or_default();
     predict::validate_job(reader, fields, job);
-    decisions::validate_job(reader, job);
-    limits::validate_job(reader, job);
+    calibration_and_threshold::validate_job(reader, job);
+    metric_thresholds::validate_job(reader, job);
+    // The remaining rules do not apply to a job that uses an existing model.
     if job.model.is_some() {
         return;
     }
@@ -217,12 +222,13 @@ fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Jo
                 .set_hint("add `train`, or remove `publish`");
         }
     }
+    // Every metric threshold must refer to a data split that has rows.
     for (i, threshold) in job.evaluate.metric_thresholds.iter().enumerate() {
         if let Some(reason) = empty_split_reason(job.split.as_ref(), &threshold.split) {
             let path = format!("evaluate.limits[{i}]");
             let span = reader.spans.get(&path).unwrap_or_default();
             let data_split = &threshold.split;
-            let help = match data_split == FOLDS {
+            let hint = match data_split == FOLDS {
                 true => "enable cross-validation: `split: {folds: 5}`".to_owned(),
                 false => format!("assign rows to the split, as in `split: {{by: random, {data_split}: 0.2}}`"),
             };
@@ -232,7 +238,7 @@ fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job: &Jo
                     &path,
                     format!("the threshold on `{data_split}.{}` has no rows to evaluate: {reason}", threshold.metric),
                 )
-                .set_hint(help);
+                .set_hint(hint);
         }
     }
 }

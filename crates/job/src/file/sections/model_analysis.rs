@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::evaluate::read_metric_name;
-use crate::file::read::{JobFileReader, MapGrammar};
+use crate::file::reader::{JobFileReader, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlScalar, YamlValue};
 use crate::{ConfidenceSpec, EvaluateSpec, ExplanationSpec, FairnessSpec};
 
@@ -41,6 +41,7 @@ pub fn read_slices(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &s
     items.into_iter().filter_map(|(key_path, item)| reader.names(item, &key_path)).collect()
 }
 
+/// Reads `evaluate.fairness`: the group columns, or a map with `columns` and `favorable`.
 pub fn read_fairness(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<FairnessSpec> {
     let key_path = "evaluate.fairness";
     if !matches!(node.value, YamlValue::Map(_)) {
@@ -56,6 +57,7 @@ pub fn read_fairness(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<
     Some(FairnessSpec { columns: read_slices(reader, columns, &fields.path_of("columns")), favorable })
 }
 
+/// Reads `evaluate.confidence`: a boolean, a confidence level, or a map with `level` and `replicates`.
 pub fn read_confidence(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<ConfidenceSpec> {
     let (key_path, defaults) = ("evaluate.confidence", ConfidenceSpec::default());
     let level = |reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str| match reader.scalar(node, key_path)? {
@@ -79,6 +81,7 @@ pub fn read_confidence(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Optio
     Some(ConfidenceSpec { level, replicates: replicates.map_or(defaults.replicates, |count| count as u32) })
 }
 
+/// Reads `evaluate.explain`: a boolean, or a map with the settings for permutation importance and partial dependence.
 pub fn read_explain(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<ExplanationSpec> {
     let key_path = "evaluate.explain";
     if !matches!(node.value, YamlValue::Map(_)) {

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use sheaf_learn::drift::{self, DRIFT_METRICS};
 use sheaf_learn::metrics::fairness::{self, FAIRNESS_METRICS};
 
-use super::{columns_schema, evaluate, limits};
-use crate::file::read::{JobFileReader, MapGrammar};
+use super::{columns_schema, evaluate, metric_thresholds};
+use crate::file::reader::{JobFileReader, MapGrammar};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlNode, YamlValue, shorten};
 use crate::{EvaluateSpec, Job, MonitorSpec, MonitorThreshold};
@@ -28,12 +28,14 @@ const MONITOR: MapGrammar = MapGrammar {
         ("retrain", "use a trigger: `sheaf triggers add NAME job.yaml --on-limit MODEL@production`"),
     ],
 };
+/// The keys of a `drift` or `prediction` threshold.
 const COLUMN_THRESHOLD: MapGrammar = MapGrammar {
     description: "a `monitor` threshold",
     keys: &["metric", "min", "max", "columns", "except"],
     migration_hints: &[("method", "write `metric`"), ("threshold", "write `max`")],
     ..MONITOR
 };
+/// The keys of a `fairness` or `quality` threshold.
 const GROUP_THRESHOLD: MapGrammar = MapGrammar { keys: &["metric", "min", "max", "columns"], ..COLUMN_THRESHOLD };
 
 /// Parses the section. `true` enables monitoring with the default thresholds.
@@ -99,8 +101,10 @@ fn read_threshold(
             reader.report_missing(&fields, "metric");
             return None;
         }
+        // Drift and prediction thresholds default to the first drift metric.
         None => DRIFT_METRICS[0].name.to_owned(),
     };
+    // `Some(None)` is an absent bound, and `None` is an invalid one.
     let [min, max] =
         ["min", "max"].map(|key| fields.get(key).map_or(Some(None), |n| reader.number(n, &fields.path_of(key)).map(Some)));
     let [columns, except] =
@@ -109,20 +113,26 @@ fn read_threshold(
         reader.report_missing(&fields, "columns").set_hint("list the columns that define the groups: `columns: [sex]`");
     }
     let (min, max) = (min?, max?);
-    limits::validate_bounds(reader, &fields, min, max).then_some(MonitorThreshold { metric, min, max, columns, except })
+    metric_thresholds::validate_bounds(reader, &fields, min, max).then_some(MonitorThreshold {
+        metric,
+        min,
+        max,
+        columns,
+        except,
+    })
 }
 
+/// Reads the name of a fairness metric if `key` is `fairness`, and otherwise that of a drift metric.
 fn read_monitor_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, key: &str) -> Option<&'static str> {
     let name = reader.name(node, key_path)?;
     let (metric, candidates): (_, Vec<_>) = match key {
         "fairness" => (
             fairness::find_fairness_metric(&name).map(|metric| metric.name),
-            FAIRNESS_METRICS.iter().map(|candidates| candidates.name).collect(),
+            FAIRNESS_METRICS.iter().map(|metric| metric.name).collect(),
         ),
-        _ => (
-            drift::find_drift_metric(&name).map(|metric| metric.name),
-            DRIFT_METRICS.iter().map(|candidates| candidates.name).collect(),
-        ),
+        _ => {
+            (drift::find_drift_metric(&name).map(|metric| metric.name), DRIFT_METRICS.iter().map(|metric| metric.name).collect())
+        }
     };
     if metric.is_none() {
         reader
@@ -132,14 +142,14 @@ fn read_monitor_metric(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path
     metric
 }
 
-/// JSON Schema of the section.
+/// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
-    let bound = json!({"type": "object", "additionalProperties": false, "properties": {
+    let threshold = json!({"type": "object", "additionalProperties": false, "properties": {
         "metric": {"type": "string"}, "min": {"type": "number"}, "max": {"type": "number"}, "columns": columns_schema(), "except": columns_schema()
     }});
-    let bounds = json!({"oneOf": [bound, {"type": "array", "items": bound}]});
+    let thresholds = json!({"oneOf": [threshold, {"type": "array", "items": threshold}]});
     json!({"oneOf": [{"type": "boolean"}, {"type": "object", "additionalProperties": false, "properties": {
-        "drift": bounds, "prediction": bounds, "fairness": bounds, "quality": bounds,
+        "drift": thresholds, "prediction": thresholds, "fairness": thresholds, "quality": thresholds,
         "slices": columns_schema(),
         "favorable": {"type": ["string", "number", "boolean"]},
         "labels": {"type": "string", "description": "The table that holds delayed ground-truth labels"},

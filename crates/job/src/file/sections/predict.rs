@@ -1,5 +1,5 @@
-//! Parser for the `predict`, `write` and `model` sections: batch prediction, output of intermediate results, and use of
-//! an existing model.
+//! Parser for the `predict`, `write` and `model` sections of a job file: batch prediction, output of intermediate
+//! results, and use of an existing model.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::{ContributionOutput, Job, MAX_CONTRIBUTIONS, PredictSection, PredictionDetails, TableFormat, WriteMode, WriteSpec};
 
 use super::tables;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlNode, YamlScalar, shorten};
 
@@ -60,10 +60,13 @@ const MODEL_PATTERN: &str = "^[A-Za-z0-9._-]+(@[a-z0-9._-]+)?$";
 /// Reads the section `predict`.
 pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<PredictSection> {
     let fields = reader.fields(node, "predict", &PREDICT)?;
-    let from = fields.get("from").and_then(|n| reader.name(n, &fields.path_of("from")));
-    let tables = fields.get("tables").map(|n| tables::read_table_map(reader, n, &fields.path_of("tables"))).unwrap_or_default();
-    let filter = fields.get("where").and_then(|n| reader.sql(n, &fields.path_of("where")));
-    let keep = fields.get("keep").and_then(|n| reader.names(n, &fields.path_of("keep"))).unwrap_or_default();
+    let from = fields.get("from").and_then(|value_node| reader.name(value_node, &fields.path_of("from")));
+    let tables = fields
+        .get("tables")
+        .map(|value_node| tables::read_table_map(reader, value_node, &fields.path_of("tables")))
+        .unwrap_or_default();
+    let filter = fields.get("where").and_then(|value_node| reader.sql(value_node, &fields.path_of("where")));
+    let keep = fields.get("keep").and_then(|value_node| reader.names(value_node, &fields.path_of("keep"))).unwrap_or_default();
     let to = match fields.get("to") {
         Some(node) => read_output_directory(reader, node, &fields.path_of("to")),
         None => {
@@ -173,7 +176,7 @@ fn read_output_directory(reader: &mut JobFileReader<'_>, node: &YamlNode, key_pa
             .set_hint("use a directory relative to the job file, or an object store URL such as `s3://bucket/scores/`");
         return None;
     }
-    Some(reader.absolute(&text))
+    Some(reader.absolute_path(&text))
 }
 
 /// Validates `model`, `predict` and `write` against the rest of the job.
@@ -193,7 +196,8 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
             let message = "there is nothing to evaluate: with `model`, all rows are `test` rows";
             reader.error(span, "evaluate.segments", message).set_hint("remove `segments`");
         }
-        for (i, threshold) in job.evaluate.metric_thresholds.iter().enumerate().filter(|(_, l)| l.split != "test") {
+        for (i, threshold) in job.evaluate.metric_thresholds.iter().enumerate().filter(|(_, threshold)| threshold.split != "test")
+        {
             let path = format!("evaluate.limits[{i}]");
             let span = reader.spans.get(&path).unwrap_or_default();
             let message = format!(
@@ -207,12 +211,14 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
             .error(key_span("predict"), "predict", "`predict` requires a model")
             .set_hint("add `train`, or name an existing model: `model: NAME@latest`");
     }
+    // With `model`, the names may refer to that model's tables, which are not known yet.
     if let (Some(predict), None) = (&job.predict, &job.model) {
         validate_table_references(reader, job, predict);
     }
     validate_output_directories(reader, job);
 }
 
+/// Checks that `predict.tables` and `predict.from` name tables of the job.
 fn validate_table_references(reader: &mut JobFileReader<'_>, job: &Job, predict: &PredictSection) {
     let table_names: Vec<&str> = job.tables.iter().map(|t| t.name.as_str()).collect();
     for table in predict.tables.iter().filter(|t| !table_names.contains(&t.name.as_str())) {
@@ -246,6 +252,7 @@ fn validate_output_directories(reader: &mut JobFileReader<'_>, job: &Job) {
             reader.error(span, path, message).set_hint("use a separate directory for each output");
         }
         let prediction_tables = job.predict.iter().flat_map(|p| &p.tables);
+        // A table whose path is a directory, and not a view or a glob pattern, would read the output files below it.
         let reading_table = job
             .tables
             .iter()

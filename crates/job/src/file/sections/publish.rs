@@ -1,4 +1,5 @@
-//! Parser for the `publish` section, and validation of model registry names.
+//! Parser for the `publish` section of a job file, which names, promotes and exports the trained model, and validation
+//! of model registry names.
 
 use serde_json::{Value, json};
 use sheaf_learn::metrics::MetricDefinition;
@@ -6,7 +7,7 @@ use sheaf_learn::registry;
 
 use crate::{ExportFormat, Job, PromotionRule, PublishSpec};
 
-use crate::file::read::{JobFileReader, MapGrammar};
+use crate::file::reader::{JobFileReader, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlValue, shorten};
 
 /// Pattern of a valid model name or alias.
@@ -59,6 +60,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &mut Job) -> O
 fn read_promotion_rule(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job) -> Option<PromotionRule> {
     let (key_path, train) = ("publish.promote", job.train.as_ref()?);
     let task = (registry::learner(&train.algorithm).ok()?.task)(&train.params)?;
+    // Report missing test rows only if the job has no other errors, which could be their cause.
     if reader.diagnostics.is_empty()
         && (super::empty_split_reason(job.split.as_ref(), "test").is_some() || !job.evaluate.evaluates_split("test"))
     {
@@ -67,6 +69,7 @@ fn read_promotion_rule(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Jo
             .error_at(key_path, "`promote` compares two models on the test split, but no test rows are evaluated")
             .set_hint(hint);
     }
+    // The short form is only an alias. It compares the models on the job's first metric.
     if !matches!(node.value, YamlValue::Map(_)) {
         let metric = job.evaluate.metric_names(task).into_iter().next()?;
         let maximize = MetricDefinition::parse(task, &metric).ok()?.higher_is_better;
@@ -74,6 +77,7 @@ fn read_promotion_rule(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Jo
     }
     let fields = reader.fields(node, key_path, &PROMOTE)?;
     let (metric, maximize) = super::tune::read_objective(reader, &fields, job, task)?;
+    // `by` is the margin by which the new model must be better, and `to` is the alias that it then gets.
     let margin = fields.get("by").map_or(Some(0.0), |n| reader.number(n, &fields.path_of("by")))?;
     let alias = fields.get("to").map_or(Some("production".to_owned()), |n| read_alias(reader, n, &fields.path_of("to")))?;
     Some(PromotionRule { alias, metric, maximize, margin })
@@ -116,6 +120,7 @@ pub fn read_registry_name(reader: &mut JobFileReader<'_>, node: &YamlNode, key_p
     None
 }
 
+/// Reads an alias: a registry name that is neither `latest` nor a number.
 fn read_alias(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<String> {
     let span = reader.span_of(key_path, node);
     let alias = read_registry_name(reader, node, key_path)?;

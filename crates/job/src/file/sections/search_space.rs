@@ -8,11 +8,12 @@ use sheaf_learn::search::{SearchDimension, SearchDomain, SearchInterval};
 
 use super::{arguments, steps, train};
 use crate::features::step::StepSyntax;
-use crate::file::read::{JobFileReader, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 use crate::{Job, MAX_TRIALS, TuneSpec};
 
+/// The keys of a range that hold its bounds. Each selects how values are sampled between them.
 const SCALES: [&str; 3] = ["log", "uniform", "int"];
 
 const RANGE: MapGrammar = MapGrammar {
@@ -57,12 +58,12 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job, tune: &m
                 None
             }
         };
-        let Some(Setting { path, learners, param: row }) = setting else { continue };
+        let Some(Setting { path, learners, param }) = setting else { continue };
         if tune.space.iter().any(|other| other.path == path && other.learners.iter().any(|learner| learners.contains(learner))) {
             reader
                 .error(entry.span, &key_path, format!("`{path}` appears twice in the search space"))
                 .set_hint("keep one of them");
-        } else if let Some(domain) = read_domain(reader, &entry.value, &key_path, row) {
+        } else if let Some(domain) = read_domain(reader, &entry.value, &key_path, param) {
             reader.spans.insert(format!("tune.space[{}]", tune.space.len()), reader.span_of(&key_path, &entry.value));
             tune.space.push(SearchDimension { path, learners, domain });
         }
@@ -70,48 +71,52 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, job: &Job, tune: &m
 }
 
 /// Resolves a learner setting. `train.l2` applies to every learner that has the parameter, and `train[1].l2` only to
-/// the second learner.
+/// the second learner. `selector` is the part of the key before the first dot, and `parameter_path` is the part after
+/// it.
 fn resolve_learner_setting(
     reader: &mut JobFileReader<'_>,
     (entry, key_path): (&YamlEntry, &str),
-    (head, rest): (&str, &str),
+    (selector, parameter_path): (&str, &str),
     tune: &TuneSpec,
 ) -> Option<Setting> {
-    let (name, nested_path) = rest.split_at(rest.find('.').unwrap_or(rest.len()));
-    let selected = tune.learners.iter().enumerate().filter(|(index, _)| head == "train" || head == format!("train[{index}]"));
+    let (name, nested_path) = parameter_path.split_at(parameter_path.find('.').unwrap_or(parameter_path.len()));
+    let selected =
+        tune.learners.iter().enumerate().filter(|(index, _)| selector == "train" || selector == format!("train[{index}]"));
     let selected: Vec<_> =
         selected.filter_map(|(index, train)| Some((index, registry::learner(&train.algorithm).ok()?))).collect();
-    let param_of = |learner: &registry::RegistryEntry| match learner.lookup_parameter(name) {
+    let canonical_name_in = |learner: &registry::RegistryEntry| match learner.lookup_parameter(name) {
         ParameterLookup::Param(param) | ParameterLookup::Alias(param) => Some(param.name),
         _ => None,
     };
-    let Some((_, first_learner)) = selected.iter().find(|(_, learner)| param_of(learner).is_some()).or(selected.first()) else {
+    // Prefer a learner that has the parameter. If none has it, `resolve_parameter` reports the error for the first one.
+    let Some((_, first_learner)) = selected.iter().find(|(_, learner)| canonical_name_in(learner).is_some()).or(selected.first())
+    else {
         reader
-            .error(entry.span, key_path, format!("`{}` does not exist", shorten(head)))
+            .error(entry.span, key_path, format!("`{}` does not exist", shorten(selector)))
             .set_hint(format!("the number of learners in `train` is {}, and indices start at [0]", tune.learners.len()));
         return None;
     };
     let param = train::resolve_parameter(reader, &YamlEntry { key: name.to_owned(), ..entry.clone() }, first_learner, key_path)?;
     let learners =
-        selected.iter().filter(|(_, learner)| param_of(learner) == Some(param.name)).map(|(index, _)| *index).collect();
+        selected.iter().filter(|(_, learner)| canonical_name_in(learner) == Some(param.name)).map(|(index, _)| *index).collect();
     Some(Setting { path: format!("train.{}{nested_path}", param.name), learners, param: nested_path.is_empty().then_some(param) })
 }
 
-/// Resolves a feature step setting. `rest` has the form `STEP_ID.KEY`.
+/// Resolves a feature step setting. `step_path` has the form `STEP_ID.KEY`.
 fn resolve_step_setting(
     reader: &mut JobFileReader<'_>,
     (entry, key_path): (&YamlEntry, &str),
-    rest: &str,
+    step_path: &str,
     job: &Job,
     tune: &mut TuneSpec,
 ) -> Option<Setting> {
-    let (id, key) = rest.split_once('.').unwrap_or((rest, ""));
+    let (id, key) = step_path.split_once('.').unwrap_or((step_path, ""));
     let Some((index, step)) = job.features.iter().enumerate().find(|(_, step)| step.id == id) else {
         let ids: Vec<&str> = job.features.iter().map(|step| step.id.as_str()).collect();
         reader.error(entry.span, key_path, format!("`features` has no step `{}`", shorten(id))).set_hint(did_you_mean(id, &ids));
         return None;
     };
-    let StepSyntax::Keys(parameters, _) = steps::find_step(&step.name)?.syntax else {
+    let StepSyntax::Parameters(parameters, _) = steps::find_step(&step.name)?.syntax else {
         reader
             .error(entry.span, key_path, format!("`{}` has no tunable settings", step.name))
             .set_hint("create all candidate columns, and search over `features.drop.columns`");
@@ -124,6 +129,7 @@ fn resolve_step_setting(
             .set_hint(did_you_mean(key, &keys));
         return None;
     };
+    // Save the step's arguments as written, so that each candidate can replace one and normalize them again.
     let step_arguments = reader.steps.get(&format!("features[{index}].{}", step.name)).cloned().unwrap_or_default();
     tune.steps.insert(step.id.clone(), step_arguments);
     Some(Setting {
@@ -133,6 +139,7 @@ fn resolve_step_setting(
     })
 }
 
+/// Reads the values to search for one setting: a list of choices, or a map that describes a range.
 fn read_domain(
     reader: &mut JobFileReader<'_>,
     node: &YamlNode,
@@ -163,6 +170,7 @@ fn read_domain(
     Some(SearchDomain::Choices(values))
 }
 
+/// Reads a range such as `{log: [1e-6, 1]}`. With `steps: N`, returns N evenly spaced choices instead.
 fn read_range(
     reader: &mut JobFileReader<'_>,
     node: &YamlNode,
@@ -178,8 +186,11 @@ fn read_range(
         return None;
     };
     let key_path = &fields.path_of(scale);
-    let bounds: Vec<f64> =
-        reader.items(bounds, key_path).into_iter().map(|(key_path, end)| reader.number(end, &key_path)).collect::<Option<_>>()?;
+    let bounds: Vec<f64> = reader
+        .items(bounds, key_path)
+        .into_iter()
+        .map(|(key_path, bound)| reader.number(bound, &key_path))
+        .collect::<Option<_>>()?;
     let (log, is_integer) = (
         scale == "log",
         scale == "int" || parameter.is_some_and(|parameter| matches!(parameter.range, ParameterRange::Integer(..))),
@@ -194,7 +205,7 @@ fn read_range(
     };
     // Both bounds must be valid values of the parameter.
     let validated = interval.and_then(|interval| {
-        match parameter.filter(|parameter| !interval.evenly_spaced(2).iter().all(|end| parameter.range.accepts(end))) {
+        match parameter.filter(|parameter| !interval.evenly_spaced(2).iter().all(|bound| parameter.range.accepts(bound))) {
             Some(parameter) => Err(format!("`{}` must be {}", parameter.name, parameter.range.describe())),
             None => Ok(interval),
         }

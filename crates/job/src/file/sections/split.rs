@@ -1,4 +1,7 @@
-//! Parser for the `split` section, which assigns rows to the train, validation and test splits.
+//! Parser for the `split` section of a job file, which assigns rows to the train, validation and test splits.
+//!
+//! The readers of optional keys return `Option<Option<T>>`: `None` after reporting an error, and `Some(None)` if the
+//! key is absent.
 
 use serde_json::{Value, json};
 
@@ -6,12 +9,14 @@ use crate::duration::JobDuration;
 use crate::{ColumnRoles, Job, PeriodStart, SplitSpec, Stratification, TableSpec, TimeSplit};
 
 use crate::file::params;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlNode, YamlScalar, YamlValue, shorten};
 
-const KINDS: &[&str] = &["random", "stratified", "group", "time", "column", "tables"];
+/// The valid values of `split.by`.
+const SPLIT_KINDS: &[&str] = &["random", "stratified", "group", "time", "column", "tables"];
 
+/// Keys from other tools, and keys of other kinds of split, each with the hint to show.
 const MIGRATION_HINTS: &[(&str, &str)] = &[
     ("test_size", "write `test`: a fraction of all rows"),
     ("test_fraction", "write `test`: a fraction of all rows"),
@@ -60,11 +65,12 @@ const TIME: MapGrammar =
 const TABLES: MapGrammar =
     MapGrammar { description: "a split by tables", keys: &["by", "train", "validation", "test", "folds"], ..RANDOM };
 
-/// The name of the view that `by: tables` creates, and of its column that holds the split.
-const VIEW: (&str, &str) = ("split", "segment");
+/// The name of the view that `by: tables` creates (`.0`), and of its column that holds the split (`.1`). The column
+/// name `segment` means data split, and is kept for compatibility.
+const SPLIT_VIEW_AND_COLUMN: (&str, &str) = ("split", "segment");
 
 /// Minimum and maximum number of folds.
-const FOLDS: (i128, i128) = (2, 20);
+const FOLD_COUNT_BOUNDS: (i128, i128) = (2, 20);
 
 const COLUMN: MapGrammar =
     MapGrammar { description: "a split by column", keys: &["by", "column", "train", "validation", "test", "folds"], ..RANDOM };
@@ -144,7 +150,7 @@ fn read_stratified_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>,
         validation,
         seed,
         folds,
-        strata: Some(Stratification { column, cuts: Vec::new() }),
+        strata: Some(Stratification { column, bucket_boundaries: Vec::new() }),
         groups: Vec::new(),
     })
 }
@@ -154,11 +160,11 @@ fn read_period_start(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key
     let Some(node) = fields.get(key) else { return Some(None) };
     let key_path = fields.path_of(key);
     let period_start = match reader.scalar(node, &key_path)? {
-        YamlScalar::Float(fraction) if fraction > 0.0 && fraction < 1.0 => Some(PeriodStart::Share(fraction)),
+        YamlScalar::Float(fraction) if fraction > 0.0 && fraction < 1.0 => Some(PeriodStart::Fraction(fraction)),
         YamlScalar::Text(text) => {
-            note_minutes(reader, node, &key_path, &text);
-            let relative_start = JobDuration::parse(&text).map(|length| PeriodStart::Ago(length.seconds));
-            relative_start.or_else(|| params::parse_instant(&text).map(PeriodStart::From))
+            note_ambiguous_minutes(reader, node, &key_path, &text);
+            let relative_start = JobDuration::parse(&text).map(|duration| PeriodStart::SecondsBeforeEnd(duration.seconds));
+            relative_start.or_else(|| params::parse_instant(&text).map(PeriodStart::Timestamp))
         }
         _ => None,
     };
@@ -170,25 +176,26 @@ fn read_period_start(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key
 }
 
 /// Adds a note if a duration in minutes may have been meant as months.
-pub(super) fn note_minutes(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, text: &str) {
+pub(super) fn note_ambiguous_minutes(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, text: &str) {
     if let Some(note) = JobDuration::month_note(text) {
         let span = reader.span_of(key_path, node);
         reader.note(span, key_path, note);
     }
 }
 
+/// Parses `by: time`, which tests on the most recent rows.
 fn read_time_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, columns: &ColumnRoles) -> Option<SplitSpec> {
     let (test, validation) = (read_period_start(reader, fields, "test")?, read_period_start(reader, fields, "validation")?);
     let gap = match fields.get("gap") {
         None => 0,
         Some(node) => {
             let text = reader.name(node, "split.gap")?;
-            note_minutes(reader, node, "split.gap", &text);
-            let length = JobDuration::parse(&text);
-            if length.is_none() {
+            note_ambiguous_minutes(reader, node, "split.gap", &text);
+            let duration = JobDuration::parse(&text);
+            if duration.is_none() {
                 reader.report_expected(node, "split.gap", "a duration").set_hint("write `30d`, `12h` or `2w`");
             }
-            length?.seconds
+            duration?.seconds
         }
     };
     let folds = read_folds(reader, fields)?;
@@ -236,7 +243,7 @@ fn read_table_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tabl
                 .set_hint(did_you_mean(&name, &table_names));
             return None;
         }
-        selects.push(format!("SELECT *, '{data_split}' AS {} FROM \"{name}\"", VIEW.1));
+        selects.push(format!("SELECT *, '{data_split}' AS {} FROM \"{name}\"", SPLIT_VIEW_AND_COLUMN.1));
     }
     if selects.len() < 2 && !fields.has_rejected_key {
         reader
@@ -244,15 +251,15 @@ fn read_table_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tabl
             .set_hint("set a table for each split: `{by: tables, train: old_rows, test: new_rows}`");
         return None;
     }
-    if tables.iter().any(|table| table.name == VIEW.0) {
-        let message = format!("a table named `{}` already exists", VIEW.0);
+    if tables.iter().any(|table| table.name == SPLIT_VIEW_AND_COLUMN.0) {
+        let message = format!("a table named `{}` already exists", SPLIT_VIEW_AND_COLUMN.0);
         reader.error(fields.span, "split", message).set_hint("rename the table: `by: tables` creates a view with that name");
         return None;
     }
-    reader.spans.insert(join("tables", VIEW.0), fields.span);
-    tables.push(TableSpec::view(VIEW.0, selects.join("\nUNION ALL BY NAME\n")));
+    reader.spans.insert(join("tables", SPLIT_VIEW_AND_COLUMN.0), fields.span);
+    tables.push(TableSpec::view(SPLIT_VIEW_AND_COLUMN.0, selects.join("\nUNION ALL BY NAME\n")));
     Some(SplitSpec::Column {
-        column: VIEW.1.to_owned(),
+        column: SPLIT_VIEW_AND_COLUMN.1.to_owned(),
         train: None,
         validation: None,
         test: None,
@@ -264,7 +271,7 @@ fn read_table_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tabl
 
 fn read_folds(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<Option<u32>> {
     match fields.get("folds") {
-        Some(node) => Some(Some(reader.integer(node, "split.folds", FOLDS.0, FOLDS.1)? as u32)),
+        Some(node) => Some(Some(reader.integer(node, "split.folds", FOLD_COUNT_BOUNDS.0, FOLD_COUNT_BOUNDS.1)? as u32)),
         None => Some(None),
     }
 }
@@ -297,15 +304,16 @@ fn read_split_kind(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'
     };
     let span = entry.value.span;
     let kind_name = reader.name(&entry.value, "split.by")?;
-    let kind = KINDS.iter().find(|k| **k == kind_name);
+    let kind = SPLIT_KINDS.iter().find(|k| **k == kind_name);
     if kind.is_none() {
         reader
             .error(span, "split.by", format!("`split.by` cannot be `{}`", shorten(&kind_name)))
-            .set_hint(did_you_mean(&kind_name, KINDS));
+            .set_hint(did_you_mean(&kind_name, SPLIT_KINDS));
     }
     kind.copied()
 }
 
+/// Parses the fractions, seed and folds that the random, group and stratified splits share.
 fn read_random_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
     let test = read_fraction(reader, fields, "test");
     let validation = read_fraction(reader, fields, "validation");
@@ -340,6 +348,7 @@ fn read_random_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> 
     })
 }
 
+/// Reads a fraction in `[0, 1)`, which is 0 if the key is absent.
 fn read_fraction(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &str) -> Option<f64> {
     let Some(node) = fields.get(key) else { return Some(0.0) };
     let key_path = fields.path_of(key);
@@ -356,12 +365,14 @@ fn read_fraction(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, key: &s
     None
 }
 
+/// Parses `by: column`, in which the value of a column names each row's split.
 fn read_column_split(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>) -> Option<SplitSpec> {
-    let value = |reader: &mut JobFileReader<'_>, key: &str| match fields.get(key) {
+    let read_split_value = |reader: &mut JobFileReader<'_>, key: &str| match fields.get(key) {
         Some(node) => reader.name(node, &fields.path_of(key)).map(Some),
         None => Some(None),
     };
-    let (train, validation, test) = (value(reader, "train")?, value(reader, "validation")?, value(reader, "test")?);
+    let (train, validation, test) =
+        (read_split_value(reader, "train")?, read_split_value(reader, "validation")?, read_split_value(reader, "test")?);
     let Some(node) = fields.get("column") else {
         if !fields.has_rejected_key {
             reader
@@ -396,7 +407,8 @@ pub fn note_leakage_risks(reader: &mut JobFileReader<'_>, job: &Job) {
     let ColumnRoles { key, time, group, query, .. } = &job.columns;
     let is_time =
         |name: &&String| time.as_ref() == Some(*name) || job.tables.iter().any(|table| table.time.as_ref() == Some(*name));
-    let entity: Vec<&str> = key.iter().filter(|name| !is_time(name)).map(String::as_str).collect();
+    // The key columns other than times identify the entity, such as a customer.
+    let entity_columns: Vec<&str> = key.iter().filter(|name| !is_time(name)).map(String::as_str).collect();
     if !matches!(job.split, Some(SplitSpec::Random { .. })) {
         return;
     }
@@ -410,12 +422,12 @@ pub fn note_leakage_risks(reader: &mut JobFileReader<'_>, job: &Job) {
     }
     // An entity can repeat only if the key has both entity and time columns. A group or query column already keeps its
     // rows together.
-    if group.is_some() || query.is_some() || entity.is_empty() || entity.len() == key.len() {
+    if group.is_some() || query.is_some() || entity_columns.is_empty() || entity_columns.len() == key.len() {
         return;
     }
-    let entity = entity.join(", ");
+    let entity_columns = entity_columns.join(", ");
     let message = format!(
-        "a random split puts rows of the same `{entity}` at different times in both the training and the test data; `by: \
+        "a random split puts rows of the same `{entity_columns}` at different times in both the training and the test data; `by: \
          time` tests on later rows, and `by: group` on other entities"
     );
     reader.note(span, "split", message);
@@ -425,7 +437,7 @@ pub fn note_leakage_risks(reader: &mut JobFileReader<'_>, job: &Job) {
 pub fn schema() -> Value {
     let fraction = json!({"type": "number", "minimum": 0, "exclusiveMaximum": 1, "default": 0});
     let name = json!({"type": "string", "minLength": 1});
-    let folds = json!({"type": "integer", "minimum": FOLDS.0 as i64, "maximum": FOLDS.1 as i64});
+    let folds = json!({"type": "integer", "minimum": FOLD_COUNT_BOUNDS.0 as i64, "maximum": FOLD_COUNT_BOUNDS.1 as i64});
     let period_start = json!({
         "description": "A duration before the most recent row (30d), a date (2026-06-01), or a fraction of all rows (0.2)",
         "type": ["string", "number"]

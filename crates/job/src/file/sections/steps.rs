@@ -1,11 +1,12 @@
-//! Parses the arguments of feature steps and generates their JSON Schema, using the definitions in [`STEPS`].
+//! Parses the arguments of the feature steps in a job file's `features` section, and generates their JSON Schema, using
+//! the definitions in [`STEPS`].
 
 use serde_json::{Map, Value, json};
 
 use super::arguments::{ArgumentOwner, arguments_schema, read_arguments};
 use crate::features::STEPS;
 use crate::features::step::{StepDefinition, StepSyntax};
-use crate::file::read::{JobFileReader, join};
+use crate::file::reader::{JobFileReader, join};
 use crate::file::suggest::normalize_name;
 use crate::file::yaml::{YamlNode, shorten};
 
@@ -44,14 +45,15 @@ pub fn find_step(name: &str) -> Option<&'static StepDefinition> {
 /// Reads the arguments of one step.
 pub fn read(reader: &mut JobFileReader<'_>, step: &'static StepDefinition, node: &YamlNode, key_path: &str) -> Option<Value> {
     match &step.syntax {
-        StepSyntax::Expressions => Some(json!({"expressions": read_pairs(reader, node, key_path, true)?})),
+        StepSyntax::Expressions => Some(json!({"expressions": read_pairs(reader, node, key_path, /* is_sql */ true)?})),
         StepSyntax::Renames => read_renames(reader, node, key_path),
-        StepSyntax::Keys(parameters, keep) => {
+        StepSyntax::Parameters(parameters, normalize) => {
             let owner = ArgumentOwner { name: step.name, migration_hints: MIGRATION_HINTS, reserved: RESERVED_KEYS };
             let args = read_arguments(reader, &owner, parameters, node, key_path)?;
+            // Save the arguments as written, because a hyperparameter search may replace some of them.
             reader.steps.insert(key_path.to_owned(), args.clone());
-            match keep(args) {
-                Ok(stored) => Some(stored),
+            match normalize(args) {
+                Ok(normalized) => Some(normalized),
                 Err((key, message, hint)) => {
                     let key_path = join(key_path, key);
                     let span = reader.spans.nearest(&key_path).unwrap_or(node.span);
@@ -90,12 +92,13 @@ fn read_pairs(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str, i
     (pairs.len() == entries.len()).then_some(pairs)
 }
 
+/// Reads a map from old to new column names, and rejects duplicate new names.
 fn read_renames(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Option<Value> {
-    let names = read_pairs(reader, node, key_path, false)?;
+    let names = read_pairs(reader, node, key_path, /* is_sql */ false)?;
     for (i, (old, new)) in names.iter().enumerate() {
         let path = join(key_path, old);
         let span = reader.spans.get(&path).unwrap_or(node.span);
-        if names[..i].iter().any(|(_, n)| n == new) {
+        if names[..i].iter().any(|(_, earlier_name)| earlier_name == new) {
             reader.error(span, &path, format!("two columns would be named `{}`", shorten(new)));
             return None;
         }
@@ -112,7 +115,7 @@ pub fn schema() -> Map<String, Value> {
         StepSyntax::Renames => {
             json!({"type": "object", "minProperties": 1, "additionalProperties": {"type": "string", "minLength": 1}})
         }
-        StepSyntax::Keys(parameters, _) => arguments_schema(parameters),
+        StepSyntax::Parameters(parameters, _) => arguments_schema(parameters),
     };
     let with_doc = |step: &StepDefinition| {
         let mut schema = arguments_of(step);
@@ -135,11 +138,11 @@ mod tests {
                 assert_eq!(find_step(name).map(|found| found.name), Some(step.name), "{name}");
                 assert!(STEPS[..i].iter().all(|other| other.name != *name));
             }
-            let StepSyntax::Keys(rows, _) = &step.syntax else { continue };
-            assert_eq!(rows[0], COLUMNS, "{}", step.name);
-            for row in *rows {
-                let default = row.default.value();
-                assert!(default.is_none_or(|value| row.range.accepts(&value)), "{}.{}", step.name, row.name);
+            let StepSyntax::Parameters(parameters, _) = &step.syntax else { continue };
+            assert_eq!(parameters[0], COLUMNS, "{}", step.name);
+            for parameter in *parameters {
+                let default = parameter.default.value();
+                assert!(default.is_none_or(|value| parameter.range.accepts(&value)), "{}.{}", step.name, parameter.name);
             }
         }
     }

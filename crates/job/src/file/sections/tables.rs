@@ -6,16 +6,17 @@ use super::csv;
 use crate::{TableFormat, TableSpec};
 
 use crate::file::SourceSpan;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar, join};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
 /// Names that Sheaf reserves for its own tables.
-const RESERVED: &[&str] = &["prepared", "predictions", "features"];
+const RESERVED_TABLE_NAMES: &[&str] = &["prepared", "predictions", "features"];
 const UNSUPPORTED_FORMATS: &[&str] = &["orc", "iceberg", "hudi"];
 /// File extensions that are not supported yet.
 const UNSUPPORTED_EXTENSIONS: &[&str] = &[".orc"];
-const TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector"];
+/// The column types that a table's `schema` key accepts.
+const COLUMN_TYPES: &[&str] = &["int64", "float64", "utf8", "bool", "date", "timestamp", "vector"];
 const UNSUPPORTED_TYPES: &[&str] = &[
     "int8", "int16", "int32", "uint8", "uint16", "uint32", "uint64", "float16", "float32", "decimal", "binary", "time",
     "duration",
@@ -80,6 +81,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<TableSpec> {
 pub fn read_with_existing_model(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>) -> Vec<TableSpec> {
     let mut tables = node.map(|node| read_table_map(reader, node, "tables")).unwrap_or_default();
     for (name, _) in &reader.overrides.tables {
+        // The model's tables are not known yet, so add a placeholder whose path the override fills in.
         if tables.iter().all(|t| t.name != *name) {
             tables.push(TableSpec::from_path(name, ""));
         }
@@ -108,7 +110,7 @@ fn apply_override(reader: &mut JobFileReader<'_>, table: TableSpec) -> Option<Ta
         reader.error(SourceSpan::default(), &key_path, format!("--table {}: the path is empty", table.name));
         return None;
     }
-    let table = table.replaced_by(&TableSpec::from_path(&table.name, reader.absolute(&path)));
+    let table = table.replaced_by(&TableSpec::from_path(&table.name, reader.absolute_path(&path)));
     check_path(reader, SourceSpan::default(), &key_path, &table);
     Some(table)
 }
@@ -123,7 +125,7 @@ fn read_table(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str) -> 
     }
     if table.sql.is_none() {
         let span = reader.spans.get(&join(&key_path, "path")).or_else(|| reader.spans.get(&key_path)).unwrap_or(entry.span);
-        table.path = reader.absolute(&table.path);
+        table.path = reader.absolute_path(&table.path);
         check_path(reader, span, &key_path, &table);
     }
     name_is_valid.then_some(table)
@@ -131,7 +133,7 @@ fn read_table(reader: &mut JobFileReader<'_>, entry: &YamlEntry, path: &str) -> 
 
 fn validate_table_name(reader: &mut JobFileReader<'_>, entry: &YamlEntry, key_path: &str) -> bool {
     let name = entry.key.as_str();
-    if RESERVED.contains(&name) {
+    if RESERVED_TABLE_NAMES.contains(&name) {
         reader.error(entry.span, key_path, format!("`{name}` is a reserved table name")).set_hint("choose another name");
         return false;
     }
@@ -208,6 +210,7 @@ fn read_csv_options(reader: &mut JobFileReader<'_>, node: &YamlNode, table_field
     if let Some(options) = csv::read(reader, node, &key_path) {
         table.csv = options;
     }
+    // `csv` options imply the CSV format.
     if table_fields.get("format").is_none() {
         table.format = Some(TableFormat::Csv);
     }
@@ -224,7 +227,7 @@ fn read_column_types(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: 
         if let Some((name, canonical)) = type_hint {
             let span = reader.span_of(&key_path, &entry.value);
             reader.error(span, &key_path, format!("unknown type `{name}`")).set_hint(format!("write `{canonical}`"));
-        } else if let Some(type_name) = reader.keyword(&entry.value, &key_path, TYPES, UNSUPPORTED_TYPES) {
+        } else if let Some(type_name) = reader.keyword(&entry.value, &key_path, COLUMN_TYPES, UNSUPPORTED_TYPES) {
             table.schema.insert(entry.key.clone(), type_name.to_owned());
         }
     }
@@ -236,6 +239,7 @@ fn check_path(reader: &mut JobFileReader<'_>, span: SourceSpan, key_path: &str, 
     if path.chars().any(char::is_control) {
         reader.error(span, key_path, "the path contains a control character");
     }
+    // Look for `user:password@` in the authority of a URL.
     let authority = path.split_once("://").map(|(_, rest)| rest.split('/').next().unwrap_or_default());
     if authority.is_some_and(|a| a.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))) {
         reader
@@ -259,7 +263,7 @@ pub fn schema() -> Value {
     json!({
         "type": "object",
         "minProperties": 1,
-        "propertyNames": {"pattern": "^[a-z_][a-z0-9_]*$", "not": {"enum": RESERVED}},
+        "propertyNames": {"pattern": "^[a-z_][a-z0-9_]*$", "not": {"enum": RESERVED_TABLE_NAMES}},
         "additionalProperties": {"oneOf": [
             {"type": "string", "minLength": 1, "description": "File, directory, glob pattern or URL"},
             {
@@ -270,7 +274,7 @@ pub fn schema() -> Value {
                     "path": {"type": "string", "minLength": 1},
                     "format": {"enum": TableFormat::all().map(TableFormat::name).collect::<Vec<_>>()},
                     "csv": csv::schema(),
-                    "schema": {"type": "object", "additionalProperties": {"enum": TYPES}},
+                    "schema": {"type": "object", "additionalProperties": {"enum": COLUMN_TYPES}},
                     "time": {"type": "string", "description": "The column that holds the time at which each row became known"}
                 }
             },

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use sheaf_learn::algorithm::LearnError;
 use sheaf_learn::parameter::{ParameterSpec, schema_properties};
-use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry as Learner};
+use sheaf_learn::registry::{self, LearnerLookup, ParameterLookup, RegistryEntry};
 
 use crate::{ColumnRoles, TrainSpec};
 
 use super::columns;
 use crate::file::SourceSpan;
-use crate::file::read::{JobFileReader, join};
+use crate::file::reader::{JobFileReader, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
 
@@ -35,7 +35,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut ColumnR
 
 fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut ColumnRoles) -> Option<TrainSpec> {
     let entries = reader.entries(node, "train")?;
-    let initial_error_count = reader.diagnostics.len();
+    let initial_diagnostic_count = reader.diagnostics.len();
     let algorithm = entries.iter().find(|e| e.key == "algorithm" && !e.value.is_null());
     let learner = algorithm.and_then(|e| self::read_algorithm(reader, &e.value));
     let task_params = learner.map(|learner| read_task_params(learner, entries)).unwrap_or_default();
@@ -56,20 +56,21 @@ fn read_learner(reader: &mut JobFileReader<'_>, node: &YamlNode, roles: &mut Col
         }
     }
     columns::validate_role_conflicts(reader, roles);
-    if !entries.iter().any(|e| e.key == "algorithm") && reader.diagnostics.len() == initial_error_count {
+    // Another error in this section may be a misspelling of `algorithm`, so do not report both.
+    if !entries.iter().any(|e| e.key == "algorithm") && reader.diagnostics.len() == initial_diagnostic_count {
         let span = reader.span_of("train", node);
         reader
             .error(span, "train.algorithm", "`train.algorithm` is missing")
             .set_hint(format!("one of: {}", algorithms().join(", ")));
     }
     let learner = learner?;
-    if reader.diagnostics.len() == initial_error_count {
+    if reader.diagnostics.len() == initial_diagnostic_count {
         validate_combination(reader, node, learner, &params);
     }
     Some(TrainSpec { algorithm: learner.name.to_owned(), params })
 }
 
-fn read_algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static Learner> {
+fn read_algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'static RegistryEntry> {
     let key_path = "train.algorithm";
     let name = reader.name(node, key_path)?;
     let span = reader.span_of(key_path, node);
@@ -96,12 +97,13 @@ fn read_algorithm(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<&'s
 
 /// Returns the `task` and `objective` parameters, which are needed to validate the others. Their own errors are
 /// reported separately.
-fn read_task_params(learner: &Learner, entries: &[YamlEntry]) -> BTreeMap<String, Value> {
+fn read_task_params(learner: &RegistryEntry, entries: &[YamlEntry]) -> BTreeMap<String, Value> {
     let task_param = |e: &YamlEntry| {
         let (ParameterLookup::Param(param) | ParameterLookup::Alias(param)) = learner.lookup_parameter(&e.key) else {
             return None;
         };
         let YamlValue::Scalar { text, .. } = &e.value.value else { return None };
+        // Skip a value that contains `$`, because its job parameters have not been substituted yet.
         let selects_task = ["task", "objective"].contains(&param.name) && !text.contains('$');
         selects_task.then(|| (param.name.to_owned(), Value::String(text.clone())))
     };
@@ -113,7 +115,7 @@ fn read_task_params(learner: &Learner, entries: &[YamlEntry]) -> BTreeMap<String
 fn read_parameter(
     reader: &mut JobFileReader<'_>,
     entry: &YamlEntry,
-    learner: Option<&Learner>,
+    learner: Option<&RegistryEntry>,
     task_params: &BTreeMap<String, Value>,
 ) -> Option<(&'static str, Value)> {
     let key_path = join("train", &entry.key);
@@ -145,7 +147,7 @@ fn read_parameter(
 pub fn resolve_parameter(
     reader: &mut JobFileReader<'_>,
     entry: &YamlEntry,
-    learner: &Learner,
+    learner: &RegistryEntry,
     key_path: &str,
 ) -> Option<&'static ParameterSpec> {
     let key = shorten(&entry.key);
@@ -175,7 +177,12 @@ pub fn resolve_parameter(
 }
 
 /// Validates the parameters in combination.
-fn validate_combination(reader: &mut JobFileReader<'_>, node: &YamlNode, learner: &Learner, params: &BTreeMap<String, Value>) {
+fn validate_combination(
+    reader: &mut JobFileReader<'_>,
+    node: &YamlNode,
+    learner: &RegistryEntry,
+    params: &BTreeMap<String, Value>,
+) {
     if let Err(error) = (learner.check)(params) {
         let key_path = match &error {
             LearnError::Param { name, .. } => join("train", name),
@@ -195,6 +202,7 @@ fn report_learn_error(reader: &mut JobFileReader<'_>, span: SourceSpan, key_path
     }
 }
 
+/// Reads `train.target` or `train.weight` into `role`, and rejects it if the `columns` section also sets that role.
 fn read_role_shorthand(reader: &mut JobFileReader<'_>, entry: &YamlEntry, role: &mut Option<String>) {
     let key_path = join("train", &entry.key);
     let column_key_path = join("columns", &entry.key);
@@ -214,7 +222,7 @@ fn read_role_shorthand(reader: &mut JobFileReader<'_>, entry: &YamlEntry, role: 
 
 /// Returns the JSON Schema of the section, in which the allowed parameters depend on the algorithm.
 pub fn schema() -> Value {
-    let learner_schema = |learner: &Learner| {
+    let learner_schema = |learner: &RegistryEntry| {
         let param_schemas = schema_properties(learner.params);
         let names: Vec<&str> =
             ["algorithm", "target", "weight"].into_iter().chain(param_schemas.keys().map(String::as_str)).collect();

@@ -12,7 +12,7 @@ use sheaf_learn::task::PredictionTask;
 use super::{evaluate, search_space};
 use crate::duration::JobDuration;
 use crate::file::overrides;
-use crate::file::read::{JobFileReader, MapFields, MapGrammar};
+use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::YamlNode;
 use crate::{Job, JobError, MAX_TRIALS, SplitSpec, TrainSpec, TuneSpec};
 
@@ -69,6 +69,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: Option<&YamlNode>, learners: V
     if node.is_none() {
         reader.spans.insert("tune", reader.spans.get("train").unwrap_or_default());
     }
+    // Without a `tune` section, parse an empty map to get the defaults.
     let Some(fields) = reader.fields(node.unwrap_or(&empty), "tune", &TUNE).filter(|_| reader.diagnostics.is_empty()) else {
         return;
     };
@@ -142,12 +143,13 @@ pub(super) fn read_objective(
     Some((name, key == "maximize"))
 }
 
+/// Reads the time budget of the search, in seconds.
 fn read_budget(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<u64> {
-    let length = reader.json(node, "tune.budget")?.as_str().and_then(JobDuration::parse);
-    if length.is_none() {
+    let duration = reader.json(node, "tune.budget")?.as_str().and_then(JobDuration::parse);
+    if duration.is_none() {
         reader.report_expected(node, "tune.budget", "a duration").set_hint("write `90s`, `30min` or `2h`");
     }
-    Some(length?.seconds)
+    Some(duration?.seconds)
 }
 
 /// Reads the search method, the number of trials and the pruning flag. The default is grid search if the space is
@@ -155,29 +157,29 @@ fn read_budget(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<u64> {
 fn read_search_method(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tune: &mut TuneSpec) {
     let trials = fields.get("trials").and_then(|n| reader.integer(n, "tune.trials", 1, MAX_TRIALS as i128)).map(|n| n as usize);
     let method_name = fields.get("search").and_then(|n| reader.keyword(n, "tune.search", &METHODS.map(|(name, _)| name), &[]));
-    let size = tune.space().size();
-    let default_method = if size.is_some() && trials.is_none() { SearchMethod::Grid } else { SearchMethod::Tpe };
+    let space_size = tune.space().size();
+    let default_method = if space_size.is_some() && trials.is_none() { SearchMethod::Grid } else { SearchMethod::Tpe };
     tune.search = METHODS.into_iter().find(|(name, _)| Some(*name) == method_name).map_or(default_method, |(_, method)| method);
     let prune = fields.get("prune").and_then(|n| reader.boolean(n, "tune.prune"));
     tune.prune = prune.unwrap_or(matches!(tune.search, SearchMethod::Random | SearchMethod::Tpe));
     let max_trials = trials.unwrap_or(if tune.search == SearchMethod::Grid { MAX_TRIALS } else { DEFAULT_TRIALS });
-    tune.trials = max_trials.min(size.unwrap_or(max_trials));
-    let has_rounds =
+    tune.trials = max_trials.min(space_size.unwrap_or(max_trials));
+    let has_budget_parameter =
         |train: &TrainSpec| registry::learner(&train.algorithm).is_ok_and(|learner| learner.budget_parameter().is_some());
-    match (tune.search, size) {
+    match (tune.search, space_size) {
         (SearchMethod::Grid, None) => {
             let range_index =
-                tune.space.iter().position(|axis| matches!(axis.domain, SearchDomain::Range(_))).unwrap_or_default();
+                tune.space.iter().position(|dimension| matches!(dimension.domain, SearchDomain::Range(_))).unwrap_or_default();
             reader
                 .error_at(&format!("tune.space[{range_index}]"), "grid search cannot enumerate a range")
                 .set_hint("add `steps: 10` to the range, or write `search: tpe`");
         }
-        (SearchMethod::Grid, Some(size)) if size > max_trials => {
+        (SearchMethod::Grid, Some(space_size)) if space_size > max_trials => {
             reader
-                .error_at("tune.space", format!("the grid has {size} trials, more than {max_trials}"))
+                .error_at("tune.space", format!("the grid has {space_size} trials, more than {max_trials}"))
                 .set_hint("list fewer values, or write `search: tpe`");
         }
-        (SearchMethod::Halving, _) if !tune.learners.iter().all(has_rounds) => {
+        (SearchMethod::Halving, _) if !tune.learners.iter().all(has_budget_parameter) => {
             let hint = "write `search: random`, which prunes poor trials after their first folds";
             reader
                 .error_at(
@@ -190,6 +192,7 @@ fn read_search_method(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, tu
     }
 }
 
+/// Checks that there is something to search, and held-out rows on which to compare the candidates.
 fn validate_search(reader: &mut JobFileReader<'_>, job: &Job, tune: &TuneSpec) {
     if tune.space.is_empty() && tune.learners.len() < 2 {
         reader
@@ -228,15 +231,15 @@ fn validate_candidates(reader: &mut JobFileReader<'_>, job: &Job, tune: &TuneSpe
             return;
         }
     }
-    for (index, axis) in tune.space.iter().enumerate() {
-        for (learner, value) in axis
+    for (index, dimension) in tune.space.iter().enumerate() {
+        for (learner, value) in dimension
             .learners
             .iter()
-            .flat_map(|learner_index| axis.domain.boundary_values().into_iter().map(|value| (*learner_index, value)))
+            .flat_map(|learner_index| dimension.domain.boundary_values().into_iter().map(|value| (*learner_index, value)))
         {
-            let candidates = tune.space().validation_candidates(learner, axis, &value).into_iter();
+            let candidates = tune.space().validation_candidates(learner, dimension, &value).into_iter();
             let mut candidates = candidates.map(|candidate| {
-                job.with_candidate(&candidate).and_then(|learner_task| learner_task.train.iter().try_for_each(check_learner))
+                job.with_candidate(&candidate).and_then(|candidate_job| candidate_job.train.iter().try_for_each(check_learner))
             });
             // Report the first error only if the value fails in every combination.
             if let (Some(Err(error)), false) = (candidates.next(), candidates.any(|other| other.is_ok())) {

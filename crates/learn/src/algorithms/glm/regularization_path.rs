@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmSolver, GlmState as Fit, initialized_state};
+use super::{FittedLinear, GlmLearner, GlmOptimizer, GlmSolver, GlmState, initialized_state};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError};
 use crate::algorithms::linear_messages::{GlmPartial, GlmStepInput};
 use crate::algorithms::{linear_regression, logistic_regression};
@@ -47,14 +47,14 @@ const MAX_COEFFICIENTS_PER_PASS: usize = 1 << 20;
 /// Hessian well.
 const MIN_ROWS_PER_COEFFICIENT: u64 = 2_000;
 /// The smallest relative pivot of a Hessian for which f32 precision is sufficient.
-const WELL_CONDITIONED: f64 = 1e-3;
+const MIN_RELATIVE_PIVOT: f64 = 1e-3;
 /// The maximum relative error of a loss computed in f32.
 const F32_LOSS_ERROR: f64 = 1e-7;
 /// The number of minority-class rows per coefficient from which the optimum of a sample is close to that of all rows.
 const MIN_EVENTS_PER_COEFFICIENT: f64 = 250.0;
 /// The leader moves to the next sampling phase after a step of at most this length, or after `MAX_PASSES_PER_PHASE`
 /// passes.
-const SHORT_STEP: f64 = 0.1;
+const PHASE_END_STEP_LENGTH: f64 = 0.1;
 const MAX_PASSES_PER_PHASE: u32 = 6;
 
 type Parameters = BTreeMap<String, Value>;
@@ -76,7 +76,7 @@ pub fn max_models_per_pass(schema: &EncodedSchema) -> usize {
 #[serde(deny_unknown_fields)]
 struct PathParams {
     algorithm: String,
-    /// The parameters of each model.
+    /// The parameters of each model. The field name is a key of the program's JSON parameters.
     each: Vec<Parameters>,
 }
 
@@ -103,14 +103,16 @@ pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn Distri
     let newton_learner =
         |params| create_learner(params).filter(|glm| is_narrow && runs_to_convergence && glm.solver == GlmSolver::Newton);
     let Some(models) = model_params.iter().map(newton_learner).collect::<Option<Vec<GlmLearner>>>() else {
+        // The models cannot be warm-started, so train them independently in shared scans.
         let parts: Vec<Value> = model_params.iter().map(|params| json!({"name": algorithm, "params": params})).collect();
         return shared_scan::build(&ProgramSpec { params: json!({"parts": parts}), ..spec.clone() }, simd_level);
     };
-    let strength = |index: &usize| models[*index].l1 + models[*index].l2.unwrap_or(0.0);
-    let leader = (0..models.len()).min_by(|a, b| strength(a).total_cmp(&strength(b))).unwrap_or(0);
+    let penalty_strength = |index: &usize| models[*index].l1 + models[*index].l2.unwrap_or(0.0);
+    let leader = (0..models.len()).min_by(|a, b| penalty_strength(a).total_cmp(&penalty_strength(b))).unwrap_or(0);
     Ok(Box::new(ErasedAlgorithm(RegularizationPath { models, leader })))
 }
 
+/// The distributed algorithm that trains all models of a path.
 struct RegularizationPath {
     models: Vec<GlmLearner>,
     /// The index of the least regularized model.
@@ -133,9 +135,10 @@ struct PointEvaluation {
 }
 
 impl PointEvaluation {
+    /// Returns whether the Hessian is far enough from singular for f32 evaluation.
     fn is_well_conditioned(&self) -> bool {
         let (dependent, pivot) = detect_dependent_columns(&self.hessian, &vec![0.0; self.point.len()]);
-        self.loss.is_finite() && self.hessian.is_finite() && !dependent.contains(&true) && pivot >= WELL_CONDITIONED
+        self.loss.is_finite() && self.hessian.is_finite() && !dependent.contains(&true) && pivot >= MIN_RELATIVE_PIVOT
     }
 
     fn step_to(&self, point: &[f64]) -> Vec<f64> {
@@ -178,7 +181,7 @@ impl PointEvaluation {
 #[derive(Default, Serialize, Deserialize)]
 struct PathState {
     /// The training state of each model. It is empty until the statistics pass is done.
-    fits: Vec<Fit>,
+    fits: Vec<GlmState>,
     /// The last evaluation of each model, or its best one while it waits for the leader.
     #[serde(rename = "known")]
     evaluations: Vec<Option<PointEvaluation>>,
@@ -196,25 +199,25 @@ struct PathState {
     phase_passes: u32,
 }
 
-/// The fraction of the rows that the leader reads in f32 mode.
+/// The subsampling of the rows while the leader is evaluated in f32. The phases are passed through in order.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 enum SamplingPhase {
     /// The leader approaches the optimum of a sample of the rows. The other models do not use these evaluations.
-    Far,
+    SampledRows,
     /// The gradient uses all rows, and the Hessian uses a sample.
-    Near,
+    SampledHessian,
     /// The gradient and the Hessian use all rows.
     #[default]
-    Whole,
+    AllRows,
 }
 
 impl SamplingPhase {
     /// Returns the stride for sampling the rows, and the stride for sampling those again for the Hessian.
     fn sampling_strides(self) -> [usize; 2] {
         match self {
-            SamplingPhase::Far => [8, 2],
-            SamplingPhase::Near => [1, 4],
-            SamplingPhase::Whole => [1, 1],
+            SamplingPhase::SampledRows => [8, 2],
+            SamplingPhase::SampledHessian => [1, 4],
+            SamplingPhase::AllRows => [1, 1],
         }
     }
 }
@@ -243,7 +246,7 @@ impl RegularizationPath {
         leader.update(&mut fit, statistics)?;
         let initial_state = |model: &GlmLearner| {
             let scaling = fit.scaling.clone().map(|scaling| FeatureScaling { l2: model.l2.unwrap_or(0.0), ..scaling });
-            Fit { scaling, ..fit.clone() }
+            GlmState { scaling, ..fit.clone() }
         };
         state.fits = self.models.iter().map(initial_state).collect();
         state.evaluations = vec![None; self.models.len()];
@@ -281,14 +284,15 @@ impl RegularizationPath {
             row_stride,
             &requests,
         );
-        let partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
+        // The kernel works on scaled features. A gradient-only partial holds sums over the unscaled ones.
+        let to_partial = |crate::kernels::SecondOrder { loss, gradient, hessian }| {
             if !hessian.is_empty() {
                 return GlmPartial::SecondOrder { loss, gradient, hessian };
             }
             let sums = gradient[1..].iter().zip(scale).map(|(sum, scale)| sum / scale).collect();
             GlmPartial::Gradient { loss, residual: gradient[0], sums }
         };
-        Ok(sums.into_iter().map(partial).collect())
+        Ok(sums.into_iter().map(to_partial).collect())
     }
 
     /// Computes a shard's statistics pooled over both classes, at a third of the cost. Returns `None` if per-class
@@ -297,13 +301,13 @@ impl RegularizationPath {
         let leader = &self.models[self.leader];
         let (design, rows) = leader.read_rows(shard, shard.range(DataSplit::Train), None).ok()?;
         let can_pool = leader.loss == GlmLoss::Logistic && leader.class_weight == ClassWeight::None && design.rows > 0;
-        can_pool.then(|| statistics::pooled(leader.simd_level, &design, rows)).flatten().map(GlmPartial::Survey)
+        can_pool.then(|| statistics::pooled(leader.simd_level, &design, rows)).flatten().map(GlmPartial::Statistics)
     }
 
     /// Returns whether f32 evaluation is worth trying. The scales and the total weight must be well within the range of
     /// f32.
     fn can_use_f32(&self, state: &PathState, statistics: &GlmPartial) -> bool {
-        let (GlmPartial::Survey(statistics), Some(scaling)) = (statistics, &state.fits[self.leader].scaling) else {
+        let (GlmPartial::Statistics(statistics), Some(scaling)) = (statistics, &state.fits[self.leader].scaling) else {
             return false;
         };
         let GlmLearner { loss, schema, .. } = &self.models[self.leader];
@@ -316,11 +320,12 @@ impl RegularizationPath {
     /// Returns the leader's first sampling phase. It skips subsampling if a sample would contain too few rows of the
     /// minority class.
     fn initial_sampling_phase(&self, state: &PathState) -> SamplingPhase {
-        let Some(GlmPartial::Survey(survey)) = &state.f32_statistics else { return SamplingPhase::Whole };
-        let total_weight = survey.classes[0].weight + survey.classes[1].weight;
+        let Some(GlmPartial::Statistics(statistics)) = &state.f32_statistics else { return SamplingPhase::AllRows };
+        let total_weight = statistics.classes[0].weight + statistics.classes[1].weight;
         let min_events = MIN_EVENTS_PER_COEFFICIENT * (self.models[self.leader].schema.width() + 1) as f64;
-        let has_enough_events = survey.classes.iter().all(|class| class.weight / total_weight * survey.rows as f64 >= min_events);
-        if has_enough_events { SamplingPhase::Far } else { SamplingPhase::Near }
+        let has_enough_events =
+            statistics.classes.iter().all(|class| class.weight / total_weight * statistics.rows as f64 >= min_events);
+        if has_enough_events { SamplingPhase::SampledRows } else { SamplingPhase::SampledHessian }
     }
 
     /// Moves to the next sampling phase once the leader's step is short. Evaluations on a sample are discarded, because
@@ -334,16 +339,21 @@ impl RegularizationPath {
         let fit = &mut state.fits[self.leader];
         let (has_finished, (scaling, optimizer)) = (fit.status != OptimizerStatus::Continue, initialized_state(fit)?);
         state.phase_passes += 1;
-        if !has_finished && norm(&evaluation.step_to(optimizer.ask())) > SHORT_STEP && state.phase_passes < MAX_PASSES_PER_PHASE {
+        if !has_finished
+            && norm(&evaluation.step_to(optimizer.ask())) > PHASE_END_STEP_LENGTH
+            && state.phase_passes < MAX_PASSES_PER_PHASE
+        {
             return Ok(());
         }
-        let is_far = state.sampling_phase == SamplingPhase::Far;
-        if is_far {
+        let was_sampled = state.sampling_phase == SamplingPhase::SampledRows;
+        // Restart the optimizer from its next point, because the objective changes when all rows are read.
+        if was_sampled {
             let newton = create_newton(&self.models[self.leader], scaling, optimizer.ask());
             *optimizer = GlmOptimizer::Newton(newton.resume_from(optimizer.iterations(), initial_gradient_norm));
             (fit.status, state.evaluations[self.leader]) = (OptimizerStatus::Continue, None);
         }
-        (state.sampling_phase, state.phase_passes) = (if is_far { SamplingPhase::Near } else { SamplingPhase::Whole }, 0);
+        (state.sampling_phase, state.phase_passes) =
+            (if was_sampled { SamplingPhase::SampledHessian } else { SamplingPhase::AllRows }, 0);
         Ok(())
     }
 
@@ -354,7 +364,7 @@ impl RegularizationPath {
         model_index: usize,
         total: Option<GlmPartial>,
     ) -> Result<PointEvaluation, LearnError> {
-        let (model, is_sampled) = (&self.models[model_index], state.sampling_phase != SamplingPhase::Whole);
+        let (model, is_sampled) = (&self.models[model_index], state.sampling_phase != SamplingPhase::AllRows);
         let (scaling, optimizer) = initialized_state(&mut state.fits[model_index])?;
         let total = total.filter(|total| total.matches_dimensions(model.schema.features.len(), model.schema.width()));
         let point = optimizer.ask().to_vec();
@@ -368,7 +378,7 @@ impl RegularizationPath {
             (Some(GlmPartial::Gradient { loss, residual, sums }), Some(last)) => {
                 Ok(last.bfgs_update(point, loss / scaling.weight, model.mean_gradient(scaling, residual, &sums)))
             }
-            (Some(GlmPartial::Fault(message)), _) => Err(LearnError::Data(message)),
+            (Some(GlmPartial::Error(message)), _) => Err(LearnError::Data(message)),
             _ => Err(LearnError::Data("partial result does not match the current step".into())),
         }
     }
@@ -395,8 +405,8 @@ impl RegularizationPath {
         Ok(())
     }
 
-    /// Offers a point of the leader to the waiting models, which keep it if it improves their own objective. Starts
-    /// them once the leader has finished.
+    /// Passes an evaluation of the leader to the other models (the followers), which keep it as their starting point if
+    /// it improves their objective. Starts them once the leader has finished.
     fn warm_start_followers(
         &self,
         state: &mut PathState,
@@ -447,14 +457,14 @@ impl DistributedAlgorithm for RegularizationPath {
 
     fn step_input(&self, state: &PathState) -> PathStepInput {
         if state.fits.is_empty() {
-            return PathStepInput { model_inputs: vec![GlmStepInput::Survey], f32_settings: None };
+            return PathStepInput { model_inputs: vec![GlmStepInput::Statistics], f32_settings: None };
         }
         let model_input = |model_index: usize| {
-            let last = state.evaluations[model_index].as_ref().zip(state.fits[model_index].optimizer.as_ref());
+            let last_evaluation = state.evaluations[model_index].as_ref().zip(state.fits[model_index].optimizer.as_ref());
             // The leader refreshes its Hessian more often, because the other models start from it.
             let max_distance = if model_index == self.leader { HESSIAN_REUSE_DISTANCE } else { f64::INFINITY };
-            let can_reuse_hessian = last.is_some_and(|(last, optimizer)| {
-                last.age < MAX_SECANT_STEPS && norm(&last.step_to(optimizer.ask())) <= max_distance
+            let can_reuse_hessian = last_evaluation.is_some_and(|(last_evaluation, optimizer)| {
+                last_evaluation.age < MAX_SECANT_STEPS && norm(&last_evaluation.step_to(optimizer.ask())) <= max_distance
             });
             match self.models[model_index].step_input(&state.fits[model_index]) {
                 GlmStepInput::SecondOrder { point, .. } if can_reuse_hessian => GlmStepInput::Gradient(point),
@@ -477,13 +487,13 @@ impl DistributedAlgorithm for RegularizationPath {
             let partials = self.compute_f32_partials(model_inputs, scale, *sampling_phase, shard);
             return Some(
                 partials
-                    .unwrap_or_else(|e| vec![GlmPartial::Fault(e.to_string()); model_inputs.len()])
+                    .unwrap_or_else(|e| vec![GlmPartial::Error(e.to_string()); model_inputs.len()])
                     .into_iter()
                     .map(Some)
                     .collect(),
             );
         }
-        if let [GlmStepInput::Survey] = model_inputs[..]
+        if let [GlmStepInput::Statistics] = model_inputs[..]
             && let Some(statistics) = self.pooled_statistics(shard)
         {
             return Some(vec![Some(statistics)]);
@@ -497,6 +507,7 @@ impl DistributedAlgorithm for RegularizationPath {
 
     fn update(&self, state: &mut PathState, total: Option<Self::Partial>) -> Result<AlgorithmProgress, LearnError> {
         let mut totals = total.unwrap_or_default().into_iter();
+        // The first step is the statistics pass.
         if state.fits.is_empty() {
             let statistics = totals.next().flatten();
             self.initialize(state, statistics.clone())?;
@@ -519,7 +530,7 @@ impl DistributedAlgorithm for RegularizationPath {
             self.advance_model(state, model_index, evaluation.clone())?;
             if model_index == self.leader {
                 let initial_gradient_norm = *state.initial_gradient_norm.get_or_insert_with(|| norm(&evaluation.gradient));
-                if state.sampling_phase != SamplingPhase::Far {
+                if state.sampling_phase != SamplingPhase::SampledRows {
                     self.warm_start_followers(state, &evaluation, initial_gradient_norm)?;
                 }
                 self.advance_sampling_phase(state, &evaluation, initial_gradient_norm)?;

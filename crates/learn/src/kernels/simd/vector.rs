@@ -32,7 +32,7 @@ pub trait SimdVector: Copy {
     fn minus(self, other: Self) -> Self;
     /// Multiplies elementwise.
     fn times(self, other: Self) -> Self;
-    /// Selects `yes` where `a < b`, and `no` elsewhere, including where either is NaN.
+    /// Selects elementwise: `yes` where `a < b`, and `no` elsewhere, including where `a` or `b` is NaN.
     fn select_if_less(a: Self, b: Self, yes: Self, no: Self) -> Self;
 }
 
@@ -126,7 +126,7 @@ pub(super) use x86::{Avx2, Avx512, Sse2};
 mod x86 {
     use std::arch::x86_64::*;
 
-    use super::super::vector_f32::{PortableF32, Single256, Single512};
+    use super::super::vector_f32::{Avx2F32, Avx512F32, PortableF32};
     use super::{LANES, SimdVector};
 
     /// Defines a vector type for one instruction set. Except for the widening load and the blend, the implementations
@@ -197,7 +197,7 @@ mod x86 {
     }
 
     vector! {
-        /// 128 bits.
+        /// An SSE2 vector of 128 bits.
         Sse2, PortableF32, __m128d, 2, _mm_set1_pd, _mm_loadu_pd, _mm_storeu_pd, _mm_add_pd, _mm_sub_pd, _mm_mul_pd,
         |at| _mm_cvtps_pd(_mm_castsi128_ps(_mm_loadl_epi64(at.cast()))),
         |a, b, yes, no| {
@@ -207,15 +207,15 @@ mod x86 {
     }
 
     vector! {
-        /// 256 bits.
-        Avx2, Single256, __m256d, 4, _mm256_set1_pd, _mm256_loadu_pd, _mm256_storeu_pd, _mm256_add_pd, _mm256_sub_pd, _mm256_mul_pd,
+        /// An AVX2 vector of 256 bits.
+        Avx2, Avx2F32, __m256d, 4, _mm256_set1_pd, _mm256_loadu_pd, _mm256_storeu_pd, _mm256_add_pd, _mm256_sub_pd, _mm256_mul_pd,
         |at| _mm256_cvtps_pd(_mm_loadu_ps(at)),
         |a, b, yes, no| _mm256_blendv_pd(no, yes, _mm256_cmp_pd::<_CMP_LT_OQ>(a, b))
     }
 
     vector! {
-        /// 512 bits.
-        Avx512, Single512, __m512d, 8, _mm512_set1_pd, _mm512_loadu_pd, _mm512_storeu_pd, _mm512_add_pd, _mm512_sub_pd, _mm512_mul_pd,
+        /// An AVX-512 vector of 512 bits.
+        Avx512, Avx512F32, __m512d, 8, _mm512_set1_pd, _mm512_loadu_pd, _mm512_storeu_pd, _mm512_add_pd, _mm512_sub_pd, _mm512_mul_pd,
         |at| _mm512_cvtps_pd(_mm256_loadu_ps(at)),
         |a, b, yes, no| _mm512_mask_blend_pd(_mm512_cmp_pd_mask::<_CMP_LT_OQ>(a, b), no, yes)
     }

@@ -60,7 +60,7 @@ impl F32Vector for PortableF32 {
 }
 
 #[cfg(target_arch = "x86_64")]
-pub(super) use x86::{Single256, Single512};
+pub(super) use x86::{Avx2F32, Avx512F32};
 
 #[cfg(target_arch = "x86_64")]
 mod x86 {
@@ -68,6 +68,8 @@ mod x86 {
 
     use super::F32Vector;
 
+    // Defines a single-precision vector type for one instruction set, given its register type, width, tile rows and
+    // intrinsics.
     macro_rules! single {
         ($(#[$doc:meta])* $name:ident, $register:ty, $width:literal, $rows:literal, $splat:ident, $load:ident, $store:ident, $fused:ident) => {
             $(#[$doc])*
@@ -104,12 +106,12 @@ mod x86 {
     }
 
     single! {
-        /// A 256-bit vector. A tile uses 12 of the 16 registers as accumulators.
-        Single256, __m256, 8, 6, _mm256_set1_ps, _mm256_loadu_ps, _mm256_storeu_ps, _mm256_fmadd_ps
+        /// A 256-bit vector of single-precision values (AVX2). A tile uses 12 of the 16 registers as accumulators.
+        Avx2F32, __m256, 8, 6, _mm256_set1_ps, _mm256_loadu_ps, _mm256_storeu_ps, _mm256_fmadd_ps
     }
 
     single! {
-        /// A 512-bit vector. A tile uses 24 of the 32 registers as accumulators.
-        Single512, __m512, 16, 12, _mm512_set1_ps, _mm512_loadu_ps, _mm512_storeu_ps, _mm512_fmadd_ps
+        /// A 512-bit vector of single-precision values (AVX-512). A tile uses 24 of the 32 registers as accumulators.
+        Avx512F32, __m512, 16, 12, _mm512_set1_ps, _mm512_loadu_ps, _mm512_storeu_ps, _mm512_fmadd_ps
     }
 }

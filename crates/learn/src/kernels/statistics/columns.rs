@@ -1,7 +1,10 @@
-//! Two-pass mean and variance of numeric columns.
+//! Two-pass mean and variance of numeric columns, for [`super::compute_statistics`].
 //!
 //! The first pass computes sums, minima and maxima, and the second computes deviations from the means. Both handle all
 //! classes at once. They finish all columns of a chunk before moving to the next, so that its weights stay in cache.
+//!
+//! A *block* is [`LANES`] consecutive rows of a column, and a *part* is the portion of a block that fits in one SIMD
+//! register.
 
 #![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
@@ -214,10 +217,10 @@ impl<const C: usize> ColumnScanner<'_, C> {
         }
     }
 
-    /// Runs the first pass over the complete blocks of `rows`. If the const flag is set, rows whose weight is not
-    /// positive are excluded from the minimum and maximum.
+    /// Runs the first pass over the complete blocks of `rows`. If `MASKED` is set, rows whose weight is not positive
+    /// are excluded from the minimum and maximum.
     #[inline(always)]
-    fn mean_pass_blocks<V: SimdVector, T: ColumnFloat, const ALLOWED: bool>(
+    fn mean_pass_blocks<V: SimdVector, T: ColumnFloat, const MASKED: bool>(
         &self,
         x: &[T],
         rows: Range<usize>,
@@ -243,7 +246,7 @@ impl<const C: usize> ColumnScanner<'_, C> {
                     sums[c] = sums[c].plus(V::load(&weights[c][b], part).times(shifted));
                 }
                 // Replace the values of masked rows with NaN, which fails both comparisons below.
-                let value = if ALLOWED { V::select_if_less(zero, V::load(&weight[b], part), value, nan) } else { value };
+                let value = if MASKED { V::select_if_less(zero, V::load(&weight[b], part), value, nan) } else { value };
                 min = V::select_if_less(value, min, value, min);
                 max = V::select_if_less(max, value, value, max);
             }

@@ -1,7 +1,8 @@
-//! Single-pass statistics pooled over both classes.
+//! Single-pass feature statistics, pooled over both classes of a binary target.
 //!
-//! This is for fits that use neither sample nor class weights and whose models are only compared. Each class gets the
-//! overall mean and a proportional share of the squared deviations, so only the combined moments are correct.
+//! This is a faster alternative to [`compute_statistics`] for fits that use neither sample nor class weights and whose
+//! models are only compared with each other. Each class gets the overall mean and a proportional share of the squared
+//! deviations, so only the combined moments are correct.
 
 #![expect(clippy::needless_range_loop, reason = "one index addresses several arrays and selects the register within a block")]
 
@@ -25,17 +26,24 @@ pub fn pooled(simd: SimdLevel, design: &DesignMatrix<'_>, rows: RowTargets<'_>) 
     };
     let columns = design.columns.iter().map(summarize).collect::<Option<Vec<ColumnSummary>>>()?;
     // Compute the target's statistics for two classes from a design without columns, then prepend the features.
-    let mut out = compute_statistics(simd, 2, false, &DesignMatrix { columns: Vec::new(), rows: design.rows, width: 0 }, rows);
+    let mut out = compute_statistics(
+        simd,
+        2,
+        /* sparse_by_class */ false,
+        &DesignMatrix { columns: Vec::new(), rows: design.rows, width: 0 },
+        rows,
+    );
     for class in &mut out.classes {
         let class_fraction = class.weight / design.rows as f64;
-        class.mean.splice(..0, columns.iter().map(|summarize| summarize.mean));
-        class.squared_deviations.splice(..0, columns.iter().map(|summarize| summarize.squared_deviations * class_fraction));
+        class.mean.splice(..0, columns.iter().map(|summary| summary.mean));
+        class.squared_deviations.splice(..0, columns.iter().map(|summary| summary.squared_deviations * class_fraction));
     }
-    (out.min, out.max) = columns.iter().map(|summarize| (summarize.min, summarize.max)).unzip();
+    (out.min, out.max) = columns.iter().map(|summary| (summary.min, summary.max)).unzip();
     out.invalid_values = vec![0; columns.len()];
     Some(out)
 }
 
+/// The statistics of one numeric column over all rows.
 struct ColumnSummary {
     mean: f64,
     squared_deviations: f64,
@@ -103,32 +111,33 @@ mod tests {
     #[test]
     fn pooled_moments_match_two_pass_and_are_identical_across_instruction_sets() {
         let sample = |column| (0..1_003).map(move |row| RandomStream::new(1, "pooled", column, 0).uniform(row));
-        let narrow: Vec<f32> = sample(0).map(|u| 1e5 + u as f32).collect();
-        let (mut far, constant): (Vec<f64>, _) = (sample(1).collect(), vec![0.1; 1_003]);
-        far[0] = -1e6;
+        let f32_column: Vec<f32> = sample(0).map(|u| 1e5 + u as f32).collect();
+        let (mut with_outlier, constant): (Vec<f64>, _) = (sample(1).collect(), vec![0.1; 1_003]);
+        with_outlier[0] = -1e6;
         let target: Vec<f64> = sample(1).map(f64::round).collect();
-        let terms = vec![(0, DesignColumn::F32(&narrow)), (1, DesignColumn::F64(&far)), (2, DesignColumn::F64(&constant))];
-        let design = DesignMatrix { columns: terms, rows: 1_003, width: 3 };
+        let columns =
+            vec![(0, DesignColumn::F32(&f32_column)), (1, DesignColumn::F64(&with_outlier)), (2, DesignColumn::F64(&constant))];
+        let design = DesignMatrix { columns, rows: 1_003, width: 3 };
         let rows = RowTargets { target: &target, weight: None, offset: None, class_weight: None };
         let (found, exact) = (
             pooled(SimdLevel::detect(), &design, rows).unwrap(),
-            compute_statistics(SimdLevel::detect(), 2, false, &design, rows),
+            compute_statistics(SimdLevel::detect(), 2, /* sparse_by_class */ false, &design, rows),
         );
         assert!(SimdLevel::available().into_iter().all(|level| pooled(level, &design, rows).unwrap() == found));
         assert_eq!(DesignStatistics { classes: exact.classes.clone(), ..found.clone() }, exact);
-        let both = |DesignStatistics { mut classes, .. }| {
+        let combined_moments = |DesignStatistics { mut classes, .. }| {
             let second = classes.remove(1);
             classes[0].merge(second);
             [&classes[0].mean[..], &classes[0].squared_deviations].concat()
         };
-        assert!(both(found).into_iter().zip(both(exact)).all(|(a, b)| (a - b).abs() <= 1e-10 * b.abs()));
+        assert!(combined_moments(found).into_iter().zip(combined_moments(exact)).all(|(a, b)| (a - b).abs() <= 1e-10 * b.abs()));
 
         assert_eq!(pooled(SimdLevel::detect(), &design, RowTargets { weight: Some(&constant), ..rows }), None);
-        far[1_002] = f64::NAN;
+        with_outlier[1_002] = f64::NAN;
         assert_eq!(
             pooled(
                 SimdLevel::detect(),
-                &DesignMatrix { columns: vec![(0, DesignColumn::F64(&far))], rows: 1_003, width: 1 },
+                &DesignMatrix { columns: vec![(0, DesignColumn::F64(&with_outlier))], rows: 1_003, width: 1 },
                 rows
             ),
             None

@@ -46,9 +46,11 @@ impl DistinctKey for Vec<u8> {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum DistinctValues<V> {
     /// Every distinct value with its row count.
-    Few(SortedRuns<V, u64>),
+    #[serde(rename = "Few")]
+    Exact(SortedRuns<V, u64>),
     /// A sketch, because there are too many values to store.
-    Many(HyperLogLog),
+    #[serde(rename = "Many")]
+    Approximate(HyperLogLog),
 }
 
 /// A HyperLogLog cardinality sketch.
@@ -102,17 +104,17 @@ impl<V: DistinctKey> DistinctValues<V> {
         leading_hashes.dedup();
         (leading_hashes.len() > MAX_EXACT_DISTINCT).then(|| {
             let mut sketch = HyperLogLog(vec![0; REGISTERS]);
-            hashes.for_each(|hashes| sketch.insert_hash(hashes));
-            Self::Many(sketch)
+            hashes.for_each(|hash| sketch.insert_hash(hash));
+            Self::Approximate(sketch)
         })
     }
 
     /// Builds the distinct values from the counts of all values.
     pub(super) fn from_runs(runs: SortedRuns<V, u64>) -> Self {
         if runs.len() <= MAX_EXACT_DISTINCT {
-            Self::Few(runs)
+            Self::Exact(runs)
         } else {
-            Self::Many(HyperLogLog::from_values(runs.iter().map(|(value, _)| value)))
+            Self::Approximate(HyperLogLog::from_values(runs.iter().map(|(value, _)| value)))
         }
     }
 }
@@ -120,17 +122,19 @@ impl<V: DistinctKey> DistinctValues<V> {
 impl<V: DistinctKey> MergeablePartial for DistinctValues<V> {
     fn merge(&mut self, right: Self) {
         match (&mut *self, right) {
-            (Self::Few(left), Self::Few(right)) => {
+            (Self::Exact(left), Self::Exact(right)) => {
                 merge_runs(left, right);
                 *self = Self::from_runs(std::mem::take(left));
             }
-            (Self::Many(left), Self::Many(right)) => {
+            (Self::Approximate(left), Self::Approximate(right)) => {
                 left.0.iter_mut().zip(right.0).for_each(|(left, right)| *left = right.max(*left));
             }
-            (Self::Many(sketch), Self::Few(runs)) => runs.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits())),
-            (Self::Few(runs), Self::Many(mut sketch)) => {
+            (Self::Approximate(sketch), Self::Exact(runs)) => {
+                runs.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits()))
+            }
+            (Self::Exact(runs), Self::Approximate(mut sketch)) => {
                 runs.iter().for_each(|(value, _)| sketch.insert_hash(value.hash_bits()));
-                *self = Self::Many(sketch);
+                *self = Self::Approximate(sketch);
             }
         }
     }
@@ -163,7 +167,7 @@ impl SmallCountTable {
         true
     }
 
-    fn runs(&self) -> SortedRuns<u64, u64> {
+    fn sorted_counts(&self) -> SortedRuns<u64, u64> {
         let occupied_slots = self.keys.iter().zip(&self.counts).filter(|(_, rows)| **rows > 0);
         let mut runs: SortedRuns<u64, u64> = occupied_slots.map(|(key, rows)| (*key, u64::from(*rows))).collect();
         runs.sort_unstable_by_key(|(key, _)| *key);
@@ -175,11 +179,12 @@ impl SmallCountTable {
 pub(super) fn distinct_numbers<T: ColumnFloat>(values: &[T]) -> DistinctValues<u64> {
     let mut table = SmallCountTable { keys: [0; TABLE_SLOTS], counts: [0; TABLE_SLOTS], len: 0 };
     let finite_key = |value: &T| Some(value.as_f64()).filter(|number| number.is_finite()).map(to_sort_key);
+    // Count exactly until the table is full, and sketch the values from there on.
     let Some(overflow_at) = values.iter().position(|value| finite_key(value).is_some_and(|key| !table.add(key))) else {
-        return DistinctValues::Few(table.runs());
+        return DistinctValues::Exact(table.sorted_counts());
     };
-    let mut distinct = DistinctValues::Many(SimdLevel::detect().run(SketchKernel(&values[overflow_at..])));
-    distinct.merge(DistinctValues::Few(table.runs()));
+    let mut distinct = DistinctValues::Approximate(SimdLevel::detect().run(SketchKernel(&values[overflow_at..])));
+    distinct.merge(DistinctValues::Exact(table.sorted_counts()));
     distinct
 }
 
@@ -216,15 +221,15 @@ mod tests {
     fn low_cardinality_is_exact_and_high_cardinality_is_estimated() {
         let numbers = |n: u32| (0..50_000u32).map(|i| f64::from(i % n) / 7.0 - 100.0).collect::<Vec<_>>();
         match distinct_numbers(&numbers(MAX_EXACT_DISTINCT as u32)) {
-            DistinctValues::Few(runs) => {
+            DistinctValues::Exact(runs) => {
                 assert_eq!((runs.len(), runs.iter().map(|(_, rows)| rows).sum()), (MAX_EXACT_DISTINCT, 50_000))
             }
-            DistinctValues::Many(_) => panic!("expected exact counts"),
+            DistinctValues::Approximate(_) => panic!("expected exact counts"),
         }
         for n in [257, 1_000, 3_000, 10_000, 50_000] {
-            let DistinctValues::Many(sketch) = distinct_numbers(&numbers(n)) else { panic!("expected a sketch") };
-            let (found, expected) = (sketch.estimate() as f64, f64::from(n));
-            assert!((found / expected - 1.0).abs() < 0.1, "{found} of {expected}");
+            let DistinctValues::Approximate(sketch) = distinct_numbers(&numbers(n)) else { panic!("expected a sketch") };
+            let (estimate, expected) = (sketch.estimate() as f64, f64::from(n));
+            assert!((estimate / expected - 1.0).abs() < 0.1, "{estimate} of {expected}");
         }
     }
 
@@ -234,22 +239,22 @@ mod tests {
         let numbers: Vec<f64> = special.into_iter().chain((0..5_000).map(|i| f64::from(i) / 7.0 - 100.0)).collect();
         let keys: Vec<u64> = numbers.iter().copied().filter(|x| x.is_finite()).map(to_sort_key).collect();
         assert!(
-            SimdLevel::available().into_iter().all(|level| level.run(SketchKernel(&numbers)) == HyperLogLog::from_values(&keys))
+            SimdLevel::available().into_iter().all(|simd| simd.run(SketchKernel(&numbers)) == HyperLogLog::from_values(&keys))
         );
-        assert_eq!(distinct_numbers(&numbers), DistinctValues::Many(HyperLogLog::from_values(&keys)));
+        assert_eq!(distinct_numbers(&numbers), DistinctValues::Approximate(HyperLogLog::from_values(&keys)));
     }
 
     #[test]
     fn merge_is_independent_of_order_and_grouping() {
-        let all: Vec<f64> = (0..9_000).map(|i| f64::from(i * i % 1_009)).collect();
-        let parts: Vec<DistinctValues<u64>> = all.chunks(100).map(distinct_numbers).collect();
-        let merged = |order: &mut dyn Iterator<Item = &DistinctValues<u64>>| {
-            order.cloned().reduce(|mut left, right| {
+        let values: Vec<f64> = (0..9_000).map(|i| f64::from(i * i % 1_009)).collect();
+        let parts: Vec<DistinctValues<u64>> = values.chunks(100).map(distinct_numbers).collect();
+        let merged = |partials: &mut dyn Iterator<Item = &DistinctValues<u64>>| {
+            partials.cloned().reduce(|mut left, right| {
                 left.merge(right);
                 left
             })
         };
-        let expected = Some(distinct_numbers(&all));
+        let expected = Some(distinct_numbers(&values));
         assert_eq!(merged(&mut parts.iter()), expected);
         assert_eq!(merged(&mut parts.iter().rev()), expected);
     }

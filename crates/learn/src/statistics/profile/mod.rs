@@ -5,18 +5,18 @@
 //! come from a reproducible random sample. Columns are processed in groups, one per step, which bounds the size of a
 //! partial.
 
-mod column;
+mod column_partial;
 mod distinct;
-mod exchange;
+mod reduce_scatter;
 mod sampling;
 mod summary;
 
 use serde::{Deserialize, Serialize};
 
-pub use column::{abbreviate, needs_abbreviation};
+pub use column_partial::{abbreviate, needs_abbreviation};
 pub use sampling::{PROFILE_SAMPLE_ROWS, ProfileSampler};
 
-use column::{ColumnProfilePartial, build_column_profile};
+use column_partial::{ColumnProfilePartial, build_column_profile};
 pub(crate) use summary::{count_finite_numbers, profile_from_counts};
 
 use super::moments::{MomentsOutput, MomentsPass, NumericMoments};
@@ -122,7 +122,7 @@ pub struct NumberProfile {
     pub max: Option<f64>,
     /// Mean.
     pub mean: Option<f64>,
-    /// Variance, ddof 0.
+    /// The population variance.
     pub variance: Option<f64>,
     /// Third standardized moment of the `sampled` rows (`scipy.stats.skew`); null for a constant.
     pub skewness: Option<f64>,
@@ -156,6 +156,7 @@ struct Partial {
 impl MergeablePartial for Partial {
     fn merge(&mut self, right: Self) {
         self.moments.merge(right.moments);
+        // A shard without training rows has no column partials.
         match self.columns.is_empty() {
             true => self.columns = right.columns,
             false => self.columns.merge(right.columns),
@@ -166,7 +167,9 @@ impl MergeablePartial for Partial {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Params {
-    draw: ProfileSampler,
+    /// The sampling settings. The JSON key is `draw`.
+    #[serde(rename = "draw")]
+    sampler: ProfileSampler,
 }
 
 struct DataProfiler {
@@ -240,7 +243,7 @@ impl DistributedAlgorithm for DataProfiler {
         let group = self.column_group(state.next_column);
         if let Some(Partial { moments, columns }) = total {
             state.moments.merge(moments.unwrap_or_default());
-            let training_moments = exchange::select_training_moments(&state.moments, &group).unwrap_or_default();
+            let training_moments = reduce_scatter::select_training_moments(&state.moments, &group).unwrap_or_default();
             state.columns.extend(self.describe_columns(group, columns, &training_moments));
         }
         Ok(self.finish_group(state))
@@ -254,10 +257,6 @@ impl DistributedAlgorithm for DataProfiler {
 /// Validates the parameters and builds the `profile` program. `draw` holds the `seed` and the number of `rows` in the
 /// dataset.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
-    let Params { draw } = parse_params(spec)?;
-    Ok(Box::new(ErasedAlgorithm(DataProfiler {
-        names: column_names(spec),
-        moments: MomentsPass::new(spec, simd),
-        sampler: draw,
-    })))
+    let Params { sampler } = parse_params(spec)?;
+    Ok(Box::new(ErasedAlgorithm(DataProfiler { names: column_names(spec), moments: MomentsPass::new(spec, simd), sampler })))
 }

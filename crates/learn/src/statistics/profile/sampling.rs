@@ -26,6 +26,7 @@ impl ProfileSampler {
     /// Returns the number of histogram edges per column. It shrinks beyond 100 columns, and is always a multiple of 10
     /// so that the deciles are edges.
     pub(crate) fn edges_per_column(&self, columns: usize) -> Option<u64> {
+        // With up to 100 columns, this is `edges` rounded down to a multiple of 10, but at least 10.
         (self.edges > 0).then(|| (self.edges * 10 / columns.max(100) as u64).max(1) * 10)
     }
 

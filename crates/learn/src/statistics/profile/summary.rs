@@ -1,4 +1,6 @@
-//! Summary statistics from sorted value counts: moments, quantiles and the most frequent values.
+//! Summary statistics for column profiles: moments, quantiles and the most frequent values. They are computed from
+//! [`SortedRuns`], which are sorted lists of distinct values and their counts. Numbers are represented by their
+//! order-preserving integer sort keys.
 
 use super::{ColumnProfile, FrequentValue, MAX_TOP_VALUES, NumberProfile, PROBABILITIES, ProfileValue, SortedRuns};
 use crate::statistics::compensated::CompensatedSum;
@@ -58,13 +60,14 @@ impl NumberCounts {
             CompensatedSum::from_terms(self.0.iter().map(|(value, rows)| term(*value) * *rows as f64)).value() / rows
         };
         let mean = match &self.0[..] {
-            [(only, _)] => *only,
+            [(constant, _)] => *constant,
             _ => mean_of(&|value| value),
         };
         let central_moment = |exponent: i32| mean_of(&|value| (0..exponent).fold(1.0, |product, _| product * (value - mean)));
         [mean, central_moment(2), central_moment(3), central_moment(4)]
     }
 
+    /// Returns the quantiles at [`PROBABILITIES`], or an empty list if there are no values.
     fn quantiles(&self) -> Vec<f64> {
         let mut cumulative_counts = Vec::with_capacity(self.0.len());
         let mut rows = 0;

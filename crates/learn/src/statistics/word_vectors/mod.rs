@@ -4,9 +4,9 @@
 //! The first step counts the words. In each later step, every shard trains on a subset of its documents, and the
 //! updates of all shards are combined. See `docs/decisions/0017-word-vectors.md`.
 
+mod embeddings;
 mod negative_sampling;
 mod skip_gram;
-mod vectors;
 mod word_counts;
 
 use std::cmp::Reverse;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use vectors::WordEmbeddings;
+pub use embeddings::WordEmbeddings;
 
 use self::negative_sampling::NegativeSampler;
 use self::skip_gram::{SkipGram, VectorUpdate};
@@ -129,15 +129,15 @@ impl WordVectors {
                 params.column
             )));
         };
-        let mut words: Vec<(String, u64)> = all_counts.into_iter().filter(|(_, counts)| *counts >= params.min_count).collect();
+        let mut words: Vec<(String, u64)> = all_counts.into_iter().filter(|(_, count)| *count >= params.min_count).collect();
         let dropped_words = words.len().saturating_sub(params.max_words);
         // The sort is stable, so words with equal counts stay in byte order.
-        words.sort_by_key(|(_, counts)| Reverse(*counts));
+        words.sort_by_key(|(_, count)| Reverse(*count));
         words.truncate(params.max_words);
         words.sort_unstable();
         let (words, counts): (Vec<String>, Vec<u64>) = words.into_iter().unzip();
         let subsampling_threshold = params.sample * counts.iter().sum::<u64>() as f64;
-        let threshold_ratios = counts.iter().map(|counts| subsampling_threshold / *counts as f64);
+        let threshold_ratios = counts.iter().map(|count| subsampling_threshold / *count as f64);
         // This is word2vec's subsampling formula. The ratio is 0 if subsampling is disabled.
         let keep_probabilities = threshold_ratios.map(|ratio| if ratio > 0.0 { ratio.sqrt() + ratio } else { 1.0 }).collect();
         let (stream, count) = (RandomStream::new(params.seed, "first word vectors", 0, 0), words.len() * params.size);
@@ -155,7 +155,7 @@ impl WordVectors {
         })
     }
 
-    fn steps(&self) -> usize {
+    fn total_steps(&self) -> usize {
         self.params.epochs as usize * STEPS_PER_EPOCH
     }
 }
@@ -187,7 +187,7 @@ impl DistributedAlgorithm for WordVectors {
             });
         }
         // The learning rate decays linearly, and is evaluated at the midpoint of the step.
-        let rate = self.params.learning_rate * (1.0 - (state.step as f64 + 0.5) / self.steps() as f64);
+        let rate = self.params.learning_rate * (1.0 - (state.step as f64 + 0.5) / self.total_steps() as f64);
         let mut learner = SkipGram::new(&self.params, state, shard.index, rate);
         // Each step takes a strided subset of the rows, so that it covers all parts of a sorted table.
         let batch = codes.iter().skip((state.step + shard.index as usize) % STEPS_PER_EPOCH).step_by(STEPS_PER_EPOCH);
@@ -195,7 +195,7 @@ impl DistributedAlgorithm for WordVectors {
         for text in batch.filter_map(|code| values.get(*code as usize)) {
             words.clear();
             self.analyzer
-                .for_each_term(&String::from_utf8_lossy(text), |word| words.extend(vectors::find_word(&state.words, word)));
+                .for_each_term(&String::from_utf8_lossy(text), |word| words.extend(embeddings::find_word(&state.words, word)));
             learner.train_document(&words);
         }
         Some(Partial { word_counts: None, updates: learner.into_updates() })
@@ -222,7 +222,7 @@ impl DistributedAlgorithm for WordVectors {
             return Err(LearnError::Data(format!("the word vectors of column `{column}` diverge: lower `learning_rate`")));
         }
         state.step += 1;
-        Ok(if state.step < self.steps() { AlgorithmProgress::Continue } else { AlgorithmProgress::Done })
+        Ok(if state.step < self.total_steps() { AlgorithmProgress::Continue } else { AlgorithmProgress::Done })
     }
 
     fn finish(&self, mut state: State) -> Result<WordVectorsOutput, LearnError> {

@@ -1,6 +1,9 @@
-//! Skip-gram training on one shard, and the rule that combines the updates of several shards.
+//! Skip-gram (word2vec) training on one shard, and the rule that combines the updates of several shards.
 //!
-//! In each step, a shard runs stochastic gradient descent on local copies of the vectors that its documents touch.
+//! In each step, a shard runs stochastic gradient descent on local copies of the vectors that its documents touch. It
+//! also accumulates each vector's curvature: the learning rate times the trace of the loss Hessian, summed over the
+//! gradient steps. The curvature estimates how far the vector has converged, and thus how the shards' updates are
+//! combined.
 
 use std::collections::BTreeMap;
 
@@ -188,8 +191,8 @@ mod tests {
     fn small_updates_are_summed_and_converged_updates_are_averaged() {
         for (curvature, expected) in [(MIN_CURVATURE, 4.0_f32), (100.0, 2.0)] {
             let (mut total, mut vector) = (VectorUpdate::default(), [0.0_f32]);
-            for by in [1.0, 3.0] {
-                total.merge(VectorUpdate { delta: vec![by], curvature, convergence_sum: convergence_fraction(curvature) });
+            for delta in [1.0, 3.0] {
+                total.merge(VectorUpdate { delta: vec![delta], curvature, convergence_sum: convergence_fraction(curvature) });
             }
             total.apply(&mut vector);
             assert_eq!(vector, [expected]);

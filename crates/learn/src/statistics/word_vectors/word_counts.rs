@@ -15,6 +15,7 @@ pub(super) const MAX_COUNTED_WORDS: usize = 5_000_000;
 pub(super) struct CorpusWordCounts(pub(super) Option<BTreeMap<String, u64>>);
 
 impl CorpusWordCounts {
+    /// Counts the words of a dictionary-encoded string column. Nulls are skipped.
     pub(super) fn from_documents(analyzer: &TextAnalyzer, codes: &[u32], values: &[Box<[u8]>]) -> Self {
         let mut counts = BTreeMap::<String, u64>::new();
         for text in codes.iter().filter_map(|code| values.get(*code as usize)) {
@@ -31,8 +32,8 @@ impl CorpusWordCounts {
 impl MergeablePartial for CorpusWordCounts {
     fn merge(&mut self, right: Self) {
         let (Some(mut counts), Some(right_counts)) = (self.0.take(), right.0) else { return };
-        for (word, right_counts) in right_counts {
-            *counts.entry(word).or_default() += right_counts;
+        for (word, count) in right_counts {
+            *counts.entry(word).or_default() += count;
         }
         *self = Self::bounded(counts);
     }

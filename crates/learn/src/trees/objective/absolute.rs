@@ -1,4 +1,4 @@
-//! Absolute error: |f − y|, whose optimum is the median.
+//! Absolute error for a raw score f and a target y: |f − y|, whose optimum is the median.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
-//! Gamma deviance with a log link, for positive targets: f + y e^−f.
+//! Gamma deviance with a log link, for a raw score f and a positive target y: f + y e^−f.
 
 use serde::{Deserialize, Serialize};
 
 use super::PointwiseObjective;
 use crate::math;
 
-/// f + y e^−f.
+/// The gamma regression objective f + y e^−f.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct GammaObjective;
 

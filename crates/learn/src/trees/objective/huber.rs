@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::PointwiseObjective;
 
-/// (f − y)² / 2 if |f − y| <= delta, and delta · (|f − y| − delta / 2) otherwise. As in LightGBM, the Hessian is taken
-/// to be 1 everywhere.
+/// The Huber objective. For a raw score f and a target y, the loss is (f − y)² / 2 if |f − y| <= delta, and delta · (|f
+/// − y| − delta / 2) otherwise. As in LightGBM, the Hessian is taken to be 1 everywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct HuberObjective {
     /// The residual beyond which the loss is linear.

@@ -34,6 +34,7 @@ impl QueryLoss for LambdarankObjective {
 
     #[inline(always)]
     fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64 {
+        // The change in DCG is the difference of the gains times the difference of the discounts.
         (upper[0] - lower[0]).abs() * (upper[1] - lower[1]).abs()
     }
 

@@ -46,6 +46,7 @@ impl QueryLoss for MapObjective {
 
     #[inline(always)]
     fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64 {
+        // Add the first term of the upper row and the second term of the lower row, as defined in `rank_terms`.
         upper[0] + lower[1]
     }
 

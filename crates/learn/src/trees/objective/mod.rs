@@ -66,7 +66,8 @@ pub trait QueryLoss: Copy {
     ///
     /// Returns the normalization factor of all deltas, or 0 if the query has no relevant rows.
     fn rank_terms(self, labels: &[f64], terms: &mut [Vec<f64>; 2]) -> f64;
-    /// Returns the unnormalized change in the metric if two rows with different labels swapped ranks.
+    /// Returns the unnormalized change in the metric if two rows with different labels swapped ranks. `upper` and
+    /// `lower` are the [`Self::rank_terms`] of the higher-ranked and the lower-ranked row.
     fn swap_delta(upper: [f64; 2], lower: [f64; 2]) -> f64;
     /// Returns 1 minus the metric over the top [`EVAL_AT`] ranks. Early stopping monitors this.
     fn loss(self, ranked: &RankedQuery) -> f64;
@@ -110,8 +111,9 @@ pub enum TreeObjective {
     Map(MapObjective),
     /// ln Σ e^f_k − f_y.
     Multiclass(SoftmaxObjective),
-    /// Σ (f_k − [y = k])² / 2.
-    Shares(MulticlassBrierObjective),
+    /// The multiclass Brier score, Σ (f_k − [y = k])² / 2.
+    #[serde(rename = "shares")]
+    MulticlassBrier(MulticlassBrierObjective),
 }
 
 /// The inverse link function, which converts raw scores to predictions.
@@ -128,8 +130,10 @@ pub enum LinkFunction {
     Log,
     /// e^score of each class, divided by their sum.
     Softmax,
-    /// The class scores, clamped at 0 and normalized to sum to 1. Uniform if all are 0.
-    Shares,
+    /// The class scores, clamped at 0 and normalized to sum to 1. Uniform if all are 0. Stored models call this
+    /// `shares`.
+    #[serde(rename = "shares")]
+    Normalize,
     /// The signed square of the score. This and the following variants only occur in imported models.
     Square,
     /// ln(1 + e^score).
@@ -147,7 +151,7 @@ impl LinkFunction {
             LinkFunction::Logistic => ElementwiseFunction::Sigmoid.apply(scores),
             LinkFunction::Log => ElementwiseFunction::Exp.apply(scores),
             LinkFunction::Softmax => scores.chunks_exact_mut(outputs).for_each(softmax),
-            LinkFunction::Shares => scores.chunks_exact_mut(outputs).for_each(normalize_probabilities),
+            LinkFunction::Normalize => scores.chunks_exact_mut(outputs).for_each(normalize_probabilities),
             LinkFunction::Square => scores.iter_mut().for_each(|x| *x *= x.abs()),
             LinkFunction::LogOnePlus => scores.iter_mut().for_each(|x| *x = math::log1pexp(*x)),
             LinkFunction::Step => scores.iter_mut().filter(|x| !x.is_nan()).for_each(|x| *x = f64::from(u8::from(*x > 0.0))),
@@ -201,7 +205,7 @@ impl TreeObjective {
             TreeObjective::Binary(_) => LinkFunction::Logistic,
             TreeObjective::Poisson(_) | TreeObjective::Tweedie(_) | TreeObjective::Gamma(_) => LinkFunction::Log,
             TreeObjective::Multiclass(_) => LinkFunction::Softmax,
-            TreeObjective::Shares(_) => LinkFunction::Shares,
+            TreeObjective::MulticlassBrier(_) => LinkFunction::Normalize,
         }
     }
 
@@ -210,13 +214,13 @@ impl TreeObjective {
         match self {
             TreeObjective::Binary(_) | TreeObjective::Brier(_) => PredictionTask::Binary,
             TreeObjective::Lambdarank(_) | TreeObjective::Map(_) => PredictionTask::Ranking,
-            TreeObjective::Multiclass(_) | TreeObjective::Shares(_) => PredictionTask::Multiclass,
+            TreeObjective::Multiclass(_) | TreeObjective::MulticlassBrier(_) => PredictionTask::Multiclass,
             _ => PredictionTask::Regression,
         }
     }
 
     /// Returns the target values that the objective accepts.
-    pub fn targets(self) -> TargetDomain {
+    pub fn target_domain(self) -> TargetDomain {
         match self {
             TreeObjective::SquaredError(_)
             | TreeObjective::Huber(_)
@@ -228,7 +232,7 @@ impl TreeObjective {
             TreeObjective::Lambdarank(_) => TargetDomain::RelevanceLabels(MAX_RELEVANCE_LABEL),
             TreeObjective::Map(_) => TargetDomain::RelevanceLabels(1),
             TreeObjective::Multiclass(SoftmaxObjective { classes })
-            | TreeObjective::Shares(MulticlassBrierObjective { classes }) => TargetDomain::ClassIndex(classes),
+            | TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes }) => TargetDomain::ClassIndex(classes),
         }
     }
 
@@ -236,7 +240,7 @@ impl TreeObjective {
     pub fn outputs(self) -> usize {
         match self {
             TreeObjective::Multiclass(SoftmaxObjective { classes })
-            | TreeObjective::Shares(MulticlassBrierObjective { classes }) => classes as usize,
+            | TreeObjective::MulticlassBrier(MulticlassBrierObjective { classes }) => classes as usize,
             _ => 1,
         }
     }
@@ -268,33 +272,36 @@ mod tests {
     use super::*;
 
     /// Checks the derivatives against finite differences.
-    fn check(row: impl PointwiseObjective, scores: &[f64], target: f64, check_hessian: bool) {
+    fn check(objective: impl PointwiseObjective, scores: &[f64], target: f64, check_hessian: bool) {
         const STEP: f64 = 1e-5;
         for &f in scores {
-            let at = |f: f64| row.evaluate(f, target);
-            let gradient = (at(f + STEP)[2] - at(f - STEP)[2]) / (2.0 * STEP);
-            assert!((gradient - at(f)[0]).abs() < 1e-6 * gradient.abs().max(1.0), "{f}: {gradient} {:?}", at(f));
+            let evaluate = |f: f64| objective.evaluate(f, target);
+            let gradient = (evaluate(f + STEP)[2] - evaluate(f - STEP)[2]) / (2.0 * STEP);
+            assert!((gradient - evaluate(f)[0]).abs() < 1e-6 * gradient.abs().max(1.0), "{f}: {gradient} {:?}", evaluate(f));
             if check_hessian {
-                let second = (at(f + STEP)[0] - at(f - STEP)[0]) / (2.0 * STEP);
-                assert!((second - at(f)[1]).abs() < 1e-6 * second.abs().max(1.0), "{f}: {second} {:?}", at(f));
+                let hessian = (evaluate(f + STEP)[0] - evaluate(f - STEP)[0]) / (2.0 * STEP);
+                assert!((hessian - evaluate(f)[1]).abs() < 1e-6 * hessian.abs().max(1.0), "{f}: {hessian} {:?}", evaluate(f));
             }
         }
     }
 
-    /// Checks the derivatives of a multiclass objective with respect to the score of `class`.
-    fn check_class(classes: impl MulticlassObjective, scores: [f64; 3], class: usize, target: f64, factor: f64) {
+    /// Checks the derivatives of a multiclass objective with respect to the score of `class`. The objective is expected
+    /// to scale the true Hessian by `hessian_factor`.
+    fn check_class(objective: impl MulticlassObjective, scores: [f64; 3], class: usize, target: f64, hessian_factor: f64) {
         const STEP: f64 = 1e-5;
-        let at = |d: f64| {
+        // Returns the loss, and the gradient and Hessian, after shifting the score of `class`. All lanes hold the same
+        // row.
+        let evaluate = |shift: f64| {
             let mut block = scores.map(|f| [f; LANES]);
-            block[class] = block[class].map(|f| f + d);
-            let loss = classes.evaluate_block(&mut block, &[target; LANES])[3];
-            let hit = if target == class as f64 { 1.0 } else { 0.0 };
-            (loss, classes.gradient(block[class][3], hit))
+            block[class] = block[class].map(|f| f + shift);
+            let loss = objective.evaluate_block(&mut block, &[target; LANES])[3];
+            let label = if target == class as f64 { 1.0 } else { 0.0 };
+            (loss, objective.gradient(block[class][3], label))
         };
-        let gradient = (at(STEP).0 - at(-STEP).0) / (2.0 * STEP);
-        assert!((gradient - at(0.0).1[0]).abs() < 1e-6, "{scores:?} {class} {target}: {gradient} {:?}", at(0.0));
-        let second = (at(STEP).1[0] - at(-STEP).1[0]) / (2.0 * STEP) * factor;
-        assert!((second - at(0.0).1[1]).abs() < 1e-6, "{scores:?} {class} {target}: {second} {:?}", at(0.0));
+        let gradient = (evaluate(STEP).0 - evaluate(-STEP).0) / (2.0 * STEP);
+        assert!((gradient - evaluate(0.0).1[0]).abs() < 1e-6, "{scores:?} {class} {target}: {gradient} {:?}", evaluate(0.0));
+        let hessian = (evaluate(STEP).1[0] - evaluate(-STEP).1[0]) / (2.0 * STEP) * hessian_factor;
+        assert!((hessian - evaluate(0.0).1[1]).abs() < 1e-6, "{scores:?} {class} {target}: {hessian} {:?}", evaluate(0.0));
     }
 
     #[test]
@@ -315,24 +322,24 @@ mod tests {
         LinkFunction::Softmax.predict(&mut scores, 2);
         assert!(scores.chunks(2).all(|p| (p[0] + p[1] - 1.0).abs() < 1e-15), "{scores:?}");
         assert!((scores[2] - math::sigmoid(2.0)).abs() < 1e-15, "{scores:?}");
-        let mut shares = [0.5, 0.25, -0.1, 0.3, 0.0, -0.2];
-        LinkFunction::Shares.predict(&mut shares, 2);
-        assert_eq!(shares, [0.5 / 0.75, 0.25 / 0.75, 0.0, 1.0, 0.5, 0.5]);
+        let mut class_scores = [0.5, 0.25, -0.1, 0.3, 0.0, -0.2];
+        LinkFunction::Normalize.predict(&mut class_scores, 2);
+        assert_eq!(class_scores, [0.5 / 0.75, 0.25 / 0.75, 0.0, 1.0, 0.5, 0.5]);
     }
 
     #[test]
     fn derivatives_match_finite_differences() {
         let scores = [-3.1, -0.7, 0.2, 1.3, 2.9];
         for target in [0.0, 1.0] {
-            check(SquaredError, &scores, target, true);
-            check(BinaryObjective, &scores, target, true);
-            check(HuberObjective { delta: 0.9 }, &scores, target, false);
-            check(QuantileObjective { probability: 0.3 }, &scores, target, false);
-            check(AbsoluteObjective, &scores, target, false);
-            check(PoissonObjective { max_delta_step: 0.0 }, &scores, target, true);
-            check(TweedieObjective { power: 1.4 }, &scores, target, true);
+            check(SquaredError, &scores, target, /* check_hessian */ true);
+            check(BinaryObjective, &scores, target, /* check_hessian */ true);
+            check(HuberObjective { delta: 0.9 }, &scores, target, /* check_hessian */ false);
+            check(QuantileObjective { probability: 0.3 }, &scores, target, /* check_hessian */ false);
+            check(AbsoluteObjective, &scores, target, /* check_hessian */ false);
+            check(PoissonObjective { max_delta_step: 0.0 }, &scores, target, /* check_hessian */ true);
+            check(TweedieObjective { power: 1.4 }, &scores, target, /* check_hessian */ true);
         }
-        check(GammaObjective, &scores, 2.5, true);
+        check(GammaObjective, &scores, 2.5, /* check_hessian */ true);
         assert!(PoissonObjective { max_delta_step: 0.7 }.evaluate(0.0, 1.0)[1] > 2.0);
     }
 }

@@ -1,4 +1,4 @@
-//! Multiclass log loss (softmax cross-entropy): ln Σ e^f_k − f_y, with one score per class.
+//! Multiclass log loss (softmax cross-entropy): ln Σ e^f_k − f_y, where f_k is the raw score of class k.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,8 @@ use super::MulticlassObjective;
 use crate::kernels::LANES;
 use crate::math;
 
-/// ln Σ e^f_k − f_y for the true class y. As in LightGBM, the Hessian p (1 − p) is multiplied by K / (K − 1).
+/// The softmax objective ln Σ e^f_k − f_y for the true class y. As in LightGBM, the Hessian p (1 − p) is multiplied by
+/// K / (K − 1).
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct SoftmaxObjective {
     /// Number of classes K.
@@ -16,6 +17,7 @@ pub struct SoftmaxObjective {
 impl MulticlassObjective for SoftmaxObjective {
     #[inline(always)]
     fn evaluate_block(self, scores: &mut [[f64; LANES]], target: &[f64; LANES]) -> [f64; LANES] {
+        // Subtracting each row's maximum score keeps the exponentials from overflowing.
         let (mut max_score, mut target_score) = ([f64::NEG_INFINITY; LANES], [0.0; LANES]);
         for (class, scores) in scores.iter().enumerate() {
             for l in 0..LANES {

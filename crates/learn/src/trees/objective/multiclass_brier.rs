@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::MulticlassObjective;
 use crate::kernels::LANES;
 
-/// Σ (f_k − [y = k])² / 2 for a class y.
+/// The Brier objective Σ (f_k − [y = k])² / 2, where f_k is the raw score of class k and y is the true class.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct MulticlassBrierObjective {
     /// Number of classes.

@@ -1,14 +1,15 @@
-//! Poisson deviance with a log link, for counts: e^f − y f.
+//! Poisson deviance with a log link, for a raw score f and a count y: e^f − y f.
 
 use serde::{Deserialize, Serialize};
 
 use super::PointwiseObjective;
 use crate::math;
 
-/// e^f − y f. As in LightGBM, the Hessian is multiplied by e^`max_delta_step`, which keeps early steps small.
+/// The Poisson regression objective e^f − y f. As in LightGBM, the Hessian is multiplied by e^`max_delta_step`, which
+/// keeps early steps small.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct PoissonObjective {
-    /// LightGBM's `poisson_max_delta_step`.
+    /// LightGBM's `poisson_max_delta_step`. The serialized name is kept for compatibility.
     #[serde(rename = "caution")]
     pub max_delta_step: f64,
 }

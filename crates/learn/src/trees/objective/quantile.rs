@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::PointwiseObjective;
 
-/// (1 − p) (f − y) if the score is above the target, and p (y − f) otherwise.
+/// The quantile regression objective. The loss is (1 − p) (f − y) if the raw score f is above the target y, and p (y −
+/// f) otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct QuantileObjective {
     /// The quantile level p.

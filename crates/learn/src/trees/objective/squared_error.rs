@@ -1,10 +1,10 @@
-//! Squared error: (f − y)² / 2.
+//! Squared error for a raw score f and a target y: (f − y)² / 2.
 
 use serde::{Deserialize, Serialize};
 
 use super::PointwiseObjective;
 
-/// (f − y)² / 2.
+/// The L2 objective (f − y)² / 2.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct SquaredError;
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::PointwiseObjective;
 use crate::math;
 
-/// −y e^((1 − ρ) f) / (1 − ρ) + e^((2 − ρ) f) / (2 − ρ).
+/// The Tweedie objective −y e^((1 − ρ) f) / (1 − ρ) + e^((2 − ρ) f) / (2 − ρ), for a raw score f and a target y.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct TweedieObjective {
     /// The variance power ρ, strictly between 1 and 2.

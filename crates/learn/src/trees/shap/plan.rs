@@ -32,7 +32,8 @@ pub(super) struct ShapEdge {
     pub leaf: Option<f64>,
     /// The fraction of the split's cover that follows this edge.
     pub cover_fraction: f64,
-    /// The product of the cover fractions of this feature's edges, down to and including this one.
+    /// The product of the cover fractions of this feature's edges, down to and including this one. This is z in the
+    /// formula in [`super`].
     zero_fraction: f64,
     /// The `zero_fraction` of the previous edge on the same feature.
     previous_zero_fraction: f64,
@@ -57,16 +58,18 @@ pub(super) struct EdgeFactors {
 
 /// The path from the root to the current edge.
 #[derive(Default)]
-struct Path {
-    steps: Vec<Step>,
+struct TreePath {
+    edges: Vec<PathEdge>,
     /// For each feature, the depth of its last edge on the path, or 0 if it has none.
     last_depth: Vec<usize>,
 }
 
-struct Step {
+/// The state of the path after one of its edges.
+struct PathEdge {
     feature: usize,
     /// The feature's entry in `last_depth` before this edge.
     previous_depth: usize,
+    /// See [`ShapEdge::zero_fraction`].
     zero_fraction: f64,
     /// The fraction of the root's cover that reaches this point.
     path_fraction: f64,
@@ -79,7 +82,7 @@ impl ShapPlan {
     pub fn new(tree: &DecisionTree) -> Self {
         let mut plan = Self { expected: 0.0, depth: 0, points: Vec::new(), edges: Vec::new(), factors: Vec::new() };
         let feature_count = tree.feature.iter().max().map_or(0, |&f| f as usize + 1);
-        let mut path = Path { steps: Vec::new(), last_depth: vec![0; feature_count] };
+        let mut path = TreePath { edges: Vec::new(), last_depth: vec![0; feature_count] };
         // Each entry is a split, whether the edge leads to its left child, and the depth of the edge.
         let mut stack = Vec::new();
         match tree.splits() {
@@ -91,6 +94,7 @@ impl ShapPlan {
             path.truncate(depth - 1);
             let child = if is_left { tree.left[split] } else { tree.right[split] };
             let edge = path.enter(tree, split, is_left, depth);
+            // A negative child is the leaf `!child`. Any other child is a split, whose edges are visited next.
             let leaf = usize::try_from(child).map_or_else(
                 |_| Some(tree.value[!child as usize]),
                 |next| {
@@ -98,7 +102,7 @@ impl ShapPlan {
                     None
                 },
             );
-            if let (Some(value), Some(step)) = (leaf, path.steps.last()) {
+            if let (Some(value), Some(step)) = (leaf, path.edges.last()) {
                 plan.expected += value * step.path_fraction;
                 max_path_features = max_path_features.max(step.distinct_features);
             }
@@ -111,11 +115,11 @@ impl ShapPlan {
     }
 }
 
-impl Path {
+impl TreePath {
     /// Removes all edges deeper than `depth`.
     fn truncate(&mut self, depth: usize) {
-        while self.steps.len() > depth {
-            if let Some(step) = self.steps.pop() {
+        while self.edges.len() > depth {
+            if let Some(step) = self.edges.pop() {
                 self.last_depth[step.feature] = step.previous_depth;
             }
         }
@@ -126,11 +130,11 @@ impl Path {
         let feature = tree.feature[split] as usize;
         let cover_fraction = child_cover_fraction(tree, split, is_left);
         let previous_depth = self.last_depth[feature];
-        let previous_zero_fraction = if previous_depth > 0 { self.steps[previous_depth - 1].zero_fraction } else { 1.0 };
+        let previous_zero_fraction = if previous_depth > 0 { self.edges[previous_depth - 1].zero_fraction } else { 1.0 };
         let zero_fraction = previous_zero_fraction * cover_fraction;
-        let (path_fraction, features) = self.steps.last().map_or((1.0, 0), |step| (step.path_fraction, step.distinct_features));
+        let (path_fraction, features) = self.edges.last().map_or((1.0, 0), |step| (step.path_fraction, step.distinct_features));
         let features = features + usize::from(previous_depth == 0);
-        self.steps.push(Step {
+        self.edges.push(PathEdge {
             feature,
             previous_depth,
             zero_fraction,
@@ -154,14 +158,15 @@ fn child_cover_fraction(tree: &DecisionTree, split: usize, is_left: bool) -> f64
 }
 
 impl ShapEdge {
+    /// Returns the terms of this edge at the quadrature point t = `position`, where `complement` is 1 − t.
     fn factors(&self, QuadraturePoint { position, complement, .. }: QuadraturePoint) -> EdgeFactors {
-        let taken = self.zero_fraction * complement + position;
-        let taken_weight = (1.0 - self.zero_fraction) / taken;
+        let taken_factor = self.zero_fraction * complement + position;
+        let taken_weight = (1.0 - self.zero_fraction) / taken_factor;
         // This is −z / (z · (1 − t)), in which z cancels.
         let not_taken_weight = -1.0 / complement;
         if self.previous_depth == 0 {
             return EdgeFactors {
-                taken_factor: taken,
+                taken_factor,
                 not_taken_factor: self.zero_fraction * complement,
                 taken_weight,
                 not_taken_weight,
@@ -170,7 +175,7 @@ impl ShapEdge {
         let previous_factor = self.previous_zero_fraction * complement + position;
         let previous_weight = (1.0 - self.previous_zero_fraction) / previous_factor;
         EdgeFactors {
-            taken_factor: taken / previous_factor,
+            taken_factor: taken_factor / previous_factor,
             not_taken_factor: self.zero_fraction * complement / previous_factor,
             taken_weight: taken_weight - previous_weight,
             not_taken_weight: not_taken_weight - previous_weight,

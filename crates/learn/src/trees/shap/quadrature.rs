@@ -57,9 +57,12 @@ mod tests {
             // ∫ tᵏ (1 − t)ˡ dt = k! l! / (k + l + 1)!
             for (k, l) in [(0, 0), (0, 2 * count - 1), (2 * count - 1, 0), (count, count - 1), (1, count - 1)] {
                 let power = |base: f64, times: usize| (0..times).fold(1.0, |product, _| product * base);
-                let found: f64 = rule.iter().map(|p| p.weight * power(p.position, k) * power(p.complement, l)).sum();
-                let want = (1..=l).map(|i| i as f64 / (k + i) as f64).product::<f64>() / (k + l + 1) as f64;
-                assert!((found - want).abs() < 1e-12 * want.max(1e-3), "{count} points, t^{k} (1 - t)^{l}: {found} {want}");
+                let integral: f64 = rule.iter().map(|p| p.weight * power(p.position, k) * power(p.complement, l)).sum();
+                let expected = (1..=l).map(|i| i as f64 / (k + i) as f64).product::<f64>() / (k + l + 1) as f64;
+                assert!(
+                    (integral - expected).abs() < 1e-12 * expected.max(1e-3),
+                    "{count} points, t^{k} (1 - t)^{l}: {integral} {expected}"
+                );
             }
         }
     }

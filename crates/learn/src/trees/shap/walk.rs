@@ -1,5 +1,7 @@
 //! TreeSHAP kernel: a SIMD traversal of all edges of a tree, which accumulates each feature's contribution for a block
 //! of rows.
+//!
+//! Each of the `LANES` SIMD lanes holds one row. See [`super`] for the formula and the role of the quadrature points.
 
 use crate::kernels::simd::SimdKernel;
 use crate::kernels::{LANES, SimdVector};
@@ -18,12 +20,13 @@ pub(super) struct ShapKernel<'a> {
 }
 
 /// The traversal state along the current path, indexed by depth.
-struct Path {
+struct PathState {
+    /// The number of quadrature points.
     points: usize,
     /// The index of the edge at each depth.
     edges: Vec<usize>,
     /// 1 for rows that follow the edge and all earlier edges on its feature, and 0 otherwise.
-    taken: Vec<[f64; LANES]>,
+    follows_edge: Vec<[f64; LANES]>,
     /// The path product at each quadrature point.
     products: Vec<[f64; LANES]>,
     /// The sum over the leaves below at each quadrature point.
@@ -37,10 +40,10 @@ impl SimdKernel for ShapKernel<'_> {
     fn run<V: SimdVector>(self) {
         let Self { plan, tree, chunk, output } = self;
         let (features, points) = (chunk.features, plan.points.len());
-        let mut path = Path {
+        let mut path = PathState {
             points,
             edges: vec![0; plan.depth + 1],
-            taken: vec![[1.0; LANES]; plan.depth + 1],
+            follows_edge: vec![[1.0; LANES]; plan.depth + 1],
             products: vec![[0.0; LANES]; (plan.depth + 1) * points],
             sums: vec![[0.0; LANES]; (plan.depth + 1) * points],
         };
@@ -75,7 +78,8 @@ fn evaluate_split(tree: &DecisionTree, split: usize, values: &[u32; LANES], out:
     }
 }
 
-impl Path {
+impl PathState {
+    /// Visits all edges in depth-first order, and adds each feature's contribution to its entry of `out`.
     #[inline(always)]
     fn walk<V: SimdVector>(
         &mut self,
@@ -105,14 +109,15 @@ impl Path {
     #[inline(always)]
     fn enter<V: SimdVector>(&mut self, edge: &ShapEdge, factors: &[EdgeFactors], left: &[f64; LANES]) {
         let (points, depth) = (self.points, edge.depth);
-        let previous_taken = self.taken[edge.previous_depth];
-        let taken = &mut self.taken[depth];
+        let previous_taken = self.follows_edge[edge.previous_depth];
+        let taken = &mut self.follows_edge[depth];
         for l in 0..LANES {
             taken[l] = if edge.is_left { left[l] } else { 1.0 - left[l] } * previous_taken[l];
         }
         let (parent, current) = self.products.split_at_mut(depth * points);
         let (parent, current) = (&parent[(depth - 1) * points..], &mut current[..points]);
         let sums = &mut self.sums[depth * points..][..points];
+        // The masks are 0 or 1, so comparing them with one half selects by mask.
         let (half, cover_fraction, value) = (V::splat(0.5), V::splat(edge.cover_fraction), V::splat(edge.leaf.unwrap_or(0.0)));
         for part in 0..V::PARTS {
             let (taken, previous_taken) = (V::load(taken, part), V::load(&previous_taken, part));
@@ -136,7 +141,7 @@ impl Path {
         let factors = &plan.factors[edge_index * points..][..points];
         let (parent, current) = self.sums.split_at_mut(depth * points);
         let (parent, current) = (&mut parent[(depth - 1) * points..], &current[..points]);
-        let (taken, previous_taken) = (&self.taken[depth], &self.taken[edge.previous_depth]);
+        let (taken, previous_taken) = (&self.follows_edge[depth], &self.follows_edge[edge.previous_depth]);
         let out = &mut out[tree.feature[edge.split] as usize];
         let (half, zero) = (V::splat(0.5), V::splat(0.0));
         for part in 0..V::PARTS {
@@ -146,9 +151,9 @@ impl Path {
                 let (taken_weight, not_taken_weight) = (V::splat(factors[q].taken_weight), V::splat(factors[q].not_taken_weight));
                 let weight =
                     V::select_if_less(half, taken, taken_weight, V::select_if_less(half, previous_taken, not_taken_weight, zero));
-                let leaves = V::load(&current[q], part);
-                sum = sum.plus(leaves.times(weight));
-                V::load(&parent[q], part).plus(leaves).store(&mut parent[q], part);
+                let leaf_sums = V::load(&current[q], part);
+                sum = sum.plus(leaf_sums.times(weight));
+                V::load(&parent[q], part).plus(leaf_sums).store(&mut parent[q], part);
             }
             sum.store(out, part);
         }

@@ -1,5 +1,8 @@
 //! Boosting and forests over sparse features. This algorithm has its own steps for the bin sample and for histograms,
 //! and delegates all other steps to [`TreeBoosting`]. The coordinator merges the histograms and searches the splits.
+//!
+//! Histogram sizes are counted in cells ([`SparseCell`]), each of which holds the sums of one class in one bin of one
+//! feature. A node query asks for the best splits of a root or of two siblings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +23,9 @@ use super::histogram::{SparseCell, SparseHistogram};
 use super::search::NodeSearch;
 
 /// The estimated number of cells at which a step takes no further nodes.
-const STEP_CELLS: u64 = 1 << 20;
+const MAX_STEP_CELLS: u64 = 1 << 20;
 /// The maximum number of cells that the coordinator caches for histogram subtraction.
-const CACHED_CELLS: u64 = 1 << 22;
+const MAX_CACHED_CELLS: u64 = 1 << 22;
 
 /// Returns the distributed algorithm that fits these trees to dense or sparse features.
 pub(crate) fn create_program(boosting: TreeBoosting) -> Box<dyn DistributedProgram> {
@@ -33,26 +36,31 @@ pub(crate) fn create_program(boosting: TreeBoosting) -> Box<dyn DistributedProgr
     }
 }
 
+/// Wraps [`TreeBoosting`] for a schema with sparse features.
 struct SparseBoosting(TreeBoosting);
 
 /// The histograms of nodes that may still be split, by tree and node.
 type HistogramCache = BTreeMap<(u32, u32), SparseHistogram>;
 
+/// The coordinator's training state.
 #[derive(Default, Serialize, Deserialize)]
 struct SparseState {
     boosting: BoostingState,
-    /// A node that is not cached costs the histograms of both of its children instead of one. The trees are the same.
+    /// Without a node's cached histogram, the workers must build the histograms of both of its children instead of one.
+    /// The resulting trees are the same.
     #[serde(skip)]
     cache: HistogramCache,
 }
 
+/// The partial result of a step.
 #[derive(Serialize, Deserialize)]
 enum SparsePartial {
     /// The partial of a step that does not depend on how features are stored.
     Common(Box<TreePartial>),
+    /// The sampled entries from which the bins are computed.
     Sample(EntrySample),
     /// The histograms of the requested nodes, tree by tree.
-    Level(Vec<SparseHistogram>),
+    Histograms(Vec<SparseHistogram>),
 }
 
 /// A node query of the next step.
@@ -67,12 +75,12 @@ fn unexpected_partial() -> LearnError {
 }
 
 impl SparsePartial {
-    fn fault(error: &LearnError) -> Self {
-        Self::Common(Box::new(TreePartial::Fault(error.to_string())))
+    fn from_error(error: &LearnError) -> Self {
+        Self::Common(Box::new(TreePartial::Error(error.to_string())))
     }
 
-    fn is_fault(&self) -> bool {
-        matches!(self, Self::Common(partial) if matches!(**partial, TreePartial::Fault(_)))
+    fn is_error(&self) -> bool {
+        matches!(self, Self::Common(partial) if matches!(**partial, TreePartial::Error(_)))
     }
 }
 
@@ -81,12 +89,13 @@ impl MergeablePartial for SparsePartial {
         match (&mut *self, right) {
             (Self::Common(left), Self::Common(right)) => left.merge(*right),
             (Self::Sample(left), Self::Sample(right)) => left.merge(right),
-            (Self::Level(left), Self::Level(right)) if left.len() == right.len() => {
+            (Self::Histograms(left), Self::Histograms(right)) if left.len() == right.len() => {
                 left.iter_mut().zip(right).for_each(|(left, right)| left.merge(right));
             }
-            (left, _) if left.is_fault() => {}
-            (left, right) if right.is_fault() => *left = right,
-            (left, _) => *left = Self::fault(&unexpected_partial()),
+            // An error takes precedence over any other partial result.
+            (left, _) if left.is_error() => {}
+            (left, right) if right.is_error() => *left = right,
+            (left, _) => *left = Self::from_error(&unexpected_partial()),
         }
     }
 }
@@ -101,12 +110,12 @@ impl SparseBoosting {
             entries.min(columns.map_or(0, |columns| columns.bin_count) * self.0.settings.classes_per_tree as u64).max(1);
         let entries_per_row = entries.div_ceil(rows.max(1));
         // Only as many trees grow at a time as the cache can serve.
-        let (mut trees_left, mut cells) = ((CACHED_CELLS / root_cells).max(1), 0);
+        let (mut trees_left, mut cells) = ((MAX_CACHED_CELLS / root_cells).max(1), 0);
         let mut plan = Vec::new();
         for tree in batch.trees() {
             let mut queries = Vec::new();
             for query in (0..tree.pending_count()).map(|index| tree.node_query(index)) {
-                if cells >= STEP_CELLS {
+                if cells >= MAX_STEP_CELLS {
                     break;
                 }
                 let is_cached = query.parent.is_some_and(|parent| state.cache.contains_key(&(tree.tree, parent.node)));
@@ -163,7 +172,7 @@ impl SparseBoosting {
         };
         let progress = self.0.grow(&mut state.boosting, grow)?;
         // Evict the histograms that do not fit into the cache.
-        let mut budget = CACHED_CELLS;
+        let mut budget = MAX_CACHED_CELLS;
         state.cache.retain(|_, histogram| {
             let remaining = budget.checked_sub(histogram.cells().len() as u64);
             budget = remaining.unwrap_or(budget);
@@ -206,7 +215,7 @@ impl DistributedAlgorithm for SparseBoosting {
             }
         }
         let columns = state.boosting.init.as_ref().map_or(0, |init| init.bins.features.len());
-        BoostingStepInput::Level { range: [0, columns as u32], partial_trees }
+        BoostingStepInput::Histograms { range: [0, columns as u32], partial_trees }
     }
 
     fn broadcast_variable(&self, state: &SparseState, index: usize) -> Option<BoostingBroadcast> {
@@ -241,7 +250,11 @@ impl DistributedAlgorithm for SparseBoosting {
 
     fn estimate_total_bytes(&self, input: &BoostingStepInput) -> usize {
         // The last node of a step may exceed the limit, and a merge holds both of its inputs.
-        if matches!(input, BoostingStepInput::Level { .. }) { 2 * STEP_CELLS as usize * size_of::<SparseCell>() } else { 0 }
+        if matches!(input, BoostingStepInput::Histograms { .. }) {
+            2 * MAX_STEP_CELLS as usize * size_of::<SparseCell>()
+        } else {
+            0
+        }
     }
 
     fn partial(
@@ -260,9 +273,9 @@ impl DistributedAlgorithm for SparseBoosting {
             (BoostingStepInput::Sample { threshold, .. }, None) => {
                 EntrySample::from_shard(&self.0.schema, shard, settings.seed, *threshold).map(SparsePartial::Sample)
             }
-            (BoostingStepInput::Level { partial_trees: parts, .. }, None) => {
-                let histograms = shard_state.build_sparse_histograms(settings.classes_per_tree, shard, parts);
-                histograms.map(SparsePartial::Level).ok_or_else(unexpected_partial)
+            (BoostingStepInput::Histograms { partial_trees, .. }, None) => {
+                let histograms = shard_state.build_sparse_histograms(settings.classes_per_tree, shard, partial_trees);
+                histograms.map(SparsePartial::Histograms).ok_or_else(unexpected_partial)
             }
             _ => {
                 return self
@@ -271,7 +284,7 @@ impl DistributedAlgorithm for SparseBoosting {
                     .map(|partial| SparsePartial::Common(Box::new(partial)));
             }
         };
-        Some(result.unwrap_or_else(|error| SparsePartial::fault(&error)))
+        Some(result.unwrap_or_else(|error| SparsePartial::from_error(&error)))
     }
 
     fn update(&self, state: &mut SparseState, total: Option<SparsePartial>) -> Result<AlgorithmProgress, LearnError> {
@@ -284,7 +297,7 @@ impl DistributedAlgorithm for SparseBoosting {
                 Ok(AlgorithmProgress::Continue)
             }
             Some(SparsePartial::Sample(_)) => Err(unexpected_partial()),
-            Some(SparsePartial::Level(histograms)) => self.apply_histograms(state, histograms),
+            Some(SparsePartial::Histograms(histograms)) => self.apply_histograms(state, histograms),
         }
     }
 

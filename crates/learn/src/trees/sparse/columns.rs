@@ -30,8 +30,10 @@ pub struct SparseColumns {
 /// The stored entries of the sampled rows.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct EntrySample {
+    /// The number of sampled rows.
     rows: u64,
-    /// Each key has a feature index in its upper half and the key of a value in its lower half.
+    /// Each 64-bit key has a feature index in its upper half, and the order-preserving key of an `f32` value in its
+    /// lower half.
     entries: ColumnSample,
 }
 
@@ -62,11 +64,11 @@ impl EntrySample {
         seed: u64,
         threshold: Option<u64>,
     ) -> Result<Self, LearnError> {
-        let design = DesignMatrix::new(schema, shard, shard.range(DataSplit::Train))?;
-        let rows = sample_rows(seed, shard.index, design.rows, threshold);
+        let matrix = DesignMatrix::new(schema, shard, shard.range(DataSplit::Train))?;
+        let rows = sample_rows(seed, shard.index, matrix.rows, threshold);
         let mut entries = ColumnSample::default();
         for &row in &rows {
-            design.for_each_entry(row as usize, |feature, value| {
+            matrix.for_each_entry(row as usize, |feature, value| {
                 if value != 0.0 {
                     entries.keys.push(((feature as u64) << 32) | u64::from(bins::key_of(value as f32)));
                 }
@@ -86,6 +88,7 @@ impl EntrySample {
         let min_data_in_bin =
             if settings.regularization.min_samples_leaf as usize >= MIN_DATA_IN_BIN { MIN_DATA_IN_BIN } else { 1 };
         let (mut features, mut columns) = (Vec::new(), SparseColumns { width, ..SparseColumns::default() });
+        // Process the entries of one feature at a time.
         for entries in self.entries.sorted().chunk_by(|a, b| a >> 32 == b >> 32) {
             let values = entries.iter().map(|key| f64::from(bins::value_of(*key as u32)));
             let values: Vec<f64> = values.filter(|value| !value.is_nan()).collect();

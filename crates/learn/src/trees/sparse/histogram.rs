@@ -1,4 +1,7 @@
 //! Sparse histograms: the totals of a node, and a sorted list of its nonzero cells outside the zero bins.
+//!
+//! A cell ([`SparseCell`]) holds the sums of one bin of one feature. A feature's *zero bin* is the bin that contains 0.
+//! It is not stored, because it equals the node's total minus the feature's other bins.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +13,7 @@ use super::columns::find_bin;
 /// The sums of the rows of one class in one bin. The class is 0 unless a tree separates several classes at once.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct SparseCell {
-    /// `column << 8 | bin`.
+    /// The column and the bin, packed as `column << 8 | bin`.
     pub id: u32,
     /// The class of the rows.
     pub class: u32,
@@ -134,6 +137,7 @@ impl SparseHistogram {
         self.add_cells(other.cells);
     }
 
+    /// Merges sorted cells into this histogram.
     fn add_cells(&mut self, cells: Vec<SparseCell>) {
         if cells.is_empty() {
             return;
@@ -186,13 +190,13 @@ mod tests {
 
     #[test]
     fn subtraction_restores_a_cell_whose_gradients_had_cancelled() {
-        let part = [(3, [5, 0]), (900, [1, 1])];
-        let mut all = histogram(&[(1, [2, 2]), (3, [-5, 0]), (700, [4, 1])]);
-        all.merge(histogram(&part));
-        assert_eq!(all.cells().len(), 3);
-        all.subtract(&histogram(&part));
-        let cells: Vec<(u32, GradientPair)> = all.cells().iter().map(|cell| (cell.id, cell.sums)).collect();
+        let subset = [(3, [5, 0]), (900, [1, 1])];
+        let mut parent = histogram(&[(1, [2, 2]), (3, [-5, 0]), (700, [4, 1])]);
+        parent.merge(histogram(&subset));
+        assert_eq!(parent.cells().len(), 3);
+        parent.subtract(&histogram(&subset));
+        let cells: Vec<(u32, GradientPair)> = parent.cells().iter().map(|cell| (cell.id, cell.sums)).collect();
         assert_eq!(cells, [(1, [2, 2]), (3, [-5, 0]), (700, [4, 1])]);
-        assert_eq!((all.rows(), all.totals()), (3, &[[1, 3]][..]));
+        assert_eq!((parent.rows(), parent.totals()), (3, &[[1, 3]][..]));
     }
 }

@@ -1,4 +1,8 @@
-//! The binned entries of a shard, stored by column for partitions and large nodes, and by row for small nodes.
+//! The binned entries of a shard with sparse features, stored by column for partitions and large nodes, and by row for
+//! small nodes.
+//!
+//! Entries in a feature's zero bin (the bin that contains 0) are omitted. Each other entry is identified by its row and
+//! its cell ID, which names one bin of one column as in [`SparseCell::id`].
 
 use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::trees::binned_tree::BinnedSplit;
@@ -32,10 +36,10 @@ fn row_of(entry: u64) -> usize {
 
 impl SparseBins {
     /// Bins the rows of a design matrix.
-    pub fn new(design: &DesignMatrix<'_>, bins: &BinMappers, columns: &SparseColumns) -> Self {
+    pub fn new(matrix: &DesignMatrix<'_>, bins: &BinMappers, columns: &SparseColumns) -> Self {
         let mut entries = Vec::new();
-        for row in 0..design.rows {
-            design.for_each_entry(row, |feature, value| {
+        for row in 0..matrix.rows {
+            matrix.for_each_entry(row, |feature, value| {
                 let Ok(column) = columns.feature_indices.binary_search(&(feature as u32)) else { return };
                 let bin = find_bin(&bins.features[column], value);
                 if bin != find_bin(&bins.features[column], 0.0) {
@@ -45,11 +49,12 @@ impl SparseBins {
         }
         entries.sort_unstable();
         entries.shrink_to_fit();
-        Self::from_entries(design.rows, entries)
+        Self::from_entries(matrix.rows, entries)
     }
 
     /// Builds the layout by row from [`SparseBins::entries`], which is all that is spilled.
     pub fn from_entries(rows: usize, by_column: Vec<u64>) -> Self {
+        // Counting sort by row: count each row's entries, turn the counts into offsets, and then scatter.
         let mut offsets = vec![0; rows + 1];
         by_column.iter().for_each(|&entry| offsets[row_of(entry) + 1] += 1);
         (0..rows).for_each(|row| offsets[row + 1] += offsets[row]);
@@ -75,6 +80,7 @@ impl SparseBins {
         self.offsets.len() - 1
     }
 
+    /// Returns the cell IDs of a row's entries.
     fn row(&self, row: u16) -> &[u32] {
         &self.by_row[self.offsets[usize::from(row)]..self.offsets[usize::from(row) + 1]]
     }
@@ -83,12 +89,12 @@ impl SparseBins {
     pub fn apply_splits(&self, simd_level: SimdLevel, bins: &BinMappers, splits: &[BinnedSplit], partition: &mut RowPartition) {
         let mut column = Vec::new();
         for split in splits {
-            let (feature, id) = (&bins.features[split.feature as usize], u64::from(split.feature));
+            let (feature, column_index) = (&bins.features[split.feature as usize], u64::from(split.feature));
             column.clear();
             column.resize(self.rows(), find_bin(feature, 0.0));
             // The column index is stored above the 8 bits of the bin and the 16 bits of the row.
-            let first = self.by_column.partition_point(|entry| entry >> 24 < id);
-            for &entry in self.by_column[first..].iter().take_while(|entry| **entry >> 24 == id) {
+            let first = self.by_column.partition_point(|entry| entry >> 24 < column_index);
+            for &entry in self.by_column[first..].iter().take_while(|entry| **entry >> 24 == column_index) {
                 column[row_of(entry)] = cell_id(entry) as u8;
             }
             let partition_split = PartitionSplit {
@@ -132,6 +138,7 @@ impl SparseBins {
 
     /// Returns the cells of some rows in ascending order, by one pass over all entries.
     fn scan_columns(&self, rows: &[u16], pairs: &[u64], classes: usize, class_of: impl Fn(usize) -> u32) -> Vec<SparseCell> {
+        // The packed gradient pair of each row times its number of occurrences in the node, which may be 0.
         let mut row_pairs = vec![0_u64; self.rows()];
         for row in rows.iter().map(|&row| usize::from(row)) {
             row_pairs[row] = row_pairs[row].wrapping_add(pairs[row]);

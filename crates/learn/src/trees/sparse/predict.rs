@@ -60,13 +60,14 @@ impl SparseScorer {
 
     /// Calls `visit` with a row, counted from the start of the range, a tree and the row's leaf. Each row sees the trees in order.
     fn traverse(&self, shard: &EncodedShard, rows: Range<usize>, mut visit: impl FnMut(usize, usize, usize)) {
-        let design = DesignMatrix::new(&self.schema, shard, rows)
+        let matrix = DesignMatrix::new(&self.schema, shard, rows)
             .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
+        // `block` holds the dense values of up to `LANES` rows. `filled_columns` lists the columns to reset afterward.
         let (mut block, mut filled_columns) = (vec![[0.0_f32; LANES]; self.used_features.len()], Vec::new());
-        for first_row in (0..design.rows).step_by(LANES) {
-            let lanes = LANES.min(design.rows - first_row);
+        for first_row in (0..matrix.rows).step_by(LANES) {
+            let lanes = LANES.min(matrix.rows - first_row);
             (0..lanes).for_each(|lane| {
-                design.for_each_entry(first_row + lane, |feature, value| {
+                matrix.for_each_entry(first_row + lane, |feature, value| {
                     if let Ok(column) = self.used_features.binary_search(&(feature as u32)) {
                         block[column][lane] = value as f32;
                         filled_columns.push(column);

@@ -11,6 +11,7 @@ const FEISTEL_ROUNDS: usize = 6;
 /// A permutation of `0..size`: a Feistel network with cycle walking.
 struct Permutation {
     size: u32,
+    /// The number of bits in each half of a value.
     half_bits: u32,
     keys: [u64; FEISTEL_ROUNDS],
 }
@@ -22,6 +23,9 @@ impl Permutation {
         Self { size, half_bits, keys: std::array::from_fn(|round| stream.bits(round as u128)) }
     }
 
+    /// Runs the Feistel network with the round keys `keys`, repeating it until the result is below `size` (cycle
+    /// walking).
+    ///
     /// Swapping the halves at the end makes the network with reversed keys its own inverse.
     fn apply<'a>(&self, mut value: u32, keys: impl Iterator<Item = &'a u64> + Clone) -> u32 {
         loop {
@@ -59,12 +63,14 @@ impl Subset {
         Self { count, permutation: (count < size).then(|| Permutation::new(size, stream)) }
     }
 
+    /// Returns the position of a value in the permutation.
     fn position(&self, value: u32) -> u32 {
-        self.permutation.as_ref().map_or(value, |order| order.forward(value))
+        self.permutation.as_ref().map_or(value, |permutation| permutation.forward(value))
     }
 
+    /// Returns the value at a position of the permutation.
     fn value(&self, position: u32) -> u32 {
-        self.permutation.as_ref().map_or(position, |order| order.inverse(position))
+        self.permutation.as_ref().map_or(position, |permutation| permutation.inverse(position))
     }
 }
 
@@ -75,11 +81,12 @@ pub(super) struct SparseFeatureSample {
 }
 
 impl SparseFeatureSample {
-    pub fn new(settings: &TreeSettings, width: u32, tree: u32, node: u32) -> Self {
+    /// Samples the features of a node from `feature_count` sparse features.
+    pub fn new(settings: &TreeSettings, feature_count: u32, tree: u32, node: u32) -> Self {
         let stream = |purpose: &str, index: u32| {
             RandomStream::new(settings.seed, purpose, settings.tree_seed_index(tree), u64::from(index))
         };
-        let tree_subset = Subset::new(width, settings.colsample_bytree, stream("columns of a tree", 0));
+        let tree_subset = Subset::new(feature_count, settings.colsample_bytree, stream("columns of a tree", 0));
         let node_subset = Subset::new(tree_subset.count, settings.colsample_bynode, stream("columns of a node", node));
         Self { tree: tree_subset, node: node_subset }
     }
@@ -115,9 +122,11 @@ mod tests {
                 assert_eq!(permutation.inverse(permutation.forward(value)), value);
             }
         }
-        let mut first = [0_u32; 10];
-        (0..5_000).for_each(|draw| first[Permutation::new(10, RandomStream::new(1, "test", 0, draw)).inverse(0) as usize] += 1);
+        let mut first_value_counts = [0_u32; 10];
+        (0..5_000).for_each(|trial| {
+            first_value_counts[Permutation::new(10, RandomStream::new(1, "test", 0, trial)).inverse(0) as usize] += 1
+        });
         // The standard deviation of each count is 21.
-        assert!(first.iter().all(|count| count.abs_diff(500) < 110), "{first:?}");
+        assert!(first_value_counts.iter().all(|count| count.abs_diff(500) < 110), "{first_value_counts:?}");
     }
 }

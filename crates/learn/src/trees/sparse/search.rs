@@ -1,4 +1,7 @@
-//! Split search in a node's sparse histogram.
+//! Split search in a node's sparse histogram, on the coordinator.
+//!
+//! The histogram is a sorted list of cells ([`SparseCell`]), each with the sums of one bin of one column. The bin that
+//! contains 0 is not stored, and is reconstructed from the node's totals.
 
 use crate::trees::binned_tree::SplitRule;
 use crate::trees::bins::FeatureBins;
@@ -44,7 +47,7 @@ impl<'a> NodeSearch<'a> {
                 &node,
                 context.settings.classes_per_tree,
             );
-            let find = |candidates: &[&[SparseCell]]| {
+            let find_split = |candidates: &[&[SparseCell]]| {
                 let columns: Vec<u32> = candidates.iter().map(|cells| cells[0].column()).collect();
                 search.best(
                     &columns,
@@ -52,7 +55,11 @@ impl<'a> NodeSearch<'a> {
                     |j| self.random.tie_breaker(self.feature_index(j)),
                 )
             };
-            (search.total(), (may_split && !search.is_pure()).then(|| self.search_sampled(histogram, find, true)))
+            (
+                search.total(),
+                (may_split && !search.is_pure())
+                    .then(|| self.search_sampled(histogram, find_split, /* allows_fallback */ true)),
+            )
         } else {
             let total = histogram.totals()[0];
             let search = || {
@@ -65,24 +72,26 @@ impl<'a> NodeSearch<'a> {
         NodeSplitResult { node: self.node.node, rows, total: Some(total), best: best.flatten(), is_blocked_by_group_size: false }
     }
 
+    /// Returns the index of the sparse feature that a bin column belongs to.
     fn feature_index(&self, column: u32) -> u32 {
         self.columns.feature_indices[column as usize]
     }
 
-    /// Searches the sampled columns. If they have no split and `may_continue` holds, a forest tries the other columns
-    /// in sampling order, as it does with dense features. `find` receives the cells of each column, in ascending order.
+    /// Searches the sampled columns. If they have no split and `allows_fallback` holds, a forest tries the other
+    /// columns in sampling order, as it does with dense features. `find_split` receives the cells of each column, in
+    /// ascending order.
     fn search_sampled(
         &self,
         histogram: &SparseHistogram,
-        find: impl Fn(&[&[SparseCell]]) -> Option<SplitCandidate>,
-        may_continue: bool,
+        find_split: impl Fn(&[&[SparseCell]]) -> Option<SplitCandidate>,
+        allows_fallback: bool,
     ) -> Option<SplitCandidate> {
         let sample = SparseFeatureSample::new(self.context.settings, self.columns.width, self.query.tree, self.node.node);
         let stored_columns = || histogram.cells().chunk_by(|a, b| a.column() == b.column());
         let rank = |cells: &[SparseCell]| sample.rank(self.feature_index(cells[0].column()));
         let count = sample.count();
         if count == self.columns.width {
-            return find(&stored_columns().collect::<Vec<_>>());
+            return find_split(&stored_columns().collect::<Vec<_>>());
         }
         // Look up the sampled features if they are few. Otherwise scan the stored columns.
         let sampled_columns: Vec<&[SparseCell]> = if count as usize * LOOKUP_CELLS < histogram.cells().len() {
@@ -95,14 +104,14 @@ impl<'a> NodeSearch<'a> {
         } else {
             stored_columns().filter(|cells| rank(cells).is_some_and(|rank| rank < count)).collect()
         };
-        let best_split = find(&sampled_columns);
-        if best_split.is_some() || !self.context.settings.forest || !may_continue {
+        let best_split = find_split(&sampled_columns);
+        if best_split.is_some() || !self.context.settings.forest || !allows_fallback {
             return best_split;
         }
         let ranked_columns = stored_columns().filter_map(|cells| Some((rank(cells).filter(|rank| *rank >= count)?, cells)));
         let mut other_columns: Vec<(u32, &[SparseCell])> = ranked_columns.collect();
         other_columns.sort_unstable_by_key(|(rank, _)| *rank);
-        other_columns.into_iter().find_map(|(_, cells)| find(&[cells]))
+        other_columns.into_iter().find_map(|(_, cells)| find_split(&[cells]))
     }
 
     /// Returns the best split among `candidates`. Ties go to the lowest tie-breaker key, and then to the first column.
@@ -111,7 +120,8 @@ impl<'a> NodeSearch<'a> {
         for cells in candidates {
             let mut stored_sums = [0; 2];
             cells.iter().for_each(|cell| add_pair(&mut stored_sums, cell.sums));
-            // One side of any split consists of stored entries alone.
+            // One side of any split consists of stored entries alone, so together they must be large enough for a
+            // child.
             if !evaluator.is_large_enough(stored_sums) {
                 continue;
             }
@@ -120,6 +130,7 @@ impl<'a> NodeSearch<'a> {
             let FeatureBins::Numeric { edges, centers } = feature_bins else { continue };
             bins.clear();
             bins.extend(cells.iter().filter(|cell| !cell.is_zero()).map(|cell| (cell.bin(), cell.sums)));
+            // The zero bin holds the rows that have no stored entry in this column.
             let (zero_bin, mut zero_bin_sums) = (find_bin(feature_bins, 0.0), evaluator.total);
             add_pair(&mut zero_bin_sums, negate_pair(stored_sums));
             if zero_bin_sums != [0; 2] {
@@ -133,7 +144,7 @@ impl<'a> NodeSearch<'a> {
             };
             let candidate = search_numeric_sparse(evaluator, &bins, centers, 0, threshold_bits).filter(is_better);
             let Some(FeatureSplit { gain, mut rule, left, extra_l2 }) = candidate else { continue };
-            if let (SplitRule::Below { bin, .. }, None) = (&mut rule, threshold_bits) {
+            if let (SplitRule::Threshold { bin, .. }, None) = (&mut rule, threshold_bits) {
                 *bin = center_threshold(&bins, edges, centers, *bin);
             }
             let right = [evaluator.total[0] - left[0], evaluator.total[1] - left[1]];

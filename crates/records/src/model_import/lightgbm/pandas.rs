@@ -38,7 +38,8 @@ fn fits_exactly(list: &CategoryList, statistics: &ColumnStatistics) -> bool {
     statistics.max_value.is_some_and(|max| max + 1.0 == list.names.len() as f64)
 }
 
-/// Returns how unlikely it is that the column holds the codes of the list, or `None` if it cannot.
+/// Returns the cost of assigning the list to the column, which is higher the less likely the match is. Returns `None`
+/// if the column cannot hold the list's codes.
 fn cost(list: &CategoryList, statistics: &ColumnStatistics, user_list: Option<&CategoryList>) -> Option<i64> {
     if user_list.is_some_and(|user_list| user_list.names == list.names) {
         return Some(USER_MATCH_COST);
@@ -89,9 +90,14 @@ pub fn assign_lists(
     // This cost treats all feasible columns alike, except those that match a list from the user.
     let feasibility_cost = |list: usize, column: usize| cost(list, column).map(|cost| cost.min(0));
     // Solve with ties broken toward earlier columns, then toward later ones. A difference reveals an ambiguity.
-    let (columns, latest_columns) = (solve(&cost, false).map_err(ambiguity_error)?, solve(&cost, true).map_err(ambiguity_error)?);
-    let (first_feasible, last_feasible) =
-        (solve(&feasibility_cost, false).map_err(ambiguity_error)?, solve(&feasibility_cost, true).map_err(ambiguity_error)?);
+    let (columns, latest_columns) = (
+        solve(&cost, /* prefers_later */ false).map_err(ambiguity_error)?,
+        solve(&cost, /* prefers_later */ true).map_err(ambiguity_error)?,
+    );
+    let (first_feasible, last_feasible) = (
+        solve(&feasibility_cost, /* prefers_later */ false).map_err(ambiguity_error)?,
+        solve(&feasibility_cost, /* prefers_later */ true).map_err(ambiguity_error)?,
+    );
     // By default, LightGBM's categorical features are exactly the pandas categorical columns.
     let is_default = columns.iter().copied().eq((0..statistics.len()).filter(|column| statistics[*column].is_categorical));
     let mut uncertain = Vec::new();
@@ -104,8 +110,9 @@ pub fn assign_lists(
         if *column != latest_columns[list_index] || !(is_text || statistics[*column].is_categorical) {
             return Err(ambiguity_error(list_index));
         }
-        // A rival has no list, and is categorical or has values that fill this one at least as well as the chosen column.
-        let is_rival = |other: usize| {
+        // An alternative column has no list yet, and either is categorical or has values that cover this list at least
+        // as well as the chosen column's.
+        let is_alternative = |other: usize| {
             let fits_as_well =
                 statistics[other].max_value.is_some() && statistics[other].max_value >= statistics[*column].max_value;
             columns.binary_search(&other).is_err()
@@ -115,7 +122,7 @@ pub fn assign_lists(
         // The categories 0, 1, 2 and so on equal their codes, so their column makes no difference.
         let equals_codes =
             list.data_type != FeatureType::Text && list.names.iter().enumerate().all(|(code, name)| *name == code.to_string());
-        if !is_text && !equals_codes && (first_feasible[list_index]..=last_feasible[list_index]).any(is_rival) {
+        if !is_text && !equals_codes && (first_feasible[list_index]..=last_feasible[list_index]).any(is_alternative) {
             return Err(ambiguity_error(list_index));
         }
         if !is_default {
@@ -125,8 +132,10 @@ pub fn assign_lists(
     Ok(ListAssignment { columns, uncertain_lists: uncertain })
 }
 
-/// Returns the ascending assignment with the lowest total cost, or the first list that fits no column. Ties go to the
-/// earliest or the latest columns, so the two results are equal exactly if the cheapest assignment is unique.
+/// Returns the ascending assignment with the lowest total cost, or the first list that fits no column.
+///
+/// List `i` can belong to the columns `i..i + width`. Ties go to the latest columns if `prefers_later` is set, and
+/// otherwise to the earliest, so the two results are equal exactly if the cheapest assignment is unique.
 fn min_cost_assignment(
     list_count: usize,
     width: usize,

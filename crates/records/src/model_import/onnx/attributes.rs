@@ -41,6 +41,7 @@ impl ConstantTensor {
     }
 }
 
+/// Decodes the `raw_data` of a tensor, whose elements are `N` bytes each.
 fn decode_raw<const N: usize>(raw: &[u8], read: impl Fn([u8; N]) -> f64) -> Vec<f64> {
     raw.as_chunks::<N>().0.iter().map(|bytes| read(*bytes)).collect()
 }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use sheaf_learn::trees::objective::LinkFunction;
 
 use crate::model_import::ImportError;
-use crate::model_import::columns::ImportedFeature;
+use crate::model_import::features::ImportedFeature;
 use crate::model_import::validation::check_output_count;
 use crate::onnx::proto::NodeProto;
 
@@ -45,6 +45,7 @@ pub fn read_linear_operator(
     }
     let parameters = ModelParameters::Linear { intercepts, coefficients: coefficients.into() };
     let scores = SymbolicScores { columns: Rc::clone(columns), parameters, link, classes: classes.into() };
+    // A classifier's first output is the predicted label.
     Ok(match node.op_type.as_str() {
         "LinearClassifier" => vec![SymbolicValue::Auxiliary, SymbolicValue::Scores(Box::new(scores))],
         _ => vec![SymbolicValue::Scores(Box::new(scores))],
@@ -74,9 +75,10 @@ pub fn read_matrix_product(
         return Err(unsupported_operator(node, "is not a plain product of the input columns and a weight matrix"));
     }
     check_output_count(outputs)?;
-    let weight_index = |j: usize, output: usize| if is_transposed { output * columns.len() + j } else { j * outputs + output };
+    let weight_index =
+        |column: usize, output: usize| if is_transposed { output * columns.len() + column } else { column * outputs + output };
     let coefficients =
-        (0..outputs).map(|output| (0..columns.len()).map(|j| weights[weight_index(j, output)]).collect()).collect();
+        (0..outputs).map(|output| (0..columns.len()).map(|column| weights[weight_index(column, output)]).collect()).collect();
     let parameters = ModelParameters::Linear { intercepts: vec![0.0; outputs], coefficients };
     let scores = SymbolicScores { columns: Rc::clone(columns), parameters, link: LinkFunction::Identity, classes: Rc::from([]) };
     let scores = match bias_inputs {

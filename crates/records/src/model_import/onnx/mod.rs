@@ -19,8 +19,8 @@ use sheaf_learn::trees::model::TreeModel;
 use sheaf_learn::trees::objective::LinkFunction;
 use sheaf_learn::trees::tree::DecisionTree;
 
-use super::budget::MemoryBudget;
-use super::columns::ImportedFeature;
+use super::features::ImportedFeature;
+use super::memory_budget::MemoryBudget;
 use super::validation::check_feature_count;
 use super::{ImportError, ImportOptions, ModelFormat, ParsedModel};
 use crate::onnx::proto::{DimensionSize, ModelProto, NodeProto, ValueInfoProto, element};
@@ -38,6 +38,7 @@ enum SymbolicValue {
     Scores(Box<SymbolicScores>),
     /// An output that is derived from the scores and can be ignored, such as the predicted label.
     Auxiliary,
+    /// A tensor whose values are stored in the file.
     Constant(Rc<ConstantTensor>),
 }
 
@@ -52,20 +53,16 @@ struct SymbolicScores {
     classes: Rc<[String]>,
 }
 
+/// The learned parameters of the model in the graph.
 #[derive(Clone)]
 enum ModelParameters {
-    Linear {
-        intercepts: Vec<f64>,
-        coefficients: Rc<[Vec<f64>]>,
-    },
-    /// A tree ensemble with its base scores. `single` is set if it compares f32 values.
-    Trees {
-        base: Vec<f64>,
-        trees: Rc<[DecisionTree]>,
-        single: bool,
-    },
+    /// A linear model, with one intercept and one row of coefficients per output.
+    Linear { intercepts: Vec<f64>, coefficients: Rc<[Vec<f64>]> },
+    /// A tree ensemble with its base scores. `single_precision` is set if it compares f32 values.
+    Trees { base: Vec<f64>, trees: Rc<[DecisionTree]>, single_precision: bool },
 }
 
+/// Returns the error for a node that cannot be imported. `reason` continues the sentence after the operator's name.
 fn unsupported_operator(node: &NodeProto, reason: &str) -> ImportError {
     ImportError::new(
         format!("the ONNX operator `{}` {reason}", node.op_type),
@@ -83,9 +80,10 @@ fn width_mismatch(expectation: String, columns: usize) -> ImportError {
     )
 }
 
+/// Parses an ONNX model by evaluating its graph symbolically.
 fn read(bytes: &[u8], options: &ImportOptions) -> Result<ParsedModel, ImportError> {
     let file = ModelProto::decode(bytes).map_err(ImportError::corrupt)?;
-    let graph = file.graph.ok_or_else(|| ImportError::corrupt("it has no graph"))?;
+    let graph = file.graph.ok_or_else(|| ImportError::corrupt("the model has no graph"))?;
     let mut values: HashMap<String, SymbolicValue> = HashMap::new();
     for tensor in &graph.initializer {
         values.insert(tensor.name.clone(), SymbolicValue::Constant(Rc::new(ConstantTensor::from_proto(tensor)?)));
@@ -122,6 +120,7 @@ fn bind_inputs(
     values: &mut HashMap<String, SymbolicValue>,
 ) -> Result<Vec<String>, ImportError> {
     let tensor_type = |input: &ValueInfoProto| input.r#type.as_ref().and_then(|ty| ty.tensor_type.clone()).unwrap_or_default();
+    // An input has the shape `[rows, width]`.
     let width =
         |input: &ValueInfoProto| match tensor_type(input).shape.and_then(|shape| shape.dim.get(1).cloned()).map(|dim| dim.size) {
             Some(Some(DimensionSize::Value(width))) if width > 0 => width as usize,
@@ -157,8 +156,8 @@ fn bind_inputs(
             element::BOOL => FeatureType::Bool,
             _ => FeatureType::Float64,
         };
-        let feature_metadata = names.by_ref().take(width).map(|name| options.input_column(name, data_type)).collect();
-        (input.name.clone(), SymbolicValue::Columns(feature_metadata))
+        let features = names.by_ref().take(width).map(|name| options.input_column(name, data_type)).collect();
+        (input.name.clone(), SymbolicValue::Columns(features))
     });
     values.extend(columns);
     Ok(all_names)
@@ -173,7 +172,7 @@ fn evaluate_node(
     let inputs = node.input.iter().filter(|name| !name.is_empty()).map(|name| {
         let undefined_error = || ImportError::corrupt(format!("tensor `{name}` is used before it is defined"));
         let value = values.get(name).ok_or_else(undefined_error)?;
-        budget.reserve(1, value.estimate_use_bytes())?;
+        budget.reserve(1, value.estimate_bytes_per_use())?;
         Ok(value.clone())
     });
     let inputs = inputs.collect::<Result<Vec<SymbolicValue>, ImportError>>()?;
@@ -199,11 +198,12 @@ fn evaluate_node(
 }
 
 impl SymbolicValue {
-    /// Returns the bytes that any node may copy of this value. Nodes that copy columns account for them themselves.
-    fn estimate_use_bytes(&self) -> usize {
+    /// Returns an upper bound on the bytes that a node allocates when it uses this value. Nodes that copy columns
+    /// account for that separately.
+    fn estimate_bytes_per_use(&self) -> usize {
         match self {
             SymbolicValue::Scores(scores) => scores.outputs() * size_of::<f64>(),
-            // A matrix product turns each number into a vector at most.
+            // In the worst case, a matrix product creates one vector for each number.
             SymbolicValue::Constant(constant) => constant.numbers().len() * (size_of::<f64>() + size_of::<Vec<f64>>()),
             SymbolicValue::Columns(_) | SymbolicValue::Auxiliary => 0,
         }
@@ -263,6 +263,7 @@ fn postprocess_scores(node: &NodeProto, inputs: &[SymbolicValue]) -> Result<Vec<
 }
 
 impl SymbolicScores {
+    /// Returns the number of scores per row.
     fn outputs(&self) -> usize {
         match &self.parameters {
             ModelParameters::Linear { intercepts, .. } => intercepts.len(),
@@ -281,6 +282,7 @@ impl SymbolicScores {
         Ok(self)
     }
 
+    /// Converts the scores into a Sheaf model. The task is inferred from the numbers of outputs and classes.
     fn into_parsed_model(self, library: String, inputs: Vec<String>) -> Result<ParsedModel, ImportError> {
         let task = match (self.outputs(), self.classes.len()) {
             (1, 0) => PredictionTask::Regression,
@@ -294,7 +296,7 @@ impl SymbolicScores {
             _ => PredictionTask::Multiclass,
         };
         let model = match self.parameters {
-            ModelParameters::Trees { base, trees, single } => {
+            ModelParameters::Trees { base, trees, single_precision: single } => {
                 Model::Trees(TreeModel { task, link: self.link, base, trees: trees.to_vec(), single_precision: single })
             }
             ModelParameters::Linear { intercepts, coefficients } => match (task, self.link, &coefficients[..]) {
@@ -320,7 +322,7 @@ impl SymbolicScores {
         Ok(ParsedModel {
             library,
             inputs,
-            columns: self.columns.to_vec(),
+            features: self.columns.to_vec(),
             model,
             classes: self.classes.to_vec(),
             warnings: Vec::new(),

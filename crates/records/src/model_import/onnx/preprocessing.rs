@@ -3,8 +3,8 @@
 use sheaf_job::features::canonical_float;
 
 use crate::model_import::ImportError;
-use crate::model_import::budget::MemoryBudget;
-use crate::model_import::columns::{ImportedFeature, PreprocessingStep};
+use crate::model_import::features::{ImportedFeature, PreprocessingStep};
+use crate::model_import::memory_budget::MemoryBudget;
 use crate::model_import::scaling::AffineScaling;
 use crate::onnx::proto::NodeProto;
 
@@ -25,7 +25,7 @@ pub fn apply_preprocessing(
         Ok::<(), ImportError>(())
     };
     let mut append_step_to_all = |columns: &[ImportedFeature], step: &dyn Fn(usize) -> PreprocessingStep| {
-        columns.iter().enumerate().try_for_each(|(j, column)| push(column.clone().then(step(j))))
+        columns.iter().enumerate().try_for_each(|(j, column)| push(column.clone().with_step(step(j))))
     };
     match (node.op_type.as_str(), inputs) {
         ("Concat" | "FeatureVectorizer", inputs) => {
@@ -82,9 +82,13 @@ pub fn apply_preprocessing(
         ("OneHotEncoder", [SymbolicValue::Columns(columns)]) => {
             let [column] = &columns[..] else { return Err(unsupported_operator(node, "encodes several columns at once")) };
             for name in attributes.labels("cats_strings", "cats_int64s") {
-                let step =
-                    PreprocessingStep::Table { numbers: vec![(name, 1.0)], unseen: Some(0.0), missing: Some(0.0), strict: false };
-                push(column.clone().then(step))?;
+                let step = PreprocessingStep::Lookup {
+                    numbers: vec![(name, 1.0)],
+                    unseen: Some(0.0),
+                    missing: Some(0.0),
+                    strict: false,
+                };
+                push(column.clone().with_step(step))?;
             }
         }
         ("LabelEncoder", [SymbolicValue::Columns(columns)]) => {
@@ -96,6 +100,7 @@ pub fn apply_preprocessing(
     Ok(SymbolicValue::Columns(output_columns.into()))
 }
 
+/// Converts a `LabelEncoder` node into a lookup table from categories to numbers.
 fn read_label_encoder(node: &NodeProto, attributes: &NodeAttributes<'_>) -> Result<PreprocessingStep, ImportError> {
     let float_keys = attributes.numbers("keys_floats")?.0;
     let names = match attributes.labels("keys_strings", "keys_int64s") {
@@ -115,7 +120,7 @@ fn read_label_encoder(node: &NodeProto, attributes: &NodeAttributes<'_>) -> Resu
     let is_number_key = |index: usize| !float_keys.get(index).is_some_and(|key| key.is_nan());
     let numbers =
         names.into_iter().zip(codes).enumerate().filter(|(index, _)| is_number_key(*index)).map(|(_, pair)| pair).collect();
-    Ok(PreprocessingStep::Table { numbers, unseen: non_nan(unseen), missing, strict: false })
+    Ok(PreprocessingStep::Lookup { numbers, unseen: non_nan(unseen), missing, strict: false })
 }
 
 /// Expands a scalar to one value per column, or checks that there already is one value per column.

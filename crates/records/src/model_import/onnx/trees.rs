@@ -6,16 +6,16 @@ use std::rc::Rc;
 use sheaf_learn::trees::objective::LinkFunction;
 
 use crate::model_import::ImportError;
-use crate::model_import::budget::MemoryBudget;
-use crate::model_import::columns::ImportedFeature;
-use crate::model_import::nodes::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
+use crate::model_import::features::ImportedFeature;
+use crate::model_import::memory_budget::MemoryBudget;
+use crate::model_import::tree_builder::{self, ImportedNode, ImportedSplit, ImportedSplitRule};
 use crate::model_import::validation::check_output_count;
 use crate::onnx::proto::NodeProto;
 
 use super::attributes::NodeAttributes;
 use super::{ModelParameters, SymbolicScores, SymbolicValue, unsupported_operator, width_mismatch};
 
-/// The approximate size of a node of an imported tree.
+/// The approximate size in bytes of a node of an imported tree.
 const NODE_BYTES: usize = 64;
 
 /// Returns an attribute that is a list of integers, and checks that it has `length` entries.
@@ -37,6 +37,7 @@ pub fn read_tree_ensemble(
 ) -> Result<Vec<SymbolicValue>, ImportError> {
     let is_classifier = node.op_type == "TreeEnsembleClassifier";
     let attribute_prefix = if is_classifier { "class" } else { "target" };
+    // Read the attributes, which are parallel arrays over the nodes and over the leaf weights of all trees.
     let classes = attributes.labels("classlabels_strings", "classlabels_int64s");
     let (thresholds, is_f32) = attributes.numbers("nodes_values")?;
     let modes = attributes.strings("nodes_modes");
@@ -100,6 +101,7 @@ pub fn read_tree_ensemble(
         "AVERAGE" => 1.0 / roots.len().max(1) as f64,
         _ => return Err(unsupported_operator(node, "aggregates its trees with MIN or MAX, which is not supported")),
     };
+    // Build one tree for each combination of an ONNX tree and an output that it contributes to.
     let mut trees = Vec::new();
     for (tree_id, (root, nodes)) in &roots {
         let child = |id: i64| {
@@ -147,7 +149,7 @@ pub fn read_tree_ensemble(
                     cover,
                 }))
             };
-            trees.push((output, nodes::build_tree(*root, *nodes, read_node)?));
+            trees.push((output, tree_builder::build_tree(*root, *nodes, read_node)?));
         }
     }
     let mut base = attributes.numbers("base_values")?.0;
@@ -155,12 +157,17 @@ pub fn read_tree_ensemble(
     if base.len() != outputs {
         base = vec![base.last().copied().unwrap_or(0.0); outputs];
     }
-    let parameters = ModelParameters::Trees { base, trees: nodes::interleave_outputs(trees, outputs)?.into(), single: is_f32 };
+    let parameters = ModelParameters::Trees {
+        base,
+        trees: tree_builder::interleave_outputs(trees, outputs)?.into(),
+        single_precision: is_f32,
+    };
     let scores = SymbolicValue::Scores(Box::new(SymbolicScores {
         columns: Rc::clone(columns),
         parameters,
         link,
         classes: classes.into(),
     }));
+    // A classifier's first output is the predicted label.
     Ok(if is_classifier { vec![SymbolicValue::Auxiliary, scores] } else { vec![scores] })
 }

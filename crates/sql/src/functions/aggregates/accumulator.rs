@@ -1,4 +1,7 @@
 //! An `Accumulator` that keeps exact sums for a single group or a window frame. It supports retraction.
+//!
+//! The sums have no rounding error, so the result does not depend on the order of the rows. The parent module uses this
+//! accumulator for aggregates over floats, such as `sum`, `avg` and `corr`.
 
 use std::mem::size_of_val;
 
@@ -9,7 +12,7 @@ use datafusion::logical_expr::Accumulator;
 use sheaf_learn::kernels::SimdLevel;
 
 use super::corrupt_state_error;
-use super::rows::AggregateInput;
+use super::input::AggregateInput;
 use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
 /// Creates the `Accumulator` for a statistic.
@@ -32,6 +35,7 @@ impl AccumulatorFactory for ExactAccumulatorFactory {
 struct ExactAccumulator<S, const C: usize> {
     sums: S,
     instruction_set: SimdLevel,
+    /// Computes the statistic from the sums.
     evaluate: FinalizeFn<S>,
 }
 

@@ -9,7 +9,7 @@ use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{HashMap, Result, ScalarValue};
 use datafusion::logical_expr::Accumulator;
 
-use super::rows::AggregateInput;
+use super::input::AggregateInput;
 use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
 /// Creates the `DISTINCT` accumulator for a statistic, or `None` if the statistic takes two columns.
@@ -27,12 +27,14 @@ impl AccumulatorFactory for DistinctAccumulatorFactory {
     }
 }
 
+/// Adds each distinct value to the exact sums once.
 #[derive(Debug)]
 struct DistinctAccumulator<S> {
     /// The number of rows per value, keyed by its bit pattern. A value is retracted when its last row leaves the window
     /// frame.
     counts: HashMap<u64, u64>,
     sums: S,
+    /// Computes the statistic from the sums.
     evaluate: FinalizeFn<S>,
 }
 

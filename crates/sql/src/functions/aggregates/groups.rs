@@ -1,4 +1,7 @@
 //! A `GroupsAccumulator` that keeps exact sums for many groups, usually in a few machine words per group.
+//!
+//! The sums have no rounding error, so the result does not depend on the order of the rows. The parent module uses this
+//! accumulator for grouped aggregates over floats, such as `sum`, `avg` and `corr`.
 
 use std::sync::Arc;
 
@@ -8,7 +11,7 @@ use datafusion::common::cast::as_large_binary_array;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
 
 use super::corrupt_state_error;
-use super::rows::AggregateInput;
+use super::input::AggregateInput;
 use super::statistic::{AccumulatorFactory, AccumulatorSums, FinalizeFn};
 
 /// Creates the `GroupsAccumulator` for a statistic.
@@ -31,14 +34,16 @@ struct ExactGroupsAccumulator<S, const C: usize> {
     sums: Vec<S>,
     /// The total heap memory used by `sums`, in bytes.
     heap_bytes: usize,
+    /// Computes the statistic from the sums of one group.
     evaluate: FinalizeFn<S>,
 }
 
 impl<S: AccumulatorSums<C>, const C: usize> ExactGroupsAccumulator<S, C> {
-    fn take(&mut self, emit: EmitTo) -> Vec<S> {
-        let taken = emit.take_needed(&mut self.sums);
-        self.heap_bytes -= taken.iter().map(S::heap_bytes).sum::<usize>();
-        taken
+    /// Removes and returns the sums of the groups that are emitted.
+    fn take_groups(&mut self, emit: EmitTo) -> Vec<S> {
+        let emitted = emit.take_needed(&mut self.sums);
+        self.heap_bytes -= emitted.iter().map(S::heap_bytes).sum::<usize>();
+        emitted
     }
 }
 
@@ -52,6 +57,7 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAcc
     ) -> Result<()> {
         self.sums.resize_with(total_num_groups, S::default);
         let (sums, mut added_heap_bytes) = (self.sums.as_mut_slice(), 0);
+        // `add` returns the number of bytes by which the heap memory of the sums grew.
         AggregateInput::<C>::new(values, filter)?.for_each(|i, row| added_heap_bytes += sums[group_indices[i]].add(row));
         self.heap_bytes += added_heap_bytes;
         Ok(())
@@ -68,12 +74,12 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAcc
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let results: Float64Array = self.take(emit_to).iter().map(self.evaluate).collect();
+        let results: Float64Array = self.take_groups(emit_to).iter().map(self.evaluate).collect();
         Ok(Arc::new(results))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        let sums = self.take(emit_to);
+        let sums = self.take_groups(emit_to);
         Ok(vec![serialize_states(sums.len(), sums.into_iter())])
     }
 
@@ -96,6 +102,7 @@ impl<S: AccumulatorSums<C>, const C: usize> GroupsAccumulator for ExactGroupsAcc
 
 /// Serializes `sums` into a partial state column.
 fn serialize_states<S: AccumulatorSums<C>, const C: usize>(length: usize, sums: impl Iterator<Item = S>) -> ArrayRef {
+    // The 16 bytes per state are only a capacity hint.
     let mut states = LargeBinaryBuilder::with_capacity(length, length * 16);
     let mut bytes = Vec::new();
     for sums in sums {

@@ -14,6 +14,7 @@ use sheaf_formats::batches::cast_strict;
 
 /// The decimal type that inputs are cast to. It holds every signed and unsigned 64-bit integer.
 const INPUT_TYPE: DataType = DataType::Decimal128(20, 0);
+/// The decimal type in which the sum is accumulated.
 const SUM_TYPE: DataType = DataType::Decimal128(38, 0);
 
 /// Returns whether all arguments are integers.
@@ -27,7 +28,7 @@ fn to_decimal_fields(arguments: &[FieldRef]) -> Vec<FieldRef> {
 
 /// Calls `make` with the argument and return types changed to decimals. Returns its result and the original return
 /// type.
-fn over_decimals<T>(args: AccumulatorArgs, make: impl FnOnce(AccumulatorArgs) -> Result<T>) -> Result<(T, DataType)> {
+fn with_decimal_types<T>(args: AccumulatorArgs, make: impl FnOnce(AccumulatorArgs) -> Result<T>) -> Result<(T, DataType)> {
     let (result_type, fields) = (args.return_field.data_type().clone(), to_decimal_fields(args.expr_fields));
     let return_field = Arc::new(Field::new(args.return_field.name(), SUM_TYPE, true));
     Ok((make(AccumulatorArgs { return_field, expr_fields: &fields, ..args })?, result_type))
@@ -38,14 +39,14 @@ pub(super) fn accumulator(
     args: AccumulatorArgs,
     make: impl FnOnce(AccumulatorArgs) -> Result<Box<dyn Accumulator>>,
 ) -> Result<Box<dyn Accumulator>> {
-    let (sums, result_type) = over_decimals(args, make)?;
-    Ok(Box::new(CheckedIntegerSum { sums, result_type }))
+    let (sums, result_type) = with_decimal_types(args, make)?;
+    Ok(Box::new(CheckedIntegerSum { decimal_accumulator: sums, result_type }))
 }
 
 /// Returns an overflow-checked `GroupsAccumulator`. See [`accumulator`].
 pub(super) fn groups_accumulator(builtin: &AggregateUDF, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-    let (sums, result_type) = over_decimals(args, |args| builtin.create_groups_accumulator(args))?;
-    Ok(Box::new(CheckedIntegerSum { sums, result_type }))
+    let (sums, result_type) = with_decimal_types(args, |args| builtin.create_groups_accumulator(args))?;
+    Ok(Box::new(CheckedIntegerSum { decimal_accumulator: sums, result_type }))
 }
 
 /// Returns the fields of the partial state.
@@ -58,9 +59,10 @@ pub(super) fn state_fields(builtin: &AggregateUDF, args: StateFieldsArgs) -> Res
     })
 }
 
+/// Wraps a decimal accumulator. It casts the inputs to decimals, and the sums back to the integer result type.
 #[derive(Debug)]
 struct CheckedIntegerSum<S> {
-    sums: S,
+    decimal_accumulator: S,
     /// The integer type of the result.
     result_type: DataType,
 }
@@ -82,32 +84,32 @@ fn cast_to_decimals(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
 
 impl Accumulator for CheckedIntegerSum<Box<dyn Accumulator>> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.sums.update_batch(&cast_to_decimals(values)?)
+        self.decimal_accumulator.update_batch(&cast_to_decimals(values)?)
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.sums.retract_batch(&cast_to_decimals(values)?)
+        self.decimal_accumulator.retract_batch(&cast_to_decimals(values)?)
     }
 
     fn supports_retract_batch(&self) -> bool {
-        self.sums.supports_retract_batch()
+        self.decimal_accumulator.supports_retract_batch()
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let sum = self.sums.evaluate()?.to_array()?;
+        let sum = self.decimal_accumulator.evaluate()?.to_array()?;
         ScalarValue::try_from_array(&self.cast_to_result_type(&sum)?, 0)
     }
 
     fn size(&self) -> usize {
-        self.sums.size()
+        self.decimal_accumulator.size()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.sums.state()
+        self.decimal_accumulator.state()
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.sums.merge_batch(states)
+        self.decimal_accumulator.merge_batch(states)
     }
 }
 
@@ -119,27 +121,27 @@ impl GroupsAccumulator for CheckedIntegerSum<Box<dyn GroupsAccumulator>> {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.sums.update_batch(&cast_to_decimals(values)?, group_indices, filter, total_num_groups)
+        self.decimal_accumulator.update_batch(&cast_to_decimals(values)?, group_indices, filter, total_num_groups)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let sums = self.sums.evaluate(emit_to)?;
+        let sums = self.decimal_accumulator.evaluate(emit_to)?;
         self.cast_to_result_type(&sums)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.sums.state(emit_to)
+        self.decimal_accumulator.state(emit_to)
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
-        self.sums.merge_batch(values, group_indices, total_num_groups)
+        self.decimal_accumulator.merge_batch(values, group_indices, total_num_groups)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.sums.convert_to_state(&cast_to_decimals(values)?, filter)
+        self.decimal_accumulator.convert_to_state(&cast_to_decimals(values)?, filter)
     }
 
     fn size(&self) -> usize {
-        self.sums.size()
+        self.decimal_accumulator.size()
     }
 }

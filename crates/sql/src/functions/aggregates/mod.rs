@@ -12,8 +12,8 @@
 mod accumulator;
 mod distinct;
 mod groups;
+mod input;
 mod integers;
-mod rows;
 mod sliding_distinct;
 mod statistic;
 
@@ -32,7 +32,7 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Documentation, Expr, GroupsAccumulator, Operator, ReversedUDAF, Signature,
     StatisticsArgs,
 };
-use sheaf_learn::reproducible::StateError;
+use sheaf_learn::reproducible::CorruptStateError;
 
 use accumulator::ExactAccumulatorFactory;
 use distinct::DistinctAccumulatorFactory;
@@ -89,7 +89,7 @@ impl ReproducibleAggregate {
 }
 
 /// Converts an error from decoding a partial state into a DataFusion error.
-fn corrupt_state_error(error: StateError) -> DataFusionError {
+fn corrupt_state_error(error: CorruptStateError) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 

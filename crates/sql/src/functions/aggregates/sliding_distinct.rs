@@ -6,9 +6,11 @@ use arrow::compute::filter;
 use datafusion::common::{HashMap, Result, ScalarValue, internal_err};
 use datafusion::logical_expr::Accumulator;
 
-/// Passes a value on when its first row enters the frame, and retracts it when its last row leaves.
+/// Adds DISTINCT to a sliding accumulator. A value is added to the inner accumulator when its first row enters the
+/// frame, and is retracted when its last row leaves.
 #[derive(Debug)]
 pub(super) struct SlidingDistinct {
+    /// The number of rows in the current frame that have each value.
     rows_by_value: HashMap<ScalarValue, u64>,
     inner: Box<dyn Accumulator>,
 }
@@ -21,14 +23,14 @@ impl SlidingDistinct {
 }
 
 /// Returns the non-null values for which `keep` returns true. `keep` is called in row order.
-fn select(values: &ArrayRef, mut keep: impl FnMut(ScalarValue) -> bool) -> Result<ArrayRef> {
+fn filter_non_null(values: &ArrayRef, mut keep: impl FnMut(ScalarValue) -> bool) -> Result<ArrayRef> {
     let mask = (0..values.len()).map(|row| Ok(values.is_valid(row) && keep(ScalarValue::try_from_array(values, row)?)));
     Ok(filter(values, &BooleanArray::from(mask.collect::<Result<Vec<bool>>>()?))?)
 }
 
 impl Accumulator for SlidingDistinct {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let entering = select(&values[0], |value| {
+        let entering = filter_non_null(&values[0], |value| {
             let rows = self.rows_by_value.entry(value).or_default();
             *rows += 1;
             *rows == 1
@@ -37,7 +39,7 @@ impl Accumulator for SlidingDistinct {
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let leaving = select(&values[0], |value| match self.rows_by_value.get_mut(&value) {
+        let leaving = filter_non_null(&values[0], |value| match self.rows_by_value.get_mut(&value) {
             Some(rows) if *rows > 1 => {
                 *rows -= 1;
                 false

@@ -9,6 +9,8 @@ use sheaf_learn::reproducible::{CovarianceState, ExactAggregate, ProjectedState,
 pub(super) enum AggregateStatistic {
     Sum,
     Mean,
+    /// The sample variance if `sample` is set, otherwise the population variance. `StdDev` and `Covariance` use the
+    /// flag in the same way.
     Variance {
         sample: bool,
     },
@@ -19,8 +21,11 @@ pub(super) enum AggregateStatistic {
         sample: bool,
     },
     Correlation,
+    /// The slope of the least-squares regression of `y` on `x` (`regr_slope`).
     Slope,
+    /// The intercept of that regression (`regr_intercept`).
     Intercept,
+    /// The coefficient of determination (`regr_r2`).
     RSquared,
     MeanX,
     MeanY,
@@ -60,21 +65,21 @@ impl AggregateStatistic {
         match self {
             Self::Sum => factory.unary(SumState::sum),
             Self::Mean => factory.unary(SumState::mean),
-            Self::Variance { sample: true } => factory.unary(|s: &VarianceState| s.variance(true)),
-            Self::Variance { sample: false } => factory.unary(|s: &VarianceState| s.variance(false)),
-            Self::StdDev { sample: true } => factory.unary(|s: &VarianceState| s.std_dev(true)),
-            Self::StdDev { sample: false } => factory.unary(|s: &VarianceState| s.std_dev(false)),
-            Self::Covariance { sample: true } => factory.binary(|s: &CovarianceState| s.covariance(true)),
-            Self::Covariance { sample: false } => factory.binary(|s: &CovarianceState| s.covariance(false)),
+            Self::Variance { sample: true } => factory.unary(|s: &VarianceState| s.variance(/* sample */ true)),
+            Self::Variance { sample: false } => factory.unary(|s: &VarianceState| s.variance(/* sample */ false)),
+            Self::StdDev { sample: true } => factory.unary(|s: &VarianceState| s.std_dev(/* sample */ true)),
+            Self::StdDev { sample: false } => factory.unary(|s: &VarianceState| s.std_dev(/* sample */ false)),
+            Self::Covariance { sample: true } => factory.binary(|s: &CovarianceState| s.covariance(/* sample */ true)),
+            Self::Covariance { sample: false } => factory.binary(|s: &CovarianceState| s.covariance(/* sample */ false)),
             Self::Correlation => factory.binary(RegressionState::correlation),
             Self::Slope => factory.binary(RegressionState::slope),
             Self::Intercept => factory.binary(RegressionState::intercept),
             Self::RSquared => factory.binary(RegressionState::r_squared),
             Self::MeanX => factory.binary(|s: &ProjectedState<SumState, X>| s.0.mean()),
             Self::MeanY => factory.binary(|s: &ProjectedState<SumState, Y>| s.0.mean()),
-            Self::SquaresX => factory.binary(|s: &ProjectedState<VarianceState, X>| s.0.squares()),
-            Self::SquaresY => factory.binary(|s: &ProjectedState<VarianceState, Y>| s.0.squares()),
-            Self::Products => factory.binary(CovarianceState::products),
+            Self::SquaresX => factory.binary(|s: &ProjectedState<VarianceState, X>| s.0.sum_of_squared_deviations()),
+            Self::SquaresY => factory.binary(|s: &ProjectedState<VarianceState, Y>| s.0.sum_of_squared_deviations()),
+            Self::Products => factory.binary(CovarianceState::sum_of_cross_deviations),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! A cache-friendly, two-pass bucket sort of events by entity and time.
+//! A cache-friendly, two-pass bucket sort of events by entity and time, for the sort-free window operator.
 //!
-//! Random access to millions of events costs more than aggregating them. Events are therefore partitioned, one run at a
-//! time, into buckets that hold a few entities each. Each bucket is sorted just before it is processed. Both passes fit
-//! in the CPU caches.
+//! An *event* is an input row that the window functions aggregate, and an *entity* is one value of the `PARTITION BY`
+//! key. Random access to millions of events costs more than aggregating them. Events are therefore partitioned, one
+//! *run* (a chunk of consecutive input rows) at a time, into *buckets* that hold a few entities each. Each bucket is
+//! sorted just before it is processed. Both passes fit in the CPU caches.
 
 use std::ops::Range;
 
@@ -16,8 +17,9 @@ const MAX_RADIX_BITS: u32 = 16;
 /// The average number of moves per event after which insertion sort falls back to a general sort.
 const MAX_MOVES_PER_EVENT: usize = 4;
 
-/// The maximum number of buckets, and of entities per bucket.
+/// The maximum number of buckets.
 pub(super) const MAX_BUCKETS: usize = 512;
+/// The maximum number of entities per bucket. With [`MAX_BUCKETS`], it lets an [`EntitySlot`] fit in 32 bits.
 pub(super) const MAX_ENTITIES_PER_BUCKET: usize = 1 << 22;
 
 /// The location of an entity's events: a bucket, and an index among the entities of that bucket.
@@ -45,6 +47,7 @@ impl EntitySlot {
 pub(super) struct PartitionedRun {
     slots: Vec<EntitySlot>,
     times: Vec<i64>,
+    /// One column for each distinct argument of the window functions.
     arguments: Vec<ArrayRef>,
     /// The start offset of each bucket, followed by the end of the last.
     starts: Vec<u32>,
@@ -84,6 +87,7 @@ impl PartitionedRun {
     /// Groups events by bucket. Drops events without a slot, and events whose arguments are all null, which no function
     /// would count.
     pub(super) fn new(slots: &mut [EntitySlot], times: &[i64], arguments: &[ArrayRef]) -> Result<Self> {
+        // `nulls` is `None` if any argument has no nulls, in which case every event has a non-null argument.
         let nulls: Option<Vec<NullBuffer>> = arguments.iter().map(|argument| argument.logical_nulls()).collect();
         if let Some(any_valid) =
             nulls.and_then(|buffers| buffers.into_iter().map(NullBuffer::into_inner).reduce(|left, right| &left | &right))
@@ -91,12 +95,12 @@ impl PartitionedRun {
             (!&any_valid).set_indices().for_each(|row| slots[row] = EntitySlot::NONE);
         }
         let starts = class_offsets(slots.iter().map(|slot| slot.bucket()), MAX_BUCKETS + 1);
-        let (mut cursors, mut order) = (starts.clone(), vec![0u32; slots.len()]);
-        (0..).zip(&*slots).for_each(|(row, slot)| order[next_position(&mut cursors, slot.bucket())] = row);
+        let (mut cursors, mut permutation) = (starts.clone(), vec![0u32; slots.len()]);
+        (0..).zip(&*slots).for_each(|(row, slot)| permutation[next_position(&mut cursors, slot.bucket())] = row);
         // Drop the events without a slot, which were sorted into the last bucket.
-        order.truncate(starts[MAX_BUCKETS] as usize);
-        let (slots, times) = order.iter().map(|row| (slots[*row as usize], times[*row as usize])).unzip();
-        Ok(Self { slots, times, arguments: take_arrays(arguments, &UInt32Array::from(order), None)?, starts })
+        permutation.truncate(starts[MAX_BUCKETS] as usize);
+        let (slots, times) = permutation.iter().map(|row| (slots[*row as usize], times[*row as usize])).unzip();
+        Ok(Self { slots, times, arguments: take_arrays(arguments, &UInt32Array::from(permutation), None)?, starts })
     }
 }
 
@@ -110,16 +114,17 @@ impl SortedBucket {
             |run: &PartitionedRun| run.arguments.iter().map(|column| column.slice(rows(run).start, rows(run).len())).collect();
         let arguments = concat_columns(&runs.iter().map(slice_arguments).collect::<Vec<_>>())?;
         let starts = class_offsets(slots.iter().map(|slot| slot.index()), last_slot.index() + 1);
-        let (mut cursors, mut times, mut order) = (starts.clone(), vec![0; unsorted_times.len()], vec![0; unsorted_times.len()]);
+        let (mut cursors, mut times, mut permutation) =
+            (starts.clone(), vec![0; unsorted_times.len()], vec![0; unsorted_times.len()]);
         // Distribute the events to their entities in approximate time order, then finish sorting each entity's events.
         for row in approximate_time_order(&unsorted_times) {
             let position = next_position(&mut cursors, slots[row as usize].index());
-            (times[position], order[position]) = (unsorted_times[row as usize], row);
+            (times[position], permutation[position]) = (unsorted_times[row as usize], row);
         }
         for range in starts.windows(2).map(|bounds| bounds[0] as usize..bounds[1] as usize) {
-            sort_nearly_sorted(&mut times[range.clone()], &mut order[range]);
+            sort_nearly_sorted(&mut times[range.clone()], &mut permutation[range]);
         }
-        Ok(Self { starts, times, arguments: take_arrays(&arguments, &UInt32Array::from(order), None)? })
+        Ok(Self { starts, times, arguments: take_arrays(&arguments, &UInt32Array::from(permutation), None)? })
     }
 
     /// Returns the row range of an entity's events.
@@ -132,13 +137,13 @@ impl SortedBucket {
 /// differ.
 fn approximate_time_order(times: &[i64]) -> Vec<u32> {
     let (min_time, max_time) =
-        times.iter().fold((i64::MAX, i64::MIN), |(min_time, max_time), times| (min_time.min(*times), max_time.max(*times)));
+        times.iter().fold((i64::MAX, i64::MIN), |(min_time, max_time), time| (min_time.min(*time), max_time.max(*time)));
     // Use about one class per four events.
     let radix_bits = (times.len() / 4).max(2).ilog2().min(MAX_RADIX_BITS);
     let shift = (u64::BITS - max_time.abs_diff(min_time).leading_zeros()).saturating_sub(radix_bits);
-    let class = |times: &i64| (times.wrapping_sub(min_time) as u64 >> shift) as usize;
+    let class = |time: &i64| (time.wrapping_sub(min_time) as u64 >> shift) as usize;
     let (mut cursors, mut order) = (class_offsets(times.iter().map(class), 1 << radix_bits), vec![0; times.len()]);
-    (0..).zip(times).for_each(|(row, times)| order[next_position(&mut cursors, class(times))] = row);
+    (0..).zip(times).for_each(|(row, time)| order[next_position(&mut cursors, class(time))] = row);
     order
 }
 
@@ -156,7 +161,7 @@ fn sort_nearly_sorted(times: &mut [i64], rows: &mut [u32]) {
         }
         if moves > MAX_MOVES_PER_EVENT * times.len() {
             let mut events: Vec<(i64, u32)> = times.iter().copied().zip(rows.iter().copied()).collect();
-            events.sort_unstable_by_key(|(times, _)| *times);
+            events.sort_unstable_by_key(|(time, _)| *time);
             return events.into_iter().enumerate().for_each(|(position, event)| (times[position], rows[position]) = event);
         }
     }
@@ -178,10 +183,10 @@ mod tests {
         let distributions: [fn(i64) -> i64; 3] =
             [|n| n * 7919 % 1009, |n| [i64::MIN, i64::MAX, -n, -n, -n][n as usize % 5], |_| 5];
         let slots = [EntitySlot::new(1, 0), EntitySlot::new(0, 1), EntitySlot::NONE, EntitySlot::new(0, 0)];
-        let (seat, value) = (|n: i64| slots[n as usize % 4], |n: i64| (n % 7 > 0).then_some(n));
+        let (slot_of, value) = (|n: i64| slots[n as usize % 4], |n: i64| (n % 7 > 0).then_some(n));
         for time in distributions {
             let run = |rows: Range<i64>| {
-                let (mut slots, times): (Vec<EntitySlot>, Vec<i64>) = rows.clone().map(|n| (seat(n), time(n))).unzip();
+                let (mut slots, times): (Vec<EntitySlot>, Vec<i64>) = rows.clone().map(|n| (slot_of(n), time(n))).unzip();
                 PartitionedRun::new(&mut slots, &times, &[Arc::new(rows.map(value).collect::<Int64Array>())]).unwrap()
             };
             let runs = [run(0..1), run(1..700), run(700..2000)];
@@ -192,7 +197,7 @@ mod tests {
                 assert!(rows.clone().all(|row| bucket.times[row] == time(values[row])));
                 let mut actual = values[rows].to_vec();
                 actual.sort_unstable();
-                assert_eq!(actual, (0..2000).filter(|n| seat(*n) == slot).filter_map(value).collect::<Vec<_>>());
+                assert_eq!(actual, (0..2000).filter(|n| slot_of(*n) == slot).filter_map(value).collect::<Vec<_>>());
             }
         }
     }

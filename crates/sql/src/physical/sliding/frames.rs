@@ -1,4 +1,7 @@
-//! Window frame bounds. All frames are found with two pointers that only move forward.
+//! Computes the row range of each window frame for the vectorized sliding window operators.
+//!
+//! `ORDER BY` values are converted to `i64` *positions*. Because the rows are sorted, all frames are found with two
+//! pointers that only move forward.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,6 +25,7 @@ pub(super) struct RangeOrder {
 }
 
 impl RangeOrder {
+    /// Returns `None` unless there is exactly one ascending sort expression of a supported type.
     pub(super) fn from_sort_exprs(sort_exprs: &[PhysicalSortExpr], schema: &Schema) -> Option<Self> {
         let [sort_expr] = sort_exprs else { return None };
         let data_type = sort_expr.expr.data_type(schema).ok().filter(|_| !sort_expr.options.descending)?;
@@ -43,7 +47,7 @@ impl RangeOrder {
         let null_position = self.null_position();
         let values = match integers.null_count() {
             0 => integers.values().clone(),
-            _ => integers.iter().map(|values| values.unwrap_or(null_position)).collect(),
+            _ => integers.iter().map(|value| value.unwrap_or(null_position)).collect(),
         };
         Ok(OrderPositions { values, null_position })
     }
@@ -61,7 +65,7 @@ impl RangeOrder {
     /// value.
     pub(super) fn distinguishes_nulls(&self, column: &ArrayRef) -> Result<bool> {
         let positions = self.positions(column)?;
-        Ok(positions.values.iter().filter(|at| **at == positions.null_position).count() == column.null_count())
+        Ok(positions.values.iter().filter(|position| **position == positions.null_position).count() == column.null_count())
     }
 
     /// Returns whether sorting by `sort_expr` produces this order.
@@ -74,11 +78,11 @@ impl RangeOrder {
     /// Converts a frame offset to the column's units. Returns `None` if it is negative, inexact or of an unsupported
     /// type.
     fn distance(&self, offset: &ScalarValue) -> Option<i64> {
-        let units = match (offset, &self.data_type) {
+        let distance = match (offset, &self.data_type) {
             (ScalarValue::Int64(Some(offset)), DataType::Int64) => *offset,
             (ScalarValue::Int32(Some(offset)), DataType::Int32) => i64::from(*offset),
-            (ScalarValue::IntervalMonthDayNano(Some(offset)), kind) if offset.months == 0 => {
-                let unit_ns = match kind {
+            (ScalarValue::IntervalMonthDayNano(Some(offset)), column_type) if offset.months == 0 => {
+                let unit_ns = match column_type {
                     DataType::Timestamp(TimeUnit::Nanosecond, _) => 1,
                     DataType::Timestamp(TimeUnit::Microsecond, _) => 1_000,
                     DataType::Timestamp(TimeUnit::Millisecond, _) => 1_000_000,
@@ -91,7 +95,7 @@ impl RangeOrder {
             }
             _ => return None,
         };
-        Some(units).filter(|offset| *offset >= 0)
+        Some(distance).filter(|offset| *offset >= 0)
     }
 }
 
@@ -122,6 +126,7 @@ pub(super) struct SlidingFrame {
 }
 
 impl SlidingFrame {
+    /// Converts a DataFusion frame. Returns `None` for `GROUPS` frames, `FOLLOWING` bounds and unsupported offsets.
     pub(super) fn from_window_frame(frame: &WindowFrame, order: Option<&RangeOrder>) -> Option<Self> {
         let is_rows_frame = match frame.units {
             WindowFrameUnits::Rows => true,
@@ -159,6 +164,7 @@ pub(super) struct BufferedRows<'a> {
     pub(super) partitions: &'a [Range<usize>],
     /// The global index at which the first partition starts.
     pub(super) partition_start: usize,
+    /// The `ORDER BY` positions of the buffered rows, if the order supports `RANGE` frames.
     pub(super) positions: Option<&'a OrderPositions>,
     /// The rows whose frames are complete and can be computed now.
     pub(super) ready: Range<usize>,
@@ -214,13 +220,14 @@ impl BufferedRows<'_> {
             }
             // A `RANGE` frame advances both ends by comparing positions.
             Some(positions) => {
-                let (last, at) = (positions.before(row, frame.end), |global_row: usize| positions.values[global_row - self.base]);
-                while bounds.end < partition_end && at(bounds.end) <= last {
+                let (last, position_at) =
+                    (positions.before(row, frame.end), |global_row: usize| positions.values[global_row - self.base]);
+                while bounds.end < partition_end && position_at(bounds.end) <= last {
                     bounds.end += 1;
                 }
                 if let Some(offset) = frame.start {
                     let first = positions.before(row, offset);
-                    while bounds.start < global_row && at(bounds.start) < first {
+                    while bounds.start < global_row && position_at(bounds.start) < first {
                         bounds.start += 1;
                     }
                 }

@@ -30,6 +30,7 @@ pub(super) struct WindowCall {
     pub(super) function: WindowAggregate,
 }
 
+/// A window function that can be computed incrementally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WindowAggregate {
     Count,
@@ -54,9 +55,9 @@ impl WindowCall {
         // The SQL rewrite rules have already folded any FILTER clause into the argument.
         //
         // Only calls with one argument and without IGNORE NULLS or ORDER BY are supported.
-        let plain = !aggregate.ignore_nulls() && aggregate.order_bys().is_empty();
+        let has_no_modifiers = !aggregate.ignore_nulls() && aggregate.order_bys().is_empty();
         let mut arguments = aggregate.expressions();
-        let argument = arguments.pop().filter(|_| plain && arguments.is_empty())?;
+        let argument = arguments.pop().filter(|_| has_no_modifiers && arguments.is_empty())?;
         let function = WindowAggregate::from_aggregate(aggregate, &argument.data_type(schema).ok()?)?;
         Some(Self { argument, frame, function })
     }
@@ -174,6 +175,7 @@ struct RollingSum<'a, F: Fn(&mut RunningTotals, usize, bool), V: Fn(&RunningTota
     nulls: Option<&'a NullBuffer>,
     /// Adds a row to the totals, or subtracts it if the flag is true.
     update: F,
+    /// Computes the result from the totals.
     value: V,
 }
 
@@ -187,14 +189,14 @@ impl<F: Fn(&mut RunningTotals, usize, bool), V: Fn(&RunningTotals) -> T, T: Copy
     fn add(&mut self, row: usize) {
         if self.nulls.is_none_or(|nulls| nulls.is_valid(row)) {
             self.totals.count += 1;
-            (self.update)(self.totals, row, false);
+            (self.update)(self.totals, row, /* is_removal */ false);
         }
     }
 
     fn remove(&mut self, row: usize) {
         if self.nulls.is_none_or(|nulls| nulls.is_valid(row)) {
             self.totals.count -= 1;
-            (self.update)(self.totals, row, true);
+            (self.update)(self.totals, row, /* is_removal */ true);
         }
     }
 
@@ -266,6 +268,7 @@ impl<B: Fn(usize, usize) -> bool> RollingAggregate for RollingMinMax<'_, B> {
 
 /// A rolling count of distinct values.
 struct RollingDistinctCount<'a, K: Fn(usize) -> V, V> {
+    /// The number of rows in the frame that have each key.
     values: &'a mut HashMap<V, u32>,
     nulls: Option<&'a NullBuffer>,
     key: K,
@@ -392,6 +395,7 @@ impl WindowCall {
         })
     }
 
+    /// Evaluates `min` or `max`. The arguments are those of [`WindowCall::evaluate`].
     fn evaluate_min_max(
         &self,
         state: &mut WindowCallState,
@@ -407,7 +411,7 @@ impl WindowCall {
         // Between batches the queue holds global row indices. Convert them to indices into `extended_column`.
         candidates.iter_mut().for_each(|row| *row = if *row == SAVED_ROW { 0 } else { *row - base + 1 });
         let shifted_frames: Vec<FrameBounds> =
-            frames.iter().map(|last_frame| FrameBounds { start: last_frame.start + 1, end: last_frame.end + 1 }).collect();
+            frames.iter().map(|frame| FrameBounds { start: frame.start + 1, end: frame.end + 1 }).collect();
         *last_frame = FrameBounds { start: last_frame.start + 1, end: last_frame.end + 1 };
         let (keys, is_min) = (ComparisonKeys::from_column(&extended_column)?, self.function == WindowAggregate::Min);
         let (nulls, pending) = (nulls.as_ref(), Vec::new());

@@ -1,7 +1,8 @@
-//! Buffers unsorted window input and counts its rows per entity (partition key).
+//! Buffers the unsorted input of the sort-free window operator, and counts its rows per entity (partition key).
 //!
 //! When the input ends, it is split into *marked rows*, which need window results, and *events*, which are aggregated.
-//! Only the time and the function arguments of an event are retained. A row can be both.
+//! Only the time and the function arguments of an event are retained. A row can be both. Entities are then grouped into
+//! *buckets*, which are sorted and evaluated one at a time; an entity's *slot* is its bucket and its index within it.
 
 use std::hint::select_unpredictable;
 use std::ops::RangeInclusive;
@@ -27,8 +28,9 @@ use super::{SlidingExec, WindowSpec};
 const MAX_BUFFER_BYTES: usize = 2 << 30;
 /// The maximum number of marked rows per entity, because they are emitted in one batch.
 const MAX_MARKED_ROWS: u32 = 16_384;
-/// The bookkeeping overhead in bytes of a buffered row, excluding its columns and arguments, and of an entity.
+/// The bookkeeping overhead in bytes of a buffered row, excluding its columns and arguments.
 const ROW_BYTES: usize = 16;
+/// The bookkeeping overhead in bytes of an entity.
 const ENTITY_BYTES: usize = 32;
 /// The number of copies held during processing of a marked row, and of each value in the current bucket.
 const PROCESSING_COPIES: usize = 3;
@@ -251,7 +253,7 @@ impl WindowInputBuffer {
         let Self { spec, memory, batches, entities, counts, .. } = self;
         let slots = assign_slots(&spec, entities, &counts, rows_per_bucket)?;
         // Collect the marked rows and sort them by entity slot and time.
-        let (mut marked, mut marked_rows) = (Vec::new(), Vec::new());
+        let (mut marked_batch, mut marked_rows) = (Vec::new(), Vec::new());
         for (rows, entity_ids) in &batches {
             let (marked_mask, times) = (spec.marked_mask(rows), spec.times(rows)?);
             let first_index = marked_rows.len() as u32;
@@ -262,17 +264,17 @@ impl WindowInputBuffer {
             };
             marked_rows.extend((first_index..).zip(marked_mask.set_indices()).map(to_marked_row));
             if marked_mask.count_set_bits() > 0 {
-                marked.push(filter_record_batch(rows, rows.column(spec.marker_column).as_boolean())?);
+                marked_batch.push(filter_record_batch(rows, rows.column(spec.marker_column).as_boolean())?);
             }
         }
         marked_rows.sort_by_key(|row| (row.slot, row.time));
-        let marked = concat_batches(&spec.input, &std::mem::take(&mut marked))?;
+        let marked_batch = concat_batches(&spec.input, &std::mem::take(&mut marked_batch))?;
         // Partition only the events that can fall into the frame of a marked row.
         let runs = match spec.covered_time_range(&marked_rows) {
             Some(time_range) => partition_events(&spec, batches, (&slots, time_range), 2 * rows_per_bucket)?,
             None => Vec::new(),
         };
-        Ok(BucketResults { spec, _memory: memory, runs, marked_batch: marked, pending: marked_rows.into_iter() })
+        Ok(BucketResults { spec, _memory: memory, runs, marked_batch, pending: marked_rows.into_iter() })
     }
 }
 
@@ -315,12 +317,8 @@ fn partition_events(
     while let Some((rows, entity_ids)) = batches.next() {
         let times = spec.times(&rows)?;
         // The non-short-circuiting `&` keeps this selection free of branches.
-        let slot_of = |(entity, event_times): (&u32, &i64)| {
-            select_unpredictable(
-                (min_time <= *event_times) & (*event_times <= max_time),
-                slots[*entity as usize],
-                EntitySlot::NONE,
-            )
+        let slot_of = |(entity, time): (&u32, &i64)| {
+            select_unpredictable((min_time <= *time) & (*time <= max_time), slots[*entity as usize], EntitySlot::NONE)
         };
         event_slots.extend(entity_ids.iter().zip(times.iter()).map(slot_of));
         event_times.extend_from_slice(&times);

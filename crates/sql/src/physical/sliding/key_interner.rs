@@ -1,4 +1,5 @@
-//! Key interning: assigns a dense ID to each distinct partition key (entity), in order of first appearance.
+//! Key interning for the sort-free window operator: assigns a dense ID to each distinct `PARTITION BY` key, in order of
+//! first appearance.
 //!
 //! Integer keys are first looked up in a direct-mapped cache indexed by their low bits, which takes a third of the time
 //! of hashing.
@@ -34,6 +35,7 @@ impl KeyInterner {
         self.group_values.len()
     }
 
+    /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.group_values.size() + size_of_val(self.cache.as_slice())
     }
@@ -81,7 +83,7 @@ impl KeyInterner {
         }
         // Look up the cache misses in the hash table, and cache their IDs.
         let misses =
-            UInt32Array::from((0u32..).zip(&ids).filter(|(_, n)| **n == UNKNOWN).map(|(row, _)| row).collect::<Vec<_>>());
+            UInt32Array::from((0u32..).zip(&ids).filter(|(_, id)| **id == UNKNOWN).map(|(row, _)| row).collect::<Vec<_>>());
         for (row, id) in misses.values().iter().zip(self.intern_by_hash(&[take(column, &misses, None)?])?) {
             let key = values[*row as usize].as_usize();
             (ids[*row as usize], self.cache[key & mask]) = (id, (key, id));
@@ -102,13 +104,13 @@ mod tests {
 
     #[test]
     fn keys_with_equal_low_bits_get_different_ids() {
-        let mut entities = KeyInterner::new(Arc::new(Schema::new(vec![Field::new("key", DataType::Int64, true)]))).unwrap();
+        let mut interner = KeyInterner::new(Arc::new(Schema::new(vec![Field::new("key", DataType::Int64, true)]))).unwrap();
         let colliding = || [0, 1 << 40, i64::MIN, -1, i64::MAX, 7, 0, 1 << 40].map(Some).to_vec();
         let batches = [colliding(), colliding(), vec![Some(7), None], colliding(), (0..70_000).map(Some).collect(), colliding()];
         let ids: Vec<Vec<u32>> =
-            batches.iter().map(|keys| entities.intern(&[Arc::new(Int64Array::from(keys.clone()))]).unwrap()).collect();
-        assert_eq!(entities.len(), 70_005);
-        let keys = entities.into_keys().unwrap().remove(0);
+            batches.iter().map(|keys| interner.intern(&[Arc::new(Int64Array::from(keys.clone()))]).unwrap()).collect();
+        assert_eq!(interner.len(), 70_005);
+        let keys = interner.into_keys().unwrap().remove(0);
         for (batch, ids) in batches.iter().zip(ids) {
             let decoded_keys = take(&keys, &UInt32Array::from(ids), None).unwrap();
             assert_eq!(&decoded_keys.as_primitive::<Int64Type>().iter().collect::<Vec<_>>(), batch);

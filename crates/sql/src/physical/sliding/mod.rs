@@ -5,9 +5,9 @@
 //! optimized and serialized with DataFusion's operators; [`substitute_operators`](super::substitute_operators())
 //! replaces them just before execution.
 //!
-//! There are two operators. `SlidingExec` streams over sorted input. `SortFreeWindowExec` also replaces the sort below the
-//! window when results are needed only for *marked* rows, that is, rows with a true flag column. Point-in-time features
-//! have this form.
+//! There are two operators. `SlidingExec` streams over sorted input. `SortFreeWindowExec` also replaces the sort below
+//! the window when results are needed only for *marked* rows, that is, rows with a true flag column. Point-in-time
+//! features, which aggregate the events that precede each training row, have this form.
 
 mod bucket_results;
 mod entity_partitions;
@@ -147,6 +147,7 @@ impl SlidingExec {
 }
 
 impl WindowSpec {
+    /// Collects the calls and their distinct frames. Returns `None` if any function or frame is unsupported.
     fn from_window_exprs(calls: &[Arc<dyn WindowExpr>], input: &Arc<dyn ExecutionPlan>) -> Option<Self> {
         let (first, schema) = (calls.first()?, input.schema());
         let mut windows = Self {
@@ -169,9 +170,9 @@ impl WindowSpec {
 }
 
 impl DisplayAs for SlidingExec {
-    fn fmt_as(&self, kind: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("SlidingExec: ")?;
-        self.original.fmt_as(kind, f)
+        self.original.fmt_as(format, f)
     }
 }
 

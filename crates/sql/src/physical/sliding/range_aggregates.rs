@@ -1,4 +1,5 @@
-//! Range aggregates over a column that is entirely in memory.
+//! Evaluates window aggregates over row ranges of a column that is entirely in memory, for the sort-free window
+//! operator.
 //!
 //! Precomputed data is shared by all frames. Counts and sums are differences of prefix sums, and minimums and maximums
 //! are found without data-dependent branches.
@@ -43,7 +44,7 @@ impl<'a> RangeAggregator<'a> {
     }
 
     /// Evaluates `call` for frames whose bounds only move forward. `unbounded_start` is true if the frames start at the
-    /// entity's first row.
+    /// first row of their window partition.
     pub(super) fn evaluate(&mut self, call: &WindowCall, frames: &[FrameBounds], unbounded_start: bool) -> Result<ArrayRef> {
         let result = match call.function {
             WindowAggregate::Count => {
@@ -52,6 +53,7 @@ impl<'a> RangeAggregator<'a> {
             WindowAggregate::FloatSum => self.sums(frames, |prefix_sums, frame| prefix_sums.sum(frame.start..frame.end)),
             WindowAggregate::Mean => self
                 .sums(frames, |prefix_sums, frame| prefix_sums.sum_divided_by(frame.start..frame.end, self.count(frame).max(1))),
+            // Inverting all bits of the keys reverses their order, so the maximum becomes the minimum.
             WindowAggregate::Min => self.min_or_max(frames, !0)?,
             WindowAggregate::Max => self.min_or_max(frames, 0)?,
             WindowAggregate::CountDistinct | WindowAggregate::IntegerSum => None,

@@ -1,4 +1,5 @@
-//! Sort-free window evaluation for marked rows.
+//! Evaluates windows without a global sort when results are needed only for *marked* rows, that is, rows with a true
+//! flag column.
 //!
 //! The operator replaces both the window and the sort below it, as long as the task's input fits in memory. Otherwise
 //! it passes the buffered and remaining rows to a regular sort, which can spill.
@@ -78,6 +79,7 @@ impl ExecutionPlan for SortFreeWindowExec {
     }
 }
 
+/// Buffers all input and computes the results. Falls back to sorting if the buffer cannot hold or process the rows.
 async fn buffer_and_evaluate(
     mut input: SendableRecordBatchStream,
     mut buffer: WindowInputBuffer,
@@ -111,7 +113,14 @@ fn fall_back_to_sort(
     let rows: SendableRecordBatchStream = Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&spec.input), rows));
     let partition: Arc<dyn PartitionStream> =
         Arc::new(OneShotPartition { schema: Arc::clone(&spec.input), rows: Mutex::new(Some(rows)) });
-    let table = StreamingTableExec::try_new(Arc::clone(&spec.input), vec![partition], None, None::<LexOrdering>, false, None)?;
+    let table = StreamingTableExec::try_new(
+        Arc::clone(&spec.input),
+        vec![partition],
+        None,
+        None::<LexOrdering>,
+        /* infinite */ false,
+        None,
+    )?;
     let rows = SortExec::new(spec.sort.clone(), Arc::new(table)).execute(0, context)?;
     Ok(super::stream::sliding_window_stream(rows, Arc::clone(&spec.windows), Arc::clone(&spec.output)))
 }

@@ -46,6 +46,7 @@ pub(super) fn sliding_window_stream(
 /// The buffered columns, their window partitions, their `ORDER BY` positions, and the mask of rows to emit.
 type ChunkInput<'a> = (&'a [ArrayRef], &'a [Range<usize>], Option<&'a OrderPositions>, Option<&'a BooleanArray>);
 
+/// The state of [`sliding_window_stream`].
 struct SlidingWindowStream {
     input: SendableRecordBatchStream,
     windows: Arc<WindowSpec>,
@@ -67,6 +68,7 @@ struct RetainedRows {
     partition_start: usize,
     /// The frame bounds of the last row.
     last_frames: Vec<FrameBounds>,
+    /// The running state of each window function call.
     states: Vec<WindowCallState>,
 }
 
@@ -122,7 +124,8 @@ impl SlidingWindowStream {
     }
 }
 
-/// Returns the mask of marked rows. The last row is always included, because the next chunk continues from its frame.
+/// Returns the mask of the rows whose `marker_column` is true. The last row is always included, because the next chunk
+/// continues from its frame.
 fn output_row_mask(rows: &RecordBatch, marker_column: usize) -> BooleanArray {
     let (flags, last) = (rows.column(marker_column).as_boolean(), rows.num_rows() - 1);
     (0..rows.num_rows()).map(|row| Some(row == last || (flags.is_valid(row) && flags.value(row)))).collect()
@@ -154,12 +157,12 @@ impl RetainedRows {
     fn compute(
         &mut self,
         windows: &WindowSpec,
-        (columns, partitions, positions, wanted): ChunkInput<'_>,
+        (columns, partitions, positions, output_mask): ChunkInput<'_>,
         ready: Range<usize>,
     ) -> Result<Vec<ArrayRef>> {
         let (base, end) = (self.base, ready.end);
         let buffered_rows =
-            BufferedRows { base, partitions, partition_start: self.partition_start, positions, ready, row_mask: wanted };
+            BufferedRows { base, partitions, partition_start: self.partition_start, positions, ready, row_mask: output_mask };
         let frame_bounds: Vec<Vec<FrameBounds>> = windows
             .frames
             .iter()

@@ -1,7 +1,8 @@
-//! Confirms that a plan treats each bundle as it would treat the columns in it.
+//! Confirms that a plan treats each [bundle](super) (a struct column that stands for many columns of a wide table) as
+//! it would treat the columns in it.
 //!
-//! Bundles are chosen from the text alone. A query can still use columns without naming them, as GROUP BY ALL does, or match
-//! different ones by position, as UNION can. Such a query is planned again without bundles.
+//! Bundles are chosen from the SQL text alone. A query can still use columns without naming them, as GROUP BY ALL does,
+//! or match different ones by position, as UNION can. Such a query is planned again without bundles.
 
 use datafusion::common::DFSchema;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
@@ -9,7 +10,7 @@ use datafusion::logical_expr::{Distinct, Expr, Join, LogicalPlan};
 
 use super::whole_rows::is_set_operation;
 use super::{UNUSED, has_bundles, sort_key};
-use crate::bundle_schema::{PREFIX, members};
+use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members};
 
 /// Returns whether bundles only pass through the plan under their own names, break ties, or are compared with themselves.
 pub(in crate::sql) fn only_passes_bundles(plan: &LogicalPlan) -> bool {
@@ -45,6 +46,7 @@ fn is_pass_through(expr: &Expr) -> bool {
     }
 }
 
+/// Returns whether an expression reads or produces a bundle. The traversal stops at the first such use.
 fn uses_bundle(expr: &Expr) -> bool {
     let returns_bundle = |plan: &LogicalPlan| has_bundles(plan.schema().as_arrow());
     let search = expr.apply(|expr| {
@@ -53,8 +55,8 @@ fn uses_bundle(expr: &Expr) -> bool {
             Expr::ScalarFunction(call) if call.name() == sort_key::NAME && call.args.iter().all(is_pass_through) => {
                 TreeNodeRecursion::Jump
             }
-            Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => continue_if(!column.name.starts_with(PREFIX)),
-            Expr::Alias(alias) => continue_if(!alias.name.starts_with(PREFIX)),
+            Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => continue_if(!column.name.starts_with(BUNDLE_PREFIX)),
+            Expr::Alias(alias) => continue_if(!alias.name.starts_with(BUNDLE_PREFIX)),
             Expr::ScalarSubquery(subquery) => continue_if(!returns_bundle(&subquery.subquery)),
             Expr::InSubquery(predicate) => continue_if(!returns_bundle(&predicate.subquery.subquery)),
             Expr::SetComparison(predicate) => continue_if(!returns_bundle(&predicate.subquery.subquery)),
@@ -67,7 +69,7 @@ fn uses_bundle(expr: &Expr) -> bool {
 /// Returns whether both schemas have the same bundles at the same positions.
 fn have_same_bundles(first: &DFSchema, second: &DFSchema) -> bool {
     first.fields().len() == second.fields().len()
-        && first.fields().iter().zip(second.fields()).all(|(first, second)| members(first) == members(second))
+        && first.fields().iter().zip(second.fields()).all(|(first, second)| bundle_members(first) == bundle_members(second))
 }
 
 fn continue_if(condition: bool) -> TreeNodeRecursion {

@@ -1,9 +1,10 @@
-//! Chooses the bundles of a query.
+//! Chooses the [bundles](super) of a query: the struct columns that stand for many columns of a wide table during
+//! planning.
 //!
-//! A bundle is a run of columns that occur together, in the same order, in every table and every SELECT list that has one of
-//! them, and nowhere else in the SQL. Replacing the run by one column therefore keeps the order of the result's columns and of
-//! the columns that break ties. Bundles are defined by names, so tables with the same columns get the same bundles, as
-//! UNION ALL needs.
+//! A bundle is a run of columns that occur together, in the same order, in every table and every SELECT list that has
+//! one of them, and nowhere else in the SQL. Replacing the run by one column therefore keeps the order of the result's
+//! columns and of the columns that break ties. Bundles are defined by names, so tables with the same columns get the
+//! same bundles, as UNION ALL needs.
 //!
 //! A table whose column order cannot affect the result is first rearranged to the order of the SELECT lists.
 
@@ -20,7 +21,7 @@ use sheaf_formats::types::WIDE_COLUMNS;
 use super::UNUSED;
 use super::table::BundledTable;
 use super::usage::{NameUsage, bare_column, have_same_qualifier};
-use crate::bundle_schema::PREFIX;
+use crate::bundle_schema::BUNDLE_PREFIX;
 use crate::sql::{SqlTable, SqlView};
 use crate::walk::walk;
 
@@ -44,6 +45,7 @@ impl ColumnBundles {
         }
         let usage = NameUsage::read(views, query)?;
         let tables: Vec<&SqlTable> = tables.iter().filter(|table| usage.occurrences.contains_key(&table.name)).collect();
+        // The column names of each table, followed by those of each SELECT list.
         let mut lists: Vec<Vec<&str>> = Vec::new();
         for table in &tables {
             let order = column_order(&usage, &table.name, &table.schema);
@@ -108,7 +110,7 @@ impl ColumnBundles {
         while let Some(first) = names.first() {
             let run = self.runs.get(*first).filter(|run| names.get(..run.len()).is_some_and(|start| run.iter().eq(start)));
             let length = run.map_or(1, Vec::len);
-            parts.push((run.map(|_| format!("{PREFIX}({first} to {})", names[length - 1])), length));
+            parts.push((run.map(|_| format!("{BUNDLE_PREFIX}({first} to {})", names[length - 1])), length));
             names = &names[length..];
         }
         parts
@@ -160,6 +162,7 @@ fn find_unbundlable_columns<'a>(tables: &[&'a SqlTable], usage: &'a NameUsage, l
     excluded_columns
 }
 
+/// A visitor that replaces the bundled columns of each SELECT list by their bundle.
 struct ListRewriter<'a>(&'a ColumnBundles);
 
 impl VisitorMut for ListRewriter<'_> {
@@ -183,6 +186,7 @@ impl VisitorMut for ListRewriter<'_> {
     }
 }
 
+/// Returns the SELECT item that refers to the bundle `name`.
 fn bundle_item(qualifier: &[Ident], name: String) -> SelectItem {
     let name = Ident::with_quote('"', name);
     SelectItem::UnnamedExpr(match qualifier {

@@ -1,4 +1,6 @@
-//! The operator that bundles the columns of a scan, or expands the bundles of a result.
+//! The operator that packs the columns of a scan into [bundles](super), or expands the bundles of a result.
+//!
+//! A bundle is a struct column that stands for many columns of a wide table, which keeps planning fast.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use sheaf_formats::batches;
 
 use super::{bundle_field, flat_schema};
-use crate::bundle_schema::members;
+use crate::bundle_schema::bundle_members;
 use crate::size_estimate::estimate_row_width;
 use crate::unary;
 use crate::unary::unknown_partitioning;
@@ -39,7 +41,7 @@ pub enum BatchLayout {
     Bundled(Vec<ColumnRun>),
     /// Each bundle is replaced by its columns.
     Flat,
-    /// Like `Flat`, with every column cast to the type that it has in prepared rows.
+    /// Like `Flat`, with every column cast to the type that it has in prepared rows, which are the input of training.
     Prepared,
 }
 
@@ -65,11 +67,11 @@ impl BatchLayout {
     }
 
     /// Converts a batch with the schema `input` to this layout, whose schema is `output`.
-    pub(super) fn arrange(&self, batch: &RecordBatch, input: &Schema, output: &SchemaRef) -> Result<RecordBatch> {
+    pub(super) fn convert_batch(&self, batch: &RecordBatch, input: &Schema, output: &SchemaRef) -> Result<RecordBatch> {
         let mut columns = Vec::with_capacity(output.fields().len());
         if let Self::Bundled(runs) = self {
             for ((_, arrays), field) in split_runs(runs, batch.columns()).zip(output.fields()) {
-                columns.push(match members(field) {
+                columns.push(match bundle_members(field) {
                     Some(fields) => {
                         Arc::new(StructArray::try_new(fields.clone(), arrays.into_iter().cloned().collect(), None)?) as ArrayRef
                     }
@@ -78,7 +80,7 @@ impl BatchLayout {
             }
         } else {
             for (array, field) in batch.columns().iter().zip(input.fields()) {
-                match members(field) {
+                match bundle_members(field) {
                     Some(_) => columns.extend(expand_array(array)?),
                     None => columns.push(Arc::clone(array)),
                 }
@@ -100,7 +102,7 @@ fn split_runs<'a, T>(runs: &'a [ColumnRun], items: &'a [T]) -> impl Iterator<Ite
 
 /// Returns the rows with each bundle replaced by its columns.
 pub fn expand_rows(rows: &RecordBatch) -> Result<RecordBatch> {
-    BatchLayout::Flat.arrange(rows, rows.schema_ref(), &Arc::new(flat_schema(rows.schema_ref())))
+    BatchLayout::Flat.convert_batch(rows, rows.schema_ref(), &Arc::new(flat_schema(rows.schema_ref())))
 }
 
 /// Returns the columns in a bundle. They are null where an outer join made the bundle null.
@@ -187,7 +189,7 @@ impl ExecutionPlan for BundleExec {
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let (layout, input, output) = (Arc::clone(&self.layout), self.input.schema(), self.schema());
-        let batches = self.input.execute(partition, context)?.map(move |batch| layout.arrange(&batch?, &input, &output));
+        let batches = self.input.execute(partition, context)?.map(move |batch| layout.convert_batch(&batch?, &input, &output));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }
 }

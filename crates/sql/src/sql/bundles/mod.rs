@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 
-use crate::bundle_schema::{flat_fields, members};
+use crate::bundle_schema::{bundle_members, flat_fields};
 pub(super) use check::only_passes_bundles;
 pub(super) use choose::ColumnBundles;
 pub use exec::{BatchLayout, BundleExec, ColumnRun, expand_rows};
@@ -47,7 +47,7 @@ const UNUSED: &str = "__sheaf_columns(unused)";
 
 /// Returns whether a schema has a bundle.
 pub fn has_bundles(schema: &Schema) -> bool {
-    schema.fields().iter().any(|field| members(field).is_some())
+    schema.fields().iter().any(|field| bundle_members(field).is_some())
 }
 
 /// Returns the schema with each bundle replaced by its columns.

@@ -1,4 +1,5 @@
-//! Expands the bundles of a result above the optimized physical plan, so that no optimizer rule sees the wide rows.
+//! Expands the [bundles](super) of a result (struct columns that stand for many columns of a wide table) above the
+//! optimized physical plan, so that no optimizer rule sees the wide rows.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -14,12 +15,13 @@ use datafusion::physical_planner::{DefaultPhysicalPlanner, PhysicalPlanner};
 
 use super::exec::{BatchLayout, BundleExec};
 use super::has_bundles;
-use crate::bundle_schema::columns_of;
+use crate::bundle_schema::expand_bundle;
 use crate::deadline;
 
 /// Returns the plan with each bundle of its result replaced by its columns. The returned plan must stay the root.
 ///
-/// If `prepared` is set, the columns are also converted to the types of prepared rows. A plan without bundles is unchanged.
+/// If `prepared` is set, the columns are also converted to the types of prepared rows, which are the input of training.
+/// A plan without bundles is unchanged.
 pub fn expand(plan: LogicalPlan, prepared: bool) -> Result<LogicalPlan> {
     if !has_bundles(plan.schema().as_arrow()) {
         return Ok(plan);
@@ -46,6 +48,7 @@ fn layout(prepared: bool) -> BatchLayout {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct BundleExpansion {
     input: LogicalPlan,
+    /// Whether the columns are also cast to the types of prepared rows.
     prepared: bool,
     schema: DFSchemaRef,
 }
@@ -53,7 +56,7 @@ struct BundleExpansion {
 impl BundleExpansion {
     fn try_new(input: LogicalPlan, prepared: bool) -> Result<Self> {
         let output = layout(prepared).output_schema(input.schema().as_arrow())?;
-        let qualifiers = input.schema().iter().flat_map(|(table, field)| vec![table.cloned(); columns_of(field).len()]);
+        let qualifiers = input.schema().iter().flat_map(|(table, field)| vec![table.cloned(); expand_bundle(field).len()]);
         let schema = Arc::new(DFSchema::from_field_specific_qualified_schema(qualifiers.collect(), &output)?);
         Ok(Self { input, prepared, schema })
     }

@@ -1,7 +1,8 @@
 //! `tie_breaker(column, …)`: one binary sort key that orders rows as all its arguments do, ascending with nulls last.
 //!
-//! A bundle counts as the columns in it. Sorting by the struct itself would differ: a null struct does not tie with a struct of
-//! nulls. The function also replaces long lists of sort keys, which DataFusion plans in quadratic time.
+//! A [bundle](super), which is a struct that stands for many columns of a wide table, counts as the columns in it.
+//! Sorting by the struct itself would differ: a null struct does not tie with a struct of nulls. The function also
+//! replaces long lists of sort keys, which DataFusion plans in quadratic time.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,17 +14,17 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 
 use super::exec::expand_array;
-use crate::bundle_schema::members;
+use crate::bundle_schema::bundle_members;
 
 /// The name of the function.
 pub(super) const NAME: &str = "tie_breaker";
 
-/// Returns the function.
+/// Returns the `tie_breaker` UDF.
 pub(crate) fn tie_breaker() -> ScalarUDF {
     ScalarUDF::new_from_impl(TieBreaker)
 }
 
-/// Returns the arguments of a call of the function, or any other expression by itself.
+/// Returns the arguments of `key` if it is a `tie_breaker` call, and otherwise `key` itself.
 pub(in crate::sql) fn compared_values(key: &Expr) -> &[Expr] {
     match key {
         Expr::ScalarFunction(call) if call.name() == NAME => &call.args,
@@ -52,7 +53,7 @@ impl ScalarUDFImpl for TieBreaker {
         let mut columns = Vec::new();
         for (value, field) in args.args.into_iter().zip(&args.arg_fields) {
             let array = value.into_array(args.number_rows)?;
-            if members(field).is_some() {
+            if bundle_members(field).is_some() {
                 columns.extend(expand_array(&array)?);
             } else {
                 columns.push(array);

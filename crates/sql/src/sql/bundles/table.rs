@@ -1,4 +1,5 @@
-//! A table whose runs of columns appear as bundles.
+//! A `TableProvider` that presents consecutive columns of a wide table as single struct columns, called
+//! [bundles](super), to keep planning fast.
 
 use std::sync::Arc;
 
@@ -57,7 +58,7 @@ pub fn bundle_rows(plan: &LogicalPlan, rows: &RecordBatch) -> Result<RecordBatch
     })?;
     let Some(table) = bundled_table else { return Ok(rows.clone()) };
     let runs = table.columns.into_iter().map(|(bundle, positions)| ColumnRun { bundle, positions });
-    BatchLayout::Bundled(runs.collect()).arrange(rows, rows.schema_ref(), &table.schema)
+    BatchLayout::Bundled(runs.collect()).convert_batch(rows, rows.schema_ref(), &table.schema)
 }
 
 #[async_trait]

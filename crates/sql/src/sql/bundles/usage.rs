@@ -1,5 +1,6 @@
 //! Name usage analysis: finds the names that a query and its views use only as bare items of SELECT lists, or not at
-//! all.
+//! all. Such columns can be grouped into [bundles](super), the struct columns that keep the plans of wide tables
+//! narrow.
 //!
 //! Names are counted in the token stream, so a use in any clause is detected, even in a clause that this module does
 //! not know.
@@ -14,7 +15,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
-use crate::bundle_schema::PREFIX;
+use crate::bundle_schema::BUNDLE_PREFIX;
 use crate::sql::{SqlView, parse};
 use crate::walk::walk;
 
@@ -44,7 +45,7 @@ impl NameUsage {
         let mut replaced_tables = HashSet::new();
         let views = views.iter().map(|view| (view.sql.as_str(), view.replaces_existing.then_some(&view.name)));
         for (sql, replaced_table) in views.chain([(query, None)]) {
-            let mut statement = parse::parse(sql, "").ok().filter(|_| !sql.contains(PREFIX))?;
+            let mut statement = parse::parse(sql, "").ok().filter(|_| !sql.contains(BUNDLE_PREFIX))?;
             // Track wildcards per statement. The flag of the earlier statements is merged back below.
             let had_wildcard = std::mem::take(&mut usage.has_wildcard);
             if walk(&mut statement, &mut usage).is_break() {

@@ -1,8 +1,9 @@
-//! Compares bundles as the columns in them would be compared, for DISTINCT, UNION, INTERSECT and EXCEPT.
+//! Compares [bundles](super) (struct columns that stand for many columns of a wide table) as the columns in them would
+//! be compared, for DISTINCT, UNION, INTERSECT and EXCEPT.
 //!
-//! These treat two nulls as equal, compare NaN by its bits, and turn -0.0 into 0.0. Arrow's row format, in which DataFusion groups
-//! structs, does the same except for two cases, which `normalize_bundle` removes: it tells -0.0 from 0.0, and the null bundle of an
-//! outer join from a bundle of nulls.
+//! These operations treat two nulls as equal, compare NaN by its bits, and turn -0.0 into 0.0. Arrow's row format, in
+//! which DataFusion groups structs, does the same except for two cases, which `normalize_bundle` removes: it
+//! distinguishes -0.0 from 0.0, and the null bundle of an outer join from a bundle of nulls.
 
 use std::sync::{Arc, LazyLock};
 
@@ -19,7 +20,7 @@ use datafusion::logical_expr::{
 use super::exec::expand_array;
 use super::has_bundles;
 use super::sort_key::tie_breaker;
-use crate::bundle_schema::{PREFIX, members};
+use crate::bundle_schema::{BUNDLE_PREFIX, bundle_members};
 
 /// Returns the function `normalize_bundle`.
 pub(crate) fn normalize_bundle() -> ScalarUDF {
@@ -39,7 +40,7 @@ pub(in crate::sql) fn normalize_compared_bundles(plan: LogicalPlan) -> Result<Lo
         LogicalPlan::Distinct(Distinct::All(input)) if has_bundles(input.schema().as_arrow()) => {
             let columns = input.schema().iter().map(|(table, field)| {
                 let column = Expr::Column(Column::from((table, field)));
-                match members(field) {
+                match bundle_members(field) {
                     Some(_) => normalize_bundle().call(vec![column]).alias_qualified(table.cloned(), field.name()),
                     None => column,
                 }
@@ -59,7 +60,7 @@ pub(in crate::sql) fn normalize_compared_bundles(plan: LogicalPlan) -> Result<Lo
 /// Replaces a bundle by its bytes in the row format, which every join operator can compare.
 fn join_key(key: Expr) -> Expr {
     match key.try_as_col() {
-        Some(column) if column.name.starts_with(PREFIX) => tie_breaker().call(vec![normalize_bundle().call(vec![key])]),
+        Some(column) if column.name.starts_with(BUNDLE_PREFIX) => tie_breaker().call(vec![normalize_bundle().call(vec![key])]),
         _ => key,
     }
 }

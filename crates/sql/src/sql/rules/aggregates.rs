@@ -101,6 +101,7 @@ pub(super) fn rewrite(node: Aggregate) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::yes(restore_schema::restore_columns(LogicalPlan::Aggregate(node), &original_schema)?))
 }
 
+/// Makes one aggregate call deterministic, or rejects it.
 fn rewrite_call(expr: Expr, node: &Aggregate) -> Result<Expr> {
     let mut call = match expr.unalias() {
         Expr::AggregateFunction(call) => call,

@@ -55,7 +55,7 @@ pub(super) fn rewrite_aggregate(call: &mut AggregateFunction, schema: &DFSchema)
     match (call.func.name(), call.params.args.as_slice()) {
         // Take the first value in order of length. The interval itself breaks ties.
         (name @ ("min" | "max"), [interval]) => {
-            let sort_expr = |expr: Expr| expr.sort(name == "min", false);
+            let sort_expr = |expr: Expr| expr.sort(name == "min", /* nulls_first */ false);
             call.params.order_by = vec![sort_expr(length_expr(interval.clone(), schema)?), sort_expr(interval.clone())];
             call.params.distinct = false;
             call.func = first_last::first_value_udaf();
@@ -72,6 +72,7 @@ pub(super) fn rewrite_aggregate(call: &mut AggregateFunction, schema: &DFSchema)
     Ok(())
 }
 
+/// Returns whether the operator compares its operands.
 pub(super) fn is_comparison(op: Operator) -> bool {
     use Operator as O;
     matches!(op, O::Eq | O::NotEq | O::Lt | O::LtEq | O::Gt | O::GtEq | O::IsDistinctFrom | O::IsNotDistinctFrom)

@@ -2,43 +2,6 @@
 //!
 //! A result must depend only on the query's inputs, and not on partitioning, hash seeds, arrival order, the clock or
 //! randomness. The rewrites form one idempotent DataFusion analyzer rule, with one file per part.
-//!
-//! | SQL | Treatment | Module |
-//! |---|---|---|
-//! | `random()`, `uuid()` and other volatile functions | rejected, suggesting `hash_random(seed, key…)` | `volatile` |
-//! | `now()`, `current_…`, `$now` | fixed at the job's timestamp | `functions` |
-//! | time zones | UTC in every session; AT TIME ZONE uses the built-in time zone database | `session` |
-//! | LIMIT, OFFSET, FETCH | require ORDER BY; ties are broken by all other required columns | `limit` |
-//! | DISTINCT ON | requires ORDER BY; ties are broken by the selected columns | `distinct_on` |
-//! | `row_number`, `ntile`, `lag`, `lead`, `first_value`, `last_value`, `nth_value`, `array_agg`, `string_agg` and ROWS frames as windows | require ORDER BY; ties are broken by all other required columns | `windows` |
-//! | `rank`, `dense_rank`, `percent_rank`, `cume_dist`, and RANGE and GROUPS frames of other functions | unchanged, because they are defined in terms of peers | `windows` |
-//! | `first_value`, `last_value`, `nth_value`, `array_agg` and `string_agg` as aggregates | require ORDER BY; ties are broken by their arguments | `aggregates` |
-//! | `any_value` | replaced by `min` | `aggregates` |
-//! | `approx_percentile_cont`, `approx_median` | computed exactly, with the same type; the weighted form is rejected, because t-digests depend on merge order | `aggregates` |
-//! | `approx_distinct` | unchanged: registers merge by maximum and the hash has a fixed seed | `aggregates` |
-//! | `min`, `max` of floats | use a total order; DataFusion's handling of NaN and signed zeros depends on row order | `functions::min_max_total_order` |
-//! | `sum`, `avg`, `var…` and others of floats | exact in any order, and never split into sums of sums | `functions`, `optimizer` |
-//! | `median`, `percentile_cont`, `bit_…`, `bool_…`, `count` | unchanged: they use a total order or are commutative | |
-//! | GROUP BY, DISTINCT, UNION, INTERSECT, EXCEPT on floats | unchanged: −0.0 becomes 0.0 before rows are grouped | |
-//! | ORDER BY in a subquery without LIMIT | has no effect and is dropped; `array_agg` over it still needs its own | |
-//! | top-level ORDER BY | made total, as for LIMIT; dropped with a warning if the rows are stored | `limit` |
-//! | LIMIT in a correlated subquery, a view or a CTE | treated like any other LIMIT | |
-//! | WITH RECURSIVE | rejected, because termination depends on the data | `sql::parse` |
-//! | map, struct and array functions | unchanged: they preserve the order of their input | |
-//! | `md5`, `sha…`, `digest` | unchanged: they are fixed functions, and `hash_random` is the only seeded hash | |
-//! | `version()`, `input_file_name()`, `file_row_index()` | rejected, because they depend on the build or the file layout | `volatile` |
-//! | intervals | compared by length | `intervals` |
-//! | dates and timestamps of any year | compared with nanosecond timestamps without overflow | `timestamps` |
-//! | a number cast to TIMESTAMP | read as seconds since 1970, whatever its type | `timestamps` |
-//! | `+ - * / %` of numbers | overflow is an error; there is one canonical NaN, which sorts above all numbers | `arithmetic` |
-//! | scalar subqueries | return one value, or fail | `subqueries` |
-//! | correlated and lateral subqueries | rewritten so that DataFusion decorrelates them correctly, or rejected | `correlation`, `correlated_aggregates` |
-//! | fields of a null struct or map | null | `struct_fields` |
-//! | a date compared with a number, Java date patterns, `substr` from a negative start | rejected | `pitfalls` |
-//! | an aggregate or window function that is not listed here | rejected | `aggregates`, `windows` |
-//!
-//! Whether a runtime error such as division by zero occurs may depend on the plan. Such an error fails the job; it
-//! never changes a result.
 
 mod aggregates;
 mod arithmetic;
@@ -156,10 +119,11 @@ pub(super) fn enforce_expr_semantics(expr: Expr, schema: &DFSchema) -> Result<Ex
     })
 }
 
+/// Converts an error to a [`JobError`], keeping the hint of a [`RejectedSqlError`] separate.
 fn to_job_error(error: &DataFusionError, path: &str) -> JobError {
     match error.find_root() {
         DataFusionError::External(inner) => match inner.downcast_ref::<RejectedSqlError>() {
-            Some(rejection) => JobError::at(path, &rejection.what).hint(&rejection.remedy),
+            Some(rejection) => JobError::at(path, &rejection.problem).hint(&rejection.remedy),
             None => JobError::at(path, message(error)),
         },
         _ => JobError::at(path, message(error)),

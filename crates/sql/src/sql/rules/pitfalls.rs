@@ -31,7 +31,7 @@ const PATTERN_FIELDS: [(&str, &str); 17] = [
     ("a", "%p"),
 ];
 
-/// Returns an error for the first pitfall in an expression.
+/// Returns an error for the first misleading construct in an expression.
 pub(super) fn check(expr: &Expr, schema: &DFSchema) -> Result<()> {
     expr.apply(|expr| {
         match expr {

@@ -174,13 +174,13 @@ mod tests {
         let plan = scan("t").filter(col("b").gt(col("a"))).unwrap().project([col("c"), col("a")]).unwrap();
         let plan = plan.project([col("c")]).unwrap().build().unwrap();
         let mut required = RequiredColumnsByNode::analyze(&plan).unwrap();
-        let mut seen = Vec::new();
+        let mut visited = Vec::new();
         plan.apply(|node| {
-            seen.push(required.next(node));
+            visited.push(required.next(node));
             Ok(TreeNodeRecursion::Continue)
         })
         .unwrap();
-        assert_eq!(seen, [RequiredColumns::All, some(&[0]), some(&[2]), some(&[0, 1, 2])]);
+        assert_eq!(visited, [RequiredColumns::All, some(&[0]), some(&[2]), some(&[0, 1, 2])]);
     }
 
     #[test]

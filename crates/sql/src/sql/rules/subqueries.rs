@@ -32,7 +32,7 @@ use crate::workarounds::correlated_aggregates;
 use crate::workarounds::decorrelation::{DuplicateRows, lift_predicates, project};
 
 /// The alias for the join column of an IN subquery whose own name would be ambiguous.
-const MEMBER: &str = "__member";
+const IN_COLUMN_ALIAS: &str = "__member";
 
 /// Reduces each subquery in a node's expressions to a single value, preserving the node's column names.
 pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -53,8 +53,9 @@ pub(crate) fn rewrite(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             let name_preserver = NamePreserver::new(&node);
             node.map_expressions(|expr| {
                 let saved_name = name_preserver.save(&expr);
-                let expr = rewrite_correlated_aggregates(expr)?
-                    .transform_data(|expr| expr.transform_up(|e| subquery_to_value(e, &schema, true)))?;
+                let expr = rewrite_correlated_aggregates(expr)?.transform_data(|expr| {
+                    expr.transform_up(|e| subquery_to_value(e, &schema, /* rewrite_exists */ true))
+                })?;
                 Ok(expr.update_data(|e| saved_name.restore(e)))
             })
         }
@@ -93,7 +94,11 @@ fn move_subqueries_into_input(node: &LogicalPlan) -> Result<Transformed<LogicalP
             }
             let name = format!("__subquery_{}", columns.len());
             columns.push(e.alias(&name));
-            Ok(Transformed::new(Expr::Column(Column::new_unqualified(name)), true, TreeNodeRecursion::Jump))
+            Ok(Transformed::new(
+                Expr::Column(Column::new_unqualified(name)),
+                /* transformed */ true,
+                TreeNodeRecursion::Jump,
+            ))
         })?;
         exprs.push(if matches!(node, LogicalPlan::Sort(_)) { rewritten.data } else { saved_name.restore(rewritten.data) });
     }
@@ -114,6 +119,8 @@ fn has_subquery(node: &LogicalPlan) -> Result<bool> {
 /// Rewrites one conjunct of a WHERE clause. An uncorrelated NOT IN is left to become a null-aware anti join.
 fn rewrite_conjunct(expr: Expr, schema: &DFSchema) -> Result<Expr> {
     match expr {
+        // The anti join needs a subquery that is uncorrelated, may have several rows and is not constant, and a left
+        // operand that reads a column.
         Expr::InSubquery(in_subquery)
             if in_subquery.negated
                 && !has_exactly_one_row(&in_subquery.subquery.subquery)
@@ -146,7 +153,7 @@ fn rewrite_predicate(expr: Expr, schema: &DFSchema) -> Result<Expr> {
         Expr::InSubquery(in_subquery) if can_become_join(&in_subquery) => {
             Ok(Expr::InSubquery(prepare_in_subquery(in_subquery, schema)?))
         }
-        other => Ok(other.transform_up(|e| subquery_to_value(e, schema, false))?.data),
+        other => Ok(other.transform_up(|e| subquery_to_value(e, schema, /* rewrite_exists */ false))?.data),
     }
 }
 
@@ -159,7 +166,7 @@ fn can_become_join(in_subquery: &InSubquery) -> bool {
 
 /// Prepares an IN subquery to become a join, and rewrites any subqueries in its left operand.
 fn prepare_in_subquery(in_subquery: InSubquery, schema: &DFSchema) -> Result<InSubquery> {
-    let expr = in_subquery.expr.transform_up(|e| subquery_to_value(e, schema, false))?.data;
+    let expr = in_subquery.expr.transform_up(|e| subquery_to_value(e, schema, /* rewrite_exists */ false))?.data;
     let subquery = Subquery {
         subquery: Arc::new(with_unique_column_name(unordered_plan(&in_subquery.subquery), schema)?),
         ..in_subquery.subquery
@@ -175,14 +182,14 @@ fn with_unique_column_name(plan: LogicalPlan, outer: &DFSchema) -> Result<Logica
     }
     let (table, field) = plan.schema().qualified_field(0);
     let is_name_taken = outer.iter().any(|(qualifier, other)| qualifier.is_none() && other.name() == field.name());
-    if field.name() == MEMBER || (table.is_some() && !is_name_taken) {
+    if field.name() == IN_COLUMN_ALIAS || (table.is_some() && !is_name_taken) {
         return Ok(plan);
     }
     // Rename in two projections. DataFusion also looks up the columns that the top projection reads, and a correlated
     // predicate can bring the original name back up.
     let intermediate_column = first_column(&plan).alias("__given");
     let plan = LogicalPlan::Projection(Projection::try_new(vec![intermediate_column], Arc::new(plan))?);
-    let member = first_column(&plan).alias(MEMBER);
+    let member = first_column(&plan).alias(IN_COLUMN_ALIAS);
     Ok(LogicalPlan::Projection(Projection::try_new(vec![member], Arc::new(plan))?))
 }
 
@@ -290,7 +297,7 @@ fn has_equal_row(expr: &Expr, subquery: &Subquery, schema: &DFSchema) -> Result<
         other => Ok(Transformed::no(other)),
     })?;
     // The subquery may read the same table as the outer query, so its column needs a name of its own.
-    let members = project(unordered_plan(subquery), vec![first_column(&subquery.subquery).alias(MEMBER)])?;
+    let members = project(unordered_plan(subquery), vec![first_column(&subquery.subquery).alias(IN_COLUMN_ALIAS)])?;
     let is_equal = first_column(&members).eq(outer_expr.data);
     let plan = lift_predicates(LogicalPlanBuilder::from(members).filter(is_equal)?.build()?, DuplicateRows::Ignored, schema)?;
     aggregate_subquery(&Subquery { subquery: Arc::new(plan), ..subquery.clone() }, bool_or(lit(true)))

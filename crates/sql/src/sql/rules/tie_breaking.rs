@@ -36,15 +36,17 @@ pub(super) fn break_ties_by_columns(
         if !existing_keys.contains(&column) && !field.data_type().is_null() {
             let key = Expr::Column(column);
             check_sortable(&key, field.data_type())?;
-            has_bundle |= bundle_schema::members(field).is_some();
+            has_bundle |= bundle_schema::bundle_members(field).is_some();
             keys.push(key);
         }
     }
+    // A bundle is a struct that stands for many columns of a wide table. It must be sorted by those columns, which
+    // `tie_breaker` does.
     if has_bundle || keys.len() >= COMBINED_KEY_THRESHOLD {
         keys = vec![sort_key::tie_breaker().call(keys)];
     }
     // Sort ascending, with nulls last.
-    order.extend(keys.into_iter().map(|key| key.sort(true, false)));
+    order.extend(keys.into_iter().map(|key| key.sort(/* asc */ true, /* nulls_first */ false)));
     Ok(())
 }
 
@@ -63,6 +65,7 @@ pub(super) fn break_ties_by_exprs<'a>(
     Ok(())
 }
 
+/// Appends `expr` to `order`, unless it is already there or is constant.
 fn add_sort_key(order: &mut Vec<SortExpr>, expr: Expr, data_type: &DataType) -> Result<()> {
     let is_present = order.iter().any(|s| s.expr == expr);
     if is_present || data_type.is_null() || matches!(expr, Expr::Literal(..)) {
@@ -70,10 +73,11 @@ fn add_sort_key(order: &mut Vec<SortExpr>, expr: Expr, data_type: &DataType) -> 
     }
     check_sortable(&expr, data_type)?;
     // Sort ascending, with nulls last.
-    order.push(expr.sort(true, false));
+    order.push(expr.sort(/* asc */ true, /* nulls_first */ false));
     Ok(())
 }
 
+/// Rejects a sort key of a type that Arrow cannot sort.
 fn check_sortable(expr: &Expr, data_type: &DataType) -> Result<()> {
     if !RowConverter::supports_fields(&[SortField::new(data_type.clone())]) {
         return reject(

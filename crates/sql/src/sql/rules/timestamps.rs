@@ -71,6 +71,7 @@ fn has_mixed_precision<'e>(exprs: impl IntoIterator<Item = &'e Expr>, schema: &D
     has_nanoseconds && has_coarser_unit
 }
 
+/// Wraps a date or a timestamp coarser than nanoseconds in `time_in_range`. Other expressions are unchanged.
 fn saturating_cast(expr: Expr, schema: &DFSchema) -> Expr {
     match expr.get_type(schema) {
         Ok(DataType::Date32) => time_in_range().call(vec![expr]),

@@ -57,6 +57,7 @@ pub(super) fn rewrite(node: Window, required: &RequiredColumns) -> Result<Transf
     }
 }
 
+/// Makes one window call deterministic and serializable, or rejects it.
 fn rewrite_call(expr: Expr, node: &Window, required: &RequiredColumns) -> Result<Expr> {
     let mut call = match expr.unalias() {
         Expr::WindowFunction(call) => call,
@@ -238,6 +239,8 @@ fn order_requirement(call: &mut WindowFunction) -> Result<OrderRequirement> {
     }
 }
 
+/// Breaks ties in the call's ORDER BY by the required columns. Rejects a call without ORDER BY, or one whose frame has
+/// a RANGE or GROUPS offset.
 fn make_order_total(call: &mut WindowFunction, node: &Window, required: &RequiredColumns) -> Result<()> {
     let name = call.fun.name().to_owned();
     if call.params.order_by.is_empty() {

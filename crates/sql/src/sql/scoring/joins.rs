@@ -1,4 +1,7 @@
-//! Turns inner joins into outer joins, so that a table of labels does not remove the rows that have no label yet.
+//! Turns inner joins into outer joins when a model's training query is reused for scoring, so that a join with a table
+//! of labels does not remove the rows that have no label yet.
+//!
+//! A join is identified by its number in visiting order, which [`JoinCounter`] assigns.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,8 +27,8 @@ pub(super) struct JoinCounter {
 }
 
 impl JoinCounter {
-    /// Returns the SQL with outer joins for the join numbers in `optional_sides`, which holds the side that may lack a
-    /// matching row.
+    /// Returns the SQL with selected inner joins turned into outer joins. `optional_sides` maps the number of each such
+    /// join to the side that may lack a matching row.
     pub fn make_outer(&mut self, sql: &str, optional_sides: &BTreeMap<usize, JoinSide>) -> String {
         rewrite_text(sql, |statement| {
             let mut visitor = JoinVisitor { count: &mut self.count, optional_sides, is_changed: false };
@@ -45,7 +48,7 @@ impl JoinVisitor<'_> {
     fn visit_joins(&mut self, from: &mut TableWithJoins) {
         for join in &mut from.joins {
             let (JoinOperator::Join(constraint) | JoinOperator::Inner(constraint)) = &join.join_operator else { continue };
-            // Lateral joins stay, because their right side is computed from the left one.
+            // Lateral joins are not changed, because their right side is computed from the left one.
             let is_independent = matches!(
                 join.relation,
                 TableFactor::Table { args: None, .. }

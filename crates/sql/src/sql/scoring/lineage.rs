@@ -1,4 +1,12 @@
 //! Column lineage: the table columns that each output column and each predicate of a plan depends on.
+//!
+//! Scoring reuses a model's training query, and needs the lineage to tell what serves the features from what only
+//! serves the label. Three terms recur:
+//!
+//! * An *origin* is a source of values, such as a scanned column or the result of an aggregate.
+//! * A *marked predicate* is a WHERE conjunct that the `predicates` module has tagged with a number.
+//! * A *bundle* is one column that stands for many columns of a wide table during planning (see
+//!   [`crate::sql::bundles`]).
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,7 +18,7 @@ use datafusion::logical_expr::{BinaryExpr, Distinct, Expr, ExprSchemable, Join, 
 
 use super::joins::JoinSide;
 use super::predicates::unmark;
-use crate::bundle_schema::members;
+use crate::bundle_schema::bundle_members;
 
 /// Indices into [`ColumnLineage::origins`].
 pub(super) type OriginSet = BTreeSet<usize>;
@@ -27,7 +35,7 @@ pub(super) struct ScanColumn {
 pub(super) struct ValueSources {
     /// The origins in the same row. An aggregate, a window function or a subquery is an origin of its own.
     pub direct: OriginSet,
-    /// These origins, and all that they are computed from.
+    /// The direct origins, and all origins that they are computed from.
     pub transitive: OriginSet,
 }
 
@@ -43,7 +51,7 @@ pub(super) struct PredicateUse {
     /// The number in the predicate's marker.
     pub number: usize,
     pub sources: ValueSources,
-    /// Whether it is `IS NOT NULL`.
+    /// Whether the predicate is an `IS NOT NULL` test.
     pub is_null_check: bool,
     /// Whether a window, an aggregate, DISTINCT or LIMIT reads the rows that it keeps.
     pub affects_other_rows: bool,
@@ -78,6 +86,7 @@ pub(super) struct ColumnLineage {
     /// The column of each origin. `None` represents the result of an aggregate, a window function or a subquery, the
     /// input of a join, or a bundle of columns.
     pub origins: Vec<Option<ScanColumn>>,
+    /// The name and the sources of each output column.
     pub outputs: Vec<(String, ValueSources)>,
     pub predicates: Vec<PredicateUse>,
     pub joins: Vec<JoinUse>,
@@ -107,6 +116,7 @@ impl InputScope<'_> {
         }
     }
 
+    /// Returns the combined sources of all input columns that match `column`.
     fn find(&self, column: &Column) -> ValueSources {
         let mut matching_sources = ValueSources::default();
         for (qualifier, sources) in self.columns.get(&column.name).into_iter().flatten() {
@@ -121,7 +131,7 @@ impl InputScope<'_> {
 /// The consumer of a plan node's rows.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RowConsumer {
-    /// Each row goes to the result by itself.
+    /// The query result. No row affects another one.
     Result,
     /// A window, an aggregate, DISTINCT or LIMIT.
     OtherRows,
@@ -157,7 +167,7 @@ impl ColumnLineage {
     /// Records an output column, or each column of an output bundle.
     fn add_output(&mut self, field: &Field, mut sources: ValueSources) {
         let lengths = &self.bundle_lengths;
-        let Some(columns) = members(field) else {
+        let Some(columns) = bundle_members(field) else {
             expand_bundles(&mut sources.direct, lengths);
             expand_bundles(&mut sources.transitive, lengths);
             self.outputs.push((field.name().clone(), sources));
@@ -165,10 +175,10 @@ impl ColumnLineage {
         };
         // A bundle only passes through the plan, so each of its columns comes from the same column of the scanned bundles.
         for (index, column) in columns.iter().enumerate() {
-            let member = |origin: &usize| if lengths.contains_key(origin) { origin + 1 + index } else { *origin };
-            let [direct, all] =
-                [&sources.direct, &sources.transitive].map(|origins| origins.iter().map(member).collect::<OriginSet>());
-            self.outputs.push((column.name().clone(), ValueSources { direct, transitive: all }));
+            let member_origin = |origin: &usize| if lengths.contains_key(origin) { origin + 1 + index } else { *origin };
+            let [direct, transitive] =
+                [&sources.direct, &sources.transitive].map(|origins| origins.iter().map(member_origin).collect::<OriginSet>());
+            self.outputs.push((column.name().clone(), ValueSources { direct, transitive }));
         }
     }
 
@@ -262,6 +272,7 @@ impl ColumnLineage {
         }
     }
 
+    /// Returns the sources of each output column of a node, given those of its inputs.
     fn trace_outputs(&mut self, plan: &LogicalPlan, scope: &InputScope<'_>, inputs: Vec<Vec<ValueSources>>) -> Vec<ValueSources> {
         let width = plan.schema().fields().len();
         let by_position = |index: usize| {
@@ -293,6 +304,7 @@ impl ColumnLineage {
         }
     }
 
+    /// Adds the origin of a scanned column. A bundle also gets one origin for each of its columns.
     fn new_scan_origin(&mut self, table: &str, field: &Field) -> ValueSources {
         let scan_column = |field: &Field| {
             Some(ScanColumn {
@@ -301,13 +313,14 @@ impl ColumnLineage {
                 is_temporal: field.data_type().is_temporal(),
             })
         };
-        let Some(columns) = members(field) else { return self.new_origin(scan_column(field), OriginSet::new()) };
+        let Some(columns) = bundle_members(field) else { return self.new_origin(scan_column(field), OriginSet::new()) };
         self.bundle_lengths.insert(self.origins.len(), columns.len());
         let bundle = self.new_origin(None, OriginSet::new());
         self.origins.extend(columns.iter().map(|column| scan_column(column)));
         bundle
     }
 
+    /// Adds an origin that is computed from the origins `inputs`.
     fn new_origin(&mut self, column: Option<ScanColumn>, mut inputs: OriginSet) -> ValueSources {
         let origin = self.origins.len();
         self.origins.push(column);
@@ -330,18 +343,20 @@ impl ColumnLineage {
         self.new_origin(None, inputs)
     }
 
+    /// Returns the combined sources of several expressions.
     fn trace_all(&mut self, exprs: &[Expr], scope: &InputScope<'_>) -> ValueSources {
         let mut merged = ValueSources::default();
         exprs.iter().for_each(|expr| merged.add(&self.trace_computation(expr, scope)));
         merged
     }
 
+    /// Returns the sources of an expression, and records that the query computes with them.
     fn trace_computation(&mut self, expr: &Expr, scope: &InputScope<'_>) -> ValueSources {
         let mut sources = ValueSources::default();
-        let (mut subqueries, mut is_sensitive) = (Vec::new(), false);
+        let (mut subqueries, mut is_integer_sensitive) = (Vec::new(), false);
         // The visitor never fails.
         let _ = expr.apply(|node| {
-            is_sensitive |= needs_integers(node, &scope.schema);
+            is_integer_sensitive |= needs_integers(node, &scope.schema);
             match node {
                 Expr::Column(column) => sources.add(&scope.find(column)),
                 Expr::OuterReferenceColumn(_, column) => {
@@ -360,7 +375,7 @@ impl ColumnLineage {
             sources.add(&self.new_origin(None, outputs.into_iter().flat_map(|output| output.transitive).collect()));
         }
         self.computed.extend(&sources.transitive);
-        self.integer_sensitive.extend(sources.transitive.iter().filter(|_| is_sensitive));
+        self.integer_sensitive.extend(sources.transitive.iter().filter(|_| is_integer_sensitive));
         sources
     }
 }

@@ -1,6 +1,7 @@
 //! Adapts a model's SQL to the rows that it scores. Files, Arrow streams and HTTP requests all use this rewrite.
 //!
-//! The query is planned over the tables as training saw them, and its column lineage shows what the model depends on:
+//! The model's SQL is the query that prepared its training rows. It is planned over the tables as training saw them,
+//! and its column lineage shows what the model depends on:
 //!
 //! * Filters that only serve the label are removed, because new rows have no label. Inner joins that only supply the
 //!   label become outer joins.
@@ -163,7 +164,8 @@ pub fn adapt<'a>(
     })
 }
 
-/// Plans a query without the rules that make it reproducible. Those break ties by every column, including the label.
+/// Plans a query without the determinism rules, because they break ties by every column, including the label. Wide
+/// tables are planned with column bundles if possible.
 async fn plan_views(
     session: &SessionContext,
     job: &Job,
@@ -182,6 +184,7 @@ async fn plan_views(
     deadline::with_deadline(plan_in_scope(QueryScope::new(session, tables, None)?, job, query, now_ns)).await
 }
 
+/// Plans the views of `query` into `scope`, and then the query itself.
 async fn plan_in_scope(mut scope: QueryScope, job: &Job, query: &JobQuery, now_ns: i64) -> Result<LogicalPlan, JobError> {
     let view_registry = ViewRegistry::default();
     for view in &query.views {
@@ -192,7 +195,8 @@ async fn plan_in_scope(mut scope: QueryScope, job: &Job, query: &JobQuery, now_n
     Ok(plan_as_written(&scope, &view_registry, &query.text, &job.params, now_ns, "").await?.0)
 }
 
-/// Returns the SQL of the model's query and of the views before it, in the order of the job.
+/// Returns the SQL of the model's query and of the views before it, in the order of the job. `model_view` is the index
+/// of the view that holds the model's query, or `None` if that is the job's own query.
 fn model_statements(query: &mut JobQuery, model_view: Option<usize>) -> impl Iterator<Item = &mut String> {
     let views = query.views.iter_mut().take(model_view.map_or(usize::MAX, |index| index + 1)).map(|view| &mut view.sql);
     views.chain(model_view.is_none().then_some(&mut query.text))
@@ -203,7 +207,8 @@ fn count_joins(query: &JobQuery) -> usize {
     make_outer_joins(&mut query.clone(), None, &BTreeMap::new())
 }
 
-/// Turns some inner joins of the model's query and the views before it into outer joins. Returns the number of inner joins.
+/// Turns some inner joins of the model's query and the views before it into outer joins. `optional_sides` maps the
+/// index of each such join to the side that becomes optional. Returns the number of inner joins.
 fn make_outer_joins(query: &mut JobQuery, model_view: Option<usize>, optional_sides: &BTreeMap<usize, JoinSide>) -> usize {
     let mut counter = JoinCounter::default();
     for sql in model_statements(query, model_view) {
@@ -244,7 +249,11 @@ fn select_list(
         let is_label = job.columns.target.as_ref() == Some(name);
         if columns.iter().any(is_unavailable) {
             is_changed = true;
-        } else if is_label && !usage.label_filters.is_empty() && !input.keep.contains(name) && !input.features.contains(name) {
+        } else if is_label
+            && !usage.label_filters.is_empty()
+            && !input.passthrough_columns.contains(name)
+            && !input.features.contains(name)
+        {
             // The filters may have protected the label's expression from values on which it fails.
             items.push(format!("CAST(NULL AS DOUBLE) AS {}", quote(name)));
             is_changed = true;
@@ -271,6 +280,7 @@ fn select_from_model_query(query: &mut JobQuery, model_view: Option<usize>, list
     }
 }
 
+/// Quotes an SQL identifier.
 fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

@@ -13,6 +13,7 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Select, Value, Visit
 use super::printing::rewrite_text;
 use crate::walk::walk;
 
+/// The prefix of the string literal that carries a predicate's number.
 const MARKER: &str = "sheaf predicate ";
 
 /// Numbers the predicates of the statements that it is given, in order.
@@ -32,11 +33,12 @@ impl PredicateCounter {
         })
     }
 
-    /// Returns the SQL without the predicates of these numbers.
+    /// Returns the SQL without the predicates that have the given numbers.
     pub fn remove(&mut self, sql: &str, numbers: &BTreeSet<usize>) -> String {
         self.rewrite(sql, |number, _| numbers.contains(&number).then(|| Expr::value(Value::Boolean(true))))
     }
 
+    /// Calls `replace` with each predicate and its number, and substitutes the expression that it returns, if any.
     fn rewrite(&mut self, sql: &str, replace: impl FnMut(usize, &Expr) -> Option<Expr>) -> String {
         rewrite_text(sql, |statement| {
             let mut visitor = PredicateVisitor { count: &mut self.count, replace, depth: 0, is_changed: false };

@@ -12,7 +12,8 @@ use crate::walk::walk;
 /// Applies `change`, which returns whether it changed anything. Unchanged text is returned as it is, so that errors keep
 /// their line and column.
 pub(super) fn rewrite_text(sql: &str, change: impl FnOnce(&mut Statement) -> bool) -> String {
-    // The view of a `history` section is generated again when it is planned. Its filters and joins define features.
+    // A job file's `history` section (point-in-time features) becomes a view that is generated again when it is
+    // planned. Its filters and joins define features, so they must not change.
     if !matches!(HistorySpec::from_view(sql), Ok(None)) {
         return sql.to_owned();
     }

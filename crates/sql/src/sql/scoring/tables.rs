@@ -1,4 +1,7 @@
-//! Presents a new table to a model's query with the columns and types that it had in training.
+//! Adapts a table that is being scored to the columns and types that the model's query saw in training.
+//!
+//! [`TableComparison`] compares the new table with the schema recorded in the model, and builds a view that converts or
+//! fills in the columns that differ.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -55,7 +58,7 @@ impl<'a> TableComparison<'a> {
         names.filter(|name| !self.actual_types.contains_key(name)).map(|name| (self.name(), name))
     }
 
-    /// Returns the table as training saw it, followed by the extra columns.
+    /// Returns a table with the training columns and types, followed by the extra columns.
     pub fn with_training_schema(&self) -> SqlTable {
         let field =
             |(name, type_name): &(String, String)| Field::new(name, types::parse(type_name).unwrap_or(DataType::Null), true);
@@ -70,7 +73,7 @@ impl<'a> TableComparison<'a> {
     pub fn build_view(&self, usage: &QueryUsage<'_>, add_placeholders: bool, warnings: &mut Vec<String>) -> Option<SqlView> {
         let actual_names: Vec<&str> = self.actual_types.keys().copied().collect();
         let training_names: Vec<&str> = self.training_table.columns.iter().map(|(name, _)| name.as_str()).collect();
-        let (mut items, mut omitted_fields, mut is_changed) = (Vec::new(), Vec::new(), false);
+        let (mut select_items, mut omitted_fields, mut is_changed) = (Vec::new(), Vec::new(), false);
         for (name, type_name) in &self.training_table.columns {
             let (column, training_type) = ((self.name(), name.as_str()), types::parse(type_name));
             let value = match self.actual_types.get(name.as_str()) {
@@ -82,7 +85,7 @@ impl<'a> TableComparison<'a> {
                     quote(name)
                 }
                 Some(_) => {
-                    items.push(quote(name));
+                    select_items.push(quote(name));
                     continue;
                 }
                 None if add_placeholders
@@ -102,19 +105,19 @@ impl<'a> TableComparison<'a> {
                 None => continue,
             };
             let value = if training_type.is_some() {
-                as_trained::call(&value, name, type_name, &self.training_table.text)
+                as_trained::call(&value, name, type_name, &self.training_table.csv_options)
             } else {
                 value
             };
-            items.push(format!("{value} AS {}", quote(name)));
+            select_items.push(format!("{value} AS {}", quote(name)));
             is_changed = true;
         }
         let path = format!("tables.{}", self.name());
         if !omitted_fields.is_empty() {
             warnings.push(format!("{path}: no record has the field {}; it is null in every row", omitted_fields.join(" or ")));
         }
-        items.extend(self.extra_columns.iter().map(|field| quote(field.name())));
-        let sql = format!("SELECT {} FROM {}", items.join(", "), quote(self.name()));
+        select_items.extend(self.extra_columns.iter().map(|field| quote(field.name())));
+        let sql = format!("SELECT {} FROM {}", select_items.join(", "), quote(self.name()));
         is_changed.then(|| SqlView { name: self.name().to_owned(), sql, path, replaces_existing: true })
     }
 }
@@ -151,8 +154,8 @@ fn needs_conversion(
     }
 }
 
-/// Returns whether a query can compute with a file's own type, which may hold values that the training type cannot:
-/// fractions where training had integers, or numbers where it had strings.
+/// Returns whether a query can compute with the type found in a file, which may hold values that the training type
+/// cannot: fractions where training had integers, or numbers where it had strings.
 fn query_can_read(actual_type: &DataType, training_type: &DataType, is_integer_sensitive: bool) -> bool {
     match training_type {
         DataType::Utf8 => true,

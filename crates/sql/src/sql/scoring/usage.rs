@@ -1,4 +1,8 @@
-//! Decides from a query's lineage which filters and joins only serve the label, and which table columns scoring needs.
+//! Decides from the lineage of a model's query which filters and joins only serve the label, and which table columns
+//! scoring needs.
+//!
+//! Rows that are scored usually have no label yet, so such filters and joins must not remove them. An *origin* is a
+//! source of values, such as a scanned column or an aggregate (see [`ColumnLineage`]).
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -26,7 +30,7 @@ pub(super) struct QueryUsage<'a> {
     feature_origins: OriginSet,
     /// The origins of the target and the weight.
     label_origins: OriginSet,
-    /// The origins that identify the rows, or that a condition which stays depends on.
+    /// The origins that identify the rows, or that a retained filter or join condition depends on.
     row_origins: OriginSet,
 }
 
@@ -41,6 +45,8 @@ impl<'a> QueryUsage<'a> {
         let features = sources_of(lineage, &input.features);
         let label = sources_of(lineage, roles.target.iter().chain(&roles.weight));
         let identity = sources_of(lineage, roles.key.iter().chain(&roles.time).chain(&roles.group));
+        // The origins that the target or the weight reads directly, but no feature and no key, time or group column
+        // does.
         let label_only: OriginSet = &(&label.direct - &features.direct) - &identity.direct;
 
         let is_absent = |origin: &usize| {
@@ -58,10 +64,10 @@ impl<'a> QueryUsage<'a> {
                 return false;
             }
             // Other conditions on aggregates or times tend to define the population, as `snapshot_day = $day` does.
-            let is_plain = |origin: &usize| {
+            let is_plain_column = |origin: &usize| {
                 lineage.origins[*origin].as_ref().is_some_and(|column| !column.is_temporal || input.labels == LabelUse::Ignored)
             };
-            predicate.is_null_check || label_origins_read.all(is_plain)
+            predicate.is_null_check || label_origins_read.all(is_plain_column)
         };
         // A predicate in a view that is read twice is dropped only if both uses serve the label.
         let (label_uses, other_uses): (Vec<&PredicateUse>, Vec<&PredicateUse>) =
@@ -69,11 +75,11 @@ impl<'a> QueryUsage<'a> {
         let numbers = |uses: Vec<&PredicateUse>| uses.iter().map(|predicate| predicate.number).collect::<BTreeSet<_>>();
         let label_filters = &numbers(label_uses) - &numbers(other_uses);
 
-        let filters = lineage.predicates.iter().filter(|predicate| !label_filters.contains(&predicate.number));
+        let retained_filters = lineage.predicates.iter().filter(|predicate| !label_filters.contains(&predicate.number));
         let conditions: OriginSet = lineage
             .condition_origins
             .iter()
-            .chain(filters.flat_map(|predicate| &predicate.sources.transitive))
+            .chain(retained_filters.flat_map(|predicate| &predicate.sources.transitive))
             .copied()
             .collect();
         let required_origins =
@@ -99,12 +105,13 @@ impl<'a> QueryUsage<'a> {
             && self.feature_origins.contains(&other.marker)
     }
 
-    /// Returns whether, in addition, no key and no condition that stays reads that side.
+    /// Returns whether [`Self::supplies_label`] holds, and no key and no retained condition reads that side.
     pub fn only_supplies_label(&self, join: &JoinUse, side: JoinSide) -> bool {
         self.supplies_label(join, side) && !self.row_origins.contains(&join.split(side).0.marker)
     }
 }
 
+/// Returns the combined sources of the named output columns.
 fn sources_of<'n>(lineage: &ColumnLineage, names: impl IntoIterator<Item = &'n String>) -> ValueSources {
     let names: HashSet<&String> = names.into_iter().collect();
     let mut merged = ValueSources::default();

@@ -102,7 +102,7 @@ impl SyntaxRewriter<'_> {
         }
     }
 
-    fn rewrite_select(&mut self, select: &mut Select, order: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
+    fn rewrite_select(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>) -> Result<(), SyntaxRejection> {
         if select.flavor == SelectFlavor::FromFirstNoSelect && select.projection.is_empty() {
             select.projection.push(SelectItem::Wildcard(WildcardAdditionalOptions::default()));
         }
@@ -112,10 +112,10 @@ impl SyntaxRewriter<'_> {
         if !has_using && !select.projection.iter().any(wildcard::is_modified_wildcard) {
             return Ok(());
         }
-        let Some(tables) = self.rewrite_from(select)? else { return Ok(()) };
+        let Some(from_columns) = self.rewrite_from(select)? else { return Ok(()) };
         let items = std::mem::take(&mut select.projection);
-        select.projection = wildcard::expand(items, &tables, has_using)?;
-        self.replace_merged_columns(select, order, &tables);
+        select.projection = wildcard::expand(items, &from_columns, has_using)?;
+        self.replace_merged_columns(select, order_by, &from_columns);
         Ok(())
     }
 
@@ -135,8 +135,8 @@ impl SyntaxRewriter<'_> {
     }
 
     /// Replaces references to merged join columns in all clauses of a SELECT.
-    fn replace_merged_columns(&mut self, select: &mut Select, order: Option<&mut OrderBy>, tables: &FromClauseColumns) {
-        let mut merged_exprs = merged_columns::merged_columns(&[tables]);
+    fn replace_merged_columns(&mut self, select: &mut Select, order_by: Option<&mut OrderBy>, from_columns: &FromClauseColumns) {
+        let mut merged_exprs = merged_columns::merged_columns(&[from_columns]);
         if merged_exprs.is_empty() {
             return;
         }
@@ -153,18 +153,18 @@ impl SyntaxRewriter<'_> {
         merged_columns::replace_merged_references(&mut select.having, &merged_exprs, &mut self.resolver);
         merged_columns::replace_merged_references(&mut select.qualify, &merged_exprs, &mut self.resolver);
         // In DISTINCT ON and ORDER BY, output column names take precedence.
-        remove_output_names(&mut merged_exprs, select, tables);
+        remove_output_names(&mut merged_exprs, select, from_columns);
         if let Some(Distinct::On(on)) = &mut select.distinct {
             merged_columns::replace_merged_references(on, &merged_exprs, &mut self.resolver);
         }
-        if let Some(order) = order {
-            merged_columns::replace_merged_references(order, &merged_exprs, &mut self.resolver);
+        if let Some(order_by) = order_by {
+            merged_columns::replace_merged_references(order_by, &merged_exprs, &mut self.resolver);
         }
     }
 }
 
 /// Removes the names that are also output columns of the SELECT.
-fn remove_output_names(names: &mut MergedColumns, select: &Select, tables: &FromClauseColumns) {
+fn remove_output_names(names: &mut MergedColumns, select: &Select, from_columns: &FromClauseColumns) {
     let mut outputs = BTreeSet::new();
     for item in &select.projection {
         match item {
@@ -175,7 +175,7 @@ fn remove_output_names(names: &mut MergedColumns, select: &Select, tables: &From
                 outputs.extend(parts.last().map(|i| i.value.clone()));
             }
             SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), _) => {
-                outputs.extend(tables.table_columns(table).map(|c| c.name.clone()));
+                outputs.extend(from_columns.table_columns(table).map(|c| c.name.clone()));
             }
             _ => {}
         }

@@ -15,7 +15,7 @@ pub(super) fn expand_named_windows(select: &mut Select) -> Result<(), SyntaxReje
     let mut windows = BTreeMap::new();
     for NamedWindowDefinition(name, window) in &select.named_window {
         let spec = match window {
-            NamedWindowExpr::NamedWindow(base) => find(&windows, &base.value)?.clone(),
+            NamedWindowExpr::NamedWindow(base) => find_window(&windows, &base.value)?.clone(),
             NamedWindowExpr::WindowSpec(spec) => resolve_window(&windows, spec)?,
         };
         if windows.insert(name.value.clone(), spec).is_some() {
@@ -33,6 +33,7 @@ pub(super) fn expand_named_windows(select: &mut Select) -> Result<(), SyntaxReje
     }
 }
 
+/// The complete specification of each named window, by name.
 type Windows = BTreeMap<String, WindowSpec>;
 
 struct NamedWindowExpander {
@@ -60,7 +61,7 @@ impl VisitorMut for NamedWindowExpander {
             return ControlFlow::Continue(());
         }
         let spec = match over {
-            WindowType::NamedWindow(name) => find(&self.windows, &name.value).cloned(),
+            WindowType::NamedWindow(name) => find_window(&self.windows, &name.value).cloned(),
             WindowType::WindowSpec(spec) => resolve_window(&self.windows, spec),
         };
         match spec {
@@ -71,7 +72,7 @@ impl VisitorMut for NamedWindowExpander {
     }
 }
 
-fn find<'w>(windows: &'w Windows, name: &str) -> Result<&'w WindowSpec, SyntaxRejection> {
+fn find_window<'w>(windows: &'w Windows, name: &str) -> Result<&'w WindowSpec, SyntaxRejection> {
     windows.get(name).ok_or_else(|| {
         let window_names: Vec<_> = windows.keys().map(String::as_str).collect();
         (format!("the window `{name}` is not defined"), format!("known windows: {}", window_names.join(", ")))
@@ -81,7 +82,7 @@ fn find<'w>(windows: &'w Windows, name: &str) -> Result<&'w WindowSpec, SyntaxRe
 /// Returns `spec` merged with the named window that it extends, if any.
 fn resolve_window(windows: &Windows, spec: &WindowSpec) -> Result<WindowSpec, SyntaxRejection> {
     let Some(name) = &spec.window_name else { return Ok(spec.clone()) };
-    let base = find(windows, &name.value)?;
+    let base = find_window(windows, &name.value)?;
     let conflicts = [
         (!spec.partition_by.is_empty(), "another PARTITION BY"),
         (!spec.order_by.is_empty() && !base.order_by.is_empty(), "another ORDER BY"),

@@ -50,6 +50,7 @@ impl FromClauseColumns {
         self.qualified.iter().filter(move |c| c.table.as_ref().map(|t| t.table()) == name.as_deref())
     }
 
+    /// Returns the index of the only visible column with this name.
     fn position(&self, name: &str) -> Result<usize, SyntaxRejection> {
         let mut positions = self.visible.iter().enumerate().filter(|(_, c)| c.name == name).map(|(i, _)| i);
         match (positions.next(), positions.next()) {
@@ -147,6 +148,7 @@ enum MergedValueSide {
     Either,
 }
 
+/// Returns the properties of a join, or `None` for join types whose constraint is not rewritten.
 fn join_parts(operator: &mut JoinOperator) -> Option<JoinParts<'_>> {
     use JoinOperator as J;
     let (constraint, merged_side, returns_left, returns_right) = match operator {
@@ -167,14 +169,13 @@ fn rewrite_join(
     operator: &mut JoinOperator,
     resolver: &mut ColumnResolver<'_>,
 ) -> Result<FromClauseColumns, SyntaxRejection> {
-    let Some(JoinParts { constraint, merged_side, returns_left: shows_left, returns_right: shows_right }) = join_parts(operator)
-    else {
+    let Some(JoinParts { constraint, merged_side, returns_left, returns_right }) = join_parts(operator) else {
         return Ok(left.concat(right));
     };
     let names = match constraint {
         JoinConstraint::Using(names) => names.iter().map(using_column_name).collect::<Result<Vec<_>, _>>()?,
         JoinConstraint::Natural => {
-            let is_in_right = |c: &&VisibleColumn| right.visible.iter().any(|right_index| right_index.name == c.name);
+            let is_in_right = |c: &&VisibleColumn| right.visible.iter().any(|right_column| right_column.name == c.name);
             left.visible.iter().filter(is_in_right).map(|c| c.name.clone()).collect()
         }
         JoinConstraint::On(condition) => {
@@ -183,6 +184,7 @@ fn rewrite_join(
         }
         JoinConstraint::None => Vec::new(),
     };
+    // Merge each pair of common columns into the position of the left one, and collect the equalities for ON.
     let mut equalities = Vec::with_capacity(names.len());
     for name in names {
         let (left_index, right_index) = (left.position(&name)?, right.position(&name)?);
@@ -198,7 +200,7 @@ fn rewrite_join(
     if matches!(constraint, JoinConstraint::Using(_) | JoinConstraint::Natural) {
         *constraint = JoinConstraint::On(balanced_conjunction(equalities));
     }
-    Ok(match (shows_left, shows_right) {
+    Ok(match (returns_left, returns_right) {
         (true, true) => left.concat(right),
         (true, false) => left,
         (false, _) => FromClauseColumns::from_columns(right.qualified),

@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::ast::{
 use super::SyntaxRejection;
 use super::using::FromClauseColumns;
 
+/// An output column's name and the expression that computes it.
 type NamedExpr = (String, Expr);
 
 /// Returns whether `item` is a `*` with a modifier that DataFusion would ignore.
@@ -85,14 +86,14 @@ fn apply_modifiers(mut columns: Vec<NamedExpr>, options: &WildcardAdditionalOpti
         }
     }
     for name in excluded_names(options) {
-        if !columns.iter().any(|(column_names, _)| *column_names == name) {
+        if !columns.iter().any(|(column_name, _)| *column_name == name) {
             return Err(missing_column_error(&columns, &name, "EXCLUDE or EXCEPT"));
         }
-        columns.retain(|(column_names, _)| *column_names != name);
+        columns.retain(|(column_name, _)| *column_name != name);
     }
     for item in options.opt_replace.iter().flat_map(|r| &r.items) {
         let name = &item.column_name.value;
-        let Some((_, expr)) = columns.iter_mut().find(|(column_names, _)| column_names == name) else {
+        let Some((_, expr)) = columns.iter_mut().find(|(column_name, _)| column_name == name) else {
             return Err(missing_column_error(&columns, name, "REPLACE"));
         };
         *expr = Expr::Nested(Box::new(item.expr.clone()));
@@ -100,12 +101,14 @@ fn apply_modifiers(mut columns: Vec<NamedExpr>, options: &WildcardAdditionalOpti
     Ok(columns)
 }
 
+/// Returns for each column whether its name matches an ILIKE pattern.
 fn match_column_names(columns: &[NamedExpr], pattern: &str) -> BooleanArray {
     let names = StringArray::from_iter_values(columns.iter().map(|(name, _)| name));
     let no_matches = BooleanArray::from(vec![false; columns.len()]);
     ilike(&names, &StringArray::new_scalar(pattern)).unwrap_or(no_matches)
 }
 
+/// Returns the column names listed in EXCEPT and EXCLUDE.
 fn excluded_names(options: &WildcardAdditionalOptions) -> Vec<String> {
     let mut names = Vec::new();
     if let Some(except) = &options.opt_except {

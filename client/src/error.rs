@@ -1,0 +1,144 @@
+//! Command errors: a message for the user and an exit code for scripts.
+
+use sheaf_coordinator::consensus::ConsensusError;
+use sheaf_records::error::{ExecutionError, ExecutionErrorKind};
+use sheaf_records::exit::ExitReason;
+use sheaf_records::registry::RegistryError;
+use sheaf_runtime::admin::AdminAddressError;
+use sheaf_runtime::connect::{ConnectError, JoinError, ListenError};
+use sheaf_runtime::pki::PkiError;
+use sheaf_runtime::tls::TlsError;
+use sheaf_storage::error::DataError;
+use sheaf_worker::WorkerError;
+use tonic::Status;
+
+/// The error of a failed command.
+#[derive(Debug)]
+pub struct CommandError {
+    /// Exit code of the program.
+    pub exit: ExitReason,
+    /// The message printed after `error:`; empty if the error has already been printed.
+    pub message: String,
+}
+
+impl CommandError {
+    /// Creates an error with the given exit code.
+    pub fn new(exit: ExitReason, message: impl Into<String>) -> Self {
+        Self { exit, message: message.into() }
+    }
+
+    /// Creates an error for invalid arguments or an invalid job (exit code 2).
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(ExitReason::Usage, message)
+    }
+}
+
+impl From<anyhow::Error> for CommandError {
+    fn from(error: anyhow::Error) -> Self {
+        let exit = exit_code_for_chain(&error);
+        match error.downcast::<ExecutionError>() {
+            Ok(execution_error) => execution_error.into(),
+            Err(error) => Self::new(exit, format!("{error:#}")),
+        }
+    }
+}
+
+/// Returns the exit code for the first error in the chain that implies one, such as a connection, certificate or
+/// address error.
+fn exit_code_for_chain(error: &anyhow::Error) -> ExitReason {
+    let exit_code_for = |cause: &(dyn std::error::Error + 'static)| {
+        let exit = cause.downcast_ref::<ConnectError>().map(ConnectError::exit_reason);
+        let exit = exit.or_else(|| cause.downcast_ref::<WorkerError>().map(WorkerError::exit_reason));
+        let exit = exit.or_else(|| cause.downcast_ref::<ConsensusError>().map(exit_code_for_log_error));
+        let is_configuration_error =
+            cause.is::<TlsError>() || cause.is::<ListenError>() || cause.is::<AdminAddressError>() || cause.is::<PkiError>();
+        exit.or_else(|| is_configuration_error.then_some(ExitReason::Usage))
+    };
+    error.chain().find_map(exit_code_for).unwrap_or(ExitReason::Failed)
+}
+
+impl From<PkiError> for CommandError {
+    fn from(error: PkiError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
+impl From<TlsError> for CommandError {
+    fn from(error: TlsError) -> Self {
+        Self::usage(error.to_string())
+    }
+}
+
+impl From<JoinError> for CommandError {
+    fn from(error: JoinError) -> Self {
+        Self::new(error.exit_reason(), error.to_string())
+    }
+}
+
+/// Returns the exit code for a Raft log error. Storage errors get their own code, because a restart can succeed once
+/// disk space is free.
+fn exit_code_for_log_error(error: &ConsensusError) -> ExitReason {
+    match error {
+        ConsensusError::Stopped { .. } | ConsensusError::Storage { .. } => ExitReason::LogStopped,
+        _ => ExitReason::Failed,
+    }
+}
+
+impl From<ConnectError> for CommandError {
+    fn from(error: ConnectError) -> Self {
+        Self::new(error.exit_reason(), error.to_string())
+    }
+}
+
+impl From<ExecutionError> for CommandError {
+    fn from(error: ExecutionError) -> Self {
+        Self::new(exit_code_for_kind(error.kind), error.message)
+    }
+}
+
+impl From<DataError> for CommandError {
+    fn from(error: DataError) -> Self {
+        ExecutionError::from(error).into()
+    }
+}
+
+impl From<RegistryError> for CommandError {
+    fn from(error: RegistryError) -> Self {
+        Self::new(error.exit_reason(), error.to_string())
+    }
+}
+
+impl From<tonic::Status> for CommandError {
+    fn from(status: tonic::Status) -> Self {
+        let exit = match status.code() {
+            tonic::Code::NotFound => ExitReason::NotFound,
+            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied => ExitReason::Denied,
+            tonic::Code::InvalidArgument | tonic::Code::AlreadyExists | tonic::Code::FailedPrecondition => ExitReason::Usage,
+            _ if is_transient(&status) => ExitReason::Unreachable,
+            _ => ExitReason::Failed,
+        };
+        let message = match exit {
+            ExitReason::Unreachable => format!("lost the connection to the coordinator: {}", status.message()),
+            _ => status.message().to_owned(),
+        };
+        Self::new(exit, message)
+    }
+}
+
+/// Returns the exit code for a kind of job failure.
+pub fn exit_code_for_kind(kind: ExecutionErrorKind) -> ExitReason {
+    match kind {
+        ExecutionErrorKind::Job => ExitReason::Usage,
+        ExecutionErrorKind::Data | ExecutionErrorKind::Internal | ExecutionErrorKind::Deadline => ExitReason::Failed,
+        ExecutionErrorKind::Limit => ExitReason::Limit,
+    }
+}
+
+/// Returns whether the call may succeed on a new connection.
+pub fn is_transient(status: &Status) -> bool {
+    use tonic::Code;
+    // Transport errors have a source error, but statuses that a service returns do not.
+    let is_transport_error = std::error::Error::source(status).is_some();
+    status.code() == Code::Unavailable
+        || (is_transport_error && matches!(status.code(), Code::Unknown | Code::Cancelled | Code::Internal))
+}

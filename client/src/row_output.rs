@@ -1,0 +1,143 @@
+//! Row output: converts Arrow record batches to terminal table cells, JSON lines, CSV, Parquet or Arrow IPC.
+//!
+//! Values are written in full. Only the terminal table truncates them.
+
+mod formulas;
+mod sink;
+mod writer;
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, StringArray};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+
+pub use formulas::escape_formulas;
+pub use sink::{BrokenPipeFlag, OutputSink, write_error};
+pub use writer::RowWriter;
+
+/// The header of a column in a terminal table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ColumnHeader {
+    /// Column name.
+    pub name: String,
+    /// True if the values are numeric.
+    pub numeric: bool,
+    /// True if values must not be truncated, because that would change their meaning: numbers, dates, times and
+    /// Booleans.
+    pub no_truncation: bool,
+}
+
+/// Rows formatted as strings for a terminal table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FormattedTable {
+    /// Columns in order.
+    pub columns: Vec<ColumnHeader>,
+    /// Formatted values by row; `None` is null.
+    pub rows: Vec<Vec<Option<String>>>,
+}
+
+impl FormattedTable {
+    /// Creates an empty table with the columns of `schema`.
+    pub fn new(schema: &Schema) -> Self {
+        let header = |field: &FieldRef| {
+            let (name, data_type) = (field.name().clone(), field.data_type());
+            let numeric = data_type.is_numeric();
+            ColumnHeader { name, numeric, no_truncation: numeric || data_type.is_temporal() || *data_type == DataType::Boolean }
+        };
+        Self { columns: schema.fields().iter().map(header).collect(), rows: Vec::new() }
+    }
+
+    /// Formats and appends a record batch.
+    pub fn append_batch(&mut self, rows: &RecordBatch) -> Result<(), ArrowError> {
+        let rows = convert_to_utc(rows)?;
+        let options = FormatOptions::default();
+        let formatters = rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options));
+        let formatters = formatters.collect::<Result<Vec<_>, _>>()?;
+        for row in 0..rows.num_rows() {
+            let cell = |(column, formatter): (&ArrayRef, &ArrayFormatter<'_>)| match column.is_null(row) {
+                true => Ok(None),
+                false => formatter.value(row).try_to_string().map(Some),
+            };
+            self.rows.push(rows.columns().iter().zip(&formatters).map(cell).collect::<Result<_, _>>()?);
+        }
+        Ok(())
+    }
+}
+
+/// Converts every timestamp column that has a time zone to UTC.
+fn convert_to_utc(rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    cast_columns(rows, |field| match field.data_type() {
+        DataType::Timestamp(unit, Some(zone)) if zone.as_ref() != "UTC" => Some(DataType::Timestamp(*unit, Some("UTC".into()))),
+        _ => None,
+    })
+}
+
+/// Casts each column for which `target_type` returns a type. A cast to a string uses Arrow's display format.
+fn cast_columns(rows: &RecordBatch, target_type: impl Fn(&Field) -> Option<DataType>) -> Result<RecordBatch, ArrowError> {
+    let schema = rows.schema();
+    if schema.fields().iter().all(|field| target_type(field).is_none()) {
+        return Ok(rows.clone());
+    }
+    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    for (field, column) in schema.fields().iter().zip(rows.columns()) {
+        let (field, column) = match target_type(field) {
+            None => (Arc::clone(field), Arc::clone(column)),
+            Some(data_type) => {
+                let column = if data_type == DataType::Utf8 { format_as_strings(column)? } else { cast(column, &data_type)? };
+                (Arc::new(field.as_ref().clone().with_data_type(data_type)), column)
+            }
+        };
+        fields.push(field);
+        columns.push(column);
+    }
+    let schema: SchemaRef = Arc::new(Schema::new(fields));
+    RecordBatch::try_new(schema, columns)
+}
+
+fn format_as_strings(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    let options = FormatOptions::default();
+    let formatter = ArrayFormatter::try_new(column, &options)?;
+    let value = |row| match column.is_null(row) {
+        true => Ok(None),
+        false => formatter.value(row).try_to_string().map(Some),
+    };
+    Ok(Arc::new((0..column.len()).map(value).collect::<Result<StringArray, ArrowError>>()?))
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+pub mod samples {
+    //! Sample rows with many data types, for tests of exact output.
+
+    use arrow::array::{
+        BooleanArray, Date32Array, Decimal128Array, Float64Array, Int64Array, ListArray, TimestampMicrosecondArray,
+        TimestampNanosecondArray,
+    };
+    use arrow::datatypes::Int64Type;
+
+    use super::*;
+
+    /// Returns three rows, of which the second is all null.
+    pub fn rows() -> RecordBatch {
+        let timestamp_ns = 1_793_536_496_000_000_000;
+        let berlin =
+            TimestampMicrosecondArray::from(vec![Some(timestamp_ns / 1000 + 250_000), None, Some(0)]).with_timezone("+02:00");
+        let price = Decimal128Array::from(vec![Some(1_234_500), None, Some(-5)]).with_precision_and_scale(12, 2).unwrap();
+        let lists = ListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1), None]), None, Some(vec![])]);
+        let columns: Vec<(&str, ArrayRef)> = vec![
+            ("id", Arc::new(Int64Array::from(vec![Some(1), None, Some(-9_007_199_254_740_993)]))),
+            ("x", Arc::new(Float64Array::from(vec![Some(0.1), None, Some(f64::NAN)]))),
+            ("price", Arc::new(price)),
+            ("flag", Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)]))),
+            ("note", Arc::new(StringArray::from(vec![Some("a, \"b\"\nc"), None, Some("NULL")]))),
+            ("day", Arc::new(Date32Array::from(vec![Some(20_758), None, Some(0)]))),
+            ("at", Arc::new(TimestampNanosecondArray::from(vec![Some(timestamp_ns), None, Some(1)]).with_timezone("UTC"))),
+            ("seen", Arc::new(berlin)),
+            ("list", Arc::new(lists)),
+        ];
+        RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, a)| (n, a, true))).unwrap()
+    }
+}

@@ -1,0 +1,140 @@
+//! Validation of the job file's `write` and `predict` sections: outputs must be writable, and the rows to score must
+//! have the model's input columns.
+
+use std::collections::HashSet;
+
+use sheaf_dataflow::pipeline::{ColumnUse, PipelineFitter};
+use sheaf_dataflow::plan::{DatasetPlan, plan};
+use sheaf_dataflow::read_options;
+use sheaf_dataflow::score::set_scoring_input;
+use sheaf_job::features::schema::suggest_name;
+use sheaf_job::{Job, JobError, LabelUse, PredictSection};
+use sheaf_records::error::ExecutionError;
+use sheaf_records::job_request::{ModelId, locate_predict_error, output_owner, predict_request_for_section};
+use sheaf_records::output::OutputTarget;
+use sheaf_sql::predicate;
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::StoreRegistry;
+
+/// Returns an error for each output directory that the job may not write or replace.
+pub async fn check_output_directories(stores: &StoreRegistry, job: &Job) -> Vec<JobError> {
+    let outputs = [
+        ("predict", "predict.to", job.predict.as_ref().map(|section| (&section.to, section.mode, section.format))),
+        ("prepared", "write.prepared", job.write.prepared.as_ref().map(|location| (location, job.write.mode, job.write.format))),
+        ("features", "write.features", job.write.features.as_ref().map(|location| (location, job.write.mode, job.write.format))),
+    ];
+    let mut errors = Vec::new();
+    for (section, path, output) in outputs {
+        let Some((location, mode, format)) = output else { continue };
+        // Only the same section of the same job may replace an output.
+        let target =
+            OutputTarget { location: location.clone(), mode, format, writer: output_owner(job, section), token: String::new() };
+        if let Err(failure) = target.check(stores).await {
+            errors.push(match failure.errors.into_iter().next() {
+                Some(error) => JobError { path: path.to_owned(), ..error },
+                None => JobError::at(path, failure.message),
+            });
+        }
+    }
+    errors
+}
+
+/// Plans the rows that the `predict` section of a training job scores, with the read options of `training_plan`.
+///
+/// Fails if they lack a column that the model reads.
+pub async fn plan_scoring_after_training(
+    stores: &StoreRegistry,
+    job: &Job,
+    section: &PredictSection,
+    training_plan: &DatasetPlan,
+    columns: &[ColumnUse],
+    now_ns: i64,
+) -> Result<DatasetPlan, ExecutionError> {
+    let job = &scoring_job(job, training_plan);
+    let scoring_plan = plan_rows_to_score(stores, job, section, now_ns).await?;
+    let features = columns.iter().filter(|c| c.used && is_feature(c));
+    let input_columns: Vec<&str> = features.map(|c| c.name.as_str()).collect();
+    check_scoring_columns(&scoring_plan, &input_columns, job, section).map_err(ExecutionError::job)?;
+    Ok(scoring_plan)
+}
+
+/// Returns a copy of a training job that is adapted for its `predict` section, so that the tables to score are read
+/// with the same options as those of `training_plan`.
+///
+/// The section is planned before and after training, and both plans must agree. The feature columns are therefore taken
+/// from the job, not from the fitted model.
+pub fn scoring_job(job: &Job, training_plan: &DatasetPlan) -> Job {
+    let table_options = read_options::table_read_options(job, &training_plan.dataset);
+    let feature_names: HashSet<String> = match PipelineFitter::new(job, &training_plan.schema) {
+        Ok(fitter) => fitter
+            .column_uses()
+            .into_iter()
+            .filter(|column| column.used && is_feature(column))
+            .map(|column| column.name)
+            .collect(),
+        // A warm start takes its feature steps from the earlier model, so the job's own steps may not match the
+        // columns. Treat every column except the target as a feature.
+        Err(_) => training_plan
+            .dataset
+            .columns
+            .iter()
+            .map(|column| column.name.clone())
+            .filter(|name| Some(name) != job.columns.target.as_ref())
+            .collect(),
+    };
+    let features = training_plan.dataset.columns.iter().filter(|column| feature_names.contains(&column.name));
+    // Each feature is a pair of column name and type name.
+    let features: Vec<(String, String)> = features.map(|column| (column.name.clone(), column.kind.clone())).collect();
+    let mut job = read_options::with_training_read_options(job.clone(), &table_options);
+    set_scoring_input(&mut job, &table_options, &features, LabelUse::Optional);
+    job
+}
+
+/// The column roles that are not model inputs.
+const NON_FEATURE_ROLES: [&str; 4] = ["target", "weight", "split", "key"];
+
+/// Returns whether a used column is a model input, which scoring needs too.
+pub fn is_feature(column: &ColumnUse) -> bool {
+    // A column can have several roles, which `role` lists with commas.
+    column.role.split(", ").all(|role| !NON_FEATURE_ROLES.contains(&role))
+}
+
+/// Plans the dataset of the rows that the `predict` section scores.
+pub async fn plan_rows_to_score(
+    stores: &StoreRegistry,
+    job: &Job,
+    section: &PredictSection,
+    now_ns: i64,
+) -> Result<DatasetPlan, ExecutionError> {
+    if let Some(condition) = &section.filter {
+        predicate::check(condition, "predict.where")?;
+    }
+    // The rows do not depend on the model, so a placeholder is sufficient.
+    let request = predict_request_for_section(job, section, ModelId::default())?;
+    plan(&request.job, stores, now_ns).await.map_err(|error| match error {
+        DataError::Job(error) => locate_predict_error(section, error).into(),
+        other => ExecutionError::from(other).context("predict"),
+    })
+}
+
+/// Checks that the rows have the model's input columns, the key columns and the columns in `keep`.
+fn check_scoring_columns(
+    scoring_plan: &DatasetPlan,
+    input_columns: &[&str],
+    job: &Job,
+    section: &PredictSection,
+) -> Result<(), Vec<JobError>> {
+    let names: Vec<&str> = scoring_plan.dataset.columns.iter().map(|c| c.name.as_str()).collect();
+    let source_path = if section.from.is_some() { "predict.from" } else { "predict" };
+    // Each required column is `(job-file path, column name, reason why it is required)`.
+    let input_columns = input_columns.iter().map(|name| (source_path, *name, format!("the model reads column `{name}`")));
+    let key_columns =
+        job.columns.key.iter().map(|name| (source_path, name.as_str(), format!("the key includes column `{name}`")));
+    let keep = section.keep.iter().map(|name| ("predict.keep", name.as_str(), format!("`keep` lists column `{name}`")));
+    let mut errors = Vec::new();
+    for (path, name, requirement) in input_columns.chain(key_columns).chain(keep).filter(|(_, name, _)| !names.contains(name)) {
+        let error = JobError::at(path, format!("{requirement}, which is missing from the rows to score"));
+        errors.push(error.hint(suggest_name(name, names.iter().copied(), "available columns:")));
+    }
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}

@@ -1,0 +1,86 @@
+//! Read-only status accessors of the scheduler: workers, stages, leases (shard assignments), the job queue and wait
+//! reasons.
+
+use super::SchedulerStateMachine;
+use crate::id::{JobId, StageId, Term, WorkerId};
+use crate::job_queue::WaitReason;
+use crate::lease::LeaseStatus;
+use crate::membership::{WorkerState, WorkerStatus};
+use crate::stage::StageProgress;
+use crate::stage_run::StageRun;
+
+impl SchedulerStateMachine {
+    /// Returns the leader term that this scheduler belongs to.
+    pub fn term(&self) -> Term {
+        self.tokens.term()
+    }
+
+    /// Returns the status of every connected worker.
+    pub fn workers(&self) -> Vec<WorkerStatus> {
+        let status = |(worker, state): (WorkerId, &WorkerState)| WorkerStatus {
+            worker,
+            threads: state.threads,
+            last_seen: state.last_seen,
+            draining: state.draining,
+            outstanding_shards: self.outstanding_shards(worker),
+            relative_throughput: state.throughput.relative_throughput(),
+            reserved_for: self.workers.reserved().get(&worker).map(|reservation| reservation.stage.clone()),
+            preloading: self.is_preloading(worker),
+        };
+        self.workers.iter().map(status).collect()
+    }
+
+    /// Returns the progress of every open stage.
+    pub fn stages(&self) -> Vec<StageProgress> {
+        self.stages.values().map(StageRun::progress).collect()
+    }
+
+    /// Returns the progress of a stage, or `None` if it is not open.
+    pub fn progress(&self, stage: &StageId) -> Option<StageProgress> {
+        self.stages.get(stage).map(StageRun::progress)
+    }
+
+    /// Returns the leases of the stage's current step, each with its outstanding shards.
+    pub fn leases(&self, stage: &StageId) -> Vec<LeaseStatus> {
+        let step = self.stages.get(stage).and_then(|run| run.step.as_ref());
+        step.map(|step| step.leases(stage)).unwrap_or_default()
+    }
+
+    /// Returns the reason why a job is waiting, or `None` if it is making progress or unknown.
+    pub fn wait_reason(&self, job: &JobId) -> Option<WaitReason> {
+        self.jobs.wait_reason(job, self.options.max_running_jobs).or_else(|| {
+            let number = |number| StageId { job: job.clone(), number };
+            let mut stages = self.stages.range(number(0)..=number(u32::MAX));
+            stages.find_map(|(_, run)| self.stage_wait_reason(run))
+        })
+    }
+
+    /// Returns the reason why a stage is not making progress, if any.
+    fn stage_wait_reason(&self, run: &StageRun) -> Option<WaitReason> {
+        let (StageProgress { shards, covered, unassigned_shards, workers, preparing, step, .. }, pending_isolation) =
+            (run.progress(), run.pending_isolation_count());
+        // A stage that has not begun a step is not waiting.
+        step?;
+        let stage = run.name().to_owned();
+        // Shards that are suspected of crashing workers are waiting to run alone on a worker.
+        if pending_isolation > 0 && self.workers.active_count() > 0 {
+            return Some(WaitReason::Isolation { stage, shards: pending_isolation });
+        }
+        // If a worker is reserved for such a shard, unassigned shards are only waiting for its release.
+        if unassigned_shards > 0 && self.workers.reserved().is_empty() {
+            return Some(WaitReason::NoWorkers { stage, shards: unassigned_shards, draining: self.workers.draining().len() });
+        }
+        let all_preparing = workers > 0 && preparing == workers && covered == 0 && shards > 0;
+        all_preparing.then_some(WaitReason::Preparing { stage, workers })
+    }
+
+    /// Returns the queued jobs in the order in which they would start now.
+    pub fn queued_jobs(&self) -> Vec<JobId> {
+        self.jobs.queued_jobs()
+    }
+
+    /// Returns the jobs that count toward the limit of concurrent jobs, because they are running or being stopped.
+    pub fn running_jobs(&self) -> Vec<JobId> {
+        self.jobs.running_jobs()
+    }
+}

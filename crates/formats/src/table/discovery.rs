@@ -1,0 +1,349 @@
+//! File discovery: expands a table's path (a file, a directory or a glob) to a list of files, and detects their format.
+
+mod unsupported;
+
+use std::collections::BTreeSet;
+
+use sheaf_job::read_rules::ReadRules;
+use sheaf_job::{JobError, TableFormat, TableSpec};
+use sheaf_storage::error::DataError;
+use sheaf_storage::stores::{self, StoreRegistry, TableFileListing};
+
+use super::listing::ListedObjects;
+use unsupported::find_unsupported;
+
+/// The files of a table.
+pub struct TableFiles {
+    /// The format of the files.
+    pub format: TableFormat,
+    /// The canonical location of the file, or of the directory that contains the files.
+    pub root: String,
+    /// The canonical location of each file and its path relative to the root, in byte order of that path.
+    pub files: Vec<(String, String)>,
+    /// The metadata that an object store listed with the files.
+    pub objects: ListedObjects,
+    /// A warning about other files in the directory that are ignored, or about a glob that bypasses a table's log.
+    pub warning: Option<String>,
+}
+
+/// Checks that a table's path is allowed, without opening the table.
+///
+/// # Errors
+/// The path is outside the allowed locations.
+pub async fn check_path_allowed(stores: &StoreRegistry, table: &TableSpec) -> Result<(), DataError> {
+    resolve_table_path(stores, table, &format!("tables.{}", table.name)).await.map(drop)
+}
+
+/// Splits a table's path into its base and its glob pattern, and also returns the canonical location of the base.
+async fn resolve_table_path<'t>(
+    stores: &StoreRegistry,
+    table: &'t TableSpec,
+    job_path: &str,
+) -> Result<(&'t str, Option<&'t str>, String), DataError> {
+    if table.path.split('/').any(|segment| segment == "..") {
+        return Err(denied_to_job_error(DataError::denied(&table.path, "`..` is not allowed"), job_path));
+    }
+    let (base, pattern) = split_at_glob(stores, &table.path).await;
+    let (_, root) = stores.resolve(base).map_err(|e| denied_to_job_error(e, job_path))?;
+    Ok((base, pattern, stores::canonical_location(base, &root)))
+}
+
+/// Converts a denied location to a job error at `job_path`. Other errors are unchanged.
+fn denied_to_job_error(error: DataError, job_path: &str) -> DataError {
+    match error {
+        DataError::Denied { location, reason, remedy } => {
+            let error = JobError::at(job_path, format!("{location}: {reason}"));
+            DataError::Job(match remedy {
+                Some(remedy) => error.hint(remedy),
+                None => error,
+            })
+        }
+        other => other,
+    }
+}
+
+/// Lists the files of a table whose path is a file, a directory or a glob.
+pub async fn find_table_files(stores: &StoreRegistry, table: &TableSpec, job_path: &str) -> Result<TableFiles, DataError> {
+    let to_job_error = |e: DataError| denied_to_job_error(e, job_path);
+    let (base, pattern, root) = resolve_table_path(stores, table, job_path).await?;
+    let matcher = match pattern {
+        None => None,
+        Some(p) => Some(glob::Pattern::new(p).map_err(|e| JobError::at(job_path, format!("invalid glob pattern `{p}`: {e}")))?),
+    };
+    let TableFileListing { files: listed_files, escaping_links, objects } = match stores.list_table_files(&root).await {
+        // A single object may be readable even if listing is forbidden, or unsupported as on a web server.
+        Err(_) if stores::is_remote(&root) && matcher.is_none() && stores.size(&root).await.is_ok_and(|size| size.is_some()) => {
+            TableFileListing::default()
+        }
+        listed_files => listed_files.map_err(to_job_error)?,
+    };
+    // The path is a single file.
+    if listed_files.is_empty() && matcher.is_none() && stores.size(&root).await.map_err(to_job_error)?.is_some() {
+        let name = single_file_name(base, &root);
+        let format = detect_format(&[&name], table, job_path)?;
+        return Ok(TableFiles { format, files: vec![(root.clone(), name)], root, objects, warning: None });
+    }
+    let lakehouse_format = detect_lakehouse_format(stores, &listed_files, &root).await;
+    // Without a glob, the directory of a lakehouse table must be read through its metadata, which is supported only for
+    // Delta.
+    if matcher.is_none()
+        && let Some(lakehouse_format) = lakehouse_format
+    {
+        let LakehouseFormat::Delta = lakehouse_format else {
+            let error = JobError::at(
+                job_path,
+                format!("{} is an Apache {lakehouse_format:?} table, which is not supported yet", table.path),
+            );
+            return Err(error
+                .hint(
+                    "only its metadata records which files are current; export the table as plain Parquet files and use \
+                     their directory",
+                )
+                .into());
+        };
+        return Ok(TableFiles { format: TableFormat::Delta, root, files: Vec::new(), objects, warning: None });
+    }
+    if table.format == Some(TableFormat::Delta) {
+        return Err(
+            JobError::at(job_path, format!("{} is not a Delta table: it has no `_delta_log` directory", table.path)).into()
+        );
+    }
+    let relative_path = |location: &str| Some(location.strip_prefix(root.as_str())?.trim_start_matches('/').to_owned());
+    let is_selected = |path: &str| is_table_file(path, matcher.as_ref(), table.format, table.rules);
+    // A symlink to a location that is not allowed is an error only if the table could include it.
+    let is_relevant = |(link, is_directory): &&(String, bool)| {
+        relative_path(link)
+            .is_some_and(|path| if *is_directory { may_contain_matches(&path, pattern) } else { is_selected(&path) })
+    };
+    if let Some((link, _)) = escaping_links.iter().find(is_relevant) {
+        return Err(to_job_error(DataError::not_allowed(link, "a symlink leads out of the allowed folders", stores.remedy())));
+    }
+    // Select the table's files, each as (location, path relative to the root).
+    let (files, mut excluded_files): (Vec<_>, Vec<_>) =
+        listed_files.into_iter().filter_map(|l| relative_path(&l).map(|p| (l, p))).partition(|(_, path)| is_selected(path));
+    // If a directory has Parquet or CSV files, ignore files of other formats, which are often metadata such as
+    // `schema.json`.
+    let is_parquet_or_csv =
+        |path: &str| matches!(format_from_extension(path, table.rules), Some(TableFormat::Parquet | TableFormat::Csv));
+    let has_parquet_or_csv = matcher.is_none() && table.format.is_none() && files.iter().any(|(_, path)| is_parquet_or_csv(path));
+    let (mut files, ignored): (Vec<_>, Vec<_>) =
+        files.into_iter().partition(|(_, path)| !has_parquet_or_csv || is_parquet_or_csv(path));
+    excluded_files.extend(ignored);
+    files.sort_by(|a, b| a.1.as_bytes().cmp(b.1.as_bytes()));
+    if files.is_empty() {
+        let visible = excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules));
+        if let Some(error) = find_unsupported(visible, job_path).filter(|_| matcher.is_none()) {
+            return Err(error.into());
+        }
+        let hint =
+            "the path of a table must be a .parquet, .csv, .json, .arrow or .avro file, a directory of such files, or a glob";
+        return Err(JobError::at(job_path, format!("no data files found at {}", table.path)).hint(hint).into());
+    }
+    let names: Vec<_> = files.iter().map(|(_, path)| path.as_str()).collect();
+    let format = detect_format(&names, table, job_path)?;
+    let excluded_files: Vec<&str> =
+        excluded_files.iter().map(|(_, path)| path.as_str()).filter(|path| !is_hidden(path, table.rules)).collect();
+    let warning = (matcher.is_none() && !excluded_files.is_empty())
+        .then(|| ignored_files_warning(&excluded_files))
+        .or_else(|| lakehouse_format.map(bypassed_log_warning));
+    Ok(TableFiles { format, root, files, objects, warning })
+}
+
+/// Table formats whose directories also hold files that are no longer part of the table.
+#[derive(Debug, Clone, Copy)]
+enum LakehouseFormat {
+    Delta,
+    Iceberg,
+    Hudi,
+}
+
+/// Detects the table format of a directory from its metadata files.
+async fn detect_lakehouse_format(stores: &StoreRegistry, files: &[String], root: &str) -> Option<LakehouseFormat> {
+    let relative_path = |file: &String| file.strip_prefix(root).map(|path| path.trim_start_matches('/').to_owned());
+    let has_file = |fits: fn(&str) -> bool| files.iter().filter_map(relative_path).any(|path| fits(&path));
+    // Some stores do not list names that begin with a dot, so Hudi's file is requested directly.
+    let hudi_properties = format!("{}/.hoodie/hoodie.properties", root.trim_end_matches('/'));
+    if has_file(|path| path.starts_with("_delta_log/")) {
+        Some(LakehouseFormat::Delta)
+    } else if has_file(|path| path.starts_with("metadata/") && path.ends_with(".metadata.json")) {
+        Some(LakehouseFormat::Iceberg)
+    } else if stores.size(&hudi_properties).await.is_ok_and(|size| size.is_some()) {
+        Some(LakehouseFormat::Hudi)
+    } else {
+        None
+    }
+}
+
+/// Returns the warning for a glob that reads the files of a lakehouse table directly.
+fn bypassed_log_warning(lakehouse_format: LakehouseFormat) -> String {
+    let remedy = match lakehouse_format {
+        LakehouseFormat::Delta => "use the table's directory as the path instead",
+        LakehouseFormat::Iceberg | LakehouseFormat::Hudi => "export the table as plain Parquet files",
+    };
+    format!(
+        "the glob reads the files of this {lakehouse_format:?} table without its log, so deleted and overwritten rows are included; \
+         {remedy}"
+    )
+}
+
+/// Returns whether a path has a hidden segment, which begins with `.` or `_`. As in Spark, a directory `_name=value` is
+/// a partition and is not hidden.
+fn is_hidden(path: &str, rules: ReadRules) -> bool {
+    path.rsplit('/').enumerate().any(|(depth, name)| {
+        let is_partition = depth > 0 && name.contains('=') && rules.detects_options();
+        name.starts_with('.') || (name.starts_with('_') && !is_partition)
+    })
+}
+
+/// The maximum number of files that a warning lists.
+const MAX_LISTED_FILES: usize = 5;
+
+fn ignored_files_warning(paths: &[&str]) -> String {
+    let listed_paths = paths[..paths.len().min(MAX_LISTED_FILES)].join(", ");
+    let remainder = paths.len().saturating_sub(MAX_LISTED_FILES);
+    let remainder = if remainder > 0 { format!(" and {remainder} more") } else { String::new() };
+    format!(
+        "ignored files whose extension does not match the table's format: {listed_paths}{remainder}; set the table's `format` or use \
+         a glob to include them"
+    )
+}
+
+/// Returns whether the file at this path, relative to the root, belongs to the table.
+fn is_table_file(path: &str, matcher: Option<&glob::Pattern>, format: Option<TableFormat>, rules: ReadRules) -> bool {
+    let options = glob::MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
+    let is_selected = match (matcher, format_from_extension(path, rules)) {
+        (Some(matcher), _) => matcher.matches_with(path, options),
+        (None, Some(_)) if rules.detects_options() && is_documentation(path) => false,
+        (None, Some(file_format)) => format.is_none_or(|format| format == file_format),
+        // Hive and other tools write part files without an extension.
+        (None, None) => format.is_some() && rules.detects_options() && !file_name(path).contains('.'),
+    };
+    is_selected && !is_hidden(path, rules)
+}
+
+/// Returns whether a file is documentation, such as `README.txt` or `LICENSE.txt`.
+fn is_documentation(path: &str) -> bool {
+    let name = file_name(path).to_ascii_lowercase();
+    ["readme", "license", "licence", "copying", "notice", "changelog"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix) && name.ends_with(".txt"))
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns whether files under this directory can match the pattern. Without a pattern, they always can.
+fn may_contain_matches(directory: &str, pattern: Option<&str>) -> bool {
+    let mut directory_segments = directory.split('/');
+    for segment in pattern.unwrap_or("**").split('/') {
+        match (segment, directory_segments.next()) {
+            ("**", _) | (_, None) => return true,
+            (segment, Some(name)) if glob::Pattern::new(segment).is_ok_and(|p| !p.matches(name)) => return false,
+            _ => {}
+        }
+    }
+    false
+}
+
+/// Returns the file name of a single-file table as the job gives it, so that a symlink keeps its own name.
+fn single_file_name(base: &str, root: &str) -> String {
+    let last_segment = |path: &str| path.trim_end_matches('/').rsplit('/').next().unwrap_or(path).to_owned();
+    match base.strip_prefix("file://") {
+        None => last_segment(base),
+        Some(rest) => object_store::path::Path::from_url_path(rest)
+            .ok()
+            .and_then(|path| path.filename().map(str::to_owned))
+            .unwrap_or_else(|| last_segment(root)),
+    }
+}
+
+/// Splits a path before the first segment that has a wildcard and is not the literal name of an existing file or
+/// directory.
+async fn split_at_glob<'a>(stores: &StoreRegistry, path: &'a str) -> (&'a str, Option<&'a str>) {
+    let mut search_start = 0;
+    loop {
+        let (base, pattern) = split_glob(path, search_start);
+        let Some(pattern) = pattern else { return (base, None) };
+        let start = path.len() - pattern.len();
+        let end = start + pattern.find('/').unwrap_or(pattern.len());
+        if !exists(stores, &path[..end]).await {
+            return (base, Some(pattern));
+        }
+        search_start = end;
+    }
+}
+
+/// Returns whether a file or a non-empty directory exists. An error counts as absent, so the path is then treated as a
+/// glob.
+async fn exists(stores: &StoreRegistry, location: &str) -> bool {
+    let is_file = stores.size(location).await.is_ok_and(|size| size.is_some());
+    is_file
+        || stores
+            .list_table_files(location)
+            .await
+            .is_ok_and(|listing| !listing.files.is_empty() || !listing.escaping_links.is_empty())
+}
+
+/// Splits a path before the first segment that has a wildcard at or after byte `from`.
+fn split_glob(path: &str, from: usize) -> (&str, Option<&str>) {
+    match path[from..].find(['*', '?', '[']) {
+        None => (path, None),
+        Some(wildcard_offset) => match path[..from + wildcard_offset].rfind('/') {
+            // `max(1)` keeps the root `/` as the base of an absolute path.
+            Some(slash) => (&path[..slash.max(1)], Some(&path[slash + 1..])),
+            None => ("", Some(path)),
+        },
+    }
+}
+
+/// Returns the format that a file's extension indicates. The parsing rules of version 0.1 recognize fewer extensions.
+fn format_from_extension(path: &str, rules: ReadRules) -> Option<TableFormat> {
+    let name = file_name(path);
+    let is_legacy_extension = ["parquet", "pq", "csv", "tsv", "txt"]
+        .iter()
+        .any(|extension| name.to_ascii_lowercase().ends_with(&format!(".{extension}")));
+    TableFormat::from_file_name(name).filter(|_| rules.detects_options() || is_legacy_extension)
+}
+
+/// Returns the table's declared format, or the one format that all file extensions indicate.
+fn detect_format(names: &[&str], table: &TableSpec, job_path: &str) -> Result<TableFormat, JobError> {
+    if let Some(format) = table.format {
+        return Ok(format);
+    }
+    if let Some(error) = find_unsupported(names.iter().copied(), job_path) {
+        return Err(error);
+    }
+    let formats: BTreeSet<_> = names.iter().map(|name| format_from_extension(name, table.rules)).collect();
+    let message = match formats.into_iter().collect::<Vec<_>>()[..] {
+        [Some(format)] => return Ok(format),
+        [None] => "cannot infer the format from the file extension",
+        _ => "the path matches files of several formats",
+    };
+    let choices: Vec<String> = TableFormat::all().map(|format| format!("`{}`", format.name())).collect();
+    Err(JobError::at(job_path, message).hint(format!("set `format:` to one of {}", choices.join(", "))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn globs_split_at_the_last_literal_directory() {
+        assert_eq!(split_glob("/data/a/", 0), ("/data/a/", None));
+        assert_eq!(split_glob("/data/2026-*/x.parquet", 0), ("/data", Some("2026-*/x.parquet")));
+        assert_eq!(split_glob("/*.csv", 0), ("/", Some("*.csv")));
+        assert_eq!(split_glob("/[a]/*.csv", 4), ("/[a]", Some("*.csv")));
+        assert_eq!(split_glob("s3://b/p/**/x?.csv", 0), ("s3://b/p", Some("**/x?.csv")));
+    }
+
+    #[test]
+    fn directories_outside_a_glob_cannot_match() {
+        let cases =
+            [("a", None, true), ("a", Some("*.csv"), false), ("a", Some("*/*.csv"), true), ("a/b", Some("*/*.csv"), false)];
+        for (directory, pattern, expected) in cases {
+            assert_eq!(may_contain_matches(directory, pattern), expected, "{directory} {pattern:?}");
+        }
+        assert!(may_contain_matches("a/b/c", Some("a/**/*.csv")) && !may_contain_matches("b/c", Some("a/**/*.csv")));
+    }
+}

@@ -1,0 +1,23 @@
+//! File formats that Sheaf recognizes by their extension but cannot read, each with a hint on how to convert it.
+
+use sheaf_job::JobError;
+
+/// The extensions of a format, a description of such a file, and the fix.
+const UNSUPPORTED: [(&[&str], &str, &str); 7] = [
+    (&["xlsx", "xlsm", "xlsb", "xls"], "an Excel workbook, which is not supported", "save the sheet as CSV"),
+    (&["ods"], "an OpenDocument spreadsheet, which is not supported", "save the sheet as CSV"),
+    (&["orc"], "an ORC file, which is not supported yet", "write the rows out as Parquet"),
+    (&["zip", "7z", "tar", "tgz"], "an archive, which is not supported", "extract the files first"),
+    (&["sqlite", "sqlite3", "duckdb"], "a database file, which is not supported", "export the table as Parquet or CSV"),
+    (&["pkl", "pickle"], "a Python pickle, which is not supported", "save the data frame with `to_parquet`"),
+    (&["sas7bdat", "sav", "dta", "rds"], "a SAS, SPSS, Stata or R file, which is not supported", "export it as Parquet or CSV"),
+];
+
+/// Returns an error for the first of the paths whose extension is that of an unsupported format.
+pub(super) fn find_unsupported<'a>(mut paths: impl Iterator<Item = &'a str>, job_path: &str) -> Option<JobError> {
+    paths.find_map(|path| {
+        let extension = path.rsplit_once('.')?.1.to_ascii_lowercase();
+        let (_, description, fix) = UNSUPPORTED.iter().find(|(extensions, _, _)| extensions.contains(&extension.as_str()))?;
+        Some(JobError::at(job_path, format!("{path} is {description}")).hint(*fix))
+    })
+}

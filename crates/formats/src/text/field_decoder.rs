@@ -1,0 +1,79 @@
+//! Splits delimited text into string columns, each value of which is valid UTF-8.
+//!
+//! arrow-csv 59 validates only the concatenation of a batch's fields (not reported upstream). The Latin-1 bytes of
+//! `Ã,©` pass that check as `é`, and become two invalid strings. arrow-csv only copies the bytes of string columns, so
+//! this decoder rejects them before anything reads them. DataFusion's CSV scan has the same bug, but it reads only file
+//! versions that have already passed through this decoder.
+
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch, StringArray};
+use arrow::csv::ReaderBuilder;
+use arrow::csv::reader::Decoder;
+use arrow::datatypes::{DataType, Field, Schema};
+use arrow::error::ArrowError;
+use sheaf_job::CsvOptions;
+
+use super::batch_rows;
+
+/// Arrow's push decoder, with validation of each field.
+pub(super) struct FieldDecoder {
+    inner: Decoder,
+    /// The number of records before the next batch, including the header.
+    records_read: usize,
+}
+
+/// Returns a decoder for these columns. `header` is true if the text begins with their names.
+pub(super) fn field_decoder(names: &[String], options: &CsvOptions, header: bool) -> FieldDecoder {
+    let field = |name: &String| Field::new(name, DataType::Utf8, true);
+    let schema = Arc::new(Schema::new(names.iter().map(field).collect::<Vec<_>>()));
+    let mut builder = ReaderBuilder::new(schema)
+        .with_delimiter(options.delimiter.map_or(b',', |delimiter| delimiter as u8))
+        .with_quote(options.quote.map_or(b'"', |quote| quote as u8))
+        .with_header(header)
+        .with_batch_size(batch_rows(names.len()));
+    if let Some(escape) = options.escape {
+        builder = builder.with_escape(escape as u8);
+    }
+    if let Some(comment) = options.comment {
+        builder = builder.with_comment(comment as u8);
+    }
+    FieldDecoder { inner: builder.build_decoder(), records_read: usize::from(header) }
+}
+
+impl FieldDecoder {
+    /// Consumes text until the batch is full, and returns the number of bytes consumed. Empty text marks the end of the file.
+    pub(super) fn decode(&mut self, text: &[u8]) -> Result<usize, ArrowError> {
+        self.inner.decode(text)
+    }
+
+    /// Returns how many more records fit into the batch.
+    pub(super) fn capacity(&self) -> usize {
+        self.inner.capacity()
+    }
+
+    /// Returns the records that were decoded since the last call, if any.
+    pub(super) fn flush(&mut self) -> Result<Option<RecordBatch>, ArrowError> {
+        let Some(batch) = self.inner.flush()? else { return Ok(None) };
+        let columns = batch.columns().iter().zip(1_usize..);
+        if let Some((row, field)) =
+            columns.filter_map(|(column, field)| Some((find_split_character(column.as_string())?, field))).min()
+        {
+            let line = self.records_read + row + 1;
+            return Err(ArrowError::CsvError(format!("Encountered invalid UTF-8 data for line {line} and field {field}")));
+        }
+        self.records_read += batch.num_rows();
+        Ok(Some(batch))
+    }
+}
+
+/// Returns the first row whose value begins in the middle of a character.
+fn find_split_character(column: &StringArray) -> Option<usize> {
+    let (bytes, offsets) = (column.value_data(), column.value_offsets());
+    if bytes.is_ascii() {
+        return None;
+    }
+    // UTF-8 continuation bytes have the form `10xxxxxx`.
+    let is_continuation = |byte: &u8| (0x80..0xc0).contains(byte);
+    offsets.windows(2).position(|ends| bytes[ends[0] as usize..ends[1] as usize].first().is_some_and(is_continuation))
+}

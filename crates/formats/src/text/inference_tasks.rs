@@ -1,0 +1,192 @@
+//! Schema inference tasks that read the records of CSV files: type inference, and the check of declared types.
+//!
+//! They run on workers or in the planning process (see [`crate::schema_tasks`]). A large file is decoded in parallel
+//! *blocks*, which are runs of whole records.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray};
+use async_trait::async_trait;
+use rayon::prelude::*;
+use serde::{Deserialize, Serialize};
+use sheaf_job::CsvOptions;
+use sheaf_storage::error::DataError;
+use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::stores::StoreRegistry;
+
+use super::blocks::{self, CsvRecordSummary};
+use super::{CsvStringReader, CsvTypedReader, dialect, value};
+use crate::schema_tasks::{FilePass, InputError, RangeSummary, SchemaTask, TaskRunner};
+use crate::types::{self, ColumnSpec};
+
+/// The maximum number of blocks of one file that a worker decodes at the same time. Its other tasks need memory and
+/// cores too.
+const MAX_WORKER_BLOCKS: usize = 4;
+
+/// Infers the types of a table's columns.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct CsvSchemaPass {
+    options: CsvOptions,
+    /// The number of columns, which a range cannot read from the header. It is 0 if no file is split.
+    columns: usize,
+    /// The number of blocks of a whole file that are decoded at the same time.
+    parallel_blocks: usize,
+}
+
+/// The summary of a file or a range.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CsvSummary {
+    /// Empty for a range that is not the first.
+    pub(super) header: CsvHeader,
+    /// `None` if the file escapes quotes with backslashes and must be read again with that option. An error here is reported
+    /// only if the header matches the table's.
+    pub(super) records: Result<Option<CsvRecordSummary>, InputError>,
+}
+
+/// The column names and warnings from the start of a file.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct CsvHeader {
+    pub(super) names: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// Whether a name contains a line break.
+    pub(super) multiline: bool,
+    /// The warning about a first row that contradicts its partition directory.
+    #[serde(rename = "folder_warning")]
+    pub(super) partition_warning: Option<String>,
+}
+
+impl CsvHeader {
+    fn from_reader(reader: &CsvStringReader) -> Self {
+        let check_partition =
+            || dialect::partition_mismatch_warning(&reader.pending, &reader.options, &reader.names, &reader.file.path);
+        let partition_warning = reader.options.lenient.then(check_partition).flatten();
+        Self { names: reader.names.clone(), warnings: reader.warnings.clone(), multiline: reader.multiline, partition_warning }
+    }
+}
+
+impl CsvSchemaPass {
+    /// Prepares a pass over these files.
+    pub(super) async fn new(runner: &TaskRunner, files: &[PinnedFile], options: &CsvOptions) -> Result<Self, DataError> {
+        let is_split = files.iter().any(|file| runner.would_split(file));
+        let columns = match files.first() {
+            Some(first) if is_split => runner.run(ColumnCountTask { file: first.clone(), options: options.clone() }).await?,
+            _ => 0,
+        };
+        let parallel_blocks = if runner.is_distributed() { MAX_WORKER_BLOCKS } else { rayon::current_num_threads().max(2) };
+        Ok(Self { options: options.clone(), columns, parallel_blocks })
+    }
+
+    /// Reads the records in parallel blocks, or one after the other if the quoting is irregular or there is an error.
+    async fn read_records(
+        &self,
+        stores: &StoreRegistry,
+        mut reader: CsvStringReader,
+    ) -> Result<Option<CsvRecordSummary>, DataError> {
+        let options = &self.options;
+        if let Some(summary) = blocks::summarize_file(stores, &reader.file, options, &reader.names, self.parallel_blocks).await? {
+            return Ok(Some(summary));
+        }
+        let mut summary = CsvRecordSummary::with_columns(reader.names.len());
+        loop {
+            let result = reader.next().await;
+            if reader.has_escaped_quotes {
+                return Ok(None);
+            }
+            let Some(batch) = result? else { break };
+            summary.rows += batch.num_rows() as u64;
+            summary.empty_rows += blocks::count_empty_rows(&batch);
+            let columns = (&mut summary.inferences, &mut summary.nulls, batch.columns()).into_par_iter();
+            columns.for_each(|(inference, nulls, column)| {
+                let column = value::apply_null_markers(column, &options.null);
+                inference.observe_batch(column.as_string(), options);
+                *nulls += column.null_count() as u64;
+            });
+        }
+        summary.multiline = reader.multiline;
+        Ok(Some(summary))
+    }
+}
+
+#[async_trait]
+impl FilePass for CsvSchemaPass {
+    const FILE_KIND: &'static str = "csv_file";
+    const RANGE_KIND: &'static str = "csv_range";
+    type Summary = CsvSummary;
+
+    async fn read_file(&self, stores: &StoreRegistry, file: &PinnedFile) -> Result<CsvSummary, DataError> {
+        let reader = CsvStringReader::open(stores, file, &self.options).await?;
+        let header = CsvHeader::from_reader(&reader);
+        Ok(CsvSummary { header, records: InputError::capture(self.read_records(stores, reader).await)? })
+    }
+
+    fn can_split(&self, _: &PinnedFile) -> bool {
+        self.columns > 0
+    }
+
+    async fn read_range(
+        &self,
+        stores: &StoreRegistry,
+        file: &PinnedFile,
+        range: Range<u64>,
+    ) -> Result<Option<RangeSummary<CsvSummary>>, DataError> {
+        let header = match range.start {
+            0 => CsvHeader::from_reader(&CsvStringReader::open(stores, file, &self.options).await?),
+            _ => CsvHeader::default(),
+        };
+        let names: Vec<String> = (0..self.columns).map(|column| column.to_string()).collect();
+        let result = blocks::summarize_range(stores, file, &self.options, &names, range).await?;
+        Ok(result.map(|(bytes, records)| RangeSummary { bytes, summary: CsvSummary { header, records: Ok(Some(records)) } }))
+    }
+
+    fn merge(&self, mut summary: CsvSummary, next: CsvSummary) -> Option<CsvSummary> {
+        // Both parts must have a record summary; otherwise the file is read again as a whole.
+        summary.records.as_mut().ok()?.as_mut()?.merge(next.records.ok()??);
+        Some(summary)
+    }
+}
+
+/// Counts the columns in the header of a file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ColumnCountTask {
+    file: PinnedFile,
+    options: CsvOptions,
+}
+
+#[async_trait]
+impl SchemaTask for ColumnCountTask {
+    const KIND: &'static str = "csv_width";
+    type Output = usize;
+
+    fn location(&self) -> &str {
+        &self.file.location
+    }
+
+    async fn run(&self, stores: &StoreRegistry) -> Result<usize, DataError> {
+        Ok(CsvStringReader::open(stores, &self.file, &self.options).await?.names.len())
+    }
+}
+
+/// Converts all values of a file to the table's types, and fails with the position of the first one that does not fit.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TypeCheckTask {
+    pub(super) file: PinnedFile,
+    pub(super) options: CsvOptions,
+    pub(super) columns: Arc<Vec<ColumnSpec>>,
+}
+
+#[async_trait]
+impl SchemaTask for TypeCheckTask {
+    const KIND: &'static str = "csv_types";
+    type Output = ();
+
+    fn location(&self) -> &str {
+        &self.file.location
+    }
+
+    async fn run(&self, stores: &StoreRegistry) -> Result<(), DataError> {
+        let mut reader = CsvTypedReader::open(stores, &self.file, &self.options, types::schema(&self.columns)).await?;
+        while reader.next().await?.is_some() {}
+        Ok(())
+    }
+}

@@ -1,0 +1,409 @@
+//! Iterative stages on a worker: the state that persists between steps, and the computation of one step's *partials*
+//! (the partial results of shards).
+//!
+//! Floating-point partials are merged along the reduction tree, a fixed binary tree over the shards, so that the result
+//! is reproducible. Integer partials can be added in any order, so they go into one accumulator per thread and range.
+//! That avoids allocating a histogram for every shard.
+//!
+//! Encoded shards are cached in *parts*, such as one column or the target (see [`ShardPart`]).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use bytes::Bytes;
+use rayon::prelude::*;
+use sheaf_dataflow::encoding::{CompiledEncoding, EncodingSpec, ShardPart};
+use sheaf_dataflow::paged_file_list::StageDataset;
+use sheaf_dataflow::reader::ShardReader;
+use sheaf_learn::algorithm::MergeStrategy;
+use sheaf_learn::program::{BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramStep};
+use sheaf_learn::shard::EncodedShard;
+use sheaf_records::canonical_json;
+use sheaf_records::error::ExecutionError;
+use sheaf_runtime::memory::MemoryGrant;
+use sheaf_sql::session::create_session;
+use tokio::sync::{OnceCell, OwnedRwLockReadGuard, RwLock};
+
+use crate::accumulate::{AccumulatorMemory, ReservedPartial, accumulate_ranges};
+use crate::cache::{PartKey, PartUsageGuard, PinnedShards, ShardCache};
+use crate::error::{ShardFault, retryable};
+use crate::owner_cache::OwnerCaches;
+use crate::partial_merge::{MergedPartials, compute_and_merge};
+use crate::resources::WorkerResources;
+use crate::shard_parts::assemble_shard;
+use crate::shard_state::{ShardStates, StateContext};
+use crate::split_partial::SplitPartial;
+use crate::timing::elapsed_nanos;
+
+/// The input of a step, with the broadcast variables that were fetched for it.
+#[derive(Debug, Default)]
+pub struct FetchedStepInput {
+    /// The encoded step input.
+    pub step_input: Bytes,
+    /// The number of broadcast variables that the step uses.
+    pub broadcast_count: u32,
+    /// The index of the first variable in `fetched_broadcasts`.
+    pub first_broadcast_index: u32,
+    /// The encoded broadcast variables that this worker did not have yet.
+    pub fetched_broadcasts: Vec<Bytes>,
+    /// In a reduce-scatter step, tells the algorithm how to split its partials.
+    pub routing: Option<Bytes>,
+}
+
+/// The state of an iterative stage.
+pub(crate) struct IterativeStage {
+    dataset: StageDataset,
+    /// Describes how prepared rows are converted into the algorithm's input.
+    encoding: EncodingSpec,
+    parts: Vec<ShardPart>,
+    /// The cache key of each of `parts`.
+    pub(crate) keys: Vec<PartKey>,
+    /// The parts other than the feature columns, and their cache keys.
+    non_column_parts: (Vec<ShardPart>, Vec<PartKey>),
+    /// The cache keys of the feature columns.
+    column_keys: Vec<PartKey>,
+    usage_guard: PartUsageGuard,
+    /// The shard indices at which load units (Parquet row groups) start.
+    pub(crate) unit_boundaries: Vec<u32>,
+    program: Box<dyn DistributedProgram>,
+    /// The broadcast variables, decoded once for all steps. An abandoned step may still be reading them, so appending
+    /// waits for the write lock.
+    broadcasts: Arc<RwLock<CachedBroadcasts>>,
+    shard_states: ShardStates,
+    /// The caches of the reduce-scatter partitions that this worker owns.
+    pub(crate) owner_caches: OwnerCaches,
+    /// The encoder for each combination of missing parts, keyed by their positions in `parts`.
+    encoders: Mutex<BTreeMap<Vec<usize>, Arc<OnceCell<PartEncoder>>>>,
+}
+
+/// Decoded broadcast variables and their memory reservations. The reservations use the encoded sizes, and are skipped
+/// if they do not fit.
+struct CachedBroadcasts {
+    variables: BroadcastVariables,
+    grants: Vec<MemoryGrant>,
+}
+
+/// Reads shards and encodes a subset of their parts.
+pub(crate) struct PartEncoder {
+    pub(crate) reader: ShardReader,
+    /// The compiled encoding specification, which converts prepared rows into the values of `parts`.
+    pub(crate) view: CompiledEncoding,
+    pub(crate) parts: Vec<ShardPart>,
+    pub(crate) keys: Vec<PartKey>,
+}
+
+/// The encoded partials of one step, with its row count and timings.
+pub(crate) struct ComputedStep {
+    pub(crate) blocks: Vec<(Range<u32>, Option<Vec<u8>>)>,
+    pub(crate) split_partials: Vec<SplitPartial>,
+    pub(crate) rows: u64,
+    pub(crate) compute_ns: u64,
+    pub(crate) merge_ns: u64,
+}
+
+/// Ranges of shards with their partials.
+type RangePartials = Vec<(Range<u32>, Option<ReservedPartial<ErasedPartial>>)>;
+
+/// A read lock on the broadcast variables.
+pub(crate) struct BroadcastReadGuard(OwnedRwLockReadGuard<CachedBroadcasts>);
+
+impl BroadcastReadGuard {
+    pub(crate) fn variables(&self) -> &BroadcastVariables {
+        &self.0.variables
+    }
+}
+
+impl IterativeStage {
+    pub(crate) async fn open(
+        dataset: StageDataset,
+        encoding: EncodingSpec,
+        program: Box<dyn DistributedProgram>,
+        resources: &WorkerResources,
+    ) -> Result<Self, ExecutionError> {
+        let fingerprint = dataset.without_paged_files().fingerprint();
+        let (parts, names): (Vec<ShardPart>, Vec<String>) = encoding.parts().into_iter().unzip();
+        let key = |name: String| canonical_json::hash(&(&fingerprint, name)).map(PartKey::from).map_err(ExecutionError::internal);
+        let keys = names.into_iter().map(key).collect::<Result<Vec<_>, _>>()?;
+        let keyed_parts = || parts.iter().zip(&keys);
+        let non_columns = keyed_parts().filter(|(part, _)| !matches!(part, ShardPart::Column(_)));
+        let columns = keyed_parts().filter(|(part, _)| matches!(part, ShardPart::Column(_)));
+        let cached = CachedBroadcasts { variables: program.new_broadcast_variables(), grants: Vec::new() };
+        Ok(Self {
+            non_column_parts: non_columns.map(|(part, key)| (*part, Arc::clone(key))).unzip(),
+            column_keys: columns.map(|(_, key)| Arc::clone(key)).collect(),
+            usage_guard: resources.cache.mark_in_use(&keys),
+            unit_boundaries: dataset.without_paged_files().boundaries(),
+            dataset,
+            encoding,
+            parts,
+            keys,
+            program,
+            broadcasts: Arc::new(RwLock::new(cached)),
+            shard_states: ShardStates::default(),
+            owner_caches: OwnerCaches::default(),
+            encoders: Mutex::default(),
+        })
+    }
+
+    /// Returns the encoder for the parts at the positions `missing`, compiling it on first use.
+    pub(crate) async fn encoder(
+        &self,
+        missing: &[usize],
+        resources: &WorkerResources,
+    ) -> Result<Arc<OnceCell<PartEncoder>>, ExecutionError> {
+        let cell = {
+            let mut encoders = self.encoders.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(encoders.entry(missing.to_vec()).or_default())
+        };
+        let compile = || async {
+            let parts: Vec<ShardPart> = missing.iter().map(|position| self.parts[*position]).collect();
+            let encoding = self.encoding.select_parts(&parts);
+            let reader = ShardReader::open_for_encoding(self.dataset.clone(), resources.stores.clone(), &encoding).await?;
+            let session = create_session(&resources.stores, self.dataset.without_paged_files().now_ns.unwrap_or_default());
+            let encoding = encoding.compile(reader.schema(), &session)?;
+            Ok::<_, ExecutionError>(PartEncoder {
+                reader,
+                view: encoding,
+                parts,
+                keys: missing.iter().map(|position| Arc::clone(&self.keys[*position])).collect(),
+            })
+        };
+        cell.get_or_try_init(compile).await?;
+        Ok(cell)
+    }
+
+    /// Drops the per-shard state and the caches of owned partitions.
+    pub(crate) fn clear_state(&self) {
+        self.shard_states.clear();
+        self.owner_caches.clear();
+    }
+
+    pub(crate) fn program(&self) -> &dyn DistributedProgram {
+        self.program.as_ref()
+    }
+
+    pub(crate) fn count_shards(&self) -> u32 {
+        self.dataset.without_paged_files().shard_count()
+    }
+
+    /// Returns a read lock on the broadcast variables.
+    pub(crate) async fn lock_broadcasts(&self) -> BroadcastReadGuard {
+        BroadcastReadGuard(Arc::clone(&self.broadcasts).read_owned().await)
+    }
+
+    /// Returns the number of cached broadcast variables.
+    pub(crate) async fn count_broadcasts(&self) -> u32 {
+        self.broadcasts.read().await.variables.len() as u32
+    }
+
+    /// Decodes and appends the newly fetched broadcast variables, and returns a read lock on all of them.
+    pub(crate) async fn update_broadcasts(
+        &self,
+        input: &mut FetchedStepInput,
+        cache: &ShardCache,
+    ) -> Result<BroadcastReadGuard, ExecutionError> {
+        let fetched = std::mem::take(&mut input.fetched_broadcasts);
+        if !fetched.is_empty() {
+            let mut cached = self.broadcasts.write().await;
+            for (index, encoded) in (input.first_broadcast_index as usize..).zip(fetched) {
+                // Another command may have appended this variable in the meantime.
+                if index == cached.variables.len() {
+                    self.program.append_broadcast_variable(&mut cached.variables, &encoded)?;
+                    cached.grants.extend(cache.reserve_with_eviction(encoded.len() as u64));
+                }
+            }
+        }
+        Ok(self.lock_broadcasts().await)
+    }
+
+    /// Returns the shards that take part in a step; `None` means all of them.
+    pub(crate) fn active_shards(&self, input: &FetchedStepInput) -> Result<Option<Vec<u32>>, ExecutionError> {
+        Ok(self.program.active_shards(&input.step_input)?)
+    }
+
+    /// Pins shards in the cache for the duration of a step.
+    pub(crate) fn pin_shards(&self, ranges: &[Range<u32>]) -> PinnedShards {
+        self.usage_guard.pin_shards(ranges)
+    }
+
+    /// Assembles a shard from the cache, with its feature columns only if `with_columns` is true. The returned
+    /// reservation covers the parts that were read from disk.
+    fn load_cached_shard(
+        &self,
+        cache: &ShardCache,
+        index: u32,
+        with_columns: bool,
+    ) -> Result<(EncodedShard, Option<MemoryGrant>), ExecutionError> {
+        let (parts, keys) =
+            if with_columns { (&self.parts, &self.keys) } else { (&self.non_column_parts.0, &self.non_column_parts.1) };
+        let cached_shard =
+            cache.get(keys, index)?.ok_or_else(|| retryable("the shard was evicted from the cache before it was used"))?;
+        Ok((
+            assemble_shard(index, parts.iter().copied().zip(cached_shard.values), self.encoding.held_out_fold)?,
+            cached_shard.grant,
+        ))
+    }
+
+    /// Computes and encodes the partials of the pinned shards for one step.
+    pub(crate) fn compute_partials(
+        &self,
+        resources: &WorkerResources,
+        shard_count: u32,
+        pinned_shards: PinnedShards,
+        input: &FetchedStepInput,
+        broadcasts: &BroadcastReadGuard,
+    ) -> Result<ComputedStep, ShardFault> {
+        let ranges = pinned_shards.ranges();
+        let first_shard = ranges.first().map_or(0, |r| r.start);
+        let to_shard_fault = |fault: ExecutionError| ShardFault { shard: first_shard, fault };
+        let start_time = Instant::now();
+        let step = self
+            .program
+            .open_step(&broadcasts.0.variables, input.broadcast_count as usize, &input.step_input)
+            .map_err(|e| to_shard_fault(e.into()))?;
+        let execution = StepExecution { stage: self, resources, step: step.as_ref() };
+        let (blocks, rows, merge_ns) = match self.program.merge_strategy() {
+            MergeStrategy::Tree => {
+                let active_shards = self.active_shards(input).map_err(to_shard_fault)?;
+                let merged = execution.merge_along_tree(ranges, active_shards.as_deref(), shard_count)?;
+                (
+                    merged.blocks.into_iter().map(|(block, sum)| (block.range(shard_count), sum)).collect(),
+                    merged.rows,
+                    merged.merge_ns,
+                )
+            }
+            MergeStrategy::Sum => {
+                let (blocks, rows) = execution.sum_ranges(ranges)?;
+                (blocks, rows, 0)
+            }
+        };
+        let (compute_ns, start_time) = (elapsed_nanos(start_time).saturating_sub(merge_ns), Instant::now());
+        // In a reduce-scatter step, the partials stay on this worker, and only their digests go to the coordinator.
+        let (blocks, split_partials) = match &input.routing {
+            None => {
+                (blocks.into_par_iter().map(|(range, sum)| (range, sum.map(|sum| sum.value.into_bytes()))).collect(), Vec::new())
+            }
+            Some(routing) => {
+                let split_partials = self.split_partials(blocks, routing).map_err(to_shard_fault)?;
+                let digest =
+                    |partial: &SplitPartial| (partial.shards.clone(), Some(partial.compute_digest().to_le_bytes().to_vec()));
+                (split_partials.par_iter().map(digest).collect(), split_partials)
+            }
+        };
+        drop(pinned_shards);
+        if resources.paranoid {
+            self.evict_random_shards(&input.step_input);
+        }
+        Ok(ComputedStep { blocks, split_partials, rows, compute_ns, merge_ns: merge_ns + elapsed_nanos(start_time) })
+    }
+
+    /// Splits partials for the owners of a reduce-scatter step, and encodes the pieces.
+    fn split_partials(&self, partials: RangePartials, routing: &[u8]) -> Result<Vec<SplitPartial>, ExecutionError> {
+        let algorithm = self
+            .program
+            .as_reduce_scatter()
+            .ok_or_else(|| ExecutionError::internal("the algorithm does not support reduce-scatter"))?;
+        let split = |(shards, sum): (Range<u32>, Option<ReservedPartial<ErasedPartial>>)| {
+            let pieces = sum.map(|sum| algorithm.split_partial(routing, sum.value)).transpose()?.unwrap_or_default();
+            let pieces = pieces.into_par_iter().map(|piece| piece.map(|piece| Bytes::from(piece.into_bytes()))).collect();
+            Ok(SplitPartial { shards, pieces })
+        };
+        partials.into_par_iter().map(split).collect()
+    }
+
+    /// Drops the state and cached parts of about a third of the shards, chosen by a hash of the step input. Paranoid
+    /// mode uses this to check that recomputing them gives identical results. Shards that another step has pinned stay
+    /// cached.
+    fn evict_random_shards(&self, step_input: &[u8]) {
+        let salt = canonical_json::hash_bytes(step_input);
+        let is_selected =
+            |shard: u32| canonical_json::hash_bytes(format!("{salt}{shard}").as_bytes()).as_bytes()[0].is_multiple_of(3);
+        for shard in self.shard_states.shards().into_iter().filter(|s| is_selected(*s)) {
+            self.shard_states.remove(shard);
+            self.usage_guard.evict_shard(shard);
+        }
+    }
+}
+
+/// The execution of one step over some shards.
+struct StepExecution<'a> {
+    stage: &'a IterativeStage,
+    resources: &'a WorkerResources,
+    step: &'a dyn ProgramStep,
+}
+
+impl StepExecution<'_> {
+    /// Computes the partials of the ranges and merges them along the reduction tree.
+    fn merge_along_tree(
+        &self,
+        ranges: &[Range<u32>],
+        active_shards: Option<&[u32]>,
+        shard_count: u32,
+    ) -> Result<MergedPartials<ErasedPartial>, ShardFault> {
+        let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
+        let compute_shard = |shard: u32| self.with_shard(shard, |encoded, state| self.partial(encoded, state));
+        compute_and_merge(ranges, active_shards, shard_count, &memory, compute_shard, |a, b| {
+            Ok(self.stage.program.merge(a, b)?)
+        })
+    }
+
+    /// Returns the sum of the partials of each range, and the total number of rows.
+    fn sum_ranges(&self, ranges: &[Range<u32>]) -> Result<(RangePartials, u64), ShardFault> {
+        let memory = AccumulatorMemory::new(self.resources.cache.budget(), self.step.estimate_total_bytes() as u64);
+        let add = |shard: u32, sum: &mut Option<ErasedPartial>| {
+            Ok(self.with_shard(shard, |encoded, state| self.add(encoded, state, sum))?.1)
+        };
+        accumulate_ranges(ranges, &memory, add, |a, b| Ok(self.stage.program.merge(a, b)?))
+    }
+
+    /// Computes a shard's partial. Paranoid mode, the determinism check, verifies that empty per-shard state gives the
+    /// same result.
+    fn partial(&self, encoded: &EncodedShard, state: &mut ErasedShardState) -> Result<Option<ErasedPartial>, ExecutionError> {
+        let partial = self.step.partial(encoded, state);
+        if self.resources.paranoid && self.step.partial(encoded, &mut self.stage.program.new_shard_state()) != partial {
+            return Err(ExecutionError::internal(format!("two partials of shard {} differ", encoded.index)));
+        }
+        Ok(partial)
+    }
+
+    /// Adds a shard to an accumulator. Paranoid mode also checks that accumulating the shard alone equals its partial.
+    fn add(
+        &self,
+        encoded: &EncodedShard,
+        state: &mut ErasedShardState,
+        sum: &mut Option<ErasedPartial>,
+    ) -> Result<(), ExecutionError> {
+        if self.resources.paranoid {
+            let partial = self.partial(encoded, state)?;
+            let mut single_shard_sum = None;
+            self.step.accumulate(encoded, &mut self.stage.program.new_shard_state(), &mut single_shard_sum)?;
+            if single_shard_sum != partial {
+                return Err(ExecutionError::internal(format!(
+                    "accumulating shard {} gives a different result than computing its partial",
+                    encoded.index
+                )));
+            }
+        }
+        Ok(self.step.accumulate(encoded, state, sum)?)
+    }
+
+    /// Calls `compute` with a shard and its per-shard state, and also returns the shard's row count. The feature
+    /// columns are only loaded if the step reads them.
+    fn with_shard<T>(
+        &self,
+        shard: u32,
+        compute: impl FnOnce(&EncodedShard, &mut ErasedShardState) -> Result<T, ExecutionError>,
+    ) -> Result<(T, u64), ShardFault> {
+        let Self { stage, resources, step } = *self;
+        let (program, columns) = (stage.program.as_ref(), stage.column_keys.as_slice());
+        let context = StateContext { program, step, column_keys: columns, cache: &resources.cache, metrics: &resources.metrics };
+        let result = stage.shard_states.update(&context, shard, |state| {
+            let (encoded, _grant) =
+                stage.load_cached_shard(&resources.cache, shard, resources.paranoid || step.reads_columns(state))?;
+            Ok((compute(&encoded, state)?, encoded.rows as u64))
+        });
+        result.map_err(|fault| ShardFault { shard, fault })
+    }
+}
