@@ -1,4 +1,5 @@
-//! Fuzz target: SQL text, through the size limits, the rewrites of the syntax tree and the logical optimizer. Nothing is executed.
+//! Fuzz target: SQL text, through the size limits, the rewrites of the syntax tree and the logical optimizer. Nothing
+//! is executed.
 
 use sheaf_dataflow::query::QueryRequest;
 use sheaf_dataflow::query::planned_query::AdhocQueryPlan;

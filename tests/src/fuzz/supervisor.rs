@@ -1,6 +1,6 @@
-//! Long fuzzing runs. A child process parses the inputs, so that a stack overflow or a failed allocation is reported like a panic.
-//! The child writes each input to a file before it parses it. When the child dies, the supervisor saves that input and starts
-//! another child with the next seed.
+//! Long fuzzing runs. A child process parses the inputs, so that a stack overflow or a failed allocation is reported
+//! like a panic. The child writes each input to a file before it parses it. When the child dies, the supervisor saves
+//! that input and starts another child with the next seed.
 
 use std::fmt;
 use std::fs::File;

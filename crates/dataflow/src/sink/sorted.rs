@@ -67,8 +67,9 @@ impl SortedRows {
 
     /// Performs one step of a k-way merge, given the next rows of each run.
     ///
-    /// Removes and returns all rows that no later row of any run can precede. At least one of `heads` is empty afterwards, and the
-    /// caller must refill or drop it before the next step. There must be at least one head, and each must have rows.
+    /// Removes and returns all rows that no later row of any run can precede. At least one of `heads` is empty
+    /// afterwards, and the caller must refill or drop it before the next step. There must be at least one head, and
+    /// each must have rows.
     pub fn merge_step(heads: &mut [Self]) -> Result<Self, DataError> {
         let mut emitted_row_counts = Vec::with_capacity(heads.len());
         // The rows to emit, as `(run, row)` pairs.

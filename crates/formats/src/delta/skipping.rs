@@ -1,6 +1,7 @@
 //! Data skipping: the per-file statistics of the Delta log, in the form that DataFusion's pruning predicates read.
 //!
-//! Other writers round or truncate some bounds. Those are widened or ignored, so that a file with a matching row is never skipped.
+//! Other writers round or truncate some bounds. Those are widened or ignored, so that a file with a matching row is
+//! never skipped.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -136,7 +136,8 @@ async fn commit(stores: &StoreRegistry, table_dir: &str, pending: Arc<PendingCom
     Err(DataError::input(table_dir, format!("other writers committed first {MAX_CONFLICTS} times in a row; run the job again")))
 }
 
-/// Builds the commit on the table's current state, which may have changed since planning. Returns `None` if the run has committed.
+/// Builds the commit on the table's current state, which may have changed since planning. Returns `None` if the run has
+/// committed.
 fn next_version(
     pending: &PendingCommit,
     table: Option<SnapshotRef>,

@@ -85,8 +85,8 @@ fn require_limit_ordering(node: Arc<dyn ExecutionPlan>) -> Result<Transformed<Ar
     Ok(Transformed::yes(if is_offset_only { Arc::new(RequireSinglePartitionExec::sort_barrier(limit)) } else { limit }))
 }
 
-/// Wraps the operator that produces the ordering of `input` in a [`RequireSinglePartitionExec`] that requires it. That operator may be
-/// below a projection that drops the sort columns.
+/// Wraps the operator that produces the ordering of `input` in a [`RequireSinglePartitionExec`] that requires it. That
+/// operator may be below a projection that drops the sort columns.
 ///
 /// Returns `None` if the input is unordered or already wrapped. The latter happens because the scheduler optimizes
 /// every stage again.

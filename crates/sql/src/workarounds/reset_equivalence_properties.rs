@@ -1,7 +1,7 @@
 //! Resets ordering and equivalence properties that DataFusion 55 derives incorrectly.
 //!
-//! DataFusion drops or shortens sorts based on these properties. A [`ResetEquivalencesExec`] directly above each affected operator
-//! discards the wrong properties and blocks sort pushdown.
+//! DataFusion drops or shortens sorts based on these properties. A [`ResetEquivalencesExec`] directly above each
+//! affected operator discards the wrong properties and blocks sort pushdown.
 //!
 //! | Operator | Problem | Properties retained |
 //! |---|---|---|

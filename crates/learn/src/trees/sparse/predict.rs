@@ -58,7 +58,8 @@ impl SparseScorer {
         leaf_indices
     }
 
-    /// Calls `visit` with a row, counted from the start of the range, a tree and the row's leaf. Each row sees the trees in order.
+    /// Calls `visit` with a row, counted from the start of the range, a tree and the row's leaf. Each row sees the
+    /// trees in order.
     fn traverse(&self, shard: &EncodedShard, rows: Range<usize>, mut visit: impl FnMut(usize, usize, usize)) {
         let matrix = DesignMatrix::new(&self.schema, shard, rows)
             .unwrap_or_else(|e| panic!("the shard was encoded for a different model: {e}"));
