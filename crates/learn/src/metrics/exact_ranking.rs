@@ -33,19 +33,21 @@ pub(super) struct RankTask {
 
 /// The contribution of some shards to one task.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum RankPiece {
+pub(super) enum RankTaskPartial {
     Histogram(SortedRuns<u32, ScoreBucket>),
     Entries(SpanEntries),
     /// Pieces of different kinds were merged.
     Mismatch,
 }
 
-impl AddAssign for RankPiece {
+impl AddAssign for RankTaskPartial {
     fn add_assign(&mut self, right: Self) {
         match (self, right) {
-            (RankPiece::Histogram(left), RankPiece::Histogram(right)) => merge_runs(left, right),
-            (RankPiece::Entries(left), RankPiece::Entries(right)) if left.is_same_variant(&right) => left.merge(right),
-            (left, _) => *left = RankPiece::Mismatch,
+            (RankTaskPartial::Histogram(left), RankTaskPartial::Histogram(right)) => merge_runs(left, right),
+            (RankTaskPartial::Entries(left), RankTaskPartial::Entries(right)) if left.is_same_variant(&right) => {
+                left.merge(right)
+            }
+            (left, _) => *left = RankTaskPartial::Mismatch,
         }
     }
 }
@@ -59,16 +61,19 @@ pub(super) enum RankResult {
     Scan(Box<ThresholdScan>),
 }
 
-/// The pieces of the tasks that have rows, by task number.
-pub(super) type RankPieces = SortedRuns<u32, RankPiece>;
+/// The partials of the tasks that have rows, by task number.
+pub(super) type RankTaskPartials = SortedRuns<u32, RankTaskPartial>;
 /// The tasks to reduce, by task number. A task that collects a span includes the scan state at the top of that span.
 pub(super) type RankRequest = Vec<(u32, Option<ThresholdScan>)>;
 /// Outcomes by task number.
 pub(super) type RankResults = Vec<(u32, RankResult)>;
 
-/// Computes the pieces of one shard. `scored` returns the shard's rows of a ranking.
-pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> Option<ScoredRows<'a>>) -> RankPieces {
-    let (mut pieces, mut next_task) = (Vec::new(), 0);
+/// Computes the partials of one shard. `scored` returns the shard's rows of a ranking.
+pub(super) fn compute_task_partials<'a>(
+    tasks: &[RankTask],
+    scored: impl Fn(usize) -> Option<ScoredRows<'a>>,
+) -> RankTaskPartials {
+    let (mut task_partials, mut next_task) = (Vec::new(), 0);
     for tasks in tasks.chunk_by(|a, b| a.ranking == b.ranking) {
         let task_indices = next_task..next_task + tasks.len() as u32;
         next_task = task_indices.end;
@@ -79,35 +84,38 @@ pub(super) fn compute_pieces<'a>(tasks: &[RankTask], scored: impl Fn(usize) -> O
             Some(shifts) => {
                 let task_results =
                     task_indices.zip(count_buckets(&ranges, &shifts, &scored)).filter(|(_, buckets)| !buckets.is_empty());
-                pieces.extend(task_results.map(|(task_index, buckets)| (task_index, RankPiece::Histogram(buckets))));
+                task_partials.extend(task_results.map(|(task_index, buckets)| (task_index, RankTaskPartial::Histogram(buckets))));
             }
             None => {
                 let task_results = task_indices.zip(SpanEntries::collect(&ranges, tasks[0].is_unweighted, &scored));
                 let task_results = task_results.filter(|(_, entries)| !entries.is_empty());
-                pieces.extend(task_results.map(|(task_index, entries)| (task_index, RankPiece::Entries(entries))));
+                task_partials.extend(task_results.map(|(task_index, entries)| (task_index, RankTaskPartial::Entries(entries))));
             }
         }
     }
-    pieces
+    task_partials
 }
 
-/// Reduces the merged pieces of some tasks, on the worker that owns them or on the coordinator.
-pub(super) fn reduce_pieces(request: RankRequest, pieces: RankPieces) -> Result<RankResults, LearnError> {
-    // Every requested task must have exactly one piece, in the same order.
-    if !request.iter().map(|(task_index, _)| task_index).eq(pieces.iter().map(|(task_index, _)| task_index)) {
+/// Reduces the merged partials of some tasks, on the worker that owns them or on the coordinator.
+pub(super) fn reduce_task_partials(request: RankRequest, task_partials: RankTaskPartials) -> Result<RankResults, LearnError> {
+    // Every requested task must have exactly one partial, in the same order.
+    if !request.iter().map(|(task_index, _)| task_index).eq(task_partials.iter().map(|(task_index, _)| task_index)) {
         return Err(create_mismatch_error());
     }
-    let reduce = |((task_index, start), (_, piece)): ((u32, Option<ThresholdScan>), (u32, RankPiece))| match (start, piece) {
-        (None, RankPiece::Histogram(buckets)) => {
+    let reduce = |((task_index, start), (_, task_partial)): ((u32, Option<ThresholdScan>), (u32, RankTaskPartial))| match (
+        start,
+        task_partial,
+    ) {
+        (None, RankTaskPartial::Histogram(buckets)) => {
             Ok((task_index, RankResult::Buckets(buckets.into_iter().map(|(_, bucket)| bucket).collect())))
         }
-        (Some(mut scan), RankPiece::Entries(entries)) => {
+        (Some(mut scan), RankTaskPartial::Entries(entries)) => {
             scan.add_entries(&entries);
             Ok((task_index, RankResult::Scan(Box::new(scan))))
         }
         _ => Err(create_mismatch_error()),
     };
-    request.into_iter().zip(pieces).map(reduce).collect()
+    request.into_iter().zip(task_partials).map(reduce).collect()
 }
 
 /// Returns the error for results that do not correspond to the tasks of the step.

@@ -12,7 +12,8 @@ use super::auc::ThresholdScan;
 use super::clusters::ClusterMetrics;
 use super::curves::CurveAccumulator;
 use super::exact_ranking::{
-    RankPieces, RankProgress, RankResults, RankTask, RankingHistogram, compute_pieces, create_mismatch_error, reduce_pieces,
+    RankProgress, RankResults, RankTask, RankTaskPartials, RankingHistogram, compute_task_partials, create_mismatch_error,
+    reduce_task_partials,
 };
 use super::learning_to_rank::QueryMetrics;
 use super::lift::GainsScan;
@@ -35,7 +36,7 @@ use crate::statistics::predictions::PredictionProfiler;
 use crate::statistics::profile::ProfileSampler;
 use crate::statistics::{BySplit, merge_runs, parse_params};
 
-/// The default number of scores collected per pass, which keeps a partial result at the coordinator below 32 MiB. It
+/// The default of `per_pass`, which keeps a partial result at the coordinator below 32 MiB. It
 /// determines the boundaries of the score ranges that are sorted separately, and therefore the rounding of weighted
 /// metrics.
 pub const DEFAULT_PER_PASS: u64 = 1 << 20;
@@ -70,7 +71,8 @@ pub(super) struct MetricsEvaluator {
     pub task: PredictionTask,
     pub scorer: EvaluationScorer,
     pub metrics: Vec<&'static MetricDefinition>,
-    /// The maximum number of distinct scores to collect in one pass. See [`DEFAULT_PER_PASS`].
+    /// The maximum number of distinct scores in one score range that is sorted separately. It also limits the scores
+    /// of a whole step if the coordinator merges that step. See [`DEFAULT_PER_PASS`].
     pub per_pass: u64,
     /// A row is predicted positive if its probability is at least this value.
     pub threshold: f64,
@@ -104,7 +106,7 @@ pub(super) enum EvaluationStep {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum EvaluationPartial {
     Sum(Box<BySplit<MetricSums>>),
-    Rank(RankPieces),
+    Rank(RankTaskPartials),
     /// The shard has no target, has non-numeric scores, or does not match the schema.
     InvalidShard,
 }
@@ -120,7 +122,7 @@ impl MergeablePartial for EvaluationPartial {
 }
 
 impl MetricsEvaluator {
-    fn needs_ranking(&self) -> bool {
+    fn needs_sorted_scores(&self) -> bool {
         self.metrics.iter().any(|m| m.is_ranked())
     }
 
@@ -133,7 +135,8 @@ impl MetricsEvaluator {
             EvaluationStep::Sum => {
                 // Scores are cached if there is one per row, or if a single group holds all classes and ranking will
                 // reuse it.
-                (self.scorer.outputs == 1 || (self.needs_ranking() && self.scorer.outputs <= CLASSES_PER_GROUP)).then_some(0)
+                (self.scorer.outputs == 1 || (self.needs_sorted_scores() && self.scorer.outputs <= CLASSES_PER_GROUP))
+                    .then_some(0)
             }
             EvaluationStep::Rank(tasks) => tasks.first().map(|task| group_of(task.ranking)),
         }
@@ -154,12 +157,12 @@ impl MetricsEvaluator {
             };
             // The confusion counts are skipped if only rank-based metrics are requested.
             let threshold = (self.with_curves || !self.metrics.iter().all(|metric| metric.is_ranked())).then_some(self.threshold);
-            let needs_errors = self.with_curves
+            let needs_residual_sums = self.with_curves
                 || self
                     .metrics
                     .iter()
                     .any(|metric| matches!(metric.computation, MetricComputation::Sums(_) | MetricComputation::Term(..)));
-            let mut sums = MetricSums::from_rows(self.task, threshold, needs_errors, &scored_rows);
+            let mut sums = MetricSums::from_rows(self.task, threshold, needs_residual_sums, &scored_rows);
             if self.with_curves {
                 sums.curve = CurveAccumulator::from_rows(self.task, &scored_rows);
             }
@@ -349,7 +352,7 @@ impl DistributedAlgorithm for MetricsEvaluator {
     }
 
     fn as_reduce_scatter(&self) -> Option<&dyn ErasedReduceScatter> {
-        if self.needs_ranking() { Some(self) } else { None }
+        if self.needs_sorted_scores() { Some(self) } else { None }
     }
 
     fn step_input(&self, state: &EvaluationState) -> EvaluationStep {
@@ -412,9 +415,9 @@ impl DistributedAlgorithm for MetricsEvaluator {
                 Some(self.sum_classes(shard, target, cache.for_group(0).filter(|_| cached.is_some())))
             }
             EvaluationStep::Sum => Some(self.sum_single_output(shard, scored_rows)),
-            EvaluationStep::Rank(tasks) => {
-                Some(compute_pieces(tasks, scored_rows)).filter(|pieces| !pieces.is_empty()).map(EvaluationPartial::Rank)
-            }
+            EvaluationStep::Rank(tasks) => Some(compute_task_partials(tasks, scored_rows))
+                .filter(|task_partials| !task_partials.is_empty())
+                .map(EvaluationPartial::Rank),
         }
     }
 
@@ -428,11 +431,12 @@ impl DistributedAlgorithm for MetricsEvaluator {
             )),
             Some(EvaluationPartial::Sum(total)) => {
                 self.store_sums(state, *total)?;
-                Ok(if self.needs_ranking() { self.begin_group(state, 0) } else { AlgorithmProgress::Done })
+                Ok(if self.needs_sorted_scores() { self.begin_group(state, 0) } else { AlgorithmProgress::Done })
             }
-            Some(EvaluationPartial::Rank(pieces)) => {
+            Some(EvaluationPartial::Rank(task_partials)) => {
                 let tasks = state.ranks.iter().flat_map(RankProgress::plan_tasks);
-                let results = reduce_pieces((0..).zip(tasks.map(|planned| planned.initial_scan)).collect(), pieces)?;
+                let results =
+                    reduce_task_partials((0..).zip(tasks.map(|planned| planned.initial_scan)).collect(), task_partials)?;
                 self.apply_ranks(state, results)
             }
         }
@@ -459,7 +463,7 @@ impl DistributedAlgorithm for MetricsEvaluator {
 /// * `model` (as JSON) or `scores`: the name of a numeric score column, or one name per class for multiclass.
 /// * `metrics`: the metric names. Defaults to the task's default metrics.
 /// * `segments`: the names of the data splits to evaluate. Defaults to all.
-/// * `per_pass`: the maximum number of distinct scores in a span, and in a step that the coordinator merges.
+/// * `per_pass`: the maximum number of distinct scores in one score range, and in a step that the coordinator merges.
 /// * `draw`: the sample of training rows on which the model's predictions are profiled.
 pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let mut params: Params = parse_params(spec)?;

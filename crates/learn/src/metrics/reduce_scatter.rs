@@ -9,7 +9,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::exact_ranking::{PlannedTask, RankPieces, RankRequest, RankResults, create_mismatch_error, reduce_pieces};
+use super::exact_ranking::{
+    PlannedTask, RankRequest, RankResults, RankTaskPartials, create_mismatch_error, reduce_task_partials,
+};
 use super::program::{EvaluationPartial, EvaluationState, MetricsEvaluator};
 use crate::algorithm::{AlgorithmProgress, LearnError};
 use crate::program::reduce_scatter::{ExchangePlan, ExchangeResources, OwnerTask, ReduceScatter};
@@ -72,7 +74,7 @@ impl RankRouting {
     pub fn split(&self, evaluation: usize, partial: EvaluationPartial) -> Vec<Option<EvaluationPartial>> {
         let reject = || (0..self.partitions).map(|_| Some(EvaluationPartial::InvalidShard)).collect();
         let (EvaluationPartial::Rank(pieces), Some(tasks)) = (partial, self.tasks.get(evaluation)) else { return reject() };
-        let mut split: Vec<RankPieces> = (0..self.partitions).map(|_| Vec::new()).collect();
+        let mut split: Vec<RankTaskPartials> = (0..self.partitions).map(|_| Vec::new()).collect();
         for (task_index, piece) in pieces {
             let Some(partition) = tasks.get(task_index as usize) else { return reject() };
             split[*partition as usize].push((task_index, piece));
@@ -87,8 +89,8 @@ pub(super) fn reduce_evaluations(
     mut totals: impl Iterator<Item = Option<EvaluationPartial>>,
 ) -> Result<Vec<RankResults>, LearnError> {
     let reduce = |request: RankRequest| match totals.next().flatten() {
-        Some(EvaluationPartial::Rank(pieces)) => reduce_pieces(request, pieces),
-        None => reduce_pieces(request, Vec::new()),
+        Some(EvaluationPartial::Rank(pieces)) => reduce_task_partials(request, pieces),
+        None => reduce_task_partials(request, Vec::new()),
         Some(_) => Err(create_mismatch_error()),
     };
     requests.into_iter().map(reduce).collect()

@@ -154,7 +154,7 @@ fn clip_probability(probability: f64) -> f64 {
 /// results. A hyperparameter search runs it for every trial.
 struct BinarySumsKernel<'a> {
     threshold: f64,
-    needs_errors: bool,
+    needs_residual_sums: bool,
     scores: &'a [f64],
     target: &'a [f64],
 }
@@ -179,7 +179,7 @@ impl SimdKernel for BinarySumsKernel<'_> {
             return None;
         }
         sums.loss = CompensatedSum::from_terms(losses);
-        for (p, y) in self.scores.iter().zip(if self.needs_errors { self.target } else { &[] }) {
+        for (p, y) in self.scores.iter().zip(if self.needs_residual_sums { self.target } else { &[] }) {
             sums.squared_error.add((y - p) * (y - p));
             sums.calibration_gaps[usize::from((p * CALIBRATION_BINS as f64) as u8).min(CALIBRATION_BINS - 1)] += p - y;
         }
@@ -205,15 +205,15 @@ impl MetricSums {
     /// Computes the sums of one split of a shard with one score per row.
     ///
     /// A row is predicted positive if its score is at least `threshold`. Without a threshold, only the class weights
-    /// are summed. If `needs_errors` is false, the sums of the differences between probability and label may be
+    /// are summed. If `needs_residual_sums` is false, the sums of the differences between probability and label may be
     /// skipped.
-    pub fn from_rows(task: PredictionTask, threshold: Option<f64>, needs_errors: bool, scored: &ScoredRows) -> Self {
+    pub fn from_rows(task: PredictionTask, threshold: Option<f64>, needs_residual_sums: bool, scored: &ScoredRows) -> Self {
         let is_unweighted = scored.weight.is_none_or(|w| w.iter().all(|w| *w == 1.0));
         // Try the SIMD kernel for unweighted binary rows. If a row is invalid, the loop below counts it instead.
         if let (PredictionTask::Binary, Some(threshold), true) = (task, threshold, is_unweighted)
             && let Some(sums) = SimdLevel::detect().run(BinarySumsKernel {
                 threshold,
-                needs_errors,
+                needs_residual_sums,
                 scores: scored.scores,
                 target: scored.target,
             })

@@ -29,7 +29,10 @@ pub(super) struct VectorUpdate {
 
 /// Estimates the fraction of the distance to its optimum that a vector has covered, given its accumulated curvature.
 ///
-/// Half of the trace is the smallest factor for which no direction of a quadratic loss diverges. The result is never 0.
+/// On a quadratic loss, gradient descent covers the fraction `1 - exp(-c)` in a direction whose accumulated curvature is
+/// `c`. Only the trace `t` over all directions is known, so this uses `c = f * t`. With many shards,
+/// [`VectorUpdate::apply`] then moves a vector by up to `1 / f` times its distance to the optimum, if one direction has
+/// all the curvature. A move of more than twice that distance would diverge, so `f` is 0.5. The result is never 0.
 fn convergence_fraction(curvature: f64) -> f64 {
     -math::expm1(-0.5 * curvature)
 }
