@@ -17,6 +17,16 @@ SELECT count(*), count(b.id) FROM parts AS a LEFT JOIN parts AS b ON b.id < a.id
 -- correct: 2; 2
 SELECT count(*) OVER (PARTITION BY g) FROM parts WHERE g = 1;
 
+-- case: order_lost_in_shuffle
+-- The planner relies on a row order that a shuffle does not preserve.
+-- Without statistics, the planner repartitions even a small table.
+-- workaround: crates/query/src/workarounds/reset_properties_after_shuffle.rs
+-- engine: ballista
+-- set: datafusion.execution.collect_statistics = false
+-- actual: error: All partition by columns should have an ordering
+-- correct: 1, 1; 2, 3; 3, 2; 4, 2; 5, 3; 6, 1
+SELECT row_number() OVER (ORDER BY id), min(g) OVER (PARTITION BY id) FROM parts;
+
 -- case: repartition_within_stage
 -- Replanning adds a repartition inside a stage, and each of its tasks returns all rows.
 -- workaround: crates/query/src/workarounds/reset_properties_after_shuffle.rs
@@ -25,6 +35,16 @@ SELECT count(*) OVER (PARTITION BY g) FROM parts WHERE g = 1;
 -- correct: 1; 3
 WITH l AS (SELECT id, g FROM parts ORDER BY id, g LIMIT 2) SELECT min(a.g) OVER (PARTITION BY b.id ORDER BY a.g)
 FROM l AS a LEFT JOIN l AS b ON a.g = b.g;
+
+-- case: merge_limit_lost_in_replanning
+-- Replanning a stage removes a merge together with its limit.
+-- workaround: crates/query/src/workarounds/broadcast_join_fallback.rs
+-- engine: ballista
+-- set: datafusion.optimizer.prefer_existing_sort = true
+-- actual: 1; 2; 3
+-- correct: 1; 3
+SELECT g FROM (SELECT g, row_number() OVER (ORDER BY id) AS r FROM (SELECT id, g FROM parts ORDER BY id LIMIT 2))
+WHERE r > 0 GROUP BY g;
 
 -- case: demoted_broadcast_join
 -- A broadcast join becomes a shuffle join, and the sort above it reads only one partition.

@@ -41,6 +41,17 @@ SELECT c FROM (SELECT 9 AS c, 1 AS j) RIGHT JOIN items ON j < k ORDER BY c NULLS
 -- correct: 1; NULL
 SELECT c FROM (SELECT 1 AS c FROM items) GROUP BY ROLLUP (c) ORDER BY c NULLS LAST;
 
+-- case: constant_in_each_union_branch
+-- A top-k sort above UNION ALL ignores a column that is constant in each branch.
+-- The partitions share a threshold on `b` alone, so the branch that runs first removes the other's rows. Both branches
+-- are in memory, so that they always run in the same order.
+-- workaround: crates/sql/src/workarounds/reset_equivalence_properties.rs
+-- ordered
+-- actual: 9, 1
+-- correct: 4, 3
+SELECT max(b) OVER () AS a, b FROM (VALUES (3), (4)) AS t (b) UNION ALL SELECT 9 AS a, b FROM (VALUES (1), (2)) AS t (b)
+ORDER BY a, b LIMIT 1;
+
 -- case: order_after_union
 -- The order of sorted UNION ALL branches with equal columns is not recognized, and planning fails.
 -- workaround: crates/sql/src/workarounds/reset_equivalence_properties.rs
@@ -65,6 +76,14 @@ SELECT max(nullif(k, 1)) OVER (ORDER BY k) AS m FROM items ORDER BY m NULLS LAST
 -- actual: 2; 3
 -- correct: 1; 2
 SELECT k FROM (SELECT k FROM items ORDER BY k DESC OFFSET 1) ORDER BY k;
+
+-- case: sort_removed_below_offset
+-- The sort below an OFFSET is removed if no operator above it requires the order.
+-- Ballista runs the same rule again when it replans a stage.
+-- workaround: crates/sql/src/workarounds/distribution_requirements.rs and require_single_partition.rs
+-- actual: 3
+-- correct: 1
+SELECT sum(k) FROM (SELECT k FROM items ORDER BY x DESC OFFSET 2);
 
 -- case: projection_through_sort_merge_join
 -- Projection pushdown leaves a sort-merge join's filter with stale column indices.

@@ -25,6 +25,16 @@ SELECT k, lag(k) OVER (ORDER BY k) AS a, lag(k) OVER (ORDER BY k DESC) AS b FROM
 -- correct: 1; 1; 1
 SELECT count(*) FILTER (WHERE k > 2) OVER () FROM items;
 
+-- case: serialized_range_frame
+-- A RANGE frame whose offset was still a string is planned differently after serialization.
+-- Only the decoded frame is known not to look ahead. Its maximum is then taken to be sorted, and the sort does nothing.
+-- workaround: crates/sql/src/sql/rules/windows.rs
+-- engine: proto
+-- ordered
+-- actual: NULL; 1; 2
+-- correct: 1; 2; NULL
+SELECT max(k) OVER (ORDER BY k RANGE BETWEEN 2 PRECEDING AND 1 PRECEDING) AS m FROM items ORDER BY m NULLS LAST;
+
 -- case: serialized_empty_grouping_sets
 -- Grouping sets that are all empty return no rows after serialization.
 -- workaround: crates/sql/src/workarounds/empty_grouping_sets.rs

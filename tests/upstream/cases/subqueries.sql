@@ -52,6 +52,21 @@ SELECT k FROM items, LATERAL (SELECT count(*) AS n FROM events WHERE events.k = 
 -- correct: 5, 1; 6, 2; 7, 1
 SELECT y, r FROM items, LATERAL (SELECT y, rank() OVER (ORDER BY y) AS r FROM events WHERE events.k = items.k) AS z;
 
+-- case: correlation_below_distinct
+-- A correlated predicate is moved above DISTINCT.
+-- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- actual: 2; 2; 3
+-- correct: 2; 3
+SELECT j FROM items, LATERAL (SELECT DISTINCT events.k AS j FROM events WHERE y > items.k) AS z WHERE x = 10;
+
+-- case: correlation_below_outer_join
+-- A correlated predicate is moved above an outer join, where it removes the unmatched rows.
+-- workaround: crates/sql/src/workarounds/decorrelation.rs
+-- actual: 20
+-- correct: 10; 20; 30
+SELECT x FROM items
+WHERE EXISTS (SELECT 1 FROM parts LEFT JOIN (SELECT * FROM events WHERE events.k = items.k) AS e ON y = id);
+
 -- case: correlation_below_grouping_sets
 -- A correlated predicate is moved above grouping sets. Sheaf rejects the query.
 -- workaround: crates/sql/src/workarounds/decorrelation.rs
