@@ -1,11 +1,12 @@
 //! Removes false functional dependencies from logical plans.
 //!
 //! DataFusion records which columns determine others, such as the keys of a GROUP BY. It uses that to drop DISTINCT, sort
-//! keys and group keys, and to turn joins into semi joins. In release 55, three operators claim dependencies that do not hold:
+//! keys and group keys, and to turn joins into semi joins. In release 55, two operators claim dependencies that do not hold:
 //!
 //! * `unnest` keeps its input's unique keys although it repeats rows (<https://github.com/apache/datafusion/pull/24787>).
 //! * A GROUP BY that includes a former unique key takes that key to determine all other group keys (unreported).
-//! * DISTINCT ON copies its input's dependencies without mapping them to its own columns (unreported).
+//!
+//! The dependencies of DISTINCT ON are removed as a precaution; release 55.2 is not known to claim false ones.
 //!
 //! The claims come back whenever DataFusion recomputes a schema, so they are removed right before each use.
 
