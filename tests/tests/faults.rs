@@ -69,11 +69,6 @@ fn an_owner_killed_in_mid_step() {
 }
 
 #[test]
-fn a_paused_worker_does_not_abort_a_reduce_scatter() {
-    run_short(exchange::peer_paused);
-}
-
-#[test]
 fn a_worker_that_others_cannot_reach() {
     run_short(exchange::peer_unreachable);
 }

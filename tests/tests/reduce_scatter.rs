@@ -1,7 +1,8 @@
 //! Reduce-scatter between worker processes: the trees stay bit-for-bit identical when a worker joins, a worker is
-//! killed and the coordinator restarts.
+//! killed or paused, and the coordinator restarts.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use sheaf_tests::{ClusterOptions, SheafRunner, TestCluster, write_parts};
 
@@ -17,15 +18,21 @@ columns: {target: label, key: id}
 train: {algorithm: gradient_boosting, task: binary, trees: 12, max_leaves: 40, min_samples_leaf: 5, colsample_bytree: 0.6}
 ";
 
-#[test]
-fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
-    let write_job = |folder: &Path| {
-        write_parts(&folder.join("data"), 11, 9_000);
-        std::fs::write(folder.join("job.yaml"), JOB).expect("the directory is writable");
-    };
+fn write_job(folder: &Path) {
+    write_parts(&folder.join("data"), 11, 9_000);
+    std::fs::write(folder.join("job.yaml"), JOB).expect("the directory is writable");
+}
+
+/// Returns the hash of the model that one worker trains without faults.
+fn train_undisturbed() -> String {
     let embedded = SheafRunner::new(PROGRAM);
     write_job(embedded.folder());
-    let undisturbed = embedded.run_job("job.yaml", "store", &["--workers", "1"]).sha256();
+    embedded.run_job("job.yaml", "store", &["--workers", "1"]).sha256()
+}
+
+#[test]
+fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
+    let undisturbed = train_undisturbed();
     let setup = ClusterOptions::workers(2).with_slow_workers().with_coordinator_arguments(&[
         "--checkpoint-every",
         "200ms",
@@ -38,5 +45,31 @@ fn reduce_scatter_trees_survive_a_kill_a_join_and_a_restart() {
     assert_eq!(cluster.train_through_faults("job.yaml", [8, 40]), undisturbed);
     // Whether a step is repeated depends on the timing of the kill. A row of the fault matrix forces that case.
     assert!(cluster.log().contains("lost between steps"), "no owner was lost during training:\n{}", cluster.logs());
+    cluster.finish();
+}
+
+/// A pause that outlasts the keep-alive timeout between workers, but not the heartbeat timeout, used to abort the step. An
+/// overloaded machine has the same effect.
+#[test]
+fn a_paused_worker_does_not_abort_a_step() {
+    let arguments = ["--reduce-scatter", "always", "--worker-timeout", "60s"];
+    let setup = ClusterOptions::workers(3).with_slow_workers().without_speculation().with_coordinator_arguments(&arguments);
+    let mut cluster = TestCluster::start(Path::new(PROGRAM), setup);
+    cluster.allow_warnings(&[" lost", "disconnected", "computed again", "reduce-scatter failed twice", "shard failed"]);
+    write_job(cluster.folder());
+    let job = cluster.submit("job.yaml", &[]);
+    cluster.wait_step(&job, 4);
+    cluster.stop_worker(1);
+    // The other workers notice nothing if they have already fetched their partials of the current step.
+    let deadline = Instant::now() + Duration::from_secs(9);
+    cluster.wait_until("the keep-alive timeout to expire", |cluster| {
+        let has_noticed = [2, 3].into_iter().any(|number| cluster.worker(number).read_log().contains("another worker broke"));
+        (has_noticed || Instant::now() > deadline).then_some(())
+    });
+    cluster.resume_worker(1);
+    assert_eq!(cluster.wait_model(&job), train_undisturbed());
+    // If the pause interrupted a keep-alive ping to the coordinator, the worker joins again, and that does cost a step.
+    let log = cluster.log();
+    assert!(!log.contains("is computed again") || log.contains(" lost"), "a step was repeated:\n{}", cluster.logs());
     cluster.finish();
 }

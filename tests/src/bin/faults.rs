@@ -31,7 +31,6 @@ const SCENARIOS: &[Scenario] = &[
     ("row19", "a poison shard that crashes its workers", storage::poison_shard),
     ("growth", "a worker joins during training", workers::worker_joins_during_training),
     ("owner", "kill -9 the owner of a partition in mid-step", exchange::owner_killed),
-    ("paused", "a worker is paused for 8 s during a reduce-scatter", exchange::peer_paused),
     ("unreachable", "a worker that the other workers cannot reach", exchange::peer_unreachable),
     ("many", "six jobs in two namespaces", requests::many_jobs),
     ("exchange", "kill -9 a worker before and after it has written shuffle data", prepare::killed_around_shuffle),

@@ -1,8 +1,7 @@
-//! Reduce-scatter fault scenarios: a partition owner that is killed in the middle of a step, a worker that is paused,
-//! and a worker that its peers cannot reach.
+//! Reduce-scatter fault scenarios: a partition owner that is killed in the middle of a step, and a worker that its
+//! peers cannot reach.
 
 use std::net::TcpListener;
-use std::time::Duration;
 
 use super::{ScenarioConfig, ScenarioMeasurements, TrainingWorkload, assert_matches_baseline};
 use crate::cluster::{ClusterOptions, TestCluster, WorkerLaunchOptions};
@@ -58,30 +57,6 @@ pub fn owner_killed(config: &ScenarioConfig) -> ScenarioMeasurements {
     assert_matches_baseline(&cluster, &status, &baseline);
     cluster.finish();
     vec!["an owner was killed in mid-step; the step was repeated, and the model and losses match the baseline".to_owned()]
-}
-
-/// Pauses a worker for longer than the keep-alive timeout between workers, but not for as long as the coordinator's heartbeat
-/// timeout. An overloaded machine has the same effect. The other workers wait for it, and no step is repeated.
-pub fn peer_paused(config: &ScenarioConfig) -> ScenarioMeasurements {
-    let workload = TrainingWorkload::default();
-    let arguments = ["--reduce-scatter", "always", "--worker-timeout", "60s"];
-    let options = ClusterOptions::workers(3).with_slow_workers().without_speculation().with_coordinator_arguments(&arguments);
-    let (baseline, mut cluster) = (workload.baseline(config), TestCluster::start(&config.program, options));
-    cluster.allow_warnings(EXPECTED_WARNINGS);
-    workload.write(cluster.folder());
-    let job = cluster.submit("job.yaml", &[]);
-    cluster.wait_step(&job, 3);
-    cluster.stop_worker(1);
-    std::thread::sleep(Duration::from_secs(8));
-    cluster.resume_worker(1);
-    let status = cluster.wait_end(&job);
-    assert_matches_baseline(&cluster, &status, &baseline);
-    // If the pause interrupted a keep-alive ping to the coordinator, the worker reconnects, and that does cost a step.
-    let log = cluster.log();
-    let repeated = log.matches("is computed again").count();
-    assert!(repeated == 0 || log.contains(" lost"), "a step was repeated although no worker was lost:\n{}", cluster.logs());
-    cluster.finish();
-    vec![format!("{repeated} steps were repeated; the model and losses match the baseline")]
 }
 
 /// The other workers cannot connect to one worker. The coordinator merges the partials instead.

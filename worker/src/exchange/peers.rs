@@ -82,11 +82,14 @@ impl PeerDirectory {
             let is_transport_error =
                 matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal);
             let was_reached = self.find(worker).is_some_and(|peer| peer.client.initialized());
+            let is_first_failure = first_failure.is_none();
             let has_timed_out = first_failure.get_or_insert_with(Instant::now).elapsed() > RECONNECT_TIMEOUT;
             if !is_transport_error || !was_reached || has_timed_out {
                 return Err(status);
             }
-            tracing::debug!(peer = worker, reason = status.message(), "repeating a request to another worker");
+            if is_first_failure {
+                tracing::info!(peer = worker, reason = status.message(), "the connection to another worker broke; reconnecting");
+            }
             tokio::time::sleep(RECONNECT_INTERVAL).await;
         }
     }
