@@ -5,7 +5,7 @@
 //! * *Cached* memory, such as training rows that are reused in every step. If a reservation is denied, the caller
 //!   spills to disk.
 //! * *Working* memory, such as row groups being read and partial results being sent. Part of the budget, the *working
-//!   share*, is set aside for it and cannot be used for caching. A reservation waits for memory to be freed, but always
+//!   share*, is reserved for it and cannot be used for caching. A reservation waits for memory to be freed, but always
 //!   succeeds if no other working memory is in use, which prevents deadlock.
 //! * *Spare* memory, for data that can be recomputed. It borrows from the working share.
 
