@@ -24,7 +24,7 @@ tables:                          # `time` names the column that gives the time a
         AND t.opened >= m.as_of - INTERVAL '90 days'
         AND (t.opened < m.as_of OR $leak)          -- the condition that is easily forgotten
       GROUP BY m.customer_id, m.as_of
-history:
+point_in_time:                   # creates the table `history`
   rows: customer_months
   by: customer_id
   windows: [30d, 90d]

@@ -21,7 +21,7 @@ tables:
             RANGE BETWEEN INTERVAL '14 days' PRECEDING AND INTERVAL '14 days' FOLLOWING) AS around
         FROM sales
       )
-history:                         # features from earlier rows of the same table, excluding the row's own day
+point_in_time:                   # the table `history`: features from earlier days of the same table
   rows: sales
   by: [shop_id, product_id]
   windows: [7d, 28d]

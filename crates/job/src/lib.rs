@@ -196,8 +196,8 @@ pub struct TableSpec {
     /// Declared column types (Arrow-like lower-case names: int64, float64, utf8, bool, date, timestamp) by column.
     #[serde(default)]
     pub schema: BTreeMap<String, String>,
-    /// Columns that the `history` section (point-in-time features) generates. Set only on that section's view. The
-    /// serialized key `made` is kept for compatibility.
+    /// Columns that the `point_in_time` section generates. Set only on that section's view. The serialized key `made`
+    /// is kept for compatibility.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "made")]
     pub generated_columns: Vec<String>,

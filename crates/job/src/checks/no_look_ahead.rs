@@ -130,7 +130,7 @@ impl LookAheadCheck {
         if !roles.key.iter().any(|name| name == time) {
             group_by.push(quote_identifier(time));
         }
-        // In a `history` section, a date means the start of that day in the section's time zone.
+        // In a `point_in_time` section, a date means the start of that day in the section's time zone.
         let has_dates = columns.iter().any(|(name, ty)| name == time && *ty == FeatureType::Date);
         let view = job.tables.iter().find(|table| table.name == history::NAME).and_then(|table| table.sql.as_deref());
         let history_spec = view.filter(|_| has_dates).map(HistorySpec::from_view).transpose()?.flatten();

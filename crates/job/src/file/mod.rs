@@ -4,9 +4,10 @@
 //! Unsupported features are rejected by name, never ignored.
 //!
 //! `yaml` builds a tree with source locations, `reader` provides typed accessors that collect errors, and `params`
-//! substitutes `$name`. Each file in `sections` parses one section and defines its JSON Schema. `render` formats the
-//! errors.
+//! substitutes `$name`. Each file in `sections` parses one section and defines its JSON Schema. `key_aliases` lists the
+//! deprecated names of keys, and `render` formats the errors.
 
+mod key_aliases;
 mod overrides;
 mod params;
 mod reader;
@@ -110,28 +111,32 @@ pub struct SourceSpan {
 }
 
 /// The source location of each part of the job, by key path such as `features[1].one_hot.columns`.
+///
+/// A path may use the standard or the deprecated name of a key, whichever the file uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SpanMap(BTreeMap<String, SourceSpan>);
 
 impl SpanMap {
     /// Returns the location of exactly this path.
     pub fn get(&self, path: &str) -> Option<SourceSpan> {
-        self.0.get(path).copied()
+        self.0.get(&key_aliases::standard_path(path)).copied()
     }
 
     /// Returns the location of the path or of its closest ancestor.
     pub fn nearest(&self, path: &str) -> Option<SourceSpan> {
-        let mut path = path;
+        let standard_path = key_aliases::standard_path(path);
+        let mut path = standard_path.as_str();
         loop {
-            if let Some(span) = self.get(path) {
-                return Some(span);
+            if let Some(span) = self.0.get(path) {
+                return Some(*span);
             }
             path = &path[..path.rfind(['.', '['])?];
         }
     }
 
     pub(crate) fn insert(&mut self, path: impl Into<String>, span: SourceSpan) {
-        self.0.insert(path.into(), span);
+        let path: String = path.into();
+        self.0.insert(key_aliases::standard_path(&path), span);
     }
 }
 

@@ -4,6 +4,7 @@
 //! List items are addressed by index (`checks[0].name`), and feature steps also by ID or name
 //! (`features.impute.strategy`).
 
+use super::key_aliases::standard_key;
 use super::reader::join;
 use super::sections::JOB;
 use super::suggest::did_you_mean;
@@ -16,7 +17,7 @@ type MessageAndHint = (String, String);
 /// Returns whether a `--set` name is a key path in the job rather than a declared parameter.
 pub fn is_key_path(name: &str, declared: &[&str]) -> bool {
     let is_parameter = name.starts_with("params.") || declared.contains(&name);
-    !is_parameter && (name.contains(['.', '[']) || (JOB.keys.contains(&name) && name != "params"))
+    !is_parameter && (name.contains(['.', '[']) || (JOB.keys.contains(&standard_key("", name)) && name != "params"))
 }
 
 /// Applies all key path overrides, in order.
@@ -94,7 +95,8 @@ pub fn set_at_path(target: &mut YamlNode, path: &str, rest: &str, new_value: Yam
     match &mut target.value {
         YamlValue::Map(entries) => {
             let (key, rest) = next_key(entries, path, rest)?;
-            let existing_index = entries.iter().position(|entry| entry.key == key);
+            // The override and the file may use different names for the same key.
+            let existing_index = entries.iter().position(|entry| standard_key(path, &entry.key) == standard_key(path, key));
             let i = existing_index.unwrap_or_else(|| {
                 let value = unlocated_node(YamlValue::Scalar { text: String::new(), style: YamlScalarStyle::Plain });
                 entries.push(YamlEntry { key: key.to_owned(), span: SourceSpan::default(), value });

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use sheaf_learn::suggest::closest_name;
 
+use super::key_aliases::standard_key;
 use super::params::ParamScope;
 use super::suggest::{did_you_mean, normalize_name};
 use super::yaml::{YamlEntry, YamlNode, YamlScalar, YamlScalarStyle, YamlValue, describe_scalar, resolve_scalar, shorten};
@@ -19,7 +20,7 @@ use crate::features::step::ParsedArguments;
 pub struct MapGrammar {
     /// Description of the map, for messages.
     pub description: &'static str,
-    /// Supported keys.
+    /// Supported keys, by their standard names. Their deprecated names are in [`super::key_aliases`].
     pub keys: &'static [&'static str],
     /// Supported keys that are not documented or suggested.
     pub hidden: &'static [&'static str],
@@ -29,7 +30,7 @@ pub struct MapGrammar {
     pub migration_hints: &'static [(&'static str, &'static str)],
 }
 
-/// A map whose keys have been validated.
+/// A map whose keys have been validated. Keys are looked up by their standard names.
 pub struct MapFields<'n> {
     /// Key path of the map.
     pub path: String,
@@ -52,9 +53,14 @@ impl<'n> MapFields<'n> {
         self.entries.get(key).copied()
     }
 
-    /// Returns the full path of a key.
+    /// Returns the name that the file uses for a key, which may be a deprecated name.
+    pub fn written_name<'k>(&'k self, key: &'k str) -> &'k str {
+        self.entry(key).map_or(key, |entry| entry.key.as_str())
+    }
+
+    /// Returns the full path of a key, as the file spells it.
     pub fn path_of(&self, key: &str) -> String {
-        join(&self.path, key)
+        join(&self.path, self.written_name(key))
     }
 }
 
@@ -154,19 +160,25 @@ impl<'s> JobFileReader<'s> {
         let mut fields = MapFields { path: path.to_owned(), span, has_rejected_key: false, entries: BTreeMap::new() };
         for (i, entry) in entries.iter().enumerate() {
             let key_path = join(path, &entry.key);
+            let key = standard_key(path, &entry.key);
+            if key != entry.key && node.entry(key).is_some() {
+                self.error(entry.span, &key_path, format!("`{}` is a deprecated name of `{key}`, and both are set", entry.key))
+                    .set_hint(format!("keep only `{key}`"));
+                continue;
+            }
             self.spans.insert(&key_path, entry_span(entry));
             // Top-level keys that start with `x-` are ignored, so that they can hold YAML anchors.
             if path.is_empty() && entry.key.starts_with("x-") {
                 continue;
             }
-            if !grammar.keys.contains(&entry.key.as_str()) && !grammar.hidden.contains(&entry.key.as_str()) {
+            if !grammar.keys.contains(&key) && !grammar.hidden.contains(&key) {
                 fields.has_rejected_key = true;
                 self.reject_key(entries, i, &key_path, grammar);
             } else if entry.value.is_null() {
                 fields.has_rejected_key = true;
                 self.report_missing_value(entries, i, &key_path);
             } else {
-                fields.entries.insert(&entry.key, entry);
+                fields.entries.insert(key, entry);
             }
         }
         Some(fields)

@@ -1,4 +1,4 @@
-//! Calendar days in a time zone, for point-in-time features (the `history` section of a job).
+//! Calendar days in a time zone, for point-in-time features (the `point_in_time` section).
 //!
 //! A lookback window that is counted in days is an hour shorter or longer when it spans a daylight saving time change.
 //! This module finds those differences for the SQL generator, and warns about time columns whose days may be
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use arrow_schema::DataType;
 
-use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimeBounds, TimedTable};
+use super::{ColumnTypes, EventFeature, HistorySpec, SECTION, TimeBounds, TimedTable};
 use crate::features::time_zone::TimeZoneSpec;
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
@@ -61,8 +61,8 @@ pub(super) fn stored_zone_warning(spec: &HistorySpec, stored_types: ColumnTypes<
         let zone_affects_days = offsets.iter().any(|offset| *offset != offsets[0] || (has_dates && *offset != 0));
         zone_affects_days.then(|| {
             format!(
-                "{NAME}: column `{}` of `{}` is stored in the time zone {zone}, but days are counted in UTC; add \
-                 `zone: {zone}` to `history` to follow its calendar and daylight saving time, or `zone: UTC` to keep this",
+                "{SECTION}: column `{}` of `{}` is stored in the time zone {zone}, but days are counted in UTC; add \
+                 `zone: {zone}` to this section to follow its calendar and daylight saving time, or `zone: UTC` to keep this",
                 table.time, table.name
             )
         })
@@ -93,7 +93,7 @@ pub(super) fn midnight_warnings(spec: &HistorySpec, stored_types: ColumnTypes<'_
 /// Returns the warning for events whose dates are not of type DATE. `evidence` describes what the column holds instead.
 pub(super) fn describe_same_day_leak(events: &TimedTable, evidence: &str) -> String {
     format!(
-        "{NAME}.{}: column `{}` {evidence}, so a row sees all events of its day, even later ones; if they are known only \
+        "{SECTION}.{}: column `{}` {evidence}, so a row sees all events of its day, even later ones; if they are known only \
          when their day is over, CAST the column to DATE in a table with `sql`, and otherwise to TIMESTAMP",
         events.name, events.time
     )

@@ -1,4 +1,4 @@
-//! Type-dependent SQL expressions that read the times, keys and values of a `history` section (point-in-time features).
+//! Type-dependent SQL expressions that read the times, keys and values of point-in-time features.
 //!
 //! The *rows* are the table that gets the features, and the *events* are the tables that they are computed from. The
 //! `history_*` functions in the generated SQL are Sheaf's own; they take a column label for their error messages.
@@ -8,7 +8,7 @@
 use arrow_schema::DataType;
 
 use super::calendar::{DAY_SECONDS, describe_same_day_leak, has_calendar_lag};
-use super::{ColumnTypes, EventFeature, HistorySpec, NAME, TimedTable, label_column, quote_name};
+use super::{ColumnTypes, EventFeature, HistorySpec, NAME, SECTION, TimedTable, label_column, quote_name};
 use crate::JobError;
 
 /// Generates the SQL expressions that read the columns of one table.
@@ -119,7 +119,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
         spec.tables().filter(|table| types(&table.name, &table.time).is_some_and(|ty| ty.is_numeric()))
     {
         let warning = format!(
-            "{NAME}: column `{time}` of `{name}` holds numbers, which are read as seconds since 1970; to make that explicit, \
+            "{SECTION}: column `{time}` of `{name}` holds numbers, which are read as seconds since 1970; to make that explicit, \
              convert it with to_timestamp_seconds in a table with `sql`"
         );
         // The same table may supply both the rows and the events.
@@ -134,7 +134,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
                 && event_type.is_string() != row_type.is_string()
             {
                 warnings.push(format!(
-                    "{NAME}.{name}: key `{column}` is {event_type}, but key `{rows_column}` of `{}` is {row_type}; the events' keys are \
+                    "{SECTION}.{name}: key `{column}` is {event_type}, but key `{rows_column}` of `{}` is {row_type}; the events' keys are \
                      converted, and those that are spelled differently match no row; CAST one of them in a table with `sql`",
                     spec.rows.name
                 ));
@@ -150,7 +150,7 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
             .find(|window| window.length.as_ref().is_some_and(|(_, seconds)| !seconds.is_multiple_of(DAY_SECONDS as u64)));
         if let Some(partial_day_window) = partial_day_window.filter(|_| events.has_dates()) {
             warnings.push(format!(
-                "{NAME}.{name}: column `{}` holds dates, so events count in whole days only, and `{}` is not a whole number \
+                "{SECTION}.{name}: column `{}` holds dates, so events count in whole days only, and `{}` is not a whole number \
                  of days; write the duration in days",
                 source.table.time, partial_day_window.name
             ));
@@ -160,8 +160,8 @@ pub(super) fn type_warnings(spec: &HistorySpec, types: ColumnTypes<'_>) -> Vec<S
         spec.tables().any(|table| matches!(types(&table.name, &table.time), Some(DataType::Timestamp(_, Some(_)))));
     if spec.time_zone.is_none() && has_zoned_timestamps && has_calendar_lag(spec) {
         warnings.push(format!(
-            "{NAME}: a day of `lag` is 24 hours, so it misses local times across a change to or from daylight saving time; \
-             add the time zone to `history`, such as `zone: Europe/Berlin`, or `zone: UTC` to keep this"
+            "{SECTION}: a day of `lag` is 24 hours, so it misses local times across a change to or from daylight saving time; \
+             add the time zone to this section, such as `zone: Europe/Berlin`, or `zone: UTC` to keep this"
         ));
     }
     warnings

@@ -1,4 +1,4 @@
-//! Point-in-time features: the `history` section of a job, and the SQL view that computes it.
+//! Point-in-time features: the `point_in_time` section of a job, and the SQL view that computes it.
 //!
 //! The right SQL depends on the column types, which are unknown when the job file is read. The view is therefore stored
 //! as generic SQL after a comment that holds the [`HistorySpec`], and the planner generates it again for the actual
@@ -16,13 +16,17 @@ use crate::duration::JobDuration;
 use crate::features::time_zone::TimeZoneSpec;
 use crate::{JobError, TableSpec};
 
-/// The name of the section and of its view.
+/// The name of the section in job files and messages.
+pub(crate) const SECTION: &str = "point_in_time";
+
+/// The name of the section's view, which stored models refer to. It is also the deprecated name of the section. The key
+/// paths of errors use it, so that older clients can locate them.
 pub const NAME: &str = "history";
 
 /// Prefix of the first line of the view's SQL. The specification follows as JSON.
 const SPEC_COMMENT: &str = "-- sheaf history: ";
 
-/// The contents of a `history` section.
+/// The contents of a `point_in_time` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistorySpec {
     /// The table whose rows get the features.
@@ -149,7 +153,7 @@ impl HistorySpec {
     pub fn from_view(sql: &str) -> Result<Option<Self>, JobError> {
         let Some((spec, _)) = split_comment(sql) else { return Ok(None) };
         serde_json::from_str(spec).map(Some).map_err(|e| {
-            JobError::at(NAME, format!("cannot read the stored `history` section: {e}"))
+            JobError::at(NAME, format!("cannot read the stored `{SECTION}` section: {e}"))
                 .hint("use the version of Sheaf that stored it, or a newer one")
         })
     }

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::csv::{CsvOptions, DateOrder};
+use crate::file::key_aliases::DECIMAL_POINT_COLUMNS;
 use crate::file::reader::{JobFileReader, MapFields, MapGrammar};
 use crate::file::yaml::{YamlNode, YamlValue, shorten};
 
@@ -22,7 +23,7 @@ const CSV: MapGrammar = MapGrammar {
         "encoding",
         "decimal",
         "thousands",
-        "points",
+        "decimal_point_columns",
         "dates",
     ],
     hidden: &[],
@@ -53,8 +54,8 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> 
     if let Some(node) = fields.get("null") {
         options.null = read_raw_strings(reader, node, &fields.path_of("null"));
     }
-    if let Some(node) = fields.get("points") {
-        options.points = read_raw_strings(reader, node, &fields.path_of("points"));
+    if let Some(node) = fields.get("decimal_point_columns") {
+        options.points = read_raw_strings(reader, node, &fields.path_of("decimal_point_columns"));
     }
     options.delimiter = read_character(
         reader,
@@ -145,7 +146,7 @@ fn is_valid_character(key: &str, character: char) -> bool {
 pub fn schema() -> Value {
     let character = || json!({"type": "string", "minLength": 1, "maxLength": 1});
     let scalar = || json!({"type": ["string", "number", "boolean"]});
-    json!({
+    DECIMAL_POINT_COLUMNS.add_to_schema(json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
@@ -159,8 +160,8 @@ pub fn schema() -> Value {
             "encoding": {"type": "string", "minLength": 1},
             "decimal": {"enum": [".", ","]},
             "thousands": character(),
-            "points": {"anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}]},
+            "decimal_point_columns": {"anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}}]},
             "dates": {"enum": DATES}
         }
-    })
+    }))
 }

@@ -1,7 +1,7 @@
 //! Parser for the `evaluate` section and its built-in and custom metrics. The other keys are parsed in
 //! `calibration_and_threshold`, `model_analysis` and `metric_thresholds`.
 //!
-//! In a job file, `segments` lists the data splits to evaluate, and `limits` holds the metric thresholds.
+//! In a job file, `splits` lists the data splits to evaluate, and `limits` holds the metric thresholds.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use sheaf_learn::task::PredictionTask;
 use super::{calibration_and_threshold, metric_thresholds, model_analysis};
 use crate::EvaluateSpec;
 
+use crate::file::key_aliases::EVALUATED_SPLITS;
 use crate::file::reader::{JobFileReader, MapGrammar, join};
 use crate::file::suggest::did_you_mean;
 use crate::file::yaml::{YamlEntry, YamlNode, YamlValue, shorten};
@@ -21,7 +22,7 @@ const DATA_SPLITS: &[&str] = &["train", "validation", "test"];
 
 const EVALUATE: MapGrammar = MapGrammar {
     description: "`evaluate`",
-    keys: &["metrics", "segments", "calibrate", "threshold", "slices", "fairness", "confidence", "explain", "limits"],
+    keys: &["metrics", "splits", "calibrate", "threshold", "slices", "fairness", "confidence", "explain", "limits"],
     hidden: &[],
     reserved: &[],
     migration_hints: &[
@@ -32,8 +33,7 @@ const EVALUATE: MapGrammar = MapGrammar {
         ("intervals", "write `confidence: 0.95`"),
         ("bootstrap", "write `confidence: 0.95`"),
         ("importance", "write `explain: true`"),
-        ("on", "write `segments`"),
-        ("splits", "write `segments`"),
+        ("on", "write `splits`"),
         ("gates", "write `limits: {test.auc: {min: …}}`"),
     ],
 };
@@ -56,7 +56,7 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
     if let Some(node) = fields.get("metrics") {
         read_metrics(reader, node, &mut evaluate);
     }
-    evaluate.splits = fields.get("segments").map(|n| read_split_names(reader, n)).unwrap_or_default();
+    evaluate.splits = fields.get("splits").map(|n| read_split_names(reader, n, &fields.path_of("splits"))).unwrap_or_default();
     evaluate.calibrate = fields.get("calibrate").and_then(|n| calibration_and_threshold::read_calibration(reader, n));
     evaluate.threshold = fields.get("threshold").and_then(|n| calibration_and_threshold::read_threshold(reader, n, &evaluate));
     evaluate.slices = fields.get("slices").map(|n| model_analysis::read_slices(reader, n, "evaluate.slices")).unwrap_or_default();
@@ -70,16 +70,15 @@ pub fn read(reader: &mut JobFileReader<'_>, node: &YamlNode) -> EvaluateSpec {
     {
         let key_path = format!("evaluate.limits[{i}]");
         let span = reader.spans.get(&key_path).unwrap_or_default();
-        let (data_split, metric) = (&threshold.split, &threshold.metric);
+        let (data_split, metric, key) = (&threshold.split, &threshold.metric, fields.written_name("splits"));
         let message =
-            format!("the threshold on `{data_split}.{metric}` cannot be checked, because `segments` excludes `{data_split}`");
-        reader.error(span, &key_path, message).set_hint(format!("add `{data_split}` to `evaluate.segments`"));
+            format!("the threshold on `{data_split}.{metric}` cannot be checked, because `{key}` excludes `{data_split}`");
+        reader.error(span, &key_path, message).set_hint(format!("add `{data_split}` to `evaluate.{key}`"));
     }
     evaluate
 }
 
-fn read_split_names(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Vec<String> {
-    let key_path = "evaluate.segments";
+fn read_split_names(reader: &mut JobFileReader<'_>, node: &YamlNode, key_path: &str) -> Vec<String> {
     let Some(names) = reader.names(node, key_path) else { return Vec::new() };
     let items = reader.items(node, key_path);
     for (name, (key_path, item)) in names.iter().zip(&items).filter(|(name, _)| !DATA_SPLITS.contains(&name.as_str())) {
@@ -227,7 +226,7 @@ pub fn validate_metrics_for_task(
 /// Returns the JSON Schema of the section.
 pub fn schema() -> Value {
     let custom = json!({"type": "object", "additionalProperties": {"type": "string"}, "description": "Custom metrics, defined as SQL over the predictions"});
-    json!({
+    EVALUATED_SPLITS.add_to_schema(json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
@@ -236,7 +235,7 @@ pub fn schema() -> Value {
                 {"type": "array", "items": {"oneOf": [{"enum": all_metrics()}, custom]}, "minItems": 1, "uniqueItems": true},
                 custom
             ]},
-            "segments": {"oneOf": [
+            "splits": {"oneOf": [
                 {"enum": DATA_SPLITS},
                 {"type": "array", "items": {"enum": DATA_SPLITS}, "minItems": 1, "uniqueItems": true}
             ]},
@@ -248,5 +247,5 @@ pub fn schema() -> Value {
             "explain": model_analysis::explain_schema(),
             "limits": metric_thresholds::schema()
         }
-    })
+    }))
 }

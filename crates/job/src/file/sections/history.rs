@@ -1,7 +1,7 @@
-//! Parser for the `history` section: point-in-time features computed from event tables.
+//! Parser for the `point_in_time` section: point-in-time features computed from event tables.
 //!
 //! The section becomes a view named `history` that follows all tables, so planning, training and scoring treat it like
-//! any other view. See [`crate::history`].
+//! any other view. `history` is also the deprecated name of the section. See [`crate::history`].
 
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ const FUNCTIONS: &[EventFunction] = &[
 ];
 
 const EVENTS: MapGrammar = MapGrammar {
-    description: "an event table in `history`",
+    description: "an event table of point-in-time features",
     keys: &["count", "distinct", "sum", "mean", "min", "max", "last", "since", "lag", "where", BY, WINDOWS],
     hidden: &[],
     reserved: &[],
@@ -76,17 +76,20 @@ const EVENTS: MapGrammar = MapGrammar {
 };
 
 /// Section-level settings that each event table inherits unless it overrides them.
-struct SectionDefaults {
+struct SectionDefaults<'f> {
+    /// The name that the file uses for the section.
+    section: &'f str,
     entity_columns: Vec<String>,
     windows: Vec<LookbackWindow>,
 }
 
 /// Parses the section into a view. `tables` are the job's tables.
-pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, tables: &[TableSpec]) -> Option<TableSpec> {
-    let entries = reader.entries(node, NAME)?;
+pub fn read(reader: &mut JobFileReader<'_>, section_entry: &YamlEntry, tables: &[TableSpec]) -> Option<TableSpec> {
+    let (section, span) = (section_entry.key.as_str(), section_entry.span);
+    let entries = reader.entries(&section_entry.value, section)?;
     if tables.iter().any(|table| table.name == NAME) {
         reader
-            .error(span, NAME, "a table named `history` already exists")
+            .error(span, section, "a table named `history` already exists")
             .set_hint("rename the table: this section creates a view with that name");
         return None;
     }
@@ -94,7 +97,7 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
     let mut require_key = |key: &str, example: &str| {
         let key_entry = find_entry(key);
         if key_entry.is_none() {
-            reader.error(span, &join(NAME, key), format!("`history.{key}` is missing")).set_hint(example);
+            reader.error(span, &join(section, key), format!("`{section}.{key}` is missing")).set_hint(example);
         }
         key_entry
     };
@@ -103,18 +106,18 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
         require_key(BY, "set the columns that identify the entity: `by: customer_id`"),
     );
     let (rows, entity_key) = (rows?, entity_key?);
-    let name = reader.name(&rows.value, &join(NAME, ROWS))?;
-    let (rows, time) = find_timed_table(reader, rows.span, &join(NAME, ROWS), &name, tables)?;
-    let entity_key = reader.names(&entity_key.value, &join(NAME, BY))?;
+    let name = reader.name(&rows.value, &join(section, ROWS))?;
+    let (rows, time) = find_timed_table(reader, rows.span, &join(section, ROWS), &name, tables)?;
+    let entity_key = reader.names(&entity_key.value, &join(section, BY))?;
     let windows = match find_entry(WINDOWS) {
-        Some(entry) => read_windows(reader, &entry.value, &join(NAME, WINDOWS), /* allow_unbounded */ true)?,
+        Some(entry) => read_windows(reader, &entry.value, &join(section, WINDOWS), /* allow_unbounded */ true)?,
         None => vec![LookbackWindow::unbounded()],
     };
-    let defaults = SectionDefaults { entity_columns: entity_key, windows };
+    let defaults = SectionDefaults { section, entity_columns: entity_key, windows };
     // An event table may also be named `zone`. In that case the value is a map.
     let is_zone = |entry: &YamlEntry| entry.key == ZONE && !matches!(entry.value.value, YamlValue::Map(_));
     let zone = match find_entry(ZONE).filter(|entry| is_zone(entry)) {
-        Some(entry) => Some(read_zone(reader, &entry.value)?),
+        Some(entry) => Some(read_zone(reader, &entry.value, section)?),
         None => None,
     };
     // Every other key names an event table.
@@ -124,7 +127,7 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
         entries.iter().filter(is_source).map(|entry| read_event_source(reader, entry, &defaults, tables)).collect();
     if sources.is_empty() {
         reader
-            .error(span, NAME, "`history` has no event tables")
+            .error(span, section, format!("`{section}` has no event tables"))
             .set_hint("add an event table and its features: `sessions: {count: true}`");
         return None;
     }
@@ -134,14 +137,14 @@ pub fn read(reader: &mut JobFileReader<'_>, span: SourceSpan, node: &YamlNode, t
     match spec.to_view() {
         Ok(view) => Some(view),
         Err(error) => {
-            reader.error(span, NAME, error.message);
+            reader.error(span, section, error.message);
             None
         }
     }
 }
 
-fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode) -> Option<String> {
-    let key_path = join(NAME, ZONE);
+fn read_zone(reader: &mut JobFileReader<'_>, node: &YamlNode, section: &str) -> Option<String> {
+    let key_path = join(section, ZONE);
     let zone = reader.name(node, &key_path)?;
     if TimeZoneSpec::parse(&zone).is_none() {
         let span = reader.span_of(&key_path, node);
@@ -206,10 +209,10 @@ fn read_windows(
 fn read_event_source(
     reader: &mut JobFileReader<'_>,
     entry: &YamlEntry,
-    defaults: &SectionDefaults,
+    defaults: &SectionDefaults<'_>,
     tables: &[TableSpec],
 ) -> Option<EventSource> {
-    let key_path = join(NAME, &entry.key);
+    let key_path = join(defaults.section, &entry.key);
     let (table, time) = find_timed_table(reader, entry.span, &key_path, &entry.key, tables)?;
     let fields = reader.fields(&entry.value, &key_path, &EVENTS)?;
     let entity_columns = match fields.get(BY) {
@@ -222,9 +225,10 @@ fn read_event_source(
             span,
             &fields.path_of(BY),
             format!(
-                "`{}` is a list of {} columns, but `history.by` has {}",
+                "`{}` is a list of {} columns, but `{}.by` has {}",
                 entity_columns.join(", "),
                 entity_columns.len(),
+                defaults.section,
                 defaults.entity_columns.len()
             ),
         );

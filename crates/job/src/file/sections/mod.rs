@@ -26,6 +26,7 @@ use sheaf_learn::registry;
 
 use crate::{FOLDS, Job, SplitSpec, TimeSplit};
 
+use super::key_aliases::POINT_IN_TIME;
 use super::params;
 use super::reader::{JobFileReader, MapFields, MapGrammar};
 use super::yaml::YamlNode;
@@ -37,8 +38,25 @@ const CLI_FLAG_HINT: &str = "this is a command-line flag, not a job file key: se
 pub const JOB: MapGrammar = MapGrammar {
     description: "a job",
     keys: &[
-        "version", "name", "seed", "params", "model", "tables", "history", "prepare", "columns", "checks", "split", "features",
-        "train", "tune", "evaluate", "monitor", "publish", "predict", "write",
+        "version",
+        "name",
+        "seed",
+        "params",
+        "model",
+        "tables",
+        "point_in_time",
+        "prepare",
+        "columns",
+        "checks",
+        "split",
+        "features",
+        "train",
+        "tune",
+        "evaluate",
+        "monitor",
+        "publish",
+        "predict",
+        "write",
     ],
     hidden: &["shard_rows"],
     reserved: &[],
@@ -105,8 +123,8 @@ pub fn read_job(reader: &mut JobFileReader<'_>, root: &YamlNode) -> Option<Job> 
             Vec::new()
         }
     };
-    if let Some(entry) = fields.entry("history") {
-        tables.extend(history::read(reader, entry.span, &entry.value, &tables));
+    if let Some(entry) = fields.entry(POINT_IN_TIME.standard) {
+        tables.extend(history::read(reader, entry, &tables));
     }
     let prepare = fields.get("prepare").and_then(|n| reader.sql(n, "prepare"));
     let mut columns = fields.get("columns").map(|n| columns::read(reader, n)).unwrap_or_default();
@@ -269,7 +287,7 @@ pub fn columns_schema() -> Value {
 
 /// Returns the JSON Schema of a job.
 pub fn schema() -> Value {
-    json!({
+    POINT_IN_TIME.add_to_schema(json!({
         "type": "object",
         "required": ["version", "name"],
         "anyOf": [{"required": ["tables"]}, {"required": ["model"]}],
@@ -282,7 +300,7 @@ pub fn schema() -> Value {
             "params": params::schema(),
             "model": predict::model_schema(),
             "tables": tables::schema(),
-            "history": history::schema(),
+            "point_in_time": history::schema(),
             "prepare": {"type": "string", "description": "SQL query that produces the prepared rows; defaults to all rows of the last table"},
             "columns": columns::schema(),
             "checks": checks::schema(),
@@ -296,5 +314,5 @@ pub fn schema() -> Value {
             "predict": predict::schema(),
             "write": predict::write_schema()
         }
-    })
+    }))
 }

@@ -192,9 +192,9 @@ pub fn validate_job(reader: &mut JobFileReader<'_>, fields: &MapFields<'_>, job:
             }
         }
         if !job.evaluate.evaluates_split("test") {
-            let span = reader.spans.get("evaluate.segments").unwrap_or_default();
+            let span = reader.spans.get("evaluate.splits").unwrap_or_default();
             let message = "there is nothing to evaluate: with `model`, all rows are `test` rows";
-            reader.error(span, "evaluate.segments", message).set_hint("remove `segments`");
+            reader.error(span, "evaluate.splits", message).set_hint("add `test` to the splits to evaluate, or remove this key");
         }
         for (i, threshold) in job.evaluate.metric_thresholds.iter().enumerate().filter(|(_, threshold)| threshold.split != "test")
         {
