@@ -65,7 +65,7 @@ def render_class(learner: dict[str, Any], name: str, base: str) -> str:
     parameters = [p for p in learner["parameters"] if p["name"] not in ("task", "warm_start")]
     has_task = any(p["name"] == "task" for p in learner["parameters"])
     lines = [f"class {name}({base}):", f'    """{learner["doc"][0].upper()}{learner["doc"][1:]}.', ""]
-    aliases = {alias: p["name"] for p in parameters for alias in p["also_called"] if alias not in SHARED}
+    aliases = {alias: p["name"] for p in parameters for alias in p["aliases"] if alias not in SHARED}
     for p in parameters:
         # `unsaid` is the older name of the JSON key `default`, and every release prints it.
         others = ", ".join(alias for alias, canonical in aliases.items() if canonical == p["name"])
@@ -75,7 +75,8 @@ def render_class(learner: dict[str, Any], name: str, base: str) -> str:
         )
     lines += [*(f"    {p}: {doc}" for p, (_, doc) in SHARED.items()), '    """', ""]
     lines += [f'    algorithm = "{learner["name"]}"', f"    says_task = {has_task}"]
-    lines += [f"    _takes_text = {learner['takes_text']}", f"    _takes_missing = {learner['takes_missing']}"]
+    lines.append(f"    _takes_text = {learner['supports_categorical']}")
+    lines.append(f"    _takes_missing = {learner['supports_missing']}")
     lines += ["    _aliases: ClassVar[dict[str, str]] = {", *(f'        "{a}": "{p}",' for a, p in aliases.items())]
     lines += ["    }", "", "    def __init__(", "        self,", "        *,"]
     types = {p["name"]: type_annotation(p["schema"]) for p in parameters} | {p: t for p, (t, _) in SHARED.items()}

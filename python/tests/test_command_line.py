@@ -18,6 +18,20 @@ import pyarrow.parquet as pq
 from program import PROGRAM, Case
 
 
+class JsonKeyAliases(Case):
+    def test_the_reference_commands_print_both_names(self):
+        algorithm, metric = self.ask("algorithms gradient_boosting"), self.ask("metrics")[0]
+        for entry, standard, deprecated in [
+            (algorithm, "aliases", "also_called"),
+            (algorithm, "supports_categorical", "takes_text"),
+            (algorithm, "supports_missing", "takes_missing"),
+            (algorithm["parameters"][0], "aliases", "also_called"),
+            (self.ask("steps impute")["keys"][0], "aliases", "also_called"),
+            (metric, "default_for", "usual"),
+        ]:
+            self.assertEqual(entry[standard], entry[deprecated], standard)
+
+
 class CsvSafe(Case):
     def test_only_text_that_starts_a_formula_is_escaped(self):
         formulas = ["=SUM(1)", "+49 30", "-2+3", "@user", "\tx", "\rx", "  =1", '=A1&",b"', "\uff1d1"]

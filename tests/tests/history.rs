@@ -1,5 +1,5 @@
-//! Point-in-time features (the `history` section), compared with plain loops: on one and three workers, and when
-//! scoring new rows.
+//! Point-in-time features (the `point_in_time` section), compared with plain loops: on one and three workers, and
+//! when scoring new rows.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ shard_rows: 50
 tables:
   months: {path: months.csv, time: as_of}
   sessions: {path: sessions.csv, time: at}
-history:
+point_in_time:
   rows: months
   by: customer
   windows: [7d, 30d, all]
@@ -134,6 +134,8 @@ fn features_use_only_earlier_events() {
     }
     let scored = sheaf.run(&["sql", "--workers", "1", "--table", "rows=scored/", "-o", "json", "SELECT count(*) AS n FROM rows"]);
     assert_eq!(scored.succeeded().stdout.trim(), format!("{{\"n\":{}}}", rows.len()));
+    // The model depends neither on the number of workers nor on which name the section has.
+    sheaf.write("job.yaml", &JOB.replace("point_in_time:", "history:"));
     assert_eq!(sheaf.run_job("job.yaml", "three", &["--workers", "3", "--threads", "2"]).sha256(), one);
 }
 
@@ -175,9 +177,18 @@ fn new_rows_get_the_history_that_pandas_gives_them() {
     let job = JOB.replace("to: scored/", &predict).replace(", lag: {minutes: [1d, 168h]}", "").replace("7d, 30d, ", "");
     sheaf.write("job.yaml", &format!("{job}checks: [{{no_look_ahead: 0}}]\n"));
     let plan = sheaf.run(&["plan", "job.yaml"]).succeeded().stdout;
-    assert!(plan.contains("Point-in-time features (`history`), as SQL") && plan.contains("OVER (PARTITION BY"), "{plan}");
+    assert!(
+        plan.contains("Point-in-time features (the view `history`), as SQL") && plan.contains("OVER (PARTITION BY"),
+        "{plan}"
+    );
     assert!(plan.starts_with("Columns") && !plan.contains("\nSQL\n"), "{plan}");
     assert!(sheaf.run(&["plan", "job.yaml", "--sql"]).succeeded().stdout.contains("\nSQL\n"));
+    let json_plan = sheaf.run(&["plan", "job.yaml", "-o", "json"]).succeeded().json();
+    for (object, standard, deprecated) in
+        [(&json_plan, "point_in_time_sql", "history"), (&json_plan["columns"][0], "reason", "why")]
+    {
+        assert!(object[standard].is_string() && object[standard] == object[deprecated], "{standard}: {object}");
+    }
     sheaf.run_job("job.yaml", "store", &["--workers", "1"]);
     let all = "SELECT * FROM s ORDER BY as_of, customer";
     let scored = sheaf.run(&["sql", "--workers", "1", "--table", "s=scored/", "-o", "json", all]).succeeded().stdout;

@@ -26,13 +26,15 @@ pub async fn plan(args: PlanArgs) -> Result<ExitReason, CommandError> {
     let (registry, documents) = (ModelRegistry::new(stores.clone(), &store), DocumentStore::new(stores.clone(), &store));
     let sources = ValidationSources { stores: &stores, registry: &registry, documents: &documents };
     let plan = plan_job(&sources, &job, now_ns).await.map_err(|error| planning_failure(&loaded, error))?;
-    // If the job has a `history` section (point-in-time features), show the SQL that was generated for it.
+    // If the job has a `point_in_time` section, show the SQL that was generated for it.
     let history_sql = job.tables.iter().find(|table| !table.generated_columns.is_empty()).and_then(|table| table.sql.as_deref());
     let history_sql = history_sql.map(sheaf_job::history::without_spec);
     match args.output {
         OutputFormat::Json => {
             let mut value = serde_json::to_value(&plan).map_err(|e| CommandError::new(ExitReason::Failed, e.to_string()))?;
             if let Some(sql) = history_sql {
+                value["point_in_time_sql"] = sql.into();
+                // The deprecated key. In the output of `models show`, `history` has another meaning.
                 value["history"] = sql.into();
             }
             print_json(&value)
@@ -72,7 +74,7 @@ fn render_plan(plan: &ValidatedJobPlan, history_sql: Option<&str>, with_sql: boo
     ];
     let mut out = format!("Columns\n{}\n\nPhases\n  {}\n", table(style, &headers, &columns), plan.phases.join("\n  "));
     if let Some(sql) = history_sql {
-        out.push_str("\nPoint-in-time features (`history`), as SQL\n");
+        out.push_str("\nPoint-in-time features (the view `history`), as SQL\n");
         sql.lines().for_each(|line| out.push_str(&format!("  {line}\n")));
     }
     if with_sql {

@@ -105,7 +105,7 @@ pub fn metrics(args: &MetricsArgs) -> Result<ExitReason, CommandError> {
     let metric_json = |metric: &metrics::MetricDefinition| {
         let tasks = |tasks: &[sheaf_learn::task::PredictionTask]| tasks.iter().map(|task| task.name()).collect::<Vec<_>>();
         // The key `usual` lists the tasks that report the metric by default, and `also_called` lists its aliases. Both
-        // names are kept for compatibility.
+        // names are deprecated, and `json_aliases` adds their replacements.
         json!({
             "name": metric.name, "tasks": tasks(metric.tasks), "usual": tasks(metric.default_for), "doc": metric.doc,
             "higher_is_better": metric.higher_is_better, "also_called": metric.aliases
@@ -164,7 +164,7 @@ fn parameter_json(param: &ParameterSpec) -> Value {
 }
 
 /// Returns an algorithm as JSON. The keys `takes_text` and `takes_missing` tell whether it accepts categorical features
-/// and missing values.
+/// and missing values. They are deprecated, and `json_aliases` adds their replacements.
 fn learner_json(entry: &RegistryEntry) -> Value {
     let tasks: Vec<&str> = entry.tasks.iter().map(|task| task.name()).collect();
     let params: Vec<Value> = entry.params.iter().map(parameter_json).collect();

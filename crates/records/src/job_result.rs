@@ -8,6 +8,7 @@
 //! `Option<f64>`.
 
 mod evaluation;
+mod key_aliases;
 mod macros;
 mod model;
 mod nullable;
@@ -30,6 +31,7 @@ pub use self::evaluation::{
     BaselineComparison, ConfidenceIntervals, DecisionRule, LimitResult, MetricDifference, MetricValues, ModelExplanation,
     PermutationImportance, SliceMetrics,
 };
+pub use self::key_aliases::{JsonKeyAlias, RESULT_KEY_ALIASES};
 use self::macros::result_structs;
 pub use self::model::{
     FeatureRanking, ModelIdentity, PromotionResult, RankingCriterion, RecipeStep, TrainingRecipe, TrainingSummary,

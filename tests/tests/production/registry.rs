@@ -22,7 +22,7 @@ fn only_a_better_model_is_promoted_and_what_a_rollback_needs_is_kept() {
     }
     assert_eq!(
         run_json("models show m@production")["parents"],
-        json!([{"model": "m@1", "how": "replaces", "alias": "production"}])
+        json!([{"model": "m@1", "how": "replaces", "relation": "replaces", "alias": "production"}])
     );
     assert!(sheaf.run(&split_args("models list")).stdout.contains("test auc 0."));
     for (line, code) in [

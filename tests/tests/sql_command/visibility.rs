@@ -57,7 +57,10 @@ fn check_query_waits_runs_and_is_canceled(cluster: &mut TestCluster) {
     wait_metric(cluster, "sheaf_work_waiting", |n| n >= 1.0);
 
     let cancelled = run_json(cluster, &["jobs", "cancel", &id[..5], "--wait"]);
-    assert_eq!(cancelled, json!({"job": id, "was": "running", "state": "cancelled", "cancelling": true}));
+    assert_eq!(
+        cancelled,
+        json!({"job": id, "was": "running", "previous_state": "running", "state": "cancelled", "cancelling": true})
+    );
     assert_exit(&wait_for_output(client, Instant::now()), 6, &format!("query {id} was cancelled"));
     assert_eq!(run_json(cluster, &["jobs", "show", id])["state"], "cancelled");
     wait_text(cluster, &["top", "--once"], &["idle", "no jobs"]);

@@ -19,7 +19,7 @@ use sheaf_learn::statistics::examples::ExamplesOutput;
 use sheaf_learn::statistics::vocabulary::VocabularyValue;
 use sheaf_learn::target_transform::TargetTransform;
 
-use super::{JobResult, NullableField, RankingCriterion, ResultState, TrialState};
+use super::{JobResult, NullableField, RESULT_KEY_ALIASES, RankingCriterion, ResultState, TrialState};
 use crate::observation::{MonitoringObservation, ThresholdCheck};
 
 /// The schemas under `$defs`, by name.
@@ -39,22 +39,15 @@ pub(super) struct FieldSchema {
     pub schema: Value,
 }
 
-/// The definition, deprecated key and standard key of each alias that the client adds when it prints a result.
-const KEY_ALIASES: &[(&str, &str, &str)] = &[
-    ("JobResult", "work", "timings"),
-    ("ConfidenceIntervals", "segment", "split"),
-    ("ModelExplanation", "segment", "split"),
-    ("PromotionResult", "rival", "champion"),
-    ("MonitoringObservation", "figures", "metrics"),
-    ("MonitoringObservation", "standing", "active_violations"),
-];
-
 /// Returns the complete schema document.
 pub(super) fn generate_schema() -> Value {
     let mut definitions = SchemaDefinitions::new();
     let mut root = JobResult::describe(&mut definitions);
-    for &(name, old, new) in KEY_ALIASES {
-        let properties = &mut definitions[name]["properties"];
+    // The client adds these aliases when it prints a result.
+    for &(path, old, new) in RESULT_KEY_ALIASES {
+        let name = find_definition(&definitions, path);
+        let properties = &mut definitions[&name]["properties"];
+        assert!(properties.get(old).is_some() && properties.get(new).is_none(), "{name} must have `{old}` and not `{new}`");
         properties[new] = properties[old].clone();
         properties[old]["deprecated"] = json!(true);
     }
@@ -62,6 +55,21 @@ pub(super) fn generate_schema() -> Value {
     root["title"] = json!("Sheaf job result");
     root["$defs"] = definitions.into();
     root
+}
+
+/// Returns the name of the definition of the objects at a path in the job result.
+fn find_definition(definitions: &SchemaDefinitions, path: &str) -> String {
+    let mut name = "JobResult";
+    for key in path.split_terminator('.') {
+        // The property may be a reference, a nullable reference or a list of references.
+        let property = &definitions[name]["properties"][key];
+        let reference =
+            [property, &property["anyOf"][0], &property["items"]].into_iter().find_map(|schema| schema["$ref"].as_str());
+        name = reference
+            .and_then(|reference| reference.strip_prefix("#/$defs/"))
+            .unwrap_or_else(|| panic!("the job result has no object at `{path}`"));
+    }
+    name.to_owned()
 }
 
 /// Adds an object to `definitions` and returns a reference to it. Other keys are allowed, since releases add keys.
