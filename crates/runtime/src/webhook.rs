@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{StatusCode, Url};
+use serde::Serialize;
 use serde_json::json;
 use sheaf_records::alert::WebhookAlert;
 use sheaf_records::error::format_error_chain;
@@ -27,15 +28,34 @@ pub enum WebhookFormat {
 
 impl WebhookFormat {
     fn encode(self, alert: &WebhookAlert) -> serde_json::Result<Vec<u8>> {
+        let event_type = standard_event_name(&alert.event);
         match self {
-            Self::Json => serde_json::to_vec(alert),
+            Self::Json => serde_json::to_vec(&JsonAlertBody { alert, event_type }),
             Self::Text => serde_json::to_vec(&json!({"text": alert.text})),
+            // The labels identify an alert in Alertmanager, so `event_type` is an annotation.
             Self::Alertmanager => serde_json::to_vec(&json!([{
                 "labels": {"alertname": alert.event, "subject": alert.subject, "service": "sheaf"},
-                "annotations": {"description": alert.text, "id": alert.id},
+                "annotations": {"description": alert.text, "id": alert.id, "event_type": event_type},
                 "startsAt": alert.since,
             }])),
         }
+    }
+}
+
+/// The request body in the JSON format. `event_type` is added on delivery, so it is not part of a stored alert.
+#[derive(Serialize)]
+struct JsonAlertBody<'a> {
+    #[serde(flatten)]
+    alert: &'a WebhookAlert,
+    event_type: &'a str,
+}
+
+/// Returns the standard name of an event. Receivers depend on the released names, so `event` keeps those.
+fn standard_event_name(event: &str) -> &str {
+    match event {
+        "limit_broken" => "threshold_violated",
+        "limits_kept" => "violations_resolved",
+        other => other,
     }
 }
 
@@ -114,5 +134,31 @@ impl AlertWebhook {
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
         self.send(alert).await.map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn the_standard_event_name_is_added_and_the_released_fields_are_unchanged() {
+        for (event, event_type) in
+            [("limit_broken", "threshold_violated"), ("limits_kept", "violations_resolved"), ("promoted", "promoted")]
+        {
+            let alert = WebhookAlert::new("7".into(), event, "m@1", "2026-10-01T00:00:00Z".into(), "summary", "none".into());
+            let body = |format: WebhookFormat| serde_json::from_slice::<Value>(&format.encode(&alert).unwrap()).unwrap();
+            let mut expected = json!(alert);
+            expected["event_type"] = json!(event_type);
+            assert_eq!(body(WebhookFormat::Json), expected);
+            assert_eq!(body(WebhookFormat::Text), json!({"text": alert.text}));
+            let alerts = body(WebhookFormat::Alertmanager);
+            assert_eq!(alerts[0]["labels"], json!({"alertname": event, "subject": "m@1", "service": "sheaf"}));
+            assert_eq!(alerts[0]["annotations"], json!({"description": alert.text, "id": "7", "event_type": event_type}));
+        }
     }
 }

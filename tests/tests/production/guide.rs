@@ -73,6 +73,7 @@ fn published_served_drifted_retrained_promoted() {
     assert_eq!(served_models, ["card-fraud@1", "card-fraud@2"]);
     let (promoted, violation) = wait_for("both alerts", || hook.alert("promoted").zip(hook.alert("limit_broken")));
     assert!(promoted["text"].as_str().unwrap().contains("card-fraud@2 is promoted to production"), "{promoted}");
+    assert_eq!([&promoted["event_type"], &violation["event_type"]], ["promoted", "threshold_violated"]);
     let names: Vec<&Value> = violation["limits"].as_array().unwrap().iter().map(|limit| &limit["name"]).collect();
     assert_eq!(names, ["distance_km.psi", "device_score.psi", "probability.psi"]);
     let firings = &json(folder, "sheaf triggers show retrain")["firings"];
