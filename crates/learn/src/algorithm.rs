@@ -7,15 +7,12 @@
 use serde::{Serialize, de::DeserializeOwned};
 
 pub use crate::error::LearnError;
+use crate::exchange::ErasedReduceScatter;
 pub use crate::partial::MergeablePartial;
-use crate::program::reduce_scatter::ErasedReduceScatter;
+pub use crate::progress::{AlgorithmProgress, ProgressMetric};
 use crate::shard::EncodedShard;
 use crate::spill::{SectionReader, StateSection};
-
-/// A value that can be sent between processes. It is encoded with postcard, which is deterministic and preserves the
-/// bits of floats.
-pub trait WireValue: Serialize + DeserializeOwned + Send + Sync + 'static {}
-impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> WireValue for T {}
+pub use crate::wire::WireValue;
 
 /// Merges a partial into a total, or initializes the total with it.
 pub(crate) fn merge_into<P: MergeablePartial>(total: &mut Option<P>, partial: P) {
@@ -30,24 +27,6 @@ pub(crate) fn keep_smallest_error(error: &mut String, other: String) {
     if other < *error {
         *error = other;
     }
-}
-
-/// The outcome of updating an algorithm's state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AlgorithmProgress {
-    /// Another step is needed.
-    Continue,
-    /// The state is final.
-    Done,
-}
-
-/// A scalar that tracks the progress of a run.
-#[derive(Debug, Clone, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct ProgressMetric {
-    /// Name, such as `loss`.
-    pub name: String,
-    /// Value after this step.
-    pub value: f64,
 }
 
 /// The strategy for merging the partials of a step into their total.

@@ -4,6 +4,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::LearnError;
 
+/// A value that can be sent between processes. It is encoded with postcard, which is deterministic and preserves the
+/// bits of floats.
+pub trait WireValue: Serialize + DeserializeOwned + Send + Sync + 'static {}
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> WireValue for T {}
+
 /// Encodes a value with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // postcard fails only on types that it cannot express (unknown lengths), which no program here has.

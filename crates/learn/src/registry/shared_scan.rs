@@ -11,10 +11,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::algorithm::{AlgorithmProgress, LearnError, MergeStrategy, ProgressMetric};
+use crate::erased::program_mismatch_error;
 use crate::kernels::SimdLevel;
 use crate::program::{
     BroadcastVariables, DistributedProgram, ErasedPartial, ErasedShardState, ProgramSpec, ProgramState, ProgramStep, decode,
-    encode, program_mismatch_error,
+    encode,
 };
 use crate::shard::{EncodedSchema, EncodedShard};
 
