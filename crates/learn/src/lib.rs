@@ -40,6 +40,7 @@ mod progress;
 pub mod query_group;
 pub mod reduction_tree;
 pub mod registry;
+mod registry_entry;
 pub mod reproducible;
 pub mod scaling;
 pub mod search;

@@ -10,6 +10,7 @@
 
 pub mod elementwise;
 pub mod reduce_scatter;
+pub(crate) mod shared_scan;
 mod shuffle;
 
 use serde::{Deserialize, Serialize};

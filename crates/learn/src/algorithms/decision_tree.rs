@@ -3,7 +3,7 @@
 use super::forests::{ForestEntry, ForestKind, SINGLE_TREE_PARAMS, build, forest_entry, from_params};
 use super::gradient_boosting::{CLASSIFIER_HINT, REGRESSOR_HINT};
 use crate::kernels::SimdLevel;
-use crate::registry::RegistryEntry;
+use crate::registry_entry::RegistryEntry;
 use crate::shard::EncodedSchema;
 
 /// The learner's entry in [`crate::registry`].

@@ -24,7 +24,7 @@ use crate::parameter::{
 };
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
-use crate::registry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::{ProgramKind, RegistryEntry};
 use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use crate::trees::boosting::TreeBoosting;
@@ -95,7 +95,7 @@ pub(super) struct ForestEntry {
     pub aliases: &'static [&'static str],
     pub external_estimators: &'static [(&'static str, &'static str)],
     pub params: &'static [ParameterSpec],
-    pub build: crate::registry::BuildFn,
+    pub build: crate::registry_entry::BuildFn,
     pub check: fn(&BTreeMap<String, Value>) -> Result<(), LearnError>,
 }
 

@@ -16,7 +16,7 @@ use crate::parameter::{
 };
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ProgramSpec};
-use crate::registry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::{ProgramKind, RegistryEntry};
 use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use crate::trees::boosting::TreeBoosting;

@@ -11,7 +11,7 @@ use crate::model::PredictionTask;
 use crate::parameter::{COUNT, NON_NEGATIVE, ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::registry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::{ProgramKind, RegistryEntry};
 use crate::shard::EncodedSchema;
 use crate::trees::params::seed;
 

@@ -15,7 +15,7 @@ use crate::optimizer::StoppingCriteria;
 use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::registry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::{ProgramKind, RegistryEntry};
 use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 use rows::{FIT_INTERCEPT, L1, L2, MAX_ITERATIONS, STANDARDIZATION, TOLERANCE};

@@ -17,7 +17,7 @@ use crate::model::PredictionTask;
 use crate::parameter::{ParameterDefault, ParameterRange, ParameterSpec, define_parameter};
 use crate::parameter_reader::{ParameterReader, invalid_value_error, to_parameter_map};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::registry::{ProgramKind, RegistryEntry};
+use crate::registry_entry::{ProgramKind, RegistryEntry};
 use crate::scaling::ClassWeight;
 use crate::shard::EncodedSchema;
 
