@@ -17,10 +17,17 @@ use crate::wire::{decode, encode};
 
 /// A member program and the range of columns that it reads.
 pub(crate) struct ScanMember {
-    pub program: Box<dyn DistributedProgram>,
-    pub columns: Range<usize>,
+    program: Box<dyn DistributedProgram>,
+    columns: Range<usize>,
     /// Always empty, because a shared scan does not support broadcast variables.
-    pub broadcast_variables: BroadcastVariables,
+    broadcast_variables: BroadcastVariables,
+}
+
+impl ScanMember {
+    /// Creates a member whose program was built for the schema of `columns`.
+    pub(crate) fn new(program: Box<dyn DistributedProgram>, columns: Range<usize>) -> Self {
+        Self { broadcast_variables: program.new_broadcast_variables(), program, columns }
+    }
 }
 
 /// The program that runs its members in the same passes.

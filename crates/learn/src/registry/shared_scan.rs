@@ -52,7 +52,7 @@ pub fn build(spec: &ProgramSpec, simd: SimdLevel) -> Result<Box<dyn DistributedP
         let schema = EncodedSchema { features: features.to_vec(), classes: spec.schema.classes.clone() };
         let program = ProgramSpec { name: member_params.name, params: member_params.params, schema }.build_with_simd(simd)?;
         first_column = columns.end;
-        members.push(ScanMember { broadcast_variables: program.new_broadcast_variables(), program, columns });
+        members.push(ScanMember::new(program, columns));
     }
     Ok(Box::new(SharedScan(members)))
 }

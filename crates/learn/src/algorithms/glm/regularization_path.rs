@@ -22,8 +22,9 @@ use crate::kernels::{AffineTransform, GlmLoss, SimdLevel, logistic_f32, statisti
 use crate::linalg::SymmetricMatrix;
 use crate::optimizer::quadratic::detect_dependent_columns;
 use crate::optimizer::{NewtonOptimizer, OptimizerStatus, dot, norm};
+use crate::program::shared_scan::{ScanMember, SharedScan};
 use crate::program::{DistributedProgram, ErasedAlgorithm, ProgramSpec};
-use crate::registry::{self, shared_scan};
+use crate::registry_entry::RegistryEntry;
 use crate::scaling::{ClassWeight, FeatureScaling, numeric_feature_mask};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;
@@ -59,12 +60,16 @@ const MAX_PASSES_PER_PHASE: u32 = 6;
 
 type Parameters = BTreeMap<String, Value>;
 
+/// Returns the entry of the learner `algorithm`, or `None` if it is not linear.
+fn find_linear_learner(algorithm: &str) -> Option<RegistryEntry> {
+    [linear_regression::ENTRY, logistic_regression::ENTRY].into_iter().find(|entry| entry.name == algorithm)
+}
+
 /// Returns the parameters that models must share to be trained in the same passes, or `None` if the learner does not
 /// support this.
 pub fn shared_parameters(algorithm: &str, params: &Parameters) -> Option<Parameters> {
     let other_params = params.iter().filter(|(name, _)| !PENALTIES.contains(&name.as_str()));
-    let is_linear = [linear_regression::ENTRY.name, logistic_regression::ENTRY.name].contains(&algorithm);
-    is_linear.then(|| other_params.map(|(name, value)| (name.clone(), value.clone())).collect())
+    find_linear_learner(algorithm).map(|_| other_params.map(|(name, value)| (name.clone(), value.clone())).collect())
 }
 
 /// Returns the maximum number of models that can share a pass. It is limited because each model has its own sums.
@@ -89,10 +94,12 @@ struct PathParams {
 pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn DistributedProgram>, LearnError> {
     let PathParams { algorithm, each: model_params } = crate::statistics::parse_params(spec)?;
     let common_params = model_params.first().and_then(|params| shared_parameters(&algorithm, params));
-    if common_params.is_none() || model_params.iter().any(|params| shared_parameters(&algorithm, params) != common_params) {
+    let differ_only_in_penalties =
+        common_params.is_some() && model_params.iter().all(|params| shared_parameters(&algorithm, params) == common_params);
+    let Some(entry) = find_linear_learner(&algorithm).filter(|_| differ_only_in_penalties) else {
         return Err(LearnError::param(NAME, "the models must be linear and differ only in their penalties"));
-    }
-    let create_learner = |params: &Parameters| match registry::task(&algorithm, params) {
+    };
+    let create_learner = |params: &Parameters| match (entry.task)(params) {
         Some(PredictionTask::Regression) => linear_regression::from_params(params, spec, simd_level).ok(),
         Some(PredictionTask::Binary) => logistic_regression::from_params(params, spec, simd_level).ok(),
         _ => None,
@@ -104,8 +111,12 @@ pub fn build(spec: &ProgramSpec, simd_level: SimdLevel) -> Result<Box<dyn Distri
         |params| create_learner(params).filter(|glm| is_narrow && runs_to_convergence && glm.solver == GlmSolver::Newton);
     let Some(models) = model_params.iter().map(newton_learner).collect::<Option<Vec<GlmLearner>>>() else {
         // The models cannot be warm-started, so train them independently in shared scans.
-        let parts: Vec<Value> = model_params.iter().map(|params| json!({"name": algorithm, "params": params})).collect();
-        return shared_scan::build(&ProgramSpec { params: json!({"parts": parts}), ..spec.clone() }, simd_level);
+        let mut members = Vec::new();
+        for params in &model_params {
+            let member_spec = ProgramSpec { name: algorithm.clone(), params: json!(params), schema: spec.schema.clone() };
+            members.push(ScanMember::new((entry.build)(&member_spec, simd_level)?, 0..spec.schema.features.len()));
+        }
+        return Ok(Box::new(SharedScan(members)));
     };
     let penalty_strength = |index: &usize| models[*index].l1 + models[*index].l2.unwrap_or(0.0);
     let leader = (0..models.len()).min_by(|a, b| penalty_strength(a).total_cmp(&penalty_strength(b))).unwrap_or(0);
