@@ -26,6 +26,7 @@ pub mod linalg;
 pub mod math;
 pub mod metrics;
 pub mod model;
+mod model_kind;
 pub mod murmur3;
 pub mod networks;
 pub mod number_format;

@@ -9,8 +9,7 @@
 use crate::kernels::design_matrix::DesignColumn;
 use crate::kernels::simd::{SimdKernel, prefetch};
 use crate::kernels::{DesignMatrix, LANES, SimdLevel, SimdVector};
-use crate::model::feature_shifts_and_scales;
-use crate::scaling::numeric_feature_mask;
+use crate::scaling::{feature_shifts_and_scales, numeric_feature_mask};
 use crate::shard::EncodedSchema;
 use crate::sparse_entry::SparseEntry;
 

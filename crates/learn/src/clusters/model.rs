@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::distances::{FeatureSpace, nearest_centers};
 use crate::algorithm::LearnError;
 use crate::kernels::{DesignMatrix, SimdLevel};
-use crate::model::{ModelKind, ModelScorer, PredictionTask, feature_shifts_and_scales};
+use crate::model_kind::{ModelKind, ModelScorer};
+use crate::scaling::feature_shifts_and_scales;
 use crate::shard::{EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
 
 /// The cluster centers of a k-means model. Their coordinates are the features after the shift and scale that the schema
 /// specifies.

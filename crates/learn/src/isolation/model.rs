@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
 use crate::math;
-use crate::model::{ModelKind, ModelScorer, PredictionTask};
+use crate::model_kind::{ModelKind, ModelScorer};
 use crate::shard::{EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
 use crate::trees::model::TreeModel;
 
 /// An isolation forest, stored as a tree ensemble that predicts normalized path lengths.

@@ -9,8 +9,8 @@ use super::calibration::ProbabilityCalibration;
 use super::{Model, ModelKind, ModelScorer, PredictionTask};
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
+use crate::model_kind::FeatureImportance;
 use crate::shard::{EncodedSchema, EncodedShard};
-use crate::trees::importance::FeatureImportance;
 
 /// The decision threshold of a model that has no tuned threshold.
 pub const DEFAULT_THRESHOLD: f64 = 0.5;

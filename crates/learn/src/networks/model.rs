@@ -9,8 +9,9 @@ use super::inputs::{InputScales, NetworkInputs};
 use super::layout::{ActivationFunction, NetworkLayout};
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
-use crate::model::{ModelKind, ModelScorer, PredictionTask};
+use crate::model_kind::{ModelKind, ModelScorer};
 use crate::shard::{EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
 use crate::trees::objective::LinkFunction;
 
 /// A trained network.

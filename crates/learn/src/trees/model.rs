@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::algorithm::LearnError;
 use crate::kernels::SimdLevel;
-use crate::model::{ModelKind, ModelScorer, PredictionTask};
+use crate::model_kind::{ModelKind, ModelScorer};
 use crate::shard::{EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
 
 use super::binned_tree::BinnedTree;
 use super::boosting::BoostingInit;

@@ -22,8 +22,8 @@ use super::ranking_gradients::RankingObjective;
 use crate::kernels::LANES;
 use crate::kernels::elementwise::ElementwiseFunction;
 use crate::math;
-use crate::model::PredictionTask;
 use crate::query_group::{MAX_RELEVANCE_LABEL, RankedQuery};
+use crate::task::PredictionTask;
 
 pub use absolute::AbsoluteObjective;
 pub use binary::BinaryObjective;

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use crate::kernels::{DesignMatrix, LANES};
-use crate::model::ModelScorer;
+use crate::model_kind::ModelScorer;
 use crate::shard::{EncodedSchema, EncodedShard};
 use crate::trees::model::TreeModel;
 use crate::trees::objective::LinkFunction;

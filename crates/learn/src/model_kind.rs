@@ -1,0 +1,87 @@
+//! The traits of fitted models: [`ModelKind`], which each kind of model implements, and [`ModelScorer`], which computes
+//! its predictions. The [`crate::model::Model`] enum lists the kinds.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::algorithm::LearnError;
+use crate::kernels::SimdLevel;
+use crate::shard::{EncodedSchema, EncodedShard};
+use crate::task::PredictionTask;
+
+/// The behavior that each kind of model implements.
+pub trait ModelKind {
+    /// Returns the model's task.
+    fn task(&self) -> PredictionTask;
+
+    /// Checks that the model matches the schema.
+    ///
+    /// # Errors
+    /// Returns an error if it does not match, or if the model is corrupt.
+    fn check(&self, schema: &EncodedSchema) -> Result<(), LearnError>;
+
+    /// Creates a scorer for shards of the schema that the model was checked against. Work that is the same for all rows
+    /// is done once, here.
+    fn create_scorer(&self, simd: SimdLevel, schema: &EncodedSchema) -> Box<dyn ModelScorer>;
+
+    /// Returns the intercept and the coefficients by feature name, on the original scale of the columns, or `None` if
+    /// the model has none. They are for display only; scoring does not use them.
+    fn raw_coefficients(&self, _schema: &EncodedSchema) -> Option<(Option<f64>, BTreeMap<String, f64>)> {
+        None
+    }
+
+    /// Returns the importance of each feature that is used in a split, by name, or `None` if the model has no splits.
+    fn importances(&self, _schema: &EncodedSchema) -> Option<BTreeMap<String, FeatureImportance>> {
+        None
+    }
+
+    /// Returns the cluster centers by feature name, on the original scale of the columns, or `None` if the model has no
+    /// clusters. They are for display only.
+    fn cluster_centers(&self, _schema: &EncodedSchema) -> Option<Vec<BTreeMap<String, f64>>> {
+        None
+    }
+
+    /// Returns the score above which a row is an anomaly, or `None` if the model has no such threshold.
+    fn anomaly_threshold(&self) -> Option<f64> {
+        None
+    }
+}
+
+/// A model that is prepared for scoring. It can be shared between threads.
+pub trait ModelScorer: Send + Sync {
+    /// Returns the raw scores of some rows of a shard, including the shard's offsets, with `Model::output_count`
+    /// values per row in row-major order. These are the linear predictors of a linear model, or the mean path lengths
+    /// of an isolation forest.
+    ///
+    /// # Panics
+    /// Panics if the shard does not match the schema. The encoder produces both, so they normally match.
+    fn margins(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64>;
+
+    /// Converts raw scores to predictions in place, by applying the inverse link function.
+    fn link(&self, scores: &mut [f64]);
+
+    /// Returns `Model::output_count` predictions per row, in row-major order. Depending on the task, these are the
+    /// mean, the probability of the positive class, the probabilities of all classes in schema order, or the cluster
+    /// and the distance to its center. A row with a missing value that the model cannot handle gets NaN.
+    ///
+    /// # Panics
+    /// See [`ModelScorer::margins`].
+    fn predict(&self, shard: &EncodedShard, rows: Range<usize>) -> Vec<f64> {
+        let mut out = self.margins(shard, rows);
+        self.link(&mut out);
+        out
+    }
+}
+
+/// The importance of one feature.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct FeatureImportance {
+    /// The total gain of its splits.
+    pub gain: f64,
+    /// The total weight of the training rows that reached its splits (`DecisionTree::cover`).
+    pub cover: f64,
+    /// The number of its splits.
+    pub splits: u64,
+}
