@@ -18,6 +18,7 @@ mod erased;
 mod error;
 mod exchange;
 pub mod explain;
+pub mod fit_result;
 pub mod hash;
 pub mod interner;
 pub mod isolation;

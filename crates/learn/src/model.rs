@@ -81,25 +81,8 @@ kinds! {
     Transformed(TransformedModel),
 }
 
-/// The training result that all learners have in common. A learner's own result may have more fields.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FitResult {
-    /// The model.
-    pub model: Model,
-    /// The number of optimizer iterations, trees or epochs.
-    pub iterations: u32,
-    /// Whether training converged.
-    pub converged: bool,
-    /// The weighted mean loss of the training rows, without penalties. It is absent for learners that have no loss.
-    #[serde(default)]
-    pub loss: Option<f64>,
-    /// Warnings for the user.
-    pub warnings: Vec<String>,
-    /// For linear models, the mean contribution of each feature to each score. See [`crate::explain::linear`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(rename = "expected")]
-    pub mean_contributions: Vec<f64>,
-}
+/// The training result of any learner. Every learner's own result can be deserialized as this type.
+pub type FitResult = crate::fit_result::FitResult<Model>;
 
 impl Model {
     /// Returns the model's task.
@@ -219,6 +202,7 @@ fn write_canonical(value: &Value, out: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fit_result::{ModelTag, TaggedModel};
     use crate::shard::{EncodedColumn, EncodedFeature, FeatureKind};
     use serde_json::json;
 
@@ -289,6 +273,19 @@ mod tests {
         assert_eq!(raw["x"], 0.7 * 0.25);
         assert_eq!(raw["c=b"], 0.3);
         assert!(intercept.is_some_and(|x| (x - (0.1 - 0.7 * 0.25 * 1.5)).abs() < 1e-15));
+    }
+
+    #[test]
+    fn tagged_model_is_serialized_like_its_variant() -> serde_json::Result<()> {
+        let clusters = ClusterModel { centers: vec![vec![0.5, -1.0]] };
+        let value = serde_json::to_value(TaggedModel(clusters.clone()))?;
+        assert_eq!(value, serde_json::to_value(Model::Clusters(clusters.clone()))?);
+        assert_eq!(serde_json::from_value::<TaggedModel<ClusterModel>>(value)?, TaggedModel(clusters.clone()));
+        assert!(serde_json::from_value::<TaggedModel<ClusterModel>>(json!({"trees": clusters})).is_err());
+        for tag in [TreeModel::TAG, IsolationModel::TAG, ClusterModel::TAG, NetworkModel::TAG] {
+            assert!(KINDS.iter().any(|(variant, _)| variant.to_lowercase() == tag), "no variant is stored as `{tag}`");
+        }
+        Ok(())
     }
 
     #[test]

@@ -11,8 +11,8 @@ use super::distances::{FeatureSpace, nearest_centers, squared_distance};
 use super::initialization::{WeightedReservoir, choose_initial_centers, move_to_means};
 use super::model::ClusterModel;
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeablePartial, ProgressMetric};
+use crate::fit_result::{FitResult, TaggedModel};
 use crate::kernels::{DesignMatrix, SimdLevel};
-use crate::model::{FitResult, Model};
 use crate::philox::RandomStream;
 use crate::scaling::numeric_feature_mask;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
@@ -356,7 +356,7 @@ impl DistributedAlgorithm for KMeans {
     type BroadcastVariable = Vec<f64>;
     type ShardState = KMeansShardState;
     type Partial = KMeansPartial;
-    type Output = FitResult;
+    type Output = FitResult<TaggedModel<ClusterModel>>;
 
     fn start(&self) -> Result<KMeansState, LearnError> {
         let (candidates, origin, runs) = (Vec::new(), Vec::new(), Vec::new());
@@ -515,7 +515,7 @@ impl DistributedAlgorithm for KMeans {
         best.map(|sse| ProgressMetric { name: "loss".into(), value: sse / state.total_weight }).into_iter().collect()
     }
 
-    fn finish(&self, mut state: KMeansState) -> Result<FitResult, LearnError> {
+    fn finish(&self, mut state: KMeansState) -> Result<Self::Output, LearnError> {
         if state.runs.is_empty() {
             return Err(LearnError::Data("training has not started".into()));
         }
@@ -537,7 +537,7 @@ impl DistributedAlgorithm for KMeans {
         let centers = clusters.into_iter().map(|(_, center)| center.to_vec()).collect();
         Ok(FitResult {
             mean_contributions: Vec::new(),
-            model: Model::Clusters(ClusterModel { centers }),
+            model: TaggedModel(ClusterModel { centers }),
             iterations: state.iterations,
             converged: state.converged,
             loss: Some(best.sse / state.total_weight),

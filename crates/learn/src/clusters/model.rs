@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::distances::{FeatureSpace, nearest_centers};
 use crate::algorithm::LearnError;
+use crate::fit_result::ModelTag;
 use crate::kernels::{DesignMatrix, SimdLevel};
 use crate::model_kind::{ModelKind, ModelScorer};
 use crate::scaling::feature_shifts_and_scales;
@@ -54,6 +55,10 @@ impl ModelScorer for ClusterScorer {
         // Convert each squared distance, which is every second value, to a distance.
         scores.iter_mut().skip(1).step_by(2).for_each(|squared_distance| *squared_distance = squared_distance.sqrt());
     }
+}
+
+impl ModelTag for ClusterModel {
+    const TAG: &'static str = "clusters";
 }
 
 impl ModelKind for ClusterModel {

@@ -10,9 +10,10 @@ use crate::algorithm::{
     AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, MergeablePartial, ProgressMetric, keep_smallest_error,
     merge_into,
 };
-use crate::model::{Model, PredictionTask};
+use crate::fit_result::TaggedModel;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::spill::{SectionReader, StateSection};
+use crate::task::PredictionTask;
 use crate::trees::dataset_statistics::check_shape;
 use crate::trees::model::TreeModel;
 use crate::trees::objective::LinkFunction;
@@ -91,7 +92,7 @@ pub struct ShardAnomalyScores(Option<Vec<f64>>);
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FittedForest {
     /// The model.
-    pub model: Model,
+    pub model: TaggedModel<IsolationModel>,
     /// The number of trees in the model.
     pub iterations: u32,
     /// Always `true`, because the number of trees is fixed by a parameter.
@@ -357,7 +358,7 @@ impl DistributedAlgorithm for IsolationForest {
         if let Some(rows) = state.rows.filter(|&rows| rows < u64::from(self.max_samples)) {
             warnings.push(format!("`max_samples` exceeds the {rows} training rows, so every tree uses all of them"));
         }
-        let model = Model::Isolation(IsolationModel { forest, threshold: state.threshold });
+        let model = TaggedModel(IsolationModel { forest, threshold: state.threshold });
         Ok(FittedForest { model, iterations: self.trees, converged: true, warnings })
     }
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::LearnError;
+use crate::fit_result::ModelTag;
 use crate::kernels::SimdLevel;
 use crate::math;
 use crate::model_kind::{ModelKind, ModelScorer};
@@ -41,6 +42,10 @@ impl ModelScorer for IsolationScorer {
     fn link(&self, scores: &mut [f64]) {
         scores.iter_mut().for_each(|length| *length = anomaly_score(*length));
     }
+}
+
+impl ModelTag for IsolationModel {
+    const TAG: &'static str = "isolation";
 }
 
 impl ModelKind for IsolationModel {

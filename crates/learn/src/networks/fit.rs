@@ -27,8 +27,8 @@ use super::outer_optimizer::{OuterOptimizer, ReplicaSum};
 use super::replicas::{ReplicaSchedule, ReplicaSlice};
 use super::shard_state::{MlpShardState, NetworkRows};
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, ProgressMetric, merge_into};
+use crate::fit_result::{FitResult, TaggedModel};
 use crate::kernels::{self, DesignMatrix, DesignStatistics, SimdLevel};
-use crate::model::{FitResult, Model};
 use crate::scaling::{self, ClassWeight, FeatureScaling, ScalingOptions, check_training_data, numeric_feature_mask};
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
 use crate::task::PredictionTask;
@@ -542,7 +542,7 @@ impl DistributedAlgorithm for MlpLearner {
     type BroadcastVariable = MlpTrainingPlan;
     type ShardState = MlpShardState;
     type Partial = MlpPartial;
-    type Output = FitResult;
+    type Output = FitResult<TaggedModel<NetworkModel>>;
 
     fn start(&self) -> Result<MlpState, LearnError> {
         Ok(MlpState::default())
@@ -664,7 +664,7 @@ impl DistributedAlgorithm for MlpLearner {
         out
     }
 
-    fn finish(&self, state: MlpState) -> Result<FitResult, LearnError> {
+    fn finish(&self, state: MlpState) -> Result<Self::Output, LearnError> {
         let progress = state.progress.ok_or_else(|| LearnError::Data("training has not started".into()))?;
         if !progress.losses[0].is_finite() {
             return Err(LearnError::Data("training diverged (the loss is not finite): decrease `learning_rate`".into()));
@@ -684,7 +684,7 @@ impl DistributedAlgorithm for MlpLearner {
         };
         Ok(FitResult {
             mean_contributions: Vec::new(),
-            model: Model::Network(model),
+            model: TaggedModel(model),
             iterations: progress.epoch,
             converged: true,
             loss: Some(progress.losses[0]),

@@ -8,6 +8,7 @@ use super::backpropagation::{BLOCK_ROWS, ForwardTrace, PackedNetwork};
 use super::inputs::{InputScales, NetworkInputs};
 use super::layout::{ActivationFunction, NetworkLayout};
 use crate::algorithm::LearnError;
+use crate::fit_result::ModelTag;
 use crate::kernels::SimdLevel;
 use crate::model_kind::{ModelKind, ModelScorer};
 use crate::shard::{EncodedSchema, EncodedShard};
@@ -90,6 +91,10 @@ impl ModelScorer for NetworkScorer {
     fn link(&self, scores: &mut [f64]) {
         self.link.predict(scores, self.outputs);
     }
+}
+
+impl ModelTag for NetworkModel {
+    const TAG: &'static str = "network";
 }
 
 impl ModelKind for NetworkModel {

@@ -10,8 +10,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::algorithm::{AlgorithmProgress, DistributedAlgorithm, LearnError, MergeStrategy, ProgressMetric, merge_into};
+use crate::fit_result::TaggedModel;
 use crate::kernels::SimdLevel;
-use crate::model::Model;
 use crate::program::reduce_scatter::ErasedReduceScatter;
 use crate::scaling::ClassWeight;
 use crate::shard::{DataSplit, EncodedSchema, EncodedShard};
@@ -176,7 +176,7 @@ pub struct PartialTree {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FittedTrees {
     /// The model.
-    pub model: Model,
+    pub model: TaggedModel<TreeModel>,
     /// The number of boosting rounds in the model. Each has one tree, or one per class.
     pub iterations: u32,
     /// `true` unless training was pruned by `prune_above`. The number of trees is a parameter, so there is no
@@ -372,7 +372,7 @@ impl DistributedAlgorithm for TreeBoosting {
         let model = self.apply_dart_weights(model).with_warm_start(self.settings.warm_start.as_deref());
         let iterations = (model.trees.len() / outputs) as u32;
         let warnings = self.warnings(&state, rounds);
-        let (model, loss) = (Model::Trees(model), losses.train);
+        let (model, loss) = (TaggedModel(model), losses.train);
         // A forest reports only its first and last loss.
         let is_measured = |i: &usize| !self.settings.forest || [0, rounds].contains(i);
         let losses = || (0..state.losses.len()).filter(is_measured).map(|i| state.losses[i]);

@@ -23,7 +23,7 @@
 //! * Imported models that accumulate in `f32`: [`predict_f32`].
 //! * Explanations: [`importance`] and [`shap`].
 //! * Gradients: [`gradients`] for pointwise losses, and [`ranking_gradients`] for learning to rank.
-//! * Training: [`boosting`] implements [`crate::algorithm::Algorithm`] for an [`objective`].
+//! * Training: [`boosting`] implements [`crate::algorithm::DistributedAlgorithm`] for an [`objective`].
 
 mod active_trees;
 pub mod batch;

@@ -7,6 +7,7 @@ use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::algorithm::LearnError;
+use crate::fit_result::ModelTag;
 use crate::kernels::SimdLevel;
 use crate::model_kind::{ModelKind, ModelScorer};
 use crate::shard::{EncodedSchema, EncodedShard};
@@ -246,6 +247,10 @@ impl ModelScorer for TreeScorer {
 #[inline(always)]
 fn rounded(single_precision: bool, sum: f64) -> f64 {
     if single_precision { f64::from(sum as f32) } else { sum }
+}
+
+impl ModelTag for TreeModel {
+    const TAG: &'static str = "trees";
 }
 
 impl ModelKind for TreeModel {
