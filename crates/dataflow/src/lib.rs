@@ -31,6 +31,7 @@ pub mod reader;
 mod reuse_fitted_features;
 mod roles;
 pub mod score;
+mod scorer_spec;
 pub mod sink;
 pub mod split;
 pub mod stratification;

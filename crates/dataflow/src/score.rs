@@ -12,7 +12,6 @@ mod streaming;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::fitted_pipeline::FeaturePipeline;
 use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int32Array, UInt32Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
@@ -20,8 +19,6 @@ use datafusion::prelude::SessionContext;
 pub use imported_names::{IMPORT_STEP, match_imported_names};
 pub use input::{pipeline_features, set_scoring_input, training_parse_options};
 use optional_outputs::DetailColumns;
-use serde::{Deserialize, Serialize};
-use sheaf_job::PredictionDetails;
 use sheaf_job::features::schema::suggest_name;
 use sheaf_learn::drift::DriftSpec;
 use sheaf_learn::model::{Model, ModelScorer, PredictionTask, most_probable_class};
@@ -32,46 +29,10 @@ use crate::encoding::{CompiledEncoding, EncodingSpec};
 use crate::features::canonical_string::parse_scalar;
 use crate::features::{FeatureType, FitError};
 use crate::prepared::PreparedShard;
+pub use crate::scorer_spec::ScorerSpec;
 use crate::target::{TargetKind, TargetSpec};
 
-/// Everything needed to score rows. It is serialized and sent to workers.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ScorerSpec {
-    /// The fitted feature pipeline.
-    pub pipeline: FeaturePipeline,
-    /// The trained model.
-    pub model: Model,
-    /// Key columns, which are written first.
-    pub key: Vec<String>,
-    /// Additional input columns to copy to the output, from the job's `keep` list.
-    pub keep: Vec<String>,
-    /// Optional outputs, such as feature contributions.
-    #[serde(default)]
-    pub details: PredictionDetails,
-    /// The mean contribution of each feature of a linear model, which is the baseline for its contributions.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[serde(rename = "expected")]
-    pub mean_contributions: Vec<f64>,
-    /// The drift monitoring to perform while scoring.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "watch")]
-    pub drift: Option<Arc<DriftSpec>>,
-}
-
 impl ScorerSpec {
-    /// Creates a scorer that outputs only the predictions.
-    pub fn new(pipeline: FeaturePipeline, model: Model) -> Self {
-        Self {
-            pipeline,
-            model,
-            key: Vec::new(),
-            keep: Vec::new(),
-            details: PredictionDetails::default(),
-            mean_contributions: Vec::new(),
-            drift: None,
-        }
-    }
-
     /// Enables drift monitoring for rows with the schema `prepared`. Slice columns (by whose values drift is broken
     /// down) that are not in the schema are dropped.
     ///

@@ -16,7 +16,7 @@ use crate::encoding::{AuxiliaryColumn, EncodingSpec};
 use crate::features::{FeatureType, expression};
 use crate::fitted_pipeline::FeaturePipeline;
 use crate::roles;
-use crate::score::ScorerSpec;
+use crate::scorer_spec::ScorerSpec;
 
 /// A job's custom metrics, planned against the columns that its `prepare` query produces.
 #[derive(Debug, Clone, Default)]
