@@ -8,12 +8,14 @@ mod auxiliary;
 mod cache_keys;
 mod compiled;
 pub(crate) mod metric_term;
+mod predictor;
 
 use crate::fitted_pipeline::FeaturePipeline;
 pub use auxiliary::AuxiliaryColumn;
 pub use cache_keys::ShardPart;
 pub use compiled::CompiledEncoding;
 pub(crate) use compiled::{ColumnReader, column_reader, null_role_error};
+pub(crate) use predictor::ModelPredictor;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, BooleanArray};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{Field, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use datafusion::prelude::SessionContext;
 use serde::{Deserialize, Serialize};
 use sheaf_job::JobParam;
 
-use crate::encoding::column_reader;
+use crate::encoding::{EncodingSpec, ModelPredictor, column_reader};
 use crate::features::column_types::{cast_to, to_f64};
 use crate::features::expression::{self, CompiledExpression};
 use crate::features::{FeatureType, FitError};
-use crate::score::{CompiledScorer, ScorerSpec};
+use crate::scorer_spec::ScorerSpec;
 use crate::target::TargetSpec;
 
 /// The source of a column that a term refers to.
@@ -45,7 +45,7 @@ pub struct MetricTerm {
     pub(crate) is_positive: bool,
     /// The target, for terms that read [`TermInput::Class`].
     pub(crate) target: Option<TargetSpec>,
-    /// The model, for terms that read [`TermInput::Score`].
+    /// The model and its pipeline, for terms that read [`TermInput::Score`]. A term uses no other field of the scorer.
     pub(crate) scorer: Option<ScorerSpec>,
 }
 
@@ -60,15 +60,18 @@ impl MetricTerm {
         let columns =
             self.reads.iter().filter_map(|(.., input)| if let TermInput::Column(name) = input { Some(name) } else { None });
         let target = self.target.iter().map(|target| &target.column);
-        columns.chain(target).cloned().chain(self.scorer.iter().flat_map(ScorerSpec::inputs)).collect()
+        let model_inputs = self.scorer.iter().flat_map(|scorer| EncodingSpec::scoring(&scorer.pipeline).inputs());
+        columns.chain(target).cloned().chain(model_inputs).collect()
     }
 
     pub(crate) fn compile(&self, prepared: &SchemaRef, session: &SessionContext) -> Result<CompiledTerm, FitError> {
         let columns: Vec<(String, FeatureType)> = self.reads.iter().map(|(name, ty, _)| (name.clone(), *ty)).collect();
         let sql = format!("CAST(({}) AS DOUBLE)", self.sql);
+        let compile_predictor =
+            |scorer: &ScorerSpec| ModelPredictor::compile(&scorer.pipeline, &scorer.model, Arc::clone(prepared), session);
         Ok(CompiledTerm {
             expression: expression::compile(session, "evaluate.metrics", &sql, &columns, &self.params, FeatureType::Float64)?,
-            scorer: self.scorer.as_ref().map(|scorer| scorer.compile(Arc::clone(prepared), session)).transpose()?,
+            predictor: self.scorer.as_ref().map(compile_predictor).transpose()?,
             term: MetricTerm { scorer: None, ..self.clone() },
         })
     }
@@ -78,22 +81,24 @@ impl MetricTerm {
 pub(crate) struct CompiledTerm {
     term: MetricTerm,
     expression: CompiledExpression,
-    scorer: Option<CompiledScorer>,
+    predictor: Option<ModelPredictor>,
 }
 
 impl CompiledTerm {
     /// Evaluates the term for every row. Nulls become NaN.
     pub fn values(&self, batch: &RecordBatch) -> Result<Vec<f64>, FitError> {
-        let scores = self.scorer.as_ref().map(|scorer| scorer.score(batch)).transpose()?;
+        let mut scores: BTreeMap<&String, ArrayRef> = BTreeMap::new();
+        if let Some(predictor) = &self.predictor {
+            let (_, predictions) = predictor.predict(batch)?;
+            scores.extend(predictor.fields().iter().map(Field::name).zip(predictions));
+        }
         let column = |name: &str, ty: FeatureType| column_reader(batch.schema_ref(), name, Some(ty))?.read(batch);
         let array = |(name, ty, input): &(String, FeatureType, TermInput)| -> Result<ArrayRef, FitError> {
             let missing_input = || FitError::Data(format!("`{}` reads `{name}`, which this model does not have", self.term.sql));
             match input {
                 TermInput::Column(name) => column(name, *ty),
                 TermInput::Decision => Ok(Arc::new(BooleanArray::from(vec![self.term.is_positive; batch.num_rows()]))),
-                TermInput::Score => {
-                    cast_to(name, scores.as_ref().and_then(|scores| scores.column_by_name(name)).ok_or_else(missing_input)?, *ty)
-                }
+                TermInput::Score => cast_to(name, scores.get(name).ok_or_else(missing_input)?, *ty),
                 TermInput::Class => {
                     let target = self.term.target.as_ref().ok_or_else(missing_input)?;
                     let classes = target.encode(&column(&target.column, target.data_type)?)?;

@@ -41,15 +41,16 @@ impl CompiledScorer {
         if drift.slices.is_empty() {
             return Ok(());
         }
+        let model = self.predictor.model();
         // Aggregate the predictions by slice. Multiclass and clustering models have no single score, so they use zeros.
-        let scores = match self.model.task() {
+        let scores = match model.task() {
             PredictionTask::Multiclass | PredictionTask::Cluster => vec![0.0; scored.num_rows()],
             task => monitored_column(scored, if task == PredictionTask::Binary { "probability" } else { "prediction" })
                 .map(|(array, ty)| to_f64(array, ty))?,
         };
         for name in &drift.slices {
             let (codes, values) = monitored_column(prepared, name).and_then(|(array, ty)| distinct_strings(array, ty))?;
-            let (mut slices, threshold) = (vec![SlicePredictions::default(); values.len()], self.model.decision_threshold());
+            let (mut slices, threshold) = (vec![SlicePredictions::default(); values.len()], model.decision_threshold());
             for (code, score) in codes.iter().zip(&scores).filter(|(_, score)| score.is_finite()) {
                 if let Some(slice) = slices.get_mut(*code as usize) {
                     *slice = SlicePredictions {
