@@ -30,11 +30,6 @@ const CRATE_LAYERS: &[(&str, u32)] = &[
 
 /// The crates that still have import cycles, each with the number of top-level modules in them. Only lower the numbers.
 const MODULES_IN_CYCLES: &[(&str, usize)] = &[
-    // Three separate cycles. The `Model` enum lists the kinds of models, whose modules use it (6). The registry lists the
-    // learners, which use it (2). An algorithm returns its type-erased reduce-scatter, and a program wraps an algorithm (2).
-    ("learn", 10),
-    // A view may compute a column with a scorer, and a scorer encodes its input with a view.
-    ("dataflow", 2),
     // The event loop and the stage aggregators send each other messages, and one message carries an aggregator's handle.
     ("coordinator", 2),
 ];
