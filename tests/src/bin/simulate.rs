@@ -79,7 +79,7 @@ fn simulate(arguments: &SimulateArguments) -> ExitCode {
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             let threads = arguments.threads.unwrap_or(cores);
             let seeds = arguments.seeds.unwrap_or(0);
-            let summary = run_seeds(arguments.first.unwrap_or(1), seeds, threads, arguments.mutation, false);
+            let summary = run_seeds(arguments.first.unwrap_or(1), seeds, threads, arguments.mutation);
             print!("{summary}");
             println!("  {:<40} {:>14.1}", "elapsed seconds", began.elapsed().as_secs_f64());
             summary.failures

@@ -125,9 +125,11 @@ impl SimAggregator {
 impl SimWorld {
     /// Queues a command for a stage's aggregator.
     pub fn send_to_aggregator(&mut self, stage: &StageId, command: AggregatorCommand) {
-        let (now, owner) = (self.now, self.coordinator.owner());
+        let (now, owner) = (self.now, self.term_owner());
         let pause = 20 + self.network.rng.below(400);
-        let Some(entry) = self.coordinator.process.as_mut().and_then(|leader| leader.stages.get_mut(stage)) else { return };
+        let Some(entry) = self.coordinators[self.node].leader.as_mut().and_then(|leader| leader.stages.get_mut(stage)) else {
+            return;
+        };
         entry.aggregator.inbox.push_back(command);
         entry.aggregator.busy_until = entry.aggregator.busy_until.max(now) + pause;
         let event = SimEvent::AggregatorTurn { stage: stage.clone(), driver_id: entry.driver_id };
@@ -137,7 +139,7 @@ impl SimWorld {
     /// Lets a stage's aggregator process its next command.
     pub fn run_aggregator(&mut self, stage: &StageId, driver_id: u64) {
         let mutation = self.mutation;
-        let leader = self.coordinator.process.as_mut();
+        let leader = self.coordinators[self.node].leader.as_mut();
         let Some(entry) = leader.and_then(|leader| leader.stages.get_mut(stage)).filter(|entry| entry.driver_id == driver_id)
         else {
             return;
@@ -147,10 +149,10 @@ impl SimWorld {
         let Some(command) = aggregator.inbox.pop_front() else { return };
         match &command {
             AggregatorCommand::Merge(block, _) => {
-                self.checker.observe(&SimObservation::Merged { stage, step, range: block.range(work.leaf_count()) })
+                self.checker.observe(self.node, &SimObservation::Merged { stage, step, range: block.range(work.leaf_count()) })
             }
             AggregatorCommand::Complete => {
-                self.checker.observe(&SimObservation::StepTotaled { stage, step, shards: work.leaf_count() })
+                self.checker.observe(self.node, &SimObservation::StepTotaled { stage, step, shards: work.leaf_count() })
             }
             AggregatorCommand::Begin => {}
         }
@@ -164,11 +166,11 @@ impl SimWorld {
                     Ok(state) => (aggregator.step, state),
                     Err(error) => return self.report_violation("learner", format!("{stage} step {step}: {error}")),
                 };
-                self.checker.observe(&SimObservation::StepInput { stage, work, step, message: &message });
+                self.checker.observe(self.node, &SimObservation::StepInput { stage, work, step, message: &message });
                 self.step_ready(stage, step, message, state);
             }
             Ok(AggregatorOutput::Done(result)) => {
-                self.checker.observe(&SimObservation::StageResult { stage, work, result: &result });
+                self.checker.observe(self.node, &SimObservation::StageResult { stage, work, result: &result });
                 self.stage_done(stage, result);
             }
             Err(error) => self.report_violation("learner", format!("{stage} step {step}: {error}")),

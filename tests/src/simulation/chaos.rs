@@ -4,6 +4,7 @@ use sheaf_cluster::{CheckpointLocation, SchedulerEvent};
 
 use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
 use super::profile::Fault;
+use super::store::StoreWrite;
 use super::worker::WorkerMachine;
 use super::world::SimWorld;
 
@@ -28,25 +29,31 @@ impl SimWorld {
     /// Injects a fault. Returns `false` if it has no possible target.
     fn inject(&mut self, fault: Fault) -> bool {
         match fault {
-            Fault::KillCoordinator => return self.crash_coordinator(),
-            Fault::StopCoordinator => return self.suspend_coordinator(),
-            Fault::JumpForward => self.coordinator.skew += self.fault_rng.between(100, 30_000) as i64,
-            Fault::JumpBack => self.coordinator.skew -= self.fault_rng.between(100, 30_000) as i64,
-            Fault::SlowDisk | Fault::FullDisk => self.degrade_log_disk(fault == Fault::FullDisk),
-            Fault::DamageCheckpoint => return self.corrupt_checkpoint(),
-            Fault::AddWorker => return self.add_worker(),
+            Fault::KillCoordinator
+            | Fault::StopCoordinator
+            | Fault::JumpForward
+            | Fault::JumpBack
+            | Fault::SlowDisk
+            | Fault::FullDisk => self.inject_coordinator_fault(fault),
+            Fault::IsolateLeader
+            | Fault::CutFromLeader
+            | Fault::CutToLeader
+            | Fault::SplitGroup
+            | Fault::CutOnePeerLink
+            | Fault::FreezeLeader => self.inject_group_fault(fault),
+            Fault::DamageCheckpoint => self.corrupt_checkpoint(),
+            Fault::AddWorker => self.add_worker(),
             Fault::KillAllWorkers => {
                 let up = self.machines_up();
                 up.iter().for_each(|machine| self.crash_worker(*machine, false));
-                return !up.is_empty();
+                !up.is_empty()
             }
             _ => {
                 let up = self.machines_up();
                 let Some(machine) = self.fault_rng.pick(&up) else { return false };
-                return self.inject_worker_fault(machine, fault);
+                self.inject_worker_fault(machine, fault)
             }
         }
-        true
     }
 
     fn inject_worker_fault(&mut self, machine: usize, fault: Fault) -> bool {
@@ -83,7 +90,7 @@ impl SimWorld {
     }
 
     /// Schedules a repair after a random delay between `low` and `high`.
-    fn schedule_repair(&mut self, low: u64, high: u64, repair: FaultRepair) {
+    pub fn schedule_repair(&mut self, low: u64, high: u64, repair: FaultRepair) {
         let at = self.now + self.fault_rng.between(low, high);
         self.queue.push(at, EventOwner::Environment, SimEvent::Repair(repair));
     }
@@ -111,10 +118,12 @@ impl SimWorld {
     }
 
     fn drain_by_admin(&mut self, machine: usize) -> bool {
-        let id = self.machines[machine].connection().and_then(|number| self.network.connections.get(&number)?.id);
-        let Some(worker) = id.filter(|_| self.coordinator.serving().is_some() && self.coordinator.backlog.is_none()) else {
+        let link = self.machines[machine].connection().and_then(|number| self.network.connections.get(&number));
+        let link = link.filter(|link| self.responsive_leaders().contains(&link.coordinator));
+        let Some((Some(worker), EventOwner::Leader(node, _))) = link.map(|link| (link.id, link.coordinator)) else {
             return false;
         };
+        self.node = node;
         self.send_to_scheduler(SchedulerEvent::DrainRequested { worker }, None);
         if !self.fault_rng.chance(self.profile.no_restart_per_mille) {
             self.schedule_repair(5 * SECOND, 15 * SECOND, FaultRepair::StartWorker(machine));
@@ -132,50 +141,18 @@ impl SimWorld {
         true
     }
 
-    pub fn crash_coordinator(&mut self) -> bool {
-        if self.coordinator.process.is_none() {
-            return false;
-        }
-        note!(self, "the coordinator is killed");
-        let silent = self.fault_rng.chance(100);
-        self.kill_coordinator(silent);
-        self.counts.coordinator_restarts += 1;
-        self.schedule_repair(200 * MS, 4 * SECOND, FaultRepair::StartCoordinator);
-        true
-    }
-
-    fn suspend_coordinator(&mut self) -> bool {
-        if self.coordinator.process.is_none() || self.coordinator.backlog.is_some() {
-            return false;
-        }
-        self.coordinator.backlog = Some(Vec::new());
-        let incarnation = self.coordinator.incarnation;
-        self.schedule_repair(200 * MS, 15 * SECOND, FaultRepair::ResumeCoordinator(incarnation));
-        true
-    }
-
-    fn degrade_log_disk(&mut self, full: bool) {
-        if full {
-            self.coordinator.disk.full = true;
-        } else {
-            self.coordinator.disk.slowdown = self.fault_rng.between(20, 400);
-        }
-        self.schedule_repair(SECOND, 8 * SECOND, FaultRepair::RestoreLogDisk);
-    }
-
     /// Corrupts or deletes the object of a job's latest checkpoint.
     fn corrupt_checkpoint(&mut self) -> bool {
-        let Some(leader) = &self.coordinator.process else { return false };
-        let mut objects =
-            leader.durable.jobs.values().filter_map(|record| match &record.checkpoints.values().next_back()?.state {
-                CheckpointLocation::Object { hash, .. } => Some(hash.clone()),
-                CheckpointLocation::Inline(_) => None,
-            });
-        let Some(hash) = objects.next_back() else { return false };
+        let jobs = &self.checker.reference.committed.jobs;
+        let mut objects = jobs.iter().filter_map(|(job, record)| match &record.checkpoints.values().next_back()?.state {
+            CheckpointLocation::Object { hash: name, .. } => Some((job.clone(), name.clone())),
+            CheckpointLocation::Inline(_) => None,
+        });
+        let Some((job, name)) = objects.next_back() else { return false };
         if self.fault_rng.chance(500) {
-            self.store.corrupt(&hash);
+            self.store.corrupt(&job, &name);
         } else {
-            self.store.remove(&hash);
+            self.store.apply(StoreWrite::DeleteFile { job, name });
         }
         true
     }
@@ -190,12 +167,21 @@ impl SimWorld {
                 }
                 self.boot_worker(machine);
             }
-            FaultRepair::StartCoordinator => self.boot_coordinator(),
+            FaultRepair::StartCoordinator(node) => {
+                self.node = node;
+                self.boot_coordinator();
+            }
             FaultRepair::ResumeWorker(machine, incarnation) => self.resume_worker(machine, incarnation),
-            FaultRepair::ResumeCoordinator(incarnation) => self.resume_coordinator(incarnation),
+            FaultRepair::ResumeCoordinator(node, incarnation) => self.resume_coordinator(node, incarnation),
             FaultRepair::HealPartition(machine, cut) => self.heal_partition(machine, cut),
+            FaultRepair::HealPeerPartition(partition) => {
+                self.network.peer_partitions.remove(&partition);
+            }
             FaultRepair::RestoreSpeed(machine) => self.machines[machine].slowdown = 1,
-            FaultRepair::RestoreLogDisk => (self.coordinator.disk.full, self.coordinator.disk.slowdown) = (false, 1),
+            FaultRepair::RestoreLogDisk(node) => {
+                let disk = &mut self.coordinators[node].disk;
+                (disk.full, disk.slowdown) = (false, 1);
+            }
             FaultRepair::FreeSpillSpace(machine) => self.machines[machine].spill_full = false,
         }
     }
@@ -208,18 +194,11 @@ impl SimWorld {
         }
     }
 
-    fn resume_coordinator(&mut self, incarnation: u32) {
-        if self.coordinator.incarnation == incarnation {
-            let backlog = self.coordinator.backlog.take().unwrap_or_default();
-            backlog.into_iter().for_each(|(owner, event)| self.queue.push(self.now, owner, event));
-        }
-    }
-
     /// Ends the chaos period and repairs all faults.
     pub fn end_chaos(&mut self) {
         note!(self, "the chaos period ends");
         self.chaos_ended = true;
-        self.repair(FaultRepair::RestoreLogDisk);
+        self.network.peer_partitions.clear();
         for machine in 0..self.machines.len() {
             let path = &self.machines[machine].link;
             let partitions: Vec<u64> = path.up.into_iter().chain(path.down).collect();
@@ -231,9 +210,12 @@ impl SimWorld {
                 self.schedule_repair(0, SECOND, FaultRepair::StartWorker(machine));
             }
         }
-        self.resume_coordinator(self.coordinator.incarnation);
-        if self.coordinator.process.is_none() {
-            self.schedule_repair(0, SECOND, FaultRepair::StartCoordinator);
+        for node in 0..self.coordinators.len() {
+            self.repair(FaultRepair::RestoreLogDisk(node));
+            self.resume_coordinator(node, self.coordinators[node].incarnation);
+            if !self.coordinators[node].is_up {
+                self.schedule_repair(0, SECOND, FaultRepair::StartCoordinator(node));
+            }
         }
     }
 }

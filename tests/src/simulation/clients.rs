@@ -1,5 +1,6 @@
 //! Simulated clients. Each submits one job, retries until it gets a response, polls the job's status and may cancel it.
-//! Some send duplicate submissions.
+//! Some send duplicate submissions. A client stays with the leader that it has found, even a deposed one, until a
+//! request times out.
 
 use sheaf_cluster::{JobId, JobState, Millis};
 
@@ -88,11 +89,15 @@ pub(super) struct SimClient {
     /// The number of copies in which the first submission is sent.
     copies: u64,
     cancels_after: Option<u64>,
+    /// The delay between the end of training and a cancellation, which then races with the publication of the model.
+    cancels_after_training: Option<u64>,
     cancelled: bool,
     pub job: Option<JobId>,
     pub ended: bool,
     /// Whether the client has stopped retrying.
     pub gave_up: bool,
+    /// The coordinator that the client takes for the leader.
+    leader: Option<EventOwner>,
     /// The number and action of the request that is awaiting a response.
     pending: Option<(u64, ClientAction)>,
     next_request: u64,
@@ -116,11 +121,13 @@ impl SimClient {
         Self {
             copies: if rng.chance(300) { rng.between(2, 5) } else { 1 },
             cancels_after: rng.chance(120).then(|| rng.below(15 * SECOND)),
+            cancels_after_training: rng.chance(150).then(|| rng.below(100 * MS)),
             cancelled: false,
             submission,
             job: None,
             ended: false,
             gave_up: false,
+            leader: None,
             pending: None,
             next_request: 1,
         }
@@ -167,15 +174,28 @@ impl SimWorld {
         }
     }
 
+    /// Lets the client of a job whose training has just ended cancel it, if it is one of those that do.
+    pub fn schedule_late_cancellation(&mut self, job: &JobId) {
+        let Some(number) = self.clients.iter().position(|client| client.job.as_ref() == Some(job)) else { return };
+        if let Some(delay) = self.clients[number].cancels_after_training.take() {
+            self.queue.push(self.now + delay, EventOwner::Environment, SimEvent::Client(number, ClientAction::Cancel));
+        }
+    }
+
     fn send_request(&mut self, client: usize, request: ClientRequest, action: ClientAction) {
         let number = self.clients[client].next_request;
         self.clients[client].next_request += 1;
         self.clients[client].pending = Some((number, action));
-        if self.coordinator.serving().is_some() {
-            let at = self.now + self.network.delay();
-            self.queue.push(at, self.coordinator.owner(), SimEvent::Request { client, number, request });
-        }
-        let timeout = 4 * SECOND + self.network.rng.below(2 * SECOND);
+        let leader = self.clients[client].leader.or_else(|| self.discover_leader());
+        self.clients[client].leader = leader;
+        let timeout = match leader {
+            Some(leader) => {
+                let at = self.now + self.network.delay();
+                self.queue.push(at, leader, SimEvent::Request { client, number, request });
+                4 * SECOND + self.network.rng.below(2 * SECOND)
+            }
+            None => SECOND,
+        };
         self.queue.push(
             self.now + timeout,
             EventOwner::Environment,
@@ -188,7 +208,8 @@ impl SimWorld {
         let client = &mut self.clients[number];
         let Some((_, action)) = client.pending.filter(|(pending_number, _)| *pending_number == request_number) else { return };
         client.pending = None;
-        if action == ClientAction::Submit && client.submission.key.is_none() {
+        let was_sent = client.leader.take().is_some();
+        if was_sent && action == ClientAction::Submit && client.submission.key.is_none() {
             // Without an idempotency key, a retry might create a second job.
             client.gave_up = true;
             return;
@@ -207,10 +228,13 @@ impl SimWorld {
             ClientResponse::State(state) => self.handle_job_state(number, job, state, expected.is_some()),
             ClientResponse::NotFound => {
                 let fact = SimObservation::NotFound { job: job.as_ref() };
-                self.checker.observe(&fact);
+                self.checker.observe(self.node, &fact);
             }
             ClientResponse::Done => {
                 client.cancelled = true;
+                if let Some(job) = &job {
+                    self.checker.observe(self.node, &SimObservation::CancelAcknowledged { job });
+                }
                 self.queue.push(self.now + SECOND, EventOwner::Environment, SimEvent::Client(number, ClientAction::PollStatus));
             }
         }
@@ -221,7 +245,7 @@ impl SimWorld {
         let client = &mut self.clients[number];
         let key = client.submission.key.clone();
         note!(self, "client {number} receives the job ID {job}");
-        self.checker.observe(&SimObservation::Acknowledged { job: &job, key: key.as_deref() });
+        self.checker.observe(self.node, &SimObservation::Acknowledged { job: &job, key: key.as_deref() });
         let client = &mut self.clients[number];
         if client.job.is_none() {
             client.job = Some(job);

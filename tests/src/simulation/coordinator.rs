@@ -1,37 +1,46 @@
-//! The simulated coordinator process. It recovers its log, becomes the leader, serves workers and clients, and appends
-//! to the log.
+//! The simulated coordinator process. It is a member of the Raft group, and runs the scheduler and the drivers for as
+//! long as it believes that it is the leader.
 //!
-//! It mirrors the startup code and gRPC services of the real coordinator. The event loop, drivers and stage aggregators
-//! are in separate modules.
+//! It mirrors the startup code of the real coordinator. The log, the services, the event loop, the drivers and the
+//! stage aggregators are in separate modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use sheaf_cluster::{
-    CheckpointLocation, ClusterLogEntry, JobId, JobOutcome, JobState, LogEntryReply as LogReply, Millis, ReplicatedState,
-    SchedulerEvent, SchedulerStateMachine, SchedulingOptions, StageId, WorkerId,
+    CheckpointLocation, JobId, JobOutcome, JobState, LogEntryReply, Millis, ReplicatedState, SchedulerEvent,
+    SchedulerStateMachine, SchedulingOptions, StageId, WorkerId,
 };
 
-use super::clients::{ClientRequest, ClientResponse, JobSubmission};
+use super::clients::{ClientResponse, JobSubmission};
+use super::coverage::FailoverSituation;
 use super::disk::SimLogDisk;
 use super::driver::SimDriver;
 use super::event_loop::StageEntry;
-use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
+use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
+use super::fencing::PendingWrite;
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
-use super::network::{CallRequest, CallResponse, WorkerCall, WorkerFrame};
+use super::raft::{RAFT_TICK, RaftNode};
+use super::rng::SeededRng;
 use super::scheduler::SchedulerUnderTest;
-use super::trace_format;
+use super::services::JobRead;
 use super::world::SimWorld;
 
 /// The time between ticks of the event loop.
 pub(super) const TICK: u64 = 100 * MS;
+/// The time between writes of the logs of the running jobs.
+const JOB_LOG_INTERVAL: u64 = 2 * SECOND;
 
-/// The action to take when a log write, an object store operation or a delay has finished. It replaces an `await` in
-/// the real coordinator.
+/// The action to take when a log write, a quorum round, an object store operation or a delay has finished. It replaces
+/// an `await` in the real coordinator.
 #[derive(Debug, Clone)]
 pub(super) enum Continuation {
     /// The new term is committed: start leading.
     Lead,
+    /// A quorum has confirmed the leader: send the write to the store.
+    SendWrite(Box<PendingWrite>),
+    /// A quorum has confirmed the leader: read the job's record.
+    ReadJob(JobRead),
     /// The job specification is stored: propose the job to the log.
     SpecStored { client: usize, number: u64, submission: JobSubmission },
     /// The job is in the log: queue it and respond to the client.
@@ -46,35 +55,44 @@ pub(super) enum Continuation {
     Driver { job: JobId, driver_id: u64 },
     /// A checkpoint's object is stored: propose its pointer.
     StateStored { stage: StageId, driver_id: u64, step: u64, state: CheckpointLocation },
-    /// A checkpoint is committed.
-    CheckpointCommitted { stage: StageId, driver_id: u64 },
+    /// A checkpoint is committed: delete the object that it supersedes.
+    CheckpointCommitted { stage: StageId, driver_id: u64, superseded: Option<String> },
     /// The job's result is stored: log the end of the job.
     ResultStored { job: JobId, outcome: JobOutcome },
     /// The end of the job is in the log.
     Ended { job: JobId, outcome: JobOutcome },
 }
 
-/// The coordinator's machine, which outlives its processes.
+/// A coordinator's machine, which outlives its processes.
 #[derive(Debug)]
 pub(super) struct CoordinatorMachine {
     pub incarnation: u32,
-    pub process: Option<CoordinatorProcess>,
+    /// Whether a process is running.
+    pub is_up: bool,
     /// The events that are deferred while the process is suspended. `None` if it is not suspended.
     pub backlog: Option<Vec<(EventOwner, SimEvent)>>,
-    /// The offset of its clock, in milliseconds.
+    /// The offset of its wall clock, in milliseconds. Raft and the lease use a monotonic clock, which has none.
     pub skew: i64,
     pub disk: SimLogDisk,
+    pub raft: RaftNode,
+    /// The process's replica of the state, which is the result of applying the first `applied` entries.
+    pub durable: ReplicatedState,
+    pub applied: usize,
+    /// The state of the current term, if the process believes that it is the leader.
+    pub leader: Option<LeaderState>,
 }
 
-/// The in-memory state of a coordinator process, which is lost in a crash.
+/// The in-memory state of one leadership term, which is lost when the leader steps down or crashes.
 #[derive(Debug, Default)]
-pub(super) struct CoordinatorProcess {
-    /// The scheduler state machine. It exists once the process is the leader.
+pub(super) struct LeaderState {
+    pub raft_term: u64,
+    /// The scheduler state machine. It exists once the term's first entry is committed.
     pub scheduler: Option<SchedulerUnderTest>,
-    pub durable: ReplicatedState,
-    proposed: Vec<(ClusterLogEntry, Continuation)>,
-    syncing: Vec<(ClusterLogEntry, Continuation)>,
-    pub next_worker: u64,
+    /// The continuations that wait for a log entry, by its position.
+    pub proposals: BTreeMap<usize, Continuation>,
+    /// The continuations that wait for a quorum round, each with the earliest time at which that round may have begun.
+    pub confirmations: Vec<(u64, Continuation)>,
+    pub last_worker: u64,
     pub sessions: BTreeMap<WorkerId, u64>,
     pub stages: BTreeMap<StageId, StageEntry>,
     pub drivers: BTreeMap<JobId, SimDriver>,
@@ -85,76 +103,137 @@ pub(super) struct CoordinatorProcess {
     pub last_driver_id: u64,
     /// The clients that are notified when a job ends.
     pub watchers: BTreeSet<(JobId, usize)>,
+    job_logs_stored_at: u64,
+}
+
+impl LeaderState {
+    pub fn new(raft_term: u64) -> Self {
+        Self { raft_term, ..Self::default() }
+    }
 }
 
 impl CoordinatorMachine {
-    pub fn new(disk: SimLogDisk) -> Self {
-        Self { incarnation: 0, process: None, backlog: None, skew: 0, disk }
+    pub fn new(seed: u64, node: usize, group_size: usize, mutation: Option<SimMutation>) -> Self {
+        let mut raft = RaftNode::new(node, group_size, SeededRng::new(seed, &format!("raft {node}")));
+        if mutation == Some(SimMutation::CommitWithoutQuorum) {
+            raft.commit_quorum = 1;
+        }
+        Self {
+            incarnation: 0,
+            is_up: false,
+            backlog: None,
+            skew: 0,
+            disk: SimLogDisk::new(SeededRng::new(seed, &format!("disk {node}"))),
+            raft,
+            durable: ReplicatedState::default(),
+            applied: 0,
+            leader: None,
+        }
     }
 
-    /// Returns the incarnation number if the coordinator is accepting connections.
-    pub fn serving(&self) -> Option<u32> {
-        self.process.as_ref().and_then(|leader| leader.scheduler.as_ref()).map(|_| self.incarnation)
-    }
-
-    pub fn owner(&self) -> EventOwner {
-        EventOwner::Coordinator(self.incarnation)
+    /// Returns the Raft term in which the coordinator accepts workers and clients, if it does.
+    pub fn serving_term(&self) -> Option<u64> {
+        self.leader.as_ref().filter(|leader| leader.scheduler.is_some()).map(|leader| leader.raft_term)
     }
 }
 
-/// Startup and shutdown.
+/// Access to the acting coordinator, and leader discovery.
 impl SimWorld {
-    /// Returns the time on the leader's clock.
+    /// Returns the time on the acting coordinator's wall clock.
     pub fn clock(&self) -> Millis {
-        Millis((1_700_000_000_000 + self.now as i64 / 1000 + self.coordinator.skew) as u64)
+        Millis((1_700_000_000_000 + self.now as i64 / 1000 + self.coordinators[self.node].skew) as u64)
     }
 
+    pub fn leader(&mut self) -> Option<&mut LeaderState> {
+        self.coordinators[self.node].leader.as_mut()
+    }
+
+    /// Returns the owner of the events of the acting coordinator's process.
+    pub fn process_owner(&self) -> EventOwner {
+        EventOwner::Coordinator(self.node, self.coordinators[self.node].incarnation)
+    }
+
+    /// Returns the owner of the events of the acting coordinator's term. If it has none, nobody receives them.
+    pub fn term_owner(&self) -> EventOwner {
+        EventOwner::Leader(self.node, self.coordinators[self.node].leader.as_ref().map_or(0, |leader| leader.raft_term))
+    }
+
+    /// Returns whether the acting coordinator believes that it leads although a later leader has been elected. Only the
+    /// invariants, the counters and the faults may use this knowledge.
+    pub fn is_deposed(&self) -> bool {
+        self.coordinators[self.node].leader.as_ref().is_some_and(|leader| leader.raft_term < self.latest_election.raft_term)
+    }
+
+    /// Returns the coordinators that answer a health check as the leader, including deposed ones.
+    pub fn responsive_leaders(&self) -> Vec<EventOwner> {
+        let running = self.coordinators.iter().enumerate().filter(|(_, machine)| machine.backlog.is_none());
+        running.filter_map(|(node, machine)| Some(EventOwner::Leader(node, machine.serving_term()?))).collect()
+    }
+
+    /// Finds a leader, as a worker or a client does. If several coordinators claim to lead, any of them may be found.
+    pub fn discover_leader(&mut self) -> Option<EventOwner> {
+        let leaders = self.responsive_leaders();
+        self.network.rng.pick(&leaders)
+    }
+}
+
+/// Startup, leadership terms and shutdown of the acting coordinator.
+impl SimWorld {
     pub fn boot_coordinator(&mut self) {
-        if self.coordinator.process.is_some() {
+        let machine = &mut self.coordinators[self.node];
+        if machine.is_up {
             return;
         }
-        self.coordinator.incarnation += 1;
-        self.coordinator.backlog = None;
-        let durable = self.coordinator.disk.recover();
-        note!(self, "coordinator {} starts with {} jobs in its log", self.coordinator.incarnation, durable.jobs.len());
-        self.checker.observe(&SimObservation::Recovered { durable: &durable });
-        self.coordinator.process = Some(CoordinatorProcess { durable, next_worker: 1, ..CoordinatorProcess::default() });
-        let now = self.clock();
-        self.propose(ClusterLogEntry::LeaderStarted { now }, Continuation::Lead);
+        machine.incarnation += 1;
+        machine.is_up = true;
+        machine.raft.start(self.now);
+        note!(self, "coordinator {} starts", self.node);
+        if self.coordinators.len() > 1 {
+            let at = self.now + self.network.rng.below(RAFT_TICK);
+            self.queue.push(at, self.process_owner(), SimEvent::RaftTick);
+        }
+        self.advance_consensus();
     }
 
     /// Kills the process immediately. If `silent`, its connections are not reset.
     pub fn kill_coordinator(&mut self, silent: bool) {
-        if self.coordinator.process.take().is_none() {
+        self.end_term(silent);
+        let machine = &mut self.coordinators[self.node];
+        (machine.is_up, machine.backlog) = (false, None);
+        (machine.durable, machine.applied) = (ReplicatedState::default(), 0);
+        machine.raft.crash();
+    }
+
+    /// Stops every task of the current term and closes its connections. Writes that are under way are not recalled.
+    pub fn end_term(&mut self, silent: bool) {
+        let owner = self.term_owner();
+        if self.coordinators[self.node].leader.take().is_none() {
             return;
         }
-        self.coordinator.backlog = None;
-        self.coordinator.disk.crash();
         // Drop the queued scheduler events. The first one stays, because it is being processed.
         self.inbox.truncate(1);
-        let owner = self.coordinator.owner();
         let open: Vec<u64> =
             self.network.connections.iter().filter(|(_, link)| link.coordinator == owner).map(|(number, _)| *number).collect();
         open.into_iter().for_each(|connection| self.close_connection(connection, false, silent));
     }
 
-    pub fn leader(&mut self) -> Option<&mut CoordinatorProcess> {
-        self.coordinator.process.as_mut()
-    }
-
     fn become_leader(&mut self) {
-        let Some(leader) = self.coordinator.process.as_mut() else { return };
-        let term = leader.durable.term;
+        if self.coordinators.iter().any(|machine| machine.serving_term().is_some()) {
+            self.counts.record_situation(FailoverSituation::TwoLeaders);
+        }
+        let CoordinatorMachine { leader: Some(leader), durable, .. } = &mut self.coordinators[self.node] else { return };
+        let term = durable.term;
         let options = SchedulingOptions {
             max_running_jobs: self.profile.running_jobs,
             heartbeat_timeout: Millis(self.profile.worker_timeout / MS),
             ..SchedulingOptions::default()
         };
         leader.scheduler = Some(SchedulerUnderTest::new(SchedulerStateMachine::new(options, term), self.mutation));
-        note!(self, "coordinator {} leads in term {term}", self.coordinator.incarnation);
-        self.checker.observe(&SimObservation::BecameLeader { term });
+        leader.job_logs_stored_at = self.now;
+        note!(self, "coordinator {} leads in epoch {term}", self.node);
+        self.checker.observe(self.node, &SimObservation::BecameLeader { term });
         // Requeue the unfinished jobs: the running ones first, then by submission time.
-        let mut jobs: Vec<_> = leader.durable.jobs.iter().filter(|(_, record)| !record.has_ended()).collect();
+        let mut jobs: Vec<_> = durable.jobs.iter().filter(|(_, record)| !record.has_ended()).collect();
         jobs.sort_by_key(|(_, record)| (!matches!(record.state, JobState::Running), record.submitted));
         let mut events = Vec::new();
         for (job, record) in jobs {
@@ -171,91 +250,27 @@ impl SimWorld {
             }
         }
         events.into_iter().for_each(|event| self.send_to_scheduler(event, None));
-        let owner = self.coordinator.owner();
-        self.queue.push(self.now + TICK, owner, SimEvent::Tick);
+        self.clean_up_ended_jobs();
+        self.queue.push(self.now + TICK, self.term_owner(), SimEvent::Tick);
     }
 
     pub fn tick(&mut self) {
         self.send_to_scheduler(SchedulerEvent::Tick, None);
-        let owner = self.coordinator.owner();
-        self.queue.push(self.now + TICK, owner, SimEvent::Tick);
-    }
-}
-
-/// The replicated log.
-impl SimWorld {
-    pub fn propose(&mut self, entry: ClusterLogEntry, continuation: Continuation) {
-        let respond_early = self.mutation == Some(SimMutation::AcknowledgeBeforeSync);
-        let Some(leader) = self.coordinator.process.as_mut() else { return };
-        if respond_early && matches!(entry, ClusterLogEntry::JobSubmitted { .. } | ClusterLogEntry::JobEnded { .. }) {
-            leader.proposed.push((entry.clone(), Continuation::Lead));
-            self.write_log_batch();
-            return self.apply_entry(entry, continuation);
+        self.queue.push(self.now + TICK, self.term_owner(), SimEvent::Tick);
+        let now = self.now;
+        if let Some(leader) = self.leader().filter(|leader| now >= leader.job_logs_stored_at + JOB_LOG_INTERVAL) {
+            leader.job_logs_stored_at = now;
+            let running: Vec<JobId> = leader.drivers.keys().cloned().collect();
+            running.into_iter().for_each(|job| self.store_job_log(job));
         }
-        leader.proposed.push((entry, continuation));
-        self.write_log_batch();
-    }
-
-    /// Starts writing the proposed entries, unless a batch is already being synced.
-    fn write_log_batch(&mut self) {
-        let owner = self.coordinator.owner();
-        let Some(leader) = self.coordinator.process.as_mut() else { return };
-        if !leader.syncing.is_empty() || leader.proposed.is_empty() {
-            return;
-        }
-        leader.syncing = std::mem::take(&mut leader.proposed);
-        let batch = leader.syncing.iter().map(|(entry, _)| entry.clone()).collect();
-        match self.coordinator.disk.write(batch) {
-            Some(delay) => self.queue.push(self.now + delay, owner, SimEvent::LogSynced),
-            None => {
-                note!(self, "the log disk is full: the coordinator exits");
-                self.kill_coordinator(false);
-                let at = self.now + SECOND + self.fault_rng.below(SECOND);
-                self.queue.push(at, EventOwner::Environment, SimEvent::Repair(FaultRepair::StartCoordinator));
-            }
-        }
-    }
-
-    pub fn handle_log_synced(&mut self) {
-        let respond_early = self.mutation == Some(SimMutation::AcknowledgeBeforeSync);
-        let incarnation = self.coordinator.incarnation;
-        let Some(leader) = self.coordinator.process.as_mut() else { return };
-        let batch = std::mem::take(&mut leader.syncing);
-        let mut after = leader.durable.clone();
-        for (entry, _) in &batch {
-            after.apply(entry.clone());
-        }
-        self.coordinator.disk.mark_synced(&after);
-        for (entry, continuation) in batch {
-            let applied =
-                respond_early && matches!(entry, ClusterLogEntry::JobSubmitted { .. } | ClusterLogEntry::JobEnded { .. });
-            if !applied {
-                self.apply_entry(entry, continuation);
-            }
-            // A continuation may crash the process.
-            if self.coordinator.process.is_none() || self.coordinator.incarnation != incarnation {
-                return;
-            }
-        }
-        self.write_log_batch();
-    }
-
-    fn apply_entry(&mut self, entry: ClusterLogEntry, continuation: Continuation) {
-        let mutation = self.mutation;
-        let Some(leader) = self.coordinator.process.as_mut() else { return };
-        let reply = leader.durable.apply(mutate_entry(mutation, entry.clone()));
-        if mutation == Some(SimMutation::ReuseTerm) && leader.durable.term.0 > 1 {
-            leader.durable.term.0 = 1;
-        }
-        note!(self, "log: {} -> {}", trace_format::format_entry(&entry), trace_format::format_reply(&reply));
-        self.checker.observe(&SimObservation::Applied { entry: &entry, reply: &reply, durable: &leader.durable });
-        self.run_continuation(continuation, Some(reply));
     }
 
     /// Runs a continuation. `reply` is the result of applying the log entry that it waited for, if any.
-    pub fn run_continuation(&mut self, continuation: Continuation, reply: Option<LogReply>) {
+    pub fn run_continuation(&mut self, continuation: Continuation, reply: Option<LogEntryReply>) {
         match continuation {
             Continuation::Lead => self.become_leader(),
+            Continuation::SendWrite(pending) => self.send_write(pending),
+            Continuation::ReadJob(read) => self.read_job(read),
             Continuation::SpecStored { client, number, submission } => self.propose_job(client, number, submission),
             Continuation::Submitted { client, number, submission } => self.handle_job_logged(client, number, submission, reply),
             Continuation::Cancelled { client, number, job } => {
@@ -266,161 +281,17 @@ impl SimWorld {
             Continuation::StopDriver { job, outcome } => self.stop_driver(job, outcome),
             Continuation::Driver { job, driver_id } => self.advance_driver(&job, driver_id, reply),
             Continuation::StateStored { stage, driver_id, step, state } => self.propose_checkpoint(stage, driver_id, step, state),
-            Continuation::CheckpointCommitted { stage, driver_id } => self.handle_checkpoint_committed(&stage, driver_id, reply),
+            Continuation::CheckpointCommitted { stage, driver_id, superseded } => {
+                self.handle_checkpoint_committed(&stage, driver_id, superseded, reply);
+            }
             Continuation::ResultStored { job, outcome } => self.log_end(job, outcome),
             Continuation::Ended { job, outcome } => self.handle_end_logged(job, outcome, reply),
         }
     }
 
-    /// Runs a continuation after the delay of an object store operation.
-    pub fn after_store(&mut self, continuation: Continuation) {
+    /// Runs a continuation after the delay of a read from the object store.
+    pub fn after_store_read(&mut self, continuation: Continuation) {
         let at = self.now + self.store.delay();
-        self.queue.push(at, self.coordinator.owner(), SimEvent::Continue(continuation));
-    }
-}
-
-/// The gRPC services.
-impl SimWorld {
-    pub fn handle_worker_frame(&mut self, connection: u64, frame: WorkerFrame) {
-        let Some(link) = self.network.connections.get(&connection) else { return };
-        let machine = link.machine;
-        match (link.id, frame) {
-            (None, WorkerFrame::Hello { threads }) => self.handle_worker_hello(connection, machine, threads),
-            (Some(worker), WorkerFrame::Heartbeat) => self.send_to_scheduler(SchedulerEvent::Heartbeat { worker }, None),
-            (Some(worker), WorkerFrame::Draining) => self.send_to_scheduler(SchedulerEvent::DrainRequested { worker }, None),
-            (Some(worker), WorkerFrame::Prepared { stage, token }) => {
-                self.send_to_scheduler(SchedulerEvent::Prepared { worker, stage, token }, None);
-            }
-            (Some(worker), WorkerFrame::Failed { stage, token, shard, message }) => {
-                self.send_to_scheduler(
-                    SchedulerEvent::ShardFailed { worker, stage, token, shard, retry: true, is_worker_local: false, message },
-                    None,
-                );
-            }
-            (Some(worker), WorkerFrame::Returned { stage, token, shards }) => {
-                self.send_to_scheduler(SchedulerEvent::ShardsReturned { worker, stage, token, ranges: shards }, None);
-            }
-            (id, frame) => self.report_violation("protocol", format!("worker {id:?} sent the unexpected frame {frame:?}")),
-        }
-    }
-
-    fn handle_worker_hello(&mut self, connection: u64, machine: usize, threads: u32) {
-        let Some(leader) = self.coordinator.process.as_mut() else { return };
-        let worker = WorkerId(leader.next_worker);
-        leader.next_worker += 1;
-        leader.sessions.insert(worker, connection);
-        if let Some(link) = self.network.connections.get_mut(&connection) {
-            link.id = Some(worker);
-        }
-        note!(self, "machine {machine} joins as worker {worker}");
-        self.send_down(connection, super::network::CoordinatorFrame::Welcome { worker });
-        self.send_to_scheduler(SchedulerEvent::WorkerJoined { worker, threads }, None);
-    }
-
-    pub fn handle_stream_closed(&mut self, connection: u64) {
-        let id = self.network.connections.get(&connection).and_then(|link| link.id);
-        self.close_connection(connection, false, false);
-        let (Some(worker), Some(leader)) = (id, self.coordinator.process.as_mut()) else { return };
-        leader.sessions.remove(&worker);
-        self.send_to_scheduler(SchedulerEvent::WorkerLost { worker, reason: "its control stream broke".to_owned() }, None);
-    }
-
-    pub fn handle_worker_call(&mut self, call: WorkerCall) {
-        if self.coordinator.serving().is_none() {
-            return;
-        }
-        match call.request.clone() {
-            CallRequest::FetchStageSpec { work } => self.send_reply(&call, CallResponse::StageSpec(work)),
-            CallRequest::FetchStepInput { stage, step } => {
-                let entry = self.leader().and_then(|leader| leader.stages.get(&stage));
-                let message = entry.filter(|entry| entry.step == step).map(|entry| entry.step_input.clone());
-                self.send_reply(&call, CallResponse::StepInput(message));
-            }
-            CallRequest::Push(blocks) => {
-                self.handle_blocks(blocks);
-                self.send_reply(&call, CallResponse::Pushed);
-            }
-        }
-    }
-
-    pub fn handle_client_request(&mut self, client: usize, number: u64, request: ClientRequest) {
-        if self.coordinator.serving().is_none() {
-            return;
-        }
-        match request {
-            ClientRequest::Submit(submission) => {
-                let submission = JobSubmission { accepted: self.clock(), ..submission };
-                self.after_store(Continuation::SpecStored { client, number, submission });
-            }
-            ClientRequest::Show(job) => {
-                let Some(leader) = self.leader() else { return };
-                let state = leader.durable.jobs.get(&job).map(|record| record.state.clone());
-                leader.watchers.insert((job.clone(), client));
-                self.send_response(client, number, Some(job), state.map_or(ClientResponse::NotFound, ClientResponse::State));
-            }
-            ClientRequest::Cancel(job) => {
-                let now = self.clock();
-                let Some(record) = self.leader().and_then(|leader| leader.durable.jobs.get(&job)) else {
-                    return self.send_response(client, number, Some(job), ClientResponse::NotFound);
-                };
-                if record.has_ended() {
-                    return self.send_response(client, number, Some(job), ClientResponse::Done);
-                }
-                self.propose(
-                    ClusterLogEntry::CancelRequested { job: job.clone(), now },
-                    Continuation::Cancelled { client, number, job },
-                );
-            }
-        }
-    }
-
-    fn propose_job(&mut self, client: usize, number: u64, submission: JobSubmission) {
-        let job = JobId(format!("J{:04}", self.next_job));
-        self.next_job += 1;
-        let (accepted, key) = (submission.accepted, submission.key.clone());
-        self.checker.reference.record_submission(&job, submission.spec.clone());
-        let entry = ClusterLogEntry::JobSubmitted {
-            job,
-            key,
-            spec: format!("client {client}"),
-            priority: submission.priority,
-            namespace: submission.namespace.clone(),
-            deadline: submission.deadline_ms.map(|span| accepted.plus(Millis(span))),
-            now: accepted,
-        };
-        self.propose(entry, Continuation::Submitted { client, number, submission });
-    }
-
-    fn handle_job_logged(&mut self, client: usize, number: u64, submission: JobSubmission, reply: Option<LogReply>) {
-        let Some(LogReply::Submitted { job, is_new: fresh }) = reply else {
-            return self.report_violation("protocol", format!("unexpected reply to a submission: {reply:?}"));
-        };
-        if fresh {
-            let deadline = submission.deadline_ms.map(|span| submission.accepted.plus(Millis(span)));
-            let (namespace, priority, submitted) = (submission.namespace, submission.priority, submission.accepted);
-            self.send_to_scheduler(
-                SchedulerEvent::JobQueued { job: job.clone(), namespace, priority, deadline, submitted },
-                None,
-            );
-        }
-        self.send_response(client, number, Some(job), ClientResponse::Accepted);
-    }
-
-    pub fn send_response(&mut self, client: usize, number: u64, job: Option<JobId>, answer: ClientResponse) {
-        if let (Some(job), ClientResponse::State(state)) = (&job, &answer) {
-            self.checker.observe(&SimObservation::StateReported { job, state });
-        }
-        let at = self.now + self.network.delay();
-        self.queue.push(at, EventOwner::Environment, SimEvent::Response { client, number, job, response: answer });
-    }
-}
-
-fn mutate_entry(mutation: Option<SimMutation>, entry: ClusterLogEntry) -> ClusterLogEntry {
-    match (mutation, entry) {
-        (
-            Some(SimMutation::IgnoreIdempotencyKeys),
-            ClusterLogEntry::JobSubmitted { job, key: _, spec, priority, namespace, deadline, now },
-        ) => ClusterLogEntry::JobSubmitted { job, key: None, spec, priority, namespace, deadline, now },
-        (_, entry) => entry,
+        self.queue.push(at, self.term_owner(), SimEvent::Continue(continuation));
     }
 }

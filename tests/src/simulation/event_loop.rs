@@ -7,17 +7,19 @@ use std::sync::Arc;
 
 use sheaf_cluster::replicated_state::MAX_INLINE_CHECKPOINT_BYTES;
 use sheaf_cluster::{
-    CheckpointLocation, ClusterLogEntry, FailKind, FencingToken, JobId, JobOutcome, LogEntryReply, SchedulerCommand,
-    SchedulerEvent, StageId, StagePlan, Step, WorkerId,
+    CheckpointLocation, ClusterLogEntry, FencingToken, JobOutcome, LogEntryReply, SchedulerCommand, SchedulerEvent, StageId,
+    StagePlan, Step, WorkerId,
 };
 
 use super::aggregator::{AggregatorCommand, SimAggregator};
 use super::coordinator::Continuation;
+use super::coverage::FailoverSituation;
 use super::event_queue::{SECOND, SimEvent};
 use super::invariants::SimObservation;
 use super::mutation::SimMutation;
 use super::network::{BlockBatch, CoordinatorFrame};
 use super::problem::{BlockPayload, SimStageSpec, digest};
+use super::store::{StoreWrite, hash_content};
 use super::trace_format;
 use super::world::SimWorld;
 
@@ -69,24 +71,25 @@ impl SimWorld {
 
     fn process_event(&mut self, event: SchedulerEvent, mut payload: Option<(WorkerId, BlockPayload)>) {
         let now = self.clock();
-        let Some(scheduler) = self.coordinator.process.as_mut().and_then(|leader| leader.scheduler.as_mut()) else { return };
+        let Some(scheduler) = self.coordinators[self.node].leader.as_mut().and_then(|leader| leader.scheduler.as_mut()) else {
+            return;
+        };
         self.counts.scheduler_events += 1;
         if !matches!(event, SchedulerEvent::Tick | SchedulerEvent::Heartbeat { .. } | SchedulerEvent::BlockArrived { .. }) {
-            note!(self, "event: {}", trace_format::format_event(&event));
+            note!(self, "coordinator {} event: {}", self.node, trace_format::format_event(&event));
         }
-        self.checker.observe(&SimObservation::Event { event: &event, now });
+        self.checker.observe(self.node, &SimObservation::Event { event: &event, now });
         let commands = scheduler.handle(event.clone(), now);
-        let incarnation = self.coordinator.incarnation;
         for command in commands {
-            self.checker.observe(&SimObservation::Command { event: &event, command: &command });
-            note!(self, "command: {}", trace_format::format_command(&command));
+            self.checker.observe(self.node, &SimObservation::Command { event: &event, command: &command });
+            note!(self, "coordinator {} command: {}", self.node, trace_format::format_command(&command));
             self.execute(command, &mut payload);
-            if self.coordinator.process.is_none() || self.coordinator.incarnation != incarnation {
+            if self.leader().is_none() {
                 return;
             }
         }
-        if let Some(scheduler) = self.coordinator.process.as_ref().and_then(|leader| leader.scheduler.as_ref()) {
-            self.checker.observe(&SimObservation::Settled { engine: &scheduler.engine });
+        if let Some(scheduler) = self.coordinators[self.node].leader.as_ref().and_then(|leader| leader.scheduler.as_ref()) {
+            self.checker.observe(self.node, &SimObservation::Settled { engine: &scheduler.engine });
         }
     }
 
@@ -136,7 +139,7 @@ impl SimWorld {
     /// short delay.
     fn send_to_drivers(&mut self, continuation: Continuation) {
         self.drivers_busy_until = self.drivers_busy_until.max(self.now) + self.network.rng.below(300);
-        self.queue.push(self.drivers_busy_until, self.coordinator.owner(), SimEvent::Continue(continuation));
+        self.queue.push(self.drivers_busy_until, self.term_owner(), SimEvent::Continue(continuation));
     }
 
     fn send_assignment(&mut self, worker: WorkerId, stage: StageId, step: Step, token: FencingToken, ranges: Vec<Range<u32>>) {
@@ -149,6 +152,9 @@ impl SimWorld {
     fn send_to_worker(&mut self, worker: WorkerId, frame: CoordinatorFrame) {
         let connection = self.leader().and_then(|leader| leader.sessions.get(&worker)).copied();
         if let Some(connection) = connection {
+            if self.is_deposed() {
+                self.counts.record_situation(FailoverSituation::DeposedLeaderCommand);
+            }
             self.send_down(connection, frame);
         }
     }
@@ -222,7 +228,9 @@ impl SimWorld {
     /// Starts writing the next state that is due for a checkpoint, unless a write is in progress.
     fn write_next_checkpoint(&mut self, stage: &StageId) {
         let (now, inline) = (self.now, self.profile.inline_state);
-        let Some(entry) = self.coordinator.process.as_mut().and_then(|leader| leader.stages.get_mut(stage)) else { return };
+        let Some(entry) = self.coordinators[self.node].leader.as_mut().and_then(|leader| leader.stages.get_mut(stage)) else {
+            return;
+        };
         let driver_id = entry.driver_id;
         let Some(checkpointer) = entry.checkpointer.as_mut().filter(|checkpointer| !checkpointer.busy) else { return };
         while let Some((step, state)) = checkpointer.states.pop_front() {
@@ -233,27 +241,34 @@ impl SimWorld {
             if state.len() <= inline.min(MAX_INLINE_CHECKPOINT_BYTES) {
                 return self.propose_checkpoint(stage.clone(), driver_id, step, CheckpointLocation::Inline(state));
             }
-            let bytes = state.len() as u64;
-            let hash = self.store.put(state);
-            let continuation = Continuation::StateStored {
-                stage: stage.clone(),
-                driver_id,
-                step,
-                state: CheckpointLocation::Object { hash, bytes },
-            };
-            return self.after_store(continuation);
+            let name = self.name_with_epoch(&format!("{}-{step}", hash_content(&state)));
+            let location = CheckpointLocation::Object { hash: name.clone(), bytes: state.len() as u64 };
+            let continuation = Continuation::StateStored { stage: stage.clone(), driver_id, step, state: location };
+            return self.write_store(StoreWrite::PutFile { job: stage.job.clone(), name, bytes: state }, Some(continuation));
         }
     }
 
     pub fn propose_checkpoint(&mut self, stage: StageId, driver_id: u64, step: u64, state: CheckpointLocation) {
-        if self.is_open(&stage, driver_id) {
-            let entry =
-                ClusterLogEntry::Checkpoint { job: stage.job.clone(), stage: stage.number, step, state, now: self.clock() };
-            self.propose(entry, Continuation::CheckpointCommitted { stage, driver_id });
+        if !self.is_open(&stage, driver_id) {
+            return;
         }
+        let record = self.coordinators[self.node].durable.jobs.get(&stage.job);
+        let previous = record.and_then(|record| record.checkpoints.get(&stage.number)).filter(|saved| saved.state != state);
+        let superseded = previous.and_then(|saved| match &saved.state {
+            CheckpointLocation::Object { hash: name, .. } => Some(name.clone()),
+            CheckpointLocation::Inline(_) => None,
+        });
+        let entry = ClusterLogEntry::Checkpoint { job: stage.job.clone(), stage: stage.number, step, state, now: self.clock() };
+        self.propose(entry, Continuation::CheckpointCommitted { stage, driver_id, superseded });
     }
 
-    pub fn handle_checkpoint_committed(&mut self, stage: &StageId, driver_id: u64, reply: Option<LogEntryReply>) {
+    pub fn handle_checkpoint_committed(
+        &mut self,
+        stage: &StageId,
+        driver_id: u64,
+        superseded: Option<String>,
+        reply: Option<LogEntryReply>,
+    ) {
         if !self.is_open(stage, driver_id) {
             return;
         }
@@ -261,6 +276,9 @@ impl SimWorld {
             return self.report_violation("protocol", format!("a checkpoint of {stage} was rejected: {reason}"));
         }
         self.counts.checkpoints += 1;
+        if let Some(name) = superseded {
+            self.write_store(StoreWrite::DeleteFile { job: stage.job.clone(), name }, None);
+        }
         if let Some(checkpointer) =
             self.leader().and_then(|leader| leader.stages.get_mut(stage)).and_then(|entry| entry.checkpointer.as_mut())
         {
@@ -270,12 +288,7 @@ impl SimWorld {
     }
 
     fn is_open(&self, stage: &StageId, driver_id: u64) -> bool {
-        let entry = self.coordinator.process.as_ref().and_then(|leader| leader.stages.get(stage));
+        let entry = self.coordinators[self.node].leader.as_ref().and_then(|leader| leader.stages.get(stage));
         entry.is_some_and(|entry| entry.driver_id == driver_id)
-    }
-
-    /// Fails a job because of an internal error in the coordinator.
-    pub fn fail_driver(&mut self, job: JobId, message: String) {
-        self.stop_driver(job, JobOutcome::Failed { kind: FailKind::Internal, message, result: None });
     }
 }

@@ -8,7 +8,9 @@ use sheaf_cluster::{FencingToken, JobId, StageId};
 
 use super::clients::{ClientAction, ClientRequest, ClientResponse};
 use super::coordinator::Continuation;
+use super::fencing::PendingWrite;
 use super::network::{CallResponse, WorkerCall};
+use super::raft::RaftMessage;
 
 /// One millisecond. Simulated time is measured in microseconds.
 pub(super) const MS: u64 = 1_000;
@@ -21,8 +23,10 @@ pub(super) const SECOND: u64 = 1_000_000;
 pub(super) enum EventOwner {
     /// No process. Faults, repairs and client events are always delivered.
     Environment,
-    /// A coordinator process, identified by its incarnation number.
-    Coordinator(u32),
+    /// A coordinator process, identified by its node and its incarnation number.
+    Coordinator(usize, u32),
+    /// The tasks of one leadership term, identified by the node and the Raft term. They stop when the term ends.
+    Leader(usize, u64),
     /// A worker process, identified by its machine and its incarnation number.
     Worker(usize, u32),
 }
@@ -40,7 +44,7 @@ pub(super) enum SimEvent {
     ConnectionClosed { connection: u64 },
     /// A partition has outlasted the keep-alive timeout, so both sides close the connection.
     KeepaliveTimeout { machine: usize, partition: u64 },
-    /// A worker tries to connect to the coordinator.
+    /// A worker tries to connect to the leader.
     Connect,
     /// A worker's heartbeat is due.
     HeartbeatDue { connection: u64 },
@@ -50,8 +54,14 @@ pub(super) enum SimEvent {
     Computed { connection: u64, task: u64 },
     /// The drain timeout of a worker expires.
     DrainTimeout,
-    /// The coordinator's clock ticks.
+    /// A leader's event loop ticks.
     Tick,
+    /// A member of the Raft group checks its timers.
+    RaftTick,
+    /// A message from another member of the Raft group arrives.
+    Raft(RaftMessage),
+    /// A write reaches the object store.
+    StoreWrite(Box<PendingWrite>),
     /// The pending log entries have been synced to disk.
     LogSynced,
     /// A stage's aggregator processes its next command.
@@ -77,18 +87,20 @@ pub(super) enum SimEvent {
 pub(super) enum FaultRepair {
     /// A worker process starts on its machine.
     StartWorker(usize),
-    /// The coordinator starts.
-    StartCoordinator,
+    /// A coordinator process starts on its machine.
+    StartCoordinator(usize),
     /// A suspended worker resumes.
     ResumeWorker(usize, u32),
     /// A suspended coordinator resumes.
-    ResumeCoordinator(u32),
-    /// A network partition heals.
+    ResumeCoordinator(usize, u32),
+    /// The partition of a worker machine heals.
     HealPartition(usize, u64),
+    /// A partition between coordinators heals.
+    HealPeerPartition(u64),
     /// A slow worker returns to normal speed.
     RestoreSpeed(usize),
-    /// The log's disk returns to normal speed and has free space again.
-    RestoreLogDisk,
+    /// A coordinator's disk returns to normal speed and has free space again.
+    RestoreLogDisk(usize),
     /// A worker's spill directory has free space again.
     FreeSpillSpace(usize),
 }

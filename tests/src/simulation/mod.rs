@@ -1,21 +1,25 @@
 //! Deterministic simulation of a whole cluster, on one thread and from one seed.
 //!
 //! The scheduler state machine, the replicated state, the learners and the reduction tree are the production code. The
-//! network, clocks, disks, processes and clients are simulated. A run has a chaos period, in which faults are injected,
-//! and then a recovery period, in which every job must end.
+//! Raft protocol, the network, clocks, disks, the object store, processes and clients are simulated. A run has one,
+//! three or five coordinators. It begins with a chaos period, in which faults are injected, and ends with a recovery
+//! period, in which every job must end.
 //!
 //! ```text
-//! clients ─▶ services ─▶ log (disk) ─▶ drivers ─▶ event loop ◀─▶ scheduler
-//!                                        ▲            │ ▲
-//!                                        └─ aggregators    network ◀─▶ workers (learner)
+//!                     other coordinators    object store
+//!                            ▲                   ▲ (lease check)
+//!                            ▼                   │
+//! clients ─▶ services ─▶ Raft log (disk) ─▶ drivers ─▶ event loop ◀─▶ scheduler
+//!                                             ▲            │ ▲
+//!                                             └─ aggregators    network ◀─▶ workers (learner)
 //! ```
 //!
 //! One loop takes the next event from the [`event_queue`] and delivers it to its owner. There are no threads, real
 //! clocks or entropy, so the same seed always produces the same trace. The properties that are checked are in
 //! [`invariants`], one per file. [`mutation`] injects deliberate bugs to prove that those checks can fail.
 //!
-//! The production event loop, drivers, services and worker agent use threads and sockets, so they are reimplemented
-//! here as faithfully as possible.
+//! The production event loop, drivers, fences, services and worker agent use threads and sockets, so they are
+//! reimplemented here as faithfully as possible.
 
 macro_rules! note {
     ($world:ident, $($text:tt)*) => {
@@ -26,24 +30,32 @@ macro_rules! note {
 mod aggregator;
 mod chaos;
 mod clients;
+mod consensus;
 mod coordinator;
+mod coordinator_faults;
+mod coverage;
 mod disk;
 mod driver;
 mod event_loop;
 mod event_queue;
+mod fencing;
 mod invariants;
 mod mutation;
 mod network;
 mod problem;
 mod profile;
+mod raft;
 mod report;
 pub(crate) mod rng;
 mod scheduler;
+mod services;
+mod store;
 mod trace;
 mod trace_format;
 mod worker;
 mod world;
 
+pub use coverage::FailoverSituation;
 pub use mutation::SimMutation;
 pub use report::{SimulationCounts, SimulationFailure, SimulationResult, SimulationSummary, run_seeds};
 pub use world::run_seed;

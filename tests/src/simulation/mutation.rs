@@ -10,7 +10,7 @@ pub enum SimMutation {
     SkipReassignment,
     /// Blocks with a stale fencing token are accepted.
     AcceptStaleTokens,
-    /// Log entries are acknowledged before they are synced.
+    /// A submission is acknowledged before its log entry is synced.
     AcknowledgeBeforeSync,
     /// Partials are merged in arrival order instead of along the reduction tree.
     MergeInArrivalOrder,
@@ -32,13 +32,27 @@ pub enum SimMutation {
     FragmentAssignments,
     /// Clients are notified of a job's end before it is in the log.
     NotifyBeforeCommit,
-    /// A model is published again after a restart.
+    /// A new leader ignores the job's claim on a model version, and publishes the model again.
     PublishTwice,
+    /// A leader commits entries that no other member has.
+    CommitWithoutQuorum,
+    /// A leader answers reads without asking a quorum whether it still leads.
+    ReadWithoutQuorum,
+    /// A leader writes to the store without checking its lease.
+    SkipLeaseCheck,
+    /// All leaders use the same names for checkpoints and job logs.
+    OmitEpochFromNames,
+    /// A job's files are deleted before its end is committed.
+    CleanUpBeforeEnd,
+    /// A model is published without a commit decision in the log.
+    PublishWithoutDecision,
+    /// A worker accepts a leader of an earlier term than one that it has served.
+    ServeOlderTerms,
 }
 
 impl SimMutation {
     /// All mutations.
-    pub const ALL: [SimMutation; 15] = [
+    pub const ALL: [SimMutation; 22] = [
         SimMutation::AcceptDuplicateBlocks,
         SimMutation::SkipReassignment,
         SimMutation::AcceptStaleTokens,
@@ -54,6 +68,13 @@ impl SimMutation {
         SimMutation::FragmentAssignments,
         SimMutation::NotifyBeforeCommit,
         SimMutation::PublishTwice,
+        SimMutation::CommitWithoutQuorum,
+        SimMutation::ReadWithoutQuorum,
+        SimMutation::SkipLeaseCheck,
+        SimMutation::OmitEpochFromNames,
+        SimMutation::CleanUpBeforeEnd,
+        SimMutation::PublishWithoutDecision,
+        SimMutation::ServeOlderTerms,
     ];
 
     /// Returns the value of `--mutation` that selects this mutation.
@@ -74,6 +95,13 @@ impl SimMutation {
             SimMutation::FragmentAssignments => "scatters",
             SimMutation::NotifyBeforeCommit => "tells-too-early",
             SimMutation::PublishTwice => "publishes-twice",
+            SimMutation::CommitWithoutQuorum => "commit-without-quorum",
+            SimMutation::ReadWithoutQuorum => "read-without-quorum",
+            SimMutation::SkipLeaseCheck => "no-lease-check",
+            SimMutation::OmitEpochFromNames => "no-epoch-in-names",
+            SimMutation::CleanUpBeforeEnd => "cleanup-before-end",
+            SimMutation::PublishWithoutDecision => "no-commit-decision",
+            SimMutation::ServeOlderTerms => "no-worker-term-check",
         }
     }
 
@@ -82,13 +110,13 @@ impl SimMutation {
         Self::ALL.into_iter().find(|mutation| mutation.name() == name)
     }
 
-    /// Returns the invariants that may detect this mutation. The seed determines which one detects it first.
+    /// Returns the invariants that are meant to detect this mutation. With some seeds, another one detects it first.
     pub fn caught_by(self) -> &'static [&'static str] {
         match self {
             SimMutation::AcceptDuplicateBlocks => &["exact steps", "stale tokens"],
             SimMutation::SkipReassignment => &["no orphaned shards", "progress"],
             SimMutation::AcceptStaleTokens => &["stale tokens", "exact steps"],
-            SimMutation::AcknowledgeBeforeSync => &["acknowledged", "ended once", "monotonicity", "one job per key"],
+            SimMutation::AcknowledgeBeforeSync => &["acknowledged"],
             SimMutation::MergeInArrivalOrder => &["reproducibility"],
             SimMutation::LeaseToDrainingWorkers => &["drains", "lost workers", "single assignment"],
             SimMutation::FinishDrainEarly => &["drains", "lost workers"],
@@ -100,6 +128,13 @@ impl SimMutation {
             SimMutation::FragmentAssignments => &["bounded blocks"],
             SimMutation::NotifyBeforeCommit => &["ended once"],
             SimMutation::PublishTwice => &["published once"],
+            SimMutation::CommitWithoutQuorum => &["one log"],
+            SimMutation::ReadWithoutQuorum => &["fresh reads"],
+            SimMutation::SkipLeaseCheck => &["fenced writes"],
+            SimMutation::OmitEpochFromNames => &["intact files"],
+            SimMutation::CleanUpBeforeEnd => &["intact files"],
+            SimMutation::PublishWithoutDecision => &["published if succeeded"],
+            SimMutation::ServeOlderTerms => &["worker terms"],
         }
     }
 }

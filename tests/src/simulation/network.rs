@@ -1,13 +1,14 @@
-//! The simulated network between the workers and the coordinator.
+//! The simulated network between the workers and the coordinators, and among the coordinators.
 //!
 //! Control streams deliver their frames in order. RPCs may be reordered and duplicated. The link of a worker machine
-//! can be partitioned in one or both directions. "Up" is the direction from a worker to the coordinator.
+//! can be partitioned in one or both directions. "Up" is the direction from a worker to a coordinator. Raft messages
+//! may be reordered, and each direction between two coordinators can be cut separately.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::{FencingToken, StageId, Step, WorkerId};
+use sheaf_cluster::{FencingToken, StageId, Step, Term, WorkerId};
 use sheaf_learn::reduction_tree::ReductionBlock;
 
 use super::event_queue::{EventOwner, MS, SECOND, SimEvent};
@@ -21,7 +22,7 @@ const KEEPALIVE_TIMEOUT: u64 = 15 * SECOND;
 /// A control stream frame from the coordinator to a worker.
 #[derive(Debug, Clone)]
 pub(super) enum CoordinatorFrame {
-    Welcome { worker: WorkerId },
+    Welcome { worker: WorkerId, term: Term },
     Open { stage: StageId, token: FencingToken, prepare: Vec<Range<u32>>, work: SimStageSpec },
     Compute { stage: StageId, step: Step, token: FencingToken, ranges: Vec<Range<u32>>, message: Option<Arc<Vec<u8>>> },
     Close { stage: StageId },
@@ -74,7 +75,7 @@ pub(super) enum CallResponse {
     Pushed,
 }
 
-/// A connection between a worker process and a coordinator process.
+/// A connection between a worker process and a leader.
 #[derive(Debug)]
 pub(super) struct SimConnection {
     pub machine: usize,
@@ -125,12 +126,27 @@ pub(super) struct SimNetwork {
     pub slow_messages_per_mille: u64,
     /// The probability that an RPC arrives twice, per mille.
     pub duplicate_calls_per_mille: u64,
+    /// The partitions between coordinators by ID, each with the directed links (from, to) that it cuts.
+    pub peer_partitions: BTreeMap<u64, Vec<(usize, usize)>>,
     next_id: u64,
 }
 
 impl SimNetwork {
     pub fn new(rng: SeededRng, delay: u64, slow_messages_per_mille: u64, duplicate_calls_per_mille: u64) -> Self {
-        Self { rng, connections: BTreeMap::new(), delay, slow_messages_per_mille, duplicate_calls_per_mille, next_id: 1 }
+        let (connections, peer_partitions) = (BTreeMap::new(), BTreeMap::new());
+        Self { rng, connections, delay, slow_messages_per_mille, duplicate_calls_per_mille, peer_partitions, next_id: 1 }
+    }
+
+    /// Cuts directed links between coordinators, and returns the ID of the partition.
+    pub fn partition_peers(&mut self, links: Vec<(usize, usize)>) -> u64 {
+        let partition = self.next_id;
+        self.next_id += 1;
+        self.peer_partitions.insert(partition, links);
+        partition
+    }
+
+    pub fn is_peer_link_cut(&self, from: usize, to: usize) -> bool {
+        self.peer_partitions.values().any(|links| links.contains(&(from, to)))
     }
 
     pub fn delay(&mut self) -> u64 {
@@ -142,7 +158,7 @@ impl SimNetwork {
 }
 
 impl SimWorld {
-    /// Opens a connection between a worker process and a coordinator process, and returns its ID.
+    /// Opens a connection between a worker process and a leader, and returns its ID.
     pub fn connect(&mut self, machine: usize, worker: EventOwner, coordinator: EventOwner) -> u64 {
         let number = self.network.next_id;
         self.network.next_id += 1;
@@ -180,26 +196,28 @@ impl SimWorld {
         self.queue.push(link.last_down, link.worker, SimEvent::Frame { connection, up: false });
     }
 
-    /// Sends an RPC to the current coordinator. Occasionally a duplicate arrives later.
+    /// Sends an RPC to the worker's leader. Occasionally a duplicate arrives later.
     pub fn send_call(&mut self, call: WorkerCall) {
-        let Some(incarnation) = self.coordinator.serving() else { return };
+        let Some(leader) = self.network.connections.get(&call.connection).map(|link| link.coordinator) else { return };
         let copies = 1 + u64::from(self.network.rng.chance(self.network.duplicate_calls_per_mille));
         for copy in 0..copies {
             let extra_delay = if copy > 0 { self.network.rng.between(0, 8 * SECOND) } else { 0 };
             let at = self.now + self.network.delay() + extra_delay;
             if copy > 0 {
                 self.counts.record_fault("duplicate call");
-                // A duplicate that a middlebox delayed may reach the next coordinator process.
+                // A duplicate that a middlebox delayed reaches the latest leader, which may be another one.
                 self.queue.push(at, EventOwner::Environment, SimEvent::Call(call.clone()));
             } else {
-                self.queue.push(at, EventOwner::Coordinator(incarnation), SimEvent::Call(call.clone()));
+                self.queue.push(at, leader, SimEvent::Call(call.clone()));
             }
         }
     }
 
+    /// Responds to an RPC, unless it was meant for another leader.
     pub fn send_reply(&mut self, call: &WorkerCall, reply: CallResponse) {
-        let delay = self.network.delay();
-        let Some(link) = self.network.connections.get(&call.connection).filter(|link| link.worker_side) else { return };
+        let (delay, leader) = (self.network.delay(), self.term_owner());
+        let link = self.network.connections.get(&call.connection);
+        let Some(link) = link.filter(|link| link.worker_side && link.coordinator == leader) else { return };
         let (connection, call) = (call.connection, call.number);
         self.queue.push(self.now + delay, link.worker, SimEvent::Reply { connection, call, reply });
     }
@@ -291,7 +309,7 @@ impl SimWorld {
         let route = match &event {
             SimEvent::Frame { connection, up } => self.machine_of(*connection).map(|machine| (machine, *up)),
             SimEvent::ConnectionClosed { connection } => {
-                self.machine_of(*connection).map(|machine| (machine, matches!(owner, EventOwner::Coordinator(_))))
+                self.machine_of(*connection).map(|machine| (machine, matches!(owner, EventOwner::Leader(..))))
             }
             SimEvent::Reply { connection, .. } => self.machine_of(*connection).map(|machine| (machine, false)),
             SimEvent::Call(call) => Some((call.machine, true)),

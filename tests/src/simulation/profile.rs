@@ -49,6 +49,12 @@ faults! {
     SlowDisk = "log disk slow",
     FullDisk = "log disk full",
     DamageCheckpoint = "checkpoint corrupted",
+    IsolateLeader = "leader cut off from its peers",
+    CutFromLeader = "messages from the leader cut",
+    CutToLeader = "messages to the leader cut",
+    SplitGroup = "coordinators split in two",
+    CutOnePeerLink = "link between coordinators cut one way",
+    FreezeLeader = "leader suspended and cut off",
 }
 
 /// The randomly chosen parameters of one run.
@@ -61,6 +67,10 @@ pub(super) struct RunProfile {
     pub fault_interval: u64,
     /// The length of the chaos period, in microseconds.
     pub chaos_duration: u64,
+    pub coordinators: usize,
+    /// The time after which a leader without a quorum resigns. No fence may rely on it, so it is often much longer than
+    /// in production.
+    pub step_down_timeout: u64,
     pub workers: usize,
     pub clients: usize,
     pub running_jobs: usize,
@@ -81,6 +91,8 @@ pub(super) struct RunProfile {
     pub deadlines: u64,
     /// The probability that the coordinator crashes at a point between two writes, per mille.
     pub crash_points: u64,
+    /// The probability that the leader is suspended between a lease check and the write, per mille.
+    pub pause_points: u64,
     /// The probability that a dead worker is only restarted after the chaos period, per mille.
     pub no_restart_per_mille: u64,
 }
@@ -99,9 +111,20 @@ const PROFILES: &[(&str, &[Fault], u64)] = &[
     ("weather", ALL, 5),
 ];
 
+/// The profiles that need several coordinators, in the same form.
+const FAILOVER_PROFILES: &[(&str, &[Fault], u64)] = &[
+    ("elections", &[KillCoordinator, StopCoordinator, SplitGroup, CutOnePeerLink], 4),
+    ("group partitions", &[IsolateLeader, CutFromLeader, CutToLeader, SplitGroup, CutOnePeerLink], 5),
+    ("two leaders", &[FreezeLeader, IsolateLeader, ResetConnection], 5),
+];
+
 impl RunProfile {
     pub fn random(rng: &mut SeededRng) -> Self {
-        let (name, dominant, interval_seconds) = PROFILES[rng.below(PROFILES.len() as u64) as usize];
+        let is_failover = rng.chance(300);
+        let profiles = if is_failover { FAILOVER_PROFILES } else { PROFILES };
+        let group_sizes: &[usize] = if is_failover { &[3, 3, 5] } else { &[1, 1, 3, 5] };
+        let (name, dominant, interval_seconds) = profiles[rng.below(profiles.len() as u64) as usize];
+        let coordinators = rng.pick(group_sizes).unwrap_or(1);
         let mut faults: Vec<(Fault, u64)> = dominant.iter().map(|fault| (*fault, rng.between(1, 10))).collect();
         if !faults.is_empty() {
             faults.extend(ALL.iter().filter(|_| rng.chance(200)).map(|fault| (*fault, 1)).collect::<Vec<_>>());
@@ -112,6 +135,8 @@ impl RunProfile {
             faults,
             fault_interval: interval_seconds * SECOND / 2 + rng.below(interval_seconds * SECOND),
             chaos_duration: rng.between(15, 45) * SECOND,
+            coordinators,
+            step_down_timeout: rng.pick(&[3, 10, 20]).unwrap_or(3) * SECOND,
             workers: rng.between(1, 5) as usize,
             clients: rng.between(2, 5) as usize,
             running_jobs: rng.between(1, 3) as usize,
@@ -125,6 +150,7 @@ impl RunProfile {
             poison: if rng.chance(300) { 300 } else { 0 },
             deadlines: rng.pick(&[0, 200]).unwrap_or(0),
             crash_points: if is_fault_free || rng.chance(600) { 0 } else { rng.below(20) },
+            pause_points: if is_failover { rng.between(10, 80) } else { 0 },
             no_restart_per_mille: rng.pick(&[0, 200, 500]).unwrap_or(0),
         }
     }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use sheaf_cluster::{FailKind, JobOutcome};
 
+use super::coverage::FailoverSituation;
 use super::mutation::SimMutation;
 use super::world::run_seed;
 
@@ -36,9 +37,20 @@ pub struct SimulationCounts {
     pub faults: BTreeMap<&'static str, u64>,
     /// The number of ended jobs, by outcome.
     pub outcomes: BTreeMap<&'static str, u64>,
+    situations: BTreeMap<FailoverSituation, u64>,
 }
 
 impl SimulationCounts {
+    /// Returns the number of times that a situation occurred.
+    pub fn occurrences(&self, situation: FailoverSituation) -> u64 {
+        self.situations.get(&situation).copied().unwrap_or(0)
+    }
+
+    /// Counts a situation.
+    pub(super) fn record_situation(&mut self, situation: FailoverSituation) {
+        *self.situations.entry(situation).or_default() += 1;
+    }
+
     /// Counts a fault.
     pub(super) fn record_fault(&mut self, kind: &'static str) {
         *self.faults.entry(kind).or_default() += 1;
@@ -74,6 +86,9 @@ impl SimulationCounts {
         }
         for (kind, count) in &other.outcomes {
             *self.outcomes.entry(kind).or_default() += count;
+        }
+        for (situation, count) in &other.situations {
+            *self.situations.entry(*situation).or_default() += count;
         }
     }
 }
@@ -184,6 +199,9 @@ impl fmt::Display for SimulationSummary {
         line("checkpoints committed", counts.checkpoints.to_string())?;
         line("jobs resumed from a checkpoint", counts.resumed.to_string())?;
         line("coordinator restarts", counts.coordinator_restarts.to_string())?;
+        for situation in FailoverSituation::ALL {
+            line(situation.name(), counts.occurrences(*situation).to_string())?;
+        }
         line("simulated time, hours", format!("{hours:.1}"))?;
         line("longest run, simulated seconds", format!("{:.1}", self.longest as f64 / 1e6))?;
         line("faults injected", counts.faults.values().sum::<u64>().to_string())?;
@@ -201,19 +219,17 @@ impl fmt::Display for SimulationSummary {
     }
 }
 
-/// Runs `runs` consecutive seeds, starting at `first`, on a pool of threads. If `until_failure` is set, it stops after
-/// the first failure.
-pub fn run_seeds(first: u64, runs: u64, threads: usize, mutation: Option<SimMutation>, until_failure: bool) -> SimulationSummary {
-    let (next, stop) = (AtomicU64::new(first), AtomicBool::new(false));
+/// Runs `runs` consecutive seeds, starting at `first`, on a pool of threads.
+pub fn run_seeds(first: u64, runs: u64, threads: usize, mutation: Option<SimMutation>) -> SimulationSummary {
+    let next = AtomicU64::new(first);
     let summary = Mutex::new(SimulationSummary::default());
     let work = || {
-        while !stop.load(Ordering::Relaxed) {
+        loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= first + runs {
                 return;
             }
             let result = run_seed(seed, mutation, false);
-            stop.fetch_or(until_failure && result.failure.is_some(), Ordering::Relaxed);
             summary.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(result);
         }
     };

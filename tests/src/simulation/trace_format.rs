@@ -1,6 +1,8 @@
-//! Formats scheduler events, commands and log entries as compact trace lines.
+//! Formats scheduler events, commands, log entries and store writes as compact trace lines.
 
 use sheaf_cluster::{ClusterLogEntry, LogEntryReply, SchedulerCommand, SchedulerEvent};
+
+use super::store::StoreWrite;
 
 /// Formats a scheduler event.
 pub(super) fn format_event(event: &SchedulerEvent) -> String {
@@ -71,6 +73,8 @@ pub(super) fn format_command(command: &SchedulerCommand) -> String {
 pub(super) fn format_entry(entry: &ClusterLogEntry) -> String {
     match entry {
         ClusterLogEntry::KeyValuesUpdated { changes, .. } => format!("{} values stored", changes.len()),
+        ClusterLogEntry::KeyValuesCompared { changes, .. } => format!("{} values stored if unchanged", changes.len()),
+        ClusterLogEntry::CommitDecided { job, phase, .. } => format!("{job} decides to commit phase {phase}"),
         ClusterLogEntry::LeaderStarted { .. } => "leader started".to_owned(),
         ClusterLogEntry::JobSubmitted { job, key, .. } => format!("{job} submitted with key {key:?}"),
         ClusterLogEntry::JobStarted { job, .. } => format!("{job} started"),
@@ -89,5 +93,17 @@ pub(super) fn format_reply(reply: &LogEntryReply) -> String {
         LogEntryReply::Ok => "ok".to_owned(),
         LogEntryReply::Submitted { job, is_new: fresh } => format!("{job}, fresh: {fresh}"),
         LogEntryReply::Rejected(reason) => format!("rejected: {reason}"),
+    }
+}
+
+/// Formats a write to the object store.
+pub(super) fn format_write(write: &StoreWrite) -> String {
+    match write {
+        StoreWrite::PutDocument(_) => "put a document".to_owned(),
+        StoreWrite::PutFile { job, name, .. } => format!("put {job}/{name}"),
+        StoreWrite::DeleteFile { job, name } => format!("delete {job}/{name}"),
+        StoreWrite::DeleteAllFiles { job } => format!("delete the files of {job}"),
+        StoreWrite::ClaimVersion { job, version } => format!("claim version {version} for {job}"),
+        StoreWrite::CreateVersion { job, version } => format!("create version {version} for {job}"),
     }
 }

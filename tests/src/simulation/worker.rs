@@ -1,17 +1,21 @@
 //! The simulated worker. It mirrors the agent of the real worker.
 //!
 //! It joins the cluster, sends heartbeats, opens stages, computes its assignments with the real learner and pushes the
-//! blocks. It drains on request and reconnects when its connection breaks.
+//! blocks. It drains on request, and looks for the leader again when its connection breaks or its leader stops
+//! answering. It rejects a leader of an earlier term than one that it has served.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use sheaf_cluster::{FencingToken, StageId, Step, WorkerId};
+use sheaf_cluster::{FencingToken, StageId, Step, Term, WorkerId};
 use sheaf_learn::reduction_tree::ReductionBlock;
 
 use super::clients::PoisonKind;
+use super::coverage::FailoverSituation;
 use super::event_queue::{EventOwner, FaultRepair, MS, SECOND, SimEvent};
+use super::invariants::SimObservation;
+use super::mutation::SimMutation;
 use super::network::{BlockBatch, CallRequest, CallResponse, CoordinatorFrame, NetworkLink, WorkerCall, WorkerFrame};
 use super::problem::{BlockPayload, SimStageSpec};
 use super::world::SimWorld;
@@ -45,6 +49,8 @@ pub(super) struct SimWorkerProcess {
     pub draining: bool,
     /// The encoded shards in the cache, as (problem, shard).
     cache: BTreeSet<(usize, u32)>,
+    /// The term of the latest leader that the process has served.
+    term: Term,
     last_id: u64,
 }
 
@@ -153,11 +159,11 @@ impl SimWorld {
             return self.kill_worker(machine, false);
         }
         let owner = self.owner(machine);
-        let Some(incarnation) = self.coordinator.serving().filter(|_| !self.machines[machine].link.is_partitioned()) else {
+        let Some(leader) = self.discover_leader().filter(|_| !self.machines[machine].link.is_partitioned()) else {
             let at = self.now + 100 * MS + self.network.rng.below(2 * SECOND);
             return self.queue.push(at, owner, SimEvent::Connect);
         };
-        let connection = self.connect(machine, owner, EventOwner::Coordinator(incarnation));
+        let connection = self.connect(machine, owner, leader);
         let threads = self.machines[machine].threads;
         if let Some(process) = self.machines[machine].process.as_mut() {
             let (stages, tasks, calls) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -186,6 +192,13 @@ impl SimWorld {
         if self.machines[machine].session_for(connection).is_none() {
             return;
         }
+        // Leave a leader that no longer answers health checks as soon as another one does.
+        if let Some(link) = self.network.connections.get(&connection).filter(|_| !self.machines[machine].link.is_partitioned()) {
+            let leaders = self.responsive_leaders();
+            if !leaders.is_empty() && !leaders.contains(&link.coordinator) {
+                return self.drop_session(machine, connection);
+            }
+        }
         self.send_up(connection, WorkerFrame::Heartbeat);
         let at = self.now + HEARTBEAT_INTERVAL * self.machines[machine].drift / 1000;
         self.queue.push(at, self.owner(machine), SimEvent::HeartbeatDue { connection });
@@ -211,14 +224,7 @@ impl SimWorld {
     pub fn handle_coordinator_frame(&mut self, machine: usize, connection: u64, frame: CoordinatorFrame) {
         let Some(session) = self.machines[machine].session_for(connection) else { return };
         match frame {
-            CoordinatorFrame::Welcome { worker } => {
-                session.worker = Some(worker);
-                let draining = self.machines[machine].process.as_ref().is_some_and(|process| process.draining);
-                self.send_heartbeat(machine, connection);
-                if draining {
-                    self.send_up(connection, WorkerFrame::Draining);
-                }
-            }
+            CoordinatorFrame::Welcome { worker, term } => self.admit_leader(machine, connection, worker, term),
             CoordinatorFrame::Open { stage, token, prepare, work } => {
                 self.open_stage_on_worker(machine, stage, token, prepare, work)
             }
@@ -247,6 +253,27 @@ impl SimWorld {
                 }
                 self.drop_session(machine, connection);
             }
+        }
+    }
+
+    /// Starts to serve the leader of `term`, unless the worker has already served a later one.
+    fn admit_leader(&mut self, machine: usize, connection: u64, worker: WorkerId, term: Term) {
+        let incarnation = self.machines[machine].incarnation;
+        let Some(process) = self.machines[machine].process.as_mut() else { return };
+        if term < process.term && self.mutation != Some(SimMutation::ServeOlderTerms) {
+            note!(self, "the worker on machine {machine} rejects term {term}");
+            self.counts.record_situation(FailoverSituation::TermRejected);
+            return self.drop_session(machine, connection);
+        }
+        process.term = term;
+        if let Some(session) = process.session.as_mut() {
+            session.worker = Some(worker);
+        }
+        let draining = process.draining;
+        self.checker.observe(self.node, &SimObservation::LeaderAdmitted { machine, incarnation, term });
+        self.send_heartbeat(machine, connection);
+        if draining {
+            self.send_up(connection, WorkerFrame::Draining);
         }
     }
 

@@ -6,8 +6,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use sheaf_cluster::{JobId, SchedulerEvent, WorkerId};
 
 use super::clients::{ClientAction, SimClient};
+use super::consensus::LatestElection;
 use super::coordinator::CoordinatorMachine;
-use super::disk::{SimLogDisk, SimObjectStore};
+use super::coverage::FailoverSituation;
 use super::event_queue::{EventOwner, SECOND, SimEvent, SimEventQueue};
 use super::invariants::{InvariantChecker, InvariantViolation, SimObservation};
 use super::mutation::SimMutation;
@@ -16,11 +17,12 @@ use super::problem::BlockPayload;
 use super::profile::RunProfile;
 use super::report::{SimulationCounts, SimulationFailure, SimulationResult};
 use super::rng::SeededRng;
+use super::store::SimObjectStore;
 use super::trace::SimTrace;
 use super::worker::WorkerMachine;
 
 /// The time after the chaos period within which every job must end, in microseconds.
-pub(super) const RECOVERY_TIME_LIMIT: u64 = 120 * SECOND;
+pub(super) const RECOVERY_TIME_LIMIT: u64 = 180 * SECOND;
 
 /// All machines, clients and pending events of one run.
 pub(super) struct SimWorld {
@@ -31,7 +33,12 @@ pub(super) struct SimWorld {
     pub profile: RunProfile,
     pub network: SimNetwork,
     pub store: SimObjectStore,
-    pub coordinator: CoordinatorMachine,
+    pub coordinators: Vec<CoordinatorMachine>,
+    /// The acting coordinator: the one that handles the current event, or that a fault is being injected into.
+    pub node: usize,
+    pub latest_election: LatestElection,
+    /// The number of log entries that at least one coordinator has applied.
+    pub committed_entries: usize,
     pub machines: Vec<WorkerMachine>,
     pub clients: Vec<SimClient>,
     pub checker: InvariantChecker,
@@ -76,12 +83,17 @@ impl SimWorld {
             fault_rng: SeededRng::new(seed, "chaos"),
             network,
             store: SimObjectStore::new(SeededRng::new(seed, "store")),
-            coordinator: CoordinatorMachine::new(SimLogDisk::new(SeededRng::new(seed, "disk"))),
+            coordinators: (0..profile.coordinators)
+                .map(|node| CoordinatorMachine::new(seed, node, profile.coordinators, mutation))
+                .collect(),
+            node: 0,
+            latest_election: LatestElection::default(),
+            committed_entries: 0,
             machines: (0..profile.workers)
                 .map(|_| WorkerMachine::new(rng.between(1, 4) as u32, rng.between(700, 1300)))
                 .collect(),
             clients: clients.collect(),
-            checker: InvariantChecker::default(),
+            checker: InvariantChecker::new(profile.coordinators),
             counts: SimulationCounts::default(),
             mutation,
             chaos_ended: false,
@@ -96,7 +108,15 @@ impl SimWorld {
     }
 
     fn schedule_initial_events(&mut self, client_rng: &mut SeededRng) {
-        self.boot_coordinator();
+        self.counts.record_situation(match self.coordinators.len() {
+            1 => FailoverSituation::GroupOfOne,
+            3 => FailoverSituation::GroupOfThree,
+            _ => FailoverSituation::GroupOfFive,
+        });
+        for node in 0..self.coordinators.len() {
+            self.node = node;
+            self.boot_coordinator();
+        }
         for machine in 0..self.machines.len() {
             self.boot_worker(machine);
         }
@@ -130,12 +150,12 @@ impl SimWorld {
             }
         }
         let unfinished = self.describe_unfinished();
-        self.checker.observe(&SimObservation::RunEnded { unfinished: &unfinished });
+        self.checker.observe(self.node, &SimObservation::RunEnded { unfinished: &unfinished });
     }
 
     fn describe_unfinished(&self) -> Vec<String> {
         let waiting_reason = |job: &JobId| {
-            let scheduler = self.coordinator.process.as_ref()?.scheduler.as_ref()?;
+            let scheduler = self.coordinators[self.latest_election.node].leader.as_ref()?.scheduler.as_ref()?;
             scheduler.engine.wait_reason(job).map(|waiting| waiting.to_string())
         };
         let remaining = self.clients.iter().enumerate().filter(|(_, client)| !client.is_done());
@@ -153,10 +173,16 @@ impl SimWorld {
     pub fn deliver(&mut self, owner: EventOwner, event: SimEvent) {
         let (alive, backlog) = match owner {
             EventOwner::Environment => (true, None),
-            EventOwner::Coordinator(incarnation) => (
-                self.coordinator.process.is_some() && self.coordinator.incarnation == incarnation,
-                self.coordinator.backlog.as_mut(),
-            ),
+            EventOwner::Coordinator(node, incarnation) => {
+                self.node = node;
+                let host = &mut self.coordinators[node];
+                (host.is_up && host.incarnation == incarnation, host.backlog.as_mut())
+            }
+            EventOwner::Leader(node, raft_term) => {
+                self.node = node;
+                let host = &mut self.coordinators[node];
+                (host.serving_term() == Some(raft_term), host.backlog.as_mut())
+            }
             EventOwner::Worker(machine, incarnation) => {
                 let host = &mut self.machines[machine];
                 (host.is_up() && host.incarnation == incarnation, host.backlog.as_mut())
@@ -203,13 +229,18 @@ impl SimWorld {
 
     fn dispatch_other(&mut self, owner: EventOwner, event: SimEvent) {
         match event {
-            SimEvent::Call(call) if self.coordinator.backlog.is_some() && owner == EventOwner::Environment => {
-                self.deliver(self.coordinator.owner(), SimEvent::Call(call));
+            SimEvent::Call(call) if owner == EventOwner::Environment => {
+                let LatestElection { node, raft_term } = self.latest_election;
+                self.deliver(EventOwner::Leader(node, raft_term), SimEvent::Call(call));
             }
             SimEvent::Call(call) => self.handle_worker_call(call),
             SimEvent::ConnectionClosed { connection } => self.handle_stream_closed(connection),
             SimEvent::KeepaliveTimeout { machine, partition: cut } => self.handle_keepalive_timeout(machine, cut),
             SimEvent::Tick => self.tick(),
+            SimEvent::RaftTick => self.tick_raft(),
+            SimEvent::Raft(message) if owner == EventOwner::Environment => self.route_raft_message(message),
+            SimEvent::Raft(message) => self.handle_raft_message(message),
+            SimEvent::StoreWrite(pending) => self.complete_write(*pending),
             SimEvent::LogSynced => {
                 if !self.maybe_crash_coordinator() {
                     self.handle_log_synced();
@@ -229,16 +260,6 @@ impl SimWorld {
             SimEvent::Response { client, number, job, response } => self.handle_client_response(client, number, job, response),
             other => self.report_violation("protocol", format!("unexpected event: {other:?}")),
         }
-    }
-
-    /// Randomly crashes the coordinator between two writes, such as between storing an object and committing its
-    /// pointer. Returns whether it crashed.
-    fn maybe_crash_coordinator(&mut self) -> bool {
-        let dies = !self.chaos_ended && self.fault_rng.chance(self.profile.crash_points);
-        if dies && self.crash_coordinator() {
-            self.counts.record_fault("coordinator killed between two writes");
-        }
-        dies
     }
 
     /// Records a violation that the simulation itself detected, unless there is an earlier one.

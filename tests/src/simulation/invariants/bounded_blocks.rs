@@ -37,7 +37,7 @@ impl SimInvariant for BoundedBlocks {
         if let Some(pair) = ranges.windows(2).find(|pair| pair[0].end >= pair[1].start) {
             return Err(format!("an assignment for {stage} has the ranges {pair:?}, which are adjacent or not ascending"));
         }
-        let Some(open) = reference.leases.stages.get(stage) else { return Ok(()) };
+        let Some(open) = reference.leases().stages.get(stage) else { return Ok(()) };
         let shards = open.plan.shards;
         let height = u64::from(shards.max(1)).next_power_of_two().trailing_zeros() as usize;
         let blocks: usize = ranges.iter().map(|range| covering_blocks(range.clone(), shards).len()).sum();

@@ -13,7 +13,7 @@ impl SimInvariant for GracefulDrain {
 
     fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
         let SimObservation::Command { command, .. } = observation else { return Ok(()) };
-        let leases = &reference.leases;
+        let leases = reference.leases();
         match command {
             SchedulerCommand::OpenStage { worker, .. } | SchedulerCommand::Compute { worker, .. }
                 if leases.draining.contains(worker) =>

@@ -25,12 +25,8 @@ impl EndedOnce {
     }
 
     fn check_reported_state(&mut self, job: &JobId, state: &JobState) -> Result<(), String> {
-        let JobState::Ended(outcome) = state else {
-            return match self.reported.get(job) {
-                Some(earlier) => Err(format!("{job} was reported as ended with {earlier:?}, and later as {state:?}")),
-                None => Ok(()),
-            };
-        };
+        // A read may overlap with the end of the job. The invariant `fresh reads` checks that it is not stale.
+        let JobState::Ended(outcome) = state else { return Ok(()) };
         if self.logged.get(job) != Some(outcome) {
             return Err(format!("{job} was reported as ended with {outcome:?}, but the log has {:?}", self.logged.get(job)));
         }
@@ -55,15 +51,6 @@ impl SimInvariant for EndedOnce {
                     return Err(format!("{job} was ended twice: {reason}"));
                 }
                 self.logged.entry(job.clone()).or_insert_with(|| outcome.clone());
-                self.check_outcomes_unchanged(durable)
-            }
-            SimObservation::Recovered { durable } => {
-                // An entry that was not yet synced at the time of the crash may still have reached the disk.
-                for (job, record) in &durable.jobs {
-                    if let JobState::Ended(outcome) = &record.state {
-                        self.logged.entry(job.clone()).or_insert_with(|| outcome.clone());
-                    }
-                }
                 self.check_outcomes_unchanged(durable)
             }
             SimObservation::StateReported { job, state } => self.check_reported_state(job, state),

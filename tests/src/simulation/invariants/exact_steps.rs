@@ -17,7 +17,7 @@ impl ExactSteps {
     fn check_command(command: &SchedulerCommand, reference: &ReferenceModel) -> Result<(), String> {
         match command {
             SchedulerCommand::Accept { stage, step, block } => {
-                let Some(current) = reference.leases.step(stage, *step) else {
+                let Some(current) = reference.leases().step(stage, *step) else {
                     return Err(format!("{stage} is not at step {step}"));
                 };
                 let range = block.range(current.counts.len() as u32);
@@ -27,7 +27,7 @@ impl ExactSteps {
                     None => Ok(()),
                 }
             }
-            SchedulerCommand::CompleteStep { stage, step } => match reference.leases.step(stage, *step) {
+            SchedulerCommand::CompleteStep { stage, step } => match reference.leases().step(stage, *step) {
                 Some(current) if current.complete => Err(format!("{stage} step {step} was completed twice")),
                 Some(current) if current.counts.iter().any(|count| *count != 1) => {
                     Err(format!("{stage} step {step} was completed with the per-shard counts {:?}", current.counts))
@@ -47,7 +47,6 @@ impl SimInvariant for ExactSteps {
 
     fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
         match observation {
-            SimObservation::BecameLeader { .. } => self.merged.clear(),
             SimObservation::Command { command, .. } => return Self::check_command(command, reference),
             SimObservation::Merged { stage, step, range } => {
                 let (current_step, counts) = self.merged.entry((*stage).clone()).or_default();

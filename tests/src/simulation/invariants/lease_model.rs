@@ -49,7 +49,7 @@ pub(crate) struct StageLeases {
     pub step: Option<StepLeases>,
 }
 
-/// The workers, stages and leases of the current term.
+/// The workers, stages and leases of one leader's term.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseModel {
     pub term: Term,

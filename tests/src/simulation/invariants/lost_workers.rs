@@ -22,7 +22,7 @@ impl SimInvariant for LostWorkers {
             | SchedulerCommand::DrainDone { worker } => *worker,
             _ => return Ok(()),
         };
-        if reference.leases.alive.contains(&recipient) {
+        if reference.leases().alive.contains(&recipient) {
             Ok(())
         } else {
             Err(format!("worker {recipient} is lost but was sent {command:?}"))

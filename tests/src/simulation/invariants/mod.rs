@@ -2,23 +2,32 @@
 //!
 //! Each invariant receives every observation of a run, in order, and reports the first that violates it. Expected
 //! behavior comes from an independent reference model, never from the scheduler's own state.
+//!
+//! A deposed leader's scheduler keeps running beside that of its successor. The invariants of the scheduler therefore
+//! have one instance per leader, which receives only that leader's observations.
 
 mod acknowledged;
 mod bounded_blocks;
 mod drains;
 mod ended_once;
 mod exact_steps;
+mod fenced_writes;
+mod fresh_reads;
+mod intact_files;
 mod lease_model;
 mod lost_workers;
 mod monotonicity;
 mod no_orphaned_shards;
 mod one_job_per_key;
+mod one_log;
 mod outcomes;
 mod progress;
+mod published_if_succeeded;
 mod published_once;
 mod reproducibility;
 mod single_assignment;
 mod stale_tokens;
+mod worker_terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,13 +39,14 @@ use sheaf_cluster::{
 
 use super::clients::{JobSpec, PoisonShard};
 use super::problem::SimStageSpec;
+use super::store::StoreWrite;
 pub(super) use lease_model::LeaseModel;
 
 /// Something that happened during a run.
 pub(super) enum SimObservation<'a> {
-    /// A coordinator process has recovered its log.
-    Recovered { durable: &'a ReplicatedState },
-    /// A coordinator has become the leader, with a new scheduler.
+    /// A member of the Raft group has won an election.
+    Elected { raft_term: u64 },
+    /// A coordinator has started to serve as the leader, with a new scheduler.
     BecameLeader { term: Term },
     /// The scheduler receives an event.
     Event { event: &'a SchedulerEvent, now: Millis },
@@ -44,10 +54,19 @@ pub(super) enum SimObservation<'a> {
     Command { event: &'a SchedulerEvent, command: &'a SchedulerCommand },
     /// All commands for an event have been executed.
     Settled { engine: &'a SchedulerStateMachine },
-    /// A log entry was applied.
+    /// A leader has proposed a log entry.
+    Proposed { entry: &'a ClusterLogEntry },
+    /// A coordinator has applied the entry at `position`, which was appended in `raft_term`.
+    Committed { position: usize, raft_term: u64 },
+    /// A log entry was applied for the first time. `durable` is the replica of the coordinator that applied it.
     Applied { entry: &'a ClusterLogEntry, reply: &'a LogEntryReply, durable: &'a ReplicatedState },
     /// A client was notified that its job was accepted.
     Acknowledged { job: &'a JobId, key: Option<&'a str> },
+    /// A client was notified that its cancellation was accepted.
+    CancelAcknowledged { job: &'a JobId },
+    /// A leader has served a read from the first `applied` entries. `committed_before` entries were committed when the
+    /// request arrived.
+    StateRead { applied: usize, committed_before: usize },
     /// A client was sent the state of its job.
     StateReported { job: &'a JobId, state: &'a JobState },
     /// A client was notified that its job does not exist.
@@ -60,8 +79,14 @@ pub(super) enum SimObservation<'a> {
     StepTotaled { stage: &'a StageId, step: u64, shards: u32 },
     /// The aggregator has produced the result of its stage.
     StageResult { stage: &'a StageId, work: SimStageSpec, result: &'a str },
-    /// A model version was published.
-    Published { versions: &'a [String] },
+    /// A worker process has started to serve the leader of `term`.
+    LeaderAdmitted { machine: usize, incarnation: u32, term: Term },
+    /// A write has passed the lease check. `was_deposed` is whether a later leader was elected before the check began.
+    WriteAllowed { write: &'a StoreWrite, epoch: Term, was_deposed: bool },
+    /// A write has reached the store.
+    StoreChanged { write: &'a StoreWrite, epoch: Term },
+    /// A model version was created for a job.
+    Published { job: &'a JobId },
     /// The run has ended. `unfinished` describes the jobs and submissions that are still pending.
     RunEnded { unfinished: &'a [String] },
 }
@@ -74,22 +99,35 @@ pub(super) trait SimInvariant {
     fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String>;
 }
 
-fn all_invariants() -> Vec<Box<dyn SimInvariant>> {
+/// Returns the invariants of the whole cluster.
+fn cluster_invariants() -> Vec<Box<dyn SimInvariant>> {
     vec![
-        Box::new(acknowledged::AcknowledgedJobsSurvive::default()),
+        Box::new(acknowledged::AcknowledgedWritesSurvive::default()),
+        Box::new(ended_once::EndedOnce::default()),
+        Box::new(fenced_writes::FencedWrites),
+        Box::new(fresh_reads::FreshReads),
+        Box::new(intact_files::IntactFiles::default()),
+        Box::new(monotonicity::Monotonicity::default()),
+        Box::new(one_job_per_key::OneJobPerKey::default()),
+        Box::new(one_log::OneLog::default()),
+        Box::new(outcomes::JustifiedOutcomes::default()),
+        Box::new(progress::EventualProgress),
+        Box::new(published_if_succeeded::PublishedIfSucceeded),
+        Box::new(published_once::PublishedOnce),
+        Box::new(reproducibility::Reproducibility),
+        Box::new(worker_terms::WorkerTerms::default()),
+    ]
+}
+
+/// Returns the invariants of one leader's scheduler.
+fn scheduler_invariants() -> Vec<Box<dyn SimInvariant>> {
+    vec![
         Box::new(bounded_blocks::BoundedBlocks::default()),
         Box::new(drains::GracefulDrain),
-        Box::new(ended_once::EndedOnce::default()),
         Box::new(exact_steps::ExactSteps::default()),
         Box::new(lost_workers::LostWorkers),
         Box::new(no_orphaned_shards::NoOrphanedShards::default()),
-        Box::new(one_job_per_key::OneJobPerKey::default()),
         Box::new(single_assignment::SingleAssignment),
-        Box::new(outcomes::JustifiedOutcomes::default()),
-        Box::new(progress::EventualProgress),
-        Box::new(published_once::PublishedOnce),
-        Box::new(monotonicity::Monotonicity::default()),
-        Box::new(reproducibility::Reproducibility),
         Box::new(stale_tokens::StaleTokens),
     ]
 }
@@ -100,10 +138,34 @@ pub(super) struct ReferenceModel {
     specs: BTreeMap<JobId, JobSpec>,
     cancelled: BTreeSet<JobId>,
     failures: BTreeMap<(StageId, u32), u32>,
-    pub leases: LeaseModel,
+    /// The result of applying all committed entries.
+    pub committed: ReplicatedState,
+    /// The jobs that have published a model.
+    published: BTreeSet<JobId>,
+    /// The leases of each coordinator's latest term.
+    leases_by_node: Vec<LeaseModel>,
+    /// The coordinator that the current observation is about.
+    node: usize,
 }
 
 impl ReferenceModel {
+    /// Returns the leases of the leader that the current observation is about.
+    fn leases(&self) -> &LeaseModel {
+        &self.leases_by_node[self.node]
+    }
+
+    fn apply(&mut self, observation: &SimObservation<'_>) {
+        match observation {
+            SimObservation::Applied { entry, .. } => {
+                self.committed.apply((*entry).clone());
+            }
+            SimObservation::Published { job } => {
+                self.published.insert((*job).clone());
+            }
+            _ => self.leases_by_node[self.node].apply(observation),
+        }
+    }
+
     pub fn record_submission(&mut self, job: &JobId, spec: JobSpec) {
         self.specs.insert(job.clone(), spec);
     }
@@ -140,27 +202,40 @@ pub(super) struct InvariantViolation {
 /// Passes observations to all invariants and keeps the first violation.
 pub(super) struct InvariantChecker {
     pub reference: ReferenceModel,
-    invariants: Vec<Box<dyn SimInvariant>>,
+    cluster: Vec<Box<dyn SimInvariant>>,
+    /// The scheduler invariants of each coordinator's latest term.
+    schedulers: Vec<Vec<Box<dyn SimInvariant>>>,
     pub violation: Option<InvariantViolation>,
 }
 
-impl Default for InvariantChecker {
-    fn default() -> Self {
-        Self { reference: ReferenceModel::default(), invariants: all_invariants(), violation: None }
-    }
-}
-
 impl InvariantChecker {
-    pub fn observe(&mut self, observation: &SimObservation<'_>) {
+    pub fn new(coordinators: usize) -> Self {
+        let leases_by_node = (0..coordinators).map(|_| LeaseModel::default()).collect();
+        Self {
+            reference: ReferenceModel { leases_by_node, ..ReferenceModel::default() },
+            cluster: cluster_invariants(),
+            schedulers: (0..coordinators).map(|_| Vec::new()).collect(),
+            violation: None,
+        }
+    }
+
+    /// Checks an observation. `node` is the coordinator that it is about, and is irrelevant if there is none.
+    pub fn observe(&mut self, node: usize, observation: &SimObservation<'_>) {
         if self.violation.is_some() {
             return;
         }
-        for invariant in &mut self.invariants {
-            if let Err(description) = invariant.observe(observation, &self.reference) {
-                self.violation = Some(InvariantViolation { invariant: invariant.name(), description });
-                return;
+        self.reference.node = node;
+        if matches!(observation, SimObservation::BecameLeader { .. }) {
+            self.schedulers[node] = scheduler_invariants();
+        }
+        for invariants in [&mut self.schedulers[node], &mut self.cluster] {
+            for invariant in invariants {
+                if let Err(description) = invariant.observe(observation, &self.reference) {
+                    self.violation = Some(InvariantViolation { invariant: invariant.name(), description });
+                    return;
+                }
             }
         }
-        self.reference.leases.apply(observation);
+        self.reference.apply(observation);
     }
 }

@@ -1,5 +1,7 @@
-//! Monotonicity invariant: the log's clock and term never decrease, every new leader has a higher term, and a leader's
+//! Monotonicity invariant: the log's clock and term never decrease, every leader has a term of its own, and a leader's
 //! fencing tokens never decrease.
+
+use std::collections::BTreeMap;
 
 use sheaf_cluster::{ClusterLogEntry, FencingToken, Millis, ReplicatedState, SchedulerCommand, Term};
 
@@ -9,8 +11,8 @@ use super::{ReferenceModel, SimInvariant, SimObservation};
 pub(super) struct Monotonicity {
     clock: Millis,
     term: Term,
-    leader_term: Term,
-    token: FencingToken,
+    /// The latest token of each leader.
+    tokens: BTreeMap<Term, FencingToken>,
 }
 
 impl Monotonicity {
@@ -23,11 +25,11 @@ impl Monotonicity {
         Ok(())
     }
 
-    fn check_token(&mut self, token: FencingToken) -> Result<(), String> {
-        if token.term != self.leader_term || token < self.token {
-            return Err(format!("invalid token {token} in term {}; the previous token was {}", self.leader_term, self.token));
+    fn check_token(&mut self, token: FencingToken, term: Term) -> Result<(), String> {
+        let previous = self.tokens.insert(term, token).unwrap_or_default();
+        if token.term != term || token < previous {
+            return Err(format!("invalid token {token} in term {term}; the previous token was {previous}"));
         }
-        self.token = token;
         Ok(())
     }
 }
@@ -37,7 +39,7 @@ impl SimInvariant for Monotonicity {
         "monotonicity"
     }
 
-    fn observe(&mut self, observation: &SimObservation<'_>, _: &ReferenceModel) -> Result<(), String> {
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
         match observation {
             SimObservation::Applied { entry, durable, .. } => {
                 let before = self.term;
@@ -47,16 +49,15 @@ impl SimInvariant for Monotonicity {
                 }
                 Ok(())
             }
-            SimObservation::Recovered { durable } => self.check_durable_state(durable),
-            SimObservation::BecameLeader { term } => {
-                if *term <= self.leader_term {
-                    return Err(format!("a leader with term {term} followed one with term {}", self.leader_term));
-                }
-                (self.leader_term, self.token) = (*term, FencingToken { term: *term, ..FencingToken::default() });
-                Ok(())
-            }
+            // A suspended leader may start to serve only after its successor has, so terms need not start in order.
+            SimObservation::BecameLeader { term } => match self.tokens.insert(*term, FencingToken::default()) {
+                Some(_) => Err(format!("two leaders have the term {term}")),
+                None => Ok(()),
+            },
             // Only `OpenStage` is checked. `Compute` may reuse an earlier shard layout, together with its older token.
-            SimObservation::Command { command: SchedulerCommand::OpenStage { token, .. }, .. } => self.check_token(*token),
+            SimObservation::Command { command: SchedulerCommand::OpenStage { token, .. }, .. } => {
+                self.check_token(*token, reference.leases().term)
+            }
             _ => Ok(()),
         }
     }

@@ -29,10 +29,9 @@ impl SimInvariant for NoOrphanedShards {
 
     fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
         match observation {
-            SimObservation::BecameLeader { .. } => self.waiting_since.clear(),
             SimObservation::Event { now, .. } => self.now = self.now.max(*now),
             SimObservation::Settled { engine } => {
-                for stage in reference.leases.stages.keys() {
+                for stage in reference.leases().stages.keys() {
                     self.check(engine, stage, reference)?;
                 }
             }
@@ -44,7 +43,7 @@ impl SimInvariant for NoOrphanedShards {
 
 impl NoOrphanedShards {
     fn check(&mut self, engine: &SchedulerStateMachine, stage: &StageId, reference: &ReferenceModel) -> Result<(), String> {
-        let leases = &reference.leases;
+        let leases = reference.leases();
         let Some(progress) = engine.progress(stage) else { return Err(format!("the scheduler has no record of {stage}")) };
         let Some(open) = leases.stages.get(stage) else { return Ok(()) };
         let Some(step) = open.step.as_ref() else { return Ok(()) };

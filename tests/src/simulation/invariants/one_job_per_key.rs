@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sheaf_cluster::JobId;
+use sheaf_cluster::{ClusterLogEntry, JobId};
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 
@@ -22,7 +22,7 @@ impl SimInvariant for OneJobPerKey {
                 let first = self.jobs.entry((*key).to_owned()).or_insert_with(|| (*job).clone());
                 if first == *job { Ok(()) } else { Err(format!("the key {key} created both {first} and {job}")) }
             }
-            SimObservation::Recovered { durable } => {
+            SimObservation::Applied { entry: ClusterLogEntry::JobSubmitted { .. }, durable, .. } => {
                 let mut keys = BTreeSet::new();
                 match durable.jobs.iter().find(|(_, record)| record.key.as_ref().is_some_and(|key| !keys.insert(key))) {
                     Some((job, record)) => Err(format!("{job} is a second job with the key {:?}", record.key)),

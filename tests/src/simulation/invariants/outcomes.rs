@@ -51,7 +51,7 @@ fn check_shard_failure(job: &JobId, spec: &JobSpec, message: &str, reference: &R
     let is_exhausted = |((stage, shard), count): (&(sheaf_cluster::StageId, u32), &u32)| {
         stage.job == *job && *count >= max_attempts && message.contains(&format!("shard {shard} of stage {stage} "))
     };
-    match reference.failures.iter().any(is_exhausted) || reference.leases.losses.iter().any(is_exhausted) {
+    match reference.failures.iter().any(is_exhausted) || reference.leases().losses.iter().any(is_exhausted) {
         true => Ok(()),
         false => Err(format!("{job} failed because of a shard that did not fail {max_attempts} times: {message}")),
     }
@@ -65,12 +65,13 @@ impl SimInvariant for JustifiedOutcomes {
     fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
         match observation {
             SimObservation::Event { now, .. } => {
-                // The leader's clock may jump back, so compare deadlines with the latest time that it has shown.
+                // Clocks may differ and jump back, so compare deadlines with the latest time that any leader has shown.
                 self.now = self.now.max(*now);
                 Ok(())
             }
-            SimObservation::Applied { entry: ClusterLogEntry::JobEnded { job, outcome, .. }, durable, .. } => {
-                let deadline = durable.jobs.get(job).and_then(|record| record.deadline);
+            // The outcome is checked when it is proposed, because only that leader's leases can justify it.
+            SimObservation::Proposed { entry: ClusterLogEntry::JobEnded { job, outcome, .. } } => {
+                let deadline = reference.committed.jobs.get(job).and_then(|record| record.deadline);
                 self.check_outcome(job, outcome, deadline, reference)
             }
             _ => Ok(()),

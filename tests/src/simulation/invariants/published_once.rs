@@ -1,4 +1,4 @@
-//! Invariant: a job publishes one model version, however often the coordinator restarts.
+//! Invariant: a job publishes one model version, however many leaders work on it, in turn or at the same time.
 
 use super::{ReferenceModel, SimInvariant, SimObservation};
 
@@ -9,10 +9,12 @@ impl SimInvariant for PublishedOnce {
         "published once"
     }
 
-    fn observe(&mut self, observation: &SimObservation<'_>, _: &ReferenceModel) -> Result<(), String> {
-        let SimObservation::Published { versions } = observation else { return Ok(()) };
-        let twice = versions.iter().enumerate().find(|(version, job)| versions[..*version].contains(job));
-        twice
-            .map_or(Ok(()), |(version, job)| Err(format!("{job} published version {version} after it had already published one")))
+    fn observe(&mut self, observation: &SimObservation<'_>, reference: &ReferenceModel) -> Result<(), String> {
+        match observation {
+            SimObservation::Published { job } if reference.published.contains(*job) => {
+                Err(format!("{job} published a version after it had already published one"))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -19,8 +19,8 @@ impl SimInvariant for SingleAssignment {
         else {
             return Ok(());
         };
-        let Some(current) = reference.leases.step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
-        let is_member = reference.leases.stages.get(stage).is_some_and(|open| open.members.contains(worker));
+        let Some(current) = reference.leases().step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
+        let is_member = reference.leases().stages.get(stage).is_some_and(|open| open.members.contains(worker));
         if current.complete || !is_member {
             return Err(format!(
                 "invalid assignment of {stage} step {step} to worker {worker} (step complete: {}, stage open on the \

@@ -26,10 +26,10 @@ impl SimInvariant for StaleTokens {
                 "{sent:?} of {sent_stage} step {sent_step} arrived, but {block:?} of {stage} step {step} was accepted"
             ));
         }
-        if token.term != reference.leases.term {
-            return Err(format!("{block:?} of {stage} was accepted with token {token} in term {}", reference.leases.term));
+        if token.term != reference.leases().term {
+            return Err(format!("{block:?} of {stage} was accepted with token {token} in term {}", reference.leases().term));
         }
-        let Some(current) = reference.leases.step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
+        let Some(current) = reference.leases().step(stage, *step) else { return Err(format!("{stage} is not at step {step}")) };
         let is_not_leased = |shard: &u32| !current.owners[*shard as usize].contains(&(*worker, *token));
         match block.range(current.counts.len() as u32).find(is_not_leased) {
             Some(shard) => Err(format!(
