@@ -2,6 +2,11 @@
 
 use sheaf_job::JobError;
 
+/// The reason why a [`WriteFence`](crate::fence::WriteFence) refused a change.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct FenceError(pub String);
+
 /// An error from resolving a location, accessing an object store, reading a table or running a query.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
@@ -29,6 +34,20 @@ pub enum DataError {
     InputChanged {
         /// Location of the file.
         file: String,
+    },
+    /// An object that Sheaf wrote was read back with different content. The read may succeed if it is repeated.
+    #[error("{location} is corrupt: its content does not match its checksum; check the store, and then retry the job")]
+    Corrupt {
+        /// The location of the object.
+        location: String,
+    },
+    /// This process may no longer change the store, because another one has taken over. The caller must stop.
+    #[error("{location} was not changed: {reason}")]
+    Fenced {
+        /// The location.
+        location: String,
+        /// The reason that the fence gave.
+        reason: String,
     },
     /// This process is not allowed to access the location.
     #[error("{location}: {reason}{}", .remedy.as_ref().map_or_else(String::new, |remedy| format!("; {remedy}")))]
@@ -117,6 +136,7 @@ impl DataError {
         match source {
             E::NotFound { .. } => Self::NotFound { location },
             E::PermissionDenied { source, .. } | E::Unauthenticated { source, .. } => Self::denied(location, source.to_string()),
+            E::Generic { source, .. } if source.is::<FenceError>() => Self::Fenced { location, reason: source.to_string() },
             source => Self::Store { action, location, source },
         }
     }
@@ -125,7 +145,10 @@ impl DataError {
     /// not at fault.
     pub fn is_retryable(&self) -> bool {
         use object_store::Error as E;
-        matches!(self, Self::Store { source: E::Generic { .. } | E::JoinError { .. }, .. } | Self::Spill { .. })
+        matches!(
+            self,
+            Self::Store { source: E::Generic { .. } | E::JoinError { .. }, .. } | Self::Spill { .. } | Self::Corrupt { .. }
+        )
     }
 
     /// Returns whether the error may be specific to this machine or process, so that the same call may succeed on

@@ -1,9 +1,12 @@
 //! Storage: access to local directories and object stores, confined to the locations that the operator allows.
 //!
 //! Input files are pinned by size, modification time and ETag, so a read fails if a file has changed since planning.
+//! The files that Sheaf writes for itself have checksums instead.
 //! This crate does not decode any file format and does not use DataFusion.
 
+pub mod checksum;
 pub mod error;
+pub mod fence;
 pub mod pin;
 pub mod read_transform;
 mod sandbox;

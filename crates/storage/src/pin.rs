@@ -4,6 +4,9 @@
 //! All input is read through this module, with conditional requests (`If-Match`). A local file is checked again after
 //! each read, which also detects a rewrite during the read. A local file counts as unchanged if its inode, size and
 //! modification time (in microseconds, as far as the file system records them) are the same.
+//!
+//! A file that Sheaf wrote for itself is pinned by its content instead: every read is verified against the file's block
+//! checksums. This detects corruption, and it accepts a copy of the file, such as one that was restored from a backup.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -18,7 +21,9 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, GetResultPayload, OBJECT_STORE_COALESCE_DEFAULT, ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use tokio::sync::OnceCell;
 
+use crate::checksum::{self, BlockChecksums, SIDECAR_SUFFIX};
 use crate::error::DataError;
 use crate::read_transform::FileDecoding;
 use crate::stores::metadata_cache::{ContentKey, EncodedFooter, MetadataCache};
@@ -30,6 +35,9 @@ pub const MAX_CONCURRENT_OPENS: usize = 16;
 /// The size of one read when a large range is streamed.
 pub const READ_CHUNK_BYTES: u64 = 4 << 20;
 
+/// The value of [`PinnedFile::etag`] for a file that is pinned by its block checksums. No store uses it as an ETag.
+const CHECKSUM_TAG: &str = "sheaf-block-crc32";
+
 /// The location and version of a file at the time when the job was accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,7 +48,8 @@ pub struct PinnedFile {
     pub location: String,
     /// The size in bytes.
     pub size: u64,
-    /// The ETag. For a local file, it is derived from the inode, the modification time and the size.
+    /// The ETag. For a local file, it is derived from the inode, the modification time and the size. For a file that
+    /// is pinned by its checksums, it is a constant.
     pub etag: Option<String>,
     /// The modification time, in nanoseconds since the Unix epoch.
     pub modified_ns: i64,
@@ -65,6 +74,21 @@ impl PinnedFile {
         })
     }
 
+    /// Pins a content-addressed file that Sheaf wrote by its block checksums. A file of an older release has none, and
+    /// is pinned like an input file.
+    pub async fn pin_written(stores: &StoreRegistry, location: &str, path: String) -> Result<Self, DataError> {
+        let sidecar = format!("{location}{SIDECAR_SUFFIX}");
+        Ok(match futures::future::try_join(Self::pin(stores, location, path), stores.size(&sidecar)).await? {
+            (pinned, Some(_)) => Self { etag: Some(CHECKSUM_TAG.to_owned()), modified_ns: 0, ..pinned },
+            (pinned, None) => pinned,
+        })
+    }
+
+    /// Returns whether the file is pinned by its block checksums, so that the pin also holds for a copy of it.
+    pub fn has_checksums(&self) -> bool {
+        self.etag.as_deref() == Some(CHECKSUM_TAG)
+    }
+
     /// Opens the file for reading; nothing is read yet.
     pub fn open(&self, stores: &StoreRegistry) -> Result<PinnedObject, DataError> {
         let (store, path) = stores.resolve(&self.location)?;
@@ -75,7 +99,15 @@ impl PinnedFile {
     /// `bytes_read`.
     pub fn open_in(&self, store: Arc<dyn ObjectStore>, path: Path, bytes_read: Arc<AtomicU64>) -> PinnedObject {
         let is_local = !is_remote(&self.location);
-        PinnedObject { store, path, is_local, file: Arc::new(self.clone()), bytes_read, footer_cache: None }
+        PinnedObject {
+            store,
+            path,
+            is_local,
+            file: Arc::new(self.clone()),
+            bytes_read,
+            footer_cache: None,
+            checksums: Arc::default(),
+        }
     }
 }
 
@@ -101,6 +133,8 @@ pub struct PinnedObject {
     /// A shared counter of the bytes that have been read.
     bytes_read: Arc<AtomicU64>,
     footer_cache: Option<Arc<MetadataCache<EncodedFooter>>>,
+    /// The block checksums of a file that has them, once they have been read.
+    checksums: Arc<OnceCell<BlockChecksums>>,
 }
 
 impl PinnedObject {
@@ -121,6 +155,9 @@ impl PinnedObject {
 
     /// Reads a byte range. Fails if the file has changed.
     pub async fn read(&self, range: Range<u64>) -> Result<Bytes, DataError> {
+        if self.file.has_checksums() {
+            return Ok(self.read_verified(&[range]).await?.pop().unwrap_or_default());
+        }
         let bytes = self.fetch(range).await?;
         self.verify_unchanged().await?;
         Ok(bytes)
@@ -141,12 +178,49 @@ impl PinnedObject {
 
     /// Reads several byte ranges. For a remote file, nearby ranges are coalesced into one request.
     pub async fn read_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
-        let buffers = match self.open_local().await? {
-            Some(file) => self.read_local_ranges(file, ranges.to_vec()).await?,
-            None => object_store::coalesce_ranges(ranges, |range| self.fetch(range), OBJECT_STORE_COALESCE_DEFAULT).await?,
-        };
+        if self.file.has_checksums() {
+            return self.read_verified(ranges).await;
+        }
+        let buffers = self.fetch_ranges(ranges).await?;
         self.verify_unchanged().await?;
         Ok(buffers)
+    }
+
+    async fn fetch_ranges(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
+        match self.open_local().await? {
+            Some(file) => self.read_local_ranges(file, ranges.to_vec()).await,
+            None => object_store::coalesce_ranges(ranges, |range| self.fetch(range), OBJECT_STORE_COALESCE_DEFAULT).await,
+        }
+    }
+
+    /// Reads the blocks that contain the ranges, verifies their checksums, and returns the ranges.
+    async fn read_verified(&self, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, DataError> {
+        if ranges.iter().any(|range| range.end > self.file.size) {
+            return Err(self.changed_error());
+        }
+        let covers = checksum::cover_with_blocks(ranges, self.file.size);
+        // The first read fetches the checksums at the same time, so that they cost no round trip of their own.
+        let load_checksums = self.checksums.get_or_try_init(|| self.fetch_checksums());
+        let (buffers, checksums) = futures::future::try_join(self.fetch_ranges(&covers), load_checksums).await?;
+        if !covers.iter().zip(&buffers).all(|(cover, blocks)| checksums.verify(cover.start, blocks)) {
+            return Err(self.changed_error());
+        }
+        let extract = |range: &Range<u64>| {
+            if range.is_empty() {
+                return Bytes::new();
+            }
+            let index = covers.partition_point(|cover| cover.end <= range.start);
+            buffers[index].slice((range.start - covers[index].start) as usize..(range.end - covers[index].start) as usize)
+        };
+        Ok(ranges.iter().map(extract).collect())
+    }
+
+    /// Reads the sidecar file with the block checksums.
+    async fn fetch_checksums(&self) -> Result<BlockChecksums, DataError> {
+        let location = format!("{}{SIDECAR_SUFFIX}", self.file.location);
+        let read = async { self.store.get(&Path::parse(format!("{}{SIDECAR_SUFFIX}", self.path))?).await?.bytes().await };
+        let sidecar = read.await.map_err(|e| DataError::store("read", &location, e))?;
+        BlockChecksums::decode(self.path.filename().unwrap_or_default(), &sidecar).ok_or(DataError::Corrupt { location })
     }
 
     /// Opens the file and checks its version if it is local. Returns `None` for a remote file.
@@ -209,6 +283,9 @@ impl PinnedObject {
 
     /// Returns request options that make the request fail if the file has changed.
     fn preconditions(&self) -> GetOptions {
+        if self.file.has_checksums() {
+            return GetOptions::default();
+        }
         // A weak ETag never satisfies `If-Match` (RFC 9110, 13.1.1), so it is only compared with the ETag of the
         // response.
         let if_match = self.file.etag.clone().filter(|tag| !tag.starts_with("W/"));
@@ -221,12 +298,16 @@ impl PinnedObject {
     }
 
     fn check_version(&self, size: u64, etag: Option<&str>) -> Result<(), DataError> {
-        let is_unchanged = size == self.file.size && (self.file.etag.is_none() || self.file.etag.as_deref() == etag);
+        let ignores_etag = self.file.etag.is_none() || self.file.has_checksums();
+        let is_unchanged = size == self.file.size && (ignores_etag || self.file.etag.as_deref() == etag);
         if is_unchanged { Ok(()) } else { Err(self.changed_error()) }
     }
 
     fn changed_error(&self) -> DataError {
-        DataError::InputChanged { file: self.file.location.clone() }
+        match self.file.has_checksums() {
+            true => DataError::Corrupt { location: self.file.location.clone() },
+            false => DataError::InputChanged { file: self.file.location.clone() },
+        }
     }
 
     fn to_data_error(&self, source: object_store::Error) -> DataError {
@@ -280,5 +361,36 @@ mod tests {
         assert!(matches!(pinned.read_ranges(&[0..1, 9..11]).await, Err(DataError::InputChanged { .. })));
         std::fs::write(&path, b"0123456789 and more").unwrap();
         assert!(matches!(pinned.read_ranges(&[0..1, 2..3]).await, Err(DataError::InputChanged { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_file_with_checksums_may_be_copied_but_not_damaged() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
+        let (path, sidecar) = (root.join("part.parquet"), root.join("part.parquet.crc"));
+        let (location, content) = (path.to_str().unwrap(), (0..20_000_u32).map(|i| (i % 251) as u8).collect::<Vec<u8>>());
+        stores.put_with_block_checksums(location, content.clone().into()).await.unwrap();
+        let pinned = PinnedFile::pin_written(&stores, location, String::new()).await.unwrap();
+        let read = async |ranges: &[Range<u64>]| pinned.open(&stores).unwrap().read_ranges(ranges).await;
+
+        // A copy has another inode and modification time.
+        std::fs::copy(&path, root.join("copy")).unwrap();
+        std::fs::rename(root.join("copy"), &path).unwrap();
+        let ranges = [19_990..20_000, 4000..4200, 0..1, 7..7, 8192..12_288];
+        let expected = ranges.clone().map(|range| Bytes::copy_from_slice(&content[range.start as usize..range.end as usize]));
+        assert_eq!(read(&ranges).await.unwrap(), expected);
+
+        let mut damaged = content.clone();
+        damaged[19_999] ^= 1;
+        std::fs::write(&path, damaged).unwrap();
+        assert!(matches!(read(&ranges).await, Err(DataError::Corrupt { .. })));
+        assert!(matches!(pinned.open(&stores).unwrap().read(19_000..19_001).await, Err(DataError::Corrupt { .. })));
+        assert_eq!(read(&ranges[1..]).await.unwrap(), expected[1..], "the other blocks are intact");
+
+        std::fs::write(&sidecar, "not checksums").unwrap();
+        assert!(matches!(read(&ranges[1..]).await, Err(DataError::Corrupt { location }) if location.ends_with(".crc")));
+        std::fs::remove_file(&sidecar).unwrap();
+        assert!(!PinnedFile::pin_written(&stores, location, String::new()).await.unwrap().has_checksums());
     }
 }

@@ -9,6 +9,7 @@
 mod aws_profile;
 mod azure;
 mod backends;
+mod checksummed;
 mod federation;
 mod gcs;
 mod idle_timeout;
@@ -40,6 +41,7 @@ use url::Position;
 
 use self::schema_workers::SchemaWorkers;
 use crate::error::DataError;
+use crate::fence::{FencedStore, WriteFence};
 use crate::sandbox::{self, SandboxedStore};
 pub use backends::StoreSettings;
 pub use location::{bucket_root, canonical_location, is_remote};
@@ -125,6 +127,8 @@ pub struct StoreRegistry {
     bytes_read: Arc<AtomicU64>,
     /// The workers that read large inputs for schema inference. Only a coordinator has them.
     schema_workers: Option<Arc<dyn SchemaWorkers>>,
+    /// The check that precedes every change made through this handle and its clones. Only a coordinator has one.
+    write_fence: Option<Arc<dyn WriteFence>>,
 }
 
 #[derive(Debug)]
@@ -182,6 +186,7 @@ impl StoreRegistry {
             inner: Arc::new(RegistryState { roots, remedy: options.remedy, local, remotes, footer_cache, summary_cache }),
             bytes_read: Arc::default(),
             schema_workers: None,
+            write_fence: None,
         })
     }
 
@@ -194,6 +199,27 @@ impl StoreRegistry {
     #[must_use]
     pub fn with_schema_workers(self, workers: Arc<dyn SchemaWorkers>) -> Self {
         Self { schema_workers: Some(workers), ..self }
+    }
+
+    /// Returns these stores with a fence that is checked before every put, multipart completion, copy, rename and
+    /// delete.
+    #[must_use]
+    pub fn with_write_fence(self, fence: Arc<dyn WriteFence>) -> Self {
+        Self { write_fence: Some(fence), ..self }
+    }
+
+    /// Checks the write fence, if there is one. Code that changes a local path directly must call this first.
+    pub async fn check_write_fence(&self, location: &str) -> Result<(), DataError> {
+        let Some(fence) = &self.write_fence else { return Ok(()) };
+        fence.check().await.map_err(|refusal| DataError::Fenced { location: location.to_owned(), reason: refusal.0 })
+    }
+
+    /// Returns a store behind the write fence, if there is one.
+    fn apply_fence(&self, store: &Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        match &self.write_fence {
+            Some(fence) => Arc::new(FencedStore { inner: Arc::clone(store), fence: Arc::clone(fence) }),
+            None => Arc::clone(store),
+        }
     }
 
     /// Returns the workers that infer the schemas of large tables.
@@ -235,7 +261,7 @@ impl StoreRegistry {
         }
         let local_path = self.resolve_local_path(location)?;
         let path = Path::from_absolute_path(&local_path).map_err(|e| DataError::denied(location, e.to_string()))?;
-        Ok((Arc::clone(&self.inner.local), path))
+        Ok((self.apply_fence(&self.inner.local), path))
     }
 
     /// Resolves a location to a canonical local path inside the allowed directories. The path does not have to exist.
@@ -270,7 +296,7 @@ impl StoreRegistry {
         let remote = location::parse(location).map_err(|reason| DataError::denied(location, reason))?;
         let candidate_bucket = self.inner.remotes.get(&remote.root);
         match candidate_bucket.filter(|bucket| bucket.prefixes.iter().any(|prefix| remote.path.prefix_matches(prefix))) {
-            Some(bucket) => Ok((Arc::clone(&bucket.store), remote.path)),
+            Some(bucket) => Ok((self.apply_fence(&bucket.store), remote.path)),
             None => {
                 let reason = "no configured object store prefix covers this bucket and path";
                 Err(DataError::not_allowed(location, reason, &self.inner.remedy))
@@ -301,8 +327,8 @@ impl StoreRegistry {
     /// Returns the sandboxed store for the scheme and host of a URL, as DataFusion requests it.
     pub fn store_for_url(&self, url: &url::Url) -> Option<Arc<dyn ObjectStore>> {
         match url.scheme() {
-            "file" => Some(Arc::clone(&self.inner.local)),
-            _ => self.inner.remotes.get(&url[..Position::BeforePath]).map(|bucket| Arc::clone(&bucket.store)),
+            "file" => Some(self.apply_fence(&self.inner.local)),
+            _ => self.inner.remotes.get(&url[..Position::BeforePath]).map(|bucket| self.apply_fence(&bucket.store)),
         }
     }
 
@@ -539,6 +565,7 @@ impl StoreRegistry {
     /// objects. There must be no concurrent writers.
     pub async fn delete_directory(&self, directory: &str) -> Result<usize, DataError> {
         for file in self.walk_local(directory).await?.into_iter().flat_map(|listing| listing.staging_files) {
+            self.check_write_fence(directory).await?;
             match tokio::fs::remove_file(&file).await {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     let source = object_store::Error::Generic { store: "LocalFileSystem", source: Box::new(e) };

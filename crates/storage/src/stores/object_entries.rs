@@ -32,6 +32,13 @@ impl StoreRegistry {
         Ok(objects)
     }
 
+    /// Returns the names of the directories directly under a directory, without listing their files.
+    pub async fn list_subdirectories(&self, directory: &str) -> Result<Vec<String>, DataError> {
+        let (store, path) = self.resolve(directory)?;
+        let listing = store.list_with_delimiter(Some(&path)).await.map_err(|e| DataError::store("list", directory, e))?;
+        Ok(listing.common_prefixes.iter().filter_map(|prefix| Some(prefix.filename()?.to_owned())).collect())
+    }
+
     /// Returns the modification time of an object in milliseconds since the Unix epoch, or `None` if it does not exist.
     pub async fn modified_ms(&self, location: &str) -> Result<Option<i64>, DataError> {
         let (store, path) = self.resolve(location)?;
