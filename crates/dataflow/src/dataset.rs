@@ -12,12 +12,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use arrow::datatypes::SchemaRef;
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use sheaf_formats::types::{self, ColumnSpec};
 use sheaf_job::{JobError, JobParam};
 use sheaf_storage::error::DataError;
-use sheaf_storage::pin::PinnedFile;
+use sheaf_storage::pin::{MAX_CONCURRENT_OPENS, PinnedFile};
+use sheaf_storage::stores::StoreRegistry;
 
 pub use sheaf_formats::source::{DatasetSource, LoadUnit, MetadataColumns, QueryTable, StoredView, TableInferenceStats};
 
@@ -243,6 +245,26 @@ impl Dataset {
         }
     }
 
+    /// Points a materialized dataset to its files in a store that may have been copied or moved since they were
+    /// written. Any other dataset is returned unchanged.
+    ///
+    /// `directory` is the path below `store_root` that the files were written to. Files with checksums are not
+    /// accessed. Those of an older release are pinned again, because a copy has another ETag.
+    pub async fn relocate(mut self, stores: &StoreRegistry, store_root: &str, directory: &str) -> Result<Self, DataError> {
+        if self.source != DatasetSource::Materialized {
+            return Ok(self);
+        }
+        let root = format!("{}/{directory}", store_root.trim_end_matches('/'));
+        let (root, separator) = (stores.canonical(&root)?, format!("/{directory}/"));
+        let mut files = Vec::with_capacity(self.files.len());
+        for file in std::mem::take(&mut self.files) {
+            let moved_location = file.location.rsplit_once(&separator).map(|(_, name)| format!("{root}/{name}"));
+            files.push(renew_pin(stores, PinnedFile { location: moved_location.unwrap_or(file.location), ..file }));
+        }
+        self.files = futures::stream::iter(files).buffered(MAX_CONCURRENT_OPENS).boxed().try_collect().await?;
+        Ok(self)
+    }
+
     /// Returns an error if the dataset is empty or has too many shards. A distributed query always passes, because its
     /// row count is unknown until it runs.
     pub fn check_rows(&self) -> Result<(), DataError> {
@@ -286,6 +308,15 @@ impl Dataset {
     }
 }
 
+/// Pins the current version of a materialized file that has no checksums.
+async fn renew_pin(stores: &StoreRegistry, file: PinnedFile) -> Result<PinnedFile, DataError> {
+    if file.has_checksums() {
+        return Ok(file);
+    }
+    let current = PinnedFile::pin(stores, &file.location, file.path).await?;
+    if current.size == file.size { Ok(current) } else { Err(DataError::Corrupt { location: file.location }) }
+}
+
 /// Returns the default shard size for `schema`: 65,536 rows, halved until the numeric values fit in 64 MiB, but at
 /// least 1,024.
 pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
@@ -299,9 +330,11 @@ pub fn default_shard_rows(schema: &SchemaRef) -> u32 {
 }
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
 pub(crate) mod tests {
     use super::*;
     use arrow::datatypes::{DataType, Field, Schema};
+    use sheaf_storage::stores::StoreOptions;
     use std::sync::Arc;
 
     /// Returns a counted dataset whose load units have the given row counts.
@@ -399,5 +432,26 @@ pub(crate) mod tests {
         assert_eq!(default_shard_rows(&schema_of_width(128)), 65_536);
         assert_eq!(default_shard_rows(&schema_of_width(129)), 32_768);
         assert_eq!(default_shard_rows(&schema_of_width(100_000)), 1_024);
+    }
+
+    #[tokio::test]
+    async fn materialized_files_are_found_in_a_copy_of_the_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        let at = |name: &str| root.join(name).to_str().unwrap().to_owned();
+        let stores = StoreRegistry::new(StoreOptions { local_roots: vec![root.clone()], ..StoreOptions::default() }).unwrap();
+        for store in ["original", "copy"] {
+            stores.put_with_block_checksums(&at(&format!("{store}/jobs/j/whole/new")), "rows".into()).await.unwrap();
+            stores.put_atomic(&at(&format!("{store}/jobs/j/released")), "rows".into()).await.unwrap();
+        }
+        let mut data = Dataset { source: DatasetSource::Materialized, ..dataset(&[1], 10) };
+        for name in ["original/jobs/j/whole/new", "original/jobs/j/released"] {
+            data.files.push(PinnedFile::pin_written(&stores, &at(name), String::new()).await.unwrap());
+        }
+        assert_eq!(data.clone().relocate(&stores, &at("original"), "jobs/j").await.unwrap(), data);
+        std::fs::remove_dir_all(root.join("original")).unwrap();
+        for file in data.relocate(&stores, &at("copy"), "jobs/j").await.unwrap().files {
+            assert_eq!(file.open(&stores).unwrap().read(0..4).await.unwrap(), "rows", "{file:?}");
+        }
     }
 }

@@ -399,8 +399,8 @@ impl MaterializedDatasetBuilder {
     async fn add(&mut self, stores: &StoreRegistry, file: EncodedFile) -> Result<(), DataError> {
         let name = file.name(self.dataset.files.len());
         let location = stores.canonical(&format!("{}/{name}", self.output_dir))?;
-        stores.put_content_addressed(&location, file.bytes.into()).await?;
-        self.push_file(PinnedFile::pin(stores, &location, name).await?, &file.groups);
+        stores.put_with_block_checksums(&location, file.bytes.into()).await?;
+        self.push_file(PinnedFile::pin_written(stores, &location, name).await?, &file.groups);
         Ok(())
     }
 

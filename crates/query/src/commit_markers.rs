@@ -2,12 +2,15 @@
 //!
 //! A bucket is the set of result rows whose hashes share their top bits. The markers are the source of truth for which
 //! buckets are committed. A data file that no marker references is garbage.
+//!
+//! A marker decides the order and the number of the prepared rows, so it is stored with a checksum.
 
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
+use sheaf_storage::checksum::compute_checksum;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
 
@@ -39,7 +42,34 @@ pub(super) struct BucketFile {
     pub(super) row_groups: Vec<u64>,
 }
 
+/// The key under which a stored marker has its checksum. Markers of older releases have none.
+const CHECKSUM_KEY: &str = "crc32";
+
 impl CommitMarker {
+    /// Returns the name of the marker's file.
+    fn file_name(&self) -> String {
+        format!("{:05}.json", self.bucket)
+    }
+
+    fn checksum(&self) -> serde_json::Result<u32> {
+        Ok(compute_checksum(&self.file_name(), &serde_json::to_vec(self)?))
+    }
+
+    fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let mut stored = serde_json::to_value(self)?;
+        stored[CHECKSUM_KEY] = self.checksum()?.into();
+        serde_json::to_vec(&stored)
+    }
+
+    /// Decodes the marker at `location`. Returns `None` if it is corrupt.
+    fn decode(location: &str, bytes: &[u8]) -> Option<Self> {
+        let mut stored: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(bytes).ok()?;
+        let stored_checksum = stored.remove(CHECKSUM_KEY);
+        let marker: Self = serde_json::from_value(stored.into()).ok()?;
+        let checksum = marker.checksum().ok()?;
+        (location.ends_with(&marker.file_name()) && stored_checksum.is_none_or(|stored| stored == checksum)).then_some(marker)
+    }
+
     /// Returns the number of rows in the bucket.
     pub(super) fn rows(&self) -> u64 {
         self.row_groups().sum()
@@ -68,8 +98,8 @@ impl CommitMarkerStore {
 
     /// Commits a bucket. If it is already committed, the contents must match, because the rows depend only on the job.
     pub(super) async fn commit(&self, marker: &CommitMarker) -> Result<(), DataError> {
-        let location = format!("{}/{:05}.json", self.directory, marker.bucket);
-        let bytes = serde_json::to_vec(marker).map_err(|e| DataError::internal(&location, e))?;
+        let location = format!("{}/{}", self.directory, marker.file_name());
+        let bytes = marker.encode().map_err(|e| DataError::internal(&location, e))?;
         if self.stores.put_if_absent(&location, bytes.into()).await? {
             return Ok(());
         }
@@ -107,6 +137,27 @@ impl CommitMarkerStore {
 
     async fn read(&self, location: &str) -> Result<CommitMarker, DataError> {
         let bytes = self.stores.get(location).await?;
-        serde_json::from_slice(&bytes).map_err(|e| DataError::internal(location, e))
+        CommitMarker::decode(location, &bytes).ok_or_else(|| DataError::Corrupt { location: location.to_owned() })
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_bit_flip_in_a_marker_is_detected_and_a_released_marker_is_read() {
+        let released = br#"{"bucket":3,"digest":"ab","files":[{"name":"part","bytes":70,"groups":[64,12]}]}"#;
+        let marker = CommitMarker::decode("commits/00003.json", released).unwrap();
+        assert_eq!(marker.rows(), 76);
+        let bytes = marker.encode().unwrap();
+        assert_eq!(CommitMarker::decode("commits/00003.json", &bytes), Some(marker));
+        assert_eq!(CommitMarker::decode("commits/00004.json", &bytes), None);
+        for bit in 0..bytes.len() * 8 {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(CommitMarker::decode("commits/00003.json", &damaged), None, "bit {bit}");
+        }
     }
 }

@@ -89,10 +89,18 @@ impl DistributedQueryRunner {
                 return Ok(dataset);
             }
             let markers = CommitMarkerStore::new(&self.stores, &options.output_dir);
-            // The query restarts from scratch at most once, if its row counts do not add up.
+            // The query restarts from scratch at most once, if a commit marker is corrupt or the row counts do not add
+            // up.
             let (mut may_restart, mut mode) = (true, MemoryMode::HashJoins);
             loop {
-                let previous_markers = markers.read_all().await?;
+                let previous_markers = match markers.read_all().await {
+                    Err(error @ DataError::Corrupt { .. }) if std::mem::take(&mut may_restart) => {
+                        tracing::warn!(%error, "a commit marker is corrupt; recomputing the prepared rows from the start");
+                        markers.clear().await?;
+                        continue;
+                    }
+                    result => result?,
+                };
                 let written_rows = match self
                     .write_missing_buckets((dataset_plan, query), options, &previous_markers, mode, &mut report)
                     .await
@@ -197,9 +205,9 @@ impl DistributedQueryRunner {
         Ok(builder.dataset)
     }
 
-    /// Pins a written file to its current version, and checks its size against the commit marker.
+    /// Pins a written file, and checks its size against the commit marker.
     async fn pin_file(&self, location: String, file: &BucketFile) -> Result<PinnedFile, DataError> {
-        let pinned = PinnedFile::pin(&self.stores, &location, file.name.clone()).await?;
+        let pinned = PinnedFile::pin_written(&self.stores, &location, file.name.clone()).await?;
         if pinned.size != file.bytes {
             let message = format!("the file has {} bytes, but its commit marker records {}", pinned.size, file.bytes);
             return Err(DataError::internal(location, message));

@@ -191,7 +191,7 @@ async fn write_bucket(
             let name = file.name(bucket as usize);
             let location = stores.canonical(&format!("{}/{name}", options.output_dir)).map_err(external_error)?;
             files.push(BucketFile { name, bytes: file.bytes.len() as u64, row_groups: file.groups });
-            stores.put_content_addressed(&location, file.bytes.into()).await.map_err(external_error)?;
+            stores.put_with_block_checksums(&location, file.bytes.into()).await.map_err(external_error)?;
         }
         tokio::task::yield_now().await;
         next_rows = merger.as_mut().map_or(Ok(None), RunMerger::next_rows)?;

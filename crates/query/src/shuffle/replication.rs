@@ -1,7 +1,8 @@
 //! Shuffle data replication to the object store.
 //!
 //! A task's output is copied to the store before the task counts as done. If its worker is lost, readers fetch the
-//! replica instead, so only the tasks that were running on that worker are repeated.
+//! replica instead, so only the tasks that were running on that worker are repeated. A replica ends with a checksum,
+//! which is verified when it is downloaded.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -12,9 +13,6 @@ use tokio::sync::OnceCell;
 use crate::shuffle::cleanup;
 use sheaf_storage::error::DataError;
 use sheaf_storage::stores::StoreRegistry;
-
-/// The largest file, in bytes, that is uploaded in one request. A multipart upload takes at least three requests.
-const SINGLE_PUT_BYTES: u64 = 8 << 20;
 
 /// Uploads and downloads replicas of shuffle files for this process.
 #[derive(Debug, Clone)]
@@ -60,11 +58,7 @@ impl ShuffleReplicas {
     pub(crate) async fn upload(&self, query_id: &str, stage: usize, directory: &Path, file: &Path) -> Result<(), DataError> {
         let relative = file.strip_prefix(directory).map_err(|e| DataError::internal("replicate shuffle data", e))?;
         let Some(location) = self.location(query_id, stage, relative) else { return Ok(()) };
-        let read_error = |source| DataError::Spill { action: "read shuffle data", source };
-        if tokio::fs::metadata(file).await.map_err(read_error)?.len() > SINGLE_PUT_BYTES {
-            return self.stores.put_file(&location, file).await;
-        }
-        self.stores.put_atomic(&location, tokio::fs::read(file).await.map_err(read_error)?.into()).await
+        self.stores.put_sealed_file(&location, file).await
     }
 
     /// Downloads the replica of a shuffle file, at most once. Returns false if the query is not replicated.
@@ -75,7 +69,7 @@ impl ShuffleReplicas {
             let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(inner.files.entry(file.clone()).or_default())
         };
-        download_once.get_or_try_init(|| self.stores.get_file(&location, &file)).await?;
+        download_once.get_or_try_init(|| self.stores.get_sealed_file(&location, &file)).await?;
         Ok(true)
     }
 
